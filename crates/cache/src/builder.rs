@@ -138,7 +138,8 @@ impl<S, T> Builder<S, T> {
         self
     }
 
-    /// Sets how long a missing row is cached. The default is five seconds, and `None` disables negative caching.
+    /// Sets how long a "not found" result is cached. The default is five seconds, and `None` disables negative
+    /// caching.
     pub const fn negative_ttl(mut self, ttl: Option<Duration>) -> Self {
         self.settings.negative_ttl = ttl;
         self
@@ -182,8 +183,8 @@ impl<S, T> Builder<S, T> {
     /// Sets how long the cache keeps rejecting outdated versions of a row after the row is written. The default is
     /// three seconds. Choose a duration that is longer than your database's replication lag.
     ///
-    /// If two writes can have the same version ([`Floor::at`](crate::Floor::at)), the row is not cached at all for
-    /// this long after a write.
+    /// If two writes can have the same version ([`Floor::at`](crate::Floor::at)), each write prevents its row from
+    /// being cached for this duration.
     pub const fn floor(mut self, floor: Duration) -> Self {
         self.settings.floor = floor;
         self
@@ -245,10 +246,12 @@ impl<S, T> Builder<S, T> {
     /// | where the entries are stored | what the second cache must have |
     /// |---|---|
     /// | under a name, from [`open`](crate::open()) or `RedisBuilder::prefix` | a source of the same type, with the same [`Source::table`] |
-    /// | on Redis without a prefix | the same, and one of these: a table that is not `None`, a clone of the same `Arc` as its source, or a source type without fields |
+    /// | on Redis without a prefix | a source of the same type, with the same [`Source::table`]. If that table is `None`, both caches must share one source through an `Arc`, unless the source type has no fields |
     ///
-    /// The check also passes if both caches declare the same [`table`](Self::table). On Redis, if a cache with
-    /// string keys is named `users`, no other cache's name may start with `users:`.
+    /// The check also passes if both caches declare the same [`table`](Self::table).
+    ///
+    /// On Redis, names must not overlap either. For example, if a cache with string keys is named `users`, no other
+    /// cache's name may start with `users:`.
     ///
     /// # Errors
     ///

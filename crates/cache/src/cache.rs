@@ -114,9 +114,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// loads, or four if other processes are also loading it. Failed loads are not cached. If the store is down,
     /// every read is a miss.
     ///
-    /// A load must not use task-local values, because it starts in your task but moves to its own task as soon as
-    /// the load or the store has to wait. It must not block either, or a timeout around this call will fire late.
-    /// Use [`spawn_blocking`](tokio::task::spawn_blocking) for a blocking driver.
+    /// A load starts in your task, but moves to a background task as soon as the source or the store has to wait.
+    /// It must therefore not use task-local values. It must not block the thread either, or a timeout around this
+    /// call will fire late. Use [`spawn_blocking`](tokio::task::spawn_blocking) for a blocking driver.
     ///
     /// # Errors
     ///
@@ -376,8 +376,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
     /// Returns the ways in which this configuration can leave a stale entry in the cache until it expires.
     ///
-    /// Two risks apply to every configuration and are not listed: a process can die between a write and its
-    /// invalidation, and the store can fail over to a replica that had not acknowledged the invalidation.
+    /// The result omits two risks that apply to every configuration. A process can die between a write and its
+    /// invalidation. The store can also fail over to a replica that had not acknowledged the invalidation.
     #[must_use]
     pub fn stale_risks(&self) -> Vec<StaleRisk> {
         let Settings { protocol, ack, .. } = self.inner.settings;
@@ -412,8 +412,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     ///
     /// # Errors
     ///
-    /// Fails if the store is unavailable. It also fails after ten [rejections](Self::last_rejection) with no hit in
-    /// between, and reports their reason. That error clears on the next hit, or after ten seconds.
+    /// Fails if the store is unavailable. It also fails if ten values could not be cached and there was no cache
+    /// hit in between. The error then contains the reason from [`last_rejection`](Self::last_rejection), and clears
+    /// on the next hit or after ten seconds.
     pub fn health(&self) -> impl Future<Output = Result<()>> + Send {
         self.inner.health()
     }
@@ -429,8 +430,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// | a running write | finishes. If the database already has the row, the result is [`WriteError::NotInvalidated`] with `queued: false`, and the old entry remains until it expires |
     /// | queued invalidations | are no longer delivered |
     ///
-    /// If you close the store directly, the cache only finds out when its next call to the store fails. If that
-    /// happens during a write, the database has already been changed.
+    /// If you close the store instead of the cache, the cache only detects this when its next call to the store
+    /// fails. A write can therefore still change the database, and then fail to invalidate the entry.
     ///
     /// # Errors
     ///

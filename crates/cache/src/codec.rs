@@ -16,7 +16,8 @@ mod fields;
 /// Two versions of your program with different value types can therefore run side by side, although each reloads
 /// the rows that the other has cached.
 pub trait Codec<V>: Send + Sync + 'static {
-    /// Returns a number that identifies the format. It must change when older bytes can no longer be read.
+    /// Returns a number that identifies the format. Change it whenever the codec can no longer decode values that
+    /// it encoded earlier.
     fn fingerprint(&self) -> u64;
 
     /// Appends the bytes of `value` to `out`.
@@ -80,9 +81,9 @@ impl_raw_codec! {
 
 /// A codec that encodes values as JSON with serde. Requires the `json` feature.
 ///
-/// Values that do not survive a JSON round trip are rejected and never cached. These are NaN and infinite numbers,
-/// `Some(None)`, and structs that omit a required field, for example with `skip_serializing_if` but no `default`. A
-/// field with `#[serde(skip)]` comes back as its default.
+/// Values that do not survive a JSON round trip are rejected and never cached. This applies to NaN, infinite
+/// numbers and `Some(None)`. It also applies to a struct that is serialized without a required field, for example
+/// one that has `skip_serializing_if` but no `default`. A field with `#[serde(skip)]` comes back as its default.
 ///
 /// ```
 /// use cache::{Backend, Json, SimpleCache};

@@ -26,8 +26,8 @@ mod writes;
 
 /// Lets a test case advance the clock of the store under test.
 pub trait Time: Send + Sync {
-    /// Advances the store's clock by the duration `by`. A case may make its first call at any point, and the clock
-    /// must stand still between calls.
+    /// Advances the store's clock by the duration `by`. The clock must not advance on its own between calls. A test
+    /// case may call this method for the first time at any point in the test.
     fn advance(&self, by: Duration) -> BoxFuture<'_, Result<()>>;
 }
 

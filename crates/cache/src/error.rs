@@ -19,7 +19,8 @@ pub enum WriteError {
     Source(Error),
     /// The cache was closed before the write. Nothing was written or invalidated.
     Closed(Error),
-    /// The filter in front of the cache could not add the key. Nothing was written or invalidated.
+    /// The key could not be added to the cache's membership filter (such as a Bloom filter), which must contain a
+    /// key before its row is written. Nothing was written or invalidated.
     NotAnnounced(Error),
     /// The row was written and the entry was invalidated, but the invalidation is less durable than you requested.
     /// After a failover, the old entry may reappear until it expires. Call

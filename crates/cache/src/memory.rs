@@ -52,13 +52,14 @@ type HashBuilder = hashbrown::DefaultHashBuilder;
 /// An in-memory store that holds at most [`max_capacity`](MemoryBuilder::max_capacity) entries.
 ///
 /// The store never exceeds its capacity, even briefly. When it is full, its [`Policy`] selects the entry to evict.
-/// A key that has only a lease or a floor also counts as an entry. Such keys are evicted first once they take more
-/// than 10% of the capacity, so keys that are requested but never filled cannot push out cached values.
+/// A key without a value also counts as an entry while it tracks a running load (a *lease*) or a recent
+/// invalidation (a *floor*). Once such keys take more than 10% of the capacity, they are evicted first, so that
+/// they cannot push out cached values.
 ///
-/// There is no background cleanup thread. Instead, each fill frees some expired entries, and about once a second a
-/// fill sweeps all shards. If you stop writing to the store, expired values stay in memory, but they are never
-/// served. Times have a resolution of one millisecond. Unless the clock itself lags, values never expire late, and
-/// leases and floors never expire early.
+/// There is no background cleanup thread. Instead, each *fill* (a call that caches a loaded row) frees some expired
+/// entries, and about once a second a fill sweeps all shards. If you stop writing to the store, expired values stay
+/// in memory, but they are never served. Times have a resolution of one millisecond. Unless the clock itself lags,
+/// values never expire late, and leases and floors never expire early.
 ///
 /// Keys are split across shards, and each operation is atomic because it locks the key's shard. Values are cloned
 /// under that lock, so wrap large values in an [`Arc`](std::sync::Arc). The `Clone`, `Eq`, `Hash` and `Drop`
@@ -113,8 +114,9 @@ pub enum Policy {
     /// S3-FIFO, which quickly evicts entries that are not reused.
     ///
     /// New entries start in a small queue that has 10% of the capacity. An entry that is used more than once there
-    /// moves to the main queue, where each use keeps it for another round. Recently evicted keys go straight to the
-    /// main queue. Until the first eviction, new keys also go there if the small queue is full.
+    /// moves to the main queue, where each use lets it skip one eviction. A key that was evicted recently goes
+    /// straight to the main queue when it is cached again. Until the first eviction, new keys also go to the main
+    /// queue if the small queue is full.
     ///
     /// Yang, Zhang, Qiu, Yue, Rashmi: *FIFO queues are all you need for cache eviction*, SOSP 2023.
     #[default]
@@ -216,7 +218,8 @@ where
         }
     }
 
-    /// Requests a lease to fill `key`. See [`Store::lease`].
+    /// Requests a lease on `key`, which is the exclusive right to cache its row after loading it. See
+    /// [`Store::lease`].
     pub fn lease_now(&self, key: &K, request: LeaseRequest) -> LeaseResponse<Entry<V>> {
         let lookup = self.lookup(key);
         let ttl_ms = millis_rounded_up(request.ttl);
@@ -430,8 +433,8 @@ where
         drop(evicted);
     }
 
-    /// Removes all cached values and revokes all leases. Floors are kept, so row versions that a recent write made
-    /// stale are still rejected.
+    /// Removes all cached values and revokes all [leases](crate::slot). The store still remembers recent
+    /// invalidations, so it keeps rejecting row versions that a recent write made stale.
     ///
     /// Shards are cleared one at a time. Once this returns, every value cached before the call is gone, and no load
     /// that held a lease before the call can store its result.

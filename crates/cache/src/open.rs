@@ -17,9 +17,9 @@ use crate::{Codec, DynStore, Key, Memory, Raw};
 /// Entries are never stored on disk. If `backend` has only a directory, up to 100,000 entries are kept in the
 /// memory of this process.
 ///
-/// On Redis, `name` is the key prefix. It must not start with another cache's prefix followed by a colon
-/// (`RedisStore::new` uses the prefix `cache`). Values are stored as raw bytes, so they must be `String`, `Vec<u8>`
-/// or `Bytes`. For other types, use [`open_with`].
+/// On Redis, `name` is the key prefix. It must not start with another cache's prefix followed by a colon. For
+/// example, `cache:users` conflicts with `cache`, the prefix that `RedisStore::new` uses. Values are stored as raw
+/// bytes, so they must be `String`, `Vec<u8>` or `Bytes`. For other types, use [`open_with`].
 ///
 /// ```
 /// use cache::{Cache, ReadOnly, Reads, Row, Version};

@@ -92,8 +92,9 @@ END $$;
 /// Keys are sent as their `Display` output. A key that is too long or too large for its column is treated as not
 /// found.
 ///
-/// With `String` keys, all spellings of a `uuid`, an integer, a `char(n)` or a `citext` share one entry. For other
-/// column types and case-insensitive collations, spell the key exactly as `to_json` does, or the call fails with
+/// A `String` key can have several spellings, such as a UUID in upper or lower case. If the key column is a `uuid`,
+/// an integer, a `char(n)` or a `citext`, all spellings share one entry. For other column types and
+/// case-insensitive collations, spell the key exactly as `to_json` does, or the call fails with
 /// [`Invalid`](ErrorKind::Invalid). If you use your own key type, equal keys must display as the same string.
 ///
 /// The spelling of a `timestamptz` depends on the session's time zone. With such a key, `follow_changes` works only
@@ -113,8 +114,8 @@ impl<K, V> PostgresSource<K, V> {
     /// without quotes. The list of columns is read only once, so reopen the source to write to a column that you
     /// add later.
     ///
-    /// `table` can also be a view that includes `row_version`. A view's key and trigger cannot be checked up front,
-    /// so a later call fails if its key matches several rows.
+    /// `table` can also be a view that includes `row_version`. For a view, this method cannot check that `key` is
+    /// unique or that the trigger exists. Instead, a later call fails if its key matches several rows.
     ///
     /// # Errors
     ///

@@ -10,16 +10,16 @@ use backends::text::is_name;
 /// Determines how writes and concurrent loads avoid leaving a stale entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Protocol {
-    /// Prevents stale entries. A load needs a lease to cache its row. A write revokes that lease, and records which
-    /// row versions are now stale. See [`slot`](crate::slot).
+    /// Prevents stale entries. Before a load starts, it takes a *lease*, which is the right to cache its row. A
+    /// write revokes that lease, and records which row versions are now stale. See [`slot`](crate::slot).
     #[default]
     Lease,
     /// Writes the row, then deletes the entry. A load that starts before the write and finishes after the deletion
-    /// leaves the old row in the cache until it expires. Most caches work this way, and it is included for
-    /// comparison.
+    /// leaves the old row in the cache until it expires. Most caches work this way, so this protocol is included
+    /// for comparison.
     DeleteAfter,
-    /// Deletes the entry, then writes the row. Every load between the two leaves the old row in the cache
-    /// until it expires. This is included for comparison.
+    /// Deletes the entry, then writes the row. A load that runs between these two steps caches the old row, which
+    /// then stays until it expires. This protocol is included only for comparison.
     DeleteFirst,
 }
 
@@ -73,8 +73,8 @@ impl FromStr for Protocol {
 pub enum StaleRisk {
     /// With this protocol, a load that races with a write can cache the old row.
     Protocol(Protocol),
-    /// Loads may read from a lagging replica. The old row can then be cached if the record of the last write (the
-    /// floor) has been evicted or has expired.
+    /// Loads may read from a lagging replica. An old row can then be cached once the cache's record of the last
+    /// write (the [floor](crate::Floor)) has expired or been evicted.
     ReplicaLag,
     /// A failover may restore an invalidated entry, because invalidations do not wait for a replica.
     Failover,

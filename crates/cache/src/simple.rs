@@ -110,12 +110,14 @@ where
     /// Returns the cached value of `key`, or runs `load` and caches its value. To cache "not found" results, make
     /// `V` an `Option` and set [`negative_ttl`](SimpleBuilder::negative_ttl).
     ///
-    /// Concurrent callers share one load, even across processes that use the same Redis server. The callers that
-    /// wait drop their own `load`. A second load of the key starts only if the key is invalidated or the first load
-    /// exceeds the [`load_timeout`](SimpleBuilder::load_timeout). If Redis is down, every call is a miss.
+    /// Concurrent callers share one load, even across processes that use the same Redis server. A caller that gets
+    /// the result of another load drops its own `load` without running it. A second load of the key starts only if
+    /// the key is invalidated or the first load exceeds the [`load_timeout`](SimpleBuilder::load_timeout). If Redis
+    /// is down, every call is a miss.
     ///
     /// A call waits for at most two loads, or four if other processes are also loading the key. Cancelled loads do
-    /// not count toward this limit, and loads that exceed the timeout can add one more `load_timeout` to the wait.
+    /// not count toward this limit. If loads exceed the timeout, the call can wait for one additional
+    /// `load_timeout`.
     ///
     /// `load` runs in your task like any other future, so it can borrow data and see task-local values. A timeout
     /// around this call cancels it, unless it blocks the thread. `load` may itself read from the cache. If such a
@@ -127,8 +129,8 @@ where
     /// # Errors
     ///
     /// Returns the error from `load`, or from the shared load that this call waited for. Errors are not cached.
-    /// Callers with different error types cannot share an error, so they behave as with
-    /// [`get_with`](Self::get_with).
+    /// If the shared load fails with an error type other than `E`, this call cannot return that error, and falls
+    /// back to the behaviour of [`get_with`](Self::get_with).
     ///
     /// # Cancel safety
     ///
@@ -163,11 +165,12 @@ where
     ///
     /// # Errors
     ///
-    /// Returns only the error from your own `load`. Because errors are not shared, every caller has to run its own
-    /// load while the loads of a key keep failing. After the first failure, one of the waiting callers loads for
-    /// the others. If that fails too, they take turns, with at most nine concurrent loads of the key in this
-    /// process. A caller that has waited a full [`load_timeout`](SimpleBuilder::load_timeout) for its turn runs its
-    /// load anyway.
+    /// Returns only the error from your own `load`, never another caller's.
+    ///
+    /// If a shared load fails, one of the waiting callers runs its `load`, and the others wait for that result. If
+    /// this second load fails too, each remaining caller runs its own `load`. These loads are queued, so that at
+    /// most nine loads of the key run concurrently in this process. A caller that has been queued for a full
+    /// [`load_timeout`](SimpleBuilder::load_timeout) runs its load regardless of this limit.
     ///
     /// # Cancel safety
     ///
@@ -287,9 +290,9 @@ where
     ///
     /// # Errors
     ///
-    /// Fails if the server is unavailable or denies access to this cache's keys. It also fails after ten
-    /// [rejections](Self::last_rejection) with no hit in between, and reports their reason. That error clears on
-    /// the next hit, or after ten seconds.
+    /// Fails if the server is unavailable or denies access to this cache's keys. It also fails if ten values could
+    /// not be cached and there was no cache hit in between. The error then contains the reason from
+    /// [`last_rejection`](Self::last_rejection), and clears on the next hit or after ten seconds.
     pub async fn health(&self) -> Result<()> {
         self.entries().health().await
     }
@@ -299,7 +302,8 @@ where
     ///
     /// Afterwards, every read is a miss that runs its load and caches nothing, and all other async methods return
     /// [`Closed`](crate::ErrorKind::Closed). The [`Backend`](crate::Backend) stays open, and entries on Redis
-    /// remain for other caches. In memory, open caches of the same name share their entries and are closed too.
+    /// remain for other caches. On an in-memory backend, this also closes all other caches with the same name,
+    /// because they share their entries.
     ///
     /// # Errors
     ///

@@ -25,8 +25,8 @@ use std::num::NonZeroU64;
 pub use crate::deprecated::{Filled, Leased, Token};
 use crate::{Floor, Version};
 
-/// The state of one cache key: its cached content, its lease and its floor. A key that was never used has the state
-/// [`Slot::default`].
+/// The state of one cache key: its cached content, its lease (the right to cache a loaded row) and its [`Floor`]. A
+/// key that was never used has the state [`Slot::default`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slot<V> {
     content: Option<Content<V>>,
@@ -72,7 +72,8 @@ pub struct Content<V> {
     pub value: Option<V>,
     /// The version of the row, or [`Version::ABSENT`] for an absent row.
     pub version: Version,
-    /// The time at which the content becomes stale. It is still served while it is refreshed.
+    /// The time at which the content becomes stale, in milliseconds on the store's clock. Stale content is still
+    /// served while a refresh runs.
     pub fresh_until: u64,
     /// The time at which the content expires.
     pub expires_at: u64,
@@ -84,7 +85,8 @@ pub struct Content<V> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseToken(pub NonZeroU64);
 
-/// The response to a request for a lease. `C` is the type of the existing content.
+/// The response to a request for a lease, which is the right to cache a loaded row. If the row is already cached,
+/// the response contains it as a `C`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseResponse<C> {
     /// The caller holds the lease. Load the row, then fill the entry or release the lease.
@@ -122,13 +124,16 @@ pub enum FillResponse {
 /// The reason why a loaded row was not cached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Refusal {
-    /// The lease was revoked by an invalidation, has expired or was evicted. The loaded row may be stale.
+    /// The load no longer holds its [lease](crate::slot), so the loaded row may be stale. The lease was revoked by
+    /// an invalidation, has expired or was evicted.
     Revoked,
     /// The loaded row is older than a known write, for example because it came from a lagging replica.
     Older,
-    /// The cache cannot tell whether the row was loaded before or after the last write, because its version equals
-    /// the floor, or because no row was found while a floor is set. The caller may use the result, but it is not
-    /// cached.
+    /// The cache cannot tell whether the row was loaded before or after the last write. The caller may use the
+    /// result, but it is not cached.
+    ///
+    /// This happens while the key has a [`Floor`] (the highest version that may be stale), if the row's version
+    /// equals the floor or if the load found no row.
     Tie,
 }
 
@@ -151,8 +156,9 @@ impl<V> Slot<V> {
         self.content.as_ref().filter(|content| now < content.expires_at)
     }
 
-    /// Requests a lease for `ms` milliseconds. If the slot already has content, this returns the content instead.
-    /// To refresh that content, pass its [`fresh_until`](Content::fresh_until) as `seen`.
+    /// Requests a lease (the right to cache a loaded row) for `ms` milliseconds. If the slot already has content,
+    /// this returns the content instead. To refresh that content, pass its [`fresh_until`](Content::fresh_until) as
+    /// `seen`.
     pub fn lease(
         &mut self,
         now: u64,
@@ -184,8 +190,10 @@ impl<V> Slot<V> {
         LeaseResponse::Granted
     }
 
-    /// Stores `content` if the lease is still valid, and the content is strictly newer than the floor and not older
-    /// than what is cached. This consumes the lease.
+    /// Caches a loaded row, and consumes the lease identified by `token`.
+    ///
+    /// The row is rejected if the lease is no longer valid, if its version is at or below the key's [`Floor`], or
+    /// if a newer version is already cached.
     pub fn fill(&mut self, now: u64, token: LeaseToken, content: Content<V>) -> FillResponse {
         if !self.is_leased_to(token, now) {
             return FillResponse::Refused(Refusal::Revoked);
@@ -211,7 +219,8 @@ impl<V> Slot<V> {
         FillResponse::Stored
     }
 
-    /// Extends a valid lease so that it lasts at least `ms` from now. Returns whether it was valid.
+    /// Extends the lease identified by `token` so that it lasts at least `ms` milliseconds from `now`. Returns
+    /// `false`, and changes nothing, if that lease has expired or was revoked.
     pub fn renew(&mut self, now: u64, token: LeaseToken, ms: u64) -> bool {
         let is_valid = self.is_leased_to(token, now);
         if is_valid {
@@ -260,9 +269,11 @@ impl<V> Slot<V> {
         }
     }
 
-    /// Drops the content and revokes the lease. For the next `keep_ms` milliseconds, rows at or below the new floor
-    /// are rejected. The new floor is the highest of `floor`, the existing floor, and the version just below the
-    /// dropped content's version.
+    /// Drops the content and revokes the lease. For the next `keep_ms` milliseconds, the slot rejects loaded rows
+    /// whose version is at or below `floor`.
+    ///
+    /// It also rejects rows that are older than the dropped content. If an earlier invalidation set a higher
+    /// [`Floor`], the slot keeps the higher one.
     pub fn invalidate(&mut self, now: u64, floor: Floor, keep_ms: u64) {
         let existing = if now < self.floor_until {
             self.floor
@@ -281,7 +292,8 @@ impl<V> Slot<V> {
         self.floor_until = self.floor_until.max(now.saturating_add(keep_ms));
     }
 
-    /// Stores `content` regardless of the current state, as caches without leases and floors do.
+    /// Stores `content` unconditionally, without checking for a lease or a recent invalidation. This is how a plain
+    /// cache-aside cache behaves.
     pub fn put(&mut self, content: Content<V>) {
         *self = Self {
             content: Some(content),
@@ -289,8 +301,8 @@ impl<V> Slot<V> {
         };
     }
 
-    /// Returns the time at which the content, the lease and the floor have all expired. After that, the slot can be
-    /// dropped.
+    /// Returns the time after which the slot can be dropped, because its content, its lease and its [`Floor`] have
+    /// all expired.
     pub fn ends_at(&self) -> u64 {
         let content_end = self.content.as_ref().map_or(0, |content| content.expires_at);
         let lease_end = if self.lease.is_some() {

@@ -50,7 +50,8 @@ backends::contract! {
         /// Cancel-safe, because a load changes nothing.
         fn load(&self, key: &K) -> impl Future<Output = Result<Row<V>>> + Send;
 
-        /// Writes the row for `key`, or deletes it if `value` is `None`. Returns which versions are now stale.
+        /// Writes the row for `key`, or deletes it if `value` is `None`. Returns the highest version of the row
+        /// that is now stale.
         ///
         /// The default implementation returns [`Unsupported`](ErrorKind::Unsupported), so a read-only source can
         /// omit this method.
@@ -68,8 +69,8 @@ backends::contract! {
             async move { Err(Error::new(ErrorKind::Unsupported, "source", "store", message).into()) }
         }
 
-        /// Returns the table name, if different sources of this type can read different tables. The cache uses it
-        /// to detect two caches that would read each other's entries.
+        /// Returns the name of the table that this source reads. Override this if sources of the same type can read
+        /// different tables. The name is used to detect two caches that would read each other's entries.
         fn table(&self) -> Option<String> {
             None
         }
@@ -177,8 +178,8 @@ pub enum Reads {
     /// A load sees every write that completed before it started. This is true if you read from the primary, or use
     /// quorum reads and writes (R + W > RF).
     Latest,
-    /// A load may return an older row from a lagging replica. That row can end up in the cache if the record of the
-    /// last write (the floor) has been evicted or has expired.
+    /// A load may return an older row from a lagging replica. The cache rejects such a row while it remembers the
+    /// last write (see [`Floor`]). Once that record has expired or been evicted, the old row can be cached.
     MayLag,
 }
 
@@ -224,7 +225,8 @@ impl<V> Row<V> {
 pub struct SourceError {
     /// The error that the database returned.
     pub error: Error,
-    /// The highest version of the row that is stale if the write took effect, or [`Floor::UNKNOWN`].
+    /// The highest version of the row that would be stale if the write took effect despite the error. Use
+    /// [`Floor::UNKNOWN`] if you do not know it.
     pub floor: Floor,
 }
 

@@ -60,15 +60,17 @@ counters! {
     refreshes,
     /// Refreshes that were skipped because too many were running.
     refreshes_skipped,
-    /// Loaded rows that were not cached because the key was invalidated during the load, or the load's lease
-    /// expired or was evicted.
+    /// Loaded rows that were not cached because the key was invalidated during the load, or because the load's
+    /// [lease](crate::slot) expired or was evicted.
     refused_revoked,
     /// Loaded rows that were not cached because a newer version is known. This happens when a replica lags.
     refused_older,
-    /// Loaded rows that were not cached because their version does not show whether they predate the last write.
+    /// Loaded rows that were not cached because the cache could not tell from their version whether they were read
+    /// before or after the last write.
     refused_tie,
-    /// Values that were too large to cache or did not survive a round trip through their codec, plus loads that
-    /// replaced an entry of a different type. See [`Cache::last_rejection`](crate::Cache::last_rejection).
+    /// Values that were not cached because they were too large or did not survive a round trip through their codec.
+    /// This also counts loads that replaced an entry of a different type. See
+    /// [`Cache::last_rejection`](crate::Cache::last_rejection).
     #[doc(alias = "rejected")]
     not_kept,
     /// Writes that the database confirmed.

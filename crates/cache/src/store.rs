@@ -26,9 +26,10 @@ backends::contract! {
     /// # Contract
     ///
     /// Each call is one atomic step on one key, as defined by [`slot`](crate::slot). A store may drop any key at
-    /// any time, for example when it is full or restarts, but it must drop the key's content, lease and floor
-    /// together. Once [`invalidate`](Self::invalidate) returns, the store must not serve earlier content or accept
-    /// a fill with an earlier lease.
+    /// any time, for example when it is full or restarts, but it must drop the key's cached row, lease and
+    /// [floor](crate::Floor) together. Once [`invalidate`](Self::invalidate) returns, the store must not serve a
+    /// row that was cached before the call, or accept a [`fill`](Self::fill) whose lease was granted before the
+    /// call.
     ///
     /// Test your implementation with `cache::conformance`, which requires the `conformance` feature.
     pub trait Store<K, V>: fmt::Debug + Send + Sync + 'static {
@@ -145,8 +146,8 @@ backends::contract! {
         /// Removes the cached value of `key` and revokes its lease. For the duration `keep`, the store rejects
         /// loaded rows whose version is at or below `floor`.
         ///
-        /// Returns the acknowledgements that the invalidation received from replicas and disks. It is up to the
-        /// caller to compare this with `ack`.
+        /// Returns the acknowledgements that the invalidation received from replicas and disks. The call succeeds
+        /// even if there are too few of them, so the caller must compare the result with `ack`.
         ///
         /// # Errors
         ///
@@ -244,14 +245,15 @@ pub struct Entry<V> {
     pub load_ms: u32,
 }
 
-/// A request for a lease.
+/// A request for a lease, which is the exclusive right to cache a row after loading it. See [`Store::lease`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseRequest {
     /// The token that identifies the lease.
     pub token: LeaseToken,
     /// The duration of the lease.
     pub ttl: Duration,
-    /// The [`fresh_until`](Entry::fresh_until) of the entry to replace, if there is one.
+    /// To refresh an entry that you have read, set this to that entry's [`fresh_until`](Entry::fresh_until). After
+    /// a miss, set it to `None`.
     pub seen: Option<u64>,
 }
 
@@ -264,7 +266,8 @@ pub struct Fill<V> {
     pub version: Version,
     /// How long the entry is fresh.
     pub fresh: Duration,
-    /// How long the entry is kept in total. This is at least as long as `fresh`.
+    /// How long the entry is kept in total, including the time during which it is stale. This is at least as long
+    /// as `fresh`.
     pub keep: Duration,
     /// How long it took to load the row.
     pub load_time: Duration,
@@ -277,7 +280,8 @@ pub struct Acks {
     /// The number of replicas that have the invalidation: in memory for [`Ack::Replicas`], or on disk for
     /// [`Ack::Fsync`].
     pub replicas: u32,
-    /// Whether the primary has written the invalidation to disk, if that was requested.
+    /// Whether the primary has written the invalidation to disk. This is only meaningful if you requested it with
+    /// [`Ack::Fsync`].
     pub fsynced: bool,
 }
 
@@ -309,7 +313,7 @@ backends::capability! {
         pub replicas: bool = false,
         /// Whether [`Ack::Fsync`] is supported.
         pub fsync: bool = false,
-        /// Whether leases can be renewed.
+        /// Whether the store implements [`Store::renew`], which extends a lease.
         pub renews: bool = false,
     }
 }
@@ -357,7 +361,7 @@ pub enum InvalidationEvent<K> {
         /// The highest version of the row that is now stale.
         floor: Floor,
     },
-    /// Invalidations may have been missed, or may be missed from now on. Do not use any local copy until the next
-    /// [`Linked`](Self::Linked).
+    /// The subscription was interrupted or fell behind, so you may miss invalidations. Do not use any local copy
+    /// until the next [`Linked`](Self::Linked).
     Lost,
 }

@@ -64,7 +64,8 @@ impl fmt::Display for Version {
 pub struct Floor(Version);
 
 impl Floor {
-    /// The floor for a write whose version you do not know. It only prevents "not found" results from being cached.
+    /// The floor to use if you do not know the version of a write. It marks no version of an existing row as stale,
+    /// so its only effect is that "not found" results are not cached while it lasts.
     pub const UNKNOWN: Self = Self(Version::ABSENT);
 
     /// Returns a floor that marks all versions below `version` as stale. Use it if each write of a row gets a

@@ -118,7 +118,7 @@ impl<C: Clock> MemoryBuilder<C> {
     ///
     /// Each shard applies the eviction policy to its own entries. With a single shard, the eviction order is exact,
     /// but all threads contend for one lock. The default is one shard per 512 entries, rounded down to a power of
-    /// two, and capped at about eight per CPU or 64, whichever is higher.
+    /// two, and capped at 64 shards or about eight per CPU, whichever is higher.
     #[must_use]
     pub fn shards(self, shards: usize) -> Self {
         Self {
@@ -161,8 +161,9 @@ impl<C: Clock> MemoryBuilder<C> {
         self.build_with(None)
     }
 
-    /// Also limits the total weight of all values to `max`. `weigh` returns the weight of a value, such as its
-    /// length in bytes. Call this last, because it fixes the types of keys and values.
+    /// Limits the total weight of all values to `max`, in addition to the number of entries. `weigh` returns the
+    /// weight of a value, such as its length in bytes. Call this last, because it fixes the types of keys and
+    /// values.
     ///
     /// When the limit is exceeded, the policy selects values to evict. While a value is being stored, the total may
     /// briefly exceed the limit by that value's weight. A value that is heavier than `max` is rejected with

@@ -111,8 +111,8 @@ where
     /// - [`Corrupt`](ErrorKind::Corrupt) if a key in the table is not a valid cache key. Integers outside the range
     ///   of `K` are skipped instead.
     ///
-    /// It keeps running after connection errors, store errors and failures to delete old changes. The `tracing`
-    /// feature logs all of them.
+    /// The method keeps running after connection errors, store errors and failures to delete old changes. The
+    /// `tracing` feature logs all of them.
     ///
     /// # Cancel safety
     ///

@@ -52,8 +52,9 @@ impl<C> RedisBuilder<C> {
     /// Sets the key prefix. The default is `cache`. Keys are named `prefix:key`, and invalidations are published on
     /// the channel `prefix:invalidated`.
     ///
-    /// Caches on the same servers need different prefixes, and no prefix may start with another one followed by a
-    /// colon. If the prefix contains a hash tag (`{...}`), all keys of the cache go to the same cluster slot.
+    /// Caches on the same servers need different prefixes. A prefix must not start with another prefix followed by
+    /// a colon, so you cannot use both `users` and `users:old`. If the prefix contains a hash tag (`{...}`), all
+    /// keys of the cache go to the same cluster slot.
     #[must_use]
     pub fn prefix(self, prefix: impl AsRef<[u8]>) -> Self {
         Self {
@@ -176,7 +177,7 @@ impl<C> RedisBuilder<C> {
     /// Builds a store on `redis`.
     ///
     /// To use [`Ack::Fsync`](crate::Ack::Fsync), call [`trust_fsync`](Self::trust_fsync) first, or use
-    /// [`build_with_fsync`](Self::build_with_fsync) instead. Otherwise, it fails with
+    /// [`build_with_fsync`](Self::build_with_fsync) instead. Otherwise, requesting `Ack::Fsync` fails with
     /// [`Unsupported`](ErrorKind::Unsupported).
     #[must_use]
     pub fn build<K, V>(self, redis: Redis) -> RedisStore<K, V, C>

@@ -10,8 +10,8 @@ impl<K, V, C> RedisStore<K, V, C> {
     /// Removes all cached values, and prevents loads that are already running from caching their results. Returns
     /// the number of keys that it cleared. Use this after you import data or restore a backup.
     ///
-    /// Local copies in all processes, including this one, are dropped shortly afterwards. Floors are kept, so row
-    /// versions that a recent write made stale are still rejected.
+    /// Local copies in all processes, including this one, are dropped shortly afterwards. The store still remembers
+    /// recent invalidations, so it keeps rejecting row versions that a recent write made stale.
     ///
     /// This scans the keyspace of each server in batches, so the servers keep serving requests. On a cluster, call
     /// it again if slots were migrated during the call.

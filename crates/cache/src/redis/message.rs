@@ -10,8 +10,8 @@ const FORMAT: u8 = 1;
 /// Decodes a message from a store's invalidation [channel](super::RedisStore::channel). Returns the invalidated
 /// key, and the highest version of its row that is now stale.
 ///
-/// A message consists of the format version (one byte, currently 1), the floor (8 bytes, big-endian), and the key
-/// without the cache's prefix.
+/// A message consists of the format version (one byte, currently 1), the highest stale row version (8 bytes,
+/// big-endian), and the key without the cache's prefix.
 ///
 /// Returns `None` for any other message, for example one in a newer format, or the empty message that is published
 /// when the whole cache is cleared. In that case, any key may have been invalidated, so discard all local copies.

@@ -75,8 +75,9 @@ impl<V> CqlSourceBuilder<V> {
     /// [`Quorum`](Consistency::Quorum), with which a load sees every completed write, in any number of datacentres.
     ///
     /// Using [`LocalQuorum`](Consistency::LocalQuorum) for both avoids requests to other datacentres, and gives the
-    /// same guarantee if the keyspace is in a single one. If it is in several, use
-    /// [`EachQuorum`](Consistency::EachQuorum) for writes to keep loads local.
+    /// same guarantee if the keyspace is in a single one. If the keyspace spans several datacentres, use
+    /// `LocalQuorum` for reads and [`EachQuorum`](Consistency::EachQuorum) for writes, so that loads stay local and
+    /// still see every write.
     #[must_use]
     pub fn consistency(mut self, reads: Consistency, writes: Consistency) -> Self {
         self.read_consistency = reads;
@@ -94,8 +95,9 @@ impl<V> CqlSourceBuilder<V> {
     /// Declares that this source is the only writer of its rows, so no two writes have the same timestamp (see
     /// [`Timestamps::unique`]). This lets a row be cached immediately after a write.
     ///
-    /// Without it, the cache cannot tell two writes with the same timestamp apart. After a write, every read
-    /// therefore loads the row until [`Builder::floor`](crate::Builder::floor) has passed.
+    /// Without this setting, the cache must assume that another write has the same timestamp. After a write, every
+    /// read therefore loads the row from the database, for the duration set with
+    /// [`Builder::floor`](crate::Builder::floor).
     #[must_use]
     pub fn unique_timestamps(self) -> Self {
         self.timestamps(Timestamps::unique())

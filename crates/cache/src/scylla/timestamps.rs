@@ -46,7 +46,8 @@ impl Timestamps {
     /// Creates a generator for rows that have a single writer, so that no two writes of a row have the same
     /// timestamp. After a write, the cache treats only older timestamps as stale (see [`Floor::below`]).
     ///
-    /// All writes of a row must use this generator, and the clock must not be set back while the process restarts.
+    /// All writes of a row must use this generator. The clock must not be set back between two runs of the process,
+    /// because a new generator could then repeat a timestamp.
     #[must_use]
     pub fn unique() -> Self {
         Self {

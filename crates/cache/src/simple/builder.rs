@@ -86,9 +86,9 @@ where
         }
     }
 
-    /// Also limits the total weight of the values or copies in memory. `weigh` returns the weight of a
-    /// value, such as its length in bytes, and is called when the value is stored. A value that is heavier
-    /// than `max` is not kept in memory.
+    /// Limits the total weight of the values or local copies in memory, in addition to their number. `weigh`
+    /// returns the weight of a value, such as its length in bytes, and is called when the value is stored. A value
+    /// that is heavier than `max` is not kept in memory.
     pub fn max_weight(self, max: u64, weigh: impl Fn(&K, &V) -> usize + Send + Sync + 'static) -> Self {
         Self {
             weight_limit: Some(WeightLimit::new(max, Box::new(weigh))),
@@ -130,8 +130,9 @@ where
     /// [`Stats::stale_hits`](crate::Stats::stale_hits) counts these reads.
     ///
     /// - If a load fails, its callers get the expired value instead of the error. A value that was invalidated or
-    ///   exceeded its time to idle is never returned. On Redis, however, a call that is already running only
-    ///   notices invalidations made through this cache and its clones.
+    ///   exceeded its time to idle is never returned. There is one exception on Redis: a call can return a value
+    ///   that was invalidated while the call was running, unless the invalidation was made through this cache or
+    ///   one of its clones.
     /// - If Redis fails, reads return the [local copy](Self::local_copies) without running a load. The copy may be
     ///   missing changes made by other processes.
     ///
@@ -158,7 +159,8 @@ where
     ///
     /// The slow load is not cancelled. The first load to succeed is cached, unless the key was invalidated.
     ///
-    /// A caller in another process waits half as long, and at most 3 seconds, before it starts its own load.
+    /// If the load is running in another process, a caller waits for half of `timeout` or 3 seconds, whichever is
+    /// shorter, before it starts its own load.
     pub fn load_timeout(self, timeout: Duration) -> Self {
         Self {
             load_timeout: timeout.min(MAX_DURATION),
