@@ -68,7 +68,8 @@ macro_rules! declare_any_filter {
 
 declare_any_filter!(Bloom Blocked Split Counting Fuse8 Fuse16 Ribbon RFilter);
 
-/// An operation on a filter whose kind is known at compile time; see [`AnyFilter::visit`].
+/// An operation that is generic over the filter type. Pass it to [`AnyFilter::visit`] to run it on the concrete
+/// filter inside an [`AnyFilter`].
 pub trait Visitor {
     /// The result of the operation.
     type Output;

@@ -71,7 +71,8 @@ pub trait Remove: Insert {
     fn remove_hash(&self, hash: u64) -> bool;
 }
 
-/// A filter that can be merged with another one of the same shape.
+/// A filter that can be merged with another one of the same type, size and number of positions (bits set for each
+/// key).
 pub trait Merge: Filter {
     /// Adds all keys of `other`. Both filters must have been built with the same hasher. Otherwise, the keys of
     /// `other` would be reported as absent. This method cannot check the hashers, but

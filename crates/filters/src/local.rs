@@ -51,10 +51,10 @@ const BACKEND: &str = "memory";
 /// Clones share the filter. All answers are `Maybe` until the first [`rebuild`](Membership::rebuild). Readers
 /// never wait: they use the current filter while a rebuild creates the next one, which then replaces it.
 ///
-/// With a [`directory`](LocalBuilder::directory), the filter survives a restart. Each rebuilt filter is saved
-/// when it goes into use, and later keys are written to a journal before `announce` returns, so a killed
-/// process loses none of them. If the stored filter is corrupt or may be missing keys, it is not used, and
-/// every answer is `Maybe` until the next rebuild.
+/// With a [`directory`](LocalBuilder::directory), the filter survives a restart. Each rebuild saves the new filter.
+/// Keys that you add later with `announce` are written to a journal before the call returns, so they are not lost
+/// if the process is killed. If the stored filter is corrupt or may be missing keys, it is not used, and every
+/// answer is `Maybe` until the next rebuild.
 ///
 /// ```
 /// use filters::{Answer, Local, Membership, Plan};
@@ -165,9 +165,9 @@ impl LocalBuilder {
         }
     }
 
-    /// Sets how long rebuilds keep the keys of a write whose outcome is unknown, for example after a timeout. The
-    /// default is 10 minutes. Choose the longest time that the database may take to apply a write that it has not
-    /// confirmed.
+    /// Sets how long the filter remembers the keys of a database write whose outcome is unknown, for example after
+    /// a timeout. During this time, a rebuild copies these keys to the new filter. The default is 10 minutes.
+    /// Choose the longest time that the database may take to apply a write that it has not confirmed.
     #[must_use]
     pub fn in_doubt(self, time: Duration) -> Self {
         Self {
@@ -176,11 +176,14 @@ impl LocalBuilder {
         }
     }
 
-    /// Sets the maximum number of keys whose writes have been announced but not yet settled. The default is 2^20.
-    /// Each key takes 8 bytes, and 16 more with a directory.
+    /// Sets the maximum number of keys with a pending database write. A write is pending from
+    /// [`announce`](Membership::announce) until [`settle`](Announced::settle). If you drop its guard instead, it
+    /// stays pending for the [`in_doubt`](Self::in_doubt) period.
     ///
-    /// Beyond this limit, `announce` fails with [`Overloaded`](ErrorKind::Overloaded), or with
-    /// [`Invalid`](ErrorKind::Invalid) if a single call exceeds it.
+    /// The default is 2^20. Each key takes 8 bytes, and 16 more with a directory.
+    ///
+    /// When the limit is reached, `announce` fails with [`Overloaded`](ErrorKind::Overloaded). A single call with
+    /// more than `max` keys fails with [`Invalid`](ErrorKind::Invalid).
     #[must_use]
     pub fn max_unsettled(self, max: usize) -> Self {
         Self {
@@ -199,8 +202,8 @@ impl LocalBuilder {
         }
     }
 
-    /// Makes `announce` wait until the keys are on disk, so that the filter can also be used after a power
-    /// failure. Concurrent announcements share one disk sync.
+    /// Makes [`announce`](Membership::announce) wait until the keys that it adds are on disk, so that the stored
+    /// filter can be used even after a power failure. Concurrent calls share one disk sync.
     #[must_use]
     pub fn synced(self) -> Self {
         Self { synced: true, ..self }
@@ -221,8 +224,9 @@ impl LocalBuilder {
     /// # Errors
     ///
     /// [`Config`](ErrorKind::Config) if [`late_keys`](Self::late_keys) is zero, [`Conflict`](ErrorKind::Conflict)
-    /// if another process uses the directory, and [`Unavailable`](ErrorKind::Unavailable) for file system errors. A
-    /// stored filter that cannot be used is not an error.
+    /// if another process uses the directory, and [`Unavailable`](ErrorKind::Unavailable) for file system errors.
+    /// If the stored filter cannot be used, for example because it is corrupt, the call still succeeds, and every
+    /// answer is `Maybe` until the next rebuild.
     pub fn build(self) -> Result<Local> {
         if self.late_keys == Some(0) {
             return Err(Error::new(

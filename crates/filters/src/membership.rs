@@ -68,10 +68,10 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Invalid`](crate::ErrorKind::Invalid) if this call alone exceeds the limit on unsettled keys,
-        /// [`Overloaded`](crate::ErrorKind::Overloaded) if there are too many unsettled writes, or a
-        /// connection or disk error. Do not write the rows after an error, because the filter might report
-        /// them as absent.
+        /// Returns [`Overloaded`](crate::ErrorKind::Overloaded) if too many keys have a pending database write (see
+        /// the backend's `max_unsettled` setting), and [`Invalid`](crate::ErrorKind::Invalid) if `hashes` alone
+        /// exceeds that limit. Also returns connection and disk errors. Do not write the rows after an error,
+        /// because the filter might report them as absent.
         ///
         /// # Cancel safety
         ///
@@ -100,8 +100,8 @@ backends::contract! {
         /// # Errors
         ///
         /// [`Conflict`](crate::ErrorKind::Conflict) if another rebuild is running,
-        /// [`Overloaded`](crate::ErrorKind::Overloaded) if there are too many unsettled writes to carry over,
-        /// or an error from `scan` or the connection. The old filter remains in use.
+        /// [`Overloaded`](crate::ErrorKind::Overloaded) if there are too many keys of pending writes to copy to the
+        /// new filter, or an error from `scan` or the connection. The old filter remains in use.
         ///
         /// # Cancel safety
         ///
@@ -223,8 +223,8 @@ pub struct State {
     pub size_bytes: u64,
     /// The theoretical false-positive rate for the current keys, or 1 if the filter has not been built.
     pub expected_rate: f64,
-    /// The number of keys that were announced but not yet settled, including keys of writes whose outcome is
-    /// unknown.
+    /// The number of keys with a pending database write: keys that were [announced](Membership::announce) but not
+    /// yet [settled](Announced::settle). This includes writes whose outcome is unknown.
     pub unsettled: u64,
 }
 
@@ -258,8 +258,8 @@ pub struct Rebuilt {
     pub epoch: u64,
     /// The number of keys that the scan returned.
     pub scanned: u64,
-    /// The number of keys that were copied to the new filter because their writes were not yet settled when the
-    /// rebuild started.
+    /// The number of keys that were copied to the new filter because their database writes were still pending (not
+    /// yet [settled](Announced::settle)) when the rebuild started.
     pub carried: u64,
 }
 
@@ -275,7 +275,8 @@ impl Rebuilt {
     }
 }
 
-/// A guard for a write whose keys you have announced. Settle it once the database has responded.
+/// A guard for a pending database write, returned by [`Membership::announce`]. Call [`settle`](Self::settle) once
+/// the database has responded.
 ///
 /// If you drop it without calling [`settle`](Self::settle), the write is *in doubt*: the database may still
 /// apply it, for example after a timeout. Rebuilds then keep its keys for the backend's `in_doubt` period.
@@ -295,20 +296,21 @@ impl Rebuilt {
 #[must_use = "a write that is not settled is carried over by rebuilds"]
 pub struct Announced(Option<Box<dyn PendingWrite>>);
 
-/// A hook through which a backend is notified of the outcome of an announced write. If it is dropped without a call
-/// to `settled`, the outcome of the write is unknown.
+/// A hook that notifies a filter backend when the database write behind an [`Announced`] guard has finished. If the
+/// hook is dropped without a call to `settled`, the outcome of the write is unknown.
 pub trait PendingWrite: Send {
     /// Called when the database has reported the outcome of the write.
     fn settled(self: Box<Self>);
 }
 
 impl Announced {
-    /// Creates an announcement that reports its outcome to `write`.
+    /// Creates a guard that calls [`PendingWrite::settled`] on `write` when you call [`settle`](Self::settle).
     pub fn new(write: Box<dyn PendingWrite>) -> Self {
         Self(Some(write))
     }
 
-    /// Creates an announcement for a backend that does not track the outcome of writes.
+    /// Creates a guard that does nothing when it is settled or dropped. Use it in a backend that does not track the
+    /// outcome of writes.
     pub const fn fire_and_forget() -> Self {
         Self(None)
     }
@@ -335,7 +337,8 @@ pub trait Scan: Send {
     fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>>;
 }
 
-/// Scans keys that were read earlier. This is safe only if no row has been written since they were read.
+/// Lets you rebuild a filter from key hashes that you have already read from the database. This is safe only if no
+/// row has been written since you read them.
 impl Scan for std::vec::IntoIter<u64> {
     fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>> {
         const BATCH_LEN: usize = 65_536;

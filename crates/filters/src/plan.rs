@@ -23,9 +23,10 @@ pub struct Plan {
     rate: Option<f64>,
 }
 
-/// The maximum number of positions (bits that one key sets). This is the optimum for 46 bits per key. More bits
-/// help only with very few keys, because collisions of the 64-bit hashes otherwise dominate the false-positive
-/// rate.
+/// The maximum number of positions, which is how many bits a Bloom filter sets for each key.
+///
+/// This number is optimal for a filter with 46 bits per key. Larger filters gain little unless they have very few
+/// keys, because most of their false positives come from collisions of the 64-bit hashes.
 pub const MAX_POSITIONS: u32 = 32;
 /// The maximum number of bits per key.
 pub const MAX_BITS: f64 = 64.0;
@@ -35,14 +36,15 @@ impl Plan {
     /// plan has `log2(1/rate) / ln 2` bits per key (Bloom, 1970), and the optimal number of positions.
     ///
     /// Blocked filters and small tables need more bits for the same rate, and allocate them automatically. Building
-    /// the filter fails if a table above 1 MiB would need more than 128 bits per key, or 1,024 for an
-    /// [`RFilter`](crate::RFilter). For an exact size, use [`for_bits`](Self::for_bits).
+    /// the filter fails if it would need both more than 1 MiB and more than 128 bits per key to reach the rate. For
+    /// an [`RFilter`](crate::RFilter), the limit is 1,024 bits per key. For an exact size, use
+    /// [`for_bits`](Self::for_bits).
     ///
     /// # Errors
     ///
     /// [`Invalid`](ErrorKind::Invalid) if `items` is zero, if `rate` is not between 0 and 1, or if it is too
-    /// low for 64-bit hashes. An absent key has the same hash as one of `items` keys with a probability of
-    /// `items / 2^64`.
+    /// low for 64-bit hashes. Hash collisions alone cause a false-positive rate of `items / 2^64`, and `rate` must
+    /// be at least 16 times that.
     pub fn for_rate(items: u64, rate: f64) -> Result<Self> {
         if !(rate > 0.0 && rate < 1.0) {
             return Err(invalid(format!(

@@ -191,8 +191,9 @@ impl HostedBloom {
         self.redis.health().await
     }
 
-    /// Deletes the filter from the servers. Afterwards, every check in every process returns `Maybe`. Later
-    /// rebuilds do not carry over keys that were announced before this call.
+    /// Deletes the filter from the servers. Afterwards, every check in every process returns `Maybe`. This also
+    /// deletes the record of keys that were recently added with [`announce`](crate::Membership::announce), so a
+    /// later rebuild contains those keys only if its scan finds them.
     ///
     /// # Errors
     ///

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// A filter that sets a single bit for each key, in a matrix of words. The numbers of rows and columns are prime,
-/// and the hash modulo each of them gives the row and the column.
+/// and a key's row and column are its hash modulo these two numbers.
 ///
 /// It is included for comparison. Its false-positive rate is `1 - e^(-keys/bits)`, which is 9.5 % at 10 bits per
 /// key, compared with 0.82 % for a [`Bloom`](crate::Bloom) filter. It ignores the number of positions in its

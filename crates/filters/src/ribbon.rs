@@ -63,7 +63,7 @@ const SLOTS_PER_KEY: f64 = 1.02;
 /// An equation that contradicts the others is moved ("bumped") to a second table, together with its
 /// neighbours. Equations that conflict in the second table are moved to a third one, and so on, as in Bumped Ribbon
 /// (Dillinger, Hübschle-Schneider, Sanders and Walzer, 2022). A byte for each 64 slots records which equations were
-/// moved. The build therefore succeeds with the first seed at any size.
+/// moved. The build therefore does not have to retry with another seed, no matter how many keys there are.
 ///
 /// # When to use it
 ///
@@ -72,8 +72,8 @@ const SLOTS_PER_KEY: f64 = 1.02;
 /// whereas this filter needs 8.4. If you need to add keys later, use a `Bloom` filter.
 ///
 /// A check reads two or three neighbouring cache lines, whatever its result, and takes about 100
-/// instructions. If the table is much larger than the CPU's caches, check keys in batches, because a CPU
-/// overlaps only four separate checks.
+/// instructions. If the table is much larger than the CPU's caches, check keys in batches, because with separate
+/// calls, the CPU can overlap the memory reads of only four checks.
 ///
 /// # Size
 ///
@@ -214,7 +214,8 @@ impl Ribbon {
         })
     }
 
-    /// Returns the width in bits of the value that is compared for each key. The false-positive rate is `2^-bits`.
+    /// Returns how many bits of a key's hash the filter compares in a check. With `n` such bits, the false-positive
+    /// rate is `2^-n`.
     #[must_use]
     pub const fn result_bits(&self) -> u32 {
         self.bits

@@ -81,21 +81,26 @@ impl HostedBuilder {
         }
     }
 
-    /// Sets how long announced keys are remembered, so that rebuilds keep them. The default is 60 s. Keys are
-    /// remembered for at least this time, and at most twice as long. A write must finish and become visible
-    /// to scans within this time after its announcement. All users of a filter must use the same value, and
-    /// you cannot change it later.
+    /// Sets how long the servers remember keys that were added with [`announce`](crate::Membership::announce). A
+    /// rebuild copies these keys to the new filter, because its database scan may not see their rows yet. The
+    /// default is 60 s.
+    ///
+    /// Keys are remembered for at least this time, and at most twice as long. After you announce a key, your
+    /// database write must finish and become visible to scans within this time. All users of a filter must use the
+    /// same value, and you cannot change it later.
     #[must_use]
     pub fn in_doubt(self, in_doubt: Duration) -> Self {
         Self { in_doubt, ..self }
     }
 
-    /// Sets roughly how many recently announced keys the servers remember for rebuilds (see
-    /// [`in_doubt`](Self::in_doubt)). The default is 8 million, and each key takes 8 bytes. While the limit is
-    /// reached, announcements fail with [`Overloaded`](ErrorKind::Overloaded).
+    /// Sets the approximate maximum number of recently added keys that the servers remember, so that a rebuild can
+    /// copy them to the new filter (see [`in_doubt`](Self::in_doubt)). The default is 8 million, and each key takes
+    /// 8 bytes. While the limit is reached, [`announce`](crate::Membership::announce) fails with
+    /// [`Overloaded`](ErrorKind::Overloaded).
     ///
-    /// Each `in_doubt` period gets half of this capacity, divided among the segments. A single announcement
-    /// that exceeds a segment's share fails with [`Invalid`](ErrorKind::Invalid).
+    /// Up to half of `max` keys can be added in each `in_doubt` period, and this allowance is divided evenly among
+    /// the filter's [segments](Self::segments). If a single `announce` call exceeds a segment's share, it fails
+    /// with [`Invalid`](ErrorKind::Invalid).
     #[must_use]
     pub fn max_unsettled(self, max: u64) -> Self {
         Self {
@@ -111,14 +116,16 @@ impl HostedBuilder {
         Self { lease, ..self }
     }
 
-    /// Sets whether announcements wait for replicas or disks to acknowledge them. See [`Ack`].
+    /// Sets whether [`announce`](crate::Membership::announce) waits for replicas or disks to acknowledge the keys
+    /// that it adds. See [`Ack`].
     #[must_use]
     pub fn ack(self, ack: Ack) -> Self {
         Self { ack, ..self }
     }
 
-    /// Sets how long an announcement waits for replicas or disks. The default is 1 s. If you wait for the disk with
-    /// `appendfsync everysec`, use 2 s, because a sync can take longer than the default.
+    /// Sets how long [`announce`](crate::Membership::announce) waits for replicas or disks to acknowledge the keys
+    /// that it adds. The default is 1 s. If you wait for the disk with `appendfsync everysec`, use 2 s, because a
+    /// sync can take longer than the default.
     #[must_use]
     pub fn ack_timeout(self, timeout: Duration) -> Self {
         Self {

@@ -45,11 +45,11 @@ counters! {
     undecodable,
     /// Keys that were added with `announce`.
     announced,
-    /// Announcements that were retried because a rebuild had started or finished, counted once per segment.
+    /// Calls to `announce` that were retried because a rebuild had started or finished, counted once per segment.
     repeated,
-    /// Announcements that were rejected because the `max_unsettled` limit was reached.
+    /// Calls to `announce` that were rejected because the `max_unsettled` limit was reached.
     overloaded,
-    /// Announcements that failed because too few replicas or disks acknowledged them.
+    /// Calls to `announce` that failed because too few replicas or disks acknowledged them.
     unacknowledged,
 }
 
