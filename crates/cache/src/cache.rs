@@ -449,7 +449,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             match self.inner.retry_queue.len() {
                 0 => Ok(()),
                 queued => {
-                    let message = format!("{queued} invalidations were not delivered");
+                    let message = format!(
+                        "{queued} invalidations were not delivered before the cache closed; the old entries stay until they expire"
+                    );
                     Err(Error::new(
                         ErrorKind::Conflict,
                         self.inner.backend(),

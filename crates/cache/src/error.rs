@@ -57,7 +57,7 @@ impl fmt::Display for WriteError {
             Self::Under { got, want } => {
                 write!(
                     f,
-                    "the row was written, but the invalidation is less durable than {want:?}: {got:?}"
+                    "the row was written, but the invalidation is less durable than requested: wanted {want:?}, got {got:?}"
                 )
             }
             Self::NotInvalidated { error, queued: true } => {

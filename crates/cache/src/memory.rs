@@ -421,7 +421,9 @@ where
             return Ok(());
         }
 
-        let message = format!("a value weighs {weight}, which exceeds the maximum total weight");
+        let message = format!(
+            "cannot cache the value: it weighs {weight}, which exceeds the maximum total weight (max_weight)"
+        );
         Err(Error::new(ErrorKind::Invalid, BACKEND, op, message))
     }
 

@@ -304,7 +304,7 @@ END $changes$;
 
         let Some(row) = rows.first() else {
             let message = format!(
-                "no row was written to {}: the key does not fit its column, or a trigger skipped it",
+                "no row was written to {}: the key does not fit its column, or a trigger skipped the write",
                 self.name
             );
             return Err(invalid("store", message).into());
@@ -443,7 +443,7 @@ fn to_version(number: i64) -> Result<Version> {
             ErrorKind::Corrupt,
             BACKEND,
             "load",
-            format!("{number} is not a valid version"),
+            format!("the row_version {number} is not a valid version: it must be from 0 to 2^53 - 1"),
         )
     })
 }

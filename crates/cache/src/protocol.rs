@@ -84,13 +84,13 @@ impl fmt::Display for StaleRisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Protocol(protocol) => {
-                write!(f, "{protocol} lets a load that races with a write cache the old row")
+                write!(f, "with the {protocol} protocol, a load that races with a write can cache the old row")
             }
             Self::ReplicaLag => f.write_str(
-                "loads may read from a replica that lags, and can cache an old row once the record of the write is evicted or expires",
+                "loads may read from a replica that lags, and can cache an old row once the cache's record of the last write is evicted or expires",
             ),
             Self::Failover => f.write_str(
-                "no replica was waited for, so a failover may bring back an invalidated entry",
+                "invalidations do not wait for a replica, so a failover may bring back an invalidated entry",
             ),
         }
     }

@@ -620,7 +620,7 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
         match self.run(Script::Release, &self.prefix, unused_token).await {
             Err(error) if error.retry() == Retry::Never => {
                 let prefix = self.prefix.escape_ascii();
-                let message = format!("the keys {prefix}* cannot be used: {error}");
+                let message = format!("cannot access this cache's Redis keys {prefix}*: {error}");
                 Err(Error::new(error.kind(), error.backend(), "health", message).with_source(error))
             }
             reply => reply.map(|_| ()),

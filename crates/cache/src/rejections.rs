@@ -94,7 +94,7 @@ impl Rejections {
 
         #[cfg(feature = "tracing")]
         if recent_log.is_none() {
-            tracing::warn!(cache = &*self.cache_name, %error, "a row cannot be cached, so each read loads it");
+            tracing::warn!(cache = &*self.cache_name, %error, "a row cannot be cached, so each read loads it from the database");
         }
     }
 
@@ -128,7 +128,8 @@ impl Rejections {
         }
 
         let Rejection { error, streak, .. } = last;
-        let message = format!("{streak} values were not cached, with no hit in between: {error}");
+        let message =
+            format!("caching is failing: {streak} values were not cached, with no hit in between: {error}");
         Err(Error::new(error.kind(), error.backend(), "health", message))
     }
 }

@@ -213,12 +213,12 @@ fn encode_key<K: Key>(key: &K, op: &'static str) -> Result<Vec<u8>> {
             ErrorKind::Invalid,
             BACKEND,
             op,
-            "a key cannot be empty",
+            "a key must not be empty",
         )),
         // ScyllaDB takes only 65,533 bytes, but Cassandra takes them all, so the server decides.
         1..65_536 => Ok(bytes),
         _ => {
-            let message = "a key cannot have more than 65,535 bytes";
+            let message = "a key must be at most 65,535 bytes long";
             Err(Error::new(ErrorKind::Invalid, BACKEND, op, message))
         }
     }

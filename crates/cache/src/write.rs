@@ -193,7 +193,7 @@ impl<K: Key, V, S, T> Inner<K, V, S, T> {
         self.counters.invalidations_dropped.increment();
         #[cfg(feature = "tracing")]
         tracing::error!(
-            cache = &*self.name, %reason, "an invalidation is lost: other processes may read an old entry until it expires"
+            cache = &*self.name, %reason, "an invalidation is lost and will not be retried: other processes may read the old entry until it expires"
         );
         #[cfg(not(feature = "tracing"))]
         let _ = (&self.name, reason);

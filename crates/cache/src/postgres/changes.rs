@@ -133,7 +133,7 @@ where
                     return Err(error);
                 }
                 Err(error) => {
-                    self.warn("cannot follow changes, retrying", &error);
+                    self.warn("cannot follow changes to the table, retrying", &error);
                     sleep(backoff.pause()).await;
                 }
             }
@@ -230,7 +230,10 @@ where
                 return Ok(None);
             }
 
-            let text = format!("{:?} is not a valid key of the cache", change.key);
+            let text = format!(
+                "the changed row's key {:?} is not a valid key of the cache: it cannot be parsed as the key type",
+                change.key
+            );
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, OP, text));
         };
 
@@ -271,7 +274,7 @@ where
             match source.trim(below).await {
                 Ok(0) => {}
                 Ok(_) => progress.trim_below = Some(below),
-                Err(error) => self.warn("cannot delete old changes", &error),
+                Err(error) => self.warn("cannot delete old changes from the change log", &error),
             }
         }
 
@@ -402,7 +405,7 @@ impl<K, V> PostgresSource<K, V> {
     fn check_triggers(&self, triggers: &Triggers) -> Result<()> {
         if triggers.has_children {
             let text = format!(
-                "writes to tables that inherit from {} cannot be followed; use PARTITION BY, or a cache for each of them",
+                "follow_changes cannot detect writes to tables that inherit from {}; use PARTITION BY instead of INHERITS, or a separate cache for each child table",
                 self.name
             );
             return Err(Error::new(ErrorKind::Config, BACKEND, OP, text));
@@ -417,7 +420,10 @@ impl<K, V> PostgresSource<K, V> {
     fn missing_trigger(&self, event: &str) -> Error {
         let remedy = Self::changes(&self.table.function_schema, &self.name, &self.table.key);
         let remedy = remedy.lines().map(str::trim).collect::<Vec<_>>().join(" ");
-        let text = format!("no trigger records {event} in {}; run: {remedy}", self.name);
+        let text = format!(
+            "no trigger records {event} in {}, but follow_changes needs one; run: {remedy}",
+            self.name
+        );
         Error::new(ErrorKind::Config, BACKEND, OP, text)
     }
 

@@ -163,14 +163,14 @@ impl Table {
         let columns = read_columns(postgres, oid).await?;
         let Some(key_column) = columns.get(key).filter(|column| column.set_by != SetBy::Database) else {
             return Err(config_error(format!(
-                "{name} has no column {key} that can be written"
+                "invalid key column: {name} has no column {key} that can be written"
             )));
         };
 
         if is_table && key_column.uniqueness == Uniqueness::NotUnique {
             let remedy = format!("CREATE UNIQUE INDEX ON {name} ({})", quote(key));
             return Err(config_error(format!(
-                "{key} alone is not unique in {name}; choose another key, or run: {remedy}"
+                "the key column {key} alone is not unique in {name}; choose another key, or run: {remedy}"
             )));
         }
 
@@ -419,7 +419,7 @@ fn check_versions(
             add_version_column(table)
         ),
         (_, Some(table)) => format!(
-            "no trigger of the cache sets {VERSION_COLUMN} in {table}; if another program uses this column, rename it, otherwise run: {trigger}"
+            "no trigger sets {VERSION_COLUMN} in {table} for the cache; if another program uses this column, rename it, otherwise run: {trigger}"
         ),
         (Some(column), None) if column.base_type != "bigint" => {
             format!(

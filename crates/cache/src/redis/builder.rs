@@ -226,7 +226,7 @@ backends::impl_debug!(<C> RedisBuilder { publishes, max_value, ack_timeout, is_f
 /// Returns the error for a store whose servers were not probed.
 #[cold]
 pub(super) fn fsync_unverified(backend: &'static str) -> Error {
-    let message = "Ack::Fsync needs servers that are verified to wait for their disks: build the store with \
+    let message = "Ack::Fsync requires a check that the servers sync writes to disk: build the store with \
                    RedisBuilder::build_with_fsync";
     Error::new(ErrorKind::Unsupported, backend, "invalidate", message)
 }

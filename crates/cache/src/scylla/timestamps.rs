@@ -103,7 +103,7 @@ impl Timestamps {
                     ErrorKind::Invalid,
                     BACKEND,
                     "store",
-                    "the clock's timestamp exceeds Version::MAX",
+                    "cannot generate a write timestamp: the clock's timestamp exceeds Version::MAX",
                 )
             })?;
 

@@ -435,7 +435,7 @@ impl<K: Sync, V: Sync> Source<K, V> for NoSource {
             ErrorKind::Unsupported,
             "source",
             "load",
-            "this cache has no source",
+            "cannot load the row: this cache has no source",
         ))
     }
 
