@@ -49,7 +49,7 @@ macro_rules! declare_any_filter {
                         // The kind is unknown or missing. Damage is reported in preference to a kind of a
                         // newer release.
                         Header::decode(bytes, hasher)?;
-                        let message = "this version does not support the kind of the stored filter";
+                        let message = "the stored filter is of a kind that this version of the crate does not support";
                         Err(Error::new(ErrorKind::Unsupported, "memory", "decode", message))
                     }
                 }

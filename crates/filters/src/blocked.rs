@@ -220,7 +220,8 @@ impl Merge for Blocked {
     fn merge(&self, other: &Self) -> Result<()> {
         if (self.blocks(), self.positions) != (other.blocks(), other.positions) {
             return Err(invalid(
-                "filters of different size or positions cannot be merged".to_owned(),
+                "the filters cannot be merged: they differ in size or in the number of positions per key"
+                    .to_owned(),
             ));
         }
 

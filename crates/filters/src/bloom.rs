@@ -309,7 +309,8 @@ impl Merge for Bloom {
     fn merge(&self, other: &Self) -> Result<()> {
         if (self.words.len(), self.positions) != (other.words.len(), other.positions) {
             return Err(invalid(
-                "filters of different size or positions cannot be merged".to_owned(),
+                "the filters cannot be merged: they differ in size or in the number of positions per key"
+                    .to_owned(),
             ));
         }
 

@@ -195,7 +195,10 @@ impl FromStr for Kind {
         }
 
         let names: Vec<_> = Self::all().iter().map(|kind| kind.as_str()).collect();
-        let message = format!("unknown kind {name:?}: the kinds are {}", names.join(", "));
+        let message = format!(
+            "unknown filter kind {name:?}: expected one of {}",
+            names.join(", ")
+        );
         Err(Error::new(ErrorKind::Invalid, "filters", "parse", message))
     }
 }

@@ -120,7 +120,7 @@ impl Header {
 
         if header_bytes[4] != VERSION {
             let message = format!(
-                "unsupported format {} (this version reads {VERSION})",
+                "unsupported format {} (this version of the crate reads format {VERSION})",
                 header_bytes[4]
             );
             return Err(Error::new(ErrorKind::Unsupported, "memory", "decode", message));
@@ -137,7 +137,9 @@ impl Header {
         }
 
         if stored_checksum != checksum(bytes) {
-            return Err(corrupt("the checksum is wrong".to_owned()));
+            return Err(corrupt(
+                "the stored filter is corrupt: the checksum is wrong".to_owned(),
+            ));
         }
 
         let header = Self {
@@ -173,7 +175,7 @@ impl Header {
 
         if expected_len != Some(table.len() as u64) || table.is_empty() {
             return Err(corrupt(format!(
-                "a table of {} bytes does not match the size in its header",
+                "the filter's table has {} bytes, which does not match the size in its header",
                 table.len()
             )));
         }
@@ -191,7 +193,9 @@ impl Header {
     pub(crate) fn positions(&self) -> Result<u32> {
         match u32::from(self.positions) {
             positions @ 1..=MAX_POSITIONS => Ok(positions),
-            other => Err(corrupt(format!("{other} positions"))),
+            other => Err(corrupt(format!(
+                "the header has an invalid number of positions per key: {other}"
+            ))),
         }
     }
 }

@@ -85,7 +85,7 @@ impl<F: Merge, H: KeyHasher> Keyed<F, H> {
     /// number of positions. In that case, nothing is changed.
     pub fn merge(&self, other: &Self) -> Result<()> {
         if fingerprint(&self.hasher) != fingerprint(&other.hasher) {
-            let message = "filters with different hashers or different seeds cannot be merged";
+            let message = "the filters cannot be merged: they have different hashers or different seeds";
             return Err(Error::new(ErrorKind::Invalid, "memory", "merge", message));
         }
         self.filter.merge(&other.filter)

@@ -233,7 +233,7 @@ impl LocalBuilder {
                 ErrorKind::Config,
                 BACKEND,
                 "build",
-                "the capacity for late keys must be at least 1",
+                "late_keys must be at least 1",
             ));
         }
 
@@ -583,7 +583,7 @@ impl RunningRebuild {
                 ErrorKind::Conflict,
                 BACKEND,
                 "rebuild",
-                "another rebuild is running",
+                "cannot start a rebuild: another rebuild is running",
             ));
         }
 

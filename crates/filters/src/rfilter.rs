@@ -147,7 +147,7 @@ impl RFilter {
         let words = header.read_words(Kind::RFilter, table)?;
         let dimensions = Dimensions::exactly(header.size).ok_or_else(|| {
             format::corrupt(format!(
-                "the table size of {} words is not a product of two primes",
+                "the stored filter is corrupt: the table size of {} words is not a product of two primes",
                 header.size
             ))
         })?;
@@ -236,7 +236,9 @@ impl Insert for RFilter {
 impl Merge for RFilter {
     fn merge(&self, other: &Self) -> Result<()> {
         if self.dimensions != other.dimensions {
-            return Err(invalid("filters of different size cannot be merged".to_owned()));
+            return Err(invalid(
+                "the filters cannot be merged: they differ in size".to_owned(),
+            ));
         }
 
         let mut new_keys = 0;

@@ -383,7 +383,7 @@ fn result_bits(plan: Plan) -> Result<u32> {
         Ok(bits as u32)
     } else {
         Err(invalid(format!(
-            "a Ribbon filter supports 1 to {MAX_BITS} result bits per key, but the plan works out to {bits}"
+            "a Ribbon filter supports 1 to {MAX_BITS} result bits per key, but the plan works out to {bits}; change the plan's rate or bits per key"
         )))
     }
 }

@@ -61,7 +61,7 @@ impl Plan {
 
         match self.rate() {
             Some(target_rate) if fixed_rate > target_rate * TOLERANCE => Err(invalid(format!(
-                "a {kind} filter cannot have a rate of {target_rate:e}: it always has {fixed_rate:.1e}"
+                "a {kind} filter cannot have a rate of {target_rate:e}: its false-positive rate is fixed at {fixed_rate:.1e}"
             ))),
             _ => Ok(()),
         }

@@ -111,7 +111,10 @@ impl Split {
         let (header, table) = Header::decode(bytes, hasher)?;
         let lines = Lines::decode(&header, Kind::Split, table)?;
         if header.positions != LANES as u16 {
-            return Err(crate::format::corrupt(format!("{} positions", header.positions)));
+            return Err(crate::format::corrupt(format!(
+                "the header has an invalid number of positions per key: {}",
+                header.positions
+            )));
         }
         Ok(Self::from_lines(lines, header.planned, header.len))
     }
@@ -199,7 +202,9 @@ impl Insert for Split {
 impl Merge for Split {
     fn merge(&self, other: &Self) -> Result<()> {
         if self.blocks() != other.blocks() {
-            return Err(invalid("filters of different size cannot be merged".to_owned()));
+            return Err(invalid(
+                "the filters cannot be merged: they differ in size".to_owned(),
+            ));
         }
 
         let estimate = self.lines.merge(&other.lines, LANES as f64);

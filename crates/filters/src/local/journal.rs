@@ -213,7 +213,7 @@ impl Journal {
     fn check_intact(&self) -> io::Result<()> {
         if self.is_broken {
             return Err(io::Error::other(
-                "an earlier write failed, and could not be undone",
+                "the filter's journal is unusable: an earlier write failed, and could not be undone",
             ));
         }
         Ok(())

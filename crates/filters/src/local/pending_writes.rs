@@ -93,7 +93,7 @@ impl PendingWrites {
         // `Overloaded` would invite retries that can never succeed.
         if hashes.len() > self.max_keys {
             let message = format!(
-                "{} keys exceed the max_unsettled of {}; announce them in parts",
+                "cannot announce {} keys in one call: they exceed the max_unsettled of {}; announce them in smaller batches",
                 hashes.len(),
                 self.max_keys
             );

@@ -69,7 +69,8 @@ impl HostedBloom {
             }
         }
 
-        let message = "the filter is rebuilt too often: leave more time between rebuilds";
+        let message =
+            "cannot add the keys, because the filter is rebuilt too often: leave more time between rebuilds";
         Err(Error::new(
             ErrorKind::Conflict,
             self.redis.backend(),
@@ -114,7 +115,7 @@ impl HostedBloom {
         }
 
         let message = format!(
-            "{largest} keys of one segment exceed its share of max_unsettled, {capacity}; announce them in parts"
+            "cannot announce {largest} keys to one segment in one call: they exceed its share of max_unsettled, {capacity} keys; announce them in smaller batches"
         );
         Err(Error::new(
             ErrorKind::Invalid,
@@ -390,8 +391,9 @@ fn missing_ack(ack: Ack, acknowledged: &Acknowledged) -> Option<String> {
         ));
     };
 
-    let mut message =
-        format!("too few acknowledgements: the keys are on the disks of {replicas} of {required} replicas");
+    let mut message = format!(
+        "too few acknowledgements: the keys are on disk on {replicas} of {required} required replicas"
+    );
     if local && !fsynced {
         message.push_str(", and not on the primary's disk");
     }

@@ -189,7 +189,9 @@ impl HostedBuilder {
         }
 
         if self.prefix.contains(['{', '}']) {
-            return invalid("braces in the prefix would put all segments into one slot");
+            return invalid(
+                "the prefix must not contain braces, because they would put all segments into one cluster slot",
+            );
         }
 
         if !(1..=MAX_SEGMENTS).contains(&self.segments) {
@@ -265,7 +267,7 @@ fn positive_millis(duration: Duration) -> Option<u32> {
 /// Returns the error for a filter whose servers were not probed.
 #[cold]
 pub(super) fn fsync_unverified(backend: &'static str) -> Error {
-    let message = "Ack::Fsync needs servers that were verified to wait for their disks: build the filter with \
+    let message = "Ack::Fsync requires a check that the servers sync writes to disk: build the filter with \
                    HostedBuilder::build_with_fsync";
     Error::new(ErrorKind::Unsupported, backend, "build", message)
 }

@@ -187,7 +187,9 @@ impl Head {
         match bytes {
             [MAGIC, VERSION, ..] if bytes.len() == HEAD_LEN => {}
             [MAGIC, version, ..] if *version > VERSION => {
-                let message = format!("unsupported format {version} (this version reads {VERSION})");
+                let message = format!(
+                    "unsupported format {version} (this version of the crate reads format {VERSION})"
+                );
                 return error(ErrorKind::Unsupported, message);
             }
             _ => {
@@ -213,7 +215,7 @@ impl Head {
 
         if stored != settings {
             let message = format!(
-                "the filter was built with {} segments and in_doubt of {} ms, not {} and {}",
+                "the filter was built with {} segments and in_doubt of {} ms, but this handle is configured with {} segments and {} ms",
                 stored.segments, stored.in_doubt_ms, settings.segments, settings.in_doubt_ms
             );
             return error(ErrorKind::Config, message);

@@ -66,7 +66,7 @@ impl HostedBloom {
         // The connection is not needed yet. Asking for it makes a closed handle fail before anything starts.
         self.redis.connection()?;
         if self.is_rebuilding.swap(true, Ordering::AcqRel) {
-            return Err(self.conflict("another rebuild is running".to_owned()));
+            return Err(self.conflict("cannot start a rebuild: another rebuild is running".to_owned()));
         }
 
         // The flag excludes other rebuilds of this handle, and the lock on the server those of other handles.
@@ -98,7 +98,7 @@ impl HostedBloom {
             self.random_token(),
         ) else {
             let message = format!(
-                "{total_bits} bits in {} segments: each would exceed the server's string limit of 512 MiB",
+                "a filter of {total_bits} bits is too large for {} segments: each would exceed the server's string limit of 512 MiB",
                 self.settings.segments
             );
             return Err(Error::new(ErrorKind::Invalid, self.redis.backend(), OP, message));
@@ -226,7 +226,9 @@ impl HostedBloom {
             }
         }
 
-        Err(self.conflict("the filter's metadata keeps changing while it is read".to_owned()))
+        Err(self.conflict(
+            "cannot start the rebuild: the filter's metadata keeps changing while it is read".to_owned(),
+        ))
     }
 
     /// Appends the keys and arguments of `open.lua`.
@@ -386,7 +388,10 @@ impl HostedBloom {
     }
 
     fn taken_over(&self) -> Error {
-        self.conflict("another rebuild took over, or a server has lost this rebuild's data".to_owned())
+        self.conflict(
+            "the rebuild was aborted: another rebuild took over, or a server has lost this rebuild's data"
+                .to_owned(),
+        )
     }
 
     fn conflict(&self, message: String) -> Error {
