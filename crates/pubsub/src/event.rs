@@ -26,10 +26,11 @@ use crate::Message;
 pub enum Event {
     /// A message whose topic matches the pattern.
     Message(Message),
-    /// Exactly this many matching messages are missing here, because the subscriber read more slowly than
-    /// they arrived.
+    /// Exactly this many messages were lost at this point in the subscription, because they arrived faster than the
+    /// subscriber read them.
     Lagged(u64),
-    /// An unknown number of messages may be missing here. The subscription continues with later messages.
+    /// An unknown number of messages may have been lost at this point in the subscription. The subscription continues
+    /// with later messages.
     Gap(Cause),
     /// The subscription is closed. This is the last event.
     Closed,
@@ -50,7 +51,8 @@ pub enum Cause {
     Overrun,
     /// The messages to replay are no longer stored.
     Expired,
-    /// The bus received data that is not a message, or a message in the format of a newer version.
+    /// The bus received data that it cannot decode, such as a message in the format of a newer version of this crate.
+    /// On Kafka, this also covers other persistent errors in reading a topic.
     Unreadable,
     /// This process is not authorized to read the topic. Messages start to arrive once access is granted.
     Forbidden,

@@ -68,8 +68,8 @@ pub struct Origin {
 
 /// Receives acknowledgements for messages. A backend that stores messages implements this.
 pub trait Acknowledge: fmt::Debug + Send + Sync {
-    /// Called before a subscriber receives the message at this position. Returns `false` if the message no longer
-    /// belongs to this process, in which case it is not delivered.
+    /// Called just before the message at `position` is delivered to a subscriber. Return `false` to skip the message,
+    /// for example because its partition has been reassigned to another process.
     #[doc(alias = "claim")]
     fn take(&self, position: u64) -> bool {
         let _ = position;
@@ -80,12 +80,12 @@ pub trait Acknowledge: fmt::Debug + Send + Sync {
     fn acknowledge(&self, position: u64);
 }
 
-/// The position of a message in a backend that stores messages.
+/// Holds a message's position in a backend that stores messages, and the callback that acknowledges the message.
 #[derive(Clone, Debug)]
 pub struct Receipt {
-    /// Receives the acknowledgement, if the backend needs one.
+    /// The callback to notify when the message is acknowledged, or `None` if the backend needs no acknowledgement.
     pub log: Option<Arc<dyn Acknowledge>>,
-    /// The position of the message, such as an offset, numbered by the backend.
+    /// The position that the backend has assigned to the message, such as a Kafka offset.
     #[doc(alias = "position", alias = "offset")]
     pub place: u64,
 }
@@ -110,13 +110,15 @@ impl Message {
     }
 
     /// Sets the key, which says what the message is about, such as an order id. Messages with the same key keep their
-    /// order on partitioned backends, and replace each other under [`Overflow::Conflate`](crate::Overflow::Conflate).
+    /// order on partitioned backends. With [`Overflow::Conflate`](crate::Overflow::Conflate), a new message replaces
+    /// the queued one that has the same key.
     #[must_use]
     pub fn with_key(self, key: impl Into<Bytes>) -> Self {
         self.modify(|body| body.attributes_mut().key = Some(key.into()))
     }
 
-    /// Sets an id, which receivers can use to detect duplicates. The default id is its [`Origin`].
+    /// Sets an id, which receivers can use to detect duplicates. By default, the id is the message's [`Origin`] (its
+    /// publisher and sequence number).
     #[must_use]
     pub fn with_id(self, id: impl Into<String>) -> Self {
         self.modify(|body| body.attributes_mut().id = Some(Bytes::from(id.into())))
@@ -283,7 +285,7 @@ impl MessageBuilder {
         self
     }
 
-    /// Sets an explicit id. With `None`, the origin serves as the id.
+    /// Sets an explicit id. With `None`, the id is the message's [`Origin`] (its publisher and sequence number).
     #[must_use]
     pub fn id(mut self, id: Option<Bytes>) -> Self {
         if id.is_some() {
@@ -333,7 +335,8 @@ impl fmt::Debug for Message {
     }
 }
 
-/// Stamps each message with the handle's random id and a sequence number that starts at 1.
+/// Assigns an [`Origin`] to each message that a bus handle publishes. The origin consists of a random publisher id
+/// and a sequence number that starts at 1.
 #[derive(Debug)]
 pub struct Publisher {
     id: u64,
@@ -341,8 +344,8 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// Gives the message this publisher's id and the next sequence number. A forwarded message keeps its existing
-    /// origin.
+    /// Sets the message's [`Origin`] to this publisher's id and the next sequence number. A message that has been
+    /// published before, such as one that you forward, keeps its origin.
     #[must_use]
     #[inline]
     pub fn stamp(&self, message: Message) -> Message {

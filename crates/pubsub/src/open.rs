@@ -23,12 +23,12 @@ use crate::{DynBus, Memory};
 /// ```
 pub type SharedBus = Arc<dyn DynBus>;
 
-/// Opens the bus `name` on `backend`, which can be Redis, Kafka or memory. A directory cannot carry messages, so a
-/// disk backend gives you an in-memory bus, which is not shared between processes.
+/// Opens the bus `name` on `backend`, which can be Redis, Kafka or memory. There is no on-disk bus, so a disk backend
+/// gives you an in-memory bus, which is not shared between processes.
 ///
-/// Buses with different names, or on different Redis databases, never receive each other's messages. You get the
-/// same bus as from `RedisBus::with_prefix(redis, "name:")` or `KafkaBus::builder().prefix("name.")`. If the
-/// backend does not allow the name, a [substitute](Name::or_substitute) is derived from it.
+/// Buses with different names, or on different Redis databases, never receive each other's messages. You get the same
+/// bus as from `RedisBus::with_prefix(redis, "name:")` or `KafkaBus::builder().prefix("name.")`. If `name` is not
+/// allowed on the backend, the bus uses a [substitute name](Name::or_substitute) that is derived from it.
 ///
 /// ```
 /// use pubsub::{Backend, Bus, Event, Message, Options, SharedBus};
@@ -48,10 +48,10 @@ pub type SharedBus = Arc<dyn DynBus>;
 ///
 /// # Errors
 ///
-/// [`Unsupported`](crate::ErrorKind::Unsupported) if `backend` has no storage that can carry messages, or this
-/// crate's feature for that storage is disabled. [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid
-/// [`Name`]. [`Config`](crate::ErrorKind::Config) for a Redis database above 30, because its messages cannot be kept
-/// apart from other databases.
+/// [`Unsupported`](crate::ErrorKind::Unsupported) if `backend` has no storage that supports pub/sub, or this crate's
+/// feature for that storage is disabled. [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid [`Name`].
+/// [`Config`](crate::ErrorKind::Config) for a Redis database above 30, because its messages cannot be kept apart from
+/// other databases.
 ///
 /// # Cancel safety
 ///

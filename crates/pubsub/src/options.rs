@@ -36,7 +36,7 @@ pub struct Options {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Overflow {
-    /// The publisher waits for capacity.
+    /// The publisher waits until the subscription's queue has room.
     Block,
     /// The oldest queued message is dropped.
     #[default]
@@ -47,7 +47,7 @@ pub enum Overflow {
     /// key. Each key takes one slot in the queue. If the queue is full, a message with a new key evicts the oldest
     /// message.
     Conflate,
-    /// The subscription is closed. You can still read the messages that are already queued.
+    /// The subscription is closed when its queue overflows. You can still read the messages that are already queued.
     Disconnect,
 }
 
@@ -106,15 +106,15 @@ impl Options {
         }
     }
 
-    /// Sets how many messages may be queued. The default is 1,024. A subscription that you are reading also takes up
-    /// to 32 messages at a time out of its queue, and those do not count.
+    /// Sets how many messages may be queued. The default is 1,024. While you read a subscription, it buffers up to 32
+    /// more messages in addition to this capacity.
     #[must_use]
     pub fn capacity(self, capacity: usize) -> Self {
         Self { capacity, ..self }
     }
 
-    /// Sets what happens when the queue is full. By default the oldest message is dropped, except on a backend that
-    /// stores messages, such as Kafka, which keeps them until the queue has capacity.
+    /// Sets what happens when the queue is full. By default, the oldest queued message is dropped. On a backend that
+    /// stores messages, such as Kafka, the default is to leave new messages on the backend until the queue has room.
     #[must_use]
     pub fn overflow(self, overflow: Overflow) -> Self {
         Self {
@@ -123,8 +123,9 @@ impl Options {
         }
     }
 
-    /// Joins a group. Each message goes to one of the subscriptions with the same group and pattern. The first
-    /// subscription to join sets the group's capacity and overflow policy.
+    /// Joins a group, whose subscriptions divide the messages among themselves. Each message goes to only one of the
+    /// subscriptions that have the same group name and pattern. The first subscription to join sets the group's
+    /// capacity and overflow policy.
     #[must_use]
     pub fn group(self, name: impl Into<Arc<str>>) -> Self {
         Self {

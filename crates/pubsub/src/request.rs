@@ -76,10 +76,11 @@ pub fn reply(request: &Message, payload: impl Into<Bytes>) -> Option<Message> {
 }
 
 impl<B: Bus> Requester<B> {
-    /// Creates a requester with a unique inbox. Needs a Tokio runtime with time enabled.
+    /// Creates a requester with a unique inbox, which is the topic prefix under which its replies arrive. Needs a
+    /// Tokio runtime with time enabled.
     ///
     /// On Kafka, the inbox is a Kafka topic that is not deleted when the requester is dropped. Use
-    /// [`with_inbox`](Self::with_inbox) to let several requesters share one.
+    /// [`with_inbox`](Self::with_inbox) to let several requesters share one inbox.
     ///
     /// # Errors
     ///

@@ -23,15 +23,16 @@ const COPY_TIME_PER_PATTERN: Duration = Duration::from_nanos(100);
 /// The last version that was given out. All [`Routes`] share the counter, so no two have the same version.
 static LAST_VERSION: AtomicU64 = AtomicU64::new(0);
 
-/// A [`Trie`] that many threads can match against without a lock while it changes.
+/// A concurrent [`Trie`]: many threads can match topics without a lock, even while patterns are inserted or removed.
 ///
-/// There are two copies. Threads read one, while a change is applied to the other; then the copies are
-/// swapped and the change is applied to the first as well. A change therefore costs twice as much as on a
-/// single trie, however many patterns there are. It waits for matches that began before the previous change.
-/// If such a match takes long, the change copies all patterns instead, once for each such match.
+/// It keeps two copies of the trie. Readers use the active copy, while a change is applied to the standby copy. Then
+/// the copies are swapped, and the change is applied to the other one too. A change therefore costs twice as much as
+/// on a single trie, regardless of the number of patterns. If a reader is still using the standby copy, the change
+/// waits briefly for that reader, and then clones the whole trie instead. A slow reader causes at most one such
+/// clone.
 ///
-/// When a call has returned, every match that begins afterwards sees its change. A match sees all patterns as
-/// they were when it began. Its callback may change them.
+/// Each call to [`for_each`](Self::for_each) sees a snapshot of the patterns, which includes every `insert` and
+/// `remove` that returned before the call. The callback of `for_each` may insert and remove patterns.
 ///
 /// ```
 /// let routes = pubsub::Routes::new();
@@ -94,7 +95,7 @@ impl<T> Routes<T> {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Returns the number of values. Values of equal patterns count separately.
+    /// Returns the number of values. If a pattern has several values, each of them is counted.
     #[must_use]
     pub fn len(&self) -> usize {
         self.current.load().len()
@@ -108,7 +109,7 @@ impl<T> Routes<T> {
 }
 
 impl<T: Clone + PartialEq> Routes<T> {
-    /// Adds `value` to `pattern`, even if the pattern already has an equal one.
+    /// Inserts `value` under `pattern`, even if the pattern already has an equal value.
     pub fn insert(&self, pattern: &Pattern, value: T) {
         self.apply_to_both(Change {
             pattern: pattern.clone(),
@@ -117,10 +118,10 @@ impl<T: Clone + PartialEq> Routes<T> {
         });
     }
 
-    /// Removes one value that equals `value` from `pattern`. Returns whether there was one.
+    /// Removes one occurrence of `value` from the values stored under `pattern`. Returns whether it was found.
     ///
-    /// The value is dropped immediately, unless a running match is still using it. In that case, the next change
-    /// drops it.
+    /// The value is dropped immediately, unless a running [`for_each`](Self::for_each) call is still using it. In
+    /// that case, the next `insert` or `remove` drops it.
     pub fn remove(&self, pattern: &Pattern, value: &T) -> bool {
         self.apply_to_both(Change {
             pattern: pattern.clone(),

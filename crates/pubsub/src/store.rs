@@ -93,7 +93,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Returns an error if pending work could not be finished within the drain deadline.
+        /// Returns an error if pending work, such as sending buffered messages or committing offsets, could not be
+        /// finished in time. For the time limit on Kafka, see `KafkaBuilder::drain`.
         fn close(&self) -> impl Future<Output = Result<()>> + Send;
     }
 }

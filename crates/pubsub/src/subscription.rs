@@ -20,7 +20,8 @@ use crate::{
     telemetry,
 };
 
-/// Receives the messages that match a pattern, and reports any losses between them. Drop it to unsubscribe.
+/// Receives the messages that match a pattern, and reports where messages were lost. Drop the subscription to
+/// unsubscribe.
 ///
 /// ```
 /// # let runtime = tokio::runtime::Builder::new_current_thread().build()?;
@@ -66,7 +67,8 @@ pub struct Subscription {
 pub struct Stats {
     /// The number of messages received.
     pub delivered: u64,
-    /// The number of messages reported as [`Lagged`](Event::Lagged).
+    /// The number of messages that were lost because the subscriber was too slow. This is the sum of all
+    /// [`Lagged`](Event::Lagged) events.
     pub lost: u64,
     /// The number of [`Gap`](Event::Gap) events. Each one stands for an unknown number of lost messages.
     pub gaps: u64,
@@ -79,7 +81,7 @@ pub trait SubscriptionHook: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Called when the subscriber has moved past the message at `position`, by asking for the next event.
+    /// Called when the subscriber asks for the next event, which acknowledges the message at `position`.
     #[doc(alias = "advance")]
     fn pass(&mut self, position: u64) {
         let _ = position;

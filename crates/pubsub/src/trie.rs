@@ -77,7 +77,7 @@ impl<T> Trie<T> {
         }
     }
 
-    /// Returns the number of values. Values of equal patterns count separately.
+    /// Returns the number of values. If a pattern has several values, each of them is counted.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.len
@@ -112,9 +112,9 @@ impl<T> Trie<T> {
         }
     }
 
-    /// Removes one value that equals `value` from `pattern`. Returns whether there was one.
+    /// Removes one occurrence of `value` from the values stored under `pattern`. Returns whether it was found.
     ///
-    /// This compares the values of the pattern one by one.
+    /// This takes linear time in the number of values under `pattern`.
     pub fn remove(&mut self, pattern: &Pattern, value: &T) -> bool
     where
         T: PartialEq,

@@ -99,8 +99,8 @@ impl Default for KafkaBuilder {
 }
 
 impl KafkaBuilder {
-    /// Sets the prefix of the names of all Kafka topics and consumer groups. Without a prefix, the bus can
-    /// read every Kafka topic except Kafka's internal ones.
+    /// Sets a prefix for the names of the Kafka topics and consumer groups that this bus uses. Without a prefix, the
+    /// bus can read every Kafka topic except Kafka's internal ones.
     pub fn prefix(self, prefix: impl Into<String>) -> Self {
         Self {
             prefix: prefix.into(),
@@ -152,10 +152,10 @@ impl KafkaBuilder {
     /// Sets how often subscriptions look for new Kafka topics and partitions. The default is 1 s. Topics that this
     /// bus creates are found immediately.
     ///
-    /// Subscriptions query only the Kafka topics that they read or wait for. A pattern that begins with a wildcard
-    /// lists all topics of the brokers each time, so choose a longer interval if there are thousands. A pattern
-    /// with a wildcard after its first token lists all topics only every tenth time, to find other producers'
-    /// topics that have dots in their names.
+    /// Normally, a subscription queries only the Kafka topics that its pattern names. If the pattern begins with a
+    /// wildcard, the subscription has to list all Kafka topics at every interval, so choose a longer interval if
+    /// there are thousands. If the wildcard comes later, as in `orders.*`, it lists them at every tenth interval.
+    /// This finds Kafka topics such as `orders.eu`, which other producers may have created.
     pub fn discovery(self, interval: Duration) -> Self {
         Self {
             discovery: interval.max(Duration::from_millis(10)),
@@ -166,7 +166,8 @@ impl KafkaBuilder {
     /// Sets how long the subscribers of a group may take to acknowledge their messages when the bus is closed or
     /// another member takes over a partition. The default is 5 s.
     ///
-    /// While the bus closes, they receive queued messages during the first half of this time.
+    /// When the bus is closing, these subscribers keep receiving queued messages for the first half of this time
+    /// only.
     pub fn drain(self, drain: Duration) -> Self {
         Self { drain, ..self }
     }
