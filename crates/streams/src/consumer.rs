@@ -78,12 +78,14 @@ pub struct Stats {
     pub acked: u64,
     /// The number of attempts that were reported with [`Consumer::fail`] or exceeded the ack timeout.
     pub failed: u64,
-    /// The number of acknowledgements that came too late. Their records are redelivered.
+    /// The number of acknowledgements that came after the ack timeout, or after the partition had moved to another
+    /// consumer. These records are redelivered.
     pub late: u64,
     /// The number of records moved to the dead-letter stream.
     pub dead: u64,
-    /// The number of records that another program or Kafka's retention deleted before they were handled. On Redis,
-    /// only records that a consumer of the group had fetched are counted.
+    /// The number of records that were deleted before the group handled them, either by another program or by Kafka's
+    /// retention policy. On Redis, a deleted record is counted only if a consumer of the group had already fetched
+    /// it.
     pub lost: u64,
     /// The number of records discarded by [`drop_key`](crate::drop_key).
     pub dropped: u64,
@@ -205,7 +207,8 @@ impl Consumer {
     }
 
     /// Returns whether you may still start work on a record that you took earlier. If this returns `false`, skip the
-    /// record: it is already finished, or it will be redelivered to this or another consumer.
+    /// record: it has already been acknowledged or reported as failed, or it will be redelivered to this or another
+    /// consumer.
     ///
     /// Returns immediately while the [lease](Options::lease) is valid according to this process's clock. Otherwise it
     /// waits until the backend responds or the consumer closes. Cancel safe.
@@ -353,8 +356,9 @@ impl Consumer {
         is_held
     }
 
-    /// Gives you another [`Options::ack_timeout`] from now to handle a record. Call this periodically from a
-    /// long-running handler. The other records of the same batch do not time out in the meantime.
+    /// Restarts the [`Options::ack_timeout`] of a record, so that you have more time to handle it. Call this
+    /// periodically from a long-running handler. It also restarts the timeout for the other records of the same
+    /// batch.
     ///
     /// Returns `false` if this consumer no longer holds the record.
     pub fn extend(&self, delivery: &Delivery) -> bool {
@@ -445,14 +449,15 @@ impl Consumer {
 
     /// Checks that the consumer is making progress, without calling the backend.
     ///
-    /// The check fails if records are ready and none has succeeded for 30 s, whether your handlers fail, hang or
-    /// are never called. It still passes if a handler is slow but no other record is ready, if records are
-    /// postponed or held back by a [`Shaper`](crate::Shaper), or if only some keys are failing.
+    /// The check fails if records are ready for delivery but none has been handled successfully for 30 s. The cause
+    /// may be that your handlers fail, hang or are never called. A slow handler does not fail the check as long as no
+    /// other record is ready. Neither do [postponed](Self::retry_after) records, records that a
+    /// [`Shaper`](crate::Shaper) is delaying, or failures that affect only some keys.
     ///
     /// # Errors
     ///
-    /// The error message states the cause. [`Stream::health`] also reports the first three of these errors, for the
-    /// consumers that joined through that stream handle.
+    /// The error message states the cause. [`Stream::health`] also reports the first three errors in this table, for
+    /// every consumer that joined through the same stream handle.
     ///
     /// | when | kind |
     /// |---|---|
@@ -478,7 +483,8 @@ impl Consumer {
     /// leaves the group.
     ///
     /// Records that were fetched but not taken return to the group without using an attempt. If a handler is still
-    /// running at the deadline, that counts as neither a failure nor a crash.
+    /// running when the drain time is over, its record is redelivered, and the interrupted attempt counts as neither
+    /// a failure nor a crash.
     ///
     /// # Errors
     ///

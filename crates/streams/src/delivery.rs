@@ -60,9 +60,9 @@ impl Delivery {
     /// Returns the number of this attempt, starting at 1. The count survives restarts.
     ///
     /// If a consumer crashes after fetching the record, that counts as an attempt. A
-    /// [postponed](crate::Consumer::retry_after) attempt does not count. If a [graceful
-    /// shutdown](crate::Consumer::close) has interrupted the handler, the number is at least 2, but further shutdowns
-    /// do not raise it.
+    /// [postponed](crate::Consumer::retry_after) attempt does not count. If a
+    /// [graceful shutdown](crate::Consumer::close) interrupts the first attempt, the next delivery has the number 2.
+    /// A shutdown that interrupts a later attempt does not raise the number.
     #[must_use]
     pub fn attempt(&self) -> u32 {
         self.attempt

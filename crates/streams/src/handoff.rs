@@ -52,7 +52,7 @@ pub trait Target: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     ///
     /// Return an error with [`Retry::Never`] if the target is available but rejects this message. After any other
-    /// error, the target counts as unavailable until it accepts a message with any key.
+    /// error, the handoff treats the target as unavailable until any message is delivered successfully.
     ///
     /// # Cancel safety
     ///
@@ -62,13 +62,14 @@ pub trait Target: fmt::Debug + Send + Sync + 'static {
 
 /// Delivers messages to a target immediately if it is available, and stores them for later if it is not.
 ///
-/// While the target is unavailable, messages are stored as hints on a [`Stream`] and are as durable as its backend.
-/// When the target is back, the hints are replayed, starting with one and speeding up as far as live traffic allows.
-/// A message whose key has hints queues behind them, so the order of each key is kept. Other messages are delivered
-/// immediately.
+/// While the target is unavailable, messages are stored in a [`Stream`], so they are as durable as that stream's
+/// backend. A stored message is called a *hint*. When the target recovers, the hints are replayed. The replay starts
+/// with a single hint, and speeds up as far as it can without crowding out new messages. If hints with the same key
+/// are still stored, a new message is queued behind them, so each key stays in order. Other new messages are
+/// delivered immediately.
 ///
-/// A key whose deliveries keep failing does not hold up other keys. Its first hint is retried at least every 10 s,
-/// until it expires. Up to 8,192 keys can fail in this way at a time.
+/// A key whose deliveries keep failing does not hold up other keys. Its oldest hint is retried at least every 10 s,
+/// until that hint expires. Up to 8,192 keys can fail in this way at a time.
 ///
 /// ```
 /// use streams::{Handoff, Memory, Record, Result, handoff::{Sent, Target}};
@@ -95,12 +96,12 @@ pub struct Handoff<T> {
     consumer: Arc<ConsumerState>,
 }
 
-/// How a message was accepted.
+/// The result of [`Handoff::send`]: whether the message was delivered, or stored for later delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sent {
     /// The target has received the message.
     Delivered,
-    /// The message is stored as a hint, and will be delivered later.
+    /// The message was stored (as a *hint*), and will be delivered later.
     Hinted,
 }
 
@@ -124,15 +125,17 @@ pub struct Stats {
     pub hinted: u64,
     /// The number of hints (stored messages) that were delivered.
     pub replayed: u64,
-    /// The number of hints that were discarded because they expired before they could be delivered.
+    /// The number of hints (stored messages) that were discarded because they expired before they could be delivered.
     pub expired: u64,
-    /// The number of hints that the target rejected permanently.
+    /// The number of hints (stored messages) that the target rejected permanently.
     pub refused: u64,
-    /// The number of messages that could not be stored as hints. [`Handoff::send`] returned an error for each.
+    /// The number of messages that could not be stored for later delivery. [`Handoff::send`] returned an error for
+    /// each.
     pub rejected: u64,
-    /// The number of hints that this handoff stored but the stream lost, for example because a backup was restored.
+    /// The number of messages that this handoff stored for later delivery, but that have disappeared from the stream,
+    /// for example because a backup was restored.
     pub lost: u64,
-    /// The total size in bytes of the hints that are waiting to be delivered.
+    /// The total size in bytes of the hints (stored messages) that are waiting to be delivered.
     pub bytes: u64,
 }
 
@@ -221,29 +224,32 @@ impl Default for HandoffBuilder {
 }
 
 impl HandoffBuilder {
-    /// Sets the maximum total size of the waiting hints in bytes. The default is 1 GiB. Messages beyond that are
-    /// rejected with [`Overloaded`](backends::ErrorKind::Overloaded).
+    /// Sets the maximum total size in bytes of the hints (messages stored for later delivery). The default is 1 GiB.
+    /// A message that would exceed this limit is rejected with [`Overloaded`](backends::ErrorKind::Overloaded).
     pub fn max_bytes(self, bytes: u64) -> Self {
         Self { bytes, ..self }
     }
 
-    /// Sets how old the oldest waiting hint may get before new hints are rejected with
-    /// [`Unavailable`](backends::ErrorKind::Unavailable). The default is 3 h.
+    /// Sets how long the handoff keeps storing new messages while the target is down. The default is 3 h. Once the
+    /// oldest hint (stored message) is older than this, messages that would have to be stored are rejected with
+    /// [`Unavailable`](backends::ErrorKind::Unavailable).
     ///
     /// Each hint stores its creation time, so neither a restart nor a flapping target resets the window.
     pub fn window(self, window: Duration) -> Self {
         Self { window, ..self }
     }
 
-    /// Sets how long a hint remains valid. The default is 24 h.
+    /// Sets how long a hint (a message stored for later delivery) remains valid. Expired hints are discarded. The
+    /// default is 24 h.
     ///
-    /// Expiry is checked at delivery. If the hint was written with a different setting, the shorter one applies.
+    /// Expiry is checked at delivery. If this setting has changed since the hint was stored, the shorter of the two
+    /// durations applies.
     pub fn expiry(self, expiry: Duration) -> Self {
         Self { expiry, ..self }
     }
 
-    /// Sets the clock that measures the age of hints, for [`window`](Self::window) and [`expiry`](Self::expiry). It
-    /// must keep counting across process restarts, as the system clock does.
+    /// Sets the clock that measures the age of hints (stored messages), for [`window`](Self::window) and
+    /// [`expiry`](Self::expiry). It must keep counting across process restarts, as the system clock does.
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {
             clock: Arc::new(clock),
@@ -251,7 +257,8 @@ impl HandoffBuilder {
         }
     }
 
-    /// Starts the handoff, and replays any hints that earlier runs left in `hints`.
+    /// Starts the handoff. It stores messages that it cannot deliver yet in the stream `hints`, and replays any that
+    /// earlier runs left there.
     ///
     /// Use that stream only for this target, and from only one process at a time. Needs a Tokio runtime with time
     /// enabled.
@@ -326,9 +333,9 @@ impl<T: Target> Handoff<T> {
     /// # Errors
     ///
     /// Returns the target's error if it rejects the message. Returns [`Overloaded`](backends::ErrorKind::Overloaded)
-    /// or [`Unavailable`](backends::ErrorKind::Unavailable) if the target is down and no more hints are accepted.
-    /// Errors from the hint stream are passed on. After an [`Ambiguous`](Retry::Ambiguous) error, the message may
-    /// still be delivered.
+    /// or [`Unavailable`](backends::ErrorKind::Unavailable) if the message has to be stored, but that would exceed
+    /// [`HandoffBuilder::max_bytes`] or [`HandoffBuilder::window`]. Errors from the stream that stores the messages
+    /// are passed on. After an [`Ambiguous`](Retry::Ambiguous) error, the message may still be delivered.
     ///
     /// # Cancel safety
     ///
@@ -378,8 +385,8 @@ impl<T: Target> Handoff<T> {
         Err(error)
     }
 
-    /// Checks whether messages get through, without calling the target or the stream. The check passes if one key is
-    /// failing while others are delivered.
+    /// Checks that messages are being delivered, without calling the target or the stream of hints (stored messages).
+    /// A failing key does not fail the check as long as messages with other keys are delivered.
     ///
     /// # Errors
     ///
@@ -416,26 +423,26 @@ impl<T: Target> Handoff<T> {
         self.shared.refusal.check(now)
     }
 
-    /// Returns whether the target counts as unavailable, because a message has failed and none has succeeded since.
-    /// Repeated failures of the same hint do not count.
+    /// Returns whether the target is considered unavailable, which is the case from a failed delivery until the next
+    /// successful one. Repeated failures of the same hint (stored message) do not mark the target as unavailable.
     #[must_use]
     pub fn is_target_down(&self) -> bool {
         self.shared.state.is_target_down.load(Ordering::Acquire)
     }
 
-    /// Returns whether stored hints are currently being replayed to the target.
+    /// Returns whether hints (stored messages) are currently being replayed to the target.
     #[must_use]
     pub fn is_replaying(&self) -> bool {
         self.shared.latencies.is_replaying()
     }
 
-    /// Returns the number of hints that are waiting to be delivered.
+    /// Returns the number of hints (stored messages) that are waiting to be delivered.
     #[must_use]
     pub fn waiting(&self) -> u64 {
         self.shared.state.pending.load(Ordering::Acquire)
     }
 
-    /// Waits until no hints are left to deliver. Cancel safe.
+    /// Waits until no hints (stored messages) are left to deliver. Cancel safe.
     pub async fn drained(&self) {
         loop {
             let mut drained = std::pin::pin!(self.shared.drained.notified());

@@ -52,9 +52,9 @@ impl Watchlist {
     ///
     /// # Errors
     ///
-    /// Returns the errors of [`Consumer::health`](crate::Consumer::health), except those caused by failing
-    /// handlers. Returns [`Unavailable`](backends::ErrorKind::Unavailable) if a consumer has had records ready for
-    /// five minutes (or its ack timeout, if that is longer) and none was taken. Returns
+    /// Returns the errors of [`Consumer::health`](crate::Consumer::health), except those caused by failing handlers.
+    /// Returns [`Unavailable`](backends::ErrorKind::Unavailable) if records are ready but your code has not taken any
+    /// from the consumer for five minutes, or for the ack timeout if that is longer. Returns
     /// [`Overloaded`](backends::ErrorKind::Overloaded) after an append failed because the backend was full, until
     /// another append succeeds or 30 s have passed.
     pub fn check(&self) -> Result<()> {
@@ -70,8 +70,8 @@ impl Watchlist {
         self.appends.check(self.now())
     }
 
-    /// Records the result of an append for the health check. Pass the error if the append failed because the
-    /// backend was full, and `None` otherwise.
+    /// Records the result of an append for the health check. If the append failed because the backend was full, pass
+    /// its error as `refusal`. Otherwise pass `None`.
     pub fn note_append(&self, refusal: Option<&Error>) {
         let Some(error) = refusal else {
             return self.appends.accepted();

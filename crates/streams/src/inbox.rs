@@ -78,8 +78,8 @@ pub struct Id {
 /// ```
 ///
 /// Running the handler and marking the message as handled are separate steps. The handler runs again if its process
-/// dies between them, or cannot renew its claim for a whole [lease](Self::lease). To do both in one transaction, use
-/// `PostgresInbox::once_in`.
+/// dies between them, or cannot renew its claim (lock) on the message before the [lease](Self::lease) expires. To do
+/// both steps in one transaction, use `PostgresInbox::once_in`.
 pub struct Inbox<Store = Sequences> {
     store: Store,
     filter: Option<Bloom>,
@@ -126,11 +126,12 @@ impl<Store: InboxStore> Inbox<Store> {
     }
 
     /// Opens an inbox that must be the only writer of `store` for as long as it exists. If another writer marks a
-    /// message as handled, this inbox handles it again.
+    /// message as handled, this inbox does not notice, and handles the message again.
     ///
-    /// An exclusive inbox needs no claims, and uses a Bloom filter to skip the lookup for most new messages. Size
-    /// `plan` for the messages that you expect until the next restart. With more messages, the filter saves fewer
-    /// lookups.
+    /// An exclusive inbox does not have to [claim](InboxStore::claim) (lock) each message in the store. It also uses
+    /// a Bloom filter to skip the store lookup for most new messages. `plan` sets the size of that filter, so choose
+    /// it for the number of messages that you expect until the next restart. With more messages, the filter saves
+    /// fewer lookups.
     ///
     /// Cancel safe.
     ///
@@ -159,9 +160,9 @@ impl<Store: InboxStore> Inbox<Store> {
         })
     }
 
-    /// Sets how long this inbox's claim on a message lasts if it is not renewed, for example after a crash. Other
-    /// inboxes wait this long before they handle the message. The default is 10 s, and the minimum is 30 ms. Your
-    /// handler may run for longer than the lease.
+    /// Sets how long a message stays claimed (locked) after this inbox stops renewing the claim, for example because
+    /// its process crashed. Other inboxes wait this long before they handle the message. The default is 10 s, and the
+    /// minimum is 30 ms. The claim is renewed while your handler runs, so the handler may take longer than the lease.
     #[must_use]
     pub fn lease(mut self, lease: Duration) -> Self {
         self.lease = lease.clamp(MIN_LEASE, store::MAX_DURATION);
@@ -170,8 +171,8 @@ impl<Store: InboxStore> Inbox<Store> {
 
     /// Runs `handle` if the message is new, and then marks it as handled. Returns `None` for a duplicate.
     ///
-    /// If the message is being handled elsewhere, this waits for the result. If the store supports claims and is
-    /// not on disk, you need a Tokio runtime with time enabled.
+    /// If another call is handling the same message, this waits until that call has finished. You need a Tokio
+    /// runtime with time enabled if the store supports [claims](InboxStore::claim), unless it is the on-disk store.
     ///
     /// # Errors
     ///
@@ -179,8 +180,8 @@ impl<Store: InboxStore> Inbox<Store> {
     ///
     /// # Cancel safety
     ///
-    /// This is as cancel safe as `handle`. A dropped call may have run it without marking the message as handled. In
-    /// that case, other inboxes wait until the lease expires.
+    /// This is as cancel safe as `handle`. A dropped call may have run `handle` without marking the message as
+    /// handled. In that case, other inboxes cannot handle the message until the [lease](Self::lease) expires.
     pub async fn once<T>(&self, id: Id, handle: impl Future<Output = Result<T>> + Send) -> Result<Option<T>> {
         self.run(id, handle).await
     }

@@ -16,7 +16,8 @@ pub trait Member: fmt::Debug + Send + 'static {
     /// Sends a heartbeat, which renews the lease and releases the partitions in `given_up`. Returns the partitions
     /// that the member now owns.
     ///
-    /// Call this several times per lease period. Release a partition only when you hold no entries from it.
+    /// Call this several times per lease period. Release a partition only when you have no unfinished entries from
+    /// it.
     #[doc(alias = "heartbeat")]
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>>;
 
@@ -27,11 +28,13 @@ pub trait Member: fmt::Debug + Send + 'static {
     #[doc(alias = "fetch")]
     fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>>;
 
-    /// Waits until new entries may have arrived since the start of the last [`exchange`](Self::exchange).
+    /// Waits until there may be new entries to fetch. An entry counts as new if it arrived after the last
+    /// [`exchange`](Self::exchange) began.
     fn wait(&mut self) -> BoxFuture<'_, ()>;
 
-    /// Leaves the group, so that other members receive the unacknowledged entries. Entries without saved attempts
-    /// count as never delivered, just as when a partition is released.
+    /// Leaves the group, so that other members receive the unacknowledged entries. An entry counts as never delivered
+    /// unless its retry state was [saved](Self::save_attempts). The same rule applies when a member releases a
+    /// partition.
     fn leave(&mut self) -> BoxFuture<'_, Result<()>>;
 
     /// Saves the retry state of each entry: how many times it was delivered and has failed, and when its next
@@ -47,16 +50,16 @@ pub trait Member: fmt::Debug + Send + 'static {
         let _ = attempts;
     }
 
-    /// Returns the saved retry state of an entry from the last [`exchange`](Self::exchange). The consumer calls
-    /// this only for entries whose [`tries`](Entry::tries) is not 0.
+    /// Returns the saved retry state of an entry that the last [`exchange`](Self::exchange) fetched. The consumer
+    /// calls this only if [`Entry::tries`] is above 0.
     fn attempts(&self, id: EntryId) -> Option<Attempts> {
         let _ = id;
         None
     }
 
-    /// Called with the consumer's [`Options::ack_timeout`](crate::Options::ack_timeout). If other programs can read
-    /// in the same group, the member waits this long before it takes over their unacknowledged entries. The default
-    /// implementation does nothing.
+    /// Called with the consumer's [`Options::ack_timeout`](crate::Options::ack_timeout). If other programs can
+    /// consume from the same group, your implementation should wait this long before it takes over their
+    /// unacknowledged entries. The default implementation does nothing.
     fn set_ack_timeout(&mut self, timeout: Duration) {
         let _ = timeout;
     }
@@ -78,14 +81,16 @@ pub trait Member: fmt::Debug + Send + 'static {
         None
     }
 
-    /// Returns a reader that can fetch records again, if the backend supports that. Without it, a consumer keeps
-    /// the backlog of a blocked key in memory. A member must always return `Some`, or always `None`.
+    /// Returns a reader that can fetch records again, if the backend supports that. Without such a reader, a consumer
+    /// has to keep all records that are queued behind a failing record in memory. The result must not change between
+    /// `Some` and `None` from one call to the next.
     fn rereader(&self) -> Option<&dyn Reread> {
         None
     }
 
-    /// Returns the stream's watchlist, if it has one. The consumer adds itself to the list, so that
-    /// [`Stream::health`](crate::Stream::health) can report it if it stalls.
+    /// Returns the stream's [`Watchlist`], which tracks its consumers for health checks, if the stream has one. The
+    /// consumer adds itself to the list, so that [`Stream::health`](crate::Stream::health) fails if the consumer
+    /// stalls.
     fn watchlist(&self) -> Option<&Watchlist> {
         None
     }
@@ -96,8 +101,8 @@ pub trait Reread: Send + Sync {
     /// Reads the records with the given `ids`, which are sorted. Returns each id with its record, or with `None` if
     /// the record was deleted.
     ///
-    /// To limit its time or memory use, a call may omit the last ids of a partition. It must either return at least
-    /// one id or fail. Cancel safe.
+    /// To limit its time or memory use, a call may return only the first few of the requested ids in each partition.
+    /// It must either return at least one id or fail. Cancel safe.
     fn reread<'a>(&'a self, ids: &'a [EntryId]) -> BoxFuture<'a, Result<Vec<RereadRecord>>>;
 }
 
@@ -109,8 +114,8 @@ pub type RereadRecord = (EntryId, Option<Record>);
 pub struct Assignment {
     /// All partitions that the member owns.
     pub partitions: Vec<u32>,
-    /// The partitions that the member has to hand over to other members. The member releases each one once it holds
-    /// no entries from it.
+    /// The partitions that the member has to hand over to other members. The member releases such a partition once it
+    /// has no unfinished entries from that partition.
     #[doc(alias = "revoked")]
     pub leaving: Vec<u32>,
 }
@@ -155,8 +160,8 @@ pub struct Entry {
     pub place: EntryId,
     /// The record that was appended.
     pub record: Record,
-    /// How many times the record may have been delivered before. This is at least 1 if it has [saved
-    /// attempts](Member::attempts).
+    /// How many times the record may have been delivered before. This must be at least 1 if the record has a
+    /// [saved retry state](Member::attempts).
     #[doc(alias = "deliveries")]
     pub tries: u32,
 }

@@ -39,8 +39,8 @@ pub type SharedStream = Arc<dyn DynStream>;
 /// Opens the stream `name` on `backend`, and creates it if it does not exist. The backend can be memory, a directory,
 /// Redis, Kafka or PostgreSQL.
 ///
-/// You get the same stream as from `DiskStream::open`, `KafkaStream::builder().open` and so on. If the backend does
-/// not allow the name, a [substitute](Name::or_substitute) is derived from it.
+/// You get the same stream as from `DiskStream::open`, `KafkaStream::builder().open` and so on. If `name` is not
+/// allowed on the backend, the stream uses a [substitute name](Name::or_substitute) that is derived from it.
 ///
 /// ```
 /// use streams::{Consumer, Options, Record, Stream};

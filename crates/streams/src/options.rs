@@ -104,8 +104,8 @@ impl Options {
     /// Sets how many records a consumer may hold, including records that are queued behind others with the same key.
     /// The default is 262,144.
     ///
-    /// Once the buffer is half full, records that are queued behind a slow or failing record stay on the backend
-    /// instead of in memory.
+    /// Once the consumer's buffer is half full, it no longer keeps the contents of records that are queued behind a
+    /// slow or failing record. It reads them from the backend again when their turn comes.
     pub fn max_buffered(mut self, entries: usize) -> Self {
         self.rules.max_buffered = entries.max(self.rules.prefetch);
         self
@@ -114,13 +114,13 @@ impl Options {
     /// Sets the total size in bytes of the records that a consumer may hold. The default is 128 MiB.
     ///
     /// The size of a fetch is estimated from recent records, so a fetch of unusually large records can exceed the
-    /// limit temporarily. The default limit does not count records that you have already taken, so a batch can have
-    /// any size. If you set a limit yourself, it counts them too.
+    /// limit temporarily. Records that you have already taken do not count towards the default limit, so a batch can
+    /// have any size. They do count towards a limit that you set with this method.
     ///
-    /// Once the buffer is half full, records that cannot be delivered yet stay on the backend, and take 48 bytes
-    /// each in the buffer. If the buffer fills up even so, other keys have to wait, and
-    /// [`Consumer::health`](crate::Consumer::health) reports it. If the backend cannot [read records
-    /// again](crate::backend::Reread), there is no limit by default.
+    /// Once the consumer's buffer is half full, it keeps only a 48-byte placeholder for each record that cannot be
+    /// delivered yet, and reads the record from the backend again later. If the buffer still fills up, records with
+    /// other keys are delayed too, and [`Consumer::health`](crate::Consumer::health) returns an error. If the backend
+    /// cannot [read records again](crate::backend::Reread), there is no limit by default.
     pub fn max_buffered_bytes(mut self, bytes: usize) -> Self {
         self.max_buffered_bytes = Some(bytes.max(1));
         self.rules.limits_bytes_in_flight = true;
@@ -147,8 +147,9 @@ impl Options {
 
     /// Sets how long a handler may take before its attempt counts as failed. The default is 30 s.
     ///
-    /// A handler that needs more time can [extend](crate::Consumer::extend) the timeout. In a batch, each record's
-    /// timeout starts when the previous record is finished, so you do not need to allow for the size of the batch.
+    /// A handler that needs more time can [extend](crate::Consumer::extend) the timeout. The records of a batch share
+    /// one timer, which restarts whenever one of them is acknowledged or fails, so you do not need to allow for the
+    /// size of the batch.
     pub fn ack_timeout(mut self, time: Duration) -> Self {
         self.rules.ack_timeout = time.max(Duration::from_millis(1));
         self
@@ -156,10 +157,11 @@ impl Options {
 
     /// Sets how many records with the same key may be in flight at the same time. The default is 1.
     ///
-    /// With a higher limit, later records of a key are delivered before the first is acknowledged, as long as no
-    /// other key is waiting. Use this only if you handle records in the order in which you take them. When a record
-    /// fails, the later records of its key are revoked and redelivered after it. [`extend`](crate::Consumer::extend)
-    /// returns `false` for a revoked record, so you can check before you start on it.
+    /// With a higher limit, a key's later records can be delivered before its first record is acknowledged. This
+    /// happens only while no record with another key is ready for delivery. Use this only if you handle records in
+    /// the order in which you take them. When a record fails, the consumer revokes the later deliveries with the same
+    /// key, and redelivers them after the failed record. To check whether a delivery was revoked, call
+    /// [`extend`](crate::Consumer::extend) before you handle it, and skip it if that returns `false`.
     ///
     /// [`Consumer::process`](crate::Consumer::process) always handles one record per key at a time.
     pub fn max_in_flight_per_key(mut self, entries: usize) -> Self {
@@ -182,11 +184,13 @@ impl Options {
     /// Raise it if you pay per command: with 2 s, an idle consumer makes Redis execute fewer than 30 commands a
     /// second instead of about 300.
     ///
-    /// The interval doubles with each empty poll up to this limit, and drops again with the next record. After a
-    /// quiet period, a new record may be delayed by up to this interval. On Redis, this applies to records that
-    /// another program appended, and on PostgreSQL to records that were appended through another stream handle. On
-    /// Redis, an idle consumer also checks only once every 15 intervals for entries that other programs have
-    /// abandoned.
+    /// The time between polls doubles after each empty poll, up to `interval`, and is reset when a record arrives.
+    /// After a quiet period, a new record may therefore be delayed by up to `interval`. On Redis, this delay affects
+    /// only records that another program appended. On PostgreSQL, it affects only records that were appended through
+    /// another stream handle.
+    ///
+    /// On Redis, the setting also affects records that other programs have read but never acknowledged: an idle
+    /// consumer looks for them once every 15 intervals.
     ///
     /// The [lease](Self::lease) is still renewed four times per lease period, and on PostgreSQL each renewal also
     /// polls.
@@ -217,15 +221,16 @@ impl Options {
         }
     }
 
-    /// Starts a new group with the records that are appended after [`Consumer::join`](crate::Consumer::join), instead
-    /// of the oldest one. An existing group continues where it stopped.
+    /// Makes a new group start at the end of the stream instead of at the oldest record, so that it receives only the
+    /// records that are appended after [`Consumer::join`](crate::Consumer::join). An existing group continues where
+    /// it stopped.
     ///
     /// The skipped records count as handled, so they are deleted unless another group still needs them. On Kafka, a
     /// group whose offsets have expired counts as new.
     ///
-    /// Kafka does not let us set the offsets of a group that has members. So if one `group_id` reads several
-    /// topics, call [`Stream::create_group_at_end`] on each before the first consumer joins. Otherwise `join`
-    /// returns [`Conflict`](backends::ErrorKind::Conflict).
+    /// Kafka does not allow setting the offsets of a group that has members. If several streams share one Kafka group
+    /// through `KafkaBuilder::group_id`, call [`Stream::create_group_at_end`] on each of these streams before the
+    /// first consumer joins. Otherwise `join` returns [`Conflict`](backends::ErrorKind::Conflict).
     pub fn start_at_end(self) -> Self {
         Self {
             starts_at_end: true,

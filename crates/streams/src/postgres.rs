@@ -215,14 +215,15 @@ impl PostgresStream {
     /// you use another driver, call the SQL function `stream_append1` instead.
     ///
     /// You can use any isolation level, and call this several times in one transaction. Under `READ COMMITTED`, the
-    /// first call waits for the partition locks, and returns the records' final ids. Any other call returns
-    /// [pending](EntryId::is_pending) ids if it could deadlock, or if its snapshot is missing the latest records of
-    /// a partition. Such records get their positions after the commit.
+    /// first call in a transaction waits for the partition locks, and returns the records' final ids. Later calls,
+    /// and calls at higher isolation levels, may return [provisional](EntryId::is_pending) ids instead. This happens
+    /// if waiting for a lock could deadlock, or if the transaction's snapshot is missing the latest records of a
+    /// partition. These records get their final positions after the commit.
     ///
     /// # Errors
     ///
-    /// The same as [`Stream::append`], except that one error applies to all records. After an error, roll the
-    /// transaction back. After [`Conflict`](backends::ErrorKind::Conflict), retry the whole transaction.
+    /// The same as [`Stream::append`], except that the call fails as a whole instead of per record. After an error,
+    /// roll the transaction back. After [`Conflict`](backends::ErrorKind::Conflict), retry the whole transaction.
     ///
     /// # Cancel safety
     ///

@@ -35,11 +35,11 @@ const BACKOFF: Backoff = Backoff::new(FIRST_PAUSE, MAX_PAUSE);
 /// stand by.
 ///
 /// Each copy has a `relay-id` header, which stays the same if the record is copied again. A possible duplicate also
-/// has a `relay-redelivered` header. To handle each record once, a consumer only needs to look up the ids of records
-/// with that header.
+/// has a `relay-redelivered` header. To handle each record once, store the `relay-id` of each record that you handle.
+/// You need to look for a stored id only if the record has the `relay-redelivered` header.
 ///
-/// If `to` rejects a record, it is retried, and later records with its key wait. With the `tracing` feature, failures
-/// are logged as warnings.
+/// If appending a record to `to` fails, the relay retries it, and holds back later records with the same key. With
+/// the `tracing` feature, failures are logged as warnings.
 ///
 /// # Errors
 ///

@@ -34,8 +34,8 @@ use pacer::Pacer;
 /// blocks.
 const CHANNEL_CAPACITY: usize = 4 * MAX_BATCHES;
 
-/// Hands out consecutive time windows in which records may be released. Shapers that use the same permits share one
-/// rate.
+/// Coordinates [`Shaper`]s so that they share one rate. It hands out consecutive time windows, and a shaper releases
+/// records only during the windows that it was given.
 pub trait Permits: fmt::Debug + Send + Sync + 'static {
     /// Leases the next free window of this length, and returns its start and end according to [`PreciseClock`].
     /// Time that passes without being leased is not saved up for later.
@@ -73,12 +73,13 @@ impl Permits for LocalPermits {
 ///
 /// A shaper does not catch up after a stall, so in any period it releases at most one record more than the rate
 /// allows. All shapers with the same [`Permits`] share one rate. Keys take turns, so a key with a million records
-/// does not hold up the others. Records are acknowledged after their release. Until then they stay with the consumer,
-/// and the ack timeout does not apply. Nothing is released while the consumer cannot renew its lease.
+/// does not hold up the others. A record is acknowledged after it is released. While it is queued for release, the
+/// consumer holds it and its ack timeout does not run. Nothing is released while the consumer cannot renew its lease.
 ///
-/// A key's next record waits until the previous one is acknowledged. If your `sink` finishes its work before it
-/// returns, raise [`Options::max_in_flight_per_key`](crate::Options::max_in_flight_per_key), so that a single key can
-/// use the whole rate.
+/// By default, a record is not released until the previous record with the same key is acknowledged. If your `sink`
+/// finishes its work before it returns, raise
+/// [`Options::max_in_flight_per_key`](crate::Options::max_in_flight_per_key), so that a single key can use the whole
+/// rate.
 ///
 /// A dedicated thread sleeps until shortly before each release, and then spins. At intervals below 60 µs it uses a
 /// whole CPU, and any time that it spends waiting for a CPU lowers the rate.
@@ -189,13 +190,13 @@ impl Shaper {
         &self.consumer
     }
 
-    /// Returns how many records have been released so far.
+    /// Returns how many records the shaper has passed to its sink so far.
     #[must_use]
     pub fn departed(&self) -> u64 {
         self.shared.departed.load(Ordering::Relaxed)
     }
 
-    /// Stops taking records, releases the ones that are already queued, and closes the consumer.
+    /// Stops taking records, passes the ones that are already queued to the sink, and closes the consumer.
     ///
     /// # Errors
     ///

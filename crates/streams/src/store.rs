@@ -54,7 +54,7 @@ backends::contract! {
         /// appended. If you retry it, deduplicate in the consumer with an [`Inbox`](crate::Inbox).
         ///
         /// A server may store a record even though an earlier record in the same call failed. If you then retry the
-        /// failed record, it comes after the stored one, even if both have the same key.
+        /// failed record, it is appended after the stored one, even if both have the same key.
         ///
         /// # Cancel safety
         ///
@@ -115,7 +115,7 @@ backends::contract! {
 
         /// Returns all groups, sorted by name. Cancel safe.
         ///
-        /// A group keeps the records that it has not handled, even if it has no consumers. The default
+        /// The stream keeps the records that a group has not handled, even if the group has no consumers. The default
         /// implementation returns [`Unsupported`](backends::ErrorKind::Unsupported).
         ///
         /// # Errors
@@ -163,9 +163,9 @@ backends::contract! {
         /// [`Overloaded`](backends::ErrorKind::Overloaded) means that the backend is full, or that too many records
         /// are being kept for a group that has no consumers. The error message names that group.
         ///
-        /// Also returns the errors of [`Consumer::health`](crate::Consumer::health), with two differences: failing
-        /// handlers are ignored, and records that no handler takes are reported only after five minutes, or after the
-        /// ack timeout if that is longer.
+        /// Also returns the errors of [`Consumer::health`](crate::Consumer::health), with two differences. Failing
+        /// handlers do not cause an error. If records are ready but no handler takes them, the check fails only after
+        /// five minutes, or after the ack timeout if that is longer.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
         /// Closes the stream. Later calls on the stream or its members return

@@ -8,8 +8,8 @@ use crate::backend::Assignment;
 /// Assigns partitions to the members of a consumer group. Use it in a backend whose server does not do that itself.
 ///
 /// A member keeps its partitions for as long as it renews its lease. Partitions are spread evenly, so the members'
-/// partition counts differ by at most one. A member that has too many partitions releases each extra one as soon as
-/// it holds no entries from it.
+/// partition counts differ by at most one. A member that has too many partitions releases each extra partition as
+/// soon as it has no unfinished entries from that partition.
 ///
 /// ```
 /// let mut assignor = streams::backend::Assignor::new(4);
@@ -46,8 +46,8 @@ impl Assignor {
         }
     }
 
-    /// Returns whether `member` is in the group. A member whose lease has expired stays in the group until another
-    /// member sends a heartbeat. After that, its partitions may have been reassigned.
+    /// Returns whether `member` is in the group. A member whose lease has expired is removed only when another member
+    /// sends a heartbeat. Once a member is removed, its partitions may be assigned to others.
     #[must_use]
     pub fn contains(&self, member: u64) -> bool {
         self.members.contains_key(&member)
@@ -63,8 +63,8 @@ impl Assignor {
 
     /// Renews a member's lease, frees the partitions that it has given up, and returns its new assignment.
     ///
-    /// `now` and `lease` can be in any unit, as long as both use the same one. If the clock was set back, each
-    /// lease expires at most its full length after `now`.
+    /// `now` and `lease` can be in any unit, as long as both use the same one. If the clock jumps backwards, leases
+    /// are shortened so that none has more than its full duration left.
     pub fn heartbeat(&mut self, now: u64, member: u64, lease: u64, given_up: &[u32]) -> Assignment {
         // If the clock was set back, shorten the leases that are now too long. Drop the leases that have expired.
         self.members.retain(|_, Lease { end, length }| {

@@ -21,9 +21,10 @@ const BATCH: usize = 256;
 /// A letter is kept until you [send it back](Self::redrive) or [discard](Self::discard) it, even if other groups read
 /// the dead-letter stream. Letters from other streams that share the dead-letter stream are left alone.
 ///
-/// Only one call can access the dead letters at a time, and other calls wait up to 30 s for it. On Kafka, a waiting
-/// call can also make a long-running call fail with [`Conflict`](backends::ErrorKind::Conflict). The letters that
-/// the failed call has not processed stay in the dead-letter stream.
+/// Only one call can access the dead letters at a time, and other calls wait up to 30 s for their turn. On Kafka, a
+/// waiting call may take over from a call that runs for a long time. The long-running call then fails with
+/// [`Conflict`](backends::ErrorKind::Conflict). The letters that the failed call has not processed stay in the
+/// dead-letter stream.
 ///
 /// ```
 /// use streams::{Consumer, DeadLetters, Memory, Options, Record, Stream};
@@ -133,9 +134,9 @@ impl<'a> DeadLetters<'a> {
     /// # Errors
     ///
     /// Returns the errors of [`list`](Self::list), and any error from appending. Returns
-    /// [`Invalid`](backends::ErrorKind::Invalid) if a letter's group was removed, but still sends back the other
-    /// letters. Letters that were not appended stay where they are. After a backend error, letters that were appended
-    /// may be sent back a second time.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if the group in which a letter failed no longer exists, but still
+    /// sends back the other letters. Letters that were not appended stay where they are. After a backend error, a
+    /// letter may have been appended but not deleted, so the next call may send it back a second time.
     ///
     /// # Cancel safety
     ///

@@ -37,8 +37,8 @@ const MAX_CLEAN_UP_INTERVAL: Duration = Duration::from_secs(60);
 /// message for a retention period. Clones refer to the same store.
 ///
 /// With the `tokio-postgres-0_7` feature, `once_in` marks a message as handled in the same transaction as your own
-/// changes. If you use another driver, call the SQL functions `inbox_claim1` and `inbox_forget1`, which
-/// [`migration`](Self::migration) describes.
+/// changes. If you use another driver, call the SQL functions `inbox_claim1` and `inbox_forget1`, which are
+/// documented in the SQL that [`migration`](Self::migration) returns.
 #[derive(Clone, Debug)]
 pub struct PostgresInbox(Arc<Inner>);
 

@@ -7,11 +7,12 @@ use parking_lot::Mutex;
 use super::{Id, InboxStore};
 use crate::algorithm::progress::Progress;
 
-/// An in-memory store for a fixed set of publishers whose sequence numbers have no gaps.
+/// An in-memory store for an [`Inbox`](super::Inbox). Use it if you have a fixed set of publishers, and their
+/// sequence numbers have no gaps.
 ///
-/// It has one bit for each sequence number of a publisher, and drops the bits below the lowest unhandled number.
-/// Its size therefore depends on the number of publishers rather than messages, and it never forgets a message. For
-/// other ids, use a [`MemoryInbox`](super::MemoryInbox).
+/// For each publisher, it stores the lowest sequence number that has not been handled, and one bit for each number
+/// above that. Its size therefore depends on the number of publishers rather than messages, and it never forgets a
+/// message. If your ids do not meet these conditions, use a [`MemoryInbox`](super::MemoryInbox).
 #[derive(Debug)]
 pub struct Sequences(Box<[Mutex<HashMap<u64, Publisher>>]>);
 

@@ -49,8 +49,8 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
     /// A dropped call may have marked the message as handled.
     fn insert(&self, id: Id) -> impl Future<Output = Result<()>> + Send;
 
-    /// Calls `visit` with the id of every handled message. If the store records the order in which they were
-    /// handled, it uses that order.
+    /// Calls `visit` with the id of every handled message. The ids come in the order in which the messages were
+    /// handled, if the store records that order.
     ///
     /// # Errors
     ///
@@ -110,8 +110,9 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
         async { Ok(()) }
     }
 
-    /// Sleeps for `duration`, on the same clock that this store uses to expire claims. An inbox calls this between
-    /// renewals and between retries. The default implementation uses Tokio's timer. Cancel safe.
+    /// Sleeps for `duration`, on the same clock that this store uses to expire claims. An inbox calls this to wait
+    /// between renewals of a claim, and between retries of `claim` or `complete`. The default implementation uses
+    /// Tokio's timer. Cancel safe.
     fn pause(&self, duration: Duration) -> impl Future<Output = ()> + Send {
         tokio::time::sleep(duration)
     }
@@ -132,7 +133,8 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
 pub enum Claim {
     /// The message is new, and the caller now holds its claim.
     Acquired,
-    /// The message is new, but the store does not support claims, so another inbox may handle it at the same time.
+    /// The message is new, but the store cannot lock it with a claim, so another inbox may handle the message at the
+    /// same time.
     Unguarded,
     /// Another inbox has claimed the message.
     Busy,

@@ -15,11 +15,12 @@ use parking_lot::Mutex;
 
 use crate::{dead::check_name, shaper::Permits};
 
-/// Lets [`Shaper`](crate::Shaper)s in different processes share one rate through Redis. Shapers whose permits have
-/// the same name share the rate.
+/// Lets [`Shaper`](crate::Shaper)s in different processes share one rate through Redis. Shapers share the rate if
+/// their `RedisPermits` have the same name.
 ///
-/// The permits use the server's clock. Each process estimates that clock with an error of up to half its fastest
-/// round trip, so two processes may release records that much closer together than the interval.
+/// Release times are based on the Redis server's clock. Each process estimates that clock, with an error of up to
+/// half its fastest round trip to the server. The gap between two records from different processes can be shorter
+/// than the shaper's interval by that error.
 pub struct RedisPermits {
     redis: Arc<Redis>,
     /// Has the end of the last leased window.
@@ -59,7 +60,8 @@ const MAX_MEASUREMENT_AGE: Duration = Duration::from_secs(10);
 const MAX_DRIFT_NANOS: u128 = 100_000_000;
 
 impl RedisPermits {
-    /// Creates a handle to the permits with this name.
+    /// Creates a handle to the shared rate with this name. Use the same name in every process that should share the
+    /// rate.
     ///
     /// # Errors
     ///
