@@ -378,7 +378,7 @@ impl Bus for KafkaBus {
         for reader in readers {
             let ended = timeout_at(commit_deadline, reader.state.wait_until_ended()).await;
             if ended.is_err() {
-                let text = "the brokers did not confirm the offsets in time";
+                let text = "timed out committing the group's offsets to the brokers";
                 committed = Err(Error::new(ErrorKind::Timeout, BACKEND, "close", text));
             }
         }
@@ -409,7 +409,7 @@ fn validate(message: &Message) -> Result<()> {
 
     for (name, _) in message.headers().iter() {
         if name.contains(&0) || str::from_utf8(name).is_err() {
-            let text = "a header name is not UTF-8, or contains a NUL byte";
+            let text = "a header name must be valid UTF-8, and must not contain a NUL byte";
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "publish", text));
         }
     }

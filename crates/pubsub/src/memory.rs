@@ -84,7 +84,7 @@ impl Memory {
             .hub
             .try_deliver(message, &mut DeliveryBatch::default());
         if delivered.is_err() {
-            let text = "a subscription with Overflow::Block is full";
+            let text = "cannot publish without waiting: a subscription with Overflow::Block is full";
             return Err(error(ErrorKind::Overloaded, "publish", text));
         }
 

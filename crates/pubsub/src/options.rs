@@ -173,11 +173,11 @@ impl Options {
     pub fn check(&mut self, capability: &Capability) -> Result<()> {
         let error = |kind, text: &str| Err(Error::new(kind, capability.backend, "subscribe", text));
         if self.capacity == 0 {
-            return error(ErrorKind::Invalid, "the capacity is zero");
+            return error(ErrorKind::Invalid, "the capacity must be at least 1");
         }
 
         if self.group.as_ref().is_some_and(|group| group.is_empty()) {
-            return error(ErrorKind::Invalid, "the name of the group is empty");
+            return error(ErrorKind::Invalid, "the group name must not be empty");
         }
 
         if let Some(option) = self.unsupported_option(capability) {

@@ -26,7 +26,7 @@ impl Fault {
         };
 
         let text = match self.cause() {
-            Cause::Forbidden => format!("this process may not read {topic}"),
+            Cause::Forbidden => format!("this process is not authorized to read {topic}"),
             _ => format!("{topic} can't be read"),
         };
 

@@ -68,7 +68,9 @@ impl Names {
     /// Creates the mapping for a prefix. Fails for a prefix that Kafka reserves for its internal topics.
     pub(super) fn new(prefix: String) -> Result<Self> {
         if prefix.starts_with(INTERNAL_PREFIX) {
-            let text = format!("the prefix {prefix:?} is reserved for the names of Kafka's internal topics");
+            let text = format!(
+                "the prefix {prefix:?} is reserved for the names of Kafka's internal topics: choose another prefix"
+            );
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "connect", text));
         }
 
@@ -92,7 +94,7 @@ impl Names {
 
         if name.len() > MAX_NAME_LEN {
             let text = format!(
-                "the first token is too long for a Kafka topic: {} bytes, but the maximum is {MAX_NAME_LEN}",
+                "the topic's first token is too long for a Kafka topic name: the name would have {} bytes, but the maximum is {MAX_NAME_LEN}",
                 name.len()
             );
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "publish", text));

@@ -399,7 +399,7 @@ impl Topics {
         };
 
         let text = format!(
-            "there is a Kafka topic {other:?}, which collides with {name:?}: the names differ only in . and _"
+            "the existing Kafka topic {other:?} collides with {name:?}: Kafka does not allow names that differ only in . and _"
         );
         Some(Error::new(ErrorKind::Invalid, BACKEND, "publish", text))
     }
@@ -507,7 +507,7 @@ fn creation_timeout() -> Error {
         ErrorKind::Timeout,
         BACKEND,
         "publish",
-        "a new topic did not appear in time",
+        "timed out waiting for a new Kafka topic to become available",
     )
     .with_retry(Retry::Safe)
 }
