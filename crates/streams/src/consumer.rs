@@ -247,7 +247,7 @@ impl Consumer {
         }
 
         let text = format!(
-            "the entry {} of the group {} will be redelivered: it took longer than {:?}, or its partition moved to another consumer",
+            "the entry {} of the group {} will be redelivered: it was not acknowledged within {:?}, or its partition moved to another consumer",
             delivery.id, self.shared.group, self.shared.ack_timeout
         );
         Err(Error::new(ErrorKind::Conflict, self.shared.backend, "ack", text).with_retry(Retry::Never))

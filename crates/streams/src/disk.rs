@@ -158,7 +158,7 @@ impl DiskStream {
         let mut groups = Vec::new();
         for (name, progress) in stored_groups {
             let progress = Progress::decode(&progress).ok_or_else(|| {
-                let text = format!("the progress of the group {name} cannot be read");
+                let text = format!("cannot decode the stored progress of the group {name}");
                 Error::new(ErrorKind::Corrupt, BACKEND, "open", text)
             })?;
 

@@ -417,7 +417,7 @@ impl Driver {
         if entries.iter().all(|(_, is_written)| *is_written) && !entries.is_empty() {
             self.shared.accepted(Activity::DeadLetters);
         } else if let Some(error) = errors.last() {
-            let cause = format!("its dead letters are refused: {error}");
+            let cause = format!("its dead letters are refused by the dead-letter stream: {error}");
             self.shared.refused(Activity::DeadLetters, cause);
         }
     }

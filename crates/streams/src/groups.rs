@@ -41,14 +41,15 @@ pub(crate) async fn check_backlog(stream: &impl Stream, capacity: usize) -> Resu
     let text = if groups.is_empty() {
         // For a group that does not exist, `waiting` counts all records.
         let waiting = stream.waiting("").await?;
-        (waiting >= threshold).then(|| format!("{waiting} records are kept, and no group reads them"))
+        (waiting >= threshold)
+            .then(|| format!("{waiting} records are kept, and no group reads them: start a consumer"))
     } else {
         let unused = groups
             .into_iter()
             .filter(|group| group.consumers == 0 && group.waiting >= threshold);
         let largest = unused.max_by_key(|group| group.waiting);
         largest.map(|Group { name, waiting, .. }| {
-            format!("{waiting} records are kept for the group {name}, which has no consumers: start one, or remove it")
+            format!("{waiting} records are kept for the group {name}, which has no consumers: start a consumer, or remove the group")
         })
     };
 
@@ -63,13 +64,13 @@ pub(crate) fn unsupported(backend: &'static str, op: &'static str) -> Error {
         ErrorKind::Unsupported,
         backend,
         op,
-        "this backend does not list its groups",
+        "this backend does not support listing or removing groups",
     )
 }
 
 /// The error of a group that is in use.
 pub(crate) fn in_use(backend: &'static str, name: &str) -> Error {
-    let text = format!("the group {name} has consumers");
+    let text = format!("cannot remove the group {name} while it has consumers: stop them first");
     Error::new(ErrorKind::Conflict, backend, "remove_group", text)
 }
 

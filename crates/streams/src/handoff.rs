@@ -375,7 +375,7 @@ impl<T: Target> Handoff<T> {
 
         // An invalid message, such as one that is too large, says nothing about the next one.
         if error.kind() != ErrorKind::Invalid {
-            let text = format!("hints cannot be stored: {error}");
+            let text = format!("messages cannot be stored for later delivery: {error}");
             let refusal = Error::new(error.kind(), error.backend(), "health", text);
             shared.refusal.refused(self.consumer.uptime(), &refusal);
         }
@@ -405,7 +405,7 @@ impl<T: Target> Handoff<T> {
                 ErrorKind::Closed,
                 backend,
                 "health",
-                "the stream of hints was closed",
+                "the stream that stores undelivered messages was closed",
             ));
         }
 

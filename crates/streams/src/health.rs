@@ -124,7 +124,7 @@ impl ConsumerState {
         }
 
         if queue.is_clogged() {
-            let cause = "its buffer is full of records that are waiting for retries, so no other key is served: \
+            let cause = "its buffer is full of records that are waiting for retries, so records with other keys are not delivered: \
                          raise `max_buffered_bytes` or `max_buffered`";
             return Err(self.stalled(ErrorKind::Overloaded, cause));
         }

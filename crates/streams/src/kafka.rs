@@ -186,7 +186,7 @@ impl KafkaBuilder {
                 ErrorKind::Invalid,
                 BACKEND,
                 "open",
-                "a group id is empty",
+                "a group id must not be empty",
             ));
         }
 

@@ -100,7 +100,7 @@ impl Command {
                 ErrorKind::Invalid,
                 backend,
                 self.verb(),
-                "the key is empty",
+                "the key must not be empty",
             ));
         }
 
@@ -155,6 +155,6 @@ pub(crate) async fn blocked_keys(
 
 /// The error of a backend that does not list blocked keys.
 pub(crate) fn unsupported(backend: &'static str) -> Error {
-    let text = "this backend does not list blocked keys";
+    let text = "this backend does not support listing blocked keys";
     Error::new(ErrorKind::Unsupported, backend, "blocked_keys", text)
 }

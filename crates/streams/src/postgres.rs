@@ -150,7 +150,9 @@ impl PostgresStream {
 
         let stored_partitions: i32 = column("open", row, 1)?;
         if stored_partitions != partitions.cast_signed() {
-            let text = format!("the stream {name} has {stored_partitions} partitions, not {partitions}");
+            let text = format!(
+                "the stream {name} has {stored_partitions} partitions, not {partitions}: open it with the number that it was created with"
+            );
             return Err(Error::new(ErrorKind::Config, BACKEND, "open", text));
         }
 

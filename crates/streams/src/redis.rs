@@ -158,7 +158,9 @@ impl RedisStream {
 
         let stored_partitions = create_or_read_partition_count(&redis, name, partitions).await?;
         if stored_partitions != i64::from(partitions) {
-            let text = format!("the stream {name} has {stored_partitions} partitions, not {partitions}");
+            let text = format!(
+                "the stream {name} has {stored_partitions} partitions, not {partitions}: open it with the number that it was created with"
+            );
             return Err(Error::new(ErrorKind::Config, backend, "open", text));
         }
 

@@ -107,7 +107,7 @@ impl Telemetry {
         #[cfg(feature = "tracing")]
         tracing::warn!(
             target: "patterns.streams", stream = &*self.stream, group = &*self.group, %error, seconds, failures,
-            "a consumer cannot use its stream"
+            "a consumer's backend requests are failing"
         );
         let _ = (error, seconds, failures);
     }
@@ -117,7 +117,7 @@ impl Telemetry {
         #[cfg(feature = "tracing")]
         tracing::info!(
             target: "patterns.streams", stream = &*self.stream, group = &*self.group, seconds, failures,
-            "a consumer can use its stream again"
+            "a consumer's backend requests are succeeding again"
         );
         let _ = (seconds, failures);
     }
@@ -132,7 +132,7 @@ impl Telemetry {
         #[cfg(feature = "tracing")]
         tracing::warn!(
             target: "patterns.streams", stream = &*self.stream, group = &*self.group, %error,
-            "handled records cannot be deleted"
+            "failed to delete handled records from the stream"
         );
         let _ = error;
     }
@@ -167,7 +167,7 @@ impl Telemetry {
         #[cfg(feature = "tracing")]
         tracing::error!(
             target: "patterns.streams", stream = &*self.stream, group = &*self.group, place = %id, attempt, reason,
-            "an entry went to the dead letters"
+            "an entry was moved to the dead-letter stream"
         );
 
         let _ = (id, attempt, reason);
@@ -180,7 +180,7 @@ impl Telemetry {
         #[cfg(feature = "tracing")]
         tracing::warn!(
             target: "patterns.streams", stream = &*self.stream, group = &*self.group, place = %id, entries,
-            "the entries of a key were dropped"
+            "a key's unhandled entries were discarded by `drop_key`"
         );
         let _ = id;
     }
@@ -236,7 +236,7 @@ pub(crate) fn foreign_stream(stream: &str) {
     #[cfg(feature = "tracing")]
     tracing::warn!(
         target: "patterns.streams", stream,
-        "a Redis stream with this key exists, but is not read: the records of this stream are in the keys {{{stream}:0}}:streams1 and up"
+        "a Redis stream with this key exists, but is not read: this stream stores its records under other keys, one per partition, such as {{{stream}:0}}:streams1"
     );
     let _ = stream;
 }

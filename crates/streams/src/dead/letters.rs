@@ -224,7 +224,7 @@ impl<'a> DeadLetters<'a> {
         };
 
         let text = format!(
-            "the stream {} has no group {group}: its dead letters were kept, and {} others were sent back",
+            "the stream {} has no group {group}, so that group's dead letters were not sent back ({} other dead letters were)",
             self.stream.name(),
             redriven.back
         );

@@ -186,7 +186,7 @@ impl<'a> Reader<'a> {
                 // repeated.
                 Ok(fetched) => {
                     request.done = fetched.unsettled;
-                    let text = "some dead letters could not be removed";
+                    let text = "failed to remove some letters from the dead-letter stream";
 
                     Error::new(
                         ErrorKind::Unavailable,

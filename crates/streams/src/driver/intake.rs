@@ -86,7 +86,8 @@ impl Driver {
             Ok(records) => records,
             Err(error) => {
                 self.shared.report_error(Activity::Reread, &error);
-                let cause = format!("the backlog of a key cannot be read: {error}");
+                let cause =
+                    format!("it failed to read a key's queued records from the backend again: {error}");
                 self.shared.refused(Activity::Reread, cause);
                 self.next_reread = Some(Instant::now() + MAX_BACKOFF);
                 return false;

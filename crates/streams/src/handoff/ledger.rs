@@ -85,7 +85,7 @@ impl Ledger {
         }
         self.note_age(now_millis);
         if now_millis - self.oldest_millis > millis(limits.window) {
-            let text = "the target has been unavailable for longer than hints are kept, so new ones are rejected: see `window`";
+            let text = "the target has been unavailable for longer than hints are kept, so no more messages are stored for it: restore the target, or raise `window`";
             return Err((ErrorKind::Unavailable, text));
         }
 
@@ -94,7 +94,7 @@ impl Ledger {
         if (self.bytes + bytes).saturating_add(inherited_bytes) > limits.bytes {
             return Err((
                 ErrorKind::Overloaded,
-                "there is no room for more hints: the undelivered messages would exceed `max_bytes`",
+                "cannot store the message for later delivery: the undelivered messages would exceed `max_bytes`",
             ));
         }
 

@@ -143,8 +143,9 @@ impl InboxStore for RedisInbox {
             return Ok(());
         };
 
-        let text =
-            format!("the server may evict handled messages ({policy}): set maxmemory-policy noeviction");
+        let text = format!(
+            "the server may evict the ids of handled messages ({policy}): set maxmemory-policy noeviction"
+        );
         Err(Error::new(ErrorKind::Config, redis.backend(), "health", text))
     }
 }

@@ -111,7 +111,7 @@ impl InboxStore for Sequences {
 fn check_gap(id: Id, low_watermark: u64) -> Result<()> {
     if id.sequence.saturating_sub(low_watermark) > MAX_GAP {
         let text = format!(
-            "the sequence numbers of publisher {} have a gap of more than {MAX_GAP} messages",
+            "cannot accept the message: the sequence numbers of publisher {} have a gap of more than {MAX_GAP} messages",
             id.publisher
         );
         return Err(Error::new(ErrorKind::Invalid, "memory", "insert", text));

@@ -62,7 +62,8 @@ impl Inner {
             .await
             .map_err(Error::mark_idempotent)?;
         if rows.is_empty() && !ids.is_empty() {
-            let text = "the server was restarted, replaced or restored";
+            let text =
+                "cannot read the records again, because the server was restarted, replaced or restored";
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "take", text));
         }
 

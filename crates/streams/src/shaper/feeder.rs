@@ -216,7 +216,7 @@ impl<P: Permits> Feeder<P> {
                 Err(error) => {
                     consumer.refused(
                         Activity::Permits,
-                        format_args!("its shaper cannot get permits: {error}"),
+                        format_args!("its shaper failed to lease a time window from its `Permits`: {error}"),
                     );
                     sleep(POLL_INTERVAL).await;
                 }

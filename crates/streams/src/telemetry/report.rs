@@ -58,7 +58,7 @@ pub async fn report_backlog(stream: impl Stream, group: impl Into<String>, optio
                 #[cfg(feature = "tracing")]
                 tracing::warn!(
                     target: "patterns.streams", stream = stream.name(), group, %error,
-                    "the backlog of a group cannot be measured"
+                    "failed to measure the backlog of a group"
                 );
             }
             Ok(()) if outage.succeeded(start.elapsed()).is_some() => {
