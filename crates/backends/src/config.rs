@@ -319,7 +319,7 @@ impl Config {
             return Ok(());
         }
         let wanted = schemes[0].as_str();
-        let text = format!("not a {wanted} url: {self}");
+        let text = format!("expected a {wanted} url, but got {self}");
         Err(Error::new(ErrorKind::Config, wanted, "connect", text))
     }
 

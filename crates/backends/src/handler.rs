@@ -332,7 +332,8 @@ fn into_box<E: Into<BoxError> + 'static>(error: E) -> BoxError {
 /// Boxes an error. No trait bound can exclude `anyhow::Error`, so we add a hint about the missing feature.
 #[cfg(not(feature = "anyhow"))]
 fn into_box<E: Into<BoxError> + 'static>(error: E) -> BoxError {
-    const HINT: &str = "without the feature `anyhow`, a permanent error may be retried";
+    const HINT: &str = "without the feature `anyhow`, a permanent error inside an `anyhow::Error` is not detected and \
+         may be retried";
 
     let error = error.into();
     if std::any::type_name::<E>() == "anyhow::Error" && chain(&*error).all(|error| Class::of(error).is_none())

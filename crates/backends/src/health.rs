@@ -195,7 +195,7 @@ impl Progress {
         };
 
         let seconds = lasted.as_secs();
-        let text = format!("no attempt of {worker} has succeeded for {seconds} s: {cause}");
+        let text = format!("no attempt by {worker} has succeeded in the last {seconds} s: {cause}");
         Err(Error::new(ErrorKind::Unavailable, backend, "health", text))
     }
 

@@ -89,7 +89,8 @@ fn check_distinct_kinds(addresses: &[Address]) -> Result<()> {
 fn parse_one(text: &str, env: Env<'_>) -> Result<Address> {
     if is_keyword_string(text) {
         return Err(config_error(
-            "PostgreSQL keyword=value pairs must be the whole text; to list other storages too, use a URL: postgres://host/database",
+            "PostgreSQL keyword=value pairs must be the whole text of the storage setting; to list \
+             other storages too, use a URL: postgres://host/database",
         ));
     }
 

@@ -20,11 +20,11 @@ const RESERVED: [(&[&str], &str); 10] = [
             "queuing.strategy",
             "partitioner",
         ],
-        "records with the same key must be stored once and in their order",
+        "records with the same key must be stored once each, and in their order of sending",
     ),
     (
         &["transactional.id", "transaction.timeout.ms", "isolation.level"],
-        "patterns use their own transactions to fence a former owner",
+        "this library manages transactions itself, to stop a replaced process from writing",
     ),
     (
         &[
@@ -35,7 +35,7 @@ const RESERVED: [(&[&str], &str); 10] = [
             "auto.offset.reset",
             "enable.partition.eof",
         ],
-        "a consumer would skip records that it has not handled",
+        "with another value, a consumer would skip records that it has not handled",
     ),
     (
         &[
@@ -45,11 +45,11 @@ const RESERVED: [(&[&str], &str); 10] = [
             "heartbeat.interval.ms",
             "max.poll.interval.ms",
         ],
-        "patterns manage their consumer groups, so that each partition has one reader",
+        "this library manages consumer groups itself, so that each partition has one reader",
     ),
     (
         &["allow.auto.create.topics", "topic.blacklist"],
-        "patterns look up and create their own topics, with settings that prevent data loss",
+        "this library looks up and creates topics itself, with settings that prevent data loss",
     ),
     (
         &[
@@ -71,7 +71,8 @@ const RESERVED: [(&[&str], &str); 10] = [
             "ssl.key.location",
             "ssl.key.pem",
         ],
-        "the url says it: kafka+ssl://user:password@host?sasl=plain&ca=FILE&cert=FILE&key=FILE",
+        "it is redundant because the url says it already, as in \
+         kafka+ssl://user:password@host?sasl=plain&ca=FILE&cert=FILE&key=FILE",
     ),
     (
         &["enable.ssl.certificate.verification"],
@@ -79,7 +80,7 @@ const RESERVED: [(&[&str], &str); 10] = [
     ),
     (
         &["plugin.library.paths", "ssl.engine.", "ssl.providers"],
-        "a url is not allowed to load code",
+        "it loads native code, which is not allowed from a url",
     ),
 ];
 

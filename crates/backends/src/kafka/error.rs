@@ -42,10 +42,14 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
         Code::Inconsistent => (
             Kind::Unavailable,
             Retry::Ambiguous,
-            "the driver gave up, and no broker confirmed the record",
+            "the driver stopped retrying before a broker confirmed the record, so it may or may not be stored",
         ),
         Code::QueueFull => (Kind::Overloaded, Retry::Safe, "the queue of the producer is full"),
-        Code::ThrottlingQuotaExceeded => (Kind::Overloaded, Retry::Safe, "the quota is used up"),
+        Code::ThrottlingQuotaExceeded => (
+            Kind::Overloaded,
+            Retry::Safe,
+            "the broker throttled the request because a quota was exceeded",
+        ),
         Code::PurgeQueue => (
             Kind::Closed,
             Retry::Safe,
@@ -88,9 +92,11 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
             Retry::Never,
             "the group has consumers with another assignor (partition assignment strategy): stop them",
         ),
-        Code::ProducerFenced | Code::Fenced | Code::InvalidProducerEpoch => {
-            (Kind::Conflict, Retry::Never, "a newer producer took over")
-        }
+        Code::ProducerFenced | Code::Fenced | Code::InvalidProducerEpoch => (
+            Kind::Conflict,
+            Retry::Never,
+            "this producer was fenced off by a newer one with the same transactional id",
+        ),
         Code::Authentication
         | Code::SaslAuthenticationFailed
         | Code::TopicAuthorizationFailed

@@ -123,7 +123,7 @@ impl Topic<'_> {
                     ErrorKind::Timeout,
                     BACKEND,
                     self.op,
-                    "the new topic did not appear",
+                    "timed out waiting for the brokers to list the newly created topic",
                 );
                 return Err(error.with_retry(Retry::Safe));
             }
@@ -279,7 +279,7 @@ impl Topic<'_> {
     fn warn_of_omission(&self, omitted: &[&str]) {
         if !omitted.is_empty() {
             let text = format!(
-                "the brokers reject {} for the topic {}, so they may take longer to free its space",
+                "the brokers reject {} for the topic {}, so they may take longer to free its disk space",
                 omitted.join(" and "),
                 self.name
             );

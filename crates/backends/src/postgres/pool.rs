@@ -353,7 +353,8 @@ impl Connection {
         // success.
         if reply.is_ok() && session.has_skipped_replication() {
             self.state = State::Retired;
-            let text = "committed, but no synchronous standby has confirmed it";
+            let text = "the transaction was committed, but no synchronous standby has confirmed it, so a \
+                 failover may lose it";
             return Err(Error::new(ErrorKind::Timeout, BACKEND, op, text));
         }
 

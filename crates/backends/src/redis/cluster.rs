@@ -325,7 +325,7 @@ fn common_slot(pipeline: &Pipeline) -> Result<Option<u16>, Failure> {
 
     let first_slot = slots.next();
     if slots.any(|slot| Some(slot) != first_slot) {
-        let text = "the keys of the pipeline are in different slots";
+        let text = "all keys of a pipeline must be in the same hash slot";
         return Err(Failure::new(ErrorKind::Invalid, Retry::Never, text));
     }
     Ok(first_slot)

@@ -220,7 +220,7 @@ async fn write_and_wait(
     }
 
     let Some(WaitReply { fsynced, replicas }) = wait.parse_reply(&replies.wait) else {
-        let text = "the reply to WAIT or WAITAOF has no counts";
+        let text = "the reply to WAIT or WAITAOF does not say how many servers have the write";
         return Err(Failure::new(ErrorKind::Corrupt, Retry::Ambiguous, text).into_error(backend, op));
     };
 
@@ -242,7 +242,7 @@ async fn send(server: &Server, write: &Cmd, wait: Wait) -> Result<Replies, Failu
         return Err(Failure::new(
             ErrorKind::Invalid,
             Retry::Never,
-            "a durable command needs a key",
+            "a command must have a key to wait for replicas or fsync",
         ));
     };
 

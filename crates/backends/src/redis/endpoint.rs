@@ -195,7 +195,7 @@ impl Settings {
             if has_other_role_than_master(&reply) {
                 return Err(not_reachable(
                     &address,
-                    "its sentinels report a replica as the master",
+                    "the sentinels report it as the master, but it is a replica",
                 ));
             }
         }

@@ -266,14 +266,18 @@ fn classify_server(error: ServerErrorKind) -> Class {
         ServerErrorKind::ReadOnly => Class::safe(ErrorKind::Unavailable, "the server is a replica"),
         ServerErrorKind::ClusterDown => Class::safe(ErrorKind::Unavailable, "the cluster is down"),
         ServerErrorKind::MasterDown => Class::safe(ErrorKind::Unavailable, "the link to the master is down"),
-        ServerErrorKind::TryAgain | ServerErrorKind::Moved | ServerErrorKind::Ask => {
-            Class::safe(ErrorKind::Unavailable, "the slot is moving")
-        }
+        ServerErrorKind::TryAgain | ServerErrorKind::Moved | ServerErrorKind::Ask => Class::safe(
+            ErrorKind::Unavailable,
+            "the key's hash slot is moving or has moved to another node",
+        ),
         ServerErrorKind::NoScript => {
             Class::safe(ErrorKind::Unavailable, "the script is not in the server's cache")
         }
         ServerErrorKind::ExecAbort => Class::never(ErrorKind::Invalid, "the transaction was aborted"),
-        ServerErrorKind::CrossSlot => Class::never(ErrorKind::Invalid, "the keys are in different slots"),
+        ServerErrorKind::CrossSlot => Class::never(
+            ErrorKind::Invalid,
+            "the keys of the request must be in the same hash slot",
+        ),
         ServerErrorKind::NoPerm => Class::never(ErrorKind::Config, "the user does not have permission"),
         _ => Class::never(ErrorKind::Invalid, "the server rejected the request"),
     }

@@ -101,10 +101,10 @@ impl Redis {
         let problem = match self.probe_fsync().await? {
             FsyncSupport::Honest => return Ok(()),
             FsyncSupport::AnswersEarly => {
-                "reports writes as on disk before they are (WAITAOF replies more often than it calls fsync)"
+                "confirms writes before they are on disk (it replies to WAITAOF more often than it calls fsync)"
             }
             FsyncSupport::NoAof => "keeps no append-only file (appendonly no)",
-            FsyncSupport::NoFsync => "never asks its disk to keep its append-only file (appendfsync no)",
+            FsyncSupport::NoFsync => "never asks its disk to flush the append-only file (appendfsync no)",
             FsyncSupport::Unknown => {
                 "could not be checked: too few replies arrived, or CONFIG GET is forbidden"
             }
@@ -115,7 +115,8 @@ impl Redis {
             .await
             .unwrap_or_else(|| "the server".to_owned());
         let message = format!(
-            "Ack::Fsync is not available: {name} {problem}; use Ack::Replicas, appendfsync always, or {trust} to trust the server anyway"
+            "Ack::Fsync is not available: {name} {problem}; use Ack::Replicas, set appendfsync \
+             always on the server, or use {trust} to trust the server anyway"
         );
 
         Err(Error::new(ErrorKind::Unsupported, self.backend(), op, message))
@@ -282,7 +283,7 @@ async fn write_and_wait(
             ErrorKind::Corrupt,
             backend,
             OP,
-            "the reply to WAIT or WAITAOF has no counts",
+            "the reply to WAIT or WAITAOF does not say how many servers have the write",
         )),
     }
 }

@@ -165,7 +165,9 @@ impl Watcher {
         let Some(cause) = self.reports.borrow().rejection() else {
             return Ok(());
         };
-        let text = format!("no sentinel accepts this client, so it would miss a failover: {cause}");
+        let text = format!(
+            "no sentinel accepts this client's connection, so the client would not notice a failover: {cause}"
+        );
         Err(Failure::new(ErrorKind::Config, Retry::Never, text))
     }
 

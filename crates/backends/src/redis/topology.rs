@@ -156,7 +156,9 @@ pub(super) fn parse_ranges(reply: &Value, source: &Address) -> Result<Vec<SlotRa
     };
 
     if ranges.is_empty() {
-        return Err(Failure::down(format!("{source} knows of no slots")));
+        return Err(Failure::down(format!(
+            "the cluster is not set up: {source} knows of no slots assigned to any node"
+        )));
     }
 
     ranges

@@ -109,11 +109,12 @@ pub(super) fn classify_connection(error: &ConnectionError) -> (Kind, String) {
     let (kind, cause) = match setup_error {
         Some(SetupError::MissingAuthentication) => (
             Kind::Config,
-            "the server wants a login: scylla://user:password@host",
+            "the server wants a login; add credentials to the url: scylla://user:password@host",
         ),
-        Some(SetupError::DbError(DbError::AuthenticationError, _)) if lacks_replicas => {
-            (Kind::Unavailable, "too few replicas are up to check the login")
-        }
+        Some(SetupError::DbError(DbError::AuthenticationError, _)) if lacks_replicas => (
+            Kind::Unavailable,
+            "the login cannot be verified because too few replicas are up",
+        ),
         Some(SetupError::DbError(DbError::AuthenticationError, _)) => (Kind::Config, "the login was refused"),
         _ if refuses_certificate => (
             Kind::Config,

@@ -93,7 +93,8 @@ pub(super) async fn wait_until_ready(
                     return Err(cql_error(op, error));
                 }
                 if is_expired {
-                    let message = format!("no node accepts statements on the table {quoted_name} yet");
+                    let message =
+                        format!("timed out waiting for the table {quoted_name} to become usable on any node");
                     return Err(Error::new(ErrorKind::Unavailable, BACKEND, op, message).with_source(error));
                 }
             }

@@ -313,7 +313,9 @@ impl Listener {
             .down_since
             .is_some_and(|since| self.router.was_cluster_up_after(since + MAX_DISAGREEMENT));
         if (is_connected_but_unused || is_cut_off) && self.router.is_home(&connection.address) {
-            return Err(Failure::down("the node disagrees with its cluster"));
+            return Err(Failure::down(
+                "the node's view of the cluster differs from that of the other nodes",
+            ));
         }
 
         self.router.refresh_slot_map();

@@ -134,7 +134,7 @@ impl ChannelSink for InboxWriter {
                 ErrorKind::Unavailable,
                 self.backend,
                 super::OP,
-                "the channel moved",
+                "the channel's hash slot moved to another master of the cluster",
             )
         };
 
