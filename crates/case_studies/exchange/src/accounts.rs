@@ -166,7 +166,9 @@ impl Accounts {
 
         let expected = u128::from(cash) * traders;
         if found != expected {
-            return Err(format!("the traders have {found} in cash, and had {expected}"));
+            return Err(format!(
+                "the traders' total cash is {found}, but should be {expected}"
+            ));
         }
 
         for symbol in 0..self.symbol_count {
@@ -174,7 +176,7 @@ impl Accounts {
             let expected = u128::from(shares) * traders;
             if found != expected {
                 return Err(format!(
-                    "the traders have {found} shares of symbol {symbol}, and had {expected}"
+                    "the traders hold {found} shares of symbol {symbol} in total, but should hold {expected}"
                 ));
             }
         }
@@ -182,7 +184,9 @@ impl Accounts {
         let actual = self.cash.iter().chain(&self.shares).map(|balance| balance.held);
         let expected = held.cash.iter().chain(&held.shares).map(|balance| balance.held);
         match actual.zip(expected).find(|(actual, expected)| actual != expected) {
-            Some((actual, expected)) => Err(format!("{actual} are reserved for orders that need {expected}")),
+            Some((actual, expected)) => Err(format!(
+                "an account has {actual} in cash or shares reserved, but its open orders need {expected}"
+            )),
             None => Ok(()),
         }
     }

@@ -415,7 +415,7 @@ impl Exchange {
                 && bid >= ask
             {
                 return Err(format!(
-                    "{} is crossed: {bid} is bid and {ask} asked",
+                    "the order book of {} is crossed: the best bid {bid} is not below the best ask {ask}",
                     symbols[symbol as usize]
                 ));
             }
@@ -429,7 +429,9 @@ impl Setup {
     fn check(&self) -> Result<()> {
         let balances = u64::from(self.traders) * self.symbols.len() as u64;
         if balances == 0 || balances > MAX_BALANCES {
-            return Err(invalid_setup("traders x symbols must be from 1 to 2^26"));
+            return Err(invalid_setup(
+                "the number of traders times the number of symbols must be from 1 to 2^26",
+            ));
         }
 
         let mut names = HashSet::new();

@@ -135,7 +135,8 @@ impl Gateway {
     pub fn trader(&self, trader: u32) -> Result<Trader> {
         let mut state = self.pending.state.lock();
         if state.by_trader.contains_key(&trader) {
-            let text = format!("trader {trader} has a handle already");
+            let text =
+                format!("this gateway already has a handle for trader {trader}; drop that handle first");
             return Err(Error::new(ErrorKind::Conflict, "exchange", "trader", text));
         }
 

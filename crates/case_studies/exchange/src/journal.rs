@@ -106,7 +106,11 @@ impl Replay {
             None => match read_header(&mut rest) {
                 Ok(setup) => self.market.insert(Market::new(setup)?),
                 Err(DecodeError::Truncated) => return Ok(journal),
-                Err(DecodeError::Malformed) => return Err(corrupt("this is not a journal of an exchange")),
+                Err(DecodeError::Malformed) => {
+                    return Err(corrupt(
+                        "the data is not a journal of an exchange: its header is invalid",
+                    ));
+                }
             },
         };
 

@@ -221,7 +221,7 @@ impl Market {
                 ErrorKind::Invalid,
                 "memory",
                 "admit",
-                "the name of a trader has at most 255 bytes",
+                "a trader's name must be at most 255 bytes long",
             ));
         }
 
@@ -359,7 +359,7 @@ impl Market {
     ///
     /// [`Corrupt`](ErrorKind::Corrupt) if it has another effect than at first.
     pub(super) fn replay(&mut self, entry: Entry<'_>, on_event: &mut impl FnMut(Event)) -> Result<()> {
-        let missing = || corrupt("a command is missing in the journal");
+        let missing = || corrupt("the journal cannot be replayed because a command is missing from it");
         let (id, command) = match entry {
             Entry::Time(time) => {
                 self.time = time;
@@ -490,9 +490,9 @@ impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Refused(refusal) => refusal.fmt(f),
-            Self::Taken => f.write_str("the id belongs to another order"),
+            Self::Taken => f.write_str("this order id is already used by another order of the trader"),
             Self::Unknown => f.write_str("there is no order with this id"),
-            Self::Finished => f.write_str("the order has left the book"),
+            Self::Finished => f.write_str("the order is no longer open: it was filled or cancelled"),
         }
     }
 }

@@ -143,13 +143,13 @@ impl fmt::Display for Refusal {
             Self::Trader => "there is no such trader",
             Self::Symbol => "there is no such symbol",
             Self::Price => "the price is outside the range of this exchange",
-            Self::Quantity => "the order is for no shares",
+            Self::Quantity => "the order's quantity must be at least 1",
             Self::Funds => "the trader does not have enough free cash or shares",
-            Self::WouldTrade => "the order would have traded at once",
-            Self::NotWhole => "the order could not be filled as a whole",
+            Self::WouldTrade => "the post-only order would have traded immediately",
+            Self::NotWhole => "the fill-or-kill order could not be filled completely",
             Self::Unknown => "the trader has no such order in the book",
-            Self::Full => "the book is full",
-            Self::Number => "an order before this one is missing",
+            Self::Full => "the order book already holds the maximum number of orders",
+            Self::Number => "the exchange has not received the trader's previous command",
         })
     }
 }

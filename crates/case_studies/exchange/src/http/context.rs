@@ -63,7 +63,8 @@ impl FromRequestParts<Arc<Context>> for Trader {
         if app.access.is_open() {
             let name = name_in_query.as_deref().unwrap_or(ANYONE);
             if !is_trader_name(name) {
-                let detail = "the name of a trader has 1 to 64 characters, at most 255 bytes, and no control character";
+                let detail = "a trader's name must be 1 to 64 characters and at most 255 bytes long, without \
+                     control characters";
                 return Err(Problem::bad_request(detail));
             }
             return Ok(Self(name.into()));

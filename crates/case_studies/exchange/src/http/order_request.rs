@@ -96,7 +96,9 @@ impl OrderRequest {
         let price = match (kind, self.price) {
             // The book ignores the price of a market order.
             (Kind::Market, None) => 0,
-            (Kind::Market, Some(_)) => return Err(invalid("a market order has no price")),
+            (Kind::Market, Some(_)) => {
+                return Err(invalid("a market order has no price limit; remove the price"));
+            }
             _ => self.price(app)?,
         };
 
@@ -129,7 +131,7 @@ impl OrderRequest {
         if is_plain && (1..=MAX_ID_LEN).contains(&id.len()) {
             Ok(())
         } else {
-            Err(invalid("an id has 1 to 64 letters, digits, - and _"))
+            Err(invalid("an order id must be 1 to 64 letters, digits, - and _"))
         }
     }
 

@@ -58,7 +58,8 @@ impl Restated {
             && self.quantity.is_none_or(|quantity| quantity == order.quantity);
         if !is_whole_order {
             return Err(invalid(
-                "cancel takes only an id, and cancels the whole order: use replace to reduce it",
+                "cancel takes only an id and cancels the whole order; to reduce an order's \
+                 quantity, use replace",
             ));
         }
         Ok(())

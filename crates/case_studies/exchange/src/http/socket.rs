@@ -216,7 +216,9 @@ impl Socket {
     fn read_message(&mut self, message: Message, requests: &mut Vec<Request>) -> bool {
         let parsed = match message {
             Message::Text(text) => parse(&text),
-            Message::Binary(_) => Err(Problem::bad_request("send text")),
+            Message::Binary(_) => Err(Problem::bad_request(
+                "binary WebSocket messages are not supported; send JSON as text",
+            )),
             Message::Ping(_) | Message::Pong(_) => return true,
             Message::Close(_) => return false,
         };
@@ -335,7 +337,7 @@ fn parse(text: &str) -> Result<Vec<OrderRequest>, Problem> {
 
     let list: Vec<OrderRequest> = json(text.as_bytes())?;
     if list.len() > MAX_REQUESTS_PER_MESSAGE {
-        let detail = format!("a message has at most {MAX_REQUESTS_PER_MESSAGE} requests");
+        let detail = format!("a message must contain at most {MAX_REQUESTS_PER_MESSAGE} requests");
         return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
     }
     Ok(list)
