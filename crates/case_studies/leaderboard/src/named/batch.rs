@@ -77,7 +77,7 @@ impl Batch {
     pub fn push(&mut self, entry: Entry<'_>) -> Result<()> {
         if self.len == Self::MAX_LEN {
             return Err(Error::permanent(format!(
-                "a batch has up to {} entries",
+                "a batch can hold at most {} entries",
                 Self::MAX_LEN
             )));
         }
@@ -155,7 +155,7 @@ pub(super) fn check_id(id: &str) -> Result<()> {
     }
 
     Err(Error::permanent(format!(
-        "{} is not a valid id of a participant: 1 to {MAX_ID_BYTES} bytes without control characters",
+        "{} is not a valid id of a participant: use 1 to {MAX_ID_BYTES} bytes without control characters",
         quote(id)
     )))
 }
@@ -163,7 +163,7 @@ pub(super) fn check_id(id: &str) -> Result<()> {
 pub(super) fn check_decimals(decimals: u8) -> Result<()> {
     if decimals > MAX_DECIMALS {
         return Err(Error::permanent(format!(
-            "points have up to {MAX_DECIMALS} decimals"
+            "points must have at most {MAX_DECIMALS} decimals"
         )));
     }
     Ok(())
@@ -176,7 +176,8 @@ fn check_entry(entry: &Entry<'_>) -> Result<()> {
         && (name.len() > MAX_NAME_BYTES || has_control(name))
     {
         let text = format!(
-            "{} is not a valid name of a participant: up to {MAX_NAME_BYTES} bytes without control characters",
+            "{} is not a valid name of a participant: use up to {MAX_NAME_BYTES} bytes without \
+             control characters",
             quote(name)
         );
         return Err(Error::permanent(text));
@@ -184,7 +185,7 @@ fn check_entry(entry: &Entry<'_>) -> Result<()> {
 
     if !(-MAX_POINTS..=MAX_POINTS).contains(&entry.points) {
         return Err(Error::permanent(format!(
-            "{} points are too many: up to {MAX_POINTS}",
+            "{} points are too many: up to {MAX_POINTS} are allowed, positive or negative",
             entry.points
         )));
     }

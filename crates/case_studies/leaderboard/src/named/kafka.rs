@@ -110,7 +110,7 @@ impl KafkaStore {
 
         if name.contains(':') {
             return Err(invalid(format!(
-                "{name:?} is not a valid name of boards on Kafka, whose topics have no colons"
+                "{name:?} is not a valid name for boards on Kafka, because topic names cannot contain colons"
             )));
         }
 
@@ -223,7 +223,10 @@ impl Inner {
             let before = *progress.borrow();
             let end = self.stored_offsets(op).await?.end;
             if end < before.next_offset {
-                let text = format!("the topic {} was created again, or has lost records", self.topic);
+                let text = format!(
+                    "the topic {} was deleted and created again, or has lost records",
+                    self.topic
+                );
                 return Err(Error::new(ErrorKind::Corrupt, BACKEND, op, text));
             }
 
@@ -241,7 +244,10 @@ impl Inner {
             //
             // The snapshot for a newer gap may lie beyond `end`, so the loop asks for the end again.
             if current.gap == before.gap {
-                self.fail(format!("records of the topic {} have been deleted", self.topic));
+                self.fail(format!(
+                    "the boards cannot be rebuilt: records of the topic {} have been deleted",
+                    self.topic
+                ));
             }
         }
     }
@@ -322,7 +328,7 @@ impl Inner {
                 ErrorKind::Timeout,
                 BACKEND,
                 op,
-                "the command was stored, but not read back in time",
+                "the command was stored in the topic, but reading back its result timed out",
             )),
         }
     }

@@ -174,7 +174,7 @@ fn unexpected_outcome() -> Error {
         ErrorKind::Corrupt,
         "any",
         "execute",
-        "the command has an unexpected result",
+        "the store returned an unexpected result for the command",
     )
 }
 

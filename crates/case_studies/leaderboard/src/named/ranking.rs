@@ -89,11 +89,13 @@ impl Conflict {
     pub(crate) fn into_error(self, backend: &'static str, op: &'static str) -> Error {
         let message = match self {
             Self::RankingIsFixed => {
-                "decimals, ties and whether the lowest points win cannot change once a board \
-                                     has had points; remove its seasons first, or create another board"
+                "the number of decimals, the rule for ties and the sort order cannot change once a \
+                 board has had points; remove its seasons first, or create another board"
                     .to_owned()
             }
-            Self::Decimals(decimals) => format!("the board takes points with {decimals} decimals"),
+            Self::Decimals(decimals) => {
+                format!("the batch must use the board's number of decimals, which is {decimals}")
+            }
         };
 
         Error::new(ErrorKind::Conflict, backend, op, message).with_retry(Retry::Never)

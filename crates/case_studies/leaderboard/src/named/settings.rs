@@ -89,12 +89,13 @@ impl Settings {
     /// Checks settings and options that apply from `now` on.
     pub(crate) fn check(&self, options: &Options, now: Time) -> Result<()> {
         if self.title.len() > MAX_TITLE_BYTES || self.title.chars().any(char::is_control) {
-            let message = format!("a title has up to {MAX_TITLE_BYTES} bytes and no control characters");
+            let message =
+                format!("a title must be at most {MAX_TITLE_BYTES} bytes long, without control characters");
             return Err(Error::permanent(message));
         }
 
         if self.season_ends.is_some_and(|ends| ends <= now) {
-            return Err(Error::permanent("the end of the season has passed"));
+            return Err(Error::permanent("the end of the season must be in the future"));
         }
         if self
             .season_length
@@ -104,7 +105,7 @@ impl Settings {
         }
         if self.season_length.is_some() && options.calendar.is_some() {
             return Err(Error::permanent(
-                "seasons have a length or follow the calendar, not both",
+                "seasons can have a fixed length or follow the calendar, but not both",
             ));
         }
 

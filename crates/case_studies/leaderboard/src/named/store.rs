@@ -334,7 +334,8 @@ pub(super) fn check_board_name(name: &str) -> Result<()> {
     }
 
     let text = format!(
-        "{} is not a valid name of a board: 1 to 64 letters, digits, dots, dashes or _, with a letter or a digit first",
+        "{} is not a valid name of a board: use 1 to 64 letters, digits, dots, dashes or _, \
+         starting with a letter or a digit",
         quote(name)
     );
     Err(Error::permanent(text))

@@ -67,7 +67,7 @@ impl Leaderboard {
         let is_valid =
             participants > 0 && (1..=MAX_POINTS).contains(&highest) && (1..=MAX_LEADERS).contains(&leaders);
         if !is_valid {
-            let text = "a board needs 1 participant or more, up to 2^28 points, and 1 to 1,000 leaders";
+            let text = "a board needs at least 1 participant, a highest score from 1 to 2^28, and 1 to 1,000 leaders";
             return Err(error(text));
         }
 

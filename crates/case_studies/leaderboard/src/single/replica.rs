@@ -57,7 +57,7 @@ impl<B: Bus> BusBoard<B> {
         // With back pressure, publishers wait for a slow subscriber. Without it, that subscriber
         // loses messages.
         if !capability.back_pressure {
-            let text = "a board needs a bus that loses no report, but this bus may drop messages";
+            let text = "a board needs a bus that delivers every score report, but this bus may drop messages";
             return Err(Error::new(ErrorKind::Unsupported, backend, "join", text));
         }
 
@@ -121,15 +121,24 @@ impl Replica {
             Some(Event::Message(message)) => message,
             None | Some(Event::Closed) => return Ok(None),
             Some(Event::Lagged(lost)) => {
-                return Err(self.error(ErrorKind::Unavailable, format!("{lost} reports are missing")));
+                return Err(self.error(
+                    ErrorKind::Unavailable,
+                    format!("this replica fell behind and missed {lost} score reports"),
+                ));
             }
             Some(Event::Gap(cause)) => {
-                return Err(self.error(ErrorKind::Unavailable, format!("reports may be missing: {cause}")));
+                return Err(self.error(
+                    ErrorKind::Unavailable,
+                    format!("this replica may have missed score reports: {cause}"),
+                ));
             }
         };
 
         let Some(scores) = decode(message.payload()) else {
-            let text = format!("a message of {} is not a report", message.topic());
+            let text = format!(
+                "a message on the topic {} is not a valid score report",
+                message.topic()
+            );
             return Err(self.error(ErrorKind::Corrupt, text));
         };
         self.scores.clear();

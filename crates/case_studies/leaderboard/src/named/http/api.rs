@@ -218,7 +218,7 @@ pub(super) async fn remove_season(
     let present = service.board(&name).await?.info.season.number;
     if !(1..=present).contains(&season) {
         return Err(Problem::not_found(format!(
-            "the board has the seasons 1 to {present}"
+            "there is no such season; the board has seasons 1 to {present}"
         )));
     }
 
@@ -310,7 +310,7 @@ async fn count_points(service: &Service, board: &str, upload: &Upload<'_>, decim
         Ok(Reported::Counted(_)) => false,
         Ok(Reported::Repeated) => true,
         Ok(Reported::RequestDiffers) => {
-            let detail = "the Idempotency-Key belongs to a request with other points";
+            let detail = "this Idempotency-Key was already used for a request with different points";
             return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
         }
         Ok(Reported::NoBoard) => return Err(no_board(board)),
@@ -462,7 +462,7 @@ async fn refuse_body(request: Request) -> Result<(), Problem> {
     match body.as_deref().map(<[u8]>::trim_ascii) {
         // Some libraries send these for no body.
         Ok(b"" | b"{}" | b"null") => Ok(()),
-        _ => Err(Problem::bad_request("a removal takes no body")),
+        _ => Err(Problem::bad_request("a removal request must not have a body")),
     }
 }
 

@@ -101,7 +101,7 @@ impl Changes {
         // Serde would also read a struct from an array.
         let value: Box<RawValue> = request::json(body)?;
         if !value.get().starts_with('{') {
-            return Err(Problem::bad_request("the settings of a board are an object"));
+            return Err(Problem::bad_request("the board's settings must be a JSON object"));
         }
 
         // A body with the member `board` is a whole response of `GET`.
@@ -122,7 +122,7 @@ impl Changes {
             && new_name != name
         {
             let detail = format!(
-                "the name of a board cannot be set to {}; set its title",
+                "a board cannot be renamed to {}; change its title instead",
                 quote(new_name)
             );
             return Err(Problem::bad_request(detail));
@@ -161,7 +161,7 @@ impl Changes {
     fn apply_schedule(&self, settings: &mut Settings, options: &mut Options) -> Result<(), Problem> {
         if self.season_length.has_value() && self.season_period.has_value() {
             return Err(Problem::bad_request(
-                "set season_length or season_period, and the other to null",
+                "season_length and season_period cannot both be set; omit one or set it to null",
             ));
         }
 
@@ -188,7 +188,9 @@ impl Changes {
             options.calendar = Some(Calendar::new(period, zone.unwrap_or("UTC")).map_err(from_store)?);
             settings.season_length = None;
         } else if self.time_zone.has_value() {
-            return Err(Problem::bad_request("time_zone needs a season_period"));
+            return Err(Problem::bad_request(
+                "time_zone can only be set on a board that has a season_period",
+            ));
         }
 
         Ok(())
@@ -246,7 +248,7 @@ impl SeasonEnd {
         match timestamp.and_then(|timestamp| u64::try_from(timestamp.as_nanosecond()).ok()) {
             Some(nanos) => Ok(Self::At(Time::from_nanos(nanos))),
             None => Err(Problem::bad_request(
-                "season_ends takes a time like 2030-12-31T23:59:59Z, before the year 2554",
+                "season_ends must be a time like 2030-12-31T23:59:59Z, before the year 2554",
             )),
         }
     }
@@ -284,7 +286,7 @@ fn whole_number(
         Some(integer) if range.contains(&integer) => Ok(Some(integer)),
         _ => {
             let detail = format!(
-                "{member} takes a whole number from {} to {}",
+                "{member} must be a whole number from {} to {}",
                 range.start(),
                 range.end()
             );

@@ -42,7 +42,8 @@ impl Format {
                 _ => Self::Form,
             },
             _ => {
-                let detail = "send application/json, application/x-ndjson, text/csv or a form";
+                let detail = "unsupported Content-Type; send application/json, application/x-ndjson, \
+                              text/csv or a form";
                 return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, detail));
             }
         })
@@ -56,7 +57,9 @@ impl Format {
         decimals: u8,
     ) -> Result<(Batch, Option<Layout>), Problem> {
         if self != Self::Csv && !choice.is_empty() {
-            return Err(Problem::bad_request("columns is only for a table; send text/csv"));
+            return Err(Problem::bad_request(
+                "the parameter columns applies only to CSV; remove it, or send text/csv",
+            ));
         }
 
         let mut batch = Batch::with_decimals(decimals);
@@ -88,7 +91,7 @@ pub(super) fn parse_choice(text: &str) -> Result<ColumnChoice, Problem> {
 fn read_form(body: &[u8], batch: &mut Batch) -> Result<(), Problem> {
     let fields = request::form(body, &["id", "points", "name"])?;
     let (Some(id), Some(points)) = (fields.get("id"), fields.get("points")) else {
-        return Err(invalid("a form needs id and points"));
+        return Err(invalid("the form must have the fields id and points"));
     };
     let name = fields.get("name").map(|name| name.trim());
 

@@ -12,7 +12,7 @@ pub(super) fn no_board(name: &str) -> Problem {
 }
 
 pub(super) fn no_points(id: &str) -> Problem {
-    Problem::not_found(format!("{} has no points here", quote(id)))
+    Problem::not_found(format!("the participant {} has no points here", quote(id)))
 }
 
 /// The response to an error of the store.

@@ -135,7 +135,10 @@ impl Log {
         value: &[u8],
     ) -> Result<bool, &'static str> {
         if offset < self.next_offset {
-            return Err("comes again: the topic was created again, or has lost records");
+            return Err(
+                "comes again after it was already read: the topic was deleted and created again, or has \
+                 lost records",
+            );
         }
 
         let key = key.and_then(Key::read).ok_or(UNREADABLE)?;

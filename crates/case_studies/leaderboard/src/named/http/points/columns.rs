@@ -52,7 +52,7 @@ pub(super) fn open_table<'a>(file: &'a [u8], choice: &ColumnChoice) -> Result<Ta
     if table.width() > MAX_COLUMNS {
         return Err(LineError::new(
             1,
-            format!("a table has up to {MAX_COLUMNS} columns"),
+            format!("a table must have at most {MAX_COLUMNS} columns"),
         ));
     }
 

@@ -103,9 +103,9 @@ pub(super) fn read_table(file: &[u8], choice: &ColumnChoice, batch: &mut Batch) 
         }
         // The client that chooses columns by their numbers knows that there may be others.
         if choice.is_empty() && !table.has_header() && has_extra_cell(&row) {
-            errors.push(
-                row.error("this row has more than id, points and name; add a header that names the columns"),
-            );
+            errors.push(row.error(
+                "this row has more cells than id, points and name; add a header that names the columns",
+            ));
             continue;
         }
         errors.check(read_row(&table, &row, batch));
@@ -143,7 +143,10 @@ fn check_size(file: &[u8]) -> Result<(), LineError> {
 }
 
 fn too_many_rows(line: u64) -> LineError {
-    let message = format!("a request has up to {} rows; split the file", Batch::MAX_LEN);
+    let message = format!(
+        "a request has up to {} rows, and this one has more; split the file",
+        Batch::MAX_LEN
+    );
     LineError::new(line, message)
 }
 
@@ -161,8 +164,8 @@ fn check_split_number(table: &Table<'_>, row: &Row<'_>) -> Result<(), LineError>
 
     if name_follows_points && could_be_one_number {
         return Err(row.error(format!(
-            "{} may be one number, or points and a name; write the number without a comma, or use the header \
-             id,name,points",
+            "{} is ambiguous: it may be one number, or points followed by a name; write the number \
+             without a comma, or add the header id,name,points",
             quote(&format!("{points},{name}"))
         )));
     }
@@ -176,7 +179,7 @@ fn has_extra_cell(row: &Row<'_>) -> bool {
 /// Checks a row, and adds its entry to `batch`.
 fn read_row(table: &Table<'_>, row: &Row<'_>, batch: &mut Batch) -> Result<(), LineError> {
     let Some(number) = row.decimal_within("points", batch.decimals().into())? else {
-        return Err(row.error("there are no points"));
+        return Err(row.error("there are no points in this row"));
     };
     let points = entry::scale_points(number, batch.decimals()).map_err(|reason| row.error(reason))?;
 

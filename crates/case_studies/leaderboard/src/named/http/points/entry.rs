@@ -37,7 +37,7 @@ pub(super) fn scale_points(number: Decimal, decimals: u8) -> Result<i64, String>
             "{number} has more decimals than the board, which has {decimals}"
         )),
         _ => Err(format!(
-            "{number} points are too many: up to {}",
+            "{number} points are too many: up to {} are allowed, positive or negative",
             plain_points(MAX_POINTS, decimals)
         )),
     }

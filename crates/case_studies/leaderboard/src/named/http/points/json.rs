@@ -30,7 +30,10 @@ pub(super) fn read_lines(body: &[u8], batch: &mut Batch) -> Result<(), Errors> {
         if entry_index == Batch::MAX_LEN {
             errors.push(LineError::new(
                 line_number,
-                format!("a request has up to {} entries", Batch::MAX_LEN),
+                format!(
+                    "a request has up to {} entries, and this one has more; split it",
+                    Batch::MAX_LEN
+                ),
             ));
             break;
         }
@@ -57,7 +60,7 @@ struct Item<'a> {
 
 impl Item<'_> {
     fn push_to(&self, batch: &mut Batch) -> Result<(), String> {
-        let id = parse_id(self.id.get()).ok_or("an id is a string or a whole number")?;
+        let id = parse_id(self.id.get()).ok_or("an id must be a string or a whole number")?;
         let points = entry::parse_points(self.points.get(), batch.decimals())?;
         entry::push(batch, &id, points, self.name.as_deref())
     }
