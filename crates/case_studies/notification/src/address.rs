@@ -105,7 +105,7 @@ fn parse_email(text: &str) -> Result<String, &'static str> {
     let domain = normalize_domain(domain).ok_or("the part after the @ is not a domain")?;
     let address = format!("{user}@{domain}");
     if address.len() > MAX_LEN {
-        return Err("it has more than 254 bytes");
+        return Err("it is longer than 254 bytes");
     }
     Ok(address)
 }
@@ -128,7 +128,7 @@ fn without_display_name(text: &str) -> Result<&str, &'static str> {
 
     // `bob, Ada <ada@example.com>` may be a list.
     if !is_quoted && name.contains([',', ';']) {
-        return Err("its name has a comma or a semicolon without quotation marks");
+        return Err("its display name contains a comma or a semicolon, so it must be in quotation marks");
     }
     Ok(address.trim())
 }

@@ -200,7 +200,7 @@ impl Center {
         self.check_category("test", category)?;
 
         if !dispatcher.queue.may_send() {
-            let text = "another process may have the notifications";
+            let text = "cannot send the test message because another process may own the notification queue";
             return Err(Error::new(ErrorKind::Closed, "notification", "test", text));
         }
 
@@ -209,7 +209,7 @@ impl Center {
         // message over, and an opt-out waits for all gates. The test takes a gate like one more worker.
         let Some(gate) = ReservedGate::reserve(&dispatcher.recipients, 1).and_then(|mut gates| gates.pop())
         else {
-            let text = format!("the maximum is {MAX_WORKERS} workers");
+            let text = format!("too many workers are configured; the maximum is {MAX_WORKERS}");
             return Err(Error::new(ErrorKind::Overloaded, "notification", "test", text));
         };
 
@@ -313,7 +313,7 @@ fn test_outcome(attempt: Attempt) -> Outcome {
         Attempt::Finished(outcome) => outcome,
         Attempt::Deferred(after) => Outcome::Later {
             after: Some(after),
-            why: "a rate limit, a connection limit or a circuit breaker does not admit it now".into(),
+            why: "a rate limit, a connection limit or a circuit breaker blocks this channel for now".into(),
         },
         Attempt::Skipped(Verdict::Dropped(DropReason::OptedOut)) => Outcome::Refused {
             why: "the recipient has opted out".into(),

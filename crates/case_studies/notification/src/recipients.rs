@@ -388,7 +388,7 @@ impl Recipients {
         if !has_valid_length || name.contains(char::is_control) {
             return Err(invalid(
                 "add",
-                "a recipient's name has 1 to 200 bytes, without control characters",
+                "a recipient's name must be 1 to 200 bytes long, without control characters",
             ));
         }
         Ok(())
@@ -494,7 +494,7 @@ impl Recipients {
         if keeper == recipient {
             return Err(invalid(
                 "update",
-                "this recipient keeps the opt-outs of its address",
+                "cannot change the address: this recipient exists only to store the opt-outs of that address",
             ));
         }
 

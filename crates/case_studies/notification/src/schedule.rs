@@ -75,7 +75,7 @@ impl Schedule {
     pub fn recurring(recurrence: Recurrence, zone: Zone, from: Time) -> Result<Self> {
         let at = recurrence
             .first(zone, from)
-            .ok_or_else(|| invalid("parse", "the end is before the start"))?;
+            .ok_or_else(|| invalid("parse", "the end of the recurrence is before the start"))?;
 
         Ok(Self {
             at,
@@ -129,7 +129,7 @@ impl Schedule {
             let at = from_unix_seconds(instant.as_second());
             return at
                 .map(Self::at)
-                .ok_or_else(|| invalid("parse", "a time before 1970"));
+                .ok_or_else(|| invalid("parse", "the time must not be before 1970"));
         }
 
         Self::from_local_time(text, Zone::in_brackets(text)?.unwrap_or(zone))

@@ -364,7 +364,7 @@ fn taken_over(op: &'static str) -> Error {
         ErrorKind::Closed,
         BACKEND,
         op,
-        "another process has taken over these recipients",
+        "another process has taken over this recipient store",
     )
 }
 

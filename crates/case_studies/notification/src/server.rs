@@ -91,7 +91,7 @@ const CATEGORY_NAMES: &str = "category names";
 pub struct ServerQueue(pub(super) JournaledQueue<ServerJournal>);
 
 /// The options with which a [`ServerQueue`] is opened.
-#[must_use = "nothing is opened yet"]
+#[must_use = "the queue is not opened until you call `open`"]
 pub struct ServerQueueOptions {
     storage: Arc<dyn QueueStorage>,
     name: Box<str>,
@@ -134,7 +134,7 @@ impl ServerQueue {
         const BACKEND: &str = "kafka";
 
         if name.contains(':') {
-            let text = format!("{name:?} is not a valid name of a topic, which has no colons");
+            let text = format!("{name:?} is not a valid name for a Kafka topic, because it contains a colon");
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "open", text));
         }
 
@@ -316,7 +316,10 @@ impl ServerQueueOptions {
             return Ok(queue);
         }
 
-        let mut text = format!("the notifications called {} are with another process", self.name);
+        let mut text = format!(
+            "cannot open the queue, because the notifications called {} are with another process",
+            self.name
+        );
         // The holder only improves the message, so a failure to read it is ignored.
         if let Ok(Some(holder)) = self.holder().await {
             text = format!("{text}: {holder}");

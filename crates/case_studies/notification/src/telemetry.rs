@@ -143,7 +143,7 @@ pub(super) fn dead_letter_evicted(id: u64, channel: Channel, attempt: u8) {
 /// The default category is not the first of the configuration.
 pub(super) fn default_category_kept(category: &str) {
     #[cfg(feature = "tracing")]
-    tracing::warn!(target: TARGET, category, "notifications without a category keep the previous default category and its opt-outs");
+    tracing::warn!(target: TARGET, category, "the first configured category is not the default: notifications without a category still use the stored default category and its opt-outs");
     let _ = category;
 }
 
@@ -160,7 +160,7 @@ pub(super) fn standing_by(queue: &str, holder: Option<&str>) {
     #[cfg(feature = "tracing")]
     {
         let holder = holder.unwrap_or("unknown");
-        tracing::info!(target: TARGET, queue, holder, "standing by: the notifications are with another process");
+        tracing::info!(target: TARGET, queue, holder, "standing by: ownership of the notification queue is with another process");
     }
     let _ = (queue, holder);
 }
@@ -178,7 +178,7 @@ pub(super) fn server_unreachable(queue: &str, error: &Error) {
 pub(super) fn taken_over(queue: &str) {
     #[cfg(feature = "tracing")]
     tracing::error!(target: TARGET, queue,
-        "another process has taken over the notifications: the lease of this one expired"
+        "another process has taken over the notifications because this process's lease expired"
     );
     let _ = queue;
 }

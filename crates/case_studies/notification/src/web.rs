@@ -166,7 +166,10 @@ fn protect(routes: Router<AppState>, access: Option<&Access>, read: Role, write:
 /// Refuses changes that a page of another site asks a browser for.
 async fn refuse_cross_site_changes(request: Request, next: Next) -> Response {
     if is_cross_site(&request) && !is_reading(request.method()) {
-        return json::error(StatusCode::FORBIDDEN, "another site may not change anything here");
+        return json::error(
+            StatusCode::FORBIDDEN,
+            "cross-site requests are not allowed to make changes",
+        );
     }
     next.run(request).await
 }

@@ -133,8 +133,12 @@ impl Builder {
             .map(|config| config.general.saturating_add(config.reserved))
             .sum();
         // Each worker needs a gate, by which an opt-out waits for a message that is just being handed over.
-        let gates = ReservedGate::reserve(&self.recipients, worker_count)
-            .ok_or_else(|| invalid("start", format!("the maximum is {MAX_WORKERS} workers")))?;
+        let gates = ReservedGate::reserve(&self.recipients, worker_count).ok_or_else(|| {
+            invalid(
+                "start",
+                format!("too many workers are configured; the maximum is {MAX_WORKERS}"),
+            )
+        })?;
 
         let queue = self
             .queue
@@ -181,7 +185,7 @@ fn worker_configs(
         if general == 0 || batch_size == 0 {
             return Err(invalid(
                 "start",
-                "each channel needs a worker with a batch size above zero",
+                "each channel needs at least one general worker and a batch size above zero",
             ));
         }
     }

@@ -116,7 +116,11 @@ impl Worker {
 
         // Messages whose verdict was not stored are sent again after a restart, marked as repeats.
         if let Err(error) = settled {
-            telemetry::storage_failed("sent messages may be sent again", self.channel, &error);
+            telemetry::storage_failed(
+                "messages that were already sent may be sent again after a restart",
+                self.channel,
+                &error,
+            );
         }
     }
 

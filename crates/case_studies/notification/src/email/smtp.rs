@@ -314,7 +314,7 @@ fn choose_encryption(url: &Url, host: &str) -> Result<(u16, Tls), &'static str> 
 
     Ok(match (url.scheme(), url.query().unwrap_or_default()) {
         ("smtps", "" | "tls=required" | "tls=opportunistic") => (465, Tls::Wrapper(parameters()?)),
-        ("smtps", _) => return Err("smtps:// is always encrypted, and takes no parameters"),
+        ("smtps", _) => return Err("smtps:// is always encrypted; remove the parameters from the URL"),
         ("smtp", "tls=required") => (587, Tls::Required(parameters()?)),
         ("smtp", "tls=opportunistic") => (587, Tls::Opportunistic(parameters()?)),
         // By default, a password leaves this machine only encrypted.

@@ -68,7 +68,8 @@ impl CategoryNames {
             let retired = self.slots.iter().filter(|slot| slot.position.is_none());
             let retired: Vec<&str> = retired.map(|slot| &*slot.category.name).collect();
             let text = format!(
-                "{MAX_CATEGORIES} categories are possible, including those that were removed: {}; rename one",
+                "at most {MAX_CATEGORIES} categories are allowed, and removed ones still count \
+                 ({}); rename one instead of adding another",
                 retired.join(", ")
             );
             return Err(invalid("configure", text));
@@ -115,7 +116,11 @@ impl CategoryNames {
         };
 
         if self.index_of(new).is_some_and(|other| other != index) {
-            let text = format!("{} cannot be renamed to {}, which exists", quote(old), quote(new));
+            let text = format!(
+                "the category {} cannot be renamed to {}, because that name is already in use",
+                quote(old),
+                quote(new)
+            );
             return Err(invalid("configure", text));
         }
         self.slots[index].category.name = new.into();
@@ -135,8 +140,9 @@ impl CategoryNames {
             {
                 let old = &category.name;
                 let text = format!(
-                    "the category {new} is where {old} was; rename it ({new}={old}) to keep the opt-outs, \
-                     or keep {old} for one start if {new} is another category"
+                    "the new category {new} has the list position of the removed category {old}; \
+                     rename it ({new}={old}) to keep the opt-outs, or start once with {old} still \
+                     listed if {new} is a different category"
                 );
                 return Err(invalid("configure", text));
             }

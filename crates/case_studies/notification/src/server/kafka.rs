@@ -224,7 +224,7 @@ impl KafkaStorage {
                     ErrorKind::Timeout,
                     BACKEND,
                     "write",
-                    "the log was not read in time",
+                    "timed out reading the topic to check that this process still owns the queue",
                 )
             });
 
@@ -396,7 +396,8 @@ impl Reader {
 
         // Brokers delete the records of removals after `TOMBSTONE_RETENTION`. Half of it leaves a margin.
         if self.last_read_at.since(previous_read_at) > TOMBSTONE_RETENTION / 2 {
-            let text = "this process was frozen for so long that it may have missed records";
+            let text =
+                "this process stopped reading the queue's topic for so long that it may have missed records";
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));
         }
 

@@ -89,10 +89,10 @@ pub(super) fn parse_address(channel: Channel, text: &str) -> Result<Address> {
 /// Says which addresses of `profile` are not valid, and why.
 pub(super) fn warnings(profile: &Profile) -> Vec<String> {
     let consequences = [
-        (Channel::Email, "no mail is sent there"),
+        (Channel::Email, "no mail will be sent to this address"),
         (
             Channel::Sms,
-            "the gateway gets it as it is written, and may not deliver to it",
+            "the number is passed to the SMS gateway unchanged, so messages may not be delivered",
         ),
     ];
 
@@ -214,8 +214,10 @@ impl PushSubscription {
         }
 
         if endpoint.len() > MAX_ENDPOINT_LEN || p256dh.len().max(auth.len()) > MAX_KEY_LEN {
-            let text =
-                format!("a push endpoint has at most {MAX_ENDPOINT_LEN} bytes, and a key {MAX_KEY_LEN}");
+            let text = format!(
+                "a push endpoint must be at most {MAX_ENDPOINT_LEN} bytes long, and each key at \
+                     most {MAX_KEY_LEN} bytes"
+            );
             return Err(invalid("read", text));
         }
 

@@ -133,7 +133,7 @@ impl Posted {
         let to = serde_json::from_value(to).map_err(|_| {
             invalid(
                 "read",
-                r#""to" takes the name or the address of a recipient, or a list of them"#,
+                r#""to" must be a recipient's name or address, or a list of names and addresses"#,
             )
         })?;
 
@@ -207,7 +207,10 @@ impl Posted {
 
         let channels = posted.channels.as_deref().unwrap_or(&Channel::ALL);
         if channels.is_empty() {
-            return Err(invalid("read", r#""channels" names none"#));
+            return Err(invalid(
+                "read",
+                r#""channels" names none of the channels; list at least one"#,
+            ));
         }
         let route = match posted.first_within_s {
             Some(seconds) => Route::first(channels, Duration::from_secs(seconds.into())),
@@ -238,7 +241,7 @@ impl Posted {
             _ => {
                 return Err(invalid(
                     "read",
-                    r#"say either "text" and "subject", or "template" and "fields""#,
+                    r#"the request must say either "text" (with an optional "subject") or "template" (with optional "fields")"#,
                 ));
             }
         };
@@ -278,7 +281,7 @@ impl Posted {
         }
 
         if targets.is_empty() {
-            return Err(invalid("read", r#""to" names no recipient"#));
+            return Err(invalid("read", r#""to" must name at least one recipient"#));
         }
         Ok(targets)
     }
@@ -326,7 +329,10 @@ fn refuse_placeholders(fields: &BTreeMap<Box<str>, Box<str>>, texts: [&str; 2]) 
 
     match placeholders.find(|name| fields.contains_key(*name)) {
         Some(name) => {
-            let text = format!(r#"the field {} is filled in only in a "template""#, quote(name));
+            let text = format!(
+                r#"the placeholder for the field {} would not be filled in; placeholders work only with "template""#,
+                quote(name)
+            );
             Err(invalid("read", text))
         }
         None => Ok(()),
@@ -376,7 +382,7 @@ fn check_reachable(app: &AppState, target: &Target, notification: &Notification)
         None => {
             let channels = channels().map(Channel::as_str).collect::<Vec<_>>().join(" or ");
             format!(
-                "{} has no address for {channels}; name one in \"to\", or save one under /people",
+                "{} has no address for {channels}; put an address in \"to\", or save one under /people",
                 quote(&target.name)
             )
         }
@@ -389,7 +395,7 @@ fn check_size(app: &AppState, notification: &Notification, copies: usize) -> Res
     let bytes = copies * notification.content.as_deref().map_or(0, Content::memory_bytes);
     if bytes > MAX_REQUEST_BYTES {
         let text =
-            format!("the messages to {copies} recipients would have more than 8 MiB; send them in parts");
+            format!("the messages to {copies} recipients would exceed 8 MiB in total; split the request");
         return Err(invalid("read", text));
     }
 
@@ -402,7 +408,8 @@ fn check_size(app: &AppState, notification: &Notification, copies: usize) -> Res
 
 /// Reads the member `fields` of a body. Numbers and booleans become the text with which they are written.
 fn parse_fields(body: &[u8]) -> Result<BTreeMap<Box<str>, Box<str>>> {
-    let raw: RawFields = json::parse(body).map_err(|_| invalid("read", r#""fields" takes one object"#))?;
+    let raw: RawFields =
+        json::parse(body).map_err(|_| invalid("read", r#""fields" must be a single JSON object"#))?;
 
     let mut fields = BTreeMap::new();
     for (name, raw) in raw.fields {
@@ -420,7 +427,10 @@ fn parse_fields(body: &[u8]) -> Result<BTreeMap<Box<str>, Box<str>>> {
             _ => {
                 return Err(invalid(
                     "read",
-                    format!("the field {} takes a string, a number or a boolean", quote(&name)),
+                    format!(
+                        "the field {} must be a string, a number or a boolean",
+                        quote(&name)
+                    ),
                 ));
             }
         };

@@ -26,7 +26,7 @@ const MAX_LISTED: usize = 1_000;
 
 const KEY_REUSED: &str =
     "this key was used for another notification, so this one is not sent; give each one a key of its own";
-const TOO_LATE: &str = "the notification has been sent, or does not exist";
+const TOO_LATE: &str = "the notification has already been sent, or does not exist";
 
 /// `POST /notifications`. The notifications of a list of recipients are accepted together or not at all.
 pub(super) async fn accept(State(app): State<AppState>, headers: HeaderMap, body: Bytes) -> HandlerResult {

@@ -111,7 +111,7 @@ impl TestRecipient {
                 found.ok_or_else(|| invalid("test", format!("there is no recipient called {}", quote(&name))))
             }
             Self::Address(_) if channel == Channel::Push => {
-                let text = r#"a push subscription cannot be typed; name a recipient who has one by "to""#;
+                let text = r#"a push subscription cannot be given as an address; set "to" to a recipient who has one"#;
                 Err(invalid("test", text))
             }
             Self::Address(text) => {

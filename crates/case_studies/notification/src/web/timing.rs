@@ -72,7 +72,7 @@ impl Timing {
         notification: &mut Notification,
     ) -> Result<()> {
         if self.within_s == Some(0) {
-            return Err(invalid("read", r#""within_s" takes at least 1 second"#));
+            return Err(invalid("read", r#""within_s" must be at least 1 second"#));
         }
         notification.lifetime = self.within_s.map(Duration::from_secs);
 
@@ -124,7 +124,7 @@ impl Timing {
         let is_scheduled_digest = self.is_digest() && (self.at.is_some() || self.repeat.is_some());
 
         if has_end_without_repeat || is_scheduled_digest {
-            let text = r#""until" needs "repeat", and "digest_s" goes with neither of them nor with "at""#;
+            let text = r#"invalid combination: "until" needs "repeat", and "digest_s" goes with neither "repeat" nor "at""#;
             return Err(invalid("read", text));
         }
         Ok(())
@@ -135,7 +135,7 @@ impl Timing {
 fn send_late(delay: Duration, notification: &mut Notification) -> Result<()> {
     let lifetime = notification.lifetime.unwrap_or(Settings::default().lifetime);
     if delay >= lifetime {
-        let text = r#""at" is further in the past than "within_s" allows, which is a day if it is missing"#;
+        let text = r#"the notification has already expired: "at" is more than "within_s" (default: one day) in the past"#;
         return Err(invalid("read", text));
     }
 
@@ -150,7 +150,7 @@ fn digest(seconds: u64) -> Result<Schedule> {
     if !(1..=MAX_SECONDS).contains(&seconds) {
         return Err(invalid(
             "read",
-            format!(r#""digest_s" takes from 1 to {MAX_SECONDS} seconds"#),
+            format!(r#""digest_s" must be from 1 to {MAX_SECONDS} seconds"#),
         ));
     }
     Ok(Schedule::digest(Duration::from_secs(seconds)))
@@ -180,7 +180,7 @@ fn recurring(
     let first = first_occurrence(recurrence, start, zone, from).ok_or_else(|| {
         invalid(
             "read",
-            "nothing would be sent: the end is before the start, or has passed",
+            r#"nothing would be sent: the end ("until") is before the start, or is in the past"#,
         )
     })?;
     Schedule::recurring(recurrence, zone, first)
