@@ -247,7 +247,10 @@ impl Access {
                 .try_decide(&client, limit, rate_limiter::Request::Peek(1))?;
 
         match outcome.decision {
-            Decision::Denied { retry_after } => Err(Problem::too_many("too many wrong guesses", retry_after)),
+            Decision::Denied { retry_after } => Err(Problem::too_many(
+                "too many attempts with an invalid token",
+                retry_after,
+            )),
             _ => Ok(()),
         }
     }
@@ -355,7 +358,10 @@ fn cookie_value<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 fn unauthorized() -> Problem {
-    Problem::new(StatusCode::UNAUTHORIZED, "this needs the token of an owner")
+    Problem::new(
+        StatusCode::UNAUTHORIZED,
+        "this request needs a valid access token",
+    )
 }
 
 /// The arguments of [`Access::guard`].

@@ -105,7 +105,7 @@ async fn log_in(State(login): State<Arc<Login>>, request: Request) -> HandlerRes
     // Charge the wrong token to the quota.
     access.guessed(client);
     let page = login_page(&login, &next, "<p class=\"bad\">No owner has this token.</p>");
-    Ok(Problem::new(StatusCode::FORBIDDEN, "no owner has this token").finish(page))
+    Ok(Problem::new(StatusCode::FORBIDDEN, "the access token is not valid").finish(page))
 }
 
 async fn log_out(State(login): State<Arc<Login>>, request: Request) -> HandlerResult {

@@ -339,7 +339,11 @@ fn unknown_parameter(name: &str, known: &[String], is_member: bool) -> Problem {
     } else {
         known.join(", ")
     };
-    let hint = if is_member { "; put it into the body" } else { "" };
+    let hint = if is_member {
+        "; this one belongs in the request body"
+    } else {
+        ""
+    };
 
     Problem::bad_request(format!(
         "unknown parameter {}; this request takes {accepted}{hint}",

@@ -39,7 +39,7 @@ pub(crate) fn check_same_site<B>(public: &PublicUrl, request: &Request<B>) -> Re
     } else {
         Err(Problem::new(
             StatusCode::FORBIDDEN,
-            "another site may not send this request",
+            "cross-site requests are not allowed for this operation",
         ))
     }
 }
@@ -51,7 +51,8 @@ pub(crate) fn check_host(public: &PublicUrl, headers: &HeaderMap) -> Result<(), 
     }
 
     let detail = format!(
-        "this service is {}; start it with the public URL that you use",
+        "the Host header does not match this service's public URL {}; use that URL, or restart the \
+         service with yours as its public URL",
         public.origin()
     );
     Err(Problem::new(StatusCode::MISDIRECTED_REQUEST, detail))

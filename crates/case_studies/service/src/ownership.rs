@@ -46,7 +46,7 @@ pub fn lock(directory: &Path, file: &str, what: &str) -> Result<File> {
                 .map(|holder| format!(": {holder}"))
                 .unwrap_or_default();
             format!(
-                "{what} in {} are with another process{holder}",
+                "cannot take the lock, because {what} in {} are with another process{holder}",
                 directory.display()
             )
         } else {

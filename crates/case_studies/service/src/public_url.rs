@@ -44,7 +44,10 @@ impl PublicUrl {
 
         let has_user = !url.username().is_empty() || url.password().is_some();
         if has_user || url.query().is_some() || url.fragment().is_some() {
-            return Err(invalid(text, "has more than a host and a path"));
+            return Err(invalid(
+                text,
+                "must not contain a user, a password, a query or a fragment",
+            ));
         }
 
         let is_local = match &host {

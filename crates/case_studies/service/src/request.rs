@@ -65,7 +65,7 @@ pub fn wants_page(headers: &HeaderMap) -> bool {
 pub async fn body(request: Request, max_bytes: usize) -> Result<Bytes, Problem> {
     to_bytes(request.into_body(), max_bytes).await.map_err(|_| {
         let limit = format_size(max_bytes);
-        let detail = format!("a request has at most {limit}, and must arrive completely");
+        let detail = format!("the request body is larger than {limit}, or did not arrive completely");
         Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail)
     })
 }
@@ -137,7 +137,9 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
 
     match key.to_str() {
         Ok(key) if (1..=255).contains(&key.len()) => Ok(Some(key)),
-        _ => Err(Problem::bad_request("an Idempotency-Key has 1 to 255 characters")),
+        _ => Err(Problem::bad_request(
+            "an Idempotency-Key must be 1 to 255 characters long",
+        )),
     }
 }
 
@@ -167,7 +169,11 @@ pub fn number(uri: &Uri, name: &str, default: u64, range: RangeInclusive<u64>) -
     match text.parse() {
         Ok(number) if range.contains(&number) => Ok(number),
         _ => {
-            let detail = format!("{name} takes a number from {} to {}", range.start(), range.end());
+            let detail = format!(
+                "the parameter {name} takes a number from {} to {}",
+                range.start(),
+                range.end()
+            );
             Err(Problem::bad_request(detail))
         }
     }

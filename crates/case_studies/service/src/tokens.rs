@@ -71,7 +71,7 @@ impl Tokens {
                 ErrorKind::Config,
                 "any",
                 "tokens",
-                "there is no owner",
+                "there is no owner in the list of tokens; add a line with a name and a token",
             ));
         }
         Ok(Self(Arc::new(tokens)))
@@ -95,18 +95,20 @@ impl Tokens {
 fn parse_line(line: &str) -> Result<(&str, Caller), &'static str> {
     let mut words = line.split_whitespace();
     let (Some(name), Some(token)) = (words.next(), words.next()) else {
-        return Err("not two words");
+        return Err("not two words (a name and a token)");
     };
 
     if token.len() < MIN_TOKEN_LENGTH || !token.bytes().all(is_cookie_byte) {
-        return Err("the second word is too short for a token, or has characters that a cookie cannot have");
+        return Err(
+            "the token (the second word) is too short, or has characters that are not allowed in a cookie",
+        );
     }
 
     let mut roles = 0;
     for word in words {
         let role: Role = word
             .parse()
-            .map_err(|_| "a word after the token is not one of the roles read, write and operate")?;
+            .map_err(|_| "each word after the token must be one of the roles read, write and operate")?;
         roles |= role.bit();
     }
 

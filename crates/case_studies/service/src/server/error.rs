@@ -26,7 +26,7 @@ impl fmt::Display for ServerError {
                 write!(f, "cannot listen on {address}; name another port, or 0 for any")
             }
             Self::Start(_) => f.write_str("the server cannot start"),
-            Self::Ended(_) => f.write_str("the server has ended"),
+            Self::Ended(_) => f.write_str("the server stopped unexpectedly"),
         }
     }
 }

@@ -86,7 +86,7 @@ impl Handler {
         }
 
         if was_unready {
-            tracing::info!(target: SERVER_TARGET, "ready again");
+            tracing::info!(target: SERVER_TARGET, "the service is ready again");
         }
         "ok\n".into_response()
     }

@@ -33,7 +33,7 @@ impl LineError {
     /// An error that asks the user to pick one of the `options`, which are values of the option `columns`.
     pub(super) fn asking(line: u64, reason: &str, options: impl Iterator<Item = String>) -> Self {
         let reason = shorten(reason.into(), MAX_MESSAGE_LENGTH);
-        let question = format!("{reason}; choose with the option columns");
+        let question = format!("{reason}; choose by setting the option columns");
         // `Errors` shows only the messages that fit into its text.
         let message = shorten(list_choices(&question, options).into(), MAX_TOTAL_LENGTH - 100);
         Self { line, message }

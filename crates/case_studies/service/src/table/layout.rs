@@ -99,7 +99,8 @@ pub(super) fn find_header(rows: &[Record<'_>], known: KnownLabels<'_>) -> Result
     let is_data = |row: &&Record<'_>| row.filled_cells().count() >= min_cells && has_values(row);
     if let Some(row) = rows[..index].iter().find(is_data) {
         let message = format!(
-            "this looks like a row of the table, but the header is on line {}; move it down, or remove it",
+            "this looks like a row of data, but it is above the header on line {}; move it below \
+             the header, or remove it",
             header.line
         );
         return Err(LineError::new(row.line, message));

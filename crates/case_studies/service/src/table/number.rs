@@ -199,8 +199,8 @@ impl NumberFormat {
             Some(DecimalMark::Point) => Ok(with_point),
             Some(DecimalMark::Comma) => Ok(with_comma),
             None => Err(format!(
-                "{} may be {with_point} or {with_comma}; write thousands without a separator, and a fraction \
-                 with one more 0",
+                "{} may be {with_point} or {with_comma}; remove the separator if it marks \
+                 thousands, or append a 0 if it marks decimals",
                 quote(cell)
             )),
         }

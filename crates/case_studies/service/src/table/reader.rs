@@ -231,7 +231,7 @@ impl<'a> Table<'a> {
     #[must_use]
     pub fn doubt(&self, name: &str, candidates: &[usize]) -> LineError {
         let labels = self.quoted_labels(candidates.iter().copied(), " or ");
-        let reason = format!("{labels} may be the column {name}");
+        let reason = format!("{labels} may be the column {name}, but this is ambiguous");
         self.ask(&reason, name, candidates.iter().copied())
     }
 
