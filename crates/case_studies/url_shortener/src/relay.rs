@@ -95,7 +95,8 @@ fn require_durable(bus: &impl Bus) -> Result<()> {
         return Ok(());
     }
 
-    let text = "clicks need a bus that keeps them until they are counted; this one does not";
+    let text =
+        "relaying clicks needs a bus that stores messages until they are acknowledged, and this bus does not";
     Err(Error::new(
         ErrorKind::Unsupported,
         capability.backend,

@@ -639,9 +639,9 @@ impl fmt::Display for CreateError {
                     "links to {host} are refused: a short URL cannot lead to another one"
                 )
             }
-            Self::BadAlias => f.write_str("an alias has 1 to 31 letters, digits, - and _"),
-            Self::ReservedAlias => f.write_str("this alias is the name of a page here"),
-            Self::AliasTaken => f.write_str("this alias is taken, or was taken before"),
+            Self::BadAlias => f.write_str("an alias must be 1 to 31 letters, digits, - and _"),
+            Self::ReservedAlias => f.write_str("this alias is reserved for a page of this service"),
+            Self::AliasTaken => f.write_str("this alias is taken, or belonged to a link that was removed"),
             Self::RequestDiffers => {
                 f.write_str("this idempotency key was already used for a different request")
             }

@@ -234,9 +234,12 @@ impl fmt::Display for InvalidUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Malformed(reason) => write!(f, "this is not a URL that a browser can open: {reason}"),
-            Self::Scheme(scheme) => write!(f, "a link leads to http or https, not to {scheme}"),
-            Self::Credentials => f.write_str("a URL with a name or password before its host is not allowed"),
-            Self::TooLong => write!(f, "a URL has at most {} bytes", Target::MAX_LEN),
+            Self::Scheme(scheme) => write!(
+                f,
+                "a link leads to http or https only, so the scheme {scheme} is not allowed"
+            ),
+            Self::Credentials => f.write_str("a URL must not contain a user name or password"),
+            Self::TooLong => write!(f, "a URL must be at most {} bytes long", Target::MAX_LEN),
         }
     }
 }

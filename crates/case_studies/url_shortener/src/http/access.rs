@@ -51,7 +51,9 @@ impl Service {
         let needs_operator = is_all || chosen_owner.is_some();
 
         if is_all && chosen_owner.is_some() {
-            return Err(Problem::bad_request("give either owner or all"));
+            return Err(Problem::bad_request(
+                "the parameters owner and all cannot be used together",
+            ));
         }
 
         // To change the links of others, a token needs both roles: `write` here, and `operate` below.
@@ -88,7 +90,10 @@ impl Service {
         };
 
         match self.create_limiter.try_acquire(key, links)? {
-            Decision::Denied { retry_after } => Err(Problem::too_many("too many new links", retry_after)),
+            Decision::Denied { retry_after } => Err(Problem::too_many(
+                "too many links were created in a short time",
+                retry_after,
+            )),
             // The request has more links than the whole quota, so waiting would not help.
             Decision::NeverFits { burst } => {
                 let detail = format!("without tokens, at most {burst} links can be created in one request");
@@ -237,7 +242,7 @@ pub(super) fn flag(uri: &Uri, name: &str) -> Result<bool, Problem> {
     match parameter(uri, name).as_deref() {
         None | Some("false") => Ok(false),
         Some("true") => Ok(true),
-        Some(_) => Err(Problem::bad_request(format!("{name} takes true or false"))),
+        Some(_) => Err(Problem::bad_request(format!("{name} must be true or false"))),
     }
 }
 

@@ -215,7 +215,9 @@ impl Service {
 
                 link.existing = Some(name);
                 if stored.expires != link.expires {
-                    let message = format!("{name} exists with another expiry time, and keeps that");
+                    let message = format!(
+                        "the link {name} already exists with a different expiry time, which is not changed"
+                    );
                     plan.report.add_warning(link.line, message);
                 }
             }
@@ -378,6 +380,6 @@ fn name_is_taken(stored: &Link, url: &str) -> String {
     if stored.owner.is_empty() && *stored.url == *url {
         format!("the link {name} exists without an owner; an operator can reassign it")
     } else {
-        format!("the name {name} is taken, or was taken before")
+        format!("the name {name} is taken, or belonged to a link that was removed")
     }
 }

@@ -35,7 +35,10 @@ pub(super) async fn visit(State(app): State<App>, request: Request) -> Response 
     };
 
     if !is_reading(request.method()) {
-        let problem = Problem::new(StatusCode::METHOD_NOT_ALLOWED, "a short URL can only be followed");
+        let problem = Problem::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "a short URL accepts only GET and HEAD requests",
+        );
         return with_header(app.problem_page(&problem), header::ALLOW, "GET, HEAD");
     }
 

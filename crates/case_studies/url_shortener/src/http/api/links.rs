@@ -102,7 +102,7 @@ pub(super) async fn create(State(app): State<App>, request: Request) -> HandlerR
     if let Some(seconds) = body.expires_in
         && !(1..=MAX_LIFETIME_SECS).contains(&seconds)
     {
-        let detail = format!("expires_in takes from 1 to {MAX_LIFETIME_SECS} seconds");
+        let detail = format!("expires_in must be from 1 to {MAX_LIFETIME_SECS} seconds");
         return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
     }
     // The request counts as one link against the quota of its sender.
@@ -153,7 +153,7 @@ async fn find_created(
     match found {
         Err(problem) if problem.status() == StatusCode::NOT_FOUND => Err(Problem::new(
             StatusCode::GONE,
-            "the link of this request was removed",
+            "the link that this request created has since been removed",
         )),
         other => other,
     }
@@ -166,7 +166,10 @@ pub(super) async fn list(State(app): State<App>, request: Request) -> HandlerRes
     let text = parameter(request.uri(), "q").unwrap_or_default();
     let after = match parameter(request.uri(), "after") {
         None => None,
-        Some(code) => Some(Code::new(&code).ok_or_else(|| Problem::bad_request("after takes a code"))?),
+        Some(code) => Some(
+            Code::new(&code)
+                .ok_or_else(|| Problem::bad_request("the parameter `after` must be the code of a link"))?,
+        ),
     };
 
     let links = app.search(&scope, &text, after.as_ref(), limit).await?;

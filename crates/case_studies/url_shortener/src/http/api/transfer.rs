@@ -77,7 +77,9 @@ fn date_order(uri: &Uri) -> Result<Option<DateOrder>, Problem> {
         None => Ok(None),
         Some("day-first") => Ok(Some(DateOrder::DayFirst)),
         Some("month-first") => Ok(Some(DateOrder::MonthFirst)),
-        Some(_) => Err(Problem::bad_request("dates takes day-first or month-first")),
+        Some(_) => Err(Problem::bad_request(
+            "the parameter `dates` must be day-first or month-first",
+        )),
     }
 }
 

@@ -281,8 +281,8 @@ fn check_unused_columns(table: &Table<'_>, choice: &ColumnChoice) -> Result<(), 
         return Ok(());
     }
 
-    let reason =
-        "an unused column may hold the old codes (to replace them with new codes, leave `code:` empty)";
+    let reason = "an unused column may hold the links' existing short codes (to generate new codes instead, \
+         leave `code:` empty)";
     options.push((CODE, None));
     Err(table.ask_among(reason, &options))
 }
@@ -320,7 +320,9 @@ fn check_code(table: &Table<'_>) -> Result<(), LineError> {
         return Ok(());
     }
     let label = quote(&table.header()[position]);
-    let reason = format!("{label} may or may not hold the codes (for new codes, leave `code:` empty)");
+    let reason = format!(
+        "{label} may or may not hold the links' short codes (to generate new codes, leave `code:` empty)"
+    );
     let options = [(CODE, Some(position)), (TITLE, Some(position)), (CODE, None)];
     Err(table.ask_among(&reason, &options))
 }

@@ -126,8 +126,10 @@ impl Plan {
             if let Some(max_links) = options.max_links
                 && plan.links.len() > max_links
             {
-                let detail =
-                    format!("a file has at most {max_links} links; split it, or use the command `import`");
+                let detail = format!(
+                    "an uploaded file must have at most {max_links} links; split it, or use the \
+                     command `import`"
+                );
                 return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
             }
 
@@ -152,7 +154,10 @@ impl Plan {
             let is_same_link =
                 earlier.url == link.url && earlier.owner == link.owner && earlier.expires == link.expires;
             if !is_same_link {
-                let message = format!("line {} has the name {name}, too, for another link", earlier.line);
+                let message = format!(
+                    "line {} has the name {name}, too, but for a different link; names must be unique",
+                    earlier.line
+                );
                 return Err(LineError::new(link.line, message));
             }
         }
@@ -188,7 +193,7 @@ impl Plan {
         earlier.bots = (earlier.bots + link.bots).min(MAX_IMPORTED_CLICKS);
 
         let message = format!(
-            "line {} has the same link; only the clicks of this line are added",
+            "line {} has the same link, so this line only adds its clicks to that link",
             earlier.line
         );
         self.report.add_warning(link.line, message);

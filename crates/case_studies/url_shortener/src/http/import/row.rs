@@ -88,7 +88,7 @@ impl RowReader<'_> {
             && !ACTIVE_STATUSES.contains(&&*status.to_lowercase())
         {
             warnings.push(format!(
-                "the status {} is not kept: the link works",
+                "the status {} is unknown and ignored; the link is imported as active",
                 quote(status)
             ));
         }
@@ -128,11 +128,14 @@ impl RowReader<'_> {
 
         let remedy = match (is_shifted, is_unexplained) {
             (true, _) => "add a header that names all columns".to_owned(),
-            (_, true) => format!("confirm with the option columns target:{after_url}"),
+            (_, true) => {
+                format!("confirm that the URL is complete with the option columns target:{after_url}")
+            }
             _ => return Ok(()),
         };
         Err(row.error(format!(
-            "this row goes on after its URL, which may be cut; put a URL with a comma in quotation marks, or {remedy}"
+            "this row has extra cells after its URL, so the URL may have been cut at a comma; put \
+             it in quotation marks, or {remedy}"
         )))
     }
 
@@ -192,18 +195,18 @@ impl RowReader<'_> {
             .is_some_and(|start| start > self.now);
 
         let reason = if has_password {
-            "has a password, which would no longer protect it"
+            "has a password, and would be unprotected if imported"
         } else if row.booleans(BANNED)?.contains(&true) {
-            "is banned, and would work again"
+            "is banned, and would work again if imported"
         } else if is_status_off
             || row.booleans(DISABLED)?.contains(&true)
             || row.booleans(ACTIVE)?.contains(&false)
         {
-            "is not active, and would work again"
+            "is not active, and would work again if imported"
         } else if row.integer(MAX_CLICKS)?.is_some_and(|limit| limit > 0) {
-            "has a limit of clicks, which would no longer apply"
+            "has a limit of clicks, which would no longer apply if imported"
         } else if starts_later {
-            "starts in the future, and would work immediately"
+            "starts in the future, and would work immediately if imported"
         } else {
             return Ok(());
         };
@@ -241,7 +244,9 @@ impl RowReader<'_> {
             Err(error) => error.message().to_owned(),
         };
 
-        warnings.push(format!("the link is dated today: {reason}"));
+        warnings.push(format!(
+            "the link is dated today because its creation date cannot be used: {reason}"
+        ));
         None
     }
 
@@ -270,7 +275,9 @@ fn path_of(short_url: &str) -> &str {
 
 fn parse_name(text: &str) -> Result<Code, String> {
     if is_route(text) {
-        return Err(format!("the name {text} is the path of a page here"));
+        return Err(format!(
+            "the name {text} is the path of a page here, so it cannot be used for a link"
+        ));
     }
 
     Code::new(text).ok_or_else(|| {

@@ -146,9 +146,9 @@ fn remove_form(code: &Code) -> String {
     // generated code, so the form offers this for both; for a generated code, the store ignores it.
     let looks_generated = Numbering::Sequential.number(code).is_some();
     let label = if looks_generated {
-        "If you chose its name, that may be given to another link"
+        "If this is a custom name, allow another link to reuse it"
     } else {
-        "Its name may be given to another link"
+        "Allow another link to reuse its name"
     };
 
     format!(
