@@ -22,8 +22,8 @@ pub enum Ack {
     /// Waits until this many replicas have the write in memory (`WAIT`). The write can still be lost if a
     /// failover promotes a replica that does not have it.
     Replicas(u32),
-    /// Waits until the write is on disk (`WAITAOF`). This needs Redis or Valkey 7.2 or later with append-only
-    /// files, and servers that are verified to sync to disk before they reply.
+    /// Waits until the write is on disk (`WAITAOF`). This needs Redis or Valkey 7.2 or later, with append-only
+    /// files enabled. The servers must also pass a check that they really sync to disk before they reply.
     Fsync {
         /// Whether the write must be on the server's own disk.
         local: bool,

@@ -295,7 +295,7 @@ impl Backend {
     /// # Errors
     ///
     /// Returns [`Timeout`](crate::ErrorKind::Timeout) if Kafka does not store a pending record in time. The
-    /// other storages are still closed.
+    /// other storages are closed despite this error.
     ///
     /// # Cancel safety
     ///

@@ -142,7 +142,7 @@ impl Error {
     /// effect. This covers errors of kind [`Invalid`](crate::ErrorKind::Invalid), commands that a CQRS
     /// aggregate rejected, and your own errors that return [`REFUSAL`](Self::REFUSAL) as their `description`.
     ///
-    /// A saga does not retry a step that fails with a refusal, unless the step cannot be undone.
+    /// A saga does not retry a step that fails with a refusal, unless the saga can no longer be undone.
     pub fn is_refusal(error: &(impl error::Error + ?Sized)) -> bool {
         #[expect(
             deprecated,

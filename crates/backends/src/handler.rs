@@ -15,9 +15,9 @@ pub type HandlerResult<T = ()> = Result<T, HandlerError>;
 
 /// The error that your handlers return. It determines whether the handler is retried.
 ///
-/// `?` converts any error to it, including a `Box<dyn Error + Send + Sync>` or a string. What happens next
-/// depends on the outermost [`Error`] in the error's [source chain](error::Error::source), and on what called
-/// the handler: a stream consumer, a saga or a reactor (a CQRS event handler).
+/// `?` converts any error to it, including a `Box<dyn Error + Send + Sync>` or a string. The conversion looks
+/// for the outermost [`Error`] in the [source chain](error::Error::source). The table shows how that `Error`
+/// affects each kind of caller: a stream consumer, a saga or a reactor (a CQRS event handler).
 ///
 /// | if that error | the failure | a stream consumer | a saga | a reactor |
 /// |---|---|---|---|---|
@@ -170,8 +170,8 @@ impl HandlerError {
         self.class.is_permanent && self.class.retry_after.is_none()
     }
 
-    /// Returns `true` if the failure is permanent and this call of the handler had no effect. See
-    /// [`after_effect`](Self::after_effect).
+    /// Returns `true` if the failure is permanent and the handler had no side effect. Returns `false` for an
+    /// error that is marked with [`after_effect`](Self::after_effect).
     #[must_use]
     pub const fn is_refusal(&self) -> bool {
         self.is_permanent() && !self.class.follows_effect

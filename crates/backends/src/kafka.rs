@@ -148,8 +148,10 @@ impl Kafka {
     /// # Errors
     ///
     /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed). If the producer has been used for sending, this also returns any
-    /// fatal error of its `rdkafka` client, until that client has been replaced automatically.
+    /// [`Closed`](crate::ErrorKind::Closed).
+    ///
+    /// Once you have used the producer for sending, the check also fails if its `rdkafka` client has had a
+    /// fatal error. The client is replaced automatically, which clears that error.
     pub async fn health(&self) -> Result<()> {
         self.check_brokers("health").await?;
         self.producer.health()

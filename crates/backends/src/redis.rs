@@ -219,9 +219,10 @@ impl Redis {
     /// Returns the command's reply, and how many replicas have the write. `op` names the operation in errors.
     ///
     /// Waiting blocks a connection, so each call uses a dedicated one. There are up to 16 such connections per
-    /// server, and further calls queue in order. The time limit for the command and the wait together is the
-    /// request timeout plus the timeout in `wait`. Before that, a call may spend up to the same time in the
-    /// queue.
+    /// server, and further calls queue in order.
+    ///
+    /// The time limit is the request timeout plus the timeout in `wait`. It applies twice: first to the time in
+    /// the queue, and then to running the command and waiting for the write.
     ///
     /// Waiting for replicas or disks makes a loss during a failover less likely, but not impossible: a
     /// replica that has not received the write may be promoted.
@@ -238,9 +239,12 @@ impl Redis {
     /// reply, and [`Invalid`](crate::ErrorKind::Invalid) for a command without a key on a cluster. Any other
     /// error is the server's reply to the command.
     ///
-    /// The command may have been executed only if the error is [`Retry::Ambiguous`](crate::Retry::Ambiguous).
-    /// With [`Wait::fsync`], two more errors are ambiguous: [`Config`](crate::ErrorKind::Config) if the server
-    /// has no append-only file, and [`Unsupported`](crate::ErrorKind::Unsupported) if it is older than 7.2.
+    /// If the error is [`Retry::Ambiguous`](crate::Retry::Ambiguous), the command may have been executed.
+    /// Otherwise, it was not.
+    ///
+    /// With [`Wait::fsync`], you also get [`Config`](crate::ErrorKind::Config) if the server has no append-only
+    /// file, and [`Unsupported`](crate::ErrorKind::Unsupported) if it is older than 7.2. Both errors are
+    /// `Retry::Ambiguous`.
     #[cfg(feature = "redis-1")]
     pub async fn durable(&self, op: &'static str, command: &redis::Cmd, wait: Wait) -> Result<Acknowledged> {
         let connection = self.open(op)?;

@@ -21,12 +21,11 @@ const UNKNOWN_EPOCH: i32 = -1;
 /// Tracks a consumer's position in one partition, based on the records and errors that it receives.
 ///
 /// The position that the driver (librdkafka) tracks is unreliable. When a batch contains an error in place of a
-/// record, the driver counts that record as read. It then skips the record the next time it pauses and resumes
-/// the partition, which happens in every rebalance.
+/// record, the driver counts that record as read. The record is then skipped the next time the partition is
+/// paused and resumed, which happens in every rebalance.
 ///
-/// To avoid losing the record, call [`fail`](Self::fail) when you receive an error. You must then
-/// [`rewind`](Self::rewind) the partition before you accept any record that was fetched after the partition
-/// resumed.
+/// To avoid losing the record, call [`fail`](Self::fail) when you receive an error. If the partition is then
+/// paused and resumed, you must [`rewind`](Self::rewind) it before you accept any newly fetched record.
 #[derive(Debug)]
 pub struct PartitionReader {
     /// The offset of the next expected record; negative if it is unknown.
@@ -77,15 +76,15 @@ impl PartitionReader {
         self.leader_epoch
     }
 
-    /// Returns `true` if the consumer last received an error instead of a record (see [`fail`](Self::fail)),
-    /// and the partition has not been rewound since.
+    /// Returns `true` if the partition needs a [`rewind`](Self::rewind) because of a fetch error.
+    /// [`fail`](Self::fail) sets this flag, and rewinding or reading a record clears it.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         self.has_failed
     }
 
-    /// Checks whether `record` is the record that this reader expects next, with none missing before it. Does
-    /// not contact a broker.
+    /// Checks whether `record` directly follows the last record that was read, or whether records were lost.
+    /// Does not contact a broker.
     #[inline]
     pub fn check<C: ConsumerContext>(&self, consumer: &BaseConsumer<C>, record: &Record) -> Continuity {
         self.continuity(record.offset(), || {
@@ -93,9 +92,10 @@ impl PartitionReader {
         })
     }
 
-    /// Marks `record` as read, so that the reader expects the following offset next. This also resets
-    /// [`has_failed`](Self::has_failed), because the driver's position is correct again once it has delivered a
-    /// record.
+    /// Marks `record` as read, and sets the next expected offset to `record.offset() + 1`.
+    ///
+    /// After this call, [`has_failed`](Self::has_failed) returns `false`. An earlier fetch error no longer
+    /// requires a rewind, because delivering a record corrects the driver's position.
     #[inline]
     pub fn advance(&mut self, record: &Record) {
         *self = Self::new(record.offset() + 1, record.leader_epoch());
@@ -107,7 +107,8 @@ impl PartitionReader {
         self.leader_epoch = UNKNOWN_EPOCH;
     }
 
-    /// Records that the consumer received an error instead of a record.
+    /// Marks the partition as needing a [`rewind`](Self::rewind). Call this when the consumer receives an error
+    /// instead of a record.
     pub fn fail(&mut self) {
         self.has_failed = true;
     }

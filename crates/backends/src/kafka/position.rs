@@ -39,9 +39,10 @@ pub fn low_watermark<C: ConsumerContext>(
     }
 }
 
-/// Returns the leader epoch of each entry in `list`, in order, or -1 where it is unknown. An entry's epoch
-/// belongs to the record just before the entry's offset. Brokers use it to detect whether that record was lost
-/// in a failover.
+/// Returns the leader epoch of each entry in `list`, in order, or -1 where it is unknown.
+///
+/// An entry holds the offset to read next, and the leader epoch of the record before that offset. Brokers use
+/// the epoch to detect whether that record was lost in a failover.
 #[must_use]
 pub fn leader_epochs(list: &TopicPartitionList) -> Vec<i32> {
     #[expect(unsafe_code, reason = "the driver's safe interface has no epochs")]

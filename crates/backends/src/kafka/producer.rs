@@ -31,9 +31,10 @@ const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(5);
 /// A driver that has failed is replaced after this time at the earliest.
 const MIN_DRIVER_AGE: Duration = Duration::from_secs(1);
 
-/// A Kafka producer that replaces its `rdkafka` client (the driver) after a fatal error. A fatal error occurs
-/// when the brokers reject a request that the driver depends on, and it permanently stops that driver from
-/// accepting records.
+/// A Kafka producer that recovers from fatal errors.
+///
+/// If the brokers reject a request that the `rdkafka` client depends on, that client permanently stops
+/// accepting records. This producer then replaces it with a new client.
 pub struct Producer {
     config: ClientConfig,
     /// `None` once it is closed.
@@ -83,9 +84,10 @@ impl Producer {
     ///
     /// # Errors
     ///
-    /// Returns the fatal error of the `rdkafka` client, which is then replaced automatically. The error is not
-    /// reported until the producer has been used for sending, because a service that only reads may not have
-    /// permission to send.
+    /// Fails if the `rdkafka` client has had a fatal error. The client is then replaced automatically.
+    ///
+    /// The check always passes until you first use the producer for sending, because a service that only reads
+    /// may not have permission to send.
     pub fn health(&self) -> Result<()> {
         if !self.was_used.load(Ordering::Relaxed) {
             return Ok(());

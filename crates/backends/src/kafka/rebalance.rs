@@ -81,7 +81,7 @@ const COMMIT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Commits offsets. A synchronous commit blocks, and is retried while the brokers reject it because of a
 /// rebalance. Retrying is safe because the consumer still owns its partitions during the rebalance. Without the
-/// commit, their next owner would handle the same records again.
+/// commit, the partitions' next owner would handle the same records again.
 ///
 /// # Errors
 ///
@@ -114,9 +114,10 @@ pub fn commit_offsets(
 /// How often members of a group look for new topics and partitions.
 const METADATA_REFRESH_MS: &str = "1000";
 
-/// Configures a group consumer to discover new topics and partitions within a second. By default, the driver
-/// refreshes its metadata only every five minutes. It would miss a new topic for that long if it queried a
-/// broker that did not have the topic's metadata yet.
+/// Configures a group consumer to discover new topics and partitions within a second.
+///
+/// By default, the driver refreshes its metadata only every five minutes. If it asks a broker that has not
+/// learned about a new topic yet, the consumer misses that topic until the next refresh.
 pub fn refresh_topics(config: &mut ClientConfig) {
     config
         .set("topic.metadata.refresh.interval.ms", METADATA_REFRESH_MS)

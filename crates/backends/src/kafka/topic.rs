@@ -131,7 +131,7 @@ impl Topic<'_> {
         }
     }
 
-    /// Opens the topic as a log, which has one partition and keeps its records until you call
+    /// Opens the topic for use as a log: a single partition that keeps its records until you call
     /// [`delete_records_before`](Self::delete_records_before). `max_record_len` is the maximum record length in
     /// bytes, and `what` describes the log's contents in errors.
     ///

@@ -252,7 +252,7 @@ pub fn batch_size(sizes: impl Iterator<Item = usize>) -> usize {
     fitting.count()
 }
 
-/// Returns `true` if the `error` that rolled back a batch may be due to just one of its jobs, as with a
+/// Returns `true` if a single job may have caused the `error` that rolled back a batch, for example through a
 /// rejected value or a lock timeout. You can then execute the jobs separately, so that the others succeed.
 /// `duration` is how long the batch's statement ran before it failed.
 #[must_use]

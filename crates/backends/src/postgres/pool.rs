@@ -65,9 +65,11 @@ struct IdleSession {
 
 /// A pooled connection, which dereferences to a `tokio_postgres::Client`.
 ///
-/// When you drop it, the pool rolls back any open transaction, cancels a statement that is still running a
-/// second later, and resets settings, role, cursors, temporary tables and advisory locks. If that fails, it
-/// closes the connection. Behind a pooler such as PgBouncer, it only rolls back and cancels.
+/// When you drop the connection, the pool cleans it up for reuse, or closes it if the cleanup fails. The pool
+/// rolls back any open transaction, and cancels any statement that is still running after one second.
+///
+/// The pool also resets the session's settings, role, cursors, temporary tables and advisory locks. It skips
+/// this reset behind a pooler such as PgBouncer.
 pub struct Connection {
     /// Only `drop` takes it.
     lease: Option<Lease>,

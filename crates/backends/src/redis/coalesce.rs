@@ -57,8 +57,9 @@ pub struct Coalescer<C: SharedCall> {
     open_groups: Arc<Mutex<OpenGroups<C>>>,
 }
 
-/// A guard that makes a [`Coalescer`] count one request as in progress until you drop the guard. The request
-/// counts whether you send it alone or combine it with others.
+/// A guard for one request in progress, created by [`Coalescer::begin_request`].
+///
+/// The coalescer counts the request until you drop the guard, even if the request is not combined with others.
 pub struct RequestGuard<'a, C: SharedCall> {
     coalescer: &'a Coalescer<C>,
     /// The number of other requests that were in progress when this one began.
@@ -121,8 +122,8 @@ impl<C: SharedCall> Default for Coalescer<C> {
 }
 
 impl<C: SharedCall> RequestGuard<'_, C> {
-    /// Returns `true` if this request for `key` should be combined with other requests by calling
-    /// [`join`](Self::join). If it returns `false`, send the request to the server yourself.
+    /// Returns whether this request for `key` should be combined with other requests. If so, call
+    /// [`join`](Self::join). Otherwise, send the request to the server yourself.
     #[must_use]
     pub fn should_share(&self, key: &[u8]) -> bool {
         let is_busy = (MIN_CONCURRENCY..MAX_CONCURRENCY).contains(&self.concurrency);

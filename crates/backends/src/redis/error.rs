@@ -12,8 +12,9 @@ use crate::{Error, ErrorKind, Retry, Scheme};
 
 const BROKEN: &str = "the connection broke";
 
-/// Converts a driver error from the operation `op`. The result is `Ambiguous` if the request may have been
-/// executed, and `Safe` if the server rejected it or was never reached.
+/// Converts a driver error from the operation `op`. The error is `Retry::Ambiguous` if the request may have
+/// been executed. It is `Retry::Safe` if the server was never reached, or rejected the request for a temporary
+/// reason.
 pub fn redis_error(backend: &'static str, op: &'static str, error: RedisError) -> Error {
     if let Some(failure) = Failure::find_in(&error) {
         return failure.clone().into_error(backend, op);
@@ -48,8 +49,8 @@ pub fn is_unknown_script(error: &Error) -> bool {
 }
 
 /// Returns `true` if a cluster rejected a multi-key request because its slot is being migrated. Nothing was
-/// executed, and you can retry once the migration is complete. Before it returns this error, the connection has
-/// already waited for the migration for up to the request timeout.
+/// executed, and you can retry once the migration is complete. You get this error only after the connection has
+/// waited up to the request timeout for the migration to finish.
 pub fn is_slot_moving(error: &Error) -> bool {
     is_caused_by(error, ServerErrorKind::TryAgain)
 }

@@ -17,7 +17,8 @@ pub enum Eval {
 }
 
 impl Eval {
-    /// Returns the command name and its first argument, for the script with this `hash` and source `text`.
+    /// Returns the first two words of the command that runs a script: `EVALSHA` and the script's `hash`, or
+    /// `EVAL` and its source `text`.
     #[inline]
     #[must_use]
     pub const fn words<'a>(self, hash: &'a str, text: &'a str) -> [&'a str; 2] {
@@ -57,9 +58,10 @@ pub fn unknown_script_indices(replies: &[Result<Reply>]) -> Vec<usize> {
         .collect()
 }
 
-/// Resends failed commands, and overwrites their earlier results in `replies`. `batch` holds the commands to
-/// resend, and the reply to its command `i` is stored in `replies[indices[i]]`. `op` names the operation in
-/// errors.
+/// Resends failed commands, and overwrites their earlier results in `replies`.
+///
+/// `batch` holds only the commands to resend. For each of them, `indices` gives the position in `replies` to
+/// overwrite. `op` names the operation in errors.
 ///
 /// # Panics
 ///

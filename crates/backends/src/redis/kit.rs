@@ -55,21 +55,21 @@ pub fn slot_map_epoch(connection: &RedisConnection) -> u64 {
     }
 }
 
-/// Parses a non-negative integer.
+/// Returns the reply as a non-negative integer, or `None` if it is anything else.
 #[must_use]
 pub fn number(reply: &Value) -> Option<u64> {
     let Value::Int(number) = reply else { return None };
     u64::try_from(*number).ok()
 }
 
-/// Parses an array of non-negative integers.
+/// Returns the reply as an array of non-negative integers, or `None` if it is anything else.
 #[must_use]
 pub fn numbers(reply: &Value) -> Option<Vec<u64>> {
     let Value::Array(numbers) = reply else { return None };
     numbers.iter().map(number).collect()
 }
 
-/// Parses a bulk string in UTF-8.
+/// Returns the reply as a string, or `None` if it is not a bulk string with valid UTF-8.
 #[inline]
 #[must_use]
 pub fn text(reply: &Value) -> Option<&str> {

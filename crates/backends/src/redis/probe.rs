@@ -49,8 +49,8 @@ const CANDIDATE_KEYS: u16 = SLOTS;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum FsyncSupport {
-    /// The server syncs to disk before it replies. It uses `appendfsync always`, or its replies take about as
-    /// long as `appendfsync everysec` requires.
+    /// The server syncs to disk before it replies. Either it uses `appendfsync always`, or it replies only
+    /// about once per second, as expected with `appendfsync everysec`.
     Honest,
     /// The probe was inconclusive, because it got too few replies or could not read the `appendfsync` policy.
     Unknown,
@@ -60,8 +60,7 @@ pub enum FsyncSupport {
     /// The server has no append-only file (`appendonly no`), so it rejects requests to wait until a write is on
     /// disk.
     NoAof,
-    /// The server reports writes as on disk before it can have synced them, so an acknowledged write may be
-    /// lost.
+    /// The server reports a write as on disk before syncing it, so an acknowledged write may be lost.
     AnswersEarly,
 }
 
@@ -86,8 +85,10 @@ struct Sample {
 
 impl Redis {
     /// Checks with [`probe_fsync`](Self::probe_fsync) that every master syncs a write before reporting it as on
-    /// disk. Pass the name of your own method for skipping this check as `trust`, for example
-    /// `RedisBuilder::trust_fsync`. The error message suggests that method to the user.
+    /// disk.
+    ///
+    /// `trust` is the name of the method that lets your users skip this check, for example
+    /// `RedisBuilder::trust_fsync`. The error message suggests that method.
     ///
     /// # Errors
     ///

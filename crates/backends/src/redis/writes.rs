@@ -71,9 +71,9 @@ impl Redis {
     }
 }
 
-/// Returns `true` if the server has become a replica. Later requests then use a new connection, because the
-/// server's address may now point to the new master. Returns `false` on a cluster, or if the server does not
-/// reply.
+/// Checks whether the connected server has become a replica, and returns `true` if so. Later requests then use
+/// a new connection, because the same address may now point to the new master. Returns `false` on a cluster, or
+/// if the server does not reply.
 ///
 /// Call this if you only send commands that a replica accepts, such as `PUBLISH`, because no error would tell
 /// you about a failover.

@@ -55,8 +55,9 @@ impl Cql {
         Ok(replicas)
     }
 
-    /// Like [`create_keyspace`](Self::create_keyspace), but with `replicas` replicas in each datacenter. A
-    /// keyspace with more replicas than nodes does not use tablets.
+    /// Like [`create_keyspace`](Self::create_keyspace), but with `replicas` replicas in each datacenter. If
+    /// `replicas` exceeds the number of nodes in a datacenter, the keyspace is created with ScyllaDB's tablets
+    /// feature disabled.
     ///
     /// # Errors
     ///
