@@ -226,9 +226,11 @@ impl Builder {
         }
     }
 
-    /// Sets how a call is counted if its `tower` service never becomes ready, either because `poll_ready` fails or
-    /// because the caller stops waiting. By default, this is a failure, except that a server
-    /// (`CircuitBreakerLayer::http`) ignores clients that disconnect.
+    /// Sets how a call is counted if its `tower` service never becomes ready, either because `poll_ready` fails
+    /// or because the caller stops waiting.
+    ///
+    /// By default, the call counts as a failure. With `CircuitBreakerLayer::http`, it is ignored if the client
+    /// disconnected.
     pub fn on_not_ready(self, outcome: Outcome) -> Self {
         Self {
             on_not_ready: Some(outcome),
@@ -264,8 +266,9 @@ impl Builder {
         }
     }
 
-    /// Sets the clock without changing the type of the circuit or of its [`Registry`](crate::Registry). Use it
-    /// to control time in tests, for example with a `TokioClock` (feature `tokio`) when Tokio's time is paused.
+    /// Sets the clock, so that you can control time in tests. For example, pass a `TokioClock` (feature
+    /// `tokio`) when Tokio's time is paused. The type of the breaker or [`Registry`](crate::Registry) stays the
+    /// same.
     ///
     /// This clock takes precedence over one that you pass to [`build_with`](Self::build_with) or
     /// [`Registry::with_clock`](crate::Registry::with_clock).
@@ -299,8 +302,9 @@ impl Builder {
         self.build_with(PreciseClock::new())
     }
 
-    /// Builds a closed circuit whose clock is part of its type, such as a [`CoarseClock`](clock::CoarseClock),
-    /// which is faster to read. For tests, prefer [`clock`](Self::clock).
+    /// Like [`build`](Self::build), but the breaker uses `clock`, and has the type `CircuitBreaker<C>`. For
+    /// example, pass a [`CoarseClock`](clock::CoarseClock), which is faster to read than the default clock. For
+    /// tests, prefer [`clock`](Self::clock).
     ///
     /// # Errors
     ///

@@ -147,8 +147,9 @@ pub struct SharedState {
     pub epoch: u64,
     /// Whether the store granted a [`SyncRequest::Probe`], so that this process may make a trial call.
     pub is_probe: bool,
-    /// The time left, in microseconds, until an open circuit allows a trial call, or until the trial calls of a
-    /// half-open circuit time out. This is 0 if the circuit is closed.
+    /// The time left in the current state, in microseconds. For an open circuit, this is the time until it
+    /// allows a trial call. For a half-open circuit, it is the time until the trial calls time out. For a
+    /// closed circuit, it is 0.
     #[doc(alias = "remaining")]
     pub rest: u64,
 }

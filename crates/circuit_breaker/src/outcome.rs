@@ -72,10 +72,10 @@ pub enum Dropped {
 
 /// The error returned when the circuit rejects a call. It tells you when to retry.
 ///
-/// Its [source](Error::source) is a [`RetryAfter`] that holds the retry delay. If a stream, saga or reactor
-/// handler returns this error, the handler is retried after that delay, without using up an attempt. A saga
-/// also treats the rejected call as [not sent](backends::HandlerError::not_sent), and does not run a
-/// compensation for it.
+/// Its [source](Error::source) is a [`RetryAfter`] that holds the retry delay. If your handler in a stream
+/// consumer, a saga or a CQRS reactor returns this error, the handler is retried after that delay, without
+/// using up an attempt. A saga also treats the rejected call as [not sent](backends::HandlerError::not_sent),
+/// and does not run a compensation for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Rejection {

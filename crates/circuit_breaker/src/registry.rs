@@ -66,8 +66,8 @@ impl<K> Registry<K> {
 }
 
 impl<K, C> Registry<K, C> {
-    /// Like [`new`](Registry::new), but the circuits use `clock`, whose type becomes part of the type of the
-    /// registry. For tests, prefer [`Builder::clock`].
+    /// Like [`new`](Registry::new), but the circuits use `clock`, and the registry is generic over the clock's
+    /// type. For tests, prefer [`Builder::clock`].
     ///
     /// # Errors
     ///

@@ -9,7 +9,7 @@ use crate::{CallError, Rejection};
 /// Determines what callers get while the circuit is open. `R` and `E` are the response and the error of the
 /// inner service.
 pub trait OnOpen<R, E> {
-    /// The error type that callers get from the service with the circuit breaker.
+    /// The error type that callers get, both for rejected calls and for errors of the inner service.
     type Error;
 
     /// Returns the response or error for a rejected call.
