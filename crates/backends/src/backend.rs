@@ -245,7 +245,7 @@ impl Backend {
             .collect();
 
         let text = format!(
-            "{} cannot hold {what}: add {}",
+            "{} cannot hold {what}: add {} to the list of storages",
             present.join(" and "),
             suitable.join(" or ")
         );

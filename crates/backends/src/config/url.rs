@@ -43,7 +43,8 @@ pub(super) fn parse(url: &str) -> crate::Result<Config> {
         let known = Scheme::ALL
             .map(|scheme| format!("{}://", scheme.as_str()))
             .join(", ");
-        let text = format!("the url does not begin with one of {known}, redis-sentinel://, unix://");
+        let text =
+            format!("unknown scheme: the url does not begin with one of {known}, redis-sentinel://, unix://");
         return Err(Error::new(ErrorKind::Config, "backends", "parse", text));
     };
 
@@ -60,7 +61,7 @@ pub(super) fn parse(url: &str) -> crate::Result<Config> {
 /// Fills `config` from what follows `://`.
 fn parse_after_scheme(config: &mut Config, addressing: Addressing, text: &str) -> Result<(), String> {
     if text.contains('#') {
-        return Err("the url has a #: in a password, write it as %23".into());
+        return Err("the url must not contain #; in a password, write it as %23".into());
     }
 
     let (text, options) = text.split_once('?').unwrap_or((text, ""));
@@ -100,7 +101,7 @@ fn check_consistency(config: &Config, addressing: Addressing) -> Result<(), Stri
     let is_single_redis = config.scheme == Scheme::Redis && addressing == Addressing::Direct;
     if is_single_redis && config.nodes.len() > 1 {
         return Err(
-            "several hosts: use redis-cluster:// for a cluster, or redis-sentinel:// for sentinels".into(),
+            "the url has several hosts: use redis-cluster:// for a cluster, or redis-sentinel:// for sentinels".into(),
         );
     }
     if let Some(path) = &config.path

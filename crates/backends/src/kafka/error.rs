@@ -90,7 +90,7 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
         Code::InconsistentGroupProtocol => (
             Kind::Conflict,
             Retry::Never,
-            "the group has consumers with another assignor (partition assignment strategy): stop them",
+            "cannot join the group: stop its consumers that use another assignor to distribute partitions",
         ),
         Code::ProducerFenced | Code::Fenced | Code::InvalidProducerEpoch => (
             Kind::Conflict,

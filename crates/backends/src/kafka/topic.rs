@@ -279,7 +279,7 @@ impl Topic<'_> {
     fn warn_of_omission(&self, omitted: &[&str]) {
         if !omitted.is_empty() {
             let text = format!(
-                "the brokers reject {} for the topic {}, so they may take longer to free its disk space",
+                "the brokers reject {} for the topic {}, so it uses their defaults; freeing disk space may take longer",
                 omitted.join(" and "),
                 self.name
             );

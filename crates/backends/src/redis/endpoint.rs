@@ -207,7 +207,7 @@ impl Settings {
     pub(super) async fn dial_to(&self, address: &Address, deadline: Instant) -> Result<Stream, Failure> {
         if !self.is_single && is_lost(address) {
             return Err(Failure::down(
-                "the cluster has lost the address of the node, and another server may be using it now",
+                "the cluster has lost the address of the node, and another server may now have that address",
             ));
         }
 
@@ -394,7 +394,7 @@ pub(super) fn check_greeting_reply(step: GreetingStep, reply: Value) -> Result<(
 /// an ambiguous failure becomes one that is safe to retry.
 pub(super) fn greeting_failure(failure: Failure, address: &Address) -> Failure {
     /// A server with TLS gives no reason to a client that speaks plain text.
-    const CLOSED: &str = "it closed the connection before its first reply, so it may require tls \
+    const CLOSED: &str = "the server closed the connection before its first reply, so it may require tls \
                           (rediss://) or another client certificate";
 
     match failure.retry() {

@@ -184,14 +184,14 @@ impl MultiplexedConnection {
         // A single request that exceeds the limit is accepted if it is alone.
         let outstanding = self.shared.outstanding.load(Ordering::Relaxed);
         if outstanding > 0 && outstanding + reply_count > MAX_PENDING_REPLIES {
-            let text = format!("{outstanding} requests are already waiting for a reply");
+            let text = format!("request not sent: {outstanding} requests are already waiting for a reply");
             return Err(Failure::new(ErrorKind::Overloaded, Retry::Safe, text));
         }
 
         let stream_offset = queue.bytes_appended;
         let unsent_bytes = queue.unsent.len();
         if unsent_bytes > MAX_UNSENT {
-            let text = format!("{unsent_bytes} bytes are already queued for sending");
+            let text = format!("request not sent: {unsent_bytes} bytes are already queued for sending");
             return Err(Failure::new(ErrorKind::Overloaded, Retry::Safe, text));
         }
 

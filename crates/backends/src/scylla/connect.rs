@@ -202,7 +202,7 @@ impl Connector {
         };
 
         let text = format!(
-            "no node can be used at the address that it reports: {addresses}: {cause}; \
+            "cannot connect to any node at its advertised address: {addresses}: {cause}; \
              if you connect through a published port or a tunnel, add translate=REPORTED_IP=HOST:PORT"
         );
         Err(ConnectFailure::new(kind, text))
