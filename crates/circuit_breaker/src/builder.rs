@@ -345,7 +345,9 @@ impl Builder {
         }
 
         if self.min_calls.is_some_and(|calls| calls > window_calls) {
-            return invalid("the window (over_calls) must not hold fewer calls than min_calls");
+            return invalid(
+                "min_calls must be at most over_calls, or the window would always hold fewer calls than min_calls",
+            );
         }
 
         if self.probes > MAX_PROBES {
