@@ -124,8 +124,8 @@ pub trait Snapshot: Aggregate {
 #[non_exhaustive]
 pub struct CommandResult<E> {
     /// The events that the command caused, or an empty list if there was nothing to do. For a duplicate command,
-    /// these are the events from its first execution. If that execution used a version of this crate before 0.1.0,
-    /// the list contains only its last event.
+    /// these are the events from its first execution. If a version of this crate before 0.1.0 stored those events,
+    /// the list contains only the last one.
     pub events: Vec<E>,
     /// The version of the aggregate after the command.
     pub version: u64,

@@ -51,8 +51,9 @@ impl CommandId {
     /// sender, and `index` distinguishes several commands for the same event. The same arguments always give the same
     /// id.
     ///
-    /// After a restore, a new event can reuse the position of a lost event, and would get the same ids. In a reactor,
-    /// use [`CommandIds`](crate::CommandIds) instead, which gives the new event different ids.
+    /// If the store is restored from a backup, a new event can reuse the position of a lost event. This function then
+    /// returns the same ids for both events. In a reactor, use [`CommandIds`](crate::CommandIds) instead, which
+    /// avoids this problem.
     #[must_use]
     pub fn following(source: &str, position: Position, index: u16) -> Self {
         // The position and the index are stored unhashed, so ids of the same source cannot collide.
@@ -270,10 +271,10 @@ impl NewEvents {
         self.base
     }
 
-    /// Returns a stamp for this append: a random number below 2^63 that distinguishes its events from all others.
+    /// Returns a stamp, a random number below 2^63 that identifies this append.
     ///
-    /// If you implement a backend, call this once per append and store the result with the events. When you read them,
-    /// pass it to [`BatchBuilder::set_stamp`](crate::BatchBuilder::set_stamp) for each event.
+    /// If you implement a backend, call this once per append and store the result with the events. When you read the
+    /// events back, pass the stamp to [`BatchBuilder::set_stamp`](crate::BatchBuilder::set_stamp) for each event.
     #[must_use]
     pub fn stamp(&self) -> u64 {
         self.stamp.unwrap_or_else(random_stamp)

@@ -554,8 +554,9 @@ impl<'a> Recorded<'a> {
         self.metadata
     }
 
-    /// Returns the event's stamp, a random number that identifies the append that stored it. If a restore loses this
-    /// event and a new event reuses its position, the two have different stamps.
+    /// Returns the event's stamp, a random number that identifies the append that stored it. After the store is
+    /// restored from a backup, a new event can reuse the position of a lost one. The stamp lets you tell the two
+    /// apart.
     ///
     /// The stamp is 0 if the event was stored without one. It can be `None` if the feed does not support
     /// [stamps](crate::Capability::stamps).

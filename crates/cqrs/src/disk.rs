@@ -97,9 +97,9 @@ impl DiskStore {
         })))
     }
 
-    /// Like [`EventStore::append`], but runs in your own transaction, so that your rows and the events are
-    /// committed together. Call it inside [`Disk::write`] on this store's directory. Requires the
-    /// `rusqlite-0_39` feature.
+    /// Like [`EventStore::append`], but runs in your own transaction, so that your rows and the events are committed
+    /// together. Call it inside [`Disk::write`], on the `Disk` that holds this store. Requires the `rusqlite-0_39`
+    /// feature.
     ///
     /// # Errors
     ///

@@ -126,8 +126,8 @@ pub struct Status {
     /// The number of streams that are [parked](Follower::parked) because one of their events failed.
     pub parked: usize,
     /// The number of streams that are [temporarily blocked](Follower::waiting) in a [`Reactor`](crate::Reactor). A
-    /// stream counts while its handler is still running or a retry is pending, and then until the events that were
-    /// held back have been handled. Other streams are not affected.
+    /// stream is blocked by an event that is still being handled or is waiting for a retry. The stream is counted
+    /// until the events behind that one have been handled too. Other streams are not affected.
     pub waiting: usize,
     /// The error that is currently delaying the reader or one of its streams, if any.
     #[doc(alias = "last_error")]
@@ -176,17 +176,17 @@ impl Follower {
     /// Waits up to `within` until this reader has seen `goal`, which is the position of a write or a [`Checkpoint`] of
     /// several writes. Once this returns `Ok`, reads include those writes.
     ///
-    /// If a [`Reactor`](crate::Reactor) is retrying an event that `goal` depends on, this call also waits for that
-    /// event to succeed. A single write depends on its own event and the earlier events in its stream. A checkpoint
-    /// of several writes depends on all events up to its position in each shard.
+    /// If `goal` is a single write, it depends on the written event and the earlier events in the same stream. If it
+    /// is a checkpoint of several writes, it depends on all events up to that checkpoint. If a
+    /// [`Reactor`](crate::Reactor) is retrying one of these events, this call also waits for that event to succeed.
     ///
     /// Cancel safe.
     ///
     /// # Errors
     ///
     /// - [`Timeout`](crate::ErrorKind::Timeout) if the reader has not seen `goal` in time.
-    /// - [`Corrupt`](crate::ErrorKind::Corrupt) if the event's stream is parked, or if the store has lost events that
-    ///   the reader has seen.
+    /// - [`Corrupt`](crate::ErrorKind::Corrupt) if `goal` depends on an event in a [parked](Self::parked) stream, or
+    ///   if the store has lost events that the reader has seen.
     /// - [`Closed`](crate::ErrorKind::Closed) if the store was closed.
     pub async fn wait(&self, goal: impl Into<Checkpoint>, within: Duration) -> Result<()> {
         let goal = goal.into();
@@ -275,9 +275,9 @@ impl Follower {
     ///   or hold its lease.
     /// - [`Unavailable`](crate::ErrorKind::Unavailable) if a reactor has pending events and its handler has not
     ///   succeeded for 30 s, because the handler keeps failing or all of its concurrent calls hang. The check still
-    ///   passes if events are postponed, if a few calls are slow, or if some streams fail while others succeed. A
-    ///   call that ignores its event counts as a success, so a handler that ignores most events can hide that all
-    ///   its real work fails. To detect that case, alert on the gauge `patterns.cqrs.oldest_waiting_seconds`.
+    ///   passes if events are postponed, if a few calls are slow, or if some streams fail while others succeed.
+    ///   Ignoring an event counts as a success, so the check can pass even if the handler fails on every event that
+    ///   it does not ignore. To detect that case, alert on the gauge `patterns.cqrs.oldest_waiting_seconds`.
     /// - [`Closed`](crate::ErrorKind::Closed) if the reader or the store was closed.
     /// - Any error from [`Feed::health`](crate::Feed::health).
     pub async fn health(&self) -> Result<()> {
@@ -300,9 +300,9 @@ impl Follower {
         self.shared.list_parked(Parked::is_given_up)
     }
 
-    /// Returns the streams that are temporarily blocked in a [`Reactor`](crate::Reactor). A stream is listed while
-    /// its handler is still running or a retry is pending, and then until the events that were held back have been
-    /// handled. Unlike [parked](Self::parked) streams, these streams continue automatically.
+    /// Returns the streams that are temporarily blocked in a [`Reactor`](crate::Reactor). A stream is blocked by an
+    /// event that is still being handled or is waiting for a retry. The stream is listed until the events behind that
+    /// one have been handled too. Unlike [parked](Self::parked) streams, these streams continue automatically.
     #[must_use]
     pub fn waiting(&self) -> Vec<(String, Parked)> {
         self.shared.list_parked(|parked| !parked.is_given_up())

@@ -25,8 +25,8 @@ const TERMINATOR: u8 = 0xff;
 pub struct Metadata(BTreeMap<String, String>);
 
 impl Metadata {
-    /// The maximum size of an event's metadata, in bytes. The size is the total length of the names and values, plus 2
-    /// bytes per entry, plus 1.
+    /// The maximum size of an event's metadata, in bytes. Besides the names and values, this includes an overhead of
+    /// 2 bytes per entry and a 1-byte header.
     pub const MAX_BYTES: usize = 8 << 10;
 
     /// Creates empty metadata.

@@ -134,13 +134,13 @@ impl Reactor {
     /// Resumes a reactor that has stopped because its store lost events, for example in a restore.
     ///
     /// For `last`, pass the position of the last event that survived in each shard. The reactor then handles all
-    /// events after these positions. If it had not yet reached `last` in a shard, it continues where it left off in
-    /// that shard. Streams that were blocked at a surviving event stay [parked](Follower::parked) or
+    /// events after these positions. In a shard where the reactor had not got that far, it continues where it left
+    /// off. Streams that were blocked at a surviving event stay [parked](Follower::parked) or
     /// [waiting](Follower::waiting).
     ///
-    /// If you pass earlier positions, the events in between are handled again, with the same ids. A shard that is
-    /// missing from `last` is handled again from its first event. If you pass later positions, the reactor can miss
-    /// events.
+    /// If you pass positions that are too early, some surviving events are handled again, with the same
+    /// [`CommandIds`]. A shard that is missing from `last` is handled again from its first event. If you pass
+    /// positions that are too late, the reactor can miss events.
     ///
     /// Returns `false` and changes nothing if the reactor has not detected any lost events, so it is safe to retry the
     /// call.

@@ -256,8 +256,9 @@ backends::capability! {
         /// Whether the store keeps each event's [`Metadata`](crate::Metadata) and returns it with the event.
         pub metadata: bool = false,
         /// Whether the store can detect events that were lost in a restore or a failover, even if new events have
-        /// reused their positions. Such a store saves each append's random [stamp](NewEvents::stamp), returns it with
-        /// the events, and checks the [base](NewEvents::base) of each append.
+        /// reused their positions. Such a store saves each append's random [stamp](NewEvents::stamp), and returns it
+        /// with the events. Before an append, it also checks that the stream still ends with the
+        /// [expected event](NewEvents::base).
         pub stamps: bool = false,
     }
 }

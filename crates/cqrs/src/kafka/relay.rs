@@ -165,8 +165,8 @@ impl KafkaRelay {
         }
     }
 
-    /// Deletes a topic, so that the next relay copies all events again. Use this in experiments, or after
-    /// events were lost. No process may use the topic during this call.
+    /// Deletes `topic`, so that the next relay that you open copies all events again. Use this in experiments, or
+    /// after events were lost. No process may use the topic during this call.
     ///
     /// # Errors
     ///

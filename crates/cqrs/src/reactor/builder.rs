@@ -81,14 +81,14 @@ impl ReactorBuilder {
     /// Sets the lease duration, which is how long a standby instance waits before it takes over from an unresponsive
     /// owner. It must be between 100 ms and one day, and the default is 3 s.
     ///
-    /// The owner renews its lease three times per lease duration. If the store is too slow for that, the owner
-    /// temporarily takes a longer lease.
+    /// The owner is the instance that currently handles the events. It renews its lease three times per lease
+    /// duration. If the store is too slow for that, the owner temporarily takes a longer lease.
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
     }
 
-    /// Sets how many streams are handled concurrently. The default is 16. Retries and handler calls that have been
-    /// running for more than 5 s do not count towards this limit.
+    /// Sets how many streams are handled concurrently. The default is 16. Retries do not count towards this limit,
+    /// and a handler call stops counting once it has run for 5 s.
     pub fn concurrency(self, concurrency: usize) -> Self {
         Self { concurrency, ..self }
     }

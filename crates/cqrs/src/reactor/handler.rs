@@ -49,11 +49,12 @@ pub trait EventHandler: Send + Sync + 'static {
 
 /// Generates idempotency keys for the commands and messages that you send in response to one event.
 ///
-/// The ids are the same every time the event is delivered. They include the event's [stamp](Recorded::stamp), so if a
-/// restore loses an event and a new event reuses its position, the new event gets different ids.
+/// The ids are the same every time the event is delivered. They are derived from the event's position and its random
+/// [stamp](Recorded::stamp). If the store is restored from a backup and a new event reuses the position of a lost
+/// one, the new event therefore gets different ids.
 ///
-/// The ids do not include the stamp if the event was written by version 0.1.2 or earlier of this crate, or while
-/// this reactor was still running on such a version.
+/// The ids do not include the stamp if, when the event was written, either the writer or this reactor was using
+/// version 0.1.2 or earlier of this crate.
 ///
 /// ```
 /// use cqrs::{Aggregate, Aggregates, CommandError, CommandIds};
@@ -88,9 +89,9 @@ impl CommandIds<'_> {
         self.stamp.map_or(id, |stamp| id.with_stamp(stamp))
     }
 
-    /// Returns an id that lets the receiver of a message detect duplicates, such as `3:1202:9f3c01aa`. It is unique
-    /// within the store. It consists of the event's position and part of its [stamp](Recorded::stamp). For old
-    /// events whose ids have no stamp (see [`CommandIds`]), it is only the position.
+    /// Returns an id for a message, so that the receiver can detect duplicates. The id is unique within the store. It
+    /// consists of the event's position and part of the event's random [stamp](Recorded::stamp), as in
+    /// `3:1202:9f3c01aa`. For [some old events](CommandIds), the id is only the position.
     #[must_use]
     pub fn message(&self) -> String {
         match self.stamp {
