@@ -91,8 +91,8 @@ struct StepResults<R> {
 pub(crate) const LATE_STEP: &str = "the step was undone before it arrived";
 
 impl<R: Clone> Barrier<R> {
-    /// Creates a barrier that remembers the last million steps. This is meant to be enough that a step is still
-    /// remembered when a delayed call for it arrives.
+    /// Creates a barrier that remembers the last million steps. That is usually enough to recognize a duplicate
+    /// call that arrives late.
     #[must_use]
     pub fn new() -> Self {
         Self::with_capacity(1_000_000)

@@ -198,10 +198,10 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Put a timeout around this call. If you drop the future, the saga continues in a background task. If the
     /// process exits, another process [recovers](Self::recover) the saga.
     ///
-    /// A timeout does not mean that the saga has started, because the engine stops trying to start it if the
+    /// If your timeout expires, the saga may not have started. The engine gives up on starting it if the saga
     /// log is unreachable for about 10 s. If you have dropped the future by then, that failure appears only in
-    /// logs and metrics. So after a timeout, call `execute` again with the same id before you tell your client
-    /// that the request was accepted. If that call returns an outcome or a
+    /// tracing events and metrics. So after a timeout, call `execute` again with the same id before you tell
+    /// your client that the request was accepted. If that call returns an outcome or a
     /// [`Conflict`](crate::ErrorKind::Conflict), the saga is stored in the log.
     ///
     /// # Errors
@@ -243,8 +243,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
 
     /// Asks for a running saga to be undone, whichever process runs it.
     ///
-    /// Returns `false` if the saga is not running. Returns `true` if the saga will be undone, even after a
-    /// crash, unless its [pivot](crate::Saga::pivot) has already succeeded or succeeds in the meantime.
+    /// Returns `false` if the saga is not running. Returns `true` if the request was stored, which means that
+    /// it survives a crash. The saga will then be undone, unless its [pivot](crate::Saga::pivot) succeeds first
+    /// or has already succeeded.
     ///
     /// This does not interrupt an attempt in progress. If you drop the future, the request may or may not have
     /// been stored, and it is safe to call this again.
@@ -417,8 +418,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> EngineBuilder<T, S, L> {
     /// [parks](crate::SagaOutcome::Parked) it. The saga resumes when you deploy a version that has the missing
     /// code.
     ///
-    /// The wait starts when the saga's lease expires, or when the first engine that cannot run the saga starts,
-    /// whichever is later. This start time is stored with the saga, so restarts do not extend the wait.
+    /// The wait is measured from the later of two times: the expiry of the saga's lease, and the startup of the
+    /// first engine that cannot run the saga. That time is stored with the saga, so restarts do not extend the
+    /// wait.
     #[must_use]
     pub fn park_after(self, park_after: Duration) -> Self {
         Self { park_after, ..self }

@@ -182,7 +182,8 @@ impl KafkaLog {
     ///
     /// # Cancel safety
     ///
-    /// If the future is dropped, the topic may stay larger than before until the next call.
+    /// If the future is dropped, the topic may keep both the snapshot and the old records until the next
+    /// compaction.
     pub async fn compact(&self) -> Result<()> {
         self.topic_log().compact("compact").await
     }

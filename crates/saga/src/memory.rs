@@ -70,7 +70,7 @@ impl Memory {
     }
 
     /// Creates an empty log that keeps a limited number of finished sagas with their outcomes. `ended` is the
-    /// approximate limit. A saga's id cannot start a new saga until the finished one has been evicted.
+    /// approximate limit. You can reuse the id of a finished saga only after that saga has been evicted.
     #[must_use]
     pub fn with_capacity(ended: usize) -> Self {
         Self(Arc::new(Inner {

@@ -121,7 +121,8 @@ impl<L: SagaLog> Operator<L> {
     /// Records that you completed `step` or its compensation manually, and lets the saga continue from there.
     /// `why` is stored in the log.
     ///
-    /// Not cancel safe: a repeated call returns [`Invalid`](crate::ErrorKind::Invalid).
+    /// Not cancel safe. If you call this again after the first call took effect, it returns
+    /// [`Invalid`](crate::ErrorKind::Invalid).
     ///
     /// # Errors
     ///
@@ -143,9 +144,9 @@ impl<L: SagaLog> Operator<L> {
     /// Declares that the parked `step` had no effect, and undoes the steps before it. `step` must be the
     /// [pivot](crate::Saga::pivot) or an earlier step. `why` is stored in the log.
     ///
-    /// Not cancel safe, but safe to call again: it returns [`Invalid`](crate::ErrorKind::Invalid) once the
-    /// decision is stored. If the call is interrupted halfway, it can have the effect of [`retry`](Self::retry)
-    /// instead.
+    /// Not cancel safe: an interrupted call may [retry](Self::retry) the step instead of refusing it. It is
+    /// safe to call this again. If the first call took effect, the second returns
+    /// [`Invalid`](crate::ErrorKind::Invalid).
     ///
     /// # Errors
     ///
@@ -170,8 +171,8 @@ impl<L: SagaLog> Operator<L> {
     /// Undoes a saga that is parked at a step before its [pivot](crate::Saga::pivot). Unlike
     /// [`refuse`](Self::refuse), this also compensates the parked step. `why` is stored in the log.
     ///
-    /// Not cancel safe, but safe to call again: it returns [`Invalid`](crate::ErrorKind::Invalid) once the
-    /// decision is stored.
+    /// Not cancel safe, but safe to call again. If the first call took effect, the second returns
+    /// [`Invalid`](crate::ErrorKind::Invalid).
     ///
     /// # Errors
     ///

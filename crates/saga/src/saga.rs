@@ -53,9 +53,9 @@ impl<T, S> Saga<T, S> {
     /// The first of them is the *pivot*. Once it succeeds, the saga can no longer be undone, and the remaining
     /// steps are retried until they succeed or the saga is parked.
     ///
-    /// If the first request that the pivot sends is [refused](crate::HandlerError::is_refusal), the steps
-    /// before the pivot are undone. But once a call of the pivot may have had an effect, for example after a
-    /// timeout, a refusal no longer undoes the saga, and the pivot is retried instead.
+    /// If the pivot is [refused](crate::HandlerError::is_refusal), the steps before it are undone. The
+    /// exception is when an earlier attempt of the pivot may have had an effect, for example because it timed
+    /// out. In that case, the pivot is retried instead.
     #[must_use]
     pub fn pivot(mut self, steps: impl IntoIterator<Item = Forward<T, S>>) -> Self {
         for Forward(step) in steps {
@@ -108,8 +108,8 @@ impl<T, S> Saga<T, S> {
 impl<T: Value> Saga<T> {
     /// Runs the saga once, in memory. Use an [`Engine`] if you need a durable log, an id or services.
     ///
-    /// Its deadline follows Tokio's clock. If the returned future is dropped, the saga continues in the
-    /// background.
+    /// The saga's [deadline](Self::deadline) is measured with Tokio's clock. If the returned future is dropped,
+    /// the saga continues in the background.
     ///
     /// # Errors
     ///

@@ -131,10 +131,11 @@ impl<T, S> Step<T, S> {
     /// up an attempt. The saga is undone if the next call would come more than `limit` after the first
     /// postponement. This timer restarts after a crash. The limit does not apply to compensations.
     ///
-    /// By default, a step that [asks for a delay](crate::Error::with_retry_after) waits without a limit. A step
-    /// whose requests are [not sent](crate::HandlerError::not_sent), for example because a circuit breaker is
-    /// open, waits for up to 5 minutes. That default does not apply if the saga has a
-    /// [deadline](crate::Saga::deadline), or if the step is retried [forever](Backoff::forever).
+    /// The default depends on why the step is postponed. If the step
+    /// [asks for a delay](crate::Error::with_retry_after), there is no limit. If its requests are
+    /// [not sent](crate::HandlerError::not_sent), for example because a circuit breaker is open, the limit is 5
+    /// minutes. The 5-minute limit does not apply if the saga has a [deadline](crate::Saga::deadline), or if
+    /// the step is retried [forever](Backoff::forever).
     #[must_use]
     pub fn max_postponement(self, limit: Duration) -> Self {
         self.configure_each(|step| step.max_postponement = Some(limit))

@@ -16,8 +16,9 @@ pub type StepResult = Result<(), StepError>;
 /// The error returned by an operation that you run through a [`Barrier`](crate::Barrier). In a step, `?`
 /// converts it to the equivalent [`HandlerError`].
 ///
-/// `?` converts a [refusal](backends::Error::is_refusal) to `Refused`, and any other error to `Unknown`. The
-/// conversion keeps a [delay](backends::Error::with_retry_after), but loses the fact that a request was
+/// You can also use `?` to convert other errors to a `StepError`. A [refusal](backends::Error::is_refusal)
+/// becomes `Refused`, and any other error becomes `Unknown`. This conversion keeps the error's
+/// [retry delay](backends::Error::with_retry_after), but loses the fact that a request was
 /// [not sent](HandlerError::not_sent).
 ///
 /// ```
@@ -48,8 +49,8 @@ impl StepError {
         Self::Refused(why.into())
     }
 
-    /// Creates an [`Unknown`](Self::Unknown) error, which means that the step may have had an effect. Unlike
-    /// `?`, this returns `Unknown` even if `error` is a refusal.
+    /// Creates an [`Unknown`](Self::Unknown) error, which means that the step may have had an effect. The
+    /// result is `Unknown` even if `error` is a refusal, whereas `?` would convert a refusal to `Refused`.
     #[must_use]
     pub fn unknown<'a>(error: impl Into<Box<dyn Error + 'a>>) -> Self {
         Self::Unknown(message_with_causes(&*error.into()))

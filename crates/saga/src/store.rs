@@ -55,9 +55,9 @@ backends::contract! {
         /// Appends a record, or changes only the phase and the lease. Returns `true` if someone has asked to
         /// [cancel](Self::cancel) the saga.
         ///
-        /// Once a cancellation was requested, an append that adds a record must leave the saga running, even if
-        /// it asks to finish the saga, because the owner may have to undo the steps. The owner finishes such a
-        /// saga with a separate append that has no record.
+        /// After a request to cancel the saga, its owner may have to undo the steps. An append with a record
+        /// must therefore leave such a saga running, even if the append asks to finish it. The owner finishes
+        /// the saga with a separate append that has no record.
         ///
         /// # Errors
         ///

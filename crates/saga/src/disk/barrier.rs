@@ -150,8 +150,8 @@ impl DiskBarrier {
     }
 
     /// Deletes the barrier's records of old steps, and returns how many it deleted. A record is old if it was
-    /// written before `before`, in microseconds since the Unix epoch. Choose a time so long ago that no call
-    /// from then can still be in flight.
+    /// written before `before`, in microseconds since the Unix epoch. Choose a time far enough in the past that
+    /// no delayed call for those steps can still arrive.
     ///
     /// Not cancel safe, but safe to retry.
     ///

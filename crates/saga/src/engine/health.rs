@@ -62,14 +62,14 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// - The errors of [`SagaLog::health`], and [`Closed`](ErrorKind::Closed) after [`close`](Self::close).
     /// - The error from a write that the log rejected within the last 30 s, unless a write of the same kind
     ///   (starting, appending to or claiming a saga) has succeeded since.
-    /// - [`Unavailable`](ErrorKind::Unavailable) with the last error, if steps have been retried for 30 s and
-    ///   none has succeeded. Isolated failures do not count. A failure is isolated if only one saga is failing
-    ///   and other sagas have succeeded before. It is also isolated if another step succeeded after the failing
-    ///   step had already been retried for 30 s.
-    /// - [`Unavailable`](ErrorKind::Unavailable) if no step has succeeded for 30 s while sagas were waiting.
-    ///   Sagas count as waiting if [`execute`](Self::execute) has rejected one and the engine is still at its
-    ///   [`max_running`](crate::EngineBuilder::max_running) limit, or if a saga's lease has expired and
-    ///   recovery is stalled.
+    /// - [`Unavailable`](ErrorKind::Unavailable) if steps have been retried for 30 s and none has succeeded.
+    ///   The message includes the last error. The check still passes if only one saga is failing and other
+    ///   sagas have succeeded before. It also ignores a step that had already been failing for 30 s when
+    ///   another step succeeded.
+    /// - [`Unavailable`](ErrorKind::Unavailable) if no step has succeeded for 30 s, and either recovery is
+    ///   stalled or the engine is full. Recovery is stalled if a saga with an expired lease is not being
+    ///   claimed. The engine is full if it has rejected a new saga and is still at its
+    ///   [`max_running`](crate::EngineBuilder::max_running) limit.
     /// - [`Unavailable`](ErrorKind::Unavailable) if a saga has been waiting for recovery for 30 s, and either
     ///   its records are corrupt, or this engine is idle and is not running [`watch`](Self::watch). The message
     ///   names the saga.

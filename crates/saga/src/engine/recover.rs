@@ -64,8 +64,8 @@ pub struct Recovered {
     /// them or is missing one of their steps. They still need recovery. See
     /// [`EngineBuilder::park_after`](crate::EngineBuilder::park_after).
     pub foreign: u64,
-    /// The number of sagas that did not finish because the log failed. They still need recovery. A saga that
-    /// this engine had already claimed is claimed again once its lease has expired.
+    /// The number of sagas that did not finish because the log failed. They still need recovery. If this engine
+    /// had already claimed such a saga, recovery can resume it only after the lease has expired.
     pub failed: u64,
 }
 
@@ -106,8 +106,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// Recovers abandoned sagas and removes old ones every `interval`, until the engine is closed. Spawn this
     /// once in each process.
     ///
-    /// It also checks up to 1,000 parked sagas per interval, to resume the ones that were waiting for this
-    /// version of your code, and to update the `patterns.saga.parked_now` gauge.
+    /// In each interval, it also checks up to 1,000 [parked](SagaOutcome::Parked) sagas, and updates the
+    /// `patterns.saga.parked_now` gauge. If a saga was parked because code was missing, and this engine has
+    /// that code, the saga is resumed.
     ///
     /// Cancel safe.
     pub fn watch(&self, interval: Duration) -> impl Future<Output = ()> + Send {

@@ -175,9 +175,9 @@ impl PostgresBarrier {
         }
     }
 
-    /// Deletes the barrier's records of steps that were first called before `before`, in microseconds since the
-    /// Unix epoch, and returns how many it deleted. Choose a time so long ago that no call from then can still
-    /// be in flight.
+    /// Deletes the barrier's records of old steps, and returns how many it deleted. A step is old if it was
+    /// first called before `before`, in microseconds since the Unix epoch. Choose a time far enough in the past
+    /// that no delayed call for those steps can still arrive.
     ///
     /// # Errors
     ///
