@@ -191,7 +191,7 @@ impl Tail {
         let text = match found {
             Some(_) => {
                 format!(
-                    "shard {shard} now has other events than this reader saw earlier, at or before event {number}"
+                    "shard {shard} now has other events up to number {number} than the ones that this reader saw earlier"
                 )
             }
             None => format!("shard {shard} no longer has event {number}, which this reader saw earlier"),

@@ -92,7 +92,9 @@ impl KafkaFeed {
             name: topic,
         };
         let Some(shards) = lookup.partitions().await? else {
-            let text = format!("there is no topic {topic}: no relay has created it yet");
+            let text = format!(
+                "there is no topic {topic}: no relay has created it yet, so open a `KafkaRelay` first"
+            );
             return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));
         };
 

@@ -223,7 +223,7 @@ pub(crate) fn lease_recovered(lease: &str, Report { seconds, failures }: Report)
         lease,
         seconds,
         failures,
-        "a reactor's requests to acquire or renew its lease succeed again"
+        "a reactor's lease requests are succeeding again"
     );
     let _ = (lease, seconds, failures);
 }
@@ -241,7 +241,12 @@ pub(crate) fn held_up(reader: &str, error: &Error, report: Option<Report>) {
 
 pub(crate) fn recovered(reader: &str, Report { seconds, failures }: Report) {
     #[cfg(feature = "tracing")]
-    tracing::info!(reader, seconds, failures, "a reader has recovered");
+    tracing::info!(
+        reader,
+        seconds,
+        failures,
+        "a reader has recovered from its errors"
+    );
     let _ = (reader, seconds, failures);
 }
 

@@ -309,7 +309,7 @@ impl<P: Projection> Model<P> {
 /// The error for a read model that has reached its limit of parked streams.
 pub(crate) fn too_many_parked(name: &str) -> Error {
     let text = format!(
-        "{name} is paused at the limit of {MAX_PARKED} parked streams: fix their failed events, then call `replay`"
+        "{name} is paused at the limit of {MAX_PARKED} parked streams: fix the failed events that `parked` lists, then call `replay`"
     );
     Error::new(ErrorKind::Overloaded, "view", "apply", text)
 }

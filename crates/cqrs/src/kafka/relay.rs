@@ -313,7 +313,7 @@ impl KafkaRelay {
         let is_in_store = stored.last().is_some_and(|stored| is_same_event(&stored, &last));
         if !is_in_store {
             let text = format!(
-                "the topic's last event is not in the store ({last:?}): remove the topic to copy all events again"
+                "the topic's last event is not in the store ({last:?}): remove the topic so that the relay copies all events again"
             );
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, "relay", text));
         }

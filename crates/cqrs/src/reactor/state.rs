@@ -214,7 +214,7 @@ impl ReactorState {
         if has_aborted_calls {
             let ReactorBuilder { name, drain, .. } = &context.settings;
             let text = format!(
-                "handlers of {name} were still running after {drain:?}; their events will be redelivered"
+                "the reactor {name} aborted handlers that were still running after {drain:?}: their events will be redelivered"
             );
             return Err(Error::new(ErrorKind::Timeout, "reactor", "close", text));
         }
