@@ -141,7 +141,10 @@ impl KafkaStore {
         // The topic has had records, and has none now. Compaction never causes that, since it
         // leaves a snapshot.
         if offsets.start > 0 && offsets.start == offsets.end {
-            let text = format!("all records of the topic {} have been deleted", inner.topic);
+            let text = format!(
+                "cannot load the boards: all records of the topic {} have been deleted",
+                inner.topic
+            );
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, "open", text));
         }
 
@@ -268,7 +271,12 @@ impl Inner {
 
             let next_change = timeout(self.kafka.request_timeout(), progress.changed());
             if next_change.await.is_err() {
-                let error = Error::new(ErrorKind::Timeout, BACKEND, op, "timed out waiting for a record");
+                let error = Error::new(
+                    ErrorKind::Timeout,
+                    BACKEND,
+                    op,
+                    "timed out waiting for a record while catching up with the topic",
+                );
                 return Err(error.mark_idempotent());
             }
         }

@@ -149,7 +149,7 @@ impl Leaderboard {
 
         let Score { points, participant } = score;
         let text = format!(
-            "{points} points of participant {participant} are out of range: the board allows {participants} participants and up to {highest} points"
+            "participant {participant} or the score {points} is out of range: the board allows {participants} participants and up to {highest} points"
         );
         Error::new(ErrorKind::Invalid, "memory", "report", text)
     }

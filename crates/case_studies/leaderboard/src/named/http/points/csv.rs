@@ -144,7 +144,7 @@ fn check_size(file: &[u8]) -> Result<(), LineError> {
 
 fn too_many_rows(line: u64) -> LineError {
     let message = format!(
-        "a request has up to {} rows, and this one has more; split the file",
+        "a request has up to {} rows, and this one exceeds that limit; split the file",
         Batch::MAX_LEN
     );
     LineError::new(line, message)

@@ -31,7 +31,7 @@ pub(super) fn read_lines(body: &[u8], batch: &mut Batch) -> Result<(), Errors> {
             errors.push(LineError::new(
                 line_number,
                 format!(
-                    "a request has up to {} entries, and this one has more; split it",
+                    "a request has up to {} entries, and this one exceeds that limit; split it into smaller requests",
                     Batch::MAX_LEN
                 ),
             ));
