@@ -95,7 +95,14 @@ impl Disk {
             .directory()
             .write("secret", move |connection| rows::secret(connection, new))
             .await?;
-        secret.ok_or_else(|| Error::new(ErrorKind::Corrupt, BACKEND, "secret", "the secret is corrupt"))
+        secret.ok_or_else(|| {
+            Error::new(
+                ErrorKind::Corrupt,
+                BACKEND,
+                "secret",
+                "the stored secret for signing links is corrupt",
+            )
+        })
     }
 
     fn directory(&self) -> &backends::Disk {

@@ -244,7 +244,7 @@ impl Recipients {
         let id = directory.next_id();
         if record.person != id {
             let text = format!(
-                "recipient {} is missing, but recipient {} exists",
+                "the stored recipients have a gap: recipient {} is missing, but recipient {} exists",
                 id.0, record.person.0
             );
             return Err(Error::new(ErrorKind::Corrupt, "notification", "open", text));

@@ -67,7 +67,9 @@ impl FromStr for Faults {
         let mut faults = Self::default();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             faults.set(part).ok_or_else(|| {
-                let text = format!("{part:?} is not a fault like \"later 10%\"; the faults are {FAULTS}");
+                let text = format!(
+                    "{part:?} is not a valid fault: write a name and a percentage, like \"later 10%\"; the faults are {FAULTS}"
+                );
                 invalid("parse", text)
             })?;
         }

@@ -310,7 +310,7 @@ fn parse_end(text: &str) -> Result<Time> {
     end.and_then(|end| from_unix_seconds(end.as_second().min(last_second)))
         .ok_or_else(|| {
             let text = format!(
-                "{} is not a valid end; write it like 2027-12-31T00:00:00Z",
+                "{} is not a valid end time; write it like 2027-12-31T00:00:00Z",
                 quote(text)
             );
             invalid("parse", text)

@@ -179,9 +179,14 @@ impl ServerQueue {
     pub async fn secret(&self, new: [u8; 32]) -> Result<[u8; 32]> {
         let secret = self.get_or_insert("links", &new).await?;
         let backend = self.journal().backend();
-        (*secret)
-            .try_into()
-            .map_err(|_| Error::new(ErrorKind::Corrupt, backend, "secret", "the secret is corrupt"))
+        (*secret).try_into().map_err(|_| {
+            Error::new(
+                ErrorKind::Corrupt,
+                backend,
+                "secret",
+                "the stored secret for signing links is corrupt",
+            )
+        })
     }
 
     /// Returns the value that is stored under `name`, which is `new` if there is none yet. It is meant for
@@ -456,7 +461,7 @@ impl RecipientStore for ServerQueue {
             let recipients = journal.recipients.lock();
             let records = recipients.range(from.0..).take(max).map(|(number, bytes)| {
                 record::decode_recipient(RecipientId(*number), bytes).ok_or_else(|| {
-                    let text = format!("the recipient {number} is corrupt");
+                    let text = format!("the stored record of recipient {number} is corrupt");
                     Error::new(ErrorKind::Corrupt, journal.backend(), "load", text)
                 })
             });

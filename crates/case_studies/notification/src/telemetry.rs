@@ -136,14 +136,14 @@ pub(super) fn dead_letter_evicted(id: u64, channel: Channel, attempt: u8) {
     #[cfg(feature = "metrics")]
     backends::telemetry::kit::count(EVICTED, &[("channel", channel.as_str())], 1);
     #[cfg(feature = "tracing")]
-    tracing::error!(target: TARGET, id, %channel, attempt, reason = "there are too many dead letters", "a message is lost");
+    tracing::error!(target: TARGET, id, %channel, attempt, reason = "this dead letter was dropped because there are too many dead letters", "a message is lost");
     let _ = (id, channel, attempt);
 }
 
 /// The default category is not the first of the configuration.
 pub(super) fn default_category_kept(category: &str) {
     #[cfg(feature = "tracing")]
-    tracing::warn!(target: TARGET, category, "the first configured category is not the default: notifications without a category still use the stored default category and its opt-outs");
+    tracing::warn!(target: TARGET, category, "the first configured category is not the default; notifications that name no category still use the previously stored default, with its opt-outs");
     let _ = category;
 }
 
@@ -160,7 +160,7 @@ pub(super) fn standing_by(queue: &str, holder: Option<&str>) {
     #[cfg(feature = "tracing")]
     {
         let holder = holder.unwrap_or("unknown");
-        tracing::info!(target: TARGET, queue, holder, "standing by: ownership of the notification queue is with another process");
+        tracing::info!(target: TARGET, queue, holder, "standing by: the notification queue already has an owner, and cannot be shared with another process");
     }
     let _ = (queue, holder);
 }

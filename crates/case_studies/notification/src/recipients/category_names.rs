@@ -68,8 +68,8 @@ impl CategoryNames {
             let retired = self.slots.iter().filter(|slot| slot.position.is_none());
             let retired: Vec<&str> = retired.map(|slot| &*slot.category.name).collect();
             let text = format!(
-                "at most {MAX_CATEGORIES} categories are allowed, and removed ones still count \
-                 ({}); rename one instead of adding another",
+                "at most {MAX_CATEGORIES} categories are allowed, including the removed ones \
+                 ({}); rename a category instead of adding another",
                 retired.join(", ")
             );
             return Err(invalid("configure", text));
@@ -140,9 +140,9 @@ impl CategoryNames {
             {
                 let old = &category.name;
                 let text = format!(
-                    "the new category {new} has the list position of the removed category {old}; \
-                     rename it ({new}={old}) to keep the opt-outs, or start once with {old} still \
-                     listed if {new} is a different category"
+                    "cannot tell whether the category {new} is a new name for {old}, which it replaces \
+                     in the list. To rename {old} and keep its opt-outs, write {new}={old}. To add \
+                     {new} as a separate category, start the service once with both listed"
                 );
                 return Err(invalid("configure", text));
             }

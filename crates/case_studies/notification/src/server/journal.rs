@@ -64,7 +64,7 @@ impl ServerJournal {
         }
 
         let text = format!(
-            "{} bytes are too many for one value; the maximum is {max}",
+            "cannot store a value of {} bytes; the maximum is {max} bytes",
             value.len()
         );
         Err(Error::new(ErrorKind::Invalid, self.backend(), op, text))
@@ -81,8 +81,8 @@ impl ServerJournal {
         let bytes: usize = values.iter().map(Vec::len).sum();
         if count > MAX_COUNT || bytes > MAX_BYTES {
             let text = format!(
-                "{count} notifications of {bytes} bytes in one call; the maximum is {MAX_COUNT} notifications \
-                 and {MAX_BYTES} bytes"
+                "cannot store {count} notifications with a total of {bytes} bytes in one call; the maximum \
+                 is {MAX_COUNT} notifications and {MAX_BYTES} bytes"
             );
             return Err(Error::new(ErrorKind::Invalid, self.backend(), "put", text));
         }

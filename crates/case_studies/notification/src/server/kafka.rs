@@ -426,7 +426,10 @@ impl Reader {
         for record in records.iter() {
             match record.error() {
                 None => self.add(record).ok_or_else(|| {
-                    let text = format!("this version cannot read the record at {}", record.offset());
+                    let text = format!(
+                        "this version cannot read the record at offset {}",
+                        record.offset()
+                    );
                     Error::new(ErrorKind::Corrupt, BACKEND, "open", text)
                 })?,
                 Some(Code::PartitionEOF) => self.is_at_end = true,

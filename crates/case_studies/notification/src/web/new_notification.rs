@@ -330,7 +330,7 @@ fn refuse_placeholders(fields: &BTreeMap<Box<str>, Box<str>>, texts: [&str; 2]) 
     match placeholders.find(|name| fields.contains_key(*name)) {
         Some(name) => {
             let text = format!(
-                r#"the placeholder for the field {} would not be filled in; placeholders work only with "template""#,
+                r#"the message contains a placeholder for the field {}, but only templates are filled in; use "template", or remove the placeholder"#,
                 quote(name)
             );
             Err(invalid("read", text))
