@@ -71,7 +71,7 @@ impl Tokens {
                 ErrorKind::Config,
                 "any",
                 "tokens",
-                "there is no owner in the list of tokens; add a line with a name and a token",
+                "there is no owner in the list of tokens, because the list is empty; add a line with a name and a token",
             ));
         }
         Ok(Self(Arc::new(tokens)))

@@ -95,7 +95,7 @@ impl Connections {
             tracing::warn!(
                 target: SERVER_TARGET,
                 connections,
-                "too many connections: {} are open, so idle ones are closed, or new ones if none is idle",
+                "too many connections: {} are open; closing idle connections to make room, and rejecting new connections if none is idle",
                 self.max
             );
         }

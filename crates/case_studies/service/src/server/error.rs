@@ -23,7 +23,10 @@ impl fmt::Display for ServerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Listen { address, .. } => {
-                write!(f, "cannot listen on {address}; name another port, or 0 for any")
+                write!(
+                    f,
+                    "cannot listen on {address}; choose another port, or use port 0 to get any free port"
+                )
             }
             Self::Start(_) => f.write_str("the server cannot start"),
             Self::Ended(_) => f.write_str("the server stopped unexpectedly"),
