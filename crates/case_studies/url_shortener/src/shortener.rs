@@ -636,10 +636,10 @@ impl fmt::Display for CreateError {
             Self::RefusedHost(host) => {
                 write!(
                     f,
-                    "links to {host} are refused: a short URL cannot lead to another one"
+                    "links to {host} are refused because that host is treated as a URL shortener, and a short URL cannot lead to another one"
                 )
             }
-            Self::BadAlias => f.write_str("an alias must be 1 to 31 letters, digits, - and _"),
+            Self::BadAlias => f.write_str("an alias must be 1 to 31 letters, digits, hyphens or underscores"),
             Self::ReservedAlias => f.write_str("this alias is reserved for a page of this service"),
             Self::AliasTaken => f.write_str("this alias is taken, or belonged to a link that was removed"),
             Self::RequestDiffers => {

@@ -396,5 +396,10 @@ fn unsupported(capability: Capability, op: &'static str) -> Error {
 /// The error for a store that has no code left for another link.
 #[cold]
 pub(super) fn full(backend: &'static str) -> Error {
-    Error::new(ErrorKind::Overloaded, backend, "create", "all codes are in use")
+    Error::new(
+        ErrorKind::Overloaded,
+        backend,
+        "create",
+        "cannot create a link: all codes are in use",
+    )
 }

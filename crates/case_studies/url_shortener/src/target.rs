@@ -236,7 +236,7 @@ impl fmt::Display for InvalidUrl {
             Self::Malformed(reason) => write!(f, "this is not a URL that a browser can open: {reason}"),
             Self::Scheme(scheme) => write!(
                 f,
-                "a link leads to http or https only, so the scheme {scheme} is not allowed"
+                "a link leads to http or https URLs only; the scheme {scheme} is not allowed"
             ),
             Self::Credentials => f.write_str("a URL must not contain a user name or password"),
             Self::TooLong => write!(f, "a URL must be at most {} bytes long", Target::MAX_LEN),
