@@ -56,11 +56,13 @@ pub(crate) struct Bucket {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BucketState {
     /// The time at which the bucket is full again, in microseconds on the store's clock, rounded up to a whole
-    /// tick (the bucket's time step).
+    /// tick. A tick is one microsecond, or longer if the quota's numbers would otherwise be too large.
     pub whole_at: u64,
-    /// The rounding remainder of `whole_at`. Because `whole_at` is rounded up, refilling until that time would
-    /// overfill the bucket by this amount. The unit is the fraction of a token that the bucket counts in
-    /// internally. The value is always less than what refills in one time step.
+    /// The amount by which the bucket would overflow if it refilled until `whole_at`, because that time is
+    /// rounded up.
+    ///
+    /// The bucket divides each token into smaller units, and this value counts those units. It is always less
+    /// than the refill of one [tick](Self::whole_at).
     pub spare: u64,
 }
 

@@ -19,7 +19,7 @@ mod unnamed_plans;
 /// Lets the tests control the clock of the store under test.
 pub trait Time: Send + Sync {
     /// Advances the store's clock by `by`. The clock must not move between calls to this method. A test may
-    /// call it for the first time at any point, even after it has used the store.
+    /// already have used the store before its first call to `advance`.
     fn advance(&self, by: Duration) -> BoxFuture<'_, Result<()>>;
 }
 

@@ -63,11 +63,13 @@ impl OnStoreError {
 
 /// A store that wraps another one, and decides requests locally while that store is down.
 ///
-/// With [`OnStoreError::Local`], this process enforces a fraction of the quota during an outage, called its
-/// *local share*, and remembers how many tokens it granted to each key. After the store recovers, this process
-/// withholds that many tokens from the key, even if the store has lost its state. The tokens are withheld from
-/// each quota of the limit, until they have refilled in the local share. Keys that were granted nothing during
-/// the outage keep their whole quota.
+/// With [`OnStoreError::Local`], this process grants only a fraction of the quota during an outage. This
+/// fraction is called the *local share*.
+///
+/// The process remembers how many tokens it granted to each key during the outage. After the store recovers,
+/// the process *withholds* those tokens: it subtracts them from what the store would allow the key, even if the
+/// store has lost its state. This applies to each quota of the limit, and lasts until the key's local share has
+/// refilled. Keys that were granted nothing during the outage keep their whole quota.
 ///
 /// If the store does not [report each quota separately](Store::ask_by_part), the tokens are withheld only from
 /// the quota with the smallest burst.
@@ -183,8 +185,8 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
     /// decisions are never used.
     ///
     /// By default, the deadline is four times the store's mean latency, but at least 40 ms and at most 500 ms.
-    /// With this default, one request every 5 s may wait for the full 500 ms during an outage, in case the
-    /// store is only slow. If the store has never responded, the first four attempts to reach it again may also
+    /// During an outage, this default lets one request every 5 s wait for the full 500 ms, to detect a store
+    /// that is slow rather than down. If the store has not responded even once, the first four retries may also
     /// wait for 500 ms.
     #[must_use]
     pub fn deadline(self, deadline: Duration) -> Self {

@@ -107,7 +107,8 @@ impl<S: Store> PermitSource for S {
 /// drop a request's future.
 ///
 /// A request that costs more than a batch goes directly to the source. [`Decision::Allowed`] reports the
-/// permits left in the local batch, not in the whole quota, and `acquire_up_to` takes no more than those.
+/// permits left in the local batch, not in the whole quota. Likewise, `acquire_up_to` takes at most the permits
+/// left in the local batch.
 ///
 /// **Staleness.** A process's view of a key can be out of date for up to one
 /// [lease duration](LeaseBuilder::lease_duration). During that time, the process may keep denying a key,
@@ -213,9 +214,9 @@ impl<C: Clock> LeaseBuilder<C> {
         }
     }
 
-    /// Sets the maximum number of keys that can hold a batch of tokens. Requests for other keys go directly to
-    /// the underlying store. An expired batch can be evicted to make room for a new key, in which case its
-    /// unused tokens count as [lost](LeaseStats::lost).
+    /// Sets the maximum number of keys that can hold a batch of tokens. Once this maximum is reached, requests
+    /// for further keys go directly to the underlying store. An expired batch can be evicted to make room for a
+    /// new key, in which case its unused tokens count as [lost](LeaseStats::lost).
     #[must_use]
     pub fn max_keys(self, keys: usize) -> Self {
         Self {

@@ -178,8 +178,8 @@ impl Limit {
 
     /// Creates a limit of `tokens` per calendar month. Months start at midnight UTC, by the store's clock.
     ///
-    /// The algorithm is a [fixed window](Algorithm::FixedWindow), and its [quota](Part::quota) reports the
-    /// longest month as its period.
+    /// The algorithm is a [fixed window](Algorithm::FixedWindow). Although months vary in length,
+    /// [`Part::quota`] always reports a period of 31 days.
     ///
     /// # Errors
     ///
@@ -242,15 +242,15 @@ impl Limit {
     /// The name also appears in metrics, as the label `name`.
     ///
     /// With a store on a server, two versions of your service can use different limits under the same name, and
-    /// no key gets more than the two limits allow together. When you change the limit:
+    /// no key gets more than the sum of the two limits. When you change the limit:
     ///
     /// - A quota keeps its state if you change its number of tokens, or add, remove or reorder other quotas.
     /// - A quota starts full if you change its algorithm.
     /// - A quota keeps the usage that has not yet expired if you change its period.
     ///
     /// With an in-memory store, a key keeps its state when a quota changes, but is reset when an algorithm or
-    /// the number of quotas changes. Limits that use the same name in that store at the same time must have the
-    /// same algorithms and periods.
+    /// the number of quotas changes. If several limits share a name in one in-memory store at the same time,
+    /// their algorithms and periods must match.
     ///
     /// If a [`Store`](crate::Store) is passed a limit whose name is missing or empty, it looks up the state by
     /// the key alone.

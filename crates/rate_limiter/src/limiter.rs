@@ -376,8 +376,8 @@ impl<S: Store> RateLimiter<S> {
     /// # Errors
     ///
     /// Fails if the backend cannot serve requests now. If the backend rejected the most recent request, for
-    /// example because of a missing permission, this method returns the same error until a later request
-    /// succeeds, or for at most 30 s.
+    /// example because of a missing permission, this method returns that request's error. The error is cleared
+    /// when a later request succeeds, or after 30 s.
     pub fn health(&self) -> impl Future<Output = Result<()>> + Send {
         async move {
             self.store.health().await?;

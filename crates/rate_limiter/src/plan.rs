@@ -18,8 +18,9 @@ pub(crate) const MAX_NAME_LEN: usize = 64;
 /// You can therefore move a customer to another plan, edit a plan, or roll an edit back without resetting the
 /// usage, even while two versions of your service are running.
 ///
-/// Pass a plan to [`RateLimiter::under`](crate::RateLimiter::under), or return it from `plan_by` of the tower
-/// layer. Cloning is cheap, so create a plan when you load it, and keep it with the customer's record.
+/// Pass a plan to [`RateLimiter::under`](crate::RateLimiter::under), or return it from the function that you
+/// give to the tower layer's `plan_by`. Cloning is cheap, so create a plan when you load it, and keep it with
+/// the customer's record.
 ///
 /// ```
 /// use rate_limiter::{Plan, RateLimiter};

@@ -260,8 +260,10 @@ pub enum QuotaError {
     Empty,
     /// A window algorithm was given a burst that differs from the number of tokens per period.
     BurstInWindow,
-    /// The quota is too large or too fine-grained to enforce accurately. Either integers below 2^53 cannot
-    /// represent its rate and burst to within one part per million (1 ppm), or a whole burst takes more than
+    /// The quota is too large or too fine-grained to enforce accurately.
+    ///
+    /// The algorithms compute with integers below 2^53, and must represent the rate and burst to within one
+    /// part per million (1 ppm). You get this error if that is impossible, or if a whole burst takes more than
     /// 146,000 years to refill.
     Uncountable,
 }

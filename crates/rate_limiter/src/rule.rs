@@ -59,7 +59,7 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     fn refund(&self, state: &mut Self::State, now: u64, taken_at: u64, cost: u32);
 
     /// Repairs `state` after the clock has jumped back to `now`. Without this repair, the key would stay
-    /// throttled until the clock reached its earlier value again.
+    /// throttled until the clock caught up with the time before the jump.
     #[doc(alias = "repair")]
     fn mend(&self, state: &mut Self::State, now: u64);
 

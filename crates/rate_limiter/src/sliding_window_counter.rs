@@ -44,8 +44,8 @@ pub struct CounterState {
     pub before: u32,
     /// The number of tokens taken in the key's most recent window, which ends at `end`.
     pub taken: u32,
-    /// A compact upper bound on the period: the base-2 logarithm of its length in microseconds, rounded up. It
-    /// determines when the state can be evicted, because the state is needed for one more period after `end`.
+    /// The base-2 logarithm of the period in microseconds, rounded up. The state must be kept for one more
+    /// period after `end`, so the store uses this value to work out when it can evict the key.
     pub period_log2: u8,
 }
 

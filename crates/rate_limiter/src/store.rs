@@ -57,10 +57,11 @@ pub trait Store: fmt::Debug + Send + Sync + 'static {
     /// Like [`ask`](Store::ask), but can also report the tokens left in each quota (part) of `limit`. The HTTP
     /// layer and `remaining` use this. It has the same cancel safety as `ask`.
     ///
-    /// A store may fill `parts` with one entry per part, in order, or with a single entry for all parts
-    /// together. For a [`Request::Peek`], the entries hold the tokens left without subtracting the request's
-    /// cost. If a part denied the request, its entry may hold any number below the cost. The default
-    /// implementation leaves `parts` empty.
+    /// A store may fill `parts` with one entry per quota, in order, or with a single entry for the whole limit.
+    /// The default implementation leaves `parts` empty.
+    ///
+    /// For a [`Request::Peek`], the request's cost is not subtracted from the reported tokens. If a quota
+    /// denied the request, its token count need not be exact, and can be any number below the cost.
     ///
     /// # Errors
     ///
@@ -280,7 +281,7 @@ pub trait BatchStore: Store {
     ) -> impl Future<Output = Vec<Result<Response>>> + Send;
 }
 
-/// A request to take or check tokens on a key.
+/// A request to take tokens from a key, or to check whether they are available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {
     /// Take this many tokens if they are all available, and otherwise none.

@@ -42,8 +42,8 @@ impl<S: Store> RateLimiter<S> {
     /// is denied immediately. Otherwise, it is denied if it is still queued after `max_wait`. With
     /// `leaky-bucket-queue`, the call also sleeps for the request's delay.
     ///
-    /// While the key has plenty of tokens left, concurrent calls are sent to the store in parallel, and the
-    /// store may serve them in any order.
+    /// The order is not guaranteed while the key has plenty of tokens left. Concurrent calls are then sent to
+    /// the store in parallel, and the store may serve them in any order.
     ///
     /// A [`KeyedLimiter`] whose keys are not bytes has [the same method](KeyedWait::wait).
     ///
@@ -151,7 +151,7 @@ impl<K, C: Clock> KeyedWait<K, C> {
     }
 }
 
-/// Provides `wait` for the handle that `under` returns on a [`KeyedLimiter`], whatever its key type. As with
+/// Lets you call `wait` with a [`Plan`](crate::Plan) on a [`KeyedLimiter`] with any type of key. As with
 /// [`KeyedWait`], you call `limiter.under(&plan).wait(..)` and never name this type.
 ///
 /// ```

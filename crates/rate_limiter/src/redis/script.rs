@@ -292,11 +292,11 @@ impl Script {
         }
     }
 
-    /// Returns the Lua source of the variant that applies the same request to many keys. Both variants store
-    /// the same state.
+    /// Returns the Lua source of the script, in the variant that applies one request to many keys. It stores
+    /// the same state as the [single-key variant](Self::text).
     ///
-    /// If one key causes an error, the script replies for the keys before it, and leaves the remaining keys
-    /// unchanged.
+    /// If a key causes an error, the script stops there. It returns the results for the earlier keys, and
+    /// leaves the remaining keys unchanged.
     #[must_use]
     pub const fn text_for_many(self) -> &'static str {
         match self {

@@ -108,8 +108,8 @@ impl<S: Store + Clone> RateLimiter<S> {
     /// Takes `cost` tokens from `key`, and returns a reservation that refunds them unless you commit it. See
     /// [`AsyncReservation`] for an example.
     ///
-    /// The reservation keeps a clone of the store. If your store cannot be cloned, such as a `Fallback`, convert
-    /// the limiter with [`into_shared`](RateLimiter::into_shared) when you build it.
+    /// This method requires a store that implements `Clone`. Some stores, such as `Fallback`, do not. For
+    /// those, call [`into_shared`](RateLimiter::into_shared) on the limiter first.
     ///
     /// # Errors
     ///
@@ -118,7 +118,7 @@ impl<S: Store + Clone> RateLimiter<S> {
     ///
     /// # Cancel safety
     ///
-    /// If you drop the future, it may or may not have taken its cost, and does not refund it.
+    /// If you drop the future, the tokens may already have been taken. They are not refunded.
     pub fn reserve(
         &self,
         key: impl AsRef<[u8]> + Send,

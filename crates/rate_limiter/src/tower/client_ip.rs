@@ -85,8 +85,9 @@ impl ClientIp {
         }
     }
 
-    /// Reads `Forwarded` (RFC 7239) instead of `X-Forwarded-For`. Only one of the two is ever read, because a
-    /// proxy writes one and passes on whatever the client sent in the other.
+    /// Reads the `Forwarded` header (RFC 7239) instead of `X-Forwarded-For`. Choose the header that your proxy
+    /// writes. The other header is ignored, because the proxy passes it on unchanged, so a client could forge
+    /// it.
     #[must_use]
     pub fn forwarded(self) -> Self {
         Self {

@@ -21,8 +21,8 @@ const MAX_FIELD_LEN: usize = 2 * MAX_NAME_LEN + 2 * 20 + 2 * 20 + 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum QuotaUnit {
-    /// The quota counts requests, whatever their cost. This is the default, so the `RateLimit-Policy` header
-    /// omits the `qu` (quota unit) parameter.
+    /// The quota is advertised to clients as a number of requests, even if a request can cost several tokens.
+    /// This is the default, so the `RateLimit-Policy` header omits the `qu` (quota unit) parameter.
     #[default]
     Requests,
     /// The quota counts bytes of content.
