@@ -367,7 +367,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             let deadline = self.deadline.current();
             tracing::info!(
                 ?deadline,
-                "the rate limit store has recovered: the local fallback ends, and the store decides again"
+                "the rate limit store has recovered and decides again whether to allow requests, so the local fallback is no longer used"
             );
         }
     }

@@ -310,7 +310,7 @@ impl fmt::Display for ParseQuotaError {
         match self {
             Self::Malformed(text) => write!(
                 f,
-                "{text:?} is not a quota; write it like 100/s, 5/30s or '100/s burst 20' with one of the units us, ms, s, min, h or day (where a limit is expected, 1000/month and '1000/day fixed-window' also work)"
+                "{text:?} is not a quota; write it like 100/s, 5/30s or '100/s burst 20'. The units are us, ms, s, min, h or day. If you are setting a limit, you can also write 1000/month or '1000/day fixed-window'"
             ),
             Self::Ambiguous(readings) => f.write_str(readings),
             Self::Quota(error) => error.fmt(f),

@@ -187,8 +187,8 @@ impl ClientIp {
             {
                 WARNED.call_once(|| {
                     tracing::warn!(
-                        "{peer} sent a forwarding header but is not trusted, so its clients share one limit: if it is a proxy, \
-                         list it in ClientIp::trusting"
+                        "{peer} sent a forwarding header but is not trusted, so all its clients share one limit; \
+                         if {peer} is your proxy, add it to ClientIp::trusting"
                     );
                 });
             }
