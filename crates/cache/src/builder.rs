@@ -160,8 +160,10 @@ impl<S, T> Builder<S, T> {
         self
     }
 
-    /// Sets how long a lease (the right to fill an entry) lasts. This is also how long other processes wait for the
-    /// lease holder before they load the row themselves. The default is three seconds.
+    /// Sets how long a lease lasts. The default is three seconds.
+    ///
+    /// A lease gives one load the right to cache its row. Other processes wait this long for the lease holder
+    /// before they load the row themselves.
     ///
     /// A running load renews its lease until the [`load_timeout`](Self::load_timeout). If the process dies, the
     /// lease expires.
@@ -241,12 +243,14 @@ impl<S, T> Builder<S, T> {
 
     /// Builds the cache.
     ///
-    /// Two caches in this process may share entries only if they cache the same rows, which is checked as follows:
+    /// Two caches in this process may share entries only if they cache the same rows. To check this, `build`
+    /// compares their sources:
     ///
-    /// | where the entries are stored | what the second cache must have |
-    /// |---|---|
-    /// | under a name, from [`open`](crate::open()) or `RedisBuilder::prefix` | a source of the same type, with the same [`Source::table`] |
-    /// | on Redis without a prefix | a source of the same type, with the same [`Source::table`]. If that table is `None`, both caches must share one source through an `Arc`, unless the source type has no fields |
+    /// - If the caches have the same name, from [`open`](crate::open()) or `RedisBuilder::prefix`, their sources
+    ///   must have the same type and the same [`Source::table`].
+    /// - The same rule applies if both caches are on the same Redis server and neither sets a prefix. In that case,
+    ///   if `Source::table` is `None`, they must also share one source through an `Arc`. A source type that has no
+    ///   fields does not need to be shared.
     ///
     /// The check also passes if both caches declare the same [`table`](Self::table).
     ///

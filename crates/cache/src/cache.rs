@@ -114,9 +114,10 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// loads, or four if other processes are also loading it. Failed loads are not cached. If the store is down,
     /// every read is a miss.
     ///
-    /// A load starts in your task, but moves to a background task as soon as the source or the store has to wait.
-    /// It must therefore not use task-local values. It must not block the thread either, or a timeout around this
-    /// call will fire late. Use [`spawn_blocking`](tokio::task::spawn_blocking) for a blocking driver.
+    /// A load starts in your task, but moves to a background task as soon as a call to the source or the store
+    /// returns `Pending`. Your source must therefore not use task-local values. It must not block the thread
+    /// either, or a timeout around this call will fire late. Use [`spawn_blocking`](tokio::task::spawn_blocking)
+    /// for a blocking driver.
     ///
     /// # Errors
     ///
@@ -413,8 +414,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// # Errors
     ///
     /// Fails if the store is unavailable. It also fails if ten values could not be cached and there was no cache
-    /// hit in between. The error then contains the reason from [`last_rejection`](Self::last_rejection), and clears
-    /// on the next hit or after ten seconds.
+    /// hit in between. The error then contains the reason from [`last_rejection`](Self::last_rejection). The check
+    /// passes again after the next hit, or ten seconds after the last rejected value.
     pub fn health(&self) -> impl Future<Output = Result<()>> + Send {
         self.inner.health()
     }

@@ -52,12 +52,14 @@ type HashBuilder = hashbrown::DefaultHashBuilder;
 /// An in-memory store that holds at most [`max_capacity`](MemoryBuilder::max_capacity) entries.
 ///
 /// The store never exceeds its capacity, even briefly. When it is full, its [`Policy`] selects the entry to evict.
-/// A key without a value also counts as an entry while it tracks a running load (a *lease*) or a recent
-/// invalidation (a *floor*). Once such keys take more than 10% of the capacity, they are evicted first, so that
-/// they cannot push out cached values.
 ///
-/// There is no background cleanup thread. Instead, each *fill* (a call that caches a loaded row) frees some expired
-/// entries, and about once a second a fill sweeps all shards. If you stop writing to the store, expired values stay
+/// The store also keeps a *lease* for each key that is being loaded, and a *floor* for each key that was recently
+/// invalidated (see [`slot`](crate::slot)). These keys count as entries even if they have no value. Once keys
+/// without a value take more than 10% of the capacity, they are evicted first, so that they cannot push out cached
+/// values.
+///
+/// There is no background cleanup thread. Instead, each call that caches a loaded row frees some expired entries.
+/// About once a second, one of these calls sweeps all shards. If you stop writing to the store, expired values stay
 /// in memory, but they are never served. Times have a resolution of one millisecond. Unless the clock itself lags,
 /// values never expire late, and leases and floors never expire early.
 ///
@@ -113,10 +115,10 @@ pub enum Policy {
     Lru,
     /// S3-FIFO, which quickly evicts entries that are not reused.
     ///
-    /// New entries start in a small queue that has 10% of the capacity. An entry that is used more than once there
-    /// moves to the main queue, where each use lets it skip one eviction. A key that was evicted recently goes
-    /// straight to the main queue when it is cached again. Until the first eviction, new keys also go to the main
-    /// queue if the small queue is full.
+    /// New entries start in a small queue that has 10% of the capacity. An entry that is used more than once in the
+    /// small queue moves to the main queue. In the main queue, each use saves the entry from being evicted once. A
+    /// key that was evicted recently goes straight to the main queue when it is cached again. Until the first
+    /// eviction, new keys also go to the main queue if the small queue is full.
     ///
     /// Yang, Zhang, Qiu, Yue, Rashmi: *FIFO queues are all you need for cache eviction*, SOSP 2023.
     #[default]
@@ -162,8 +164,8 @@ impl FromStr for Policy {
 pub struct Stats {
     /// The current number of entries, including expired ones that were not dropped yet.
     pub entries: usize,
-    /// The number of entries that have no value, and only track a running load (a lease) or a recent invalidation
-    /// (a floor).
+    /// The number of entries that hold no value. Such an entry only records that its key is being loaded or was
+    /// recently invalidated.
     pub bare: usize,
     /// Reads that found a cached result, whether fresh or stale.
     pub hits: u64,
@@ -279,7 +281,7 @@ where
         filled
     }
 
-    /// Extends a lease. See [`Store::renew`].
+    /// Extends a [lease](crate::slot). See [`Store::renew`].
     pub fn renew_now(&self, key: &K, token: LeaseToken, ttl: Duration) -> bool {
         let lookup = self.lookup(key);
         self.shard(lookup)
@@ -287,7 +289,7 @@ where
             .renew(lookup, key, token, millis_rounded_up(ttl))
     }
 
-    /// Releases a lease. See [`Store::release`].
+    /// Releases a [lease](crate::slot). See [`Store::release`].
     pub fn release_now(&self, key: &K, token: LeaseToken) {
         let lookup = self.lookup(key);
         let evicted = self.shard(lookup).lock().release(lookup, key, token);

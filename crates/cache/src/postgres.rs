@@ -143,7 +143,7 @@ impl<K, V> PostgresSource<K, V> {
 
     /// Returns the SQL that creates the version sequence and the trigger function in `schema` (normally
     /// `patterns`). You only need this if you run your own migrations, because [`open`](Self::open) also creates
-    /// them.
+    /// the sequence and the function.
     #[must_use]
     pub fn migration(schema: &str) -> String {
         migration(schema, "cache", MIGRATIONS)
@@ -163,8 +163,9 @@ impl<K, V> PostgresSource<K, V> {
     /// Returns the SQL that adds the triggers for [`Cache::follow_changes`](crate::Cache::follow_changes) to a
     /// table whose key column is `key`. Run it after the SQL from [`versions`](Self::versions).
     ///
-    /// With these triggers, every row that is written also adds a small row to `row_changes1`. `TRUNCATE` adds one
-    /// for each row that it removes, so it requires the `SELECT` privilege on the table.
+    /// The triggers add a small record to the change log table, `row_changes1`, for every row that is written. They
+    /// also add a record for every row that `TRUNCATE` removes, so truncating requires the `SELECT` privilege on
+    /// the table.
     ///
     /// It is safe to run the SQL again. Do so after you add a partition that may be truncated on its own. The
     /// triggers do not detect when a partition is dropped or detached.

@@ -10,8 +10,8 @@ use backends::text::is_name;
 /// Determines how writes and concurrent loads avoid leaving a stale entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Protocol {
-    /// Prevents stale entries. Before a load starts, it takes a *lease*, which is the right to cache its row. A
-    /// write revokes that lease, and records which row versions are now stale. See [`slot`](crate::slot).
+    /// Prevents stale entries. Each load first takes a *lease*, which is the right to cache the row that it reads.
+    /// A write revokes that lease, and records which row versions are now stale. See [`slot`](crate::slot).
     #[default]
     Lease,
     /// Writes the row, then deletes the entry. A load that starts before the write and finishes after the deletion
@@ -73,8 +73,8 @@ impl FromStr for Protocol {
 pub enum StaleRisk {
     /// With this protocol, a load that races with a write can cache the old row.
     Protocol(Protocol),
-    /// Loads may read from a lagging replica. An old row can then be cached once the cache's record of the last
-    /// write (the [floor](crate::Floor)) has expired or been evicted.
+    /// Loads may read from a lagging replica. After a write, the cache remembers which row versions are stale (see
+    /// [`Floor`](crate::Floor)). Once that record expires or is evicted, a load can cache an old row.
     ReplicaLag,
     /// A failover may restore an invalidated entry, because invalidations do not wait for a replica.
     Failover,

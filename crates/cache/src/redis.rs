@@ -153,8 +153,8 @@ pub struct RedisStore<K, V, C = Raw> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RedisStats {
-    /// Reads that were treated as misses because the entry could not be decoded. If a read uses `MGET`, a Redis key
-    /// that holds a type other than string is a miss, but is not counted here.
+    /// Reads that were treated as misses because the entry could not be decoded. This does not count `MGET` reads
+    /// of a Redis key that holds a non-string type, although they are also misses.
     pub undecodable: u64,
 }
 

@@ -116,12 +116,12 @@ where
     /// is down, every call is a miss.
     ///
     /// A call waits for at most two loads, or four if other processes are also loading the key. Cancelled loads do
-    /// not count toward this limit. If loads exceed the timeout, the call can wait for one additional
-    /// `load_timeout`.
+    /// not count toward this limit. If these loads time out, the call may wait up to one `load_timeout` longer.
     ///
     /// `load` runs in your task like any other future, so it can borrow data and see task-local values. A timeout
-    /// around this call cancels it, unless it blocks the thread. `load` may itself read from the cache. If such a
-    /// nested call would deadlock by waiting for the outer load, it bypasses the cache and runs its own load.
+    /// around this call cancels `load`, unless `load` blocks the thread. `load` may itself read from the cache. If
+    /// such a nested call would deadlock by waiting for the outer load, it bypasses the cache and runs its own
+    /// load.
     ///
     /// `load` must not start reading until it is polled, or its value could predate an invalidation. Wrap calls
     /// that start immediately, such as `spawn_blocking`, in an `async` block.
@@ -292,7 +292,8 @@ where
     ///
     /// Fails if the server is unavailable or denies access to this cache's keys. It also fails if ten values could
     /// not be cached and there was no cache hit in between. The error then contains the reason from
-    /// [`last_rejection`](Self::last_rejection), and clears on the next hit or after ten seconds.
+    /// [`last_rejection`](Self::last_rejection). The check passes again after the next hit, or ten seconds after
+    /// the last rejected value.
     pub async fn health(&self) -> Result<()> {
         self.entries().health().await
     }

@@ -25,8 +25,10 @@ use std::num::NonZeroU64;
 pub use crate::deprecated::{Filled, Leased, Token};
 use crate::{Floor, Version};
 
-/// The state of one cache key: its cached content, its lease (the right to cache a loaded row) and its [`Floor`]. A
-/// key that was never used has the state [`Slot::default`].
+/// The state of one cache key: its cached content, its [lease](crate::slot) and its [`Floor`].
+///
+/// The lease is the right to cache a loaded row. The floor is the highest row version that may be stale. A key that
+/// was never used has the state [`Slot::default`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slot<V> {
     content: Option<Content<V>>,
@@ -85,8 +87,8 @@ pub struct Content<V> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseToken(pub NonZeroU64);
 
-/// The response to a request for a lease, which is the right to cache a loaded row. If the row is already cached,
-/// the response contains it as a `C`.
+/// The response to a request for a lease, which is the right to cache a loaded row. `C` is the type of the cached
+/// entry, which the response contains if the row is already cached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeaseResponse<C> {
     /// The caller holds the lease. Load the row, then fill the entry or release the lease.
@@ -132,8 +134,8 @@ pub enum Refusal {
     /// The cache cannot tell whether the row was loaded before or after the last write. The caller may use the
     /// result, but it is not cached.
     ///
-    /// This happens while the key has a [`Floor`] (the highest version that may be stale), if the row's version
-    /// equals the floor or if the load found no row.
+    /// After a write, the cache temporarily remembers a [`Floor`], which is the highest version that may be stale.
+    /// During that time, a load is a tie if it finds no row, or a row whose version equals the floor.
     Tie,
 }
 
@@ -156,9 +158,10 @@ impl<V> Slot<V> {
         self.content.as_ref().filter(|content| now < content.expires_at)
     }
 
-    /// Requests a lease (the right to cache a loaded row) for `ms` milliseconds. If the slot already has content,
-    /// this returns the content instead. To refresh that content, pass its [`fresh_until`](Content::fresh_until) as
-    /// `seen`.
+    /// Requests a lease that lasts `ms` milliseconds. A lease is the right to cache a loaded row.
+    ///
+    /// If the slot already has content, this returns the content instead of a lease. To refresh that content, pass
+    /// its [`fresh_until`](Content::fresh_until) as `seen`.
     pub fn lease(
         &mut self,
         now: u64,

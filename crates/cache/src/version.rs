@@ -64,8 +64,8 @@ impl fmt::Display for Version {
 pub struct Floor(Version);
 
 impl Floor {
-    /// The floor to use if you do not know the version of a write. It marks no version of an existing row as stale,
-    /// so its only effect is that "not found" results are not cached while it lasts.
+    /// The floor to use if you do not know the version of a write. It does not mark any version of an existing row
+    /// as stale. It only prevents "not found" results from being cached until the floor expires.
     pub const UNKNOWN: Self = Self(Version::ABSENT);
 
     /// Returns a floor that marks all versions below `version` as stale. Use it if each write of a row gets a
@@ -76,8 +76,8 @@ impl Floor {
     }
 
     /// Returns a floor that marks `version` itself, and all lower versions, as possibly stale. Use it if two writes
-    /// of a row can have the same version, such as a timestamp, because the cache cannot tell which of them a load
-    /// saw.
+    /// of a row can have the same version, for example if versions are timestamps. The cache then cannot tell which
+    /// of the two writes a load saw.
     #[must_use]
     pub const fn at(version: Version) -> Self {
         Self(version)

@@ -118,7 +118,7 @@ impl<C: Clock> MemoryBuilder<C> {
     ///
     /// Each shard applies the eviction policy to its own entries. With a single shard, the eviction order is exact,
     /// but all threads contend for one lock. The default is one shard per 512 entries, rounded down to a power of
-    /// two, and capped at 64 shards or about eight per CPU, whichever is higher.
+    /// two. This default is capped at about eight shards per CPU, but the cap is never below 64.
     #[must_use]
     pub fn shards(self, shards: usize) -> Self {
         Self {

@@ -82,9 +82,9 @@ where
     PostgresSource<K, V>: Source<K, V>,
     T: Store<K, V>,
 {
-    /// Watches the table, and invalidates the entries of rows that other programs write, about 100 ms after they
-    /// commit. This also catches writes from a process that died before it could invalidate. It runs until the
-    /// cache is closed, so spawn it as a task.
+    /// Watches the table, and invalidates a cached entry when another program writes its row. This happens about
+    /// 100 ms after the commit. It also covers writes from a process that died before it could invalidate the
+    /// entry. The method runs until the cache is closed, so spawn it as a task.
     ///
     /// The table needs the triggers from [`PostgresSource::changes`]. Changes are processed in order, so a bulk
     /// write delays later changes. The change log is kept for an hour. If no process runs this method for longer

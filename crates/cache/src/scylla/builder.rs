@@ -59,8 +59,11 @@ impl<V> CqlSourceBuilder<V> {
         }
     }
 
-    /// Converts values to and from bytes with `codec`. See [`values`](Self::values) for the errors. The codec's
-    /// [`fingerprint`](Codec::fingerprint) is neither stored nor checked, so rows stay readable when it changes.
+    /// Converts values to and from bytes with `codec`. Encoding and decoding errors are handled as described in
+    /// [`values`](Self::values).
+    ///
+    /// The codec's [`fingerprint`](Codec::fingerprint) is neither stored nor checked, so changing the fingerprint
+    /// does not make existing rows unreadable.
     #[must_use]
     pub fn codec<T: 'static>(self, codec: impl Codec<T>) -> CqlSourceBuilder<T> {
         let encoder = Arc::new(codec);

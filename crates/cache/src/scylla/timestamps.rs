@@ -33,7 +33,8 @@ struct Reserved {
 
 impl Timestamps {
     /// Creates a generator that is safe to use even if another writer picks the same timestamp for a row. After a
-    /// write, the cache treats the write's own timestamp as possibly stale (see [`Floor::at`]).
+    /// write, the cache assumes that a loaded row may be stale even if it has that write's timestamp (see
+    /// [`Floor::at`]).
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -56,7 +57,8 @@ impl Timestamps {
         }
     }
 
-    /// Creates a generator for one of several writers, whose timestamps never collide with the other writers'.
+    /// Creates a generator for one of several writers. Its timestamps never collide with those of the other
+    /// writers.
     ///
     /// It generates only timestamps for which `timestamp % writers == index`, so it rounds the current time up by
     /// at most `writers` microseconds. Every other writer must use the same `writers` and a different `index`.

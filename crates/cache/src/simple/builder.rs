@@ -77,8 +77,11 @@ where
         }
     }
 
-    /// Sets the maximum number of entries or local copies in memory. The default is 100,000, and the maximum is
-    /// 2^31. With 0, nothing is kept in memory. Entries on Redis are limited by the server's `maxmemory` instead.
+    /// Sets the maximum number of entries in memory. The default is 100,000, and the maximum is 2^31. With 0,
+    /// nothing is kept in memory.
+    ///
+    /// For a cache on Redis, this limits only the [local copies](Self::local_copies). The entries on the server are
+    /// limited by its `maxmemory` setting.
     pub fn max_capacity(self, entries: u64) -> Self {
         Self {
             max_capacity: entries.min(1 << 31) as usize,
@@ -86,9 +89,11 @@ where
         }
     }
 
-    /// Limits the total weight of the values or local copies in memory, in addition to their number. `weigh`
-    /// returns the weight of a value, such as its length in bytes, and is called when the value is stored. A value
-    /// that is heavier than `max` is not kept in memory.
+    /// Limits the total weight of the values in memory to `max`. For a cache on Redis, this limits the [local
+    /// copies](Self::local_copies). The [`max_capacity`](Self::max_capacity) limit still applies.
+    ///
+    /// `weigh` is called when a value is stored. It returns the weight of the value, such as its length in bytes. A
+    /// value that is heavier than `max` is not kept in memory.
     pub fn max_weight(self, max: u64, weigh: impl Fn(&K, &V) -> usize + Send + Sync + 'static) -> Self {
         Self {
             weight_limit: Some(WeightLimit::new(max, Box::new(weigh))),
@@ -130,9 +135,9 @@ where
     /// [`Stats::stale_hits`](crate::Stats::stale_hits) counts these reads.
     ///
     /// - If a load fails, its callers get the expired value instead of the error. A value that was invalidated or
-    ///   exceeded its time to idle is never returned. There is one exception on Redis: a call can return a value
-    ///   that was invalidated while the call was running, unless the invalidation was made through this cache or
-    ///   one of its clones.
+    ///   exceeded its time to idle is never returned. There is one exception on Redis: if the value is invalidated
+    ///   while a call is running, that call may still return it. This cannot happen if you invalidate through this
+    ///   cache or one of its clones.
     /// - If Redis fails, reads return the [local copy](Self::local_copies) without running a load. The copy may be
     ///   missing changes made by other processes.
     ///

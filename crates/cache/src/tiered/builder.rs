@@ -45,9 +45,10 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
         }
     }
 
-    /// Limits the total weight of the local copies, in addition to their number. `weigh` returns the weight of a
-    /// value, such as its length in bytes, and is called when the copy is stored. A value that is heavier than
-    /// `max` is always read from the shared store.
+    /// Limits the total weight of the local copies to `max`. The limit on their number still applies.
+    ///
+    /// `weigh` is called when a copy is stored. It returns the weight of the value, such as its length in bytes. A
+    /// value that is heavier than `max` is always read from the shared store.
     pub fn max_weight(self, max: u64, weigh: impl Fn(&K, &V) -> usize + Send + Sync + 'static) -> Self {
         self.weight_limit(Some(WeightLimit::new(max, Box::new(weigh))))
     }
