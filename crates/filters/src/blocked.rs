@@ -21,7 +21,7 @@ pub(crate) mod rule;
 
 use rule::{BITS, Block, block, for_each_bit};
 
-/// A Bloom filter that sets all [`positions`](Plan::positions) bits of a key in one cache line.
+/// A Bloom filter that keeps all [bits of a key](Plan::positions) in one block, which is the size of a cache line.
 ///
 /// Adding a key or checking for it reads one cache line from memory, whereas a [`Bloom`](crate::Bloom) filter reads
 /// one for each bit. The trade-off is a higher false-positive rate, because keys spread unevenly over the blocks:

@@ -46,11 +46,12 @@ pub trait Filter: fmt::Debug + Send + Sync + 'static {
     /// most.
     fn expected_rate(&self) -> f64;
 
-    /// Encodes the filter in a format that this and later versions of the crate can read. `hasher` is the hasher's
-    /// [`fingerprint`](crate::fingerprint), which prevents the filter from being decoded for a different hasher.
+    /// Encodes the filter in a format that this and later versions of the crate can read. `hasher` is the
+    /// [`fingerprint`](crate::fingerprint) of the hasher that you use. It is stored in the output, so that decoding
+    /// with a different hasher fails.
     ///
-    /// Other threads may add keys during the call. The result contains at least the keys that were added
-    /// before it.
+    /// Other threads may add keys during the call. The output contains at least the keys that were added before the
+    /// call.
     fn encode(&self, hasher: u64) -> Vec<u8>;
 }
 

@@ -177,10 +177,10 @@ impl LocalBuilder {
     }
 
     /// Sets the maximum number of keys with a pending database write. A write is pending from
-    /// [`announce`](Membership::announce) until [`settle`](Announced::settle). If you drop its guard instead, it
-    /// stays pending for the [`in_doubt`](Self::in_doubt) period.
+    /// [`announce`](Membership::announce) until [`settle`](Announced::settle). If you drop the [`Announced`] guard
+    /// without settling it, the write stays pending for the [`in_doubt`](Self::in_doubt) period.
     ///
-    /// The default is 2^20. Each key takes 8 bytes, and 16 more with a directory.
+    /// The default is 2^20. Each key takes 8 bytes, and 16 more if you set a [`directory`](Self::directory).
     ///
     /// When the limit is reached, `announce` fails with [`Overloaded`](ErrorKind::Overloaded). A single call with
     /// more than `max` keys fails with [`Invalid`](ErrorKind::Invalid).

@@ -296,8 +296,9 @@ impl Rebuilt {
 #[must_use = "a write that is not settled is carried over by rebuilds"]
 pub struct Announced(Option<Box<dyn PendingWrite>>);
 
-/// A hook that notifies a filter backend when the database write behind an [`Announced`] guard has finished. If the
-/// hook is dropped without a call to `settled`, the outcome of the write is unknown.
+/// A hook that notifies a filter backend when a database write has finished. The write's [`Announced`] guard holds
+/// the hook, and calls it from [`settle`](Announced::settle). If the hook is dropped without a call to `settled`,
+/// the outcome of the write is unknown.
 pub trait PendingWrite: Send {
     /// Called when the database has reported the outcome of the write.
     fn settled(self: Box<Self>);

@@ -35,10 +35,11 @@ impl Plan {
     /// Creates a plan for a filter that has the false-positive rate `rate` when it holds `items` keys. The
     /// plan has `log2(1/rate) / ln 2` bits per key (Bloom, 1970), and the optimal number of positions.
     ///
-    /// Blocked filters and small tables need more bits for the same rate, and allocate them automatically. Building
-    /// the filter fails if it would need both more than 1 MiB and more than 128 bits per key to reach the rate. For
-    /// an [`RFilter`](crate::RFilter), the limit is 1,024 bits per key. For an exact size, use
-    /// [`for_bits`](Self::for_bits).
+    /// Blocked filters and small tables need more bits for the same rate, and allocate them automatically. A filter
+    /// may grow to 128 bits per key or to 1 MiB in total, whichever is larger. If that is not enough to reach the
+    /// rate, building the filter fails. For an [`RFilter`](crate::RFilter), the limit per key is 1,024 bits.
+    ///
+    /// For an exact size, use [`for_bits`](Self::for_bits).
     ///
     /// # Errors
     ///

@@ -4,7 +4,8 @@
 //! bits that a key sets (its *positions*).
 
 /// Returns the theoretical false-positive rate of a Bloom filter with `bits` bits, in which each of `items` keys
-/// sets `positions` bits: `(1 - e^(-kn/m))^k`.
+/// sets `positions` bits. The rate is `(1 - e^(-kn/m))^k`, where `k` is `positions`, `n` is `items` and `m` is
+/// `bits`.
 ///
 /// This formula slightly underestimates the rate, with a relative error on the order of `1/m` (Bose et al., 2008).
 #[must_use]
@@ -50,8 +51,10 @@ pub fn blocked(blocks: u64, items: u64, positions: u32) -> f64 {
 }
 
 /// Returns the theoretical false-positive rate of a [`Split`](crate::Split) filter with `blocks` blocks of 512
-/// bits. Each of `items` keys sets one of 64 bits in each of eight lanes, so a block with `i` keys has the rate
-/// `(1 - (63/64)^i)^8`. The result is the mean over blocks, as for [`blocked`].
+/// bits. The filter holds `items` keys.
+///
+/// A block consists of eight 64-bit words, and a key sets one bit in each word. A block with `i` keys therefore has
+/// the rate `(1 - (63/64)^i)^8`. The result is the average over all blocks, as in [`blocked`].
 #[must_use]
 pub fn split(blocks: u64, items: u64) -> f64 {
     const BITS_PER_LANE: f64 = 64.0;

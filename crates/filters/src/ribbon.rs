@@ -67,13 +67,13 @@ const SLOTS_PER_KEY: f64 = 1.02;
 ///
 /// # When to use it
 ///
-/// Use it for a known set of keys that is so large that memory matters, with any false-positive rate: each
-/// additional bit halves the rate. [`Fuse8`](crate::Fuse8) answers faster, but needs 9 bits per key at 0.39 %,
-/// whereas this filter needs 8.4. If you need to add keys later, use a `Bloom` filter.
+/// Use it if you know all keys in advance, and there are so many that memory matters. You can choose the
+/// false-positive rate: each additional bit per key halves it. [`Fuse8`](crate::Fuse8) answers faster, but needs 9
+/// bits per key at 0.39 %, whereas this filter needs 8.4. If you need to add keys later, use a `Bloom` filter.
 ///
-/// A check reads two or three neighbouring cache lines, whatever its result, and takes about 100
-/// instructions. If the table is much larger than the CPU's caches, check keys in batches, because with separate
-/// calls, the CPU can overlap the memory reads of only four checks.
+/// A check reads two or three neighbouring cache lines, whatever its result, and takes about 100 instructions. If
+/// the table is much larger than the CPU's caches, check keys in batches. With separate calls, the CPU can overlap
+/// the memory reads of only four checks.
 ///
 /// # Size
 ///

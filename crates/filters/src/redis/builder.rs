@@ -98,9 +98,9 @@ impl HostedBuilder {
     /// 8 bytes. While the limit is reached, [`announce`](crate::Membership::announce) fails with
     /// [`Overloaded`](ErrorKind::Overloaded).
     ///
-    /// Up to half of `max` keys can be added in each `in_doubt` period, and this allowance is divided evenly among
-    /// the filter's [segments](Self::segments). If a single `announce` call exceeds a segment's share, it fails
-    /// with [`Invalid`](ErrorKind::Invalid).
+    /// You can add up to `max / 2` keys in each `in_doubt` period. This limit is divided evenly among the filter's
+    /// [segments](Self::segments). If a single `announce` call has more keys for one segment than that segment's
+    /// limit, the call fails with [`Invalid`](ErrorKind::Invalid).
     #[must_use]
     pub fn max_unsettled(self, max: u64) -> Self {
         Self {
