@@ -325,10 +325,10 @@ impl<S, T> Builder<S, T> {
 }
 
 /// The message for a cache whose keys overlap those of another one.
-const NAME_CONFLICT: &str = "another cache would share entries with this one: either it has the same \
-                             name but a different source, or the names overlap (like users and users:old); give each its \
-                             own name in cache::open or RedisBuilder::prefix, or set the same Builder::table \
-                             if they cache the same rows";
+const NAME_CONFLICT: &str = "another cache would share entries with this one: the two caches have the same name \
+                             but a different source, or their names overlap (like users and users:old); give each \
+                             cache its own name in cache::open or RedisBuilder::prefix; if they hold the same rows, \
+                             set the same Builder::table on both instead";
 
 /// The longest time for a lease, a floor or a load.
 pub(crate) const MAX_DURATION: Duration = Duration::from_secs(365 * 86_400);

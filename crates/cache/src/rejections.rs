@@ -22,7 +22,8 @@ const UNHEALTHY_STREAK: u64 = 10;
 const PERIOD: Duration = Duration::from_secs(10);
 
 const UNREADABLE: &str = "replacing an entry that was written for another type or by another codec; \
-                          programs that share JSON values need the same fields and the same Json::named";
+                          programs that share JSON values must use the same struct fields, and the same \
+                          name and version in Json::named";
 
 #[derive(Debug)]
 pub(crate) struct Rejections {

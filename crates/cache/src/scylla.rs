@@ -160,7 +160,7 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
             Some((Some(value), Some(writetime))) => {
                 let version = to_version(writetime).ok_or_else(|| {
                     corrupt(format!(
-                        "a row was written with the timestamp {writetime}, which is not a valid version"
+                        "cannot load the row: its write timestamp {writetime} is not a valid version (0 to 2^53 - 1)"
                     ))
                 })?;
 

@@ -231,7 +231,7 @@ where
             }
 
             let text = format!(
-                "the changed row's key {:?} is not a valid key of the cache: it cannot be parsed as the key type",
+                "cannot invalidate a changed row: {:?} is not a valid key of the cache, because it cannot be parsed as the key type",
                 change.key
             );
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, OP, text));

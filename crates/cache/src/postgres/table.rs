@@ -419,7 +419,7 @@ fn check_versions(
             add_version_column(table)
         ),
         (_, Some(table)) => format!(
-            "no trigger sets {VERSION_COLUMN} in {table} for the cache; if another program uses this column, rename it, otherwise run: {trigger}"
+            "no trigger sets {VERSION_COLUMN} in {table} for the cache; rename the column if another program uses it; otherwise, run: {trigger}"
         ),
         (Some(column), None) if column.base_type != "bigint" => {
             format!(

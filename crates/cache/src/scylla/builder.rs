@@ -122,7 +122,7 @@ impl<V> CqlSourceBuilder<V> {
         let config_error = |message| Err(Error::new(ErrorKind::Config, BACKEND, "create", message));
         if self.read_consistency == Consistency::EachQuorum {
             return config_error(
-                "each_quorum is for writes only, because not every server supports it for reads",
+                "each_quorum cannot be used for reads, because some servers support it only for writes",
             );
         }
 

@@ -105,7 +105,7 @@ impl Timestamps {
                     ErrorKind::Invalid,
                     BACKEND,
                     "store",
-                    "cannot generate a write timestamp: the clock's timestamp exceeds Version::MAX",
+                    "cannot generate a write timestamp: it would exceed Version::MAX; check the clock",
                 )
             })?;
 
