@@ -109,7 +109,7 @@ impl Header {
     pub(crate) fn decode(bytes: &[u8], hasher: u64) -> Result<(Self, &[u8])> {
         let Some((header_bytes, table)) = bytes.split_at_checked(HEADER_LEN) else {
             return Err(corrupt(format!(
-                "the input has {} bytes, but the header alone needs {HEADER_LEN}",
+                "cannot decode the filter: the input has {} bytes, but the header alone needs {HEADER_LEN}",
                 bytes.len()
             )));
         };
@@ -131,7 +131,7 @@ impl Header {
 
         if stored_len != table.len() as u64 {
             return Err(corrupt(format!(
-                "the table has {} bytes, but its header says {stored_len}",
+                "the stored filter is corrupt: the table has {} bytes, but its header says {stored_len}",
                 table.len()
             )));
         }
@@ -155,7 +155,7 @@ impl Header {
         let key_count = header.planned.max(header.len);
         if key_count > MAX_KEYS {
             return Err(corrupt(format!(
-                "the header has an impossible number of keys: {key_count}"
+                "the stored filter is corrupt: the header has an impossible number of keys: {key_count}"
             )));
         }
 
@@ -194,7 +194,7 @@ impl Header {
         match u32::from(self.positions) {
             positions @ 1..=MAX_POSITIONS => Ok(positions),
             other => Err(corrupt(format!(
-                "the header has an invalid number of positions per key: {other}"
+                "the stored filter is corrupt: the header has an invalid number of positions per key: {other}"
             ))),
         }
     }

@@ -93,7 +93,7 @@ impl Plan {
 
         if items as f64 * bits > 2f64.powi(48) {
             return Err(invalid(format!(
-                "{items} keys of {bits} bits exceed the maximum size of 2^48 bits"
+                "a filter for {items} keys at {bits} bits per key would exceed the maximum size of 2^48 bits"
             )));
         }
 

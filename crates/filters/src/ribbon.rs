@@ -192,8 +192,11 @@ impl Ribbon {
         let (used, unused) = group_counts.split_at(layer_count);
         header.check_table(Kind::Ribbon, table, stored_table_len(used, bits))?;
 
-        let damaged =
-            || format::corrupt("the header of a ribbon filter does not match its layers".to_owned());
+        let damaged = || {
+            format::corrupt(
+                "the stored ribbon filter is corrupt: its header does not match its data".to_owned(),
+            )
+        };
         let is_valid = (1..=MAX_BITS).contains(&bits)
             && unused.iter().all(|groups| *groups == 0)
             && used.is_empty() == (header.len == 0)
@@ -383,7 +386,7 @@ fn result_bits(plan: Plan) -> Result<u32> {
         Ok(bits as u32)
     } else {
         Err(invalid(format!(
-            "a Ribbon filter supports 1 to {MAX_BITS} result bits per key, but the plan works out to {bits}; change the plan's rate or bits per key"
+            "a Ribbon filter can store 1 to {MAX_BITS} bits of each key's hash, but this plan would store {bits}; change the plan's rate or bits per key"
         )))
     }
 }

@@ -112,7 +112,7 @@ impl Split {
         let lines = Lines::decode(&header, Kind::Split, table)?;
         if header.positions != LANES as u16 {
             return Err(crate::format::corrupt(format!(
-                "the header has an invalid number of positions per key: {}",
+                "the stored filter is corrupt: the header has an invalid number of positions per key: {}",
                 header.positions
             )));
         }

@@ -93,7 +93,7 @@ impl PendingWrites {
         // `Overloaded` would invite retries that can never succeed.
         if hashes.len() > self.max_keys {
             let message = format!(
-                "cannot announce {} keys in one call: they exceed the max_unsettled of {}; announce them in smaller batches",
+                "cannot announce {} keys in one call: that exceeds the configured max_unsettled of {}; announce them in smaller batches",
                 hashes.len(),
                 self.max_keys
             );
@@ -105,7 +105,7 @@ impl PendingWrites {
 
         if writes.key_count + hashes.len() > self.max_keys {
             let message = format!(
-                "too many unsettled writes: {} keys are pending, and max_unsettled is {}",
+                "cannot announce more keys: {} keys already have a pending database write, and the limit (max_unsettled) is {}; retry later",
                 writes.key_count, self.max_keys
             );
             return Err(Error::new(ErrorKind::Overloaded, "memory", "announce", message));

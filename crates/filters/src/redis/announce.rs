@@ -115,7 +115,7 @@ impl HostedBloom {
         }
 
         let message = format!(
-            "cannot announce {largest} keys to one segment in one call: they exceed its share of max_unsettled, {capacity} keys; announce them in smaller batches"
+            "cannot announce {largest} keys to one segment in one call: each segment is limited to its share of max_unsettled, {capacity} keys; announce them in smaller batches"
         );
         Err(Error::new(
             ErrorKind::Invalid,

@@ -230,7 +230,7 @@ impl Head {
             }),
             _ => error(
                 ErrorKind::Corrupt,
-                "the filter's metadata is corrupt: the epoch, size or positions of a table are out of range"
+                "the filter's metadata is corrupt: a table's version, size or number of positions is out of range"
                     .to_owned(),
             ),
         }

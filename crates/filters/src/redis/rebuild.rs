@@ -379,7 +379,8 @@ impl HostedBloom {
             Value::Int(DONE) => Ok(()),
             Value::Int(HEAD_CHANGED) => Err(self.taken_over()),
             Value::Int(_) => {
-                let message = "a server has lost the data of the running rebuild";
+                let message =
+                    "the rebuild failed, because a server has lost the partly built filter; retry it";
                 let error = Error::new(ErrorKind::Unavailable, self.redis.backend(), OP, message);
                 Err(error.with_retry(Retry::Safe))
             }
@@ -504,7 +505,7 @@ impl<'a> Lock<'a> {
             Some(Ok(Value::Int(LOCK_ACQUIRED))) => {}
             Some(Ok(Value::Int(remaining_ms))) => {
                 return Err(filter.conflict(format!(
-                    "another rebuild is running or has crashed; its lease expires in {remaining_ms} ms"
+                    "cannot start a rebuild: another rebuild is running or has crashed; its lease expires in {remaining_ms} ms"
                 )));
             }
             Some(Err(error)) => return Err(error),
