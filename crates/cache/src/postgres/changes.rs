@@ -231,7 +231,7 @@ where
             }
 
             let text = format!(
-                "cannot invalidate a changed row: {:?} is not a valid key of the cache, because it cannot be parsed as the key type",
+                "cannot invalidate a changed row: its key {:?} cannot be parsed as the key type of the cache",
                 change.key
             );
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, OP, text));
