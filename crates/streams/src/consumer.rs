@@ -450,9 +450,11 @@ impl Consumer {
     /// Checks that the consumer is making progress, without calling the backend.
     ///
     /// The check fails if records are ready for delivery but none has been handled successfully for 30 s. The cause
-    /// may be that your handlers fail, hang or are never called. A slow handler does not fail the check as long as no
-    /// other record is ready. Neither do [postponed](Self::retry_after) records, records that a
-    /// [`Shaper`](crate::Shaper) is delaying, or failures that affect only some keys.
+    /// may be that your handlers fail, hang or are never called.
+    ///
+    /// The check still passes if a handler is slow while no other record is ready, or if only some keys are failing.
+    /// [Postponed](Self::retry_after) records, and records that a [`Shaper`](crate::Shaper) is delaying, do not fail
+    /// the check either.
     ///
     /// # Errors
     ///
@@ -461,7 +463,7 @@ impl Consumer {
     ///
     /// | when | kind |
     /// |---|---|
-    /// | the latest request to the backend, the dead-letter stream or a shaper's permits failed | [`Unavailable`](ErrorKind::Unavailable) |
+    /// | the latest request to the backend, the dead-letter stream or a shaper's [`Permits`](crate::shaper::Permits) failed | [`Unavailable`](ErrorKind::Unavailable) |
     /// | the lease expired 30 s ago, and the backend does not respond | `Unavailable` |
     /// | the buffer is full of records whose keys are waiting for a retry | [`Overloaded`](ErrorKind::Overloaded) |
     /// | records have been ready, or attempts have kept failing, for 30 s without a success | `Unavailable` |

@@ -68,8 +68,8 @@ pub trait Target: fmt::Debug + Send + Sync + 'static {
 /// are still stored, a new message is queued behind them, so each key stays in order. Other new messages are
 /// delivered immediately.
 ///
-/// A key whose deliveries keep failing does not hold up other keys. Its oldest hint is retried at least every 10 s,
-/// until that hint expires. Up to 8,192 keys can fail in this way at a time.
+/// If the deliveries for one key keep failing, the key's oldest hint is retried at least every 10 s until it expires.
+/// Other keys are not held up, unless 8,192 keys are failing at the same time.
 ///
 /// ```
 /// use streams::{Handoff, Memory, Record, Result, handoff::{Sent, Target}};
@@ -423,8 +423,9 @@ impl<T: Target> Handoff<T> {
         self.shared.refusal.check(now)
     }
 
-    /// Returns whether the target is considered unavailable, which is the case from a failed delivery until the next
-    /// successful one. Repeated failures of the same hint (stored message) do not mark the target as unavailable.
+    /// Returns whether the target is considered unavailable. A failed delivery marks the target as unavailable, and
+    /// the next successful delivery clears the mark. Repeated failures of the same stored message do not set the mark
+    /// again.
     #[must_use]
     pub fn is_target_down(&self) -> bool {
         self.shared.state.is_target_down.load(Ordering::Acquire)

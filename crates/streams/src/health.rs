@@ -55,8 +55,8 @@ impl Watchlist {
     /// Returns the errors of [`Consumer::health`](crate::Consumer::health), except those caused by failing handlers.
     /// Returns [`Unavailable`](backends::ErrorKind::Unavailable) if records are ready but your code has not taken any
     /// from the consumer for five minutes, or for the ack timeout if that is longer. Returns
-    /// [`Overloaded`](backends::ErrorKind::Overloaded) after an append failed because the backend was full, until
-    /// another append succeeds or 30 s have passed.
+    /// [`Overloaded`](backends::ErrorKind::Overloaded) if an append has failed in the last 30 s because the backend
+    /// was full, and no append has succeeded since.
     pub fn check(&self) -> Result<()> {
         let consumers: Vec<_> = self.consumers.lock().iter().filter_map(Weak::upgrade).collect();
         for consumer in consumers

@@ -104,7 +104,8 @@ pub struct InboxStats {
     pub fresh: u64,
     /// The number of duplicates that were skipped.
     pub repeated: u64,
-    /// The Bloom filter's false positives: new messages that it reported as already seen.
+    /// Counts the new messages that the Bloom filter wrongly reported as already seen. Only an
+    /// [exclusive inbox](Inbox::open_exclusive) has such a filter.
     pub filter: Observed,
 }
 
@@ -160,9 +161,12 @@ impl<Store: InboxStore> Inbox<Store> {
         })
     }
 
-    /// Sets how long a message stays claimed (locked) after this inbox stops renewing the claim, for example because
-    /// its process crashed. Other inboxes wait this long before they handle the message. The default is 10 s, and the
-    /// minimum is 30 ms. The claim is renewed while your handler runs, so the handler may take longer than the lease.
+    /// Sets how long this inbox's claim on a message lasts without being renewed. The default is 10 s, and the
+    /// minimum is 30 ms.
+    ///
+    /// A claim is a lock that stops other inboxes from handling the message. It is renewed while your handler runs,
+    /// so the handler may take longer than the lease. If the process crashes, other inboxes wait for the lease to
+    /// expire before they handle the message.
     #[must_use]
     pub fn lease(mut self, lease: Duration) -> Self {
         self.lease = lease.clamp(MIN_LEASE, store::MAX_DURATION);
@@ -171,8 +175,10 @@ impl<Store: InboxStore> Inbox<Store> {
 
     /// Runs `handle` if the message is new, and then marks it as handled. Returns `None` for a duplicate.
     ///
-    /// If another call is handling the same message, this waits until that call has finished. You need a Tokio
-    /// runtime with time enabled if the store supports [claims](InboxStore::claim), unless it is the on-disk store.
+    /// If another call is handling the same message, this waits until that call has finished.
+    ///
+    /// If the store locks messages with [claims](InboxStore::claim), you need a Tokio runtime with time enabled. The
+    /// on-disk store does not have this requirement.
     ///
     /// # Errors
     ///

@@ -32,9 +32,10 @@ pub trait Member: fmt::Debug + Send + 'static {
     /// [`exchange`](Self::exchange) began.
     fn wait(&mut self) -> BoxFuture<'_, ()>;
 
-    /// Leaves the group, so that other members receive the unacknowledged entries. An entry counts as never delivered
-    /// unless its retry state was [saved](Self::save_attempts). The same rule applies when a member releases a
-    /// partition.
+    /// Leaves the group, so that other members receive the unacknowledged entries.
+    ///
+    /// When a member leaves or releases a partition, the next owner treats each unacknowledged entry as never
+    /// delivered, unless the entry's retry state was [saved](Self::save_attempts).
     fn leave(&mut self) -> BoxFuture<'_, Result<()>>;
 
     /// Saves the retry state of each entry: how many times it was delivered and has failed, and when its next
@@ -75,15 +76,15 @@ pub trait Member: fmt::Debug + Send + 'static {
         WallClock.now()
     }
 
-    /// Returns the error if deleting handled records has failed since the last call. Other methods do not return
-    /// this error, because it must not stop the delivery of entries.
+    /// Returns an error if the backend has failed to delete handled records since you last called this method. Other
+    /// methods do not return this error, because a failed deletion must not stop the delivery of entries.
     fn take_cleanup_error(&mut self) -> Option<Error> {
         None
     }
 
     /// Returns a reader that can fetch records again, if the backend supports that. Without such a reader, a consumer
-    /// has to keep all records that are queued behind a failing record in memory. The result must not change between
-    /// `Some` and `None` from one call to the next.
+    /// has to keep in memory all records that are queued behind a failing record. An implementation must always
+    /// return `Some`, or always return `None`.
     fn rereader(&self) -> Option<&dyn Reread> {
         None
     }

@@ -104,7 +104,7 @@ impl Options {
     /// Sets how many records a consumer may hold, including records that are queued behind others with the same key.
     /// The default is 262,144.
     ///
-    /// Once the consumer's buffer is half full, it no longer keeps the contents of records that are queued behind a
+    /// Once its buffer is half full, the consumer no longer keeps the contents of records that are queued behind a
     /// slow or failing record. It reads them from the backend again when their turn comes.
     pub fn max_buffered(mut self, entries: usize) -> Self {
         self.rules.max_buffered = entries.max(self.rules.prefetch);
@@ -114,13 +114,15 @@ impl Options {
     /// Sets the total size in bytes of the records that a consumer may hold. The default is 128 MiB.
     ///
     /// The size of a fetch is estimated from recent records, so a fetch of unusually large records can exceed the
-    /// limit temporarily. Records that you have already taken do not count towards the default limit, so a batch can
-    /// have any size. They do count towards a limit that you set with this method.
+    /// limit temporarily.
     ///
-    /// Once the consumer's buffer is half full, it keeps only a 48-byte placeholder for each record that cannot be
-    /// delivered yet, and reads the record from the backend again later. If the buffer still fills up, records with
-    /// other keys are delayed too, and [`Consumer::health`](crate::Consumer::health) returns an error. If the backend
-    /// cannot [read records again](crate::backend::Reread), there is no limit by default.
+    /// If you call this method, the limit includes the records that you have already taken from the consumer. The
+    /// default limit does not include them, so a batch can have any size.
+    ///
+    /// Once its buffer is half full, the consumer keeps only a 48-byte placeholder for each record that cannot be
+    /// delivered yet, and reads the record from the backend again later. If the buffer still fills up, records of all
+    /// keys are delayed, and [`Consumer::health`](crate::Consumer::health) returns an error. If the backend cannot
+    /// [read records again](crate::backend::Reread), there is no limit by default.
     pub fn max_buffered_bytes(mut self, bytes: usize) -> Self {
         self.max_buffered_bytes = Some(bytes.max(1));
         self.rules.limits_bytes_in_flight = true;
@@ -158,10 +160,12 @@ impl Options {
     /// Sets how many records with the same key may be in flight at the same time. The default is 1.
     ///
     /// With a higher limit, a key's later records can be delivered before its first record is acknowledged. This
-    /// happens only while no record with another key is ready for delivery. Use this only if you handle records in
-    /// the order in which you take them. When a record fails, the consumer revokes the later deliveries with the same
-    /// key, and redelivers them after the failed record. To check whether a delivery was revoked, call
-    /// [`extend`](crate::Consumer::extend) before you handle it, and skip it if that returns `false`.
+    /// happens only while no record with another key is ready for delivery. Raise the limit only if you handle
+    /// records in the order in which you take them.
+    ///
+    /// When a record fails, the consumer revokes the later deliveries with the same key, and redelivers them after
+    /// the failed record. To check whether a delivery was revoked, call [`extend`](crate::Consumer::extend) before
+    /// you handle it. If `extend` returns `false`, skip the delivery.
     ///
     /// [`Consumer::process`](crate::Consumer::process) always handles one record per key at a time.
     pub fn max_in_flight_per_key(mut self, entries: usize) -> Self {
@@ -203,8 +207,9 @@ impl Options {
 
     /// Sets how long a closing consumer waits for running handlers. The default is 5 s.
     ///
-    /// When a consumer hands a partition over to another consumer, it waits for this long or for the [ack
-    /// timeout](Self::ack_timeout), whichever is longer.
+    /// A consumer also waits for running handlers before it hands a partition over to another consumer. It waits up
+    /// to 1.25 times the [ack timeout](Self::ack_timeout), but no more than 4 minutes on Kafka. If `drain` is longer,
+    /// it waits up to `drain` instead.
     pub fn drain(self, drain: Duration) -> Self {
         Self {
             drain: drain.min(MAX_DURATION),

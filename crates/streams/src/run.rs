@@ -47,10 +47,12 @@ impl Consumer {
     /// | returns a [permanent](HandlerError::permanent) error | is [rejected](Self::reject) |
     /// | returns an error [with a delay](HandlerError::with_retry_after) | is [redelivered](Self::retry_after) after the delay, without using an attempt |
     ///
-    /// `?` converts any error to a [`HandlerError`]. If an [`Error`](crate::Error) is among its sources, that error
-    /// decides whether and when to retry. Use [`Options::parallel`](crate::Options::parallel) to handle records with
-    /// different keys concurrently. With the `tracing` feature, each call runs in a `patterns.streams.handle` span,
-    /// which has the record's `traceparent` header as a field.
+    /// `?` converts any error to a [`HandlerError`]. If the error's source chain contains an [`Error`](crate::Error)
+    /// of this crate, that `Error` determines whether and when the record is retried.
+    ///
+    /// Use [`Options::parallel`](crate::Options::parallel) to handle records with different keys concurrently. With
+    /// the `tracing` feature, each call runs in a `patterns.streams.handle` span, which has the record's
+    /// `traceparent` header as a field.
     ///
     /// ```
     /// use streams::{Consumer, Delivery, HandlerResult, Memory, Options, Record, Stream};

@@ -73,8 +73,11 @@ impl Permits for LocalPermits {
 ///
 /// A shaper does not catch up after a stall, so in any period it releases at most one record more than the rate
 /// allows. All shapers with the same [`Permits`] share one rate. Keys take turns, so a key with a million records
-/// does not hold up the others. A record is acknowledged after it is released. While it is queued for release, the
-/// consumer holds it and its ack timeout does not run. Nothing is released while the consumer cannot renew its lease.
+/// does not hold up the others.
+///
+/// To release a record, the shaper passes it to the `sink` callback that you give to [`start`](Self::start). The
+/// record is acknowledged after its release. Its ack timeout does not run while it is queued for release. Nothing is
+/// released while the consumer cannot renew its lease.
 ///
 /// By default, a record is not released until the previous record with the same key is acknowledged. If your `sink`
 /// finishes its work before it returns, raise

@@ -97,7 +97,7 @@ backends::contract! {
         ///
         /// # Cancel safety
         ///
-        /// A dropped call may have created the group fully or partly. Call it again.
+        /// A dropped call may have created the group fully or partly. Call this method again to finish creating it.
         fn create_group_at_end(&self, group: &str) -> impl Future<Output = Result<()>> + Send {
             async move {
                 let text = format!("this backend cannot start the group {group} at the end of a stream");
@@ -134,7 +134,7 @@ backends::contract! {
         ///
         /// # Cancel safety
         ///
-        /// A dropped call may have removed the group fully or partly. Call it again.
+        /// A dropped call may have removed the group fully or partly. Call this method again to finish removing it.
         fn remove_group(&self, name: &str) -> impl Future<Output = Result<bool>> + Send {
             let _ = name;
             async { Err(unsupported(self.capability().backend, "remove_group")) }

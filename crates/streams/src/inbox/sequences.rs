@@ -12,7 +12,8 @@ use crate::algorithm::progress::Progress;
 ///
 /// For each publisher, it stores the lowest sequence number that has not been handled, and one bit for each number
 /// above that. Its size therefore depends on the number of publishers rather than messages, and it never forgets a
-/// message. If your ids do not meet these conditions, use a [`MemoryInbox`](super::MemoryInbox).
+/// message. If publishers come and go, or their sequence numbers have gaps, use a
+/// [`MemoryInbox`](super::MemoryInbox).
 #[derive(Debug)]
 pub struct Sequences(Box<[Mutex<HashMap<u64, Publisher>>]>);
 

@@ -117,7 +117,7 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
         tokio::time::sleep(duration)
     }
 
-    /// Checks that the store works. The default implementation looks up a message. Cancel safe.
+    /// Checks that the store works. The default implementation tests this by looking up one message id. Cancel safe.
     ///
     /// # Errors
     ///

@@ -19,8 +19,8 @@ use crate::{dead::check_name, shaper::Permits};
 /// their `RedisPermits` have the same name.
 ///
 /// Release times are based on the Redis server's clock. Each process estimates that clock, with an error of up to
-/// half its fastest round trip to the server. The gap between two records from different processes can be shorter
-/// than the shaper's interval by that error.
+/// half its fastest round trip to the server. Two processes may therefore release records closer together than the
+/// shaper's interval, by up to that error.
 pub struct RedisPermits {
     redis: Arc<Redis>,
     /// Has the end of the last leased window.
