@@ -89,7 +89,8 @@ const BACKEND: &str = KafkaBus::CAPABILITY.backend;
 /// A bus on Apache Kafka.
 ///
 /// Each clone is another publisher on the same connection. When the last clone is dropped, subscribers receive their
-/// queued messages and then [`Closed`](crate::Event::Closed). Members of a group receive `Closed` immediately.
+/// queued messages and then [`Closed`](crate::Event::Closed). Subscribers in a [group](crate::Options::group) receive
+/// `Closed` immediately, without their queued messages.
 ///
 /// ```no_run
 /// # async fn f() -> pubsub::Result<()> {

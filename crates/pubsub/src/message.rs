@@ -124,8 +124,8 @@ impl Message {
         self.modify(|body| body.attributes_mut().id = Some(Bytes::from(id.into())))
     }
 
-    /// Adds a header. Names may repeat, but [`header`](Self::header) returns only the first header with a
-    /// name.
+    /// Adds a header. Several headers may have the same name, but [`header`](Self::header) returns only the first of
+    /// them.
     ///
     /// # Panics
     ///

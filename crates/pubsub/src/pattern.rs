@@ -45,12 +45,12 @@ impl Pattern {
         self.0.as_str()
     }
 
-    /// Iterates over the tokens, including wildcards. There is at least one.
+    /// Iterates over the dot-separated tokens, including wildcards. There is at least one.
     pub fn tokens(&self) -> Split<'_, char> {
         self.as_str().split('.')
     }
 
-    /// Returns the first token, which may be a wildcard.
+    /// Returns the first dot-separated token, which may be a wildcard.
     #[must_use]
     pub fn first_token(&self) -> &str {
         self.0.text_of(self.0.tokens()[0])

@@ -27,9 +27,10 @@ static LAST_VERSION: AtomicU64 = AtomicU64::new(0);
 ///
 /// It keeps two copies of the trie. Readers use the active copy, while a change is applied to the standby copy. Then
 /// the copies are swapped, and the change is applied to the other one too. A change therefore costs twice as much as
-/// on a single trie, regardless of the number of patterns. If a reader is still using the standby copy, the change
-/// waits briefly for that reader, and then clones the whole trie instead. A slow reader causes at most one such
-/// clone.
+/// on a single trie, regardless of the number of patterns.
+///
+/// A reader that started before a swap may still be using the standby copy. The writer waits briefly for that reader,
+/// and clones the whole trie if the reader does not finish in time. A slow reader causes at most one such clone.
 ///
 /// Each call to [`for_each`](Self::for_each) sees a snapshot of the patterns, which includes every `insert` and
 /// `remove` that returned before the call. The callback of `for_each` may insert and remove patterns.

@@ -133,8 +133,8 @@ backends::capability! {
         /// Whether messages can be acknowledged, so that another member of a group gets the unacknowledged messages
         /// of a member that stops. See [`Options::acks`].
         pub acks: bool = false,
-        /// Whether [`Overflow::Block`](crate::Overflow::Block) is supported. With it, publishers wait for
-        /// subscribers, or messages are stored until the subscriber has capacity.
+        /// Whether [`Overflow::Block`](crate::Overflow::Block) is supported. With that policy, a full subscription
+        /// loses no messages: either publishers wait, or the backend stores the messages until there is room.
         pub back_pressure: bool = false,
         /// The maximum size of a message in bytes, including its key, its headers and about a hundred bytes
         /// that the backend adds.

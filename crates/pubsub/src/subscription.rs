@@ -81,7 +81,7 @@ pub trait SubscriptionHook: fmt::Debug + Send + Sync {
         None
     }
 
-    /// Called when the subscriber asks for the next event, which acknowledges the message at `position`.
+    /// Called to acknowledge the message at `position`, when the subscriber asks for the event after that message.
     #[doc(alias = "advance")]
     fn pass(&mut self, position: u64) {
         let _ = position;

@@ -54,12 +54,12 @@ impl Topic {
         self.0.as_str()
     }
 
-    /// Iterates over the tokens. There is at least one.
+    /// Iterates over the dot-separated tokens. There is at least one.
     pub fn tokens(&self) -> Split<'_, char> {
         self.as_str().split('.')
     }
 
-    /// Returns the first token.
+    /// Returns the first dot-separated token, such as `orders` in `orders.eu`.
     #[must_use]
     pub fn first_token(&self) -> &str {
         self.0.text_of(self.0.tokens()[0])

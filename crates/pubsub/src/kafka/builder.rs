@@ -153,9 +153,11 @@ impl KafkaBuilder {
     /// bus creates are found immediately.
     ///
     /// Normally, a subscription queries only the Kafka topics that its pattern names. If the pattern begins with a
-    /// wildcard, the subscription has to list all Kafka topics at every interval, so choose a longer interval if
-    /// there are thousands. If the wildcard comes later, as in `orders.*`, it lists them at every tenth interval.
-    /// This finds Kafka topics such as `orders.eu`, which other producers may have created.
+    /// wildcard, the subscription lists all Kafka topics at every interval. In that case, choose a longer interval if
+    /// you have thousands of Kafka topics.
+    ///
+    /// With a pattern such as `orders.*`, whose wildcard comes later, the subscription lists all Kafka topics at
+    /// every tenth interval. That way it finds Kafka topics that other producers have created, such as `orders.eu`.
     pub fn discovery(self, interval: Duration) -> Self {
         Self {
             discovery: interval.max(Duration::from_millis(10)),
@@ -166,8 +168,7 @@ impl KafkaBuilder {
     /// Sets how long the subscribers of a group may take to acknowledge their messages when the bus is closed or
     /// another member takes over a partition. The default is 5 s.
     ///
-    /// When the bus is closing, these subscribers keep receiving queued messages for the first half of this time
-    /// only.
+    /// When the bus is closing, these subscribers receive queued messages only during the first half of `drain`.
     pub fn drain(self, drain: Duration) -> Self {
         Self { drain, ..self }
     }
