@@ -86,8 +86,11 @@ impl FromStr for EntryId {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self, Error> {
-        parse(text)
-            .ok_or_else(|| Error::permanent(format_args!("{text:?} is not an entry id, such as 3/0-17")))
+        parse(text).ok_or_else(|| {
+            Error::permanent(format_args!(
+                "{text:?} is not an entry id: expected an id such as 3/0-17"
+            ))
+        })
     }
 }
 

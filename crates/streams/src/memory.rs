@@ -154,7 +154,7 @@ impl Inner {
 
     fn full_error(&self, op: &'static str) -> Error {
         let text = format!(
-            "the stream is full, {} records are waiting to be handled: call `groups` to see which group is behind",
+            "the stream is full, because {} records are waiting to be handled: call `groups` to see which group is behind",
             self.capacity
         );
         Error::new(ErrorKind::Overloaded, BACKEND, op, text)

@@ -225,7 +225,7 @@ pub(crate) fn starts_from_oldest(group: &str, partitions: &[i32]) {
     #[cfg(feature = "tracing")]
     tracing::info!(
         target: "patterns.streams", group, ?partitions,
-        "no progress is stored for the group, because it is new or its offsets have expired: it starts at the oldest record"
+        "no progress is stored for the group, so it starts at the oldest record: either the group is new, or its offsets have expired"
     );
     let _ = (group, partitions);
 }
@@ -236,7 +236,7 @@ pub(crate) fn foreign_stream(stream: &str) {
     #[cfg(feature = "tracing")]
     tracing::warn!(
         target: "patterns.streams", stream,
-        "a Redis stream with this key exists, but is not read: this stream stores its records under other keys, one per partition, such as {{{stream}:0}}:streams1"
+        "an existing Redis key has the stream's name, but its entries are ignored: to consume them, copy them to the stream's partition keys, such as {{{stream}:0}}:streams1"
     );
     let _ = stream;
 }

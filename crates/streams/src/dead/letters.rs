@@ -224,7 +224,7 @@ impl<'a> DeadLetters<'a> {
         };
 
         let text = format!(
-            "the stream {} has no group {group}, so that group's dead letters were not sent back ({} other dead letters were)",
+            "the stream {} has no group {group}, so that group's dead letters were not redriven: {} dead letters of other groups were redriven",
             self.stream.name(),
             redriven.back
         );

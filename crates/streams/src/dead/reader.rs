@@ -231,7 +231,7 @@ impl<'a> Reader<'a> {
 
     fn conflict(&self) -> Error {
         let text = format!(
-            "another consumer of the group {GROUP} has locked the dead letters in {}",
+            "the dead letters in {} are locked by another reader, which is a member of the group {GROUP}: try again later",
             self.stream.name()
         );
 

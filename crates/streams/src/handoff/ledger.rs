@@ -85,7 +85,7 @@ impl Ledger {
         }
         self.note_age(now_millis);
         if now_millis - self.oldest_millis > millis(limits.window) {
-            let text = "the target has been unavailable for longer than hints are kept, so no more messages are stored for it: restore the target, or raise `window`";
+            let text = "cannot store the message as a hint for later delivery, because the target has been unavailable for longer than hints are kept: restore the target, or raise `window`";
             return Err((ErrorKind::Unavailable, text));
         }
 

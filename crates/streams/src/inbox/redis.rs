@@ -144,7 +144,7 @@ impl InboxStore for RedisInbox {
         };
 
         let text = format!(
-            "the server may evict the ids of handled messages ({policy}): set maxmemory-policy noeviction"
+            "the server may evict the ids of handled messages, because its maxmemory-policy is {policy}: set it to noeviction"
         );
         Err(Error::new(ErrorKind::Config, redis.backend(), "health", text))
     }

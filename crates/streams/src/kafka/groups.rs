@@ -72,8 +72,8 @@ impl Inner {
         }
 
         let text = format!(
-            "cannot start the group {} at the end of {} while it has members: stop them, or call \
-             `create_group_at_end` on each of its streams before the first consumer joins",
+            "cannot start the group {} at the end of the stream {} while the group has members: stop them, or call \
+             `create_group_at_end` on each of the group's streams before the first consumer joins",
             self.group_id(group),
             self.name
         );

@@ -219,7 +219,7 @@ impl AssignedPartition {
 /// an outdated replica becomes the leader.
 pub(super) fn truncation_error(topic: &str, partition: i32, offset: u64, next: u64) -> Error {
     let text = format!(
-        "the brokers have lost records {offset} to {} of partition {partition} of {topic}: the group continues with the next ones",
+        "the brokers have lost the records at offsets {offset} to {} in partition {partition} of {topic}: the group continues with later records",
         next - 1
     );
     Error::new(ErrorKind::Corrupt, BACKEND, "take", text)

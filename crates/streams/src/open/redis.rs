@@ -42,7 +42,8 @@ pub(super) async fn check_separate(redis: &Redis, name: &str) -> Result<()> {
         return Ok(());
     };
 
-    let text = format!("the stream {name} would share a key with the stream {other}: choose another name");
+    let text =
+        format!("the stream {name} would share a Redis key with the stream {other}: choose another name");
     Err(Error::new(ErrorKind::Conflict, redis.backend(), "open", text))
 }
 
