@@ -295,7 +295,7 @@ impl Producer {
         }
 
         let text = format!(
-            "the limit of {} messages in flight was reached, and the brokers confirmed none of them in time",
+            "cannot publish: the limit of {} messages in flight was reached, and the brokers acknowledged none of them within the request timeout",
             self.max_in_flight
         );
         Error::new(ErrorKind::Overloaded, BACKEND, "publish", text)

@@ -44,7 +44,7 @@ pub(crate) fn check_database(redis: &Redis) -> Result<()> {
     }
 
     let text = format!(
-        "a bus on database {database} would get messages from other databases: use a database from 0 to {MAX_DATABASE}, or \
+        "cannot open a bus on Redis database {database}, because it would also receive other databases' messages: use a database from 0 to {MAX_DATABASE}, or \
          RedisBus::with_prefix with a unique prefix"
     );
     Err(Error::new(ErrorKind::Config, redis.backend(), "open", text))
