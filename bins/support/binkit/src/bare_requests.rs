@@ -4,7 +4,7 @@
 use backends::Scheme;
 use bench::{Ceiling, Config};
 
-use crate::{Runtime, servers, with_id};
+use crate::{Runtime, servers};
 
 /// Measures bare requests to `server` with the concurrency of a run, in operations a second. An operation is
 /// `batch` pipelined `GET`s on Redis. On PostgreSQL and CQL it is one `SELECT`, whatever `batch` is, since
@@ -53,7 +53,11 @@ enum BareSelect {
 #[cfg(any(feature = "cql", feature = "postgres"))]
 impl BareSelect {
     fn measure(self, config: &Config) -> anyhow::Result<Ceiling> {
-        crate::alone(config, with_id("server", "bare SELECT on the same server"), self)
+        crate::alone(
+            config,
+            crate::with_id("server", "bare SELECT on the same server"),
+            self,
+        )
     }
 }
 
