@@ -161,7 +161,7 @@ async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
         matching.map(|line| line[..4].to_owned()).collect::<Vec<_>>()
     };
 
-    engine.execute("before", 1).await.unwrap();
+    assert!(engine.execute("before", 1).await.unwrap().is_completed());
     timeout(5 * second, engine.watch(second)).await.unwrap_err();
     assert!(lines.0.lock().is_empty());
 
