@@ -158,8 +158,8 @@ impl<'a> Key<'a> {
         (!saga.is_empty() && !step.is_empty()).then_some(Self { saga, step, is_undo })
     }
 
-    /// Returns the step's key, given the key of the step or its compensation. Use it in a compensation to look
-    /// up what the step did.
+    /// Returns a copy of this key with `is_undo` set to `false`. Use it in a compensation to look up what the
+    /// step did.
     #[must_use]
     pub const fn of_step(self) -> Self {
         Self {

@@ -179,7 +179,8 @@ impl Record {
             .unwrap_or_default()
     }
 
-    /// Returns the record's partition. The value is meaningless for an error that has no topic.
+    /// Returns the record's partition. If the driver delivered an error instead of a record, the value is
+    /// meaningful only if that error has a topic.
     #[must_use]
     pub fn partition(&self) -> i32 {
         self.raw.partition

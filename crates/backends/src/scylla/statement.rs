@@ -142,7 +142,7 @@ impl Cql {
 ///
 /// # Errors
 ///
-/// Returns the driver's error, which is never ambiguous because a read is safe to retry. Returns
+/// Returns the driver's error, which is never `Retry::Ambiguous` because a read is safe to retry. Returns
 /// [`Corrupt`](crate::ErrorKind::Corrupt) if the column types do not match `T`.
 pub fn rows<T>(op: &'static str, result: Result<QueryResult, ExecutionError>) -> Result<Vec<T>>
 where

@@ -15,9 +15,9 @@ const WARNING_INTERVAL: u64 = 10_000_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counts {
-    /// Requests that exceeded the quota, and got 429.
+    /// Requests that were rejected with 429 because they exceeded the quota.
     pub denied: u64,
-    /// Requests that cost more than the burst, and got 413.
+    /// Requests that were rejected with 413 because they cost more than the burst.
     pub never_fits: u64,
     /// Requests that were rejected with 403 because they had no key.
     pub no_key: u64,
