@@ -90,7 +90,7 @@ impl fmt::Display for StaleRisk {
                 "loads may read from a replica that lags, and can cache an old row once the cache's record of the last write is evicted or expires",
             ),
             Self::Failover => f.write_str(
-                "invalidations do not wait for a replica, so a failover may bring back an invalidated entry",
+                "no replica was waited for, so a failover may bring back an invalidated entry",
             ),
         }
     }

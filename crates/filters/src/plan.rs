@@ -57,7 +57,7 @@ impl Plan {
         let collision_rate = items as f64 / 2f64.powi(64);
         if rate < collision_rate * 16.0 {
             return Err(invalid(format!(
-                "a rate of {rate:e} is too low for {items} keys: collisions of the 64-bit hashes alone cause a false-positive rate of {collision_rate:e}"
+                "a rate of {rate:e} is too low for {items} keys: the 64-bit hashes alone collide at a rate of {collision_rate:e}"
             )));
         }
 

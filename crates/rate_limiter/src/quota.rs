@@ -278,7 +278,7 @@ impl fmt::Display for QuotaError {
             Self::Empty => "a limit needs at least one quota",
             Self::BurstInWindow => "a window algorithm cannot have a separate burst; leave the burst out",
             Self::Uncountable => {
-                "the quota cannot be enforced to within one part per million, or its burst takes over 146,000 years to refill; use a smaller burst or a rounder rate"
+                "the quota's tokens cannot be counted to within one part per million, or its burst takes over 146,000 years to refill; use a smaller burst or a rounder rate"
             }
         })
     }

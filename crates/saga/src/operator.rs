@@ -211,7 +211,8 @@ impl<L: SagaLog> Operator<L> {
                 return Err(self.invalid(
                     "park",
                     format!(
-                        "cannot park saga {saga}: it is finished or already parked, or its lease has not expired"
+                        "saga {saga} is not waiting for an engine, so it cannot be parked: it is finished or already \
+                     parked, or its lease has not expired"
                     ),
                 ));
             }

@@ -263,7 +263,7 @@ impl TopicLog {
                 && let Some(gap_end) = current.gap
             {
                 let text = format!(
-                    "the saga log is incomplete: the records before offset {gap_end} of the topic {} have been deleted",
+                    "the saga log is incomplete: the records before {gap_end} in the topic {} have been deleted",
                     self.topic
                 );
                 self.fail(ErrorKind::Corrupt, text);

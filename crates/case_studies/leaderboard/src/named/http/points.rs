@@ -91,7 +91,7 @@ pub(super) fn parse_choice(text: &str) -> Result<ColumnChoice, Problem> {
 fn read_form(body: &[u8], batch: &mut Batch) -> Result<(), Problem> {
     let fields = request::form(body, &["id", "points", "name"])?;
     let (Some(id), Some(points)) = (fields.get("id"), fields.get("points")) else {
-        return Err(invalid("the form must have the fields id and points"));
+        return Err(invalid("a form needs id and points fields"));
     };
     let name = fields.get("name").map(|name| name.trim());
 
