@@ -202,7 +202,10 @@ pub(crate) fn skipped(reader: &str, stream: &str, position: Position) {
 /// Reports that an instance of a reactor has become its owner, or stands by.
 pub(crate) fn role_changed(lease: &str, is_owner: bool) {
     #[cfg(feature = "tracing")]
-    tracing::info!(target: "patterns::cqrs::lease", lease, is_owner, "a reactor acquired or lost its lease");
+    {
+        let change = if is_owner { "acquired" } else { "does not hold" };
+        tracing::info!(target: "patterns::cqrs::lease", lease, is_owner, "this reactor instance {change} the lease");
+    }
     let _ = (lease, is_owner);
 }
 

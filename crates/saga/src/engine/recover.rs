@@ -121,16 +121,20 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             loop {
                 // A saga that fails now is due again at the next interval. The loop does not wait for the
                 // sagas, which may take long.
-                let mut listed = self.sweep(Sweep::InBackground).await.map(drop);
+                let swept = self.sweep(Sweep::InBackground).await;
+                let mut has_failed = log_failure(engine, Request::List, &swept);
 
                 // Also recovers abandoned sagas whose leases are too long, because a clock was set back.
-                match skewed_leases.find_abandoned(engine).await {
-                    Ok(heads) => recover_in_background(engine, heads).await,
-                    Err(error) => listed = listed.and(Err(error)),
-                }
+                let abandoned = skewed_leases.find_abandoned(engine).await;
+                has_failed |= log_failure(engine, Request::List, &abandoned);
+                recover_in_background(engine, abandoned.unwrap_or_default()).await;
 
                 let visited = parked_sagas.visit(engine, PARKED_PER_INTERVAL).await;
-                log_outage(engine, Request::List, listed.and(visited));
+                has_failed |= log_failure(engine, Request::List, &visited);
+                if !has_failed {
+                    log_success(engine, Request::List);
+                }
+
                 forget_old_sagas(engine).await;
 
                 engine.vitals.next_sweep.set(engine.now() + micros(interval));
@@ -151,7 +155,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
 
         if mode != Sweep::InBackground {
             let visited = ParkedSagas::default().visit(engine, usize::MAX).await;
-            log_outage(engine, Request::List, visited);
+            log_failure(engine, Request::List, &visited);
         }
 
         let mut after: Option<SagaId> = None;
@@ -208,23 +212,30 @@ async fn forget_old_sagas<T, S, L: SagaLog>(engine: &Inner<T, S, L>) {
     let result = loop {
         match engine.log.forget(ended_before, FORGET_BATCH).await {
             Ok(forgotten) if forgotten >= FORGET_BATCH => {}
-            result => break result.map(drop),
+            result => break result,
         }
     };
 
-    if result.is_err() {
+    if log_failure(engine, Request::Cleanup, &result) {
         engine.vitals.failed_cleanups.fetch_add(1, Ordering::Relaxed);
         telemetry::count_failed_cleanup(engine.log.capability().backend, &engine.name);
+    } else {
+        log_success(engine, Request::Cleanup);
     }
-    log_outage(engine, Request::Cleanup, result);
 }
 
-fn log_outage<T, S, L: SagaLog>(engine: &Inner<T, S, L>, request: Request, result: Result<()>) {
-    let outages = &engine.vitals.outages;
-    match result {
-        Ok(()) => outages.succeeded(request, &engine.name, engine.now()),
-        Err(error) => outages.failed(request, &engine.name, engine.now(), &error),
+/// Reports `result` if it is an error, and returns whether it is.
+fn log_failure<T, S, L: SagaLog, R>(engine: &Inner<T, S, L>, request: Request, result: &Result<R>) -> bool {
+    if let Err(error) = result {
+        let outages = &engine.vitals.outages;
+        outages.failed(request, &engine.name, engine.now(), error);
     }
+    result.is_err()
+}
+
+fn log_success<T, S, L: SagaLog>(engine: &Inner<T, S, L>, request: Request) {
+    let outages = &engine.vitals.outages;
+    outages.succeeded(request, &engine.name, engine.now());
 }
 
 /// Starts the recovery of these sagas, and does not wait for their ends.
