@@ -369,8 +369,14 @@ impl Follower {
         self.shared.passes.succeeded();
     }
 
-    pub(crate) fn has_lost_events(&self) -> bool {
-        self.shared.check_history().is_err()
+    /// Asks the store, because the background task may not have noticed a loss yet. Call it while paused.
+    pub(crate) async fn has_lost_events(&self) -> Result<bool> {
+        let history = Arc::clone(&self.shared.history.lock());
+        let verified = history.verify(&*self.shared.feed, &self.status().seen).await;
+        if history.loss().is_some() {
+            return Ok(true);
+        }
+        verified.map(|()| false)
     }
 
     /// Notifies waiting callers that the sink was changed by others than the reader.

@@ -90,6 +90,22 @@ impl History {
         result
     }
 
+    /// Checks now that the logs still have the events up to `seen`. Returns `Corrupt` if they do not.
+    pub(crate) async fn verify(&self, feed: &dyn DynFeed, seen: &Checkpoint) -> Result<()> {
+        self.distrust();
+        for position in seen.positions() {
+            // A reactor reads ahead of its progress, and its last event must not be forgotten.
+            let last = self
+                .shards
+                .lock()
+                .get(&position.shard)
+                .map_or(0, |tail| tail.number);
+            self.read(feed, position.shard, last.max(position.number), 1)
+                .await?;
+        }
+        Ok(())
+    }
+
     /// The message of the `Corrupt` error, if some shard has lost events.
     pub(crate) fn loss(&self) -> Option<String> {
         let shards = self.shards.lock();

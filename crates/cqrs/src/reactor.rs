@@ -142,8 +142,8 @@ impl Reactor {
     /// [`CommandIds`]. A shard that is missing from `last` is handled again from its first event. If you pass
     /// positions that are too late, the reactor can miss events.
     ///
-    /// Returns `false` and changes nothing if the reactor has not detected any lost events, so it is safe to retry the
-    /// call.
+    /// Returns `false` and changes nothing if the store still has all events that the reactor has seen, so it is safe
+    /// to retry the call. You can call this right after you start the reactor.
     ///
     /// # Errors
     ///
@@ -155,7 +155,7 @@ impl Reactor {
     /// If the future is dropped, the reactor may or may not resume.
     pub async fn resume_after(&self, last: &Checkpoint) -> Result<bool> {
         let _paused = self.follower.pause_in_charge().await?;
-        if !self.follower.has_lost_events() {
+        if !self.follower.has_lost_events().await? {
             return Ok(false);
         }
 

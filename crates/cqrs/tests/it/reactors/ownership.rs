@@ -160,6 +160,37 @@ async fn after_a_restore_a_reactor_resumes_after_the_last_events_that_survived()
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reactor_can_resume_before_it_has_noticed_the_loss() {
+    for is_restarted in [false, true] {
+        let (link, progress, calls) = (Link::default(), Memory::new(), Calls::default());
+        let backup = Link::default();
+        link.deposit("old").await;
+        let survived = Checkpoint::from_iter([backup.deposit("old").await]);
+
+        let mut reactor = calls.start(&link, &progress).await;
+        reactor
+            .wait(link.deposit_stamped("old").await, SOON)
+            .await
+            .unwrap();
+        calls.take().await;
+        if is_restarted {
+            reactor.close().await.unwrap();
+        }
+
+        *link.store.lock() = backup.store();
+        link.has_slow_reads.store(true, Ordering::Relaxed);
+        let new = link.deposit_stamped("old").await;
+        if is_restarted {
+            reactor = calls.start(&link, &progress).await;
+        }
+
+        assert!(reactor.resume_after(&survived).await.unwrap());
+        reactor.wait(new, SOON).await.unwrap();
+        assert_eq!(calls.take().await, ["old"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_retry_is_not_hidden_by_an_older_write_that_is_in_flight() {
     let (link, registers, calls) = (Link::default(), Registers::default(), Calls::default());
     let reactor = calls.start(&link, &registers).await;
