@@ -5,7 +5,7 @@ use binkit::{Part, with_id};
 use circuit_breaker::CircuitBreaker;
 use clock::ManualClock;
 
-use crate::rules::RuleArgs;
+use crate::args::RuleArgs;
 
 /// The operation whose speed is measured.
 struct ClosedCircuit(&'static CircuitBreaker<ManualClock>);

@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::sleep};
 
 use self::outages::{Findings, Outages};
-use crate::{NAME, rules::RuleArgs};
+use crate::{NAME, args::RuleArgs};
 
 mod outages;
 

@@ -7,18 +7,18 @@ use bench::{ExitStatus, Report, RunArgs, Usage};
 use binkit::{GivenFlags, TextArgs};
 use clap::Parser;
 
-mod call_stats;
+mod args;
 mod ceilings;
+mod check;
 mod fleet;
 mod report;
-mod rules;
 mod script;
 mod timeline;
 mod workload;
 
-use call_stats::CallStats;
+use args::RuleArgs;
+use check::CallStats;
 use fleet::FleetArgs;
-use rules::RuleArgs;
 use timeline::Timeline;
 use workload::CallWorkload;
 

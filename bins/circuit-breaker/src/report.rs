@@ -14,7 +14,7 @@ use circuit_breaker::{Cause, CircuitBreaker, Event, State};
 use hdrhistogram::Histogram;
 
 use crate::{
-    call_stats::{CallOutcome, CallStats, INTERVALS, Interval, add_histogram},
+    check::{CallOutcome, CallStats, INTERVALS, Interval, add_histogram},
     script::{Health, PHASES, Phase, SCRIPT_MICROS, phase_at},
     timeline::Timeline,
 };

@@ -14,7 +14,7 @@ use circuit_breaker::{CircuitBreaker, Outcome, Permit};
 use clock::Clock;
 
 use crate::{
-    call_stats::{CallOutcome, CallStats},
+    check::{CallOutcome, CallStats},
     script,
     timeline::{Timeline, is_warmup},
 };

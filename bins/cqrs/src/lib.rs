@@ -8,12 +8,12 @@ use clap::Parser;
 mod account;
 mod args;
 mod ceilings;
+mod check;
 mod decimal_key;
 mod disk;
 mod drive;
 #[cfg(feature = "kafka")]
 mod kafka;
-mod oracle;
 mod order;
 #[cfg(feature = "postgres")]
 mod postgres;

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::{
     Args,
-    oracle::{Logs, Oracle},
+    check::{Logs, Oracle},
     read_models::{Balances, Sales},
     rebuilds::Rebuilds,
     report,

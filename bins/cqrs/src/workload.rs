@@ -20,8 +20,8 @@ use parking_lot::Mutex;
 
 use crate::{
     account::{Account, AccountCommand, AccountEvent},
+    check::{Logs, Oracle, Tally},
     decimal_key,
-    oracle::{Logs, Oracle, Tally},
     order::{Item, Order, OrderEvent, Step},
     read_models::{Balances, Sales},
 };

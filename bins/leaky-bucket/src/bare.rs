@@ -14,8 +14,8 @@ use crate::{
     Args,
     measure::PARTITIONS,
     payload,
-    publishers::APPEND_BATCH,
     rounds::{self, Contender, Round},
+    workload::APPEND_BATCH,
 };
 
 /// Entries per call of `take`.

@@ -18,7 +18,7 @@ use streams::{KafkaStream, shaper::LocalPermits};
 use crate::{
     Args,
     bare::{self, Stopwatch, TimingStart},
-    ceiling,
+    ceilings,
     measure::{PARTITIONS, measure},
     rounds::{self, Contender, Round},
 };
@@ -52,7 +52,7 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
     }
 
     let ceiling_stream = runtime.block_on(open(&kafka, &format!("{name}.ceiling")))?;
-    let ceiling = ceiling::measure(args, ceiling_stream.clone());
+    let ceiling = ceilings::measure(args, ceiling_stream.clone());
     // Each topic is removed before the result of its measurement is checked, so that a failure
     // leaves none behind.
     runtime.block_on(ceiling_stream.remove())?;

@@ -4,23 +4,23 @@
 mod args;
 mod bare;
 #[cfg(any(feature = "kafka", feature = "postgres", feature = "redis"))]
-mod ceiling;
+mod ceilings;
+mod check;
 mod cpu_waits;
-mod departure_stats;
 mod drive;
-mod facts;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod measure;
 mod payload;
 #[cfg(feature = "postgres")]
 mod postgres;
-mod publishers;
 #[cfg(feature = "redis")]
 mod redis;
+mod report;
 mod rounds;
 mod timeline;
 mod warm_up;
+mod workload;
 
 pub use args::Args;
 pub use drive::drive;

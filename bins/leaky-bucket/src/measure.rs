@@ -23,11 +23,10 @@ use tokio::{
 
 use crate::{
     Args,
+    check::{DepartureStats, MIN_PUBLISHERS_FOR_FAIRNESS},
     cpu_waits::CpuWaits,
-    departure_stats::{DepartureStats, MIN_PUBLISHERS_FOR_FAIRNESS},
-    facts,
-    publishers::Publishers,
-    warm_up,
+    report, warm_up,
+    workload::Publishers,
 };
 
 /// The number of unhandled entries that the stream in memory holds.
@@ -78,7 +77,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
     let measured = binkit::measure("leaky-bucket", &run_args, &config, publishers, |report| {
         args.describe(report);
         report.ceilings.extend(ceiling);
-        facts::add(args, &stats, report);
+        report::add(args, &stats, report);
 
         if matches!(args.backend, Backend::Redis | Backend::RedisCluster)
             && let Ok(server) = args.backend.config(args.url.as_deref())
@@ -88,7 +87,7 @@ pub(crate) fn measure<S: Stream + Clone + 'static>(
     });
     let status = measured.and_then(|measured| {
         args.text
-            .write(&args.output, measured, |_| facts::highlights(args, &stats))
+            .write(&args.output, measured, |_| report::highlights(args, &stats))
     });
 
     if let Some(killer) = killer {

@@ -6,7 +6,7 @@ use binkit::{Runtime, servers};
 use streams::{PostgresStream, shaper::LocalPermits};
 
 use crate::{
-    Args, ceiling,
+    Args, ceilings,
     measure::{PARTITIONS, measure},
 };
 
@@ -18,7 +18,7 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
     // The *ceiling* is a throughput of the server with which the report compares the run. It is measured on a
     // stream of its own. Both streams are removed even if their measurement fails.
     let ceiling_stream = runtime.block_on(open(&postgres, &format!("{name}.ceiling")))?;
-    let ceiling = ceiling::measure(args, ceiling_stream.clone());
+    let ceiling = ceilings::measure(args, ceiling_stream.clone());
     runtime.block_on(ceiling_stream.remove())?;
     let ceiling = ceiling?;
 

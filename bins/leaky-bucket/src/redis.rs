@@ -13,7 +13,7 @@ use streams::{RedisStream, redis::RedisPermits};
 use crate::{
     Args,
     bare::{self, Stopwatch, TimingStart},
-    ceiling,
+    ceilings,
     measure::{PARTITIONS, measure},
     rounds::{self, Contender, Round},
 };
@@ -40,7 +40,7 @@ pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus
     // The measurement leaves its entries behind, so it gets a stream of its own. That is removed even if the
     // measurement fails.
     let ceiling_stream = runtime.block_on(open(&redis, &format!("{name}.ceiling")))?;
-    let ceiling = ceiling::measure(args, ceiling_stream.clone());
+    let ceiling = ceilings::measure(args, ceiling_stream.clone());
     runtime.block_on(ceiling_stream.remove())?;
     let ceiling = ceiling?;
 

@@ -12,7 +12,7 @@ use clock::{Clock, PreciseClock};
 use pubsub::Bus;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{final_state::FinalState, state::RunState};
+use crate::{check::FinalState, state::RunState};
 
 /// If nothing arrives for this long, nothing is in flight.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);

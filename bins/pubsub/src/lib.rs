@@ -6,10 +6,10 @@ use clap::Parser;
 
 mod args;
 mod ceilings;
+mod check;
 mod delivery_check;
 mod drain;
 mod drive;
-mod final_state;
 mod ledger;
 mod payload;
 mod report;

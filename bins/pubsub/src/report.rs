@@ -6,7 +6,7 @@ use bench::{
 };
 use binkit::{with_id, with_label};
 
-use crate::{final_state::FinalState, state::RunState};
+use crate::{check::FinalState, state::RunState};
 
 /// The maximum number of subscriptions that are listed one by one.
 const MAX_LISTED: usize = 8;

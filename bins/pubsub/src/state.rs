@@ -10,9 +10,9 @@ use pubsub::{Bus, Message, Result};
 use tokio::task::JoinSet;
 
 use crate::{
+    check::{FinalState, Totals},
     delivery_check::{DeliveryCheck, Published},
     drain::Drained,
-    final_state::{FinalState, Totals},
     payload::{SendTimes, Stamp},
     subscriber::{ReaderState, Subscriber},
 };

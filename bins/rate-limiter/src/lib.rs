@@ -16,24 +16,23 @@ use tracekit::{ExampleArgs, TraceArgs};
 mod all_algorithms;
 mod args;
 mod burst;
-mod ceiling;
+mod ceilings;
+mod check;
 mod classes;
-mod memory_workload;
 mod min_grants;
 mod quota;
 mod quota_flag;
 mod replay;
 mod run_clock;
 mod server;
-mod server_workload;
-mod tally;
+mod workload;
 
 use all_algorithms::Algorithms;
 use args::ServerArgs;
-use ceiling::BareCounters;
-use memory_workload::MemoryWorkload;
+use ceilings::BareCounters;
 use quota_flag::QuotaFlag;
 use run_clock::RunClock;
+use workload::memory::MemoryWorkload;
 
 /// The backends that can store limits.
 const BACKENDS: [&str; 5] = ["memory", "redis", "redis-cluster", "scylla", "postgres"];
@@ -125,11 +124,11 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let args = &args.with_defaults();
 
     let keys = binkit::keys(args.keys, args.distribution)?;
-    if args.keys > tally::MAX_KEYS {
+    if args.keys > check::MAX_KEYS {
         bail!(Usage(format!(
             "{} keys cannot be checked one by one; the maximum is {}",
             args.keys,
-            tally::MAX_KEYS
+            check::MAX_KEYS
         )));
     }
 

@@ -11,7 +11,7 @@ use rate_limiter::{DynStore, Limit, RedisStore, lease::Leased};
 
 use crate::{
     Args,
-    server_workload::{ServerWorkload, Strategy},
+    workload::server::{ServerWorkload, Strategy},
 };
 
 /// Makes decisions under `limit` on a server, and checks the admitted requests.

@@ -30,9 +30,8 @@ use crate::{
     gate::Gate,
     names,
     page_times::PageTimes,
-    pages,
-    run_state::RunState,
-    serve,
+    pages, serve,
+    state::RunState,
     watcher::{BusReplica, Watcher},
     workload::ScoreWorkload,
 };

@@ -6,7 +6,7 @@
 
 mod args;
 mod bench_service;
-mod checks;
+mod check;
 mod client;
 mod drive;
 mod game;
@@ -15,8 +15,8 @@ mod names;
 mod observations;
 mod page_times;
 mod pages;
-mod run_state;
 mod serve;
+mod state;
 mod transit;
 mod watcher;
 mod workload;

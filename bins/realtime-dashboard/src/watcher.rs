@@ -19,7 +19,7 @@ use crate::{
     game,
     observations::Observations,
     page_times::BOARD_NUMBER_LABEL,
-    run_state::RunState,
+    state::RunState,
     transit::{IDLE_TIMEOUT, Transit},
 };
 

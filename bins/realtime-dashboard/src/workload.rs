@@ -16,7 +16,7 @@ use clock::Time;
 use leaderboard::{Board, Score};
 use parking_lot::Mutex;
 
-use crate::{checks, run_state::RunState};
+use crate::{check, state::RunState};
 
 // The outcomes of an operation, as indexes into `classes`.
 const UPDATED: u8 = 0;
@@ -145,7 +145,7 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
     }
 
     async fn drain(&self) {
-        let flushed = checks::flush_reports(&self.state).await;
+        let flushed = check::flush_reports(&self.state).await;
         *self.flush_error.lock() = flushed
             .err()
             .map(|error| format!("the server accepts no updates: {error}"));
@@ -178,8 +178,8 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
 
     fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
         if self.flush_error.lock().is_some() {
-            return binkit::wait(checks::abandon(&self.state));
+            return binkit::wait(check::abandon(&self.state));
         }
-        binkit::wait(checks::finish(&self.state))
+        binkit::wait(check::finish(&self.state))
     }
 }

@@ -12,8 +12,8 @@ use saga::{Memory, SagaLog};
 
 use crate::{
     Args,
-    measure::measure,
     operator_commands::LOG,
+    report::measure,
     server,
     shop::{InMemory, Ledger, disk::OnDisk},
 };

@@ -15,7 +15,7 @@ use tokio::time::interval;
 
 use crate::{
     Args,
-    measure::measure,
+    report::measure,
     shop::{InMemory, Ledger},
 };
 

@@ -18,7 +18,7 @@ use binkit::{Backend, TextArgs, count_in};
 use clap::{Parser, Subcommand};
 use exchange::Setup;
 
-use crate::{serving, socket_load, symbols::Symbols};
+use crate::{bench_service, serve, symbols::Symbols};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -82,9 +82,9 @@ pub struct Args {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run an exchange as a service until Ctrl-C
-    Serve(serving::Args),
+    Serve(serve::Args),
     /// Send orders to a running service over WebSockets, and check the responses
-    Bench(socket_load::Args),
+    Bench(bench_service::Args),
 }
 
 /// The default of `--requests` in `RunArgs`. With this value, the flag is taken as not given.

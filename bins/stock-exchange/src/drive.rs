@@ -26,11 +26,11 @@ use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{
     args::{Args, Command},
-    ceilings,
+    bench_service, ceilings,
     exchange_task::{Counts, EXCHANGE_NAME, ExchangeTask},
     journal::Journal,
     prices::{FinalQuotes, Pace, ReadCounts, Values, follow},
-    serving, socket_load,
+    serve,
     warm_up::warm_up,
     workload::{RunState, TradeWorkload, executed_commands},
 };
@@ -45,8 +45,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
 /// If the flags contradict each other, a server is unreachable, or the report cannot be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     match &args.command {
-        Some(Command::Serve(args)) => return serving::serve(args),
-        Some(Command::Bench(args)) => return socket_load::drive(args),
+        Some(Command::Serve(args)) => return serve::serve(args),
+        Some(Command::Bench(args)) => return bench_service::drive(args),
         None => {}
     }
 

@@ -6,14 +6,14 @@
 //! and the journal is replayed. `--serve` shows the market in a browser.
 
 mod args;
+mod bench_service;
 mod ceilings;
+mod client;
 mod drive;
 mod exchange_task;
 mod journal;
 mod prices;
-mod serving;
-mod socket_client;
-mod socket_load;
+mod serve;
 mod symbols;
 mod warm_up;
 mod workload;

@@ -3,24 +3,22 @@
 use bench::{ExitStatus, Usage};
 use clap::{Parser, Subcommand};
 
-mod baselines;
+mod ceilings;
+mod check;
 mod clean_up;
 #[cfg(feature = "kafka")]
 mod clicks;
-mod create_workload;
-mod driving;
+mod drive;
 mod ledger;
-mod link_check;
 #[cfg(feature = "postgres")]
 mod postgres;
-mod resolve_workload;
 #[cfg(feature = "scylla")]
 mod scylla;
-mod search_workload;
-mod serving;
+mod serve;
 mod storage;
 mod store_access;
 mod transfer;
+mod workload;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -63,7 +61,7 @@ pub struct Args {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run the service until Ctrl-C
-    Serve(serving::Args),
+    Serve(serve::Args),
     /// Import links from a CSV export of YOURLS, shlink, kutt, Bitly or this service, or from any CSV file
     /// with a URL column
     Import(transfer::ImportArgs),
@@ -72,7 +70,7 @@ enum Command {
     /// Transfer one owner's links, or all links without an owner, to another owner
     Reassign(transfer::ReassignArgs),
     /// Create and follow links at full speed, and check every redirect
-    Bench(driving::Args),
+    Bench(drive::Args),
 }
 
 /// Runs the command that the flags describe.
@@ -83,13 +81,13 @@ enum Command {
 /// report cannot be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     match &args.command {
-        Command::Serve(args) => serving::serve(args),
+        Command::Serve(args) => serve::serve(args),
         Command::Import(args) => transfer::import(args),
         Command::Export(args) => transfer::export(args),
         Command::Reassign(args) => transfer::reassign(args),
         Command::Bench(args) => {
             args.check().map_err(Usage)?;
-            driving::drive(args)
+            drive::drive(args)
         }
     }
 }

@@ -9,7 +9,7 @@ use bench::{
 };
 use binkit::{with_id, with_label};
 
-use crate::{Args, departure_stats::DepartureStats};
+use crate::{Args, check::DepartureStats};
 
 /// The width of a plot in characters.
 const COLUMNS: usize = 60;

@@ -12,7 +12,7 @@ use binkit::{with_id, with_label};
 use leaderboard::{Board, Score, Standing};
 use tokio::time::{sleep, timeout};
 
-use crate::{observations::Observations, run_state::RunState};
+use crate::{observations::Observations, state::RunState};
 
 /// The number of ranks that are compared.
 const COMPARED_RANKS: u32 = 100;

@@ -5,7 +5,7 @@ use bench::{Ceiling, Rng};
 use binkit::{Part, with_id};
 use streams::Stream;
 
-use crate::{Args, payload, publishers::APPEND_BATCH};
+use crate::{Args, payload, workload::APPEND_BATCH};
 
 /// Measures the ceiling in bursts a second. The entries stay in `stream`, so the run needs another one.
 pub(crate) fn measure(args: &Args, stream: impl Stream + 'static) -> anyhow::Result<Ceiling> {

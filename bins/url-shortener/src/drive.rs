@@ -21,14 +21,14 @@ use clock::{Clock, PreciseClock};
 use url_shortener::{Key, Memory, Numbering, Shortener};
 
 use crate::{
-    baselines::{Array, Table},
+    ceilings::{Array, Table},
+    check::Links,
     clean_up,
-    create_workload::CreateWorkload,
     ledger::{Ledger, URL_LEN},
-    link_check::Links,
-    resolve_workload::ResolveWorkload,
-    search_workload::SearchWorkload,
     store_access::{StoreAccess, now},
+    workload::create::CreateWorkload,
+    workload::resolve::ResolveWorkload,
+    workload::search::SearchWorkload,
 };
 
 #[expect(clippy::doc_markdown, reason = "shown as help, where brackets would be noise")]

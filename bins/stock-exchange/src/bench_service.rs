@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use service::Role;
 use url::Url;
 
-use crate::socket_client::{NewOrder, Response, SocketClient, symbols};
+use crate::client::{NewOrder, Response, SocketClient, symbols};
 
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("concurrency", |arg| arg.help("Number of orders in flight [default: 1024]")))]

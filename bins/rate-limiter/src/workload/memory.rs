@@ -12,9 +12,9 @@ use rate_limiter::{Decision, Limit, Memory, RateLimiter, Result};
 
 use crate::{
     burst::WorstBurst,
+    check::{Expectations, Tally, WorkerTally},
     classes::{FAILED, WITHOUT_BATCH, class_of},
     min_grants::{BUSIEST_KEY, MinGrants, Observer},
-    tally::{Expectations, Tally, WorkerTally},
 };
 
 /// Decisions on keys drawn from a distribution.

@@ -15,7 +15,7 @@ use bench::{
 use streams::{ErrorKind, Result, Stream};
 use tokio::time::sleep;
 
-use crate::{Args, departure_stats::DepartureStats, payload};
+use crate::{Args, check::DepartureStats, payload};
 
 pub(crate) struct Publishers<S> {
     pub(crate) stream: S,

@@ -23,9 +23,9 @@ use rate_limiter::{
 
 use crate::{
     burst::WorstBurst,
+    check::{Counts, Expectations, Tally},
     classes::{BATCH, FAILED, WITH_BATCH, class_of},
     min_grants::BUSIEST_KEY,
-    tally::{Counts, Expectations, Tally},
 };
 
 /// How decisions are made.

@@ -16,7 +16,7 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
 use crate::{
-    rules::RuleArgs,
+    args::RuleArgs,
     script::{Health, PHASES, Phase, Response, SCRIPT_MICROS},
     timeline::Timeline,
 };

@@ -7,8 +7,8 @@ use bench::{BoxError, Class, ClassKind, Durability, Invariant, Outcome, Rng, Run
 use url_shortener::Created;
 
 use crate::{
+    check::Links,
     ledger::{URL_LEN, url},
-    link_check::Links,
 };
 
 pub(crate) struct CreateWorkload {

@@ -16,8 +16,8 @@ use binkit::with_id;
 use url_shortener::{ClickTotals, Code, Shortener};
 
 use crate::{
+    check::Links,
     ledger::{suffix, suffix_of},
-    link_check::Links,
 };
 
 pub(crate) struct ResolveWorkload {
