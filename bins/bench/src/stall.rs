@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bench::{BoxError, Class, ClassKind, Invariant, Outcome, Rng, RunFacts, Workload};
+use bench::{BoxError, Class, ClassKind, Outcome, Rng, Workload};
 
 /// One operation stalls: what the latency of a service looks like when a server pauses.
 pub(crate) struct Stall {
@@ -38,9 +38,5 @@ impl Workload for Stall {
 
     fn settle(&self, (): &mut (), _index: u64, (): ()) -> Outcome {
         Outcome::Class(0)
-    }
-
-    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
-        Vec::new()
     }
 }

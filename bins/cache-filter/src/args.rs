@@ -7,10 +7,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use bench::{
-    KeyDistribution, Report,
+    KeyDistribution,
     format::{parse_count, parse_duration, parse_share, percentage, seconds},
 };
-use binkit::Backend;
+use binkit::{Backend, Report};
 use cachekit::{EntryArgs, SizeArgs, check_conflicts, check_run, parse_positive};
 use clap::Args;
 

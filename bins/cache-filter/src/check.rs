@@ -3,8 +3,8 @@
 //! The filter *denies* a key if it answers that the key is absent, which must never happen for an existing
 //! row. The filter is asked for all rows, and a sample of them is read through the cache.
 
-use bench::{Invariant, format::grouped};
-use binkit::{count_or_no, part_of, wait_on, with_id, with_label};
+use bench::{Check, Label, format::grouped};
+use binkit::{count_or_no, part_of, wait_on};
 use bytes::Bytes;
 use cache::{Result, Store};
 use cachekit::settled;
@@ -50,13 +50,13 @@ pub(crate) struct ScanCounts {
 
 impl FinalCheck {
     /// Turns the results into the invariants of the report. `interrupted` says whether the run was cut short.
-    pub(crate) fn invariants(&self, interrupted: bool) -> Vec<Invariant> {
+    pub(crate) fn invariants(&self, interrupted: bool) -> Vec<Check> {
         let mut invariants = Vec::new();
-        let mut invariant = |name: &str, held, detail| invariants.push(Invariant::new(name, held, detail));
+        let mut invariant = |label, held, detail| invariants.push(Check::new(label, held, detail));
         if let Some(ScanCounts { scanned, denied }) = self.scan {
             let detail = format!("{} rows are missing from it", part_of(denied, scanned));
             invariant(
-                with_id("filter_complete", "the filter knows every row of the database"),
+                Label::new("filter_complete", "the filter knows every row of the database"),
                 denied == 0,
                 detail,
             );
@@ -70,18 +70,15 @@ impl FinalCheck {
         );
 
         invariant(
-            with_id("rows_found", "rows are found after the run"),
+            Label::new("rows_found", "rows are found after the run"),
             self.not_found == 0 && self.wrong_values == 0,
             detail,
         );
 
         if let Some(error) = &self.rebuild_error {
             invariant(
-                with_label(
-                    "rebuilds_complete",
-                    "every rebuild came to its end",
-                    "every rebuild finished",
-                ),
+                Label::new("rebuilds_complete", "every rebuild came to its end")
+                    .shown_as("every rebuild finished"),
                 false,
                 error.clone(),
             );
@@ -95,7 +92,7 @@ impl FinalCheck {
                 .clone()
                 .unwrap_or_else(|| "every read succeeded".to_owned());
             invariant(
-                with_id(
+                Label::new(
                     "final_check_complete",
                     "filter, cache and database were read after the run",
                 ),

@@ -8,8 +8,8 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use bench::{Invariant, format::grouped};
-use binkit::{count_or_no, part_of, with_id, with_label};
+use bench::{Check, Label, format::grouped};
+use binkit::{count_or_no, part_of};
 use bytes::Bytes;
 use cache::{Result, Stats};
 use filters::{Answer, rate::Observed};
@@ -184,42 +184,38 @@ impl Totals {
         }
     }
 
-    pub(crate) fn no_row_denied(&self) -> Invariant {
-        Invariant {
-            name: with_id("no_false_negative", "no existing row was denied").to_owned(),
-            held: self.false_negatives == 0 && self.not_found == 0,
-            detail: format!(
+    pub(crate) fn no_row_denied(&self) -> Check {
+        Check::new(
+            Label::new("no_false_negative", "no existing row was denied"),
+            self.false_negatives == 0 && self.not_found == 0,
+            format!(
                 "{} false negatives in {} reads of real rows; {} such reads found nothing",
                 count_or_no(self.false_negatives),
                 grouped(self.present),
                 count_or_no(self.not_found)
             ),
-        }
+        )
     }
 
-    pub(crate) fn no_wrong_value(&self) -> Invariant {
-        Invariant {
-            name: with_label(
-                "values_intact",
-                "every value is that of its row",
-                "every value belongs to its row",
-            )
-            .to_owned(),
-            held: self.wrong_values == 0,
-            detail: format!(
+    pub(crate) fn no_wrong_value(&self) -> Check {
+        Check::new(
+            Label::new("values_intact", "every value is that of its row")
+                .shown_as("every value belongs to its row"),
+            self.wrong_values == 0,
+            format!(
                 "{} reads returned a wrong value",
                 part_of(self.wrong_values, self.reads())
             ),
-        }
+        )
     }
 
     /// Compares the counts of the workers with those of the cache.
-    pub(crate) fn counts_match(&self, stats: &Stats) -> Invariant {
+    pub(crate) fn counts_match(&self, stats: &Stats) -> Check {
         let counted_by_cache = stats.filtered + stats.hits + stats.misses;
-        Invariant {
-            name: with_id("counts_add_up", "the counts add up").to_owned(),
-            held: self.reads() == counted_by_cache && self.denied == stats.filtered,
-            detail: format!(
+        Check::new(
+            Label::new("counts_add_up", "the counts add up"),
+            self.reads() == counted_by_cache && self.denied == stats.filtered,
+            format!(
                 "{} reads = {} denied + {} hits + {} misses; {} answers were denials",
                 grouped(self.reads()),
                 grouped(stats.filtered),
@@ -227,7 +223,7 @@ impl Totals {
                 grouped(stats.misses),
                 grouped(self.denied)
             ),
-        }
+        )
     }
 }
 

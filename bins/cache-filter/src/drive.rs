@@ -7,8 +7,8 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
-use bench::{Ceiling, Config, ExitStatus, Keys, Report};
-use binkit::{MemoryGrowth, Runtime, alone, with_id};
+use bench::{Config, ExitStatus, Keys, Label};
+use binkit::{Ceiling, MemoryGrowth, Report, Runtime, alone};
 use bytes::Bytes;
 use cache::Store;
 #[cfg(feature = "scylla")]
@@ -64,7 +64,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
             ceilings.push(alone(
                 &config,
-                with_id("database", "database alone: loads"),
+                Label::new("database", "database alone: loads"),
                 ceilings::Loads { table, keys, batch },
             )?);
         }
@@ -117,7 +117,7 @@ fn open_store_and_measure(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<E
 
         parts.ceilings.push(alone(
             &parts.config,
-            with_id("filter", "filter alone: queries"),
+            Label::new("filter", "filter alone: queries"),
             queries,
         )?);
     }
@@ -161,7 +161,7 @@ async fn open_database(args: &Args, config: &Config) -> anyhow::Result<(Database
                 .ceiling(config.concurrency, args.rows.size.batch)
                 .await?;
             let ceiling = Ceiling {
-                name: with_id("database", format!("database alone: {}", ceiling.name)),
+                name: format!("database alone: {}", ceiling.name),
                 ..ceiling
             };
 
@@ -223,7 +223,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
 
     ceilings.push(alone(
         &config,
-        with_id("store", "store alone: reads of one entry"),
+        Label::new("store", "store alone: reads of one entry"),
         runtime.block_on(reads)?,
     )?);
 
@@ -300,10 +300,10 @@ fn measure<T: Store<u64, Bytes> + Clone>(
             filter.switch_off();
             measures.extend(cachekit::baseline("filter", workload(), &config, report));
         }
-        measures
+        report.measures.extend(measures);
     };
 
-    let measured = cachekit::measure(crate::NAME, &args.run, &config, workload(), complete_report)?;
+    let measured = binkit::measure(crate::NAME, &args.run, &config, workload(), complete_report)?;
     args.text.write(&args.run.output, measured, |report| {
         report::highlights(report, final_state)
     })

@@ -13,8 +13,8 @@ use std::{
 };
 
 use anyhow::Context;
-use bench::{BoxError, Fact, Rng, Stage, Usage};
-use binkit::with_id;
+use bench::{BoxError, Label, Rng, Stage, Usage};
+use binkit::Fact;
 use clock::{Clock, PreciseClock};
 use filters::{
     Announced, Answer, BoxFuture, Capability, HostedBloom, Local, Membership, Plan, Rebuilt, Result, Scan,
@@ -93,13 +93,9 @@ impl TimedFilter {
 
     /// Returns the lines of the report about the times of the calls.
     pub(crate) fn facts(&self) -> impl Iterator<Item = Fact> {
-        self.queries
-            .fact(with_id("filter_query_times", "filter: queries"))
-            .into_iter()
-            .chain(
-                self.announces
-                    .fact(with_id("filter_announcement_times", "filter: announcements")),
-            )
+        let queries = Label::new("filter_query_times", "filter: queries");
+        let announces = Label::new("filter_announcement_times", "filter: announcements");
+        Fact::of_stages([(queries, &self.queries), (announces, &self.announces)])
     }
 }
 

@@ -11,10 +11,10 @@ use std::{
 };
 
 use bench::{
-    Fact,
+    Label,
     format::{bytes, grouped, nanos},
 };
-use binkit::with_id;
+use binkit::Fact;
 use clock::{Clock, PreciseClock};
 use filters::Rebuilt;
 use parking_lot::Mutex;
@@ -120,7 +120,10 @@ impl Rebuilds {
             grouped(carried),
             format_time(longest)
         );
-        Some(Fact::new(with_id("filter_rebuilds", "filter: rebuilds"), value))
+        Some(Fact::new(
+            Label::new("filter_rebuilds", "filter: rebuilds"),
+            value,
+        ))
     }
 }
 

@@ -4,10 +4,10 @@
 //! the database. An absent key that it does not deny is a false positive.
 
 use bench::{
-    ExtendedReport, Fact, Highlight, Latency, Report,
+    ExtendedReport, Highlight, Label, Latency,
     format::{bytes, grouped, nanos},
 };
-use binkit::{with_id, with_label};
+use binkit::{Fact, Report};
 use bytes::Bytes;
 use cache::Store;
 use filters::{
@@ -81,11 +81,7 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
     // Without a filter, each read of an absent row would be a call of the database.
     let saved_calls = total.absent.saturating_sub(database.absent_loads());
     report.add_fact(
-        with_label(
-            "database_calls_avoided",
-            "database calls saved",
-            "database calls avoided",
-        ),
+        Label::new("database_calls_avoided", "database calls saved").shown_as("database calls avoided"),
         format!(
             "{} of {} that a cache without a filter makes for absent rows ({}); {} were made",
             grouped(saved_calls),
@@ -96,9 +92,12 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
     );
 
     if let Some(state) = &filter_facts.state {
-        report.add_fact(with_id("filter_memory", "filter: memory"), describe_memory(state));
         report.add_fact(
-            with_id("filter_keys", "filter: keys"),
+            Label::new("filter_memory", "filter: memory"),
+            describe_memory(state),
+        );
+        report.add_fact(
+            Label::new("filter_keys", "filter: keys"),
             describe_keys(state, filter_facts.initial.as_ref()),
         );
     }
@@ -109,7 +108,7 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
 
     let lookups = stats.hits + stats.misses;
     report.add_fact(
-        with_id("hit_rate", "hit rate"),
+        Label::new("hit_rate", "hit rate"),
         format!(
             "{} of {} reads that were not denied",
             percent(stats.hit_rate()),
@@ -121,7 +120,7 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
         let inserted = grouped(total.inserted);
         let being_written = grouped(total.being_written);
         report.add_fact(
-            with_id("rows_inserted", "rows inserted"),
+            Label::new("rows_inserted", "rows inserted"),
             format!("{inserted}; {being_written} reads asked for a row whose write was in progress"),
         );
     }
@@ -135,7 +134,7 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
         let value = format!(
             "{filter} of the filter, {store} of the store; these keys counted as possibly present{first}"
         );
-        report.add_fact(with_id("errors", "errors"), value);
+        report.add_fact(Label::new("errors", "errors"), value);
     }
 
     report.facts.extend(run.rebuilds.fact());
@@ -188,12 +187,12 @@ fn add_error_rates(filter_facts: &FilterFacts, rows: Option<u64>, total: &Totals
         rate.push_str(" at the end");
     }
 
-    report.add_fact(with_id("false_positive_rate", "false-positive rate"), rate);
+    report.add_fact(Label::new("false_positive_rate", "false-positive rate"), rate);
     // A denied row is usually not found either, so the two counts overlap and are not added.
     let false_negatives = total.false_negatives.max(total.not_found);
     let present = total.present;
     report.add_fact(
-        with_id("false_negatives", "false negatives"),
+        Label::new("false_negatives", "false negatives"),
         format!(
             "{} of {} reads of existing rows",
             grouped(false_negatives),
@@ -333,7 +332,7 @@ fn break_even(batch: usize, snapshot: &Snapshot, total: &Totals, report: &Report
         }
     };
 
-    Some(Fact::new(with_id("break_even", "break-even"), value))
+    Some(Fact::new(Label::new("break_even", "break-even"), value))
 }
 
 /// The mean in nanoseconds without the slowest 1 %, which other processes cause. Each quantile is weighted by

@@ -5,7 +5,8 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use bench::{Fact, Keys};
+use bench::Keys;
+use binkit::Fact;
 use bytes::Bytes;
 use cache::{Cache, MemoryStats, Stats, Store};
 use cachekit::{Bits, MeasuredPhase, TimedStore};

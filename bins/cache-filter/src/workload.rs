@@ -8,8 +8,7 @@
 use std::sync::Arc;
 
 use bench::{
-    BoxError, Class, ClassKind, Completion, Invariant, Label, Measurement, Outcome, Rng, RunFacts, Unit,
-    Workload,
+    BoxError, Check, Class, ClassKind, Completion, Label, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
 };
 use bytes::Bytes;
 use cache::{Acks, Error, Result, Store, WriteError};
@@ -317,7 +316,7 @@ impl<T: Store<u64, Bytes>> Workload for FilterWorkload<T> {
         state.phase.completion(&state.phase.stats(state.cache.stats()))
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         let state = &*self.state;
         // Take the totals before the check, which also reads.
         let total = state.counters.total();

@@ -9,9 +9,10 @@
 use std::{path::PathBuf, str::FromStr, time::Duration};
 
 use bench::{
-    KeyDistribution, Report, RunArgs,
+    KeyDistribution, RunArgs,
     format::{parse_count, parse_duration, parse_share, percentage, seconds},
 };
+use binkit::Report;
 use cache::{Ack, Protocol};
 use cachekit::{EntryArgs, SizeArgs, check_run, database::Db, parse_positive};
 use clap::Args;

@@ -5,8 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bench::{Invariant, format::grouped};
-use binkit::with_id;
+use bench::{Check, Label, format::grouped};
 use cache::{Cache, DynStore, Result, Retry, Store};
 use cachekit::{TimedStore, settled};
 use clock::{Clock, PreciseClock};
@@ -71,12 +70,12 @@ impl FinalCheck {
         )
     }
 
-    pub(crate) fn no_stale_entries(&self) -> Invariant {
+    pub(crate) fn no_stale_entries(&self) -> Check {
         // Stale entries are permitted only after writes that were not acknowledged.
         let held = self.stale == self.unacknowledged;
         let name = match self.unacknowledged {
-            0 => with_id("no_stale_entry", "no stale key is left"),
-            _ => with_id(
+            0 => Label::new("no_stale_entry", "no stale key is left"),
+            _ => Label::new(
                 "no_stale_entry",
                 "no stale key is left by a write that was acknowledged",
             ),
@@ -90,7 +89,7 @@ impl FinalCheck {
             ),
             _ => self.summary(),
         };
-        Invariant::new(name, held, detail)
+        Check::new(name, held, detail)
     }
 
     /// Lists the stale keys.
@@ -102,14 +101,14 @@ impl FinalCheck {
         }
     }
 
-    pub(crate) fn completion(&self) -> Invariant {
+    pub(crate) fn completion(&self) -> Check {
         let held = self.error.is_none();
         let detail = self
             .error
             .clone()
             .unwrap_or_else(|| format!("{} keys", grouped(self.keys)));
-        Invariant::new(
-            with_id(
+        Check::new(
+            Label::new(
                 "final_check_complete",
                 "store and database were read after the run",
             ),

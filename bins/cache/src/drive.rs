@@ -6,8 +6,8 @@
 
 use std::sync::{Arc, atomic::AtomicU64};
 
-use bench::{Ceiling, Config, ExitStatus, Fact, Keys, Report};
-use binkit::{MemoryGrowth, Runtime, alone as measure_alone, with_id};
+use bench::{Config, ExitStatus, Keys, Label};
+use binkit::{Ceiling, Fact, MemoryGrowth, Report, Runtime, alone as measure_alone};
 use cache::{MemoryStats, Store};
 #[cfg(any(feature = "scylla", feature = "postgres"))]
 use cachekit::database::Db;
@@ -99,7 +99,7 @@ fn drive_with(
 
         ceilings.push(measure_alone(
             config,
-            with_id("bare_array", "reads of a bare array of versions"),
+            Label::new("bare_array", "reads of a bare array of versions"),
             Versions::new(keys),
         )?);
 
@@ -134,7 +134,7 @@ fn drive_with(
 
     ceilings.push(measure_alone(
         config,
-        with_id("store", "reads of one entry, by the same store"),
+        Label::new("store", "reads of one entry, by the same store"),
         reads,
     )?);
 
@@ -265,10 +265,10 @@ fn measure<T: Store<u64, Value> + Clone>(
         if !args.cache.no_cache && args.workload.size.batch == 1 {
             measures.extend(cachekit::baseline("cache", workload(true), config, report));
         }
-        measures
+        report.measures.extend(measures);
     };
 
-    let measured = cachekit::measure(
+    let measured = binkit::measure(
         "cache",
         &args.run,
         config,

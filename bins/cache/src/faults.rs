@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use bench::{Fact, Keys, Rng, format::grouped};
-use binkit::with_id;
+use bench::{Keys, Label, Rng, format::grouped};
+use binkit::Fact;
 use cache::Store;
 use launcher::RedisServer;
 use parking_lot::Mutex;
@@ -237,23 +237,23 @@ impl Faults {
     pub(crate) fn facts(&self) -> impl Iterator<Item = Fact> {
         let counts = [
             (
-                with_id("keys_evicted", "fault: keys evicted"),
+                Label::new("keys_evicted", "fault: keys evicted"),
                 &self.counts.evicted,
             ),
             (
-                with_id("servers_killed", "fault: servers killed"),
+                Label::new("servers_killed", "fault: servers killed"),
                 &self.counts.killed,
             ),
             (
-                with_id("servers_frozen", "fault: servers frozen"),
+                Label::new("servers_frozen", "fault: servers frozen"),
                 &self.counts.frozen,
             ),
             (
-                with_id("masters_killed", "fault: masters killed and replaced"),
+                Label::new("masters_killed", "fault: masters killed and replaced"),
                 &self.counts.failed_over,
             ),
             (
-                with_id("masters_frozen", "fault: masters frozen and replaced"),
+                Label::new("masters_frozen", "fault: masters frozen and replaced"),
                 &self.counts.cut_off,
             ),
         ];

@@ -6,8 +6,8 @@ use backends::{
     Postgres,
     tokio_postgres_0_7::{column, tokio_postgres::types::Type},
 };
-use bench::{Ceiling, Config, Keys, Rng};
-use binkit::{Backend, Part, servers, with_id};
+use bench::{Config, Keys, Label, Rng};
+use binkit::{Backend, Ceiling, Part, servers};
 use cache::{Error, Floor, PostgresSource, Reads, Result, Row, Source, SourceError, Version};
 use serde::{Deserialize, Serialize};
 
@@ -124,15 +124,8 @@ impl PostgresRows {
             select,
         };
 
-        let Ceiling { name, ops_per_s } = binkit::alone(
-            config,
-            with_id("database", "bare SELECT on the same server"),
-            selects,
-        )?;
-        Ok(Ceiling {
-            name,
-            ops_per_s: ops_per_s / batch as f64,
-        })
+        let label = Label::new("database", "bare SELECT on the same server");
+        Ok(binkit::in_batches(binkit::alone(config, label, selects)?, batch))
     }
 
     pub(crate) async fn drop_table(&self) -> Result<()> {

@@ -1,10 +1,10 @@
 //! Adds the counters of the cache to the report, as *facts*: lines with a name and a text.
 
 use bench::{
-    ExtendedReport, Highlight, Report,
+    ExtendedReport, Highlight, Label,
     format::{grouped, percent},
 };
-use binkit::{with_id, with_label};
+use binkit::Report;
 use cache::{Stats, Store};
 
 use crate::{Args, best_hit_rate, row::Value, workload::RunState};
@@ -20,7 +20,7 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, state: &RunState<T>, report
     add_loads(&stats, state.cache.source().loads.calls(), report);
     add_invalidations(&stats, report);
     report.add_fact(
-        with_id("store_errors", "store errors"),
+        Label::new("store_errors", "store errors"),
         grouped(stats.store_errors) + &state.cache.store().first_error_suffix(),
     );
     report.facts.extend(args.workload.size.keys_per_second(report));
@@ -80,7 +80,7 @@ fn add_hit_rate(args: &Args, stats: &Stats, report: &mut Report) {
         grouped(reads)
     );
 
-    report.add_fact(with_id("hit_rate", "hit rate"), hit_rate);
+    report.add_fact(Label::new("hit_rate", "hit rate"), hit_rate);
 }
 
 /// A *load* reads a row from the database, and a *fill* stores it in the cache.
@@ -88,15 +88,11 @@ fn add_loads(stats: &Stats, database_calls: u64, report: &mut Report) {
     let reads = stats.hits + stats.misses;
 
     report.add_fact(
-        with_label(
-            "database_calls_avoided",
-            "database calls saved",
-            "database calls avoided",
-        ),
+        Label::new("database_calls_avoided", "database calls saved").shown_as("database calls avoided"),
         share_of(reads.saturating_sub(database_calls), reads),
     );
     report.add_fact(
-        with_id("loads", "loads"),
+        Label::new("loads", "loads"),
         format!(
             "{}, {} failed",
             share_of(stats.loads, reads),
@@ -104,13 +100,13 @@ fn add_loads(stats: &Stats, database_calls: u64, report: &mut Report) {
         ),
     );
     report.add_fact(
-        with_id("coalesced", "coalesced"),
+        Label::new("coalesced", "coalesced"),
         format!("{} misses waited for another's load", grouped(stats.coalesced)),
     );
 
     report.add_fact(
         // The store refuses a fill that might be stale. The three counts are the reasons.
-        with_id("fills_refused", "fills refused"),
+        Label::new("fills_refused", "fills refused"),
         format!(
             "{} lease revoked, {} older than a write, {} in doubt",
             grouped(stats.refused_revoked),
@@ -121,11 +117,11 @@ fn add_loads(stats: &Stats, database_calls: u64, report: &mut Report) {
 
     // A stale hit returns an entry that is due for a refresh. A negative hit reports that a row is absent.
     report.add_fact(
-        with_id("stale_hits", "stale hits"),
+        Label::new("stale_hits", "stale hits"),
         share_of(stats.stale_hits, reads),
     );
     report.add_fact(
-        with_id("negative_hits", "negative hits"),
+        Label::new("negative_hits", "negative hits"),
         share_of(stats.negative_hits, reads),
     );
 
@@ -135,14 +131,14 @@ fn add_loads(stats: &Stats, database_calls: u64, report: &mut Report) {
         grouped(stats.refreshes_skipped)
     );
 
-    report.add_fact(with_id("refreshes", "refreshes"), refreshes);
+    report.add_fact(Label::new("refreshes", "refreshes"), refreshes);
 }
 
 /// An *invalidation* tells the store that a write has made an entry outdated. It is less durable than asked
 /// if it has reached fewer replicas or disks than requested.
 fn add_invalidations(stats: &Stats, report: &mut Report) {
     report.add_fact(
-        with_id("invalidations", "invalidations"),
+        Label::new("invalidations", "invalidations"),
         format!(
             "{} of {} writes; {} queued, {} dropped, {} less durable than asked",
             grouped(stats.invalidations),
@@ -168,7 +164,7 @@ fn add_faults<T: Store<u64, Value>>(state: &RunState<T>, report: &mut Report) {
     let lost = state.cache.store().lost();
     if lost > 0 {
         report.add_fact(
-            with_id("invalidations_lost", "fault: invalidations lost"),
+            Label::new("invalidations_lost", "fault: invalidations lost"),
             grouped(lost),
         );
     }
@@ -176,7 +172,7 @@ fn add_faults<T: Store<u64, Value>>(state: &RunState<T>, report: &mut Report) {
     let replica_loads = state.cache.source().inner.replica_loads();
     if replica_loads > 0 {
         report.add_fact(
-            with_id("replica_loads", "fault: loads from a replica"),
+            Label::new("replica_loads", "fault: loads from a replica"),
             grouped(replica_loads),
         );
     }
@@ -189,7 +185,7 @@ fn add_stale_keys<T: Store<u64, Value>>(state: &RunState<T>, report: &mut Report
     let final_check = state.final_check.lock();
     if state.fails_over && final_check.stale > 0 {
         report.add_fact(
-            with_label("stale_keys", "stale keys, each", "stale keys"),
+            Label::new("stale_keys", "stale keys, each").shown_as("stale keys"),
             final_check.list_stale(),
         );
     }
@@ -206,12 +202,15 @@ fn add_missing_guarantees<T: Store<u64, Value>>(state: &RunState<T>, report: &mu
     let stale_reads = state.versions.stale_reads();
     let reasons = missing_guarantees.join("; ");
     report.add_fact(
-        with_label("no_guarantee", "no guarantee, since", "no guarantee, because"),
+        Label::new("no_guarantee", "no guarantee, since").shown_as("no guarantee, because"),
         &reasons,
     );
-    report.add_fact(with_id("stale_entries", "stale keys left"), final_check.summary());
     report.add_fact(
-        with_label("stale_reads", "reads that went back", "stale reads"),
+        Label::new("stale_entries", "stale keys left"),
+        final_check.summary(),
+    );
+    report.add_fact(
+        Label::new("stale_reads", "reads that went back").shown_as("stale reads"),
         grouped(stale_reads),
     );
 

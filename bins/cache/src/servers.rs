@@ -11,8 +11,8 @@ use std::{
 
 use anyhow::{Context, bail};
 use backends::{Config, Redis};
-use bench::{Ceiling, Fact, Usage};
-use binkit::{servers, with_id};
+use bench::{Label, Usage};
+use binkit::{Ceiling, Fact, servers};
 use bytes::Bytes;
 use cache::{Ack, Codec, DynStore, MemoryStats, RedisStore, Result, Tiered};
 use launcher::{RedisBuilder, RedisServer, poll};
@@ -248,7 +248,7 @@ impl ServerStore {
                 copies.subscriptions_lost()
             );
 
-            facts.push(Fact::new(with_id("local_copies", "copies in memory"), value));
+            facts.push(Fact::new(Label::new("local_copies", "copies in memory"), value));
         }
 
         facts.extend(servers::memory(&self.config).await);

@@ -5,8 +5,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bench::Invariant;
-use binkit::{count_or_no, with_id};
+use bench::{Check, Label};
+use binkit::count_or_no;
 use cachekit::Bits;
 
 use crate::row::Value;
@@ -80,29 +80,28 @@ impl VersionTracker {
         self.stale_reads.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn no_wrong_values(&self) -> Invariant {
+    pub(crate) fn no_wrong_values(&self) -> Check {
         let wrong_values = self.wrong_values.load(Ordering::Relaxed);
-        Invariant {
-            name: with_id("values_intact", "every value is complete and belongs to its row").to_owned(),
-            held: wrong_values == 0,
-            detail: format!(
+        Check::new(
+            Label::new("values_intact", "every value is complete and belongs to its row"),
+            wrong_values == 0,
+            format!(
                 "{} reads returned a corrupt or wrong row",
                 count_or_no(wrong_values)
             ),
-        }
+        )
     }
 
-    pub(crate) fn no_stale_reads(&self) -> Invariant {
+    pub(crate) fn no_stale_reads(&self) -> Check {
         let stale_reads = self.stale_reads();
-        Invariant {
-            name: with_id(
+        Check::new(
+            Label::new(
                 "no_stale_read",
                 "no read returned a row older than a completed write",
-            )
-            .to_owned(),
-            held: stale_reads == 0,
-            detail: format!("{} reads returned an older row", count_or_no(stale_reads)),
-        }
+            ),
+            stale_reads == 0,
+            format!("{} reads returned an older row", count_or_no(stale_reads)),
+        )
     }
 
     fn counter(&self, key: u64) -> Option<&AtomicU64> {

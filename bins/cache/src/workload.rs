@@ -14,8 +14,8 @@ use std::{
 };
 
 use bench::{
-    BoxError, Class, ClassKind, Completion, Invariant, Keys, Label, Measurement, Outcome, Rng, RunFacts,
-    Unit, Workload,
+    BoxError, Check, Class, ClassKind, Completion, Keys, Label, Measurement, Outcome, Rng, RunFacts, Unit,
+    Workload,
 };
 use binkit::wait_on;
 use cache::{Acks, Cache, DynStore, Reads, Result, Source, Stats, Store, WriteError};
@@ -467,7 +467,7 @@ impl<T: Store<u64, Value>> Workload for CacheWorkload<T> {
         self.state.phase.completion(&self.state.stats())
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         let state = &*self.state;
         let final_check = state.run_final_check();
         let has_guarantees = state.missing_guarantees().is_empty();

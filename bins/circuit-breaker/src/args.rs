@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bench::{
-    Report, Usage,
+    Usage,
     format::{parse_count, parse_duration},
 };
-use binkit::count_in;
+use binkit::{Report, count_in};
 use circuit_breaker::{Builder, CircuitBreaker, Mode};
 use clap::{Args, ValueEnum};
 

@@ -1,7 +1,7 @@
 //! The minimum cost of a call: through a closed circuit, to a function that returns at once.
 
-use bench::{Ceiling, Config, Rng};
-use binkit::{Part, with_id};
+use bench::{Config, Label, Rng};
+use binkit::{Ceiling, Part};
 use circuit_breaker::CircuitBreaker;
 use clock::ManualClock;
 
@@ -25,7 +25,7 @@ impl Part for ClosedCircuit {
 pub(crate) fn measure(config: &Config, rules: &RuleArgs) -> anyhow::Result<Ceiling> {
     binkit::alone(
         config,
-        with_id("closed_circuit", "calls through a closed circuit"),
+        Label::new("closed_circuit", "calls through a closed circuit"),
         ClosedCircuit(rules.build(ManualClock::new())?),
     )
 }

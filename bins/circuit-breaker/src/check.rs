@@ -9,8 +9,8 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Invariant, RunFacts, Stage, format::grouped};
-use binkit::{part_of, with_id};
+use bench::{BoxError, Check, Label, RunFacts, Stage, format::grouped};
+use binkit::part_of;
 use circuit_breaker::{CircuitBreaker, Event, Mode, State};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
@@ -239,7 +239,7 @@ impl CallStats {
     }
 
     /// Checks the guarantees of the circuit against what the callers saw.
-    pub(crate) fn check(&self, breaker: &CircuitBreaker<Timeline>, run: &RunFacts) -> Vec<Invariant> {
+    pub(crate) fn check(&self, breaker: &CircuitBreaker<Timeline>, run: &RunFacts) -> Vec<Check> {
         self.collect_events(breaker);
         let mut invariants = vec![self.check_no_call_while_open(), self.check_probe_limit()];
         // The other checks need the whole script, and the end of every call.
@@ -253,8 +253,8 @@ impl CallStats {
         if self.must_react(&intervals) {
             let state = breaker.state();
             invariants.push(self.check_opened_in_outages());
-            invariants.push(Invariant::new(
-                with_id(
+            invariants.push(Check::new(
+                Label::new(
                     "closed_after_recovery",
                     "the circuit was closed after the last recovery",
                 ),
@@ -274,7 +274,7 @@ impl CallStats {
             .collect()
     }
 
-    fn check_no_call_while_open(&self) -> Invariant {
+    fn check_no_call_while_open(&self) -> Check {
         let openings = self.openings();
         let epochs_with_calls = self.epochs_with_calls.lock();
         let violations = openings
@@ -286,8 +286,8 @@ impl CallStats {
             "{} open periods let a call through",
             part_of(violations as u64, openings.len() as u64)
         );
-        Invariant::new(
-            with_id(
+        Check::new(
+            Label::new(
                 "no_call_while_open",
                 "no call went through while the circuit was open",
             ),
@@ -296,18 +296,18 @@ impl CallStats {
         )
     }
 
-    fn check_probe_limit(&self) -> Invariant {
+    fn check_probe_limit(&self) -> Check {
         let max = self.probes.max_in_flight();
         let allowed = self.rules.probes;
 
-        Invariant::new(
-            with_id("probes_within_limit", "no more probes ran at a time than allowed"),
+        Check::new(
+            Label::new("probes_within_limit", "no more probes ran at a time than allowed"),
             max <= allowed,
             format!("at most {max}, of {allowed} allowed"),
         )
     }
 
-    fn check_counted_once(&self, breaker: &CircuitBreaker<Timeline>, intervals: &[Interval]) -> Invariant {
+    fn check_counted_once(&self, breaker: &CircuitBreaker<Timeline>, intervals: &[Interval]) -> Check {
         let in_warmup: u64 = self
             .shards
             .iter()
@@ -334,8 +334,8 @@ impl CallStats {
             grouped(reported),
             grouped(rejected)
         );
-        Invariant::new(
-            with_id("counted_once", "the circuit counted every call once"),
+        Check::new(
+            Label::new("counted_once", "the circuit counted every call once"),
             stats.rejected == rejected && ended == expected_ended,
             detail,
         )
@@ -355,7 +355,7 @@ impl CallStats {
             .must_react_within(Duration::from_micros(shortest), calls_in_shortest)
     }
 
-    fn check_opened_in_outages(&self) -> Invariant {
+    fn check_opened_in_outages(&self) -> Check {
         let openings = self.openings();
         let outages = PHASES
             .iter()
@@ -368,8 +368,8 @@ impl CallStats {
 
         let total = outages.clone().count();
         let opened = outages.filter(has_opening).count();
-        Invariant::new(
-            with_id("opened_in_outages", "the circuit opened in each outage"),
+        Check::new(
+            Label::new("opened_in_outages", "the circuit opened in each outage"),
             opened == total,
             format!("it opened in {opened} of {total} outages"),
         )

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use bench::{ExitStatus, Report, RunArgs, Usage};
-use binkit::{GivenFlags, TextArgs};
+use bench::{ExitStatus, RunArgs, Usage};
+use binkit::{GivenFlags, Report, TextArgs};
 use clap::Parser;
 
 mod args;

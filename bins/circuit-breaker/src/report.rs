@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use bench::{
-    ExtendedReport, Highlight, Latency, Measurement, Report, Sample, Script, ScriptPhase, StageReport,
+    ExtendedReport, Highlight, Label, Latency, Measurement, Sample, Script, ScriptPhase, StageReport,
     format::{grouped, percent},
 };
-use binkit::{with_id, with_label};
+use binkit::Report;
 use circuit_breaker::{Cause, CircuitBreaker, Event, State};
 use hdrhistogram::Histogram;
 
@@ -103,32 +103,28 @@ pub(crate) fn add_results(call_stats: &CallStats, breaker: &CircuitBreaker<Timel
     add_reaction_times(&call_stats.events(), report);
 
     let stats = breaker.stats();
-    report.add_fact(with_id("opened", "opened"), format!("{} times", stats.opened));
+    report.add_fact(Label::new("opened", "opened"), format!("{} times", stats.opened));
     if stats.would_have_opened > 0 {
         report.add_fact(
-            with_id("would_have_opened", "would have opened"),
+            Label::new("would_have_opened", "would have opened"),
             format!("{} times", stats.would_have_opened),
         );
     }
     report.add_fact(
-        with_label(
-            "late_results",
-            "late results without effect",
-            "results too late to count",
-        ),
+        Label::new("late_results", "late results without effect").shown_as("results too late to count"),
         grouped(stats.late),
     );
 
     report.add_fact(
-        with_id("dependency_by_second", "each second, dependency"),
+        Label::new("dependency_by_second", "each second, dependency"),
         symbol_per_second(|at| health_symbol(phase_at(at).health)),
     );
     report.add_fact(
-        with_id("circuit_by_second", "each second, circuit"),
+        Label::new("circuit_by_second", "each second, circuit"),
         symbol_per_second(|at| rejection_symbol(&intervals, at)),
     );
     report.add_fact(
-        with_label("legend", "signs", "legend"),
+        Label::new("legend", "signs").shown_as("legend"),
         ". well  ~ slow  x failing  / flapping  - recovering;  . closed  o some rejected  O most",
     );
 
@@ -150,11 +146,11 @@ fn add_rejections(calls: &Rejections, report: &mut Report) {
     };
 
     report.add_fact(
-        with_label("bad_calls_prevented", "calls saved", "bad calls prevented"),
+        Label::new("bad_calls_prevented", "calls saved").shown_as("bad calls prevented"),
         describe(calls.bad_rejected, calls.bad, "failed or been late"),
     );
     report.add_fact(
-        with_label("good_calls_rejected", "rejected in vain", "good calls rejected"),
+        Label::new("good_calls_rejected", "rejected in vain").shown_as("good calls rejected"),
         describe(calls.good_rejected, calls.good, "been answered"),
     );
 }
@@ -163,22 +159,20 @@ fn add_reaction_times(events: &[Event], report: &mut Report) {
     // Only these two outages get a time to open. All of them get a time to recover.
     for (outage, _) in outages().filter(|(outage, _)| matches!(outage.health, Health::Slow | Health::Failing))
     {
-        let id = match outage.health {
-            Health::Slow => "time_to_open_slow",
-            _ => "time_to_open_failing",
+        let label = match outage.health {
+            Health::Slow => Label::new("time_to_open_slow", "time to open, slow"),
+            _ => Label::new("time_to_open_failing", "time to open, failing"),
         };
-        let name = with_id(id, format!("time to open, {}", outage.health.name()));
-        report.add_fact(&name, format_time(time_to_open(events, outage)));
+        report.add_fact(label, format_time(time_to_open(events, outage)));
     }
 
     for (outage, next) in outages() {
-        let id = match outage.health {
-            Health::Slow => "time_to_recover_slow",
-            Health::Failing => "time_to_recover_failing",
-            _ => "time_to_recover_recovering",
+        let label = match outage.health {
+            Health::Slow => Label::new("time_to_recover_slow", "time to recover, slow"),
+            Health::Failing => Label::new("time_to_recover_failing", "time to recover, failing"),
+            _ => Label::new("time_to_recover_recovering", "time to recover, recovering"),
         };
-        let name = with_id(id, format!("time to recover, {}", outage.health.name()));
-        report.add_fact(&name, format_time(time_to_recover(events, outage.to, next.to)));
+        report.add_fact(label, format_time(time_to_recover(events, outage.to, next.to)));
     }
 }
 

@@ -9,7 +9,7 @@
 
 use std::{cmp::Ordering, collections::BinaryHeap, mem, sync::Arc};
 
-use bench::{BoxError, Class, ClassKind, Invariant, Label, Measurement, Rng, RunFacts, Unit, Workload};
+use bench::{BoxError, Check, Class, ClassKind, Label, Measurement, Rng, RunFacts, Unit, Workload};
 use circuit_breaker::{CircuitBreaker, Outcome, Permit};
 use clock::Clock;
 
@@ -218,7 +218,7 @@ impl Workload for CallWorkload {
         self.call_stats.begin_measurement();
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         self.call_stats.check(self.breaker, run)
     }
 

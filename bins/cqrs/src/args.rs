@@ -3,10 +3,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use bench::{
-    Durability, KeyDistribution, Report, Survives, Usage,
+    Durability, KeyDistribution, Survives, Usage,
     format::{parse_duration, seconds},
 };
-use binkit::{Backend, count_in, positive, servers};
+use binkit::{Backend, Report, count_in, positive, servers};
 use clap::Args;
 use cqrs::{Checkpoint, Memory};
 

@@ -4,8 +4,8 @@ use std::{fs, path::Path};
 
 use anyhow::Context;
 use backends::{Disk, rusqlite_0_39::rusqlite::Connection};
-use bench::{Ceiling, Config, Rng};
-use binkit::{Part, Runtime, with_label};
+use bench::{Config, Label, Rng};
+use binkit::{Ceiling, Part, Runtime};
 
 /// Rows of the size of an event. Each write is synchronised separately.
 struct Rows(Disk);
@@ -42,11 +42,7 @@ pub(crate) fn ceiling(runtime: &Runtime, directory: &Path, config: &Config) -> a
     // An error of the measurement is returned only after the directory is removed.
     let ceiling = binkit::alone(
         config,
-        with_label(
-            "disk",
-            "bare rows in the same folder",
-            "bare rows in the same directory",
-        ),
+        Label::new("disk", "bare rows in the same folder").shown_as("bare rows in the same directory"),
         Rows(disk.clone()),
     );
     runtime.block_on(disk.close());

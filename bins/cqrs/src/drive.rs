@@ -4,8 +4,8 @@
 //! of `measure` and `measure_stored` reports the memory of a server; `Vec::new` reports none.
 
 use backends::Disk;
-use bench::ExitStatus;
-use binkit::{Backend, Runtime, defaults, with_id};
+use bench::{ExitStatus, Label};
+use binkit::{Backend, Runtime, defaults};
 use cqrs::{DiskStore, Memory};
 
 use crate::{Args, ceilings::BareBalances, disk, run::RunSettings};
@@ -40,7 +40,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let Some(folder) = &args.shop.folder else {
         let ceiling = binkit::alone(
             &settings.config,
-            with_id("bare_table", "balances in a table, without events"),
+            Label::new("bare_table", "balances in a table, without events"),
             BareBalances::new(&settings.keys),
         )?;
         return settings.measure(&Memory::with_shards(args.shop.shards), ceiling, &Vec::new);

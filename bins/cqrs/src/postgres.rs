@@ -7,8 +7,8 @@ use backends::{
     ErrorKind, Postgres,
     tokio_postgres_0_7::{Value, tokio_postgres::types::Type},
 };
-use bench::{Ceiling, ExitStatus, Rng};
-use binkit::{Part, servers, with_id};
+use bench::{ExitStatus, Label, Rng};
+use binkit::{Ceiling, Part, servers};
 use cqrs::PostgresStore;
 
 use crate::run::RunSettings;
@@ -79,7 +79,7 @@ fn ceiling(settings: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyho
 
             return binkit::alone(
                 &settings.config,
-                with_id(
+                Label::new(
                     "server",
                     "bare SELECT on the same server, as the user may not create a table",
                 ),
@@ -95,7 +95,7 @@ fn ceiling(settings: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyho
     };
     let ceiling = binkit::alone(
         &settings.config,
-        with_id("server", "bare INSERT on the same server"),
+        Label::new("server", "bare INSERT on the same server"),
         rows,
     );
 

@@ -7,8 +7,8 @@ use backends::{
     Redis,
     redis_1::{Batch, RedisConnection},
 };
-use bench::{Ceiling, ExitStatus, Rng};
-use binkit::{Part, servers, with_id};
+use bench::{ExitStatus, Label, Rng};
+use binkit::{Ceiling, Part, servers};
 use cqrs::RedisStore;
 
 use crate::run::RunSettings;
@@ -71,7 +71,7 @@ fn ceiling(settings: &RunSettings<'_>, redis: &Redis, name: &str) -> anyhow::Res
     };
     let ceiling = binkit::alone(
         &settings.config,
-        with_id("server", "bare XADD on the same server"),
+        Label::new("server", "bare XADD on the same server"),
         entries,
     );
 

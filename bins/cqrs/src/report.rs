@@ -1,10 +1,10 @@
 //! The facts of the report.
 
 use bench::{
-    ExtendedReport, Highlight, Report,
+    ExtendedReport, Highlight, Label,
     format::{grouped, nanos, percent, quantity},
 };
-use binkit::{with_id, with_label};
+use binkit::Report;
 
 use crate::{
     rebuilds::{Rebuild, Rebuilds},
@@ -19,19 +19,15 @@ pub(crate) fn add<S>(shop: &RunState<S>, rebuilds: &Rebuilds, report: &mut Repor
         grouped(end.streams as u64)
     );
 
-    report.add_fact(with_id("events_stored", "events stored"), stored);
+    report.add_fact(Label::new("events_stored", "events stored"), stored);
     report.add_fact(
-        with_label(
-            "read_model_lag",
-            "read models after the last command",
-            "lag of the read models",
-        ),
+        Label::new("read_model_lag", "read models after the last command").shown_as("lag of the read models"),
         format!("behind for {:.1} ms", 1e3 * end.catch_up_time.as_secs_f64()),
     );
 
     let completed = rebuilds.completed.lock();
     if let Some(last_error) = &*rebuilds.last_error.lock() {
-        report.add_fact(with_id("rebuild_error", "rebuild failed"), last_error);
+        report.add_fact(Label::new("rebuild_error", "rebuild failed"), last_error);
     }
 
     let mut rates: Vec<f64> = completed.iter().map(Rebuild::events_per_second).collect();
@@ -49,11 +45,7 @@ pub(crate) fn add<S>(shop: &RunState<S>, rebuilds: &Rebuilds, report: &mut Repor
         );
 
         report.add_fact(
-            with_label(
-                "rebuilds",
-                "rebuilds while commands went on",
-                "rebuilds under load",
-            ),
+            Label::new("rebuilds", "rebuilds while commands went on").shown_as("rebuilds under load"),
             value,
         );
     }

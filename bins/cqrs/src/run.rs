@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, atomic::AtomicU64};
 
-use bench::{Ceiling, Config, ExitStatus, Fact, Keys, Report, RunArgs, Stage};
-use binkit::Runtime;
+use bench::{Config, ExitStatus, Keys, RunArgs, Stage};
+use binkit::{Ceiling, Fact, Report, Runtime};
 use cqrs::{Aggregates, DynStore, EventStore, Feed, View};
 use parking_lot::Mutex;
 

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use ::scylla::{client::session::Session, statement::prepared::PreparedStatement};
 use backends::Cql;
-use bench::{Ceiling, ExitStatus, Rng};
-use binkit::{Part, keyspace::OwnKeyspace, servers, with_id};
+use bench::{ExitStatus, Label, Rng};
+use binkit::{Ceiling, Part, keyspace::OwnKeyspace, servers};
 use cqrs::CqlStore;
 
 use crate::run::RunSettings;
@@ -72,7 +72,7 @@ fn ceiling(settings: &RunSettings<'_>, cql: &Cql) -> anyhow::Result<Ceiling> {
 
     binkit::alone(
         &settings.config,
-        with_id("server", "bare INSERT on the same server"),
+        Label::new("server", "bare INSERT on the same server"),
         rows,
     )
 }

@@ -10,10 +10,9 @@ use std::{
 };
 
 use bench::{
-    BoxError, Class, ClassKind, Completion, Durability, Invariant, Keys, Measurement, Outcome, Rng, RunFacts,
-    Stage, Unit, Workload, format::grouped,
+    BoxError, Check, Class, ClassKind, Completion, Durability, Keys, Label, Measurement, Outcome, Rng,
+    RunFacts, Stage, Unit, Workload, format::grouped,
 };
-use binkit::{with_id, with_label};
 use clock::{Clock, PreciseClock};
 use cqrs::{Aggregates, CommandError, CommandResult, Error, EventStore, Follower, View};
 use parking_lot::Mutex;
@@ -159,7 +158,7 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
     }
 
     /// Waits until the read models have caught up, and compares the oracle, the stored events and them.
-    async fn check(&self, run: &RunFacts) -> cqrs::Result<Vec<Invariant>> {
+    async fn check(&self, run: &RunFacts) -> cqrs::Result<Vec<Check>> {
         // Reads and sums up all stored events. `logs.fault` says if their order is wrong.
         let logs = Logs::read(&self.store).await?;
         self.balances.wait(logs.end.clone(), CATCH_UP_TIMEOUT).await?;
@@ -189,8 +188,8 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
             .fault
             .as_deref()
             .unwrap_or("each stream in order, each log without a gap");
-        let storage = Invariant::new(
-            with_id(
+        let storage = Check::new(
+            Label::new(
                 "acknowledged_is_stored",
                 "what was acknowledged is stored, and nothing else",
             ),
@@ -199,8 +198,8 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
         );
 
         let stale = self.stale.load(Ordering::Relaxed);
-        let freshness = Invariant::new(
-            with_id("no_stale_read", "no read missed the write that it waited for"),
+        let freshness = Check::new(
+            Label::new("no_stale_read", "no read missed the write that it waited for"),
             stale == 0,
             format!("{} stale reads", grouped(stale)),
         );
@@ -210,7 +209,7 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
     }
 
     /// Compares the read models of accounts and of orders with `expected`.
-    fn check_read_models(&self, expected: &Tally) -> [Invariant; 2] {
+    fn check_read_models(&self, expected: &Tally) -> [Check; 2] {
         let balances = self
             .balances
             .read(|balances| balances.accounts.iter().map(|balance| balance.cents).collect());
@@ -224,12 +223,9 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
         // A read model parks a stream whose event it cannot apply.
         let parked = self.balances.parked().len() + self.sales.parked().len();
         let wrong_accounts = count_differences(&expected.accounts, &found.accounts);
-        let accounts = Invariant::new(
-            with_label(
-                "accounts_match",
-                "the read model of accounts equals the oracle",
-                "the read model of accounts matches the commands",
-            ),
+        let accounts = Check::new(
+            Label::new("accounts_match", "the read model of accounts equals the oracle")
+                .shown_as("the read model of accounts matches the commands"),
             found.accounts == expected.accounts && parked == 0,
             format!(
                 "{} accounts, {wrong_accounts} differ, {parked} streams parked",
@@ -238,12 +234,9 @@ impl<S: EventStore + Clone + 'static> RunState<S> {
         );
 
         let wrong_products = count_differences(&expected.products, &found.products);
-        let orders = Invariant::new(
-            with_label(
-                "orders_match",
-                "the read model of orders equals the oracle",
-                "the read model of orders matches the commands",
-            ),
+        let orders = Check::new(
+            Label::new("orders_match", "the read model of orders equals the oracle")
+                .shown_as("the read model of orders matches the commands"),
             found.products == expected.products && open_orders == expected.open_orders(),
             format!(
                 "{} products, {wrong_products} differ; {} orders in progress",
@@ -405,7 +398,7 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
     }
 
     async fn drain(&self) {
-        // `verify` waits again, and reports a read model that does not catch up.
+        // `checks` waits again, and reports a read model that does not catch up.
         let _ = self.0.catch_up().await;
     }
 
@@ -427,15 +420,15 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
         Some(self.0.durability.clone())
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         let checked = binkit::wait(self.0.check(run));
         checked.unwrap_or_else(|error| {
-            let name = with_label(
+            let name = Label::new(
                 "read_models_catch_up",
                 "the read models come to the end of the log",
-                "the read models catch up with the log",
-            );
-            vec![Invariant::new(name, false, error.to_string())]
+            )
+            .shown_as("the read models catch up with the log");
+            vec![Check::new(name, false, error.to_string())]
         })
     }
 

@@ -9,10 +9,10 @@ use std::{
 };
 
 use bench::{
-    Durability, ExitStatus, Report, RunArgs, Usage,
+    Durability, ExitStatus, RunArgs, Usage,
     format::{parse_count, parse_duration, seconds},
 };
-use binkit::{Backend, TextArgs, count_in, servers};
+use binkit::{Backend, Report, TextArgs, count_in, servers};
 use clap::Parser;
 use filters::{MAX_BITS, Plan};
 

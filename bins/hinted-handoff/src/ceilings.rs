@@ -14,8 +14,8 @@ use std::{
 
 use anyhow::Context;
 use backends::Disk;
-use bench::{Ceiling, Config, Rng};
-use binkit::{Backend, Part, Runtime, servers, with_id};
+use bench::{Config, Label, Rng};
+use binkit::{Backend, Ceiling, Part, Runtime, servers};
 use filters::Plan;
 use streams::{Stream, handoff::Target as _, inbox::Sequences};
 
@@ -42,7 +42,7 @@ pub(crate) fn target(args: &Args, runtime: &Runtime, config: &Config, plan: Plan
     };
     binkit::alone(
         config,
-        with_id("target", "the target alone, in memory"),
+        Label::new("target", "the target alone, in memory"),
         deliveries,
     )
 }
@@ -92,7 +92,7 @@ fn measure_appends(args: &Args, config: &Config, hints: &HintStreams) -> anyhow:
         messages: Messages::new(args.keys, args.payload as usize),
         keys: args.keys as u64,
     };
-    binkit::alone(config, with_id("server", "storing hints alone"), appends)
+    binkit::alone(config, Label::new("server", "storing hints alone"), appends)
 }
 
 /// One operation delivers the next request of a random key.

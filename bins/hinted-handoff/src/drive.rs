@@ -9,8 +9,8 @@
 use std::sync::{Arc, atomic::AtomicBool};
 
 use backends::Disk;
-use bench::{ExitStatus, RunArgs, Stage, Usage};
-use binkit::{Backend, Runtime, servers, with_id};
+use bench::{ExitStatus, Label, RunArgs, Stage, Usage};
+use binkit::{Backend, Runtime, servers};
 use filters::Plan;
 use streams::{DiskLedger, Handoff, inbox::Sequences};
 
@@ -82,7 +82,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         if args.resume.is_some() {
             let text =
                 format!("{handled_at_start} requests were handled, and {hints_at_start} hints were left");
-            report.add_fact(with_id("state_at_kill", "when the process was killed"), text);
+            report.add_fact(Label::new("state_at_kill", "when the process was killed"), text);
         }
 
         report::add(args, &plan, &state, report);

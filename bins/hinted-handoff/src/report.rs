@@ -2,10 +2,10 @@
 //! finds duplicates, and the latency of *live* requests, which are delivered at once.
 
 use bench::{
-    ExtendedReport, Highlight, Report, StageReport,
+    ExtendedReport, Highlight, Label, StageReport,
     format::{bytes, grouped},
 };
-use binkit::{with_id, with_label};
+use binkit::Report;
 use filters::{Plan, rate};
 use streams::Handoff;
 
@@ -18,7 +18,7 @@ pub(crate) fn add(args: &Args, plan: &Plan, state: &RunState, report: &mut Repor
     } else {
         format!("{} of {} s", state.outages.begun(), args.outage.as_secs_f64())
     };
-    report.add_fact(with_id("outages", "outages"), outages);
+    report.add_fact(Label::new("outages", "outages"), outages);
 
     add_hints(state, report);
     add_filter(plan, state, report);
@@ -62,7 +62,7 @@ fn add_hints(state: &RunState, report: &mut Report) {
 
     let [written, replayed, expired] = [written, replayed, expired].map(grouped);
     report.add_fact(
-        with_id("hints", "hints"),
+        Label::new("hints", "hints"),
         format!("{written} written, {replayed} replayed, {expired} expired"),
     );
 }
@@ -85,18 +85,14 @@ fn add_filter(plan: &Plan, state: &RunState, report: &mut Report) {
         percent(expected_mean_rate(plan, log.handled_before(), new_requests)),
     );
     report.add_fact(
-        with_label(
-            "false_positive_rate",
-            "mistakes of the filter",
-            "false positives of the filter",
-        ),
+        Label::new("false_positive_rate", "mistakes of the filter").shown_as("false positives of the filter"),
         false_positives,
     );
 
     let size = bytes(plan.total_bits().div_ceil(8));
     let final_rate = percent(log.inbox.expected_rate());
     report.add_fact(
-        with_id("filter", "filter"),
+        Label::new("filter", "filter"),
         format!("{size}, now at {final_rate} by theory"),
     );
 }
@@ -111,11 +107,8 @@ fn add_live_latency(state: &RunState, report: &mut Report) {
     {
         let ratio = replay_p99 as f64 / normal_p99.max(1) as f64;
         report.add_fact(
-            with_label(
-                "replay_slowdown",
-                "live p99 during a replay, to that without",
-                "p99 with a replay / without",
-            ),
+            Label::new("replay_slowdown", "live p99 during a replay, to that without")
+                .shown_as("p99 with a replay / without"),
             format!("{ratio:.2}"),
         );
     }

@@ -7,10 +7,10 @@
 use std::{sync::Arc, time::Duration};
 
 use bench::{
-    BoxError, Class, ClassKind, Completion, Durability, Invariant, Measurement, MeasurementUnit, Outcome,
+    BoxError, Check, Class, ClassKind, Completion, Durability, Label, Measurement, MeasurementUnit, Outcome,
     Rng, RunFacts, Stage, Unit, Workload,
 };
-use binkit::{count_or_no, part_of, with_id, with_label};
+use binkit::{count_or_no, part_of};
 use clock::{Clock, PreciseClock, Time};
 use parking_lot::Mutex;
 use streams::{Error, Handoff, handoff::Sent, inbox::Id};
@@ -182,15 +182,15 @@ impl RunState {
         lost
     }
 
-    fn check_all_handled(&self, was_interrupted: bool) -> Invariant {
+    fn check_all_handled(&self, was_interrupted: bool) -> Check {
         let accepted = self.schedule.total_accepted();
         let handled = self.handled_log.total_handled();
         let lost = self.lost();
 
         // After an interruption, a request may have been handled although its sender no longer waited for it.
         let is_exact = lost == 0 && (handled == accepted || was_interrupted);
-        Invariant::new(
-            with_id(
+        Check::new(
+            Label::new(
                 "all_handled",
                 "each accepted request is handled, and none that was not accepted",
             ),
@@ -203,17 +203,17 @@ impl RunState {
         )
     }
 
-    fn check_order(&self) -> Invariant {
+    fn check_order(&self) -> Check {
         let out_of_order = self.handled_log.out_of_order();
         // The receiver's inbox recognizes a request that arrives again, and does not handle it.
         let duplicates = self.handled_log.inbox.stats().repeated;
 
-        Invariant::new(
-            with_label(
+        Check::new(
+            Label::new(
                 "once_in_order",
                 "each is handled once, and those of a key in their order",
-                "each request is handled once, in order per key",
-            ),
+            )
+            .shown_as("each request is handled once, in order per key"),
             out_of_order == 0,
             format!(
                 "{} requests were out of order; {} duplicates had to be suppressed",
@@ -377,7 +377,7 @@ impl Workload for RequestWorkload {
         Some(self.durability.clone())
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         // The runner cuts the drain short after Ctrl-C, and waiting hints are not lost.
         if run.interrupted {
             binkit::wait(self.state.drain());

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use bench::{Arrivals, ExitStatus, Output, Report, RunArgs, Shape, format::parse_count};
-use binkit::{Backend, GivenFlags, TextArgs, positive};
+use bench::{Arrivals, ExitStatus, Output, RunArgs, Shape, format::parse_count};
+use binkit::{Backend, GivenFlags, Report, TextArgs, positive};
 use clap::{CommandFactory, Parser};
 
 use crate::payload;

@@ -1,8 +1,8 @@
 //! Measures the *ceiling* of a server, a throughput to compare the publishers with: that of the same bursts,
 //! appended to a stream that nobody consumes.
 
-use bench::{Ceiling, Rng};
-use binkit::{Part, with_id};
+use bench::{Label, Rng};
+use binkit::{Ceiling, Part};
 use streams::Stream;
 
 use crate::{Args, payload, workload::APPEND_BATCH};
@@ -21,7 +21,7 @@ pub(crate) fn measure(args: &Args, stream: impl Stream + 'static) -> anyhow::Res
     let config = args.run_args().config(None);
     let mut ceiling = binkit::alone(
         &config,
-        with_id("server", "appends alone, on the same server"),
+        Label::new("server", "appends alone, on the same server"),
         appends,
     )?;
 

@@ -11,8 +11,8 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Completion, Invariant, Stage};
-use binkit::{count_or_no, part_of, with_id, with_label};
+use bench::{BoxError, Check, Completion, Label, Stage};
+use binkit::{count_or_no, part_of};
 use clock::{Clock, PreciseClock, Time};
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
@@ -306,12 +306,12 @@ impl DepartureStats {
     }
 
     /// Checks the conditions that a correct run meets.
-    pub(crate) fn invariants(&self, args: &Args, was_cut_short: bool) -> Vec<Invariant> {
+    pub(crate) fn invariants(&self, args: &Args, was_cut_short: bool) -> Vec<Check> {
         let mut invariants = vec![
             self.check_rate(),
             self.check_all_departed(was_cut_short),
             expect_none(
-                with_id("in_order", "entries of a publisher departed in their order"),
+                Label::new("in_order", "entries of a publisher departed in their order"),
                 &self.out_of_order,
             ),
         ];
@@ -319,7 +319,7 @@ impl DepartureStats {
         // The entries of a killed consumer depart again.
         if !args.kill_consumer {
             invariants.push(expect_none(
-                with_id("departed_once", "each entry departed once"),
+                Label::new("departed_once", "each entry departed once"),
                 &self.duplicates,
             ));
         }
@@ -335,17 +335,17 @@ impl DepartureStats {
         invariants
     }
 
-    fn check_rate(&self) -> Invariant {
+    fn check_rate(&self) -> Check {
         let Spacing {
             too_close, min_gap, ..
         } = *self.spacing.lock();
 
-        Invariant::new(
-            with_label(
+        Check::new(
+            Label::new(
                 "within_rate",
                 "no window of length T has more than rate x T + 1 departures",
-                "departures never exceeded the rate",
-            ),
+            )
+            .shown_as("departures never exceeded the rate"),
             too_close == 0,
             format!(
                 "{} departures came faster than the limit; the smallest gap was {min_gap} ns, and the limit is {} ns",
@@ -355,12 +355,12 @@ impl DepartureStats {
         )
     }
 
-    fn check_all_departed(&self, was_cut_short: bool) -> Invariant {
+    fn check_all_departed(&self, was_cut_short: bool) -> Check {
         let arrived = load(&self.arrived);
         let departed = load(&self.departed);
 
-        Invariant::new(
-            with_id("all_departed", "each entry departed"),
+        Check::new(
+            Label::new("all_departed", "each entry departed"),
             departed == arrived || was_cut_short,
             format!(
                 "{} entries departed, with {} duplicates",
@@ -370,15 +370,12 @@ impl DepartureStats {
         )
     }
 
-    fn check_fairness(&self, burst: u64) -> Invariant {
+    fn check_fairness(&self, burst: u64) -> Check {
         let fairness = self.fairness(burst);
 
-        Invariant::new(
-            with_label(
-                "fair",
-                "a flood starves no publisher: fairness of 0.95 at least",
-                "a flood starved no other publisher",
-            ),
+        Check::new(
+            Label::new("fair", "a flood starves no publisher: fairness of 0.95 at least")
+                .shown_as("a flood starved no other publisher"),
             fairness >= 0.95,
             format!("Jain's index is {fairness:.4}"),
         )
@@ -430,9 +427,9 @@ impl CountingMeter {
 }
 
 /// An invariant that holds if no violation was counted.
-fn expect_none(name: &str, violations: &AtomicU64) -> Invariant {
+fn expect_none(name: Label, violations: &AtomicU64) -> Check {
     let violations = load(violations);
-    Invariant::new(
+    Check::new(
         name,
         violations == 0,
         format!("{} violations", count_or_no(violations)),

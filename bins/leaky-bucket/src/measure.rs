@@ -13,8 +13,8 @@ use std::{
     time::Duration,
 };
 
-use bench::{Ceiling, Durability, ExitStatus, Survives};
-use binkit::{Backend, Runtime, servers};
+use bench::{Durability, ExitStatus, Survives};
+use binkit::{Backend, Ceiling, Runtime, servers};
 use streams::{Consumer, Delivery, Options, Shaper, Stream, shaper::Permits};
 use tokio::{
     task::JoinHandle,

@@ -4,10 +4,10 @@
 use std::sync::atomic::Ordering;
 
 use bench::{
-    Highlight, Latency, Report, StageReport,
+    Highlight, Label, Latency, StageReport,
     format::{grouped, nanos, quantity},
 };
-use binkit::{with_id, with_label};
+use binkit::Report;
 
 use crate::{Args, check::DepartureStats};
 
@@ -23,7 +23,7 @@ pub(crate) fn add(args: &Args, stats: &DepartureStats, report: &mut Report) {
         // Jain's index is 1 if all publishers get equal shares.
         let fairness = stats.fairness(args.burst);
         report.add_fact(
-            with_id("fairness", "fairness to publishers (Jain)"),
+            Label::new("fairness", "fairness to publishers (Jain)"),
             format!("{fairness:.4}"),
         );
     }
@@ -51,24 +51,24 @@ fn add_traffic(args: &Args, stats: &DepartureStats, report: &mut Report) {
     let arrived = grouped(stats.arrived.load(Ordering::Acquire));
     let arrival_peak = per_second(stats.arrivals.peak());
     report.add_fact(
-        with_id("arrivals", "in: entries"),
+        Label::new("arrivals", "in: entries"),
         format!("{arrived}, at most {arrival_peak} in 10 ms"),
     );
 
     let end = stats.last_departure_time();
     report.add_fact(
-        with_id("arrivals_over_time", "in: over time"),
+        Label::new("arrivals_over_time", "in: over time"),
         stats.arrivals.plot(end, COLUMNS),
     );
     report.add_fact(
-        with_id("departures_over_time", "out: over time"),
+        Label::new("departures_over_time", "out: over time"),
         stats.departures.plot(end, COLUMNS),
     );
 
     let departure_peak = per_second(stats.departures.peak());
     let rate = quantity(args.rate() as f64);
     report.add_fact(
-        with_label("peak_departure_rate", "out: at the most", "out: peak rate"),
+        Label::new("peak_departure_rate", "out: at the most").shown_as("out: peak rate"),
         format!("{departure_peak} in 10 ms, of {rate}/s"),
     );
 }
@@ -76,15 +76,15 @@ fn add_traffic(args: &Args, stats: &DepartureStats, report: &mut Report) {
 /// Adds how much of the rate was used, and how many events kept to it.
 fn add_use_of_rate(stats: &DepartureStats, report: &mut Report) {
     report.add_fact(
-        with_id("rate_used", "rate used while several publishers waited"),
+        Label::new("rate_used", "rate used while several publishers waited"),
         percent(stats.rate_used()),
     );
     report.add_fact(
-        with_label(
+        Label::new(
             "rate_used_with_cpu",
             "... without the time that its threads waited for a processor",
-            "... without waits for a CPU",
-        ),
+        )
+        .shown_as("... without waits for a CPU"),
         percent(stats.rate_used_without_cpu_waits()),
     );
 
@@ -98,11 +98,7 @@ fn add_use_of_rate(stats: &DepartureStats, report: &mut Report) {
         percent_of(stats.conforming_departures(), departed)
     );
     report.add_fact(
-        with_label(
-            "conforming",
-            "a meter of the same rate finds conforming",
-            "within the rate",
-        ),
+        Label::new("conforming", "a meter of the same rate finds conforming").shown_as("within the rate"),
         conforming,
     );
 }
@@ -124,15 +120,12 @@ fn add_recovery(stats: &DepartureStats, report: &mut Report) {
     };
 
     report.add_fact(
-        with_label(
-            "time_to_recover",
-            "rate back when a consumer was killed",
-            "rate restored after a consumer was killed",
-        ),
+        Label::new("time_to_recover", "rate back when a consumer was killed")
+            .shown_as("rate restored after a consumer was killed"),
         recovery,
     );
     report.add_fact(
-        with_label("duplicates", "departed again", "departed twice"),
+        Label::new("duplicates", "departed again").shown_as("departed twice"),
         grouped(stats.duplicates.load(Ordering::Acquire)),
     );
 }
@@ -150,7 +143,7 @@ fn add_spacing(stats: &DepartureStats, report: &mut Report) {
         quantile_text(&gaps, 0.99)
     );
 
-    report.add_fact(with_id("spacing", "spacing of departures"), spacing);
+    report.add_fact(Label::new("spacing", "spacing of departures"), spacing);
     report.stages.push(StageReport {
         name: "spacing of departures".to_owned(),
         latency: gaps,

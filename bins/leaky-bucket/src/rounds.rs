@@ -7,10 +7,10 @@ use std::{sync::Arc, time::Duration};
 
 use backends::BoxFuture;
 use bench::{
-    BoxError, Ceiling, Class, ClassKind, Completion, ExitStatus, Invariant, Measurement, MeasurementUnit,
-    Outcome, Rng, RunArgs, RunFacts, Stage, Unit, Workload, format::quantity,
+    BoxError, Class, ClassKind, Completion, ExitStatus, Label, Measurement, MeasurementUnit, Outcome, Rng,
+    RunArgs, Stage, Unit, Workload, format::quantity,
 };
-use binkit::{Runtime, with_id};
+use binkit::{Ceiling, Runtime};
 use tokio::{runtime::Handle, sync::Mutex};
 
 use crate::Args;
@@ -87,10 +87,11 @@ pub(crate) fn compare(
 
         let rounds = &results.blocking_lock().rounds;
         let seconds: f64 = rounds.iter().map(|round| round.bare_loop).sum();
-        report.ceilings.extend((seconds > 0.0).then(|| Ceiling {
-            name: with_id("bare_loop", format!("bare loop: {bare_loop_name}")),
-            ops_per_s: rounds.len() as f64 / seconds,
-        }));
+        if seconds > 0.0 {
+            let label = Label::new("bare_loop", "bare loop: *");
+            let ceiling = Ceiling::new(label, rounds.len() as f64 / seconds);
+            report.ceilings.push(ceiling.filled_with(bare_loop_name));
+        }
     })?;
 
     let mut results = results.blocking_lock();
@@ -204,10 +205,6 @@ impl Workload for Comparison {
 
         let completion = Completion::new("entries", rounds.len() as u64 * self.args.publishers);
         Some(completion.with_elapsed(elapsed).with_latency_of(&times))
-    }
-
-    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
-        Vec::new()
     }
 
     fn measures(&self) -> Vec<Measurement> {

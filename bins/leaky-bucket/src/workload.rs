@@ -9,7 +9,7 @@ use std::{
 };
 
 use bench::{
-    BoxError, Class, ClassKind, Completion, Durability, Invariant, Measurement, Outcome, Rng, RunFacts, Unit,
+    BoxError, Check, Class, ClassKind, Completion, Durability, Measurement, Outcome, Rng, RunFacts, Unit,
     Workload,
 };
 use streams::{ErrorKind, Result, Stream};
@@ -164,7 +164,7 @@ impl<S: Stream + 'static> Workload for Publishers<S> {
         )
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         // A server that has failed may still hold the remaining entries.
         let was_cut_short = run.interrupted || self.server_error.get().is_some();
         self.stats.invariants(&self.args, was_cut_short)

@@ -8,10 +8,10 @@ use std::{
 };
 
 use bench::{
-    Durability, ExitStatus, Highlight, Report, RunArgs, Survives, Usage,
+    Durability, ExitStatus, Highlight, Label, RunArgs, Survives, Usage,
     format::{grouped, quantity},
 };
-use binkit::{Runtime, TextArgs, count_in, count_or_no, servers, with_id, with_label};
+use binkit::{Fact, Report, Runtime, TextArgs, count_in, count_or_no, servers};
 use clap::Args;
 use clock::{Clock, PreciseClock};
 use notification::{Disk, Faults, Memory, Queue, Settings};
@@ -294,45 +294,41 @@ fn add_facts(state: &RunState, end: &FinalState, report: &mut Report) {
     let marked_repeats = ledger.marked_repeats.load(Ordering::Relaxed);
 
     report.add_fact(
-        with_id("sent", "sent"),
+        Label::new("sent", "sent"),
         format!("{}, {}/s", grouped(end.sent()), quantity(sent_per_s)),
     );
     report.add_fact(
-        with_label("opted_out", "not wanted", "dropped by preferences"),
+        Label::new("opted_out", "not wanted").shown_as("dropped by preferences"),
         grouped(end.dropped()),
     );
     report.add_fact(
-        with_id("failed_attempts", "failed attempts"),
+        Label::new("failed_attempts", "failed attempts"),
         grouped(end.counts.failed.iter().sum()),
     );
     report.add_fact(
-        with_label("duplicates", "repeated, and marked", "marked duplicates"),
+        Label::new("duplicates", "repeated, and marked").shown_as("marked duplicates"),
         grouped(marked_repeats),
     );
     report.add_fact(
-        with_id("dead_letters", "dead letters"),
+        Label::new("dead_letters", "dead letters"),
         grouped(end.dead_letters()),
     );
 
     // The wait of a reminder is the time by which it is late.
     let wait_name = if state.load.reminders {
-        with_label("reminder_delay", "late", "delay of reminders")
+        Label::new("reminder_delay", "late").shown_as("delay of reminders")
     } else {
-        with_label("wait", "wait of all", "wait until sent, all priorities")
+        Label::new("wait", "wait of all").shown_as("wait until sent, all priorities")
     };
-    for (name, wait) in [
+    for (label, wait) in [
         (
-            with_label(
-                "critical_wait",
-                "wait of CRITICAL",
-                "wait until sent, critical only",
-            ),
+            Label::new("critical_wait", "wait of CRITICAL").shown_as("wait until sent, critical only"),
             &ledger.critical_wait,
         ),
         (wait_name, &ledger.sampled_wait),
     ] {
-        report.facts.extend(wait.fact(name));
-        report.stages.extend(wait.report(name));
+        report.facts.extend(Fact::of_stages([(label, wait)]));
+        report.stages.extend(wait.report(label.name()));
     }
 }
 

@@ -6,8 +6,7 @@
 
 use std::time::Duration;
 
-use bench::{Invariant, format::grouped};
-use binkit::with_id;
+use bench::{Check, Label, format::grouped};
 use clock::{Clock, PreciseClock};
 use notification::{Notification, Queue, RecipientId, Schedule, ServerQueue};
 
@@ -28,20 +27,20 @@ pub(crate) async fn add(queue: &ServerQueue) -> backends::Result<()> {
 
 /// Hands `queue` over to a second owner. `waiting` is the number of other notifications that the first owner
 /// has, or `None` if that is still changing.
-pub(crate) async fn check(server: &RemoteQueue, queue: &ServerQueue, waiting: Option<u64>) -> Invariant {
-    let name = with_id(
+pub(crate) async fn check(server: &RemoteQueue, queue: &ServerQueue, waiting: Option<u64>) -> Check {
+    let name = Label::new(
         "waiting_stored",
         "the next owner of the queue finds the waiting notifications on the server",
     );
 
     let expected = COUNT + waiting.unwrap_or(0);
     match take_over(server, queue).await {
-        Ok(found) => Invariant::new(
+        Ok(found) => Check::new(
             name,
             found == expected || (waiting.is_none() && found > expected),
             format!("{} found, {} expected", grouped(found), grouped(expected)),
         ),
-        Err(error) => Invariant::new(name, false, format!("{error:#}")),
+        Err(error) => Check::new(name, false, format!("{error:#}")),
     }
 }
 

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::{Config, Redis, Scheme, Storage};
-use bench::{Ceiling, Durability, Fact, Usage};
-use binkit::{Runtime, servers, with_label};
+use bench::{Durability, Usage};
+use binkit::{Ceiling, Fact, Runtime, servers};
 use notification::{ServerQueue, ServerQueueOptions, backend::RecipientStore};
 
 /// The server on which a load test has its queue, and the name of that queue.
@@ -69,7 +69,7 @@ impl RemoteQueue {
 
         let mut ceiling = binkit::bare_requests(&self.config, run, batch, runtime).ok()??;
         if self.config.scheme() == Scheme::Postgres {
-            ceiling.name = with_label("server", ceiling.name, "bare SELECT, one for each batch");
+            ceiling.label = ceiling.label.shown_as("bare SELECT, one for each batch");
         }
         Some(ceiling)
     }

@@ -16,10 +16,10 @@ use std::{
 
 use backends::ErrorKind;
 use bench::{
-    BoxError, Class, ClassKind, Completion, Durability, Invariant, Outcome, Rng, RunFacts, Workload,
+    BoxError, Check, Class, ClassKind, Completion, Durability, Label, Outcome, Rng, RunFacts, Workload,
     format::grouped,
 };
-use binkit::{count_or_no, with_id};
+use binkit::count_or_no;
 use clock::{Clock, PreciseClock, Time};
 use notification::{
     Backoff, Category, Center, Channel, Channels, Counts, Notification, Priority, Provider, Queue,
@@ -83,7 +83,7 @@ pub(crate) struct RunState {
     /// The counts of the queue after the last drain, and before the measured phase.
     drained: Mutex<Counts>,
     before: Mutex<Counts>,
-    /// Set by `verify`, for the report.
+    /// Set by `checks`, for the report.
     pub(crate) end: OnceLock<FinalState>,
 }
 
@@ -477,7 +477,7 @@ impl Workload for NotifyWorkload {
         Some(self.durability.clone())
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         let state = &*self.state;
         let end = binkit::wait(state.finish(run.interrupted));
         let end = state.end.get_or_init(|| end);
@@ -486,20 +486,20 @@ impl Workload for NotifyWorkload {
         let unmarked_repeats = state.ledger.unmarked_repeats.load(Ordering::Relaxed);
 
         let mut invariants = vec![
-            Invariant {
-                name: with_id("opt_outs_respected", "no message was sent after an opt-out").to_owned(),
-                held: after_opt_out == 0,
-                detail: format!(
+            Check::new(
+                Label::new("opt_outs_respected", "no message was sent after an opt-out"),
+                after_opt_out == 0,
+                format!(
                     "{} messages were sent despite an opt-out ({} opt-outs during the run)",
                     count_or_no(after_opt_out),
                     grouped(state.opt_outs.load(Ordering::Relaxed))
                 ),
-            },
-            Invariant {
-                name: with_id("duplicates_marked", "each repeated message was marked as such").to_owned(),
-                held: unmarked_repeats == 0,
-                detail: format!("{} duplicates were unmarked", count_or_no(unmarked_repeats)),
-            },
+            ),
+            Check::new(
+                Label::new("duplicates_marked", "each repeated message was marked as such"),
+                unmarked_repeats == 0,
+                format!("{} duplicates were unmarked", count_or_no(unmarked_repeats)),
+            ),
         ];
 
         if !run.interrupted {
@@ -521,22 +521,21 @@ const fn dead_letters(counts: &Counts) -> u64 {
 }
 
 /// Checks that each message has ended in one way, and that the ledger agrees with the queue.
-fn counts_add_up(end: &FinalState, arrived: u64) -> Invariant {
+fn counts_add_up(end: &FinalState, arrived: u64) -> Check {
     let expected = end.counts.accepted * CHANNELS;
     let sent = end.sent();
     let dropped = end.dropped();
     let dead = end.dead_letters();
     let ended = sent + dropped + dead;
 
-    Invariant {
-        name: with_id(
+    Check::new(
+        Label::new(
             "counts_add_up",
             "accepted x channels = sent + not wanted + dead letters",
-        )
-        .to_owned(),
+        ),
         // A message may have arrived with an unknown outcome, and have been dropped or given up later.
-        held: expected == ended && (sent..=ended).contains(&arrived),
-        detail: format!(
+        expected == ended && (sent..=ended).contains(&arrived),
+        format!(
             "{} = {} + {} + {}, and {} arrived",
             grouped(expected),
             grouped(sent),
@@ -544,5 +543,5 @@ fn counts_add_up(end: &FinalState, arrived: u64) -> Invariant {
             grouped(dead),
             grouped(arrived)
         ),
-    }
+    )
 }

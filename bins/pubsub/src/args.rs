@@ -2,11 +2,8 @@
 
 use std::time::Duration;
 
-use bench::{
-    Report,
-    format::{parse_count, parse_duration, seconds},
-};
-use binkit::{Backend, count_in, defaults};
+use bench::format::{parse_count, parse_duration, seconds};
+use binkit::{Backend, Report, count_in, defaults};
 use clap::Args;
 use pubsub::{Options, Overflow};
 

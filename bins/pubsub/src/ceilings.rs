@@ -1,10 +1,8 @@
 //! The *ceiling* for the bus in memory, a throughput to compare it with: that of a broadcast channel of
 //! tokio, which sends everything to all receivers, without topics.
 
-use bench::{
-    Amount, BoxError, Ceiling, Class, ClassKind, Config, Invariant, Outcome, Rng, RunFacts, Workload,
-};
-use binkit::{CEILING_TIME, with_id};
+use bench::{Amount, BoxError, Class, ClassKind, Config, Label, Outcome, Rng, Workload};
+use binkit::{CEILING_TIME, Ceiling};
 use bytes::Bytes;
 use tokio::sync::broadcast::{self, error::RecvError};
 
@@ -30,11 +28,8 @@ pub(crate) fn measure(
     };
 
     let run = bench::run(broadcast, &config)?;
-    let name = format!("tokio::sync::broadcast to {receivers}, which may lose any");
-    Ok(Ceiling {
-        name: with_id("broadcast", name),
-        ops_per_s: run.ops_per_s() / batch as f64,
-    })
+    let label = Label::new("broadcast", "tokio::sync::broadcast to *, which may lose any");
+    Ok(Ceiling::new(label, run.ops_per_s() / batch as f64).filled_with(receivers))
 }
 
 /// Receives and discards messages until the channel closes. Messages that are lost by lagging are ignored.
@@ -73,9 +68,5 @@ impl Workload for Broadcast {
 
     fn settle(&self, (): &mut (), (): (), (): ()) -> Outcome {
         Outcome::Class(0)
-    }
-
-    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
-        Vec::new()
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use bench::{Invariant, format::grouped};
-use binkit::{count_or_no, part_of, with_id, with_label};
+use bench::{Check, Label, format::grouped};
+use binkit::{count_or_no, part_of};
 
 use crate::{delivery_check::Tally, ledger::Bounds};
 
@@ -54,7 +54,7 @@ impl FinalState {
         self.tallies.iter().map(|(_, tally)| count(tally)).sum()
     }
 
-    pub(crate) fn invariants(&self) -> Vec<Invariant> {
+    pub(crate) fn invariants(&self) -> Vec<Check> {
         let total = |count: fn(&Tally) -> u64| count_or_no(self.sum(count));
 
         let mut balance = format!(
@@ -72,7 +72,7 @@ impl FinalState {
 
         let of_missing = [
             self.invariant(
-                with_id(
+                Label::new(
                     "delivered_or_reported",
                     "every matching message was delivered or reported as lost",
                 ),
@@ -80,18 +80,18 @@ impl FinalState {
                 balance,
             ),
             self.invariant(
-                with_label(
+                Label::new(
                     "losses_in_position",
                     "each loss was reported at its place among the messages",
-                    "each loss was reported where it happened",
-                ),
+                )
+                .shown_as("each loss was reported where it happened"),
                 Tally::are_losses_reported,
                 format!("{} losses went unreported", total(Tally::unreported)),
             ),
         ];
         let of_received = [
             self.invariant(
-                with_id(
+                Label::new(
                     "once_in_order",
                     "each message arrived once, in the order of its publisher and topic",
                 ),
@@ -102,7 +102,7 @@ impl FinalState {
                 ),
             ),
             self.invariant(
-                with_id(
+                Label::new(
                     "messages_intact",
                     "each message was whole, and the pattern matched",
                 ),
@@ -121,9 +121,9 @@ impl FinalState {
 
     /// Checks that `holds` is true of every subscription. Otherwise, the detail names the first one that
     /// fails.
-    fn invariant(&self, name: &str, holds: fn(&Tally) -> bool, detail: String) -> Invariant {
+    fn invariant(&self, name: Label, holds: fn(&Tally) -> bool, detail: String) -> Check {
         let Some(index) = self.tallies.iter().position(|(_, tally)| !holds(tally)) else {
-            return Invariant::new(name, true, detail);
+            return Check::new(name, true, detail);
         };
 
         let (pattern, tally) = &self.tallies[index];
@@ -142,6 +142,6 @@ impl FinalState {
 
         let detail =
             format!("{detail}; the first is subscription {index} to {pattern}: {received}, of {expected}");
-        Invariant::new(name, false, detail)
+        Check::new(name, false, detail)
     }
 }

@@ -7,11 +7,8 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64},
 };
 
-use bench::{
-    Ceiling, Config, Durability, ExitStatus, Fact, Measurement, MeasurementUnit, Report, Stage, Survives,
-    Usage,
-};
-use binkit::{Backend, Runtime};
+use bench::{Config, Durability, ExitStatus, Measurement, MeasurementUnit, Stage, Survives, Usage};
+use binkit::{Backend, Ceiling, Fact, Report, Runtime};
 use clock::PreciseClock;
 use parking_lot::Mutex;
 use pubsub::{Bus, ErrorKind, Memory};

@@ -1,10 +1,10 @@
 //! The facts of the report: how many messages were published, delivered and lost, and how long delivery took.
 
 use bench::{
-    ExtendedReport, Highlight, Report,
+    ExtendedReport, Highlight, Label,
     format::{grouped, quantity},
 };
-use binkit::{with_id, with_label};
+use binkit::{Fact, Report};
 
 use crate::{check::FinalState, state::RunState};
 
@@ -45,35 +45,31 @@ fn add_totals(final_state: &FinalState, report: &mut Report) {
     let publishing_seconds = report.summary.elapsed_s;
     let drain_seconds = final_state.drain_time.as_secs_f64();
     report.add_fact(
-        with_id("published", "published"),
+        Label::new("published", "published"),
         count_and_rate(measured.confirmed, publishing_seconds),
     );
     report.add_fact(
-        with_id("delivered", "delivered"),
+        Label::new("delivered", "delivered"),
         count_and_rate(delivered, publishing_seconds + drain_seconds),
     );
 
     let lost_percent = 100.0 * lost as f64 / (delivered + lost).max(1) as f64;
     report.add_fact(
-        with_id("lost", "reported as lost"),
+        Label::new("lost", "reported as lost"),
         format!("{} ({lost_percent:.2} %)", grouped(lost)),
     );
     report.add_fact(
-        with_id("gaps", "gaps of unknown size"),
+        Label::new("gaps", "gaps of unknown size"),
         grouped(measured.sum(|tally| tally.gaps)),
     );
 
     let matches = measured.sum(|tally| tally.expected.max) as f64 / measured.confirmed.max(1) as f64;
     report.add_fact(
-        with_id("matches_per_message", "matches per message"),
+        Label::new("matches_per_message", "matches per message"),
         format!("{matches:.2}"),
     );
     report.add_fact(
-        with_label(
-            "drain_time",
-            "time to read the rest",
-            "reading after the last publish",
-        ),
+        Label::new("drain_time", "time to read the rest").shown_as("reading after the last publish"),
         format!("for {:.1} ms", 1e3 * drain_seconds),
     );
 }
@@ -95,7 +91,8 @@ fn add_subscriptions(final_state: &FinalState, report: &mut Report) {
             grouped(tally.delivered),
             grouped(tally.lost)
         );
-        report.add_fact(with_id("subscription", &format!("{index}: {pattern}")), value);
+        let fact = Fact::new(Label::new("subscription", "*: *"), value);
+        report.facts.push(fact.filled_with(index).filled_with(pattern));
     }
 }
 

@@ -1,8 +1,8 @@
 //! Buses on Redis: their connections, and the memory of the servers.
 
 use backends::{Config, Redis};
-use bench::{Ceiling, Fact, resp};
-use binkit::servers;
+use bench::resp;
+use binkit::{Ceiling, Fact, servers};
 use pubsub::RedisBus;
 
 use crate::Args;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bench::{
-    BoxError, Class, ClassKind, Completion, Durability, Invariant, Measurement, Outcome, Rng, RunFacts, Unit,
+    BoxError, Check, Class, ClassKind, Completion, Durability, Measurement, Outcome, Rng, RunFacts, Unit,
     Workload,
 };
 use clock::{Clock, PreciseClock, Time};
@@ -149,7 +149,7 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
         Some(completion)
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         let finish = self.state.finish(run, bench::print_error);
         let final_state = binkit::wait(finish);
         let invariants = final_state.invariants();

@@ -5,8 +5,7 @@
 
 use std::path::PathBuf;
 
-use bench::Report;
-use binkit::{Backend, count_in, defaults};
+use binkit::{Backend, Report, count_in, defaults};
 use rate_limiter::{Limit, Part, Quota};
 
 use crate::{

@@ -7,8 +7,8 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use bench::{Fact, Measurement};
-use binkit::with_id;
+use bench::{Label, Measurement};
+use binkit::Fact;
 use clock::Time;
 use parking_lot::Mutex;
 use rate_limiter::Limit;
@@ -76,7 +76,7 @@ impl WorstBurst {
             period / 10
         );
 
-        Fact::new(with_id("worst_burst", "worst burst"), value)
+        Fact::new(Label::new("worst_burst", "worst burst"), value)
     }
 
     /// The result as numbers, by which runs are compared.

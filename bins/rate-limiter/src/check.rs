@@ -13,8 +13,8 @@ use std::{
     time::Duration,
 };
 
-use bench::{Invariant, Measurement, RunFacts};
-use binkit::{count_or_no, part_of, with_id, with_label};
+use bench::{Check, Label, Measurement, RunFacts};
+use binkit::{count_or_no, part_of};
 use parking_lot::Mutex;
 use rate_limiter::Limit;
 
@@ -201,7 +201,7 @@ impl Tally {
         elapsed: Duration,
         run: &RunFacts,
         expected: Expectations,
-    ) -> Vec<Invariant> {
+    ) -> Vec<Check> {
         let counts = self.by_key();
         let mut invariants = vec![within_quota(&counts, limit, elapsed)];
 
@@ -216,23 +216,17 @@ impl Tally {
 
         if let Some(min_grants) = expected.min_grants {
             let granted = self.grants_of_busiest_key();
-            invariants.push(Invariant::new(
-                with_label(
-                    "refill_granted",
-                    "the busiest key was granted what flowed in",
-                    "the busiest key was granted its refill",
-                ),
+            invariants.push(Check::new(
+                Label::new("refill_granted", "the busiest key was granted what flowed in")
+                    .shown_as("the busiest key was granted its refill"),
                 granted >= min_grants,
                 format!("it got {granted} grants, and was due at least {min_grants}"),
             ));
         }
 
-        invariants.push(Invariant::new(
-            with_label(
-                "no_key_evicted",
-                "no key was crowded out of the store",
-                "the store had capacity for every key",
-            ),
+        invariants.push(Check::new(
+            Label::new("no_key_evicted", "no key was crowded out of the store")
+                .shown_as("the store had capacity for every key"),
             expected.crowded_out == 0,
             format!(
                 "{} requests of new keys found the store full",
@@ -242,12 +236,9 @@ impl Tally {
 
         let decided: u64 = counts.iter().map(|counts| counts.allowed + counts.denied).sum();
         let counted = decided + self.failed.load(Relaxed);
-        invariants.push(Invariant::new(
-            with_label(
-                "counted_once",
-                "every operation was counted once",
-                "every decision was counted once",
-            ),
+        invariants.push(Check::new(
+            Label::new("counted_once", "every operation was counted once")
+                .shown_as("every decision was counted once"),
             counted == run.operations,
             format!("{counted} counted, {} run", run.operations),
         ));
@@ -256,7 +247,7 @@ impl Tally {
     }
 }
 
-fn within_quota(counts: &[Counts], limit: &Limit, elapsed: Duration) -> Invariant {
+fn within_quota(counts: &[Counts], limit: &Limit, elapsed: Duration) -> Check {
     let max_grants = limit.max_within(elapsed);
     let keys_above = counts
         .iter()
@@ -272,8 +263,8 @@ fn within_quota(counts: &[Counts], limit: &Limit, elapsed: Duration) -> Invarian
         elapsed.as_secs_f64()
     );
 
-    Invariant::new(
-        with_id("within_quota", "no key was admitted more than its quota"),
+    Check::new(
+        Label::new("within_quota", "no key was admitted more than its quota"),
         keys_above == 0,
         detail,
     )
@@ -281,7 +272,7 @@ fn within_quota(counts: &[Counts], limit: &Limit, elapsed: Duration) -> Invarian
 
 /// A key starts with a full quota, so it must not be denied before it was granted the smallest burst of the
 /// limit.
-fn no_early_denial(counts: &[Counts], limit: &Limit) -> Invariant {
+fn no_early_denial(counts: &[Counts], limit: &Limit) -> Check {
     let burst = limit.parts().map(|part| part.quota().burst()).min().unwrap_or(0);
     let denied_early = counts
         .iter()
@@ -292,8 +283,8 @@ fn no_early_denial(counts: &[Counts], limit: &Limit) -> Invariant {
         part_of(denied_early as u64, counts.len() as u64)
     );
 
-    Invariant::new(
-        with_id("no_early_denial", "no key was denied before its burst was used"),
+    Check::new(
+        Label::new("no_early_denial", "no key was denied before its burst was used"),
         denied_early == 0,
         detail,
     )

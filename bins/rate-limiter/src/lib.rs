@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use bench::{
-    Config, ExitStatus, ExtendedReport, Highlight, KeyDistribution, Keys, Run, RunArgs, Usage,
+    Config, ExitStatus, ExtendedReport, Highlight, KeyDistribution, Keys, Label, Run, RunArgs, Usage,
     format::{grouped, percent},
 };
-use binkit::{Backend, GivenFlags, TextArgs, with_label};
+use binkit::{Backend, GivenFlags, TextArgs};
 use clap::Parser;
 use clock::PreciseClock;
 use rate_limiter::{Algorithm, Limit, Memory, RateLimiter};
@@ -194,11 +194,8 @@ fn measure_in_memory(
     // The report compares the limiter with the least work that any decision needs.
     let ceiling = binkit::alone(
         config,
-        with_label(
-            "bare_array",
-            "clock and compare-and-swap in a bare array",
-            "a bare array of atomic counters",
-        ),
+        Label::new("bare_array", "clock and compare-and-swap in a bare array")
+            .shown_as("a bare array of atomic counters"),
         BareCounters::new(keys),
     )?;
 
@@ -222,15 +219,11 @@ fn measure_in_memory(
 
         let stats = limiter.store().stats();
         report.add_fact(
-            with_label("keys_stored", "keys remembered", "keys stored"),
+            Label::new("keys_stored", "keys remembered").shown_as("keys stored"),
             stats.keys,
         );
         report.add_fact(
-            with_label(
-                "keys_without_capacity",
-                "keys crowded out",
-                "keys beyond the capacity",
-            ),
+            Label::new("keys_without_capacity", "keys crowded out").shown_as("keys beyond the capacity"),
             stats.crowded_out,
         );
     })

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use backends::{Config, Redis};
-use bench::{Ceiling, Config as RunConfig, ExitStatus, ExtendedReport, Keys, Run};
-use binkit::{Backend, MemoryGrowth, Runtime, servers};
+use bench::{Config as RunConfig, ExitStatus, ExtendedReport, Keys, Run};
+use binkit::{Backend, Ceiling, MemoryGrowth, Runtime, servers};
 use rate_limiter::{DynStore, Limit, RedisStore, lease::Leased};
 
 use crate::{
@@ -45,10 +45,9 @@ pub(crate) fn drive(
     let memory_growth = is_on_redis
         .then(|| MemoryGrowth::start(&server, &runtime))
         .flatten();
-    let mut added_memory = None;
 
     let config = config.in_batches(batch);
-    let mut measured = binkit::measure("rate-limiter", &args.run, &config, workload, |report| {
+    let measured = binkit::measure("rate-limiter", &args.run, &config, workload, |report| {
         args.add_to_report(limit, report);
         report.add_flag("batch", batch);
         report.add_optional_flag("lease", args.server.lease);
@@ -59,12 +58,9 @@ pub(crate) fn drive(
         if is_on_redis {
             report.facts.extend(runtime.block_on(servers::memory(&server)));
         }
-        added_memory = memory_growth.and_then(|growth| growth.finish(&runtime, report));
+        let added = memory_growth.and_then(|growth| growth.finish(&runtime, report));
+        report.measures.extend(added);
     });
-
-    if let (Ok((report, ..)), Some(memory)) = (&mut measured, added_memory) {
-        report.add_measure(memory);
-    }
 
     #[cfg(feature = "postgres")]
     if args.backend == Backend::Postgres

@@ -12,11 +12,11 @@ use std::{
 };
 
 use bench::{
-    BoxError, Class, ClassKind, ExitStatus, Invariant, KeyDistribution, Keys, Outcome, Rng, RunArgs,
+    BoxError, Check, Class, ClassKind, ExitStatus, KeyDistribution, Keys, Label, Outcome, Rng, RunArgs,
     RunFacts, Usage, Workload,
     format::{grouped, parse_count, quantity},
 };
-use binkit::{Runtime, TextArgs, servers, with_id};
+use binkit::{Runtime, TextArgs, servers};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -106,7 +106,7 @@ pub(crate) fn run(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
             quantity(points / report.summary.elapsed_s.max(f64::MIN_POSITIVE))
         );
 
-        report.add_fact(with_id("points", "points"), value);
+        report.add_fact(Label::new("points", "points"), value);
     });
     let status = measured.and_then(|measured| args.text.write(&args.run.output, measured, |_| Vec::new()));
 
@@ -191,7 +191,7 @@ impl ServiceWorkload {
 
     /// Reads the whole board. Each participant must have at least the acknowledged points, and at most those
     /// plus the unanswered ones.
-    async fn compare(&self) -> anyhow::Result<Invariant> {
+    async fn compare(&self) -> anyhow::Result<Check> {
         // Requests that an interruption has dropped may have reached the service.
         for request in &self.in_flight {
             if let Some(seed) = request.lock().take() {
@@ -212,19 +212,18 @@ impl ServiceWorkload {
             total_acknowledged += min;
         }
 
-        Ok(Invariant {
-            name: with_id(
+        Ok(Check::new(
+            Label::new(
                 "points_counted_once",
                 "each acknowledged point is on the board once",
-            )
-            .to_owned(),
-            held: mismatch.is_none(),
-            detail: format!(
+            ),
+            mismatch.is_none(),
+            format!(
                 "{} points were compared with the board{}",
                 grouped(total_acknowledged.unsigned_abs()),
                 mismatch.unwrap_or_default()
             ),
-        })
+        ))
     }
 
     /// Reads all pages of the board.
@@ -351,12 +350,14 @@ impl Workload for ServiceWorkload {
         }
     }
 
-    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, _run: &RunFacts) -> Vec<Check> {
         let compared = binkit::wait(self.compare());
-        vec![compared.unwrap_or_else(|error| Invariant {
-            name: with_id("board_available", "the service has the board at the end").to_owned(),
-            held: false,
-            detail: error.to_string(),
+        vec![compared.unwrap_or_else(|error| {
+            Check::new(
+                Label::new("board_available", "the service has the board at the end"),
+                false,
+                error.to_string(),
+            )
         })]
     }
 }

@@ -7,8 +7,7 @@
 use std::{mem, time::Duration};
 
 use backends::Result;
-use bench::{Invariant, format::grouped};
-use binkit::{with_id, with_label};
+use bench::{Check, Label, format::grouped};
 use leaderboard::{Board, Score, Standing};
 use tokio::time::{sleep, timeout};
 
@@ -21,7 +20,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Ends the run after its last operation, and returns its invariants.
-pub(crate) async fn finish<B: Board>(run: &RunState<B>) -> Vec<Invariant> {
+pub(crate) async fn finish<B: Board>(run: &RunState<B>) -> Vec<Check> {
     // Reports are left only if Ctrl-C has cut the drain short.
     if flush_reports(run).await.is_err() {
         return abandon(run).await;
@@ -33,12 +32,12 @@ pub(crate) async fn finish<B: Board>(run: &RunState<B>) -> Vec<Invariant> {
     *run.observations.lock() = observations;
 
     invariants.push(check_ranks(run).await.unwrap_or_else(|error| {
-        Invariant::new(
-            with_label(
+        Check::new(
+            Label::new(
                 "all_applied",
                 "in the end, everything that was won is on the board",
-                "every update reaches the board",
-            ),
+            )
+            .shown_as("every update reaches the board"),
             false,
             error.to_string(),
         )
@@ -49,7 +48,7 @@ pub(crate) async fn finish<B: Board>(run: &RunState<B>) -> Vec<Invariant> {
 
 /// Ends a run whose server has not accepted all reports. The board is then expected to differ from the true
 /// points, so only the lists that were shown before can be checked.
-pub(crate) async fn abandon<B>(run: &RunState<B>) -> Vec<Invariant> {
+pub(crate) async fn abandon<B>(run: &RunState<B>) -> Vec<Check> {
     let observations = stop_watcher(run).await;
     let invariant = (observations.shown > 0).then(|| observations.invariant());
     *run.observations.lock() = observations;
@@ -98,7 +97,7 @@ async fn stop_watcher<B>(run: &RunState<B>) -> Observations {
 }
 
 /// Whether all pages show the last leaders; `None` without pages.
-async fn check_pages<B>(run: &RunState<B>, leaders: &[Score]) -> Option<Invariant> {
+async fn check_pages<B>(run: &RunState<B>, leaders: &[Score]) -> Option<Check> {
     let pages = mem::take(&mut *run.pages.lock());
     let open_pages = pages.len();
 
@@ -110,15 +109,17 @@ async fn check_pages<B>(run: &RunState<B>, leaders: &[Score]) -> Option<Invarian
         }
     }
 
-    (open_pages > 0).then(|| Invariant {
-        name: with_id("pages_up_to_date", "each page shows the last board in the end").to_owned(),
-        held: up_to_date == open_pages,
-        detail: format!("{up_to_date} of {open_pages} pages are up to date"),
+    (open_pages > 0).then(|| {
+        Check::new(
+            Label::new("pages_up_to_date", "each page shows the last board in the end"),
+            up_to_date == open_pages,
+            format!("{up_to_date} of {open_pages} pages are up to date"),
+        )
     })
 }
 
 /// Compares some of the ranks, and the number of participants that have one.
-async fn check_ranks<B: Board>(run: &RunState<B>) -> Result<Invariant> {
+async fn check_ranks<B: Board>(run: &RunState<B>) -> Result<Check> {
     let participants = run.keys.count() as u32;
     let all_points: Vec<u32> = run.game.points().collect();
     let step = (participants / COMPARED_RANKS).max(1) as usize;
@@ -146,17 +147,16 @@ async fn check_ranks<B: Board>(run: &RunState<B>) -> Result<Invariant> {
         mismatch.get_or_insert_with(|| format!("; {} are on the board", grouped(ranked)));
     }
 
-    Ok(Invariant {
-        name: with_id(
+    Ok(Check::new(
+        Label::new(
             "final_board_matches",
             "the final ranks and points equal a recount",
-        )
-        .to_owned(),
-        held: mismatch.is_none(),
-        detail: format!(
+        ),
+        mismatch.is_none(),
+        format!(
             "{compared} of {} participants were compared{}",
             grouped(participants.into()),
             mismatch.unwrap_or_default()
         ),
-    })
+    ))
 }

@@ -13,10 +13,9 @@ use std::{
 
 use backends::Redis;
 use bench::{
-    Ceiling, Config, Durability, ExitStatus, Fact, Highlight, Report, Rng, RunArgs, Survives, Usage,
-    format::grouped,
+    Config, Durability, ExitStatus, Highlight, Label, Rng, RunArgs, Survives, Usage, format::grouped,
 };
-use binkit::{Backend, Part, Runtime, alone, servers, with_id, with_label};
+use binkit::{Backend, Ceiling, Fact, Part, Report, Runtime, alone, servers};
 use leaderboard::{Board, Leaderboard, Limits, RedisBoard, Score, page::Page};
 use parking_lot::Mutex;
 use servicekit::http;
@@ -90,7 +89,7 @@ impl LoadTest<'_> {
         let points = BarePoints((0..self.args.participants).map(|_| AtomicU32::new(0)).collect());
         let ceiling = alone(
             &self.config,
-            with_id("bare_array", "points alone, without ranks and leaders"),
+            Label::new("bare_array", "points alone, without ranks and leaders"),
             points,
         )?;
         // The ceiling was measured in single scores, but an operation of the run is a batch.
@@ -290,17 +289,14 @@ fn add_observations<B>(state: &RunState<B>, report: &mut Report) {
     );
 
     report.add_fact(
-        with_id("updates", "updates on the board"),
+        Label::new("updates", "updates on the board"),
         grouped(state.gate.updates()),
     );
-    report.add_fact(with_id("boards_shown", "boards shown"), shown);
+    report.add_fact(Label::new("boards_shown", "boards shown"), shown);
     if observations.skipped > 0 {
         report.add_fact(
-            with_label(
-                "samples_skipped",
-                "looks while reports were open",
-                "samples skipped during updates",
-            ),
+            Label::new("samples_skipped", "looks while reports were open")
+                .shown_as("samples skipped during updates"),
             grouped(observations.skipped),
         );
     }

@@ -1,8 +1,7 @@
 //! What the watcher of a load test has seen: how many lists of leaders (*boards*) it has shown, and whether
 //! each was equal to a recount of all points.
 
-use bench::{Invariant, format::grouped};
-use binkit::with_id;
+use bench::{Check, Label, format::grouped};
 use leaderboard::Score;
 
 #[derive(Clone, Debug, Default)]
@@ -43,21 +42,20 @@ impl Observations {
         self.first_failure.get_or_insert(reason);
     }
 
-    pub(crate) fn invariant(&self) -> Invariant {
+    pub(crate) fn invariant(&self) -> Check {
         let failure = self.first_failure.as_ref().map(|reason| format!("; {reason}"));
 
-        Invariant {
-            name: with_id(
+        Check::new(
+            Label::new(
                 "boards_match",
                 "each board that was shown equals a recount at that moment",
-            )
-            .to_owned(),
-            held: failure.is_none() && self.shown > 0,
-            detail: format!(
+            ),
+            failure.is_none() && self.shown > 0,
+            format!(
                 "{} boards shown{}",
                 grouped(self.shown),
                 failure.as_deref().unwrap_or(", each equal to a full recount")
             ),
-        }
+        )
     }
 }

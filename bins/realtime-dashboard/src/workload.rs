@@ -9,9 +9,7 @@ use std::{
 };
 
 use backends::Result;
-use bench::{
-    BoxError, Class, ClassKind, Completion, Durability, Invariant, Outcome, Rng, RunFacts, Workload,
-};
+use bench::{BoxError, Check, Class, ClassKind, Completion, Durability, Outcome, Rng, RunFacts, Workload};
 use clock::Time;
 use leaderboard::{Board, Score};
 use parking_lot::Mutex;
@@ -176,7 +174,7 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
         Some(self.durability.clone())
     }
 
-    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, _run: &RunFacts) -> Vec<Check> {
         if self.flush_error.lock().is_some() {
             return binkit::wait(check::abandon(&self.state));
         }

@@ -1,10 +1,7 @@
 //! The flags, and the rules for their combinations.
 
-use bench::{
-    Report,
-    format::{parse_count, parse_share, percentage},
-};
-use binkit::{Backend, count_in};
+use bench::format::{parse_count, parse_share, percentage};
+use binkit::{Backend, Report, count_in};
 use clap::Args;
 
 #[derive(Args, Clone, Debug)]

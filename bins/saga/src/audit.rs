@@ -5,8 +5,8 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use bench::Invariant;
-use binkit::{part_of, with_label};
+use bench::{Check, Label};
+use binkit::part_of;
 use clock::{Clock, Time, WallClock};
 use parking_lot::Mutex;
 use saga::{Result, SagaId, SagaLog};
@@ -34,20 +34,17 @@ impl Audit {
     }
 
     /// Looks up each saga of the sample.
-    pub(crate) async fn check(&self, log: &impl SagaLog) -> Invariant {
-        let name = with_label(
-            "ended_sagas_stored",
-            "the log has the sagas that have just ended",
-            "the log has the sagas that just finished",
-        );
+    pub(crate) async fn check(&self, log: &impl SagaLog) -> Check {
+        let name = Label::new("ended_sagas_stored", "the log has the sagas that have just ended")
+            .shown_as("the log has the sagas that just finished");
 
         match self.count_missing(log).await {
-            Ok((missing, of)) => Invariant::new(
+            Ok((missing, of)) => Check::new(
                 name,
                 missing == 0,
                 format!("{} sampled sagas are missing", part_of(missing as u64, of as u64)),
             ),
-            Err(error) => Invariant::new(name, false, error.to_string()),
+            Err(error) => Check::new(name, false, error.to_string()),
         }
     }
 

@@ -3,8 +3,8 @@
 //! Each saga orders one *piece* of an item. It ends as completed, as *undone* (its steps were compensated),
 //! or as *parked* (a step or a compensation keeps failing, and an operator must decide).
 
-use bench::Invariant;
-use binkit::{count_or_no, with_id, with_label};
+use bench::{Check, Label};
+use binkit::count_or_no;
 use saga::{ListFilter, Result, SagaLog};
 
 use crate::{
@@ -38,7 +38,7 @@ pub(crate) fn invariants<L>(
     state: &RunState<L>,
     final_state: &FinalState,
     was_interrupted: bool,
-) -> Vec<Invariant> {
+) -> Vec<Check> {
     let FinalState { totals, unfinished } = final_state;
 
     let initial_money = (state.shop.customers * INITIAL_BALANCE).cast_signed();
@@ -48,8 +48,8 @@ pub(crate) fn invariants<L>(
     };
 
     let mut invariants = vec![
-        Invariant::new(
-            with_id("money_adds_up", "money adds up to the cent"),
+        Check::new(
+            Label::new("money_adds_up", "money adds up to the cent"),
             totals.balances + totals.revenue == initial_money,
             format!(
                 "{balance} (customers have {} and the shop {}, of {} at the start)",
@@ -58,8 +58,8 @@ pub(crate) fn invariants<L>(
                 money(initial_money)
             ),
         ),
-        Invariant::new(
-            with_id(
+        Check::new(
+            Label::new(
                 "payments_match_stock",
                 "what was paid is what was taken from the stock",
             ),
@@ -71,8 +71,8 @@ pub(crate) fn invariants<L>(
                 money(totals.sold_value)
             ),
         ),
-        Invariant::new(
-            with_id("all_finished", "every saga is completed, undone or parked"),
+        Check::new(
+            Label::new("all_finished", "every saga is completed, undone or parked"),
             *unfinished == 0,
             format!("{} sagas are unfinished", count_or_no(*unfinished as u64)),
         ),
@@ -87,12 +87,12 @@ pub(crate) fn invariants<L>(
         let sold = totals.sold - state.initial_totals.sold;
 
         // A saga is parked here because its refund fails, so its piece is never released.
-        invariants.push(Invariant::new(
-            with_label(
+        invariants.push(Check::new(
+            Label::new(
                 "stock_matches_outcomes",
                 "each completed saga has one piece, and no undone one has any",
-                "each completed saga sold one item, and no compensated one did",
-            ),
+            )
+            .shown_as("each completed saga sold one item, and no compensated one did"),
             sold == (completed + parked).cast_signed(),
             format!("{sold} pieces for {completed} completed and {parked} parked sagas"),
         ));

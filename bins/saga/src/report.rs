@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bench::{
-    Durability, ExitStatus, ExtendedReport, Fact, Highlight, Report, Survives, Usage,
+    Durability, ExitStatus, ExtendedReport, Highlight, Label, Survives, Usage,
     format::{grouped, percent},
 };
-use binkit::{Backend, Runtime, servers, with_id, with_label};
+use binkit::{Backend, Fact, Report, Runtime, servers};
 use parking_lot::Mutex;
 use saga::{History, Recovered, SagaLog};
 
@@ -31,11 +31,8 @@ pub(crate) fn measure<L: SagaLog + Clone>(
     let config = args.run.config(None);
     let ceiling = binkit::alone(
         &config,
-        with_label(
-            "log",
-            "the four writes of a saga, without a saga",
-            "the four log writes of a saga alone",
-        ),
+        Label::new("log", "the four writes of a saga, without a saga")
+            .shown_as("the four log writes of a saga alone"),
         Writes { log: ceiling_log },
     )?;
 
@@ -148,30 +145,20 @@ fn add_recovery_facts<L: SagaLog + Clone>(
 
     if finished_count(left_over) > 0 {
         report.add_fact(
-            with_label(
-                "finished_from_earlier_run",
-                "finished first, for an earlier run",
-                "sagas of an earlier run finished",
-            ),
+            Label::new("finished_from_earlier_run", "finished first, for an earlier run")
+                .shown_as("sagas of an earlier run finished"),
             grouped(finished_count(left_over)),
         );
     }
 
     if state.faults.crash_every.is_some() {
         report.add_fact(
-            with_label(
-                "coordinator_crashes",
-                "coordinators that died",
-                "coordinator crashes",
-            ),
+            Label::new("coordinator_crashes", "coordinators that died").shown_as("coordinator crashes"),
             grouped(state.coordinator.crashes()),
         );
         report.add_fact(
-            with_label(
-                "sagas_recovered",
-                "sagas that the next one finished",
-                "sagas finished after a crash",
-            ),
+            Label::new("sagas_recovered", "sagas that the next one finished")
+                .shown_as("sagas finished after a crash"),
             grouped(finished_count(recovered)),
         );
     }
@@ -181,7 +168,7 @@ fn add_recovery_facts<L: SagaLog + Clone>(
         && let Some(operator_flags) = operator_flags
     {
         report.add_fact(
-            with_id("parked_command", "parked sagas wait for an operator"),
+            Label::new("parked_command", "parked sagas wait for an operator"),
             format!("saga list {operator_flags} --parked"),
         );
     }

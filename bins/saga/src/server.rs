@@ -7,8 +7,8 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::Redis;
-use bench::{ExitStatus, Fact, Usage};
-use binkit::{Backend, Runtime, defaults, servers};
+use bench::{ExitStatus, Usage};
+use binkit::{Backend, Fact, Runtime, defaults, servers};
 use clock::{Clock, WallClock};
 use saga::{BoxFuture, DynSagaLog, ListFilter, RedisLog, SagaLog};
 use tokio::time::interval;

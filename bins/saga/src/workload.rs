@@ -6,10 +6,9 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bench::{
-    BoxError, Class, ClassKind, Completion, Durability, Invariant, Measurement, Outcome, Rng, RunFacts, Unit,
-    Workload,
+    BoxError, Check, Class, ClassKind, Completion, Durability, Label, Measurement, Outcome, Rng, RunFacts,
+    Unit, Workload,
 };
-use binkit::with_label;
 use clock::{Clock, WallClock};
 use parking_lot::Mutex;
 use saga::{Cause, Result, SagaId, SagaLog, SagaOutcome};
@@ -115,7 +114,7 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
 
     /// Finishes the sagas of crashed coordinators.
     async fn drain(&self) {
-        // After an error, `verify` tries again.
+        // After an error, `checks` tries again.
         if self.state.faults.crash_every.is_some()
             && let Ok(recovered) = self.state.coordinator.finish().await
         {
@@ -137,7 +136,7 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
         Some(self.durability.clone())
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         let state = &*self.state;
         // This comes first, since the log forgets ended sagas within seconds.
         let audit = state.audit.as_ref();
@@ -145,16 +144,12 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
 
         let mut invariants = match binkit::wait(check::finish_run(state)) {
             Ok(final_state) => check::invariants(state, &final_state, run.interrupted),
-            Err(error) => vec![Invariant {
-                name: with_label(
-                    "recovery_complete",
-                    "what is unfinished can be finished",
-                    "unfinished sagas can be recovered",
-                )
-                .to_owned(),
-                held: false,
-                detail: error.to_string(),
-            }],
+            Err(error) => vec![Check::new(
+                Label::new("recovery_complete", "what is unfinished can be finished")
+                    .shown_as("unfinished sagas can be recovered"),
+                false,
+                error.to_string(),
+            )],
         };
         invariants.extend(audited);
         invariants

@@ -11,10 +11,10 @@
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use bench::{
-    Durability, ExitStatus, Report, RunArgs, Survives,
+    Durability, ExitStatus, RunArgs, Survives,
     format::{parse_duration, seconds},
 };
-use binkit::{Backend, TextArgs, count_in};
+use binkit::{Backend, Report, TextArgs, count_in};
 use clap::{Parser, Subcommand};
 use exchange::Setup;
 

@@ -12,10 +12,10 @@ use std::{
 
 use anyhow::Context;
 use bench::{
-    BoxError, Class, ClassKind, ExitStatus, Invariant, Outcome, Rng, RunArgs, RunFacts, Usage, Workload,
+    BoxError, Check, Class, ClassKind, ExitStatus, Label, Outcome, Rng, RunArgs, RunFacts, Usage, Workload,
     format::grouped,
 };
-use binkit::{Runtime, TextArgs, with_id};
+use binkit::{Report, Runtime, TextArgs};
 use parking_lot::Mutex;
 use service::Role;
 use url::Url;
@@ -71,7 +71,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         ..args.run.clone()
     };
 
-    let complete_report = |report: &mut bench::Report| {
+    let complete_report = |report: &mut Report| {
         report.add_flag("traders", traders.len());
     };
 
@@ -310,7 +310,7 @@ impl Workload for OrderWorkload {
             Ok(Response::Placed(number)) => {
                 let mut numbers = self.account(worker.id).numbers.lock();
                 numbers.record(number);
-                // `verify` sends the newest order of each trader again, to check that it counts
+                // `checks` sends the newest order of each trader again, to check that it counts
                 // once.
                 if numbers.highest == number {
                     numbers.last = worker.last.take().map(|order| (order, number));
@@ -327,7 +327,7 @@ impl Workload for OrderWorkload {
         }
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         let all_numbers: Vec<_> = self
             .accounts
             .iter()
@@ -356,8 +356,8 @@ impl Workload for OrderWorkload {
         let none_doubled = run.interrupted || executed <= answered + refused;
 
         vec![
-            Invariant::new(
-                with_id("executed_once", "each order was carried out once"),
+            Check::new(
+                Label::new("executed_once", "each order was carried out once"),
                 none_lost && none_doubled,
                 format!(
                     "{} orders answered, {} executed",
@@ -365,8 +365,8 @@ impl Workload for OrderWorkload {
                     grouped(executed)
                 ),
             ),
-            Invariant::new(
-                with_id("duplicates_ignored", "a repeated order counts once"),
+            Check::new(
+                Label::new("duplicates_ignored", "a repeated order counts once"),
                 repeated.as_ref().is_ok_and(|unchanged| *unchanged == traders),
                 repeated.map_or_else(
                     |error| error.to_string(),

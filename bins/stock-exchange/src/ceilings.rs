@@ -4,8 +4,8 @@
 //! The traders' gateway sends one message at a time, with all orders that are waiting. So a server is
 //! measured in the same way, with an order of every trader in each message, and its ceiling counts orders.
 
-use bench::{Ceiling, Rng, resp};
-use binkit::{CEILING_TIME, with_id};
+use bench::{Label, Rng, resp};
+use binkit::{CEILING_TIME, Ceiling};
 use clock::{Clock, PreciseClock};
 use exchange::{Action, Command, Exchange, Kind, Order, Setup, Side};
 
@@ -32,10 +32,9 @@ pub(crate) fn engine(setup: &Setup) -> anyhow::Result<Ceiling> {
         }
     }
 
-    Ok(Ceiling {
-        name: with_id("engine", "the engine alone, in one thread").to_owned(),
-        ops_per_s: orders as f64 / clock.now().since(start).as_secs_f64(),
-    })
+    let label = Label::new("engine", "the engine alone, in one thread");
+    let seconds = clock.now().since(start).as_secs_f64();
+    Ok(Ceiling::new(label, orders as f64 / seconds))
 }
 
 /// The order with this index in the measurement. The traders take turns, and each numbers its commands from 1.
@@ -107,8 +106,8 @@ pub(crate) fn kafka(
         bus: bus.clone(),
         message,
     };
-    let name = "messages to Kafka, without subscribers, 1 in flight";
-    let messages = binkit::alone(&run.config(None), name, publishing)?;
+    let label = Label::new("server", "messages to Kafka, without subscribers, 1 in flight");
+    let messages = binkit::alone(&run.config(None), label, publishing)?;
     Ok(in_orders(&messages, orders))
 }
 
@@ -119,10 +118,8 @@ fn orders_per_message(traders: u32) -> usize {
 /// Converts a ceiling in messages to one in orders.
 fn in_orders(messages: &Ceiling, orders_per_message: usize) -> Ceiling {
     Ceiling {
-        name: with_id(
-            "server",
-            format!("{}, of {orders_per_message} orders", messages.name),
-        ),
+        label: messages.label,
+        name: format!("{}, of {orders_per_message} orders", messages.name),
         ops_per_s: messages.ops_per_s * orders_per_message as f64,
     }
 }

@@ -16,8 +16,8 @@ use std::{
 };
 
 use backends::Redis;
-use bench::{Ceiling, ExitStatus, Fact, Highlight, Report, Usage, format::grouped};
-use binkit::{Backend, Runtime, servers, with_id, with_label};
+use bench::{ExitStatus, Highlight, Label, Usage, format::grouped};
+use binkit::{Backend, Ceiling, Fact, Report, Runtime, servers};
 use exchange::{Exchange, Gateway, Prices, Venue, page::Page};
 use parking_lot::Mutex;
 use pubsub::{Bus, Memory, RedisBus};
@@ -225,26 +225,26 @@ fn serve_page(
 fn add_facts(state: &RunState, report: &mut Report) {
     let counts = *state.counts.lock();
     report.add_fact(
-        with_id("orders_per_round_trip", "orders in a round trip"),
+        Label::new("orders_per_round_trip", "orders in a round trip"),
         format!("{:.1}", state.orders_per_round_trip()),
     );
-    report.add_fact(with_id("trades", "trades"), grouped(counts.trades));
+    report.add_fact(Label::new("trades", "trades"), grouped(counts.trades));
     report.add_fact(
-        with_id("duplicates", "repeated orders"),
+        Label::new("duplicates", "repeated orders"),
         format!("{}, each executed once", grouped(counts.repeated)),
     );
 
     if counts.starts > 1 {
         report.add_fact(
-            with_label("engine_starts", "lives of the engine", "starts of the engine"),
+            Label::new("engine_starts", "lives of the engine").shown_as("starts of the engine"),
             counts.starts,
         );
     }
 
     for (pace, counts) in state.read_counts.lock().iter() {
         let name = match pace {
-            Pace::Fast => with_id("fast_subscriber", "prices read by a fast subscriber"),
-            Pace::Slow => with_id("slow_subscriber", "prices read by a slow subscriber"),
+            Pace::Fast => Label::new("fast_subscriber", "prices read by a fast subscriber"),
+            Pace::Slow => Label::new("slow_subscriber", "prices read by a slow subscriber"),
         };
         let value = format!(
             "{}; {} were replaced by newer ones",

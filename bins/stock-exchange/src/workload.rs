@@ -13,10 +13,10 @@ use std::{
 
 use backends::Result;
 use bench::{
-    BoxError, Class, ClassKind, Durability, Invariant, Measurement, MeasurementUnit, Outcome, Rng, RunFacts,
-    Workload, format::grouped,
+    BoxError, Check, Class, ClassKind, Durability, Label, Measurement, MeasurementUnit, Outcome, Rng,
+    RunFacts, Workload, format::grouped,
 };
-use binkit::{count_or_no, with_id, with_label};
+use binkit::count_or_no;
 use exchange::{
     Action, Exchange, Gateway, Kind, Order, OrderId, Outcome as CommandOutcome, Response, Side, Trader,
 };
@@ -134,7 +134,7 @@ impl RunState {
     }
 
     /// Ends the subscribers and the exchange, and checks what the run has left.
-    async fn finish_and_check(&self, is_interrupted: bool) -> anyhow::Result<Vec<Invariant>> {
+    async fn finish_and_check(&self, is_interrupted: bool) -> anyhow::Result<Vec<Check>> {
         // After this signal, the task of the exchange takes no more commands, and repeats the final
         // prices until `prices_delivered` is set.
         self.traders_done.send_replace(true);
@@ -164,12 +164,9 @@ impl RunState {
 
         let audit = exchange.audit();
         Ok(vec![
-            Invariant::new(
-                with_label(
-                    "executed_once",
-                    "each order was executed once and has one answer",
-                    "each order was executed once and has one response",
-                ),
+            Check::new(
+                Label::new("executed_once", "each order was executed once and has one answer")
+                    .shown_as("each order was executed once and has one response"),
                 mismatched == 0 && (answered..=answered + in_flight).contains(&executed),
                 format!(
                     "{} orders answered, {} executed; {} responses were mixed up",
@@ -178,19 +175,16 @@ impl RunState {
                     count_or_no(mismatched)
                 ),
             ),
-            Invariant::new(
-                with_id("sums_unchanged", "the sums of cash and shares are unchanged"),
+            Check::new(
+                Label::new("sums_unchanged", "the sums of cash and shares are unchanged"),
                 audit.is_ok(),
                 audit
                     .err()
                     .unwrap_or_else(|| "to the last tick and share".to_owned()),
             ),
-            Invariant::new(
-                with_label(
-                    "replay_matches",
-                    "the journal gives the same bytes again",
-                    "a replay of the journal gives the same events",
-                ),
+            Check::new(
+                Label::new("replay_matches", "the journal gives the same bytes again")
+                    .shown_as("a replay of the journal gives the same events"),
                 replayed_events.value() == journal.events.value() && replayed.state() == exchange.state(),
                 format!(
                     "{} bytes, {} trades",
@@ -198,8 +192,8 @@ impl RunState {
                     grouped(replayed_events.trades)
                 ),
             ),
-            Invariant::new(
-                with_id(
+            Check::new(
+                Label::new(
                     "prices_up_to_date",
                     "every price subscriber has the last prices, however slow it is",
                 ),
@@ -350,15 +344,12 @@ impl Workload for TradeWorkload {
         ]
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         let ended = binkit::wait(self.0.finish_and_check(run.interrupted));
         ended.unwrap_or_else(|error| {
-            let name = with_label(
-                "exchange_finished",
-                "the exchange came to its end",
-                "the exchange shut down cleanly",
-            );
-            vec![Invariant::new(name, false, format!("{error:#}"))]
+            let name = Label::new("exchange_finished", "the exchange came to its end")
+                .shown_as("the exchange shut down cleanly");
+            vec![Check::new(name, false, format!("{error:#}"))]
         })
     }
 }

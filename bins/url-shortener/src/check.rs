@@ -2,8 +2,8 @@
 
 use std::slice;
 
-use bench::{Invariant, format::grouped};
-use binkit::{part_of, with_id};
+use bench::{Check, Label, format::grouped};
+use binkit::part_of;
 use clock::Time;
 
 use crate::{
@@ -35,8 +35,8 @@ struct Tally {
 
 impl Links {
     /// Looks up each link. `wrong_visits` is the number of redirects that went wrong during the run.
-    pub(crate) fn check(&self, wrong_visits: u64, was_interrupted: bool) -> Invariant {
-        let name = with_id("codes_resolve", "every code leads to its URL");
+    pub(crate) fn check(&self, wrong_visits: u64, was_interrupted: bool) -> Check {
+        let name = Label::new("codes_resolve", "every code leads to its URL");
 
         let step = if was_interrupted {
             (self.ledger.end() / SAMPLE_AFTER_INTERRUPTION).max(1)
@@ -46,7 +46,7 @@ impl Links {
 
         let Tally { checked, wrong } = match binkit::wait(self.look_up_all(step)) {
             Ok(tally) => tally,
-            Err(error) => return Invariant::new(name, false, format!("the links cannot be read: {error}")),
+            Err(error) => return Check::new(name, false, format!("the links cannot be read: {error}")),
         };
 
         let visits = match wrong_visits {
@@ -57,7 +57,7 @@ impl Links {
             "{} codes led to their URL{visits}",
             part_of(checked - wrong, checked)
         );
-        Invariant::new(name, wrong == 0 && wrong_visits == 0, detail)
+        Check::new(name, wrong == 0 && wrong_visits == 0, detail)
     }
 
     /// Looks up one link in `step`.

@@ -11,11 +11,11 @@ use std::{
 use anyhow::Context;
 use backends::Scheme;
 use bench::{
-    Ceiling, ExitStatus, Highlight, KeyDistribution, Report, RunArgs,
+    ExitStatus, Highlight, KeyDistribution, Label, RunArgs,
     format::{bytes, grouped, nanos, parse_count, quantity},
     resident_bytes,
 };
-use binkit::{Runtime, TextArgs, alone, servers, with_id, with_label};
+use binkit::{Ceiling, Fact, Report, Runtime, TextArgs, alone, servers};
 use clap::ValueEnum;
 use clock::{Clock, PreciseClock};
 use url_shortener::{Key, Memory, Numbering, Shortener};
@@ -312,11 +312,8 @@ fn create(
     // The ceiling is a plain table, measured alone. It finds a link by its URL, but not a URL by its code.
     let ceiling = alone(
         &config,
-        with_label(
-            "bare_table",
-            "a table of URLs behind locks, without the way back",
-            "a bare table of URLs behind locks",
-        ),
+        Label::new("bare_table", "a table of URLs behind locks, without the way back")
+            .shown_as("a bare table of URLs behind locks"),
         Table::new(),
     )?;
 
@@ -361,10 +358,8 @@ fn add_memory_fact(report: &mut Report, growth: u64, ledger: &Ledger) {
     let per_link = (growth / links).saturating_sub(LEDGER_BYTES_PER_LINK);
 
     let value = format!("{per_link} bytes each, {} in all", bytes(per_link * links));
-    report.add_fact(
-        with_id("link_memory", &format!("memory of links to {URL_LEN} bytes")),
-        value,
-    );
+    let fact = Fact::new(Label::new("link_memory", "memory of links to * bytes"), value);
+    report.facts.push(fact.filled_with(URL_LEN));
 }
 
 /// Measures how fast the links in `ledger` are followed.
@@ -382,7 +377,7 @@ fn resolve(
     let ceiling = binkit::in_batches(
         alone(
             &config,
-            with_id("bare_array", "an array of URLs"),
+            Label::new("bare_array", "an array of URLs"),
             Array::new(links),
         )?,
         batch,
@@ -449,7 +444,7 @@ fn add_rates_of_links(report: &mut Report, batch: usize, concurrency: usize) {
     let links = (report.summary.operations * batch as u64) as f64;
     let elapsed_s = report.summary.elapsed_s.max(f64::MIN_POSITIVE);
     report.add_fact(
-        with_id("links_per_s", "links followed"),
+        Label::new("links_per_s", "links followed"),
         format_rate(links / elapsed_s),
     );
 
@@ -458,7 +453,7 @@ fn add_rates_of_links(report: &mut Report, batch: usize, concurrency: usize) {
         let parallel_workers = concurrency.min(report.machine.cpus) as f64;
         let per_s = parallel_workers * batch as f64 * 1e9 / service_time.mean_ns.max(1.0);
         report.add_fact(
-            with_id("links_per_service_s", "links followed, by service time"),
+            Label::new("links_per_service_s", "links followed, by service time"),
             format_rate(per_s),
         );
     }
@@ -504,7 +499,7 @@ fn search(
         report.add_flag("links", links);
         report.add_switch("no-cache", args.no_cache);
         report.add_fact(
-            with_id("first_search", "first search"),
+            Label::new("first_search", "first search"),
             nanos(first_search_time.as_nanos() as f64),
         );
         if let Some(server) = server {

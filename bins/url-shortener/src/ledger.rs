@@ -9,8 +9,8 @@ use std::sync::{
     },
 };
 
-use bench::Invariant;
-use binkit::{count_or_no, part_of, with_id};
+use bench::{Check, Label};
+use binkit::{count_or_no, part_of};
 use url_shortener::Code;
 
 /// The length of a URL in bytes.
@@ -123,7 +123,7 @@ impl Ledger {
     }
 
     /// Checks the invariants of codes, using only their bytes.
-    pub(crate) fn check(&self) -> Vec<Invariant> {
+    pub(crate) fn check(&self) -> Vec<Check> {
         let mut codes: Vec<u64> = self.0.codes[..self.end()]
             .iter()
             .map(|code| code.load(Acquire))
@@ -138,13 +138,13 @@ impl Ledger {
         let malformed = self.0.malformed.load(Relaxed);
 
         vec![
-            Invariant {
-                name: with_id("codes_unique", "no code was given out twice").to_owned(),
-                held: duplicates == 0,
-                detail: format!("{} codes are unique", part_of(codes.len() as u64, count as u64)),
-            },
-            Invariant::new(
-                with_id("codes_well_formed", "every code has seven letters and digits"),
+            Check::new(
+                Label::new("codes_unique", "no code was given out twice"),
+                duplicates == 0,
+                format!("{} codes are unique", part_of(codes.len() as u64, count as u64)),
+            ),
+            Check::new(
+                Label::new("codes_well_formed", "every code has seven letters and digits"),
                 malformed == 0,
                 format!("{} codes are malformed", count_or_no(malformed)),
             ),

@@ -12,8 +12,8 @@ use std::{
 };
 
 use crate::{
-    ClassKind, ClassReport, Completed, Durability, ExitStatus, Fact, Highlight, Invariant, Label, Latency,
-    Measurement, Report, Run, Threshold, Unit, Work,
+    Check, ClassKind, ClassReport, Completed, Durability, ExitStatus, Fact, Highlight, Invariant, Label,
+    Latency, Measurement, Report, Run, Threshold, Unit, Work,
     highlight::{Kind, Row},
     label,
     threshold::Judged,
@@ -71,6 +71,10 @@ impl ExtendedReport {
                 "peak memory of the client",
                 bytes,
             ));
+        }
+
+        for Check { label, .. } in &run.checks {
+            extended.set_id(label.name(), label.id(), label.text());
         }
 
         extended.measures.extend_from_slice(&run.measures);

@@ -69,4 +69,4 @@ pub use secret::parse_backend;
 pub use stage::Stage;
 pub use threshold::{Threshold, ThresholdError};
 pub use unit::{Measurement, MeasurementUnit, Unit, Work};
-pub use workload::{BoxError, Class, ClassKind, Invariant, Outcome, RunFacts, Workload};
+pub use workload::{BoxError, Check, Class, ClassKind, Invariant, Outcome, RunFacts, Workload};

@@ -260,6 +260,8 @@ impl Report {
         let classes: Vec<_> = records
             .map(|(class, record)| ClassReport::new(class, record.as_deref()))
             .collect();
+        let checks = run.checks.iter().cloned();
+        let checks = checks.map(|check| Invariant::new(check.label.name(), check.held, check.detail));
 
         Self {
             schema: SCHEMA_VERSION,
@@ -279,7 +281,7 @@ impl Report {
             harness: Harness::default(),
             ceilings: Vec::new(),
             facts: Vec::new(),
-            invariants: run.invariants.clone(),
+            invariants: run.invariants.iter().cloned().chain(checks).collect(),
             thresholds: Vec::new(),
             verdict: Verdict {
                 exit_code: 0,

@@ -28,7 +28,7 @@ use self::{
     worker::{DynWorker, DynWorkload},
 };
 use crate::{
-    Amount, BoxError, Class, Completion, Config, Durability, Invariant, Measurement, Pacing, Progress,
+    Amount, BoxError, Check, Class, Completion, Config, Durability, Invariant, Measurement, Pacing, Progress,
     RunFacts, Sample, Series, Unit, Workload, interrupt,
     recorder::{Record, Recorder, Records, Totals},
     sampler::Sampler,
@@ -57,6 +57,7 @@ pub struct Run {
     pub(crate) digest: Option<u64>,
     pub(crate) cpu_seconds: f64,
     pub(crate) invariants: Vec<Invariant>,
+    pub(crate) checks: Vec<Check>,
     pub(crate) unit: Unit,
     pub(crate) measures: Vec<Measurement>,
     /// The time from the end of the measured phase until the backlog was drained.
@@ -150,7 +151,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
     operations += run.totals.operations;
 
     let elapsed = config.clock.now().since(start).saturating_sub(run.drain);
-    run.invariants = workload.verify(&RunFacts {
+    (run.invariants, run.checks) = workload.verify(&RunFacts {
         operations,
         elapsed,
         interrupted: run.interrupted,
@@ -310,6 +311,7 @@ impl Phase {
             digest: self.digest.as_ref().map(|digest| *digest.lock()),
             cpu_seconds,
             invariants: Vec::new(),
+            checks: Vec::new(),
             unit: self.unit,
             measures: Vec::new(),
             drain,

@@ -91,7 +91,14 @@ pub trait Workload: Send + Sync + 'static {
 
     /// Checks the invariants after the last operation. If one is violated, the report gives no verdict on
     /// performance.
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant>;
+    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
+        Vec::new()
+    }
+
+    /// Like [`verify`](Workload::verify), for invariants that have a stable id. The report has those of both.
+    fn checks(&self, _run: &RunFacts) -> Vec<Check> {
+        Vec::new()
+    }
 
     /// The numbers by which the choices of the pattern are compared, such as a hit rate. Called after
     /// [`verify`](Workload::verify).
@@ -175,5 +182,25 @@ impl Invariant {
             held,
             detail,
         }
+    }
+}
+
+/// An [`Invariant`] with a stable id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Check {
+    /// The id, and the condition as a statement.
+    pub label: Label,
+    /// Whether the condition holds.
+    pub held: bool,
+    /// The figures that support the result.
+    pub detail: String,
+}
+
+impl Check {
+    /// Creates the result of a check.
+    #[must_use]
+    pub const fn new(label: Label, held: bool, detail: String) -> Self {
+        Self { label, held, detail }
     }
 }

@@ -1,9 +1,7 @@
 //! A load test of one filter alone. The table times many queries at once, and so has no percentiles for
 //! `--fail-on` and `--hgrm`.
 
-use bench::{
-    BoxError, Class, ClassKind, ExitStatus, Invariant, Outcome, Output, Rng, RunFacts, Unit, Workload,
-};
+use bench::{BoxError, Class, ClassKind, ExitStatus, Outcome, Output, Rng, Unit, Workload};
 use filters::{AnyFilter, Filter, Kind};
 
 use crate::{
@@ -105,9 +103,5 @@ impl Workload for Queries {
 
     fn settle(&self, (): &mut (), _: u64, has_passed: bool) -> Outcome {
         Outcome::Class(has_passed.into())
-    }
-
-    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
-        Vec::new()
     }
 }

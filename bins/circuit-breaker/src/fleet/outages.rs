@@ -5,8 +5,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bench::{BoxError, Class, ClassKind, Invariant, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
-use binkit::{count_or_no, with_id, with_label};
+use bench::{BoxError, Check, Class, ClassKind, Label, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
+use binkit::count_or_no;
 use parking_lot::Mutex;
 
 use super::{
@@ -116,23 +116,20 @@ impl Workload for Outages {
         Outcome::Class(0)
     }
 
-    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, _run: &RunFacts) -> Vec<Check> {
         let findings = self.findings.lock();
         let probes = findings.max_concurrent_probes;
         let stopped = findings.stopped_by_too_few;
 
         vec![
-            Invariant::new(
-                with_id("probes_within_limit", "no more probes ran at a time than allowed"),
+            Check::new(
+                Label::new("probes_within_limit", "no more probes ran at a time than allowed"),
                 probes <= 1,
                 format!("the fleet ran {probes} of 1 allowed probes at a time"),
             ),
-            Invariant::new(
-                with_label(
-                    "none_stopped_by_too_few",
-                    "no process was stopped by too few",
-                    "no circuit opened before enough processes agreed",
-                ),
+            Check::new(
+                Label::new("none_stopped_by_too_few", "no process was stopped by too few")
+                    .shown_as("no circuit opened before enough processes agreed"),
                 stopped == 0,
                 format!("{} processes stopped early", count_or_no(stopped as u64)),
             ),

@@ -1,12 +1,12 @@
 //! The workload for limits in memory.
 //!
 //! For each operation, the runner draws a key (`input`), times the decision (`op`), and has it recorded
-//! (`settle`). After the run, `verify` checks that no key was granted more than its quota ([`Tally`]), and
+//! (`settle`). After the run, `checks` checks that no key was granted more than its quota ([`Tally`]), and
 //! that the busiest key was not granted too little ([`MinGrants`]).
 
 use std::sync::Arc;
 
-use bench::{BoxError, Class, Invariant, Keys, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
+use bench::{BoxError, Check, Class, Keys, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
 use clock::{Clock, Time};
 use rate_limiter::{Decision, Limit, Memory, RateLimiter, Result};
 
@@ -115,7 +115,7 @@ impl<C: Clock> Workload for MemoryWorkload<C> {
         self.tally.begin_measurement();
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         let elapsed = self.clock.now().since(self.start);
         let expected = Expectations {
             crowded_out: self.limiter.store().stats().crowded_out,
@@ -166,10 +166,10 @@ mod tests {
         };
 
         let broken = workload
-            .verify(&run)
+            .checks(&run)
             .into_iter()
             .filter(|invariant| !invariant.held);
-        broken.map(|invariant| invariant.name).collect()
+        broken.map(|check| check.label.name().to_owned()).collect()
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The workload for limits on a server.
 //!
 //! For each operation, the runner draws a batch of keys (`input`), times their decisions (`op`), and has them
-//! recorded (`settle`). After the run, `verify` compares the grants of each key ([`Tally`]) with its quota.
+//! recorded (`settle`). After the run, `checks` compares the grants of each key ([`Tally`]) with its quota.
 
 use std::{
     path::Path,
@@ -12,8 +12,8 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Class, Invariant, Keys, Measurement, Outcome, Report, Rng, RunFacts, Unit, Workload};
-use binkit::with_id;
+use bench::{BoxError, Check, Class, Keys, Label, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
+use binkit::{Fact, Report};
 use clock::{Clock, PreciseClock, Time};
 use parking_lot::Mutex;
 use rate_limiter::{
@@ -102,11 +102,11 @@ impl RunState {
     /// Adds the facts about decisions and permits to the report.
     pub(crate) fn add_facts(&self, report: &mut Report) {
         let Counts { allowed, denied } = self.tally.measured();
-        report.add_fact(with_id("decisions", "decisions"), allowed + denied);
+        report.add_fact(Label::new("decisions", "decisions"), allowed + denied);
 
         let percent = 100.0 * allowed as f64 / (allowed + denied).max(1) as f64;
         report.add_fact(
-            with_id("admitted", "admitted"),
+            Label::new("admitted", "admitted"),
             format!("{allowed} ({percent:.1} %)"),
         );
         report.facts.push(self.worst_burst.fact());
@@ -116,7 +116,7 @@ impl RunState {
                 let stats = leased.stats();
                 let warmup = *self.warmup_leases.lock();
                 report.add_fact(
-                    with_id("lease_requests", "requests for permits"),
+                    Label::new("lease_requests", "requests for permits"),
                     format!(
                         "{}, {} failed",
                         stats.trips - warmup.trips,
@@ -125,7 +125,7 @@ impl RunState {
                 );
 
                 report.add_fact(
-                    with_id("permits_leased", "permits leased"),
+                    Label::new("permits_leased", "permits leased"),
                     format!(
                         "{}, {} given back, {} lost",
                         stats.leased - warmup.leased,
@@ -136,13 +136,9 @@ impl RunState {
             }
             Strategy::Acknowledged(_, replicas) => {
                 let under_acknowledged = self.under_acknowledged.load(Ordering::Relaxed);
-                report.add_fact(
-                    with_id(
-                        "under_acknowledged",
-                        &format!("grants that fewer than {replicas} replicas acknowledged"),
-                    ),
-                    under_acknowledged,
-                );
+                let name = "grants that fewer than * replicas acknowledged";
+                let fact = Fact::new(Label::new("under_acknowledged", name), under_acknowledged);
+                report.facts.push(fact.filled_with(replicas));
             }
             Strategy::Single(_) | Strategy::Batched(_) => {}
         }
@@ -151,7 +147,7 @@ impl RunState {
             let seconds = report.summary.elapsed_s;
             let decisions = (allowed + denied) as f64;
             let value = format!("{:.0}, {} at a time", decisions / seconds, self.batch);
-            report.add_fact(with_id("decisions_per_s", "decisions a second"), value);
+            report.add_fact(Label::new("decisions_per_s", "decisions a second"), value);
         }
     }
 
@@ -288,7 +284,7 @@ impl Workload for ServerWorkload {
         }
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         let state = &*self.state;
         // The quotas have refilled since the workload was created, which is before the measured phase.
         let elapsed = state.clock.now().since(state.start);
@@ -358,10 +354,10 @@ mod tests {
         };
 
         let broken = workload
-            .verify(&run)
+            .checks(&run)
             .into_iter()
             .filter(|invariant| !invariant.held);
-        broken.map(|invariant| invariant.name).collect()
+        broken.map(|check| check.label.name().to_owned()).collect()
     }
 
     #[test]

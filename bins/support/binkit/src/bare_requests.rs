@@ -2,9 +2,9 @@
 //! that of the run.
 
 use backends::Scheme;
-use bench::{Ceiling, Config};
+use bench::Config;
 
-use crate::{Runtime, servers};
+use crate::{Ceiling, Runtime, servers};
 
 /// Measures bare requests to `server` with the concurrency of a run, in operations a second. An operation is
 /// `batch` pipelined `GET`s on Redis. On PostgreSQL and CQL it is one `SELECT`, whatever `batch` is, since
@@ -55,7 +55,7 @@ impl BareSelect {
     fn measure(self, config: &Config) -> anyhow::Result<Ceiling> {
         crate::alone(
             config,
-            crate::with_id("server", "bare SELECT on the same server"),
+            bench::Label::new("server", "bare SELECT on the same server"),
             self,
         )
     }

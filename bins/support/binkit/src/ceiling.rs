@@ -2,9 +2,9 @@
 
 use std::{hash::Hash, time::Duration};
 
-use bench::{
-    Amount, BoxError, Ceiling, Class, ClassKind, Config, Invariant, Outcome, Rng, RunFacts, Workload,
-};
+use bench::{Amount, BoxError, Class, ClassKind, Config, Label, Outcome, Rng, Workload};
+
+use crate::Ceiling;
 
 /// A part of an operation that can be measured alone.
 pub trait Part: Send + Sync + 'static {
@@ -33,13 +33,10 @@ pub(crate) const fn measuring_time(full: Duration) -> Duration {
 /// # Errors
 ///
 /// Returns an error if the loop cannot be started.
-pub fn alone(config: &Config, name: &str, part: impl Part) -> anyhow::Result<Ceiling> {
+pub fn alone(config: &Config, label: Label, part: impl Part) -> anyhow::Result<Ceiling> {
     let config = config.alone(Amount::Duration(CEILING_TIME));
     let run = bench::run(PartWorkload(part), &config).map_err(anyhow::Error::from_boxed)?;
-    Ok(Ceiling {
-        name: name.to_owned(),
-        ops_per_s: run.ops_per_s(),
-    })
+    Ok(Ceiling::new(label, run.ops_per_s()))
 }
 
 /// Converts the `ceiling` of single requests for a run whose operations are `batch` requests each.
@@ -90,9 +87,5 @@ impl<P: Part> Workload for PartWorkload<P> {
 
     fn settle(&self, (): &mut (), _: P::Input, succeeded: bool) -> Outcome {
         Outcome::Class(if succeeded { DONE } else { FAILED })
-    }
-
-    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
-        Vec::new()
     }
 }

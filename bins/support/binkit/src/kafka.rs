@@ -8,12 +8,12 @@ use backends::{
     Config, Kafka,
     rdkafka_0_39::kit::{Topic, TopicSpec},
 };
-use bench::Ceiling;
+use bench::Label;
 use clock::{Clock, PreciseClock};
 use pubsub::KafkaBus;
 use rdkafka::producer::{FutureProducer, FutureRecord};
 
-use crate::{ceiling::measuring_time, servers, with_id};
+use crate::{Ceiling, ceiling::measuring_time, servers};
 
 /// A long timeout, since brokers may share the machine with compilers and with each other.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -121,10 +121,8 @@ impl Brokers {
 
         // A round is one operation of each worker.
         let operations = rounds as f64 * traffic.workers as f64;
-        Ok(Ceiling {
-            name: with_id("server", format!("bare rdkafka producer, {in_flight} in flight")),
-            ops_per_s: operations / seconds,
-        })
+        let label = Label::new("server", "bare rdkafka producer, * in flight");
+        Ok(Ceiling::new(label, operations / seconds).filled_with(in_flight))
     }
 
     /// Removes the topics of the run, even if its bus is closed. A dropped call may have removed some.

@@ -9,7 +9,7 @@
 //! | [`count_in`], [`positive`] | parse a count within a range |
 //! | [`measure`], [`keys`] | call the load runner, with the errors of a binary |
 //! | [`TextArgs`] | prints the report, in its short or its detailed form |
-//! | [`with_id`], [`with_label`] | give an entry of the report its stable id |
+//! | [`Report`], [`Fact`], [`Ceiling`] | the entries of a report, with their stable ids |
 //! | [`folder`] | a directory that only one run uses at a time |
 //! | [`GivenFlags`] | the flags on the command line, and a note on those that a mode ignores |
 //! | `Leftovers` | removes the keys that a run has left on Redis |
@@ -26,9 +26,9 @@ mod ceiling;
 mod count;
 pub mod defaults;
 mod durability;
+mod entries;
 pub mod folder;
 mod given_flags;
-mod ids;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 #[cfg(feature = "cql")]
@@ -49,8 +49,8 @@ pub use backend::Backend;
 pub use bare_requests::bare_requests;
 pub use ceiling::{CEILING_TIME, Part, alone, in_batches};
 pub use count::{count_in, positive};
+pub use entries::{Ceiling, Fact, Report};
 pub use given_flags::GivenFlags;
-pub use ids::{with_id, with_label};
 #[cfg(feature = "redis")]
 pub use leftovers::Leftovers;
 pub use memory_growth::MemoryGrowth;

@@ -1,9 +1,9 @@
 //! The memory that a run adds to Redis. The total of a server includes whatever else it holds.
 
 use backends::Config;
-use bench::{Measurement, Report};
+use bench::{Label, Measurement};
 
-use crate::{Runtime, servers, with_id};
+use crate::{Report, Runtime, servers};
 
 /// Remembers the memory of the servers before a run.
 #[derive(Debug)]
@@ -24,11 +24,11 @@ impl MemoryGrowth {
 
     /// Asks again, adds the difference to `report` as a fact, and returns it.
     pub fn finish(self, runtime: &Runtime, report: &mut Report) -> Option<Measurement> {
-        let name = with_id("server_memory_added", "server memory added");
+        let label = Label::new("server_memory_added", "server memory added");
 
         // A server that was restarted, or whose other keys expired, may have less than before.
         let added = (runtime.block_on(servers::used_memory(&self.server))? - self.before).max(0.0);
-        report.add_fact(name, format!("{:.1} MB", added / 1e6));
-        Some(Measurement::bytes("server_memory_added", name, added as u64))
+        report.add_fact(label, format!("{:.1} MB", added / 1e6));
+        Some(Measurement::bytes(label.id(), label.name(), added as u64))
     }
 }

@@ -1,10 +1,8 @@
 //! Calls the load runner for a binary.
 
-use bench::{
-    Config, ExitStatus, ExtendedReport, KeyDistribution, Keys, Report, Run, RunArgs, Usage, Workload,
-};
+use bench::{Config, ExitStatus, ExtendedReport, KeyDistribution, Keys, Run, RunArgs, Usage, Workload};
 
-use crate::{ids, servers};
+use crate::Report;
 
 /// All binaries have the version of the workspace.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -26,16 +24,12 @@ pub fn measure(
     complete: impl FnOnce(&mut Report),
 ) -> anyhow::Result<Measured> {
     let class_labels = workload.class_labels();
-    let measured = args.measure_extended(name, VERSION, config, workload, complete);
+    let measured = args.measure_extended(name, VERSION, config, workload, |_| ());
     let (report, run, status) = measured.map_err(anyhow::Error::from_boxed)?;
 
-    let mut report = report.with_labels(&class_labels);
-    ids::apply(&mut report);
-    if let Some(memory) = servers::total_memory(&report.facts) {
-        report.add_measure(memory);
-    }
-
-    Ok((report, run, status))
+    let mut report = Report::new(report.with_labels(&class_labels));
+    complete(&mut report);
+    Ok((report.finish(), run, status))
 }
 
 /// Creates the keys that the flags describe.

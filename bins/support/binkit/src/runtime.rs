@@ -66,7 +66,7 @@ pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static
 }
 
 /// Waits for a future in synchronous code that the runner calls, such as
-/// [`Workload::verify`](bench::Workload::verify).
+/// [`Workload::checks`](bench::Workload::checks).
 pub fn wait<T>(future: impl Future<Output = T>) -> T {
     wait_on(&Handle::current(), future)
 }

@@ -1,8 +1,5 @@
 //! Helpers for benchmarks that use a server: parsing its URL, a unique name for the data of a run, and two
 //! measurements of Redis for the report, its memory and its throughput of plain reads.
-//!
-//! In a report, a `Fact` is a named line of text, a `Measurement` is a number with an id, and a `Ceiling` is
-//! the throughput of a simpler operation, with which the run is compared.
 
 use std::{
     io,
@@ -10,11 +7,13 @@ use std::{
 };
 
 use backends::{BoxFuture, Config, Redis};
-use bench::{Ceiling, Fact, Measurement, Usage, resp};
+use bench::{Label, Measurement, Usage, resp};
 
-use crate::with_id;
+use crate::{Ceiling, Fact};
 
 pub use crate::durability::durability;
+
+const NODE_MEMORY: Label = Label::new("node_memory", "memory of *");
 
 /// Parses `url`, the value of the command line flag `flag`, which errors name. For PostgreSQL, the `PG*`
 /// environment variables fill in what the URL leaves out.
@@ -46,15 +45,12 @@ async fn query_memory(config: &Config) -> Vec<Fact> {
         Ok(nodes) => nodes
             .into_iter()
             .map(|(node, memory)| match memory {
-                Ok(memory) => memory_fact(&node, memory.used, memory.resident),
-                Err(error) => Fact::new(
-                    with_id("node_memory", &format!("memory of {node}")),
-                    format!("not counted: {error}"),
-                ),
+                Ok(memory) => memory_fact(memory.used, memory.resident).filled_with(node),
+                Err(error) => Fact::new(NODE_MEMORY, format!("not counted: {error}")).filled_with(node),
             })
             .collect(),
         Err(error) => vec![Fact::new(
-            with_id("node_memory_error", "memory of the servers"),
+            Label::new("node_memory_error", "memory of the servers"),
             error,
         )],
     }
@@ -67,38 +63,21 @@ pub fn used_memory(config: &Config) -> BoxFuture<'_, Option<f64>> {
     Box::pin(async { Some(total_memory(&query_memory(config).await)?.value) })
 }
 
-/// The text that follows the used memory in the fact of a node. `total_memory` finds the number by it.
-const USED_UNIT: &str = " MB of data and buffers";
-
-fn memory_fact(node: &str, used_bytes: u64, resident_bytes: u64) -> Fact {
+fn memory_fact(used_bytes: u64, resident_bytes: u64) -> Fact {
     let used = used_bytes as f64 / 1e6;
     let resident = resident_bytes as f64 / 1e6;
-    Fact::new(
-        with_id("node_memory", &format!("memory of {node}")),
-        format!("{used:.1}{USED_UNIT}, {resident:.1} MB resident"),
-    )
+    let text = format!("{used:.1} MB of data and buffers, {resident:.1} MB resident");
+    Fact {
+        server_bytes: Some(used_bytes),
+        ..Fact::new(NODE_MEMORY, text)
+    }
 }
 
 /// Adds up the used memory of the nodes that answered; `None` if no fact comes from [`memory`].
-///
-/// A report keeps facts only as text, so this parses the number before `USED_UNIT` in each.
-/// The sum is therefore exact to a tenth of a megabyte for each node.
 pub(crate) fn total_memory(facts: &[Fact]) -> Option<Measurement> {
-    let megabytes = facts
-        .iter()
-        .filter_map(used_megabytes)
-        .reduce(|sum, node| sum + node)?;
-
-    Some(Measurement::bytes(
-        "server_memory",
-        "memory of the servers",
-        (megabytes * 1e6).round() as u64,
-    ))
-}
-
-fn used_megabytes(fact: &Fact) -> Option<f64> {
-    let (number, _) = fact.value.split_once(USED_UNIT)?;
-    number.parse().ok()
+    let nodes = facts.iter().filter_map(|fact| fact.server_bytes);
+    let sum = nodes.reduce(u64::saturating_add)?;
+    Some(Measurement::bytes("server_memory", "memory of the servers", sum))
 }
 
 /// Measures plain `GET`s on a Redis server, with as many in flight as the run has: `workers` times `batch`.
@@ -115,12 +94,9 @@ pub fn redis_ceiling(config: &Config, workers: usize, batch: usize) -> Option<Ce
 
 /// Returns the ceiling of a server, or says on standard error why the report will have none.
 #[must_use]
-pub fn ceiling_or_note(measured: io::Result<Ceiling>) -> Option<Ceiling> {
+pub fn ceiling_or_note(measured: io::Result<bench::Ceiling>) -> Option<Ceiling> {
     measured
-        .map(|ceiling| Ceiling {
-            name: with_id("server", ceiling.name),
-            ..ceiling
-        })
+        .map(|bare| Ceiling::new(Label::new("server", "*"), bare.ops_per_s).filled_with(bare.name))
         .inspect_err(|error| {
             bench::print_error(&format!("note: the server's ceiling is not measured: {error}"));
         })
@@ -143,9 +119,9 @@ pub(crate) fn unix_micros() -> u128 {
 #[test]
 fn the_memory_of_all_nodes_is_added_up() {
     let facts = [
-        memory_fact("a:1", 1_500_000, 9),
-        Fact::new("loads", 7),
-        memory_fact("b:1", 40_000_000, 9),
+        memory_fact(1_500_000, 9),
+        Fact::new(Label::new("loads", "loads"), 7),
+        memory_fact(40_000_000, 9),
     ];
     assert_eq!(
         total_memory(&facts).map(|memory| memory.value),

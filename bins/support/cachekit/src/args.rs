@@ -8,11 +8,11 @@ use std::{str::FromStr, sync::Arc, time::Duration};
 use anyhow::Context;
 use backends::Config;
 use bench::{
-    Ceiling, Fact, Report, RunArgs,
+    Label, RunArgs,
     format::{parse_count, parse_duration, parse_share, seconds},
     resp,
 };
-use binkit::{Backend, defaults, with_id};
+use binkit::{Backend, Ceiling, Fact, Report, defaults};
 use cache::{Builder, Cache, Memory, MemoryStats, Policy};
 use clap::Args;
 
@@ -83,7 +83,7 @@ impl EntryArgs {
             stats.entries, stats.evicted, stats.expired
         );
 
-        Fact::new(with_id("entries_in_memory", "entries in memory"), value)
+        Fact::new(Label::new("entries_in_memory", "entries in memory"), value)
     }
 
     /// Configures a cache between a database and a store.
@@ -159,7 +159,7 @@ impl SizeArgs {
         }
         let keys = report.summary.operations as f64 * self.batch as f64;
         let value = format!("{:.0}, {} at a time", keys / report.summary.elapsed_s, self.batch);
-        Some(Fact::new(with_id("keys_per_s", "keys a second"), value))
+        Some(Fact::new(Label::new("keys_per_s", "keys a second"), value))
     }
 }
 

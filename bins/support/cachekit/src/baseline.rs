@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bench::{
-    Amount, BoxError, Class, Config, Fact, Invariant, Machine, Measurement, MeasurementUnit, Outcome, Pacing,
-    Report, Rng, RunFacts, Workload,
+    Amount, BoxError, Class, Config, Label, Machine, Measurement, MeasurementUnit, Outcome, Pacing, Rng,
+    Workload,
     format::{nanos, quantity},
 };
-use binkit::with_id;
+use binkit::{Fact, Report};
 
 /// The baseline takes a tenth of the time of the run, within these bounds.
 const MIN_LENGTH: Duration = Duration::from_millis(100);
@@ -34,7 +34,7 @@ pub fn baseline(
     let batch = workload.unit().batch() as f64;
 
     let run = bench::run(Unchecked(workload), &config).ok()?;
-    let without = Report::new(part, "", classes, &config, &run, Machine::this());
+    let without = bench::Report::new(part, "", classes, &config, &run, Machine::this());
     if without.summary.interrupted || without.summary.error_rate > 0.01 {
         return None;
     }
@@ -48,9 +48,9 @@ pub fn baseline(
         p99(report)?
     );
 
-    let name = with_id("baseline", format!("without the {part}"));
-    report.facts.push(Fact::new(&name, value));
-    let name = format!("requests a second {name}");
+    let fact = Fact::new(Label::new("baseline", "without the *"), value).filled_with(part);
+    let name = format!("requests a second {}", fact.name);
+    report.facts.push(fact);
     Some(Measurement::new(
         "baseline_per_s",
         &name,
@@ -59,7 +59,7 @@ pub fn baseline(
     ))
 }
 
-fn p99(report: &Report) -> Option<String> {
+fn p99(report: &bench::Report) -> Option<String> {
     Some(nanos(report.latency()?.at(0.99)? as f64))
 }
 
@@ -90,9 +90,5 @@ impl<W: Workload> Workload for Unchecked<W> {
 
     fn settle(&self, worker: &mut W::Worker, input: W::Input, output: W::Output) -> Outcome {
         self.0.settle(worker, input, output)
-    }
-
-    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
-        Vec::new()
     }
 }

@@ -7,7 +7,6 @@ pub mod database;
 mod measured;
 mod reads;
 mod replay;
-mod run;
 mod source;
 mod store;
 
@@ -21,7 +20,6 @@ pub use self::{
     measured::{MeasuredPhase, ReadMemoryStats, measures},
     reads::EntryReads,
     replay::ReplayCache,
-    run::measure,
     source::{TimedSource, settled},
     store::TimedStore,
 };

@@ -5,8 +5,8 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Fact, Stage};
-use binkit::with_id;
+use bench::{BoxError, Label, Stage};
+use binkit::Fact;
 use cache::{Cache, Floor, Reads, Result, Row, Source, SourceError, Store};
 use clock::{Clock, PreciseClock};
 
@@ -56,13 +56,9 @@ impl<S> TimedSource<S> {
 
     /// The time that the calls took.
     pub fn facts(&self) -> impl Iterator<Item = Fact> {
-        self.loads
-            .fact(with_id("database_load_times", "database: loads"))
-            .into_iter()
-            .chain(
-                self.writes
-                    .fact(with_id("database_write_times", "database: writes")),
-            )
+        let loads = Label::new("database_load_times", "database: loads");
+        let writes = Label::new("database_write_times", "database: writes");
+        Fact::of_stages([(loads, &self.loads), (writes, &self.writes)])
     }
 }
 

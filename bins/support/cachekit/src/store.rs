@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Fact, Rng, Stage};
-use binkit::with_id;
+use bench::{BoxError, Label, Rng, Stage};
+use binkit::Fact;
 use cache::{
     Ack, Acks, Capability, Entry, Error, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken,
     Result, Store,
@@ -109,18 +109,14 @@ impl<T> TimedStore<T> {
 
     /// Lines for the report with the time that each kind of call took.
     pub fn facts(&self) -> impl Iterator<Item = Fact> {
-        let stages = [
-            (with_id("store_read_times", "store: reads"), &self.reads),
-            (
-                with_id("store_fill_times", "store: leases and fills"),
-                &self.fills,
-            ),
-            (
-                with_id("store_invalidation_times", "store: invalidations"),
-                &self.invalidations,
-            ),
-        ];
-        stages.into_iter().filter_map(|(name, stage)| stage.fact(name))
+        let reads = Label::new("store_read_times", "store: reads");
+        let fills = Label::new("store_fill_times", "store: leases and fills");
+        let invalidations = Label::new("store_invalidation_times", "store: invalidations");
+        Fact::of_stages([
+            (reads, &self.reads),
+            (fills, &self.fills),
+            (invalidations, &self.invalidations),
+        ])
     }
 }
 

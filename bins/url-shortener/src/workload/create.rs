@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use bench::{BoxError, Class, ClassKind, Durability, Invariant, Outcome, Rng, RunFacts, Workload};
+use bench::{BoxError, Check, Class, ClassKind, Durability, Outcome, Rng, RunFacts, Workload};
 use url_shortener::Created;
 
 use crate::{
@@ -104,7 +104,7 @@ impl Workload for CreateWorkload {
         }
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         let wrong_visits = 0;
         let mut invariants = self.links.ledger.check();
         invariants.push(self.links.check(wrong_visits, run.interrupted));

@@ -9,10 +9,9 @@ use std::{
 };
 
 use bench::{
-    BoxError, Class, ClassKind, Durability, Invariant, Keys, Outcome, Rng, RunFacts, Workload,
+    BoxError, Check, Class, ClassKind, Durability, Keys, Label, Outcome, Rng, RunFacts, Workload,
     format::grouped,
 };
-use binkit::with_id;
 use url_shortener::{ClickTotals, Code, Shortener};
 
 use crate::{
@@ -137,7 +136,7 @@ impl Workload for ResolveWorkload {
         }
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, run: &RunFacts) -> Vec<Check> {
         let wrong_visits = self.wrong_visits.load(Ordering::Relaxed);
         let mut invariants = vec![self.links.check(wrong_visits, run.interrupted)];
         invariants.extend(self.check_clicks(run));
@@ -151,7 +150,7 @@ impl Workload for ResolveWorkload {
 
 impl ResolveWorkload {
     /// `None` if no clicks were counted.
-    fn check_clicks(&self, run: &RunFacts) -> Option<Invariant> {
+    fn check_clicks(&self, run: &RunFacts) -> Option<Check> {
         let totals = wait_for_totals(self.clicks.as_ref()?)?;
 
         // `offered` are all clicks, and `waiting` those that are not in the store yet.
@@ -159,20 +158,19 @@ impl ResolveWorkload {
         let totals_add_up = totals.offered == not_dropped + totals.dropped;
         let all_were_offered = run.interrupted || totals.offered == run.operations * self.batch as u64;
 
-        Some(Invariant {
-            name: with_id(
+        Some(Check::new(
+            Label::new(
                 "clicks_counted",
                 "every click was counted, or reported as dropped",
-            )
-            .to_owned(),
-            held: totals_add_up && all_were_offered,
-            detail: format!(
+            ),
+            totals_add_up && all_were_offered,
+            format!(
                 "{} offered, {} counted, {} dropped",
                 grouped(totals.offered),
                 grouped(not_dropped),
                 grouped(totals.dropped)
             ),
-        })
+        ))
     }
 }
 

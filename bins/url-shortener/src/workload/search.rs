@@ -6,8 +6,8 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use bench::{BoxError, Class, ClassKind, Durability, Invariant, Outcome, Rng, RunFacts, Workload};
-use binkit::{count_or_no, with_id};
+use bench::{BoxError, Check, Class, ClassKind, Durability, Label, Outcome, Rng, RunFacts, Workload};
+use binkit::count_or_no;
 use tokio::task::JoinSet;
 use url_shortener::{Code, Created};
 
@@ -161,10 +161,10 @@ impl Workload for SearchWorkload {
         }
     }
 
-    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
+    fn checks(&self, _run: &RunFacts) -> Vec<Check> {
         let missed = self.missed.load(Relaxed);
-        vec![Invariant::new(
-            with_id("searches_find", "every search finds its link"),
+        vec![Check::new(
+            Label::new("searches_find", "every search finds its link"),
             missed == 0,
             format!("{} searches missed their link", count_or_no(missed)),
         )]

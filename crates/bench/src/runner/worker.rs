@@ -14,8 +14,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::{Buffer, Phase};
 use crate::{
-    BoxError, Class, Completion, Durability, Invariant, Label, Measurement, Outcome, Rng, RunFacts, Unit,
-    Workload,
+    BoxError, Check, Class, Completion, Durability, Invariant, Label, Measurement, Outcome, Rng, RunFacts,
+    Unit, Workload,
     recorder::{Record, Timing},
 };
 
@@ -28,7 +28,7 @@ pub(super) trait DynWorkload: Send + Sync {
     /// Prepares worker `id`.
     fn worker(self: Arc<Self>, id: usize) -> BoxFuture<'static, Result<Box<dyn DynWorker>, BoxError>>;
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant>;
+    fn verify(&self, run: &RunFacts) -> (Vec<Invariant>, Vec<Check>);
 
     fn unit(&self) -> Unit;
 
@@ -85,8 +85,8 @@ impl<W: Workload> DynWorkload for W {
         })
     }
 
-    fn verify(&self, run: &RunFacts) -> Vec<Invariant> {
-        Workload::verify(self, run)
+    fn verify(&self, run: &RunFacts) -> (Vec<Invariant>, Vec<Check>) {
+        (Workload::verify(self, run), self.checks(run))
     }
 
     fn unit(&self) -> Unit {

@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::Context;
 use backends::{Config, Cql};
-use bench::{Ceiling, format::grouped};
+use bench::{Label, format::grouped};
 use bytes::Bytes;
 use cache::{
     Source,
@@ -23,7 +23,7 @@ use clock::{Clock, PreciseClock};
 use tokio::task::JoinSet;
 
 use super::Db;
-use binkit::{Backend, keyspace, servers, with_id};
+use binkit::{Backend, Ceiling, keyspace, servers};
 
 /// The number of concurrent writes during the initial load.
 pub const IN_FLIGHT: usize = 128;
@@ -152,12 +152,9 @@ impl CqlTable {
         self.measure_selects(&cql, in_flight, WARMUP).await?;
 
         let rate = self.measure_selects(&cql, in_flight, MEASURING_TIME).await?;
-        let name = with_id("database", format!("bare selects, {in_flight} in flight"));
-        Ok(Ceiling {
-            name,
-            // One operation of the benchmark reads `batch` keys.
-            ops_per_s: rate / batch as f64,
-        })
+        let label = Label::new("database", "bare selects, * in flight");
+        // One operation of the benchmark reads `batch` keys.
+        Ok(Ceiling::new(label, rate / batch as f64).filled_with(in_flight))
     }
 
     /// Runs selects for `duration`, with `in_flight` at once; returns the selects per second.
