@@ -1,6 +1,8 @@
 //! Runs report what happened.
 
 use std::{
+    env,
+    process::Command,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -436,6 +438,20 @@ fn a_worker_that_cannot_be_prepared_ends_the_run() {
 
 #[test]
 fn memory_does_not_grow_with_operations() {
+    const ALONE: &str = "BENCH_TEST_RUNS_ALONE";
+
+    // The peak is that of the whole process, so the test needs one without other tests.
+    if env::var_os(ALONE).is_none() {
+        let output = Command::new(env::current_exe().unwrap())
+            .args(["--exact", "runner::memory_does_not_grow_with_operations"])
+            .env(ALONE, "1")
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(text.contains(" 1 passed"), "{output:?}");
+        return;
+    }
+
     let peak = |requests| {
         let amount = Amount::Requests(requests);
         report(
