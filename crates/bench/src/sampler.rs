@@ -77,7 +77,6 @@ pub(crate) struct Sampler {
 /// The figures of about the last second, for the display.
 #[derive(Debug)]
 pub(crate) struct Recent {
-    pub(crate) operations: u64,
     pub(crate) start: Time,
     pub(crate) latency: Histogram<u64>,
 }
@@ -97,7 +96,6 @@ impl Sampler {
             step_start: start,
             totals: Totals::default(),
             recent: Recent {
-                operations: 0,
                 start,
                 latency: new_histogram(),
             },
@@ -127,7 +125,6 @@ impl Sampler {
     /// Returns the figures since the last call, and starts to collect new ones.
     pub(crate) fn take_recent(&mut self) -> Recent {
         let next = Recent {
-            operations: 0,
             start: self.clock.now(),
             latency: new_histogram(),
         };
@@ -204,7 +201,6 @@ impl Sampler {
             max_ns: latency.max(),
         });
 
-        self.recent.operations += operations;
         add_histogram(&mut self.recent.latency, &latency);
         self.records.merge(&self.interval);
         self.interval.clear();

@@ -6,6 +6,7 @@
 
 use std::{
     io::{self, Write},
+    mem,
     time::Duration,
 };
 
@@ -43,6 +44,8 @@ pub(super) struct ProgressDisplay {
     start: Time,
     /// When the progress was last shown.
     shown_at: Time,
+    /// The work that had been completed by then.
+    shown_completed: u64,
     /// The height of the block on the terminal in lines.
     drawn_lines: usize,
 }
@@ -60,6 +63,7 @@ impl ProgressDisplay {
             clock,
             start,
             shown_at: start,
+            shown_completed: 0,
             drawn_lines: 0,
         }
     }
@@ -123,7 +127,12 @@ struct Snapshot {
 }
 
 impl ProgressDisplay {
-    fn snapshot(&self, sampler: &mut Sampler, class_texts: &[&'static str], elapsed: Duration) -> Snapshot {
+    fn snapshot(
+        &mut self,
+        sampler: &mut Sampler,
+        class_texts: &[&'static str],
+        elapsed: Duration,
+    ) -> Snapshot {
         let operations = sampler.totals.operations;
         let share = match self.length.duration {
             Some(duration) => elapsed.as_secs_f64() / duration.as_secs_f64().max(f64::MIN_POSITIVE),
@@ -146,6 +155,7 @@ impl ProgressDisplay {
 
         // `recent` covers the time since the previous snapshot.
         let recent = sampler.take_recent();
+        let recently_completed = completed - mem::replace(&mut self.shown_completed, completed);
         let recent_seconds = self.clock.now().since(recent.start).as_secs_f64();
         let latency = &recent.latency;
         let percentiles = [
@@ -159,7 +169,7 @@ impl ProgressDisplay {
             unit: self.unit,
             completed,
             share: share.clamp(0.0, 1.0),
-            recent_per_s: recent.operations as f64 * per_operation / recent_seconds.max(1e-9),
+            recent_per_s: recently_completed as f64 / recent_seconds.max(1e-9),
             mean_per_s: operations as f64 * per_operation / elapsed.as_secs_f64().max(1e-9),
             latency: (!latency.is_empty()).then_some(percentiles),
             classes: class_texts.iter().copied().zip(counts).collect(),
@@ -229,6 +239,35 @@ impl Snapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recorder::{Record, Recorder};
+
+    #[test]
+    fn the_current_rate_is_zero_while_all_calls_fail() {
+        const CLASSES: &[Class] = &[
+            Class {
+                name: "done",
+                kind: ClassKind::Success,
+            },
+            Class {
+                name: "failed",
+                kind: ClassKind::Error,
+            },
+        ];
+        let length = RunLength {
+            operations: 30,
+            duration: None,
+        };
+        let mut display = ProgressDisplay::new(Progress::Quiet, length, Unit::OPERATIONS, CLASSES);
+        let mut sampler = Sampler::new(PreciseClock::new(), CLASSES.len());
+        let recorder = Recorder::new(1, CLASSES.len());
+
+        let has_rate = [0, 1, 0].map(|class| {
+            recorder.add(0, &[Record { class, timing: None }; 10]);
+            sampler.finish(&recorder);
+            display.snapshot(&mut sampler, &[], Duration::ZERO).recent_per_s > 0.0
+        });
+        assert_eq!(has_rate, [true, false, true]);
+    }
 
     #[test]
     fn a_class_is_shown_by_the_text_of_its_label() {
