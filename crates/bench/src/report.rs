@@ -16,6 +16,7 @@ use crate::{
 
 mod histogram;
 mod short;
+mod subject;
 mod text;
 
 /// The version of the JSON format of a [`Report`]. It increases when a field is removed or changes its
@@ -364,13 +365,19 @@ impl Report {
     /// Appends advice on `--concurrency` to a `verdict`, if an open loop fell behind because it had too few
     /// workers.
     pub(crate) fn with_advice(&self, verdict: String) -> String {
-        match self.sufficient_workers() {
-            Some(workers) => format!("{verdict}. All workers were busy, so try --concurrency {workers}"),
+        match self.workers_to_try() {
+            Some(workers) => format!(
+                "{verdict}. All workers were busy, so try --concurrency {workers}. If that does not help, \
+                 the server may be the limit"
+            ),
             None => verdict,
         }
     }
 
-    fn sufficient_workers(&self) -> Option<u64> {
+    fn workers_to_try(&self) -> Option<u64> {
+        /// This many workers overload no server.
+        const FEW_WORKERS: u64 = 64;
+
         let summary = &self.summary;
         let fell_behind = self.verdict.exit_code == ExitStatus::Rate.code() || self.missed_rate().is_some();
 
@@ -384,35 +391,13 @@ impl Report {
         // Little's law gives the mean number of calls in flight. A sine peaks at up to twice its mean rate,
         // and the root adds three standard deviations for Poisson arrivals.
         let in_flight = summary.offered_per_s? * self.service.as_ref()?.mean_ns / 1e9;
-        let workers = (2.0 * in_flight + 3.0 * in_flight.sqrt()).ceil() as u64;
+        let needed = (2.0 * in_flight + 3.0 * in_flight.sqrt()).ceil() as u64;
+
+        // On a saturated server, calls get slower with every worker, so the estimate has no bound there.
+        let workers = needed.min((summary.concurrency as u64).saturating_mul(2).max(FEW_WORKERS));
         (summary.concurrency as u64 + 1..=MAX_WORKERS)
             .contains(&workers)
             .then_some(workers)
-    }
-
-    /// Where the pattern keeps its state, such as `memory` or `redis`, if the flags say so.
-    pub(crate) fn backend(&self) -> Option<&str> {
-        self.flag_values(&["backend", "log", "store"]).first().copied()
-    }
-
-    /// The choices that define the run: `token-bucket on redis`. Empty if the flags name none.
-    pub(crate) fn variant(&self) -> String {
-        const ALGORITHM_FLAGS: &[&str] = &["algorithm", "filter", "protocol", "policy", "mode"];
-
-        let algorithms = self.flag_values(ALGORITHM_FLAGS).join(", ");
-        let backend = match self.backend() {
-            Some("memory") => "in memory".to_owned(),
-            Some(server) => format!("on {server}"),
-            None => String::new(),
-        };
-
-        format!("{algorithms} {backend}").trim().to_owned()
-    }
-
-    /// The values of those of `flags` that the run has.
-    fn flag_values(&self, flags: &[&str]) -> Vec<&str> {
-        let values = flags.iter().filter_map(|flag| self.config.get(*flag));
-        values.map(String::as_str).collect()
     }
 
     /// The name and the main figure of the first invariant. The main figure is its detail up to the first

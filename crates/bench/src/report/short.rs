@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{histogram, text::status};
+use super::{histogram, subject::product, text::status};
 use crate::{
     ClassKind, ExitStatus, ExtendedReport, Run, Screen, Survives,
     format::{grouped, nanos, percent, quantity, separated},
@@ -33,7 +33,7 @@ impl ExtendedReport {
         let is_correct = report.invariants.iter().all(|invariant| invariant.held);
 
         // The figures of an incorrect run do not count.
-        let mut text = title(report, screen) + "\n";
+        let mut text = title(report, &report.full_name(), screen) + "\n";
         if is_correct {
             text += &table(&headline(report, self.ceiling_per_s("server")), screen);
         }
@@ -55,7 +55,7 @@ impl ExtendedReport {
             }
             text += &hint;
         } else if text.lines().count() > max_lines && report.objection().is_some() {
-            text += &format!("\n{}", title(report, screen));
+            text += &format!("\n{}", title(report, &report.benchmark, screen));
         }
 
         text
@@ -82,8 +82,8 @@ impl ExtendedReport {
     }
 }
 
-/// The verdict: `OK  cache on Redis: 10,000,000 requests in 75.2 s`.
-fn title(report: &ExtendedReport, screen: &Screen) -> String {
+/// The verdict: `OK  cache (lease, lru) on Redis: 10,000,000 requests in 75.2 s`.
+fn title(report: &ExtendedReport, name: &str, screen: &Screen) -> String {
     let (word, style) = status(report);
     let is_stored = report
         .durability()
@@ -93,18 +93,14 @@ fn title(report: &ExtendedReport, screen: &Screen) -> String {
         // Some commands also use this backend for a directory.
         Some("memory") if is_stored => " on disk",
         Some("memory") => " in memory",
-        Some("redis") => " on Redis",
-        Some("redis-cluster") => " on Redis Cluster",
-        Some("kafka") => " on Kafka",
-        Some("postgres") => " on PostgreSQL",
-        Some(other) => &format!(" on {other}"),
+        Some(server) => &format!(" on {}", product(server)),
     };
 
     let outcome = report.objection().unwrap_or_else(|| amount(report));
     let line = format!(
-        "{}  {}{place}: {outcome}",
+        "{}  {name}{place}{}: {outcome}",
         screen.paint(style, word),
-        report.benchmark
+        report.conditions()
     );
     screen.wrap(&line, word.len() + 2)
 }

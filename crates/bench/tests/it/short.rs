@@ -338,6 +338,52 @@ fn more_workers_are_advised_only_if_they_would_help() {
 }
 
 #[test]
+fn the_advice_for_a_saturated_server_is_a_bounded_step() {
+    let mut report = ExtendedReport::from(closed());
+    report.service.as_mut().unwrap().mean_ns = 60e6;
+    let summary = &mut report.summary;
+    (summary.offered_per_s, summary.planned) = (Some(200e3), Some(400_000));
+    (summary.operations, summary.on_schedule) = (20_000, Some(0.01));
+    (summary.concurrency, summary.cpu_s) = (512, 0.1);
+    report.judge(&[]);
+
+    let text = unwrapped(&report.detailed_text(&Screen::default()));
+    assert!(
+        text.contains("--concurrency 1024. If that does not help, the server"),
+        "{text}"
+    );
+}
+
+#[test]
+fn the_first_line_names_the_variant_each_server_and_the_faults() {
+    let (plain, run) = measure(TYPICAL, "--requests 1");
+
+    for (flags, subject) in [
+        ("db=memory stuck=0% keys=7", "on Redis"),
+        ("algorithm=gcra", "(gcra) on Redis"),
+        ("filter=none policy=lru", "(no filter, lru) on Redis"),
+        (
+            "backend=memory filter=hosted",
+            "(hosted) in memory, filter on Redis",
+        ),
+        (
+            "backend=memory db=scylla",
+            "in memory, database on ScyllaDB/Cassandra",
+        ),
+        ("feed=kafka stuck=1%", "on Redis, feed on Kafka, with --stuck"),
+        ("kill-store=1s evict=5/s", "on Redis, with --evict --kill-store"),
+    ] {
+        let mut report = plain.clone();
+        for (name, value) in flags.split(' ').filter_map(|flag| flag.split_once('=')) {
+            report.add_flag(name, value);
+        }
+
+        let text = report.short_text(&run, &Screen::default(), HINT);
+        assert!(text.starts_with(&format!("OK  mail {subject}: ")), "{text}");
+    }
+}
+
+#[test]
 fn the_throughput_of_a_short_open_loop_does_not_exceed_its_rate() {
     for flags in [
         "--rate 5 --duration 400ms",
