@@ -197,10 +197,11 @@ impl Args {
     }
 }
 
-/// Whether the value of `--backend` is a URL, or a name such as `redis`.
+/// Whether the value of `--backend` is a URL, a PostgreSQL keyword string, or a name such as `redis`.
 fn names_server(backend: &str) -> bool {
     let ignore_case = true;
-    backend.contains("://") || binkit::Backend::from_str(backend, ignore_case).is_ok()
+    let has_keywords = backend.contains(' ') && binkit::servers::config("--backend", backend).is_ok();
+    backend.contains("://") || has_keywords || binkit::Backend::from_str(backend, ignore_case).is_ok()
 }
 
 /// Whether the value of `--backend` is like `sqlite:data`, and so no path.

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use backends::Config;
 use clap::Command;
 
-use crate::parse_backend;
+use crate::{parse_backend, secret::is_keyword_string};
 
 /// The flags whose values may have a password.
 const URL_FLAGS: [&str; 3] = ["--backend", "--url", "--db-url"];
@@ -83,7 +83,12 @@ fn expand_flag(command: &Command, flag: &str, value: OsString) -> Result<Vec<OsS
     };
     let text = parse_backend(text).map_err(|error| format!("error: {flag} {text}: {error}"))?;
 
+    let was_read = value != text.as_str();
     let replacement = match flag {
+        // On the command line, such a text with a slash is a directory.
+        "--backend" if was_read && is_keyword_string(&text) => {
+            has_flag(command, "url").then(|| url_flags(command, "postgres", &text))
+        }
         "--backend" => replacement_flags(command, &text)?,
         _ => None,
     };
@@ -96,11 +101,7 @@ fn expand_flag(command: &Command, flag: &str, value: OsString) -> Result<Vec<OsS
 fn replacement_flags<'a>(command: &Command, value: &'a str) -> Result<Option<Vec<&'a str>>, String> {
     if value.contains("://") && has_flag(command, "url") {
         let config = Config::parse(value).map_err(|error| format!("error: --backend: {error}"))?;
-        if !has_flag(command, "backend") {
-            return Ok(Some(vec!["--url", value]));
-        }
-        let kind = config.scheme().as_str();
-        return Ok(Some(vec!["--backend", kind, "--url", value]));
+        return Ok(Some(url_flags(command, config.scheme().as_str(), value)));
     }
 
     let is_path = value.starts_with('.') || value.contains('/');
@@ -112,6 +113,14 @@ fn replacement_flags<'a>(command: &Command, value: &'a str) -> Result<Option<Vec
         return Ok(Some(vec!["--backend", "memory"]));
     }
     Ok(None)
+}
+
+fn url_flags<'a>(command: &Command, kind: &'a str, url: &'a str) -> Vec<&'a str> {
+    if has_flag(command, "backend") {
+        vec!["--backend", kind, "--url", url]
+    } else {
+        vec!["--url", url]
+    }
 }
 
 fn has_flag(command: &Command, flag: &str) -> bool {
@@ -171,6 +180,25 @@ mod tests {
         assert!(
             error.starts_with("error: --backend: ") && !error.contains("secret"),
             "{error}"
+        );
+    }
+
+    #[test]
+    fn a_keyword_string_in_a_file_names_postgres() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let line = format!("saga list --backend @{}", file.path().display());
+
+        std::fs::write(&file, "host=h user=ann password=a/b\n").unwrap();
+        assert_eq!(
+            expand_line(&line).unwrap(),
+            "saga list --backend postgres --url host=h user=ann password=a/b"
+        );
+
+        std::fs::write(&file, "secret==").unwrap();
+        assert!(!expand_line(&line).unwrap_err().contains("secret"));
+        assert_eq!(
+            expand_line("saga list --backend user=a/b").unwrap(),
+            "saga list --folder user=a/b"
         );
     }
 

@@ -4,6 +4,8 @@
 
 use std::{env, fs, io::ErrorKind::NotFound, path::Path};
 
+use backends::{Config, Scheme};
+
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Resolves `@FILE` and `env:NAME`; any other value stands for itself. [`main`](crate::main) and
@@ -13,7 +15,8 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 ///
 /// # Errors
 ///
-/// If the file or the variable is missing, or has neither a URL nor a path. No error shows what was read.
+/// If the file or the variable is missing, or has no URL, PostgreSQL keyword string or path. No error shows
+/// what was read.
 pub fn parse_backend(value: &str) -> Result<String, String> {
     let text = if let Some(path) = value.strip_prefix('@') {
         let is_missing =
@@ -34,11 +37,17 @@ pub fn parse_backend(value: &str) -> Result<String, String> {
     // A bare word may be only the password. It would become the name of a directory, and be logged.
     let is_url = text.contains("://") || text == "memory:";
     let is_path = text.starts_with(['/', '.']);
-    if is_url || is_path {
+    if is_url || is_path || is_keyword_string(text) {
         Ok(text.to_owned())
     } else {
         Err("it contains neither a URL like redis://:password@10.0.0.1 nor a path like ./data".to_owned())
     }
+}
+
+/// Whether `text` is a valid PostgreSQL connection string of the form `host=db user=ann`.
+pub(crate) fn is_keyword_string(text: &str) -> bool {
+    let config = Config::parse_with_env(text, |name| env::var(name).ok());
+    !text.contains("://") && config.is_ok_and(|config| config.scheme() == Scheme::Postgres)
 }
 
 #[cfg(test)]
