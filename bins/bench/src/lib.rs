@@ -5,6 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use bench::{ExitStatus, RunArgs, Usage};
 use clap::{Parser, Subcommand};
 
+mod highlights;
 mod reports;
 mod stall;
 

@@ -59,7 +59,8 @@ pub(crate) fn render(json: &Path, page: &Path) -> anyhow::Result<ExitStatus> {
         return Err(Usage(format!("the page would overwrite the report {}", json.display())).into());
     }
 
-    let report = read(json)?;
+    let mut report = read(json)?;
+    crate::highlights::restore(&mut report);
     bench::write_file(page, &html::render_extended(&report)).map_err(anyhow::Error::from_boxed)?;
     Ok(ExitStatus::Ok)
 }
