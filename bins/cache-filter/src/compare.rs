@@ -3,6 +3,7 @@
 use std::hint::black_box;
 
 use bench::{BoxError, ExitStatus, Output, Rng, Usage, format::grouped, html};
+use binkit::table::{FixedColumn, fixed_line};
 use clap::CommandFactory;
 use clock::{Clock, PreciseClock};
 use filters::{AnyFilter, ErrorKind, Filter, Kind, Plan, rate::Observed};
@@ -29,19 +30,18 @@ const MAX_TIMED: usize = 4_000_000;
 /// The number of keys that are queried at once.
 const BATCH: usize = 1_024;
 
-/// The name and the width of each column.
-const COLUMNS: [(&str, usize); 11] = [
-    ("kind", 10),
-    ("bits/key", 10),
-    ("MiB", 10),
-    ("rate", 12),
-    ("95 % interval", 26),
-    ("theory", 12),
-    ("false neg", 11),
-    ("build s", 9),
-    ("hit ns", 9),
-    ("miss ns", 9),
-    ("batched ns", 11),
+const COLUMNS: [FixedColumn; 11] = [
+    ("kind", 10, true),
+    ("bits/key", 10, true),
+    ("MiB", 10, true),
+    ("rate", 12, true),
+    ("95 % interval", 26, false),
+    ("theory", 12, true),
+    ("false neg", 11, false),
+    ("build s", 9, false),
+    ("hit ns", 9, true),
+    ("miss ns", 9, true),
+    ("batched ns", 12, false),
 ];
 
 /// A row of the table, and an element of `results` in the JSON.
@@ -86,7 +86,9 @@ pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
     let lost = (items as f64 * args.faults.lose_keys.unwrap_or_default()).ceil() as usize;
     let output = &args.run.output;
     let setup = describe_setup(args, plan, absent_count);
-    output.print(&format!("{setup}\n\n{}", aligned(&COLUMNS.map(|(name, _)| name))))?;
+    let screen = output.screen();
+    let headings = fixed_line(&COLUMNS, &COLUMNS.map(|(name, ..)| name), args.text.details);
+    output.print(&format!("{}\n{headings}", screen.wrap(&setup, 0)))?;
 
     let mut status = ExitStatus::Ok;
     let mut rows = Vec::new();
@@ -102,7 +104,7 @@ pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
             Err(error) => return Err(error.into()),
         };
 
-        output.print(&aligned(&row.cells()))?;
+        output.print(&fixed_line(&COLUMNS, &row.cells(), args.text.details))?;
         rows.push(row);
 
         let (judged, verdict) = queries::judge(args, kind, filter)?;
@@ -120,7 +122,7 @@ pub(crate) fn show(args: &Args) -> anyhow::Result<ExitStatus> {
         notes.push("BROKEN: keys were denied; the figures are not valid".to_owned());
     }
 
-    output.print(&format!("\n{}\n", notes.join("\n")))?;
+    output.print(&format!("\n{}", screen.wrap(&notes.join("\n"), 0)))?;
     write_files(output, &setup, &rows, &notes).map_err(anyhow::Error::from_boxed)?;
     Ok(status)
 }
@@ -134,19 +136,6 @@ fn describe_setup(args: &Args, plan: Plan, absent_count: u64) -> String {
         plan.positions(),
         args.filter.hash,
     )
-}
-
-/// A line of the table. The widths are fixed, so that each row can be printed as soon as it is measured.
-fn aligned(cells: &[impl AsRef<str>]) -> String {
-    let mut line = String::new();
-    for (cell, (_, width)) in cells.iter().map(AsRef::as_ref).zip(COLUMNS) {
-        line += &if line.is_empty() {
-            format!("{cell:<width$}")
-        } else {
-            format!("{cell:>width$}")
-        };
-    }
-    line + "\n"
 }
 
 /// Writes the table to the files of `--json` and `--report`.
@@ -168,7 +157,7 @@ fn write_files(output: &Output, setup: &str, rows: &[Row], notes: &[String]) -> 
 
     if let Some(path) = &output.report {
         let cells: Vec<Vec<String>> = rows.iter().map(Row::cells).collect();
-        let table = html::table(TITLE, &COLUMNS.map(|(name, _)| name), &cells);
+        let table = html::table(TITLE, &COLUMNS.map(|(name, ..)| name), &cells);
         let notes: String = notes
             .iter()
             .map(|note| format!("<p>{}</p>\n", html::escape(note)))

@@ -98,6 +98,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         benchmark: crate::NAME,
         notes,
         tables: vec![table(&trace, &results)],
+        short_tables: None,
         plot: None,
         results,
     };

@@ -323,6 +323,7 @@ fn every_kind_is_compared_on_the_same_keys() {
     }
 
     assert!(table.contains("held: no kind denied a key"), "{table}");
+    assert!(bloom.len() <= 80, "{bloom}");
 }
 
 #[test]

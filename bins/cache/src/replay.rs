@@ -65,6 +65,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             "each request is a read; the cache starts empty; {expiry}"
         )],
         tables: vec![table(&trace, &policies, &results)],
+        short_tables: None,
         plot: Some(plot(&policies, &results)),
         results,
     };

@@ -76,6 +76,7 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     }
 
     let output = args.output();
+    let screen = output.screen();
     let mut shared = Shared {
         runner: Runner::new()?,
         progress: Progress::new(plans.iter().map(Plan::runs).sum(), args.quiet),
@@ -86,7 +87,14 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     for plan in &plans {
         let comparison = rounds::run(plan, &mut shared);
         shared.progress.clear();
-        let table = text::render(&comparison);
+        let mut table = if args.details {
+            text::detailed(&comparison, &screen)
+        } else {
+            text::short(&comparison, &screen)
+        };
+        if !results.comparisons.is_empty() {
+            table.insert(0, '\n');
+        }
         results.comparisons.push(comparison);
 
         // The results are saved after each pattern, so that hours of runs survive a kill or a closed
@@ -104,7 +112,7 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
         }
     }
 
-    output.print(&text::footer(&results))?;
+    output.print(&text::footer(&results, args.details, &screen))?;
     save(&results, &args, |path| !can_be_overwritten(path))?;
 
     Ok(results.exit_status())

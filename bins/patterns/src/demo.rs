@@ -7,7 +7,7 @@ use std::{process::Child, thread};
 
 use anyhow::{Context, bail, ensure};
 use bench::{
-    ExitStatus, ExtendedReport,
+    ExitStatus, ExtendedReport, Output,
     format::{grouped, nanos, quantity},
 };
 use clap::{Arg, ArgAction, ArgMatches, Command};
@@ -23,7 +23,7 @@ Examples:
 
 const NEXT_STEPS: &str = "
 Try next:
-  patterns compare rate-limiter                 the algorithms of a pattern side by side
+  patterns compare rate-limiter                 its algorithms side by side
   patterns leaderboard --serve 127.0.0.1:8090   a leaderboard as a live page
   patterns                                      the list of commands
 ";
@@ -76,14 +76,15 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
         runner: Runner::new()?,
     };
 
+    let screen = Output::default().screen();
     for (index, (title, step)) in STEPS.into_iter().enumerate() {
-        bench::print(&format!("{}. {title}\n", index + 1))?;
+        bench::print(&screen.wrap(&format!("{}. {title}", index + 1), 3))?;
 
         let result = step(&demo);
         if demo.runner.is_interrupted() {
             return Ok(ExitStatus::Interrupted);
         }
-        bench::print(&format!("   {}\n", result?))?;
+        bench::print(&screen.wrap(&format!("   {}", result?), 3))?;
     }
 
     bench::print(NEXT_STEPS)?;
@@ -107,7 +108,7 @@ impl Demo {
 
         // The run would have failed if a client had exceeded its quota.
         Ok(format!(
-            "{} requests at {}/s, p99 {}; {} refused. Clients that got more than their quota: 0 of 100,000",
+            "{} requests at {}/s, p99 {}; {} refused. No client got more than its quota",
             grouped(work.count),
             quantity(work.per_s),
             nanos(p99.unwrap_or_default() as f64),

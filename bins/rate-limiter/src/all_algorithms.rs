@@ -6,7 +6,22 @@ use bench::{
     ClassReport, ExitStatus, ExtendedReport, Run,
     format::{grouped, nanos, quantity},
 };
+use binkit::table::{FixedColumn, fixed_line};
 use rate_limiter::{Algorithm, UnknownAlgorithm};
+
+const COLUMNS: [FixedColumn; 11] = [
+    ("algorithm", 22, true),
+    ("decisions", 14, false),
+    ("per s", 8, true),
+    ("admitted", 10, true),
+    ("worst burst", 13, true),
+    ("allow p50", 12, false),
+    ("allow p99", 12, false),
+    ("deny p50", 12, false),
+    ("deny p99", 12, false),
+    ("quota", 19, true),
+    ("checks", 8, true),
+];
 
 /// The value of `--algorithm`.
 #[derive(Clone, Debug)]
@@ -43,27 +58,20 @@ impl FromStr for Algorithms {
 /// Runs `measure` for each algorithm, prints a row for each, and returns the worst status.
 pub(crate) fn print_comparison(
     algorithms: &[Algorithm],
+    details: bool,
     mut measure: impl FnMut(Algorithm) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)>,
 ) -> anyhow::Result<ExitStatus> {
-    bench::print(&format!(
-        "{:<24}{:>14}{:>10}{:>10}{:>13}{:>12}{:>12}{:>12}{:>12}  {:<24}  invariants\n",
-        "algorithm",
-        "decisions",
-        "per s",
-        "admitted",
-        "worst burst",
-        "allow p50",
-        "allow p99",
-        "deny p50",
-        "deny p99",
-        "quota"
+    bench::print(&fixed_line(
+        &COLUMNS,
+        &COLUMNS.map(|(heading, ..)| heading),
+        details,
     ))?;
 
     let mut worst = ExitStatus::Ok;
     for &algorithm in algorithms {
         let (report, _, status) = measure(algorithm)?;
         worst = worst.max(status);
-        bench::print(&row(algorithm, &report))?;
+        bench::print(&fixed_line(&COLUMNS, &cells(algorithm, &report), details))?;
         if status == ExitStatus::Interrupted {
             break;
         }
@@ -72,7 +80,8 @@ pub(crate) fn print_comparison(
     Ok(worst)
 }
 
-fn row(algorithm: Algorithm, report: &ExtendedReport) -> String {
+/// In the order of [`COLUMNS`].
+fn cells(algorithm: Algorithm, report: &ExtendedReport) -> [String; 11] {
     // `admitted` is the share of the decisions that were grants. `worst_burst` is the most grants of the
     // busiest key in one period of the quota.
     let admitted = report.measure("admitted").unwrap_or_default();
@@ -83,19 +92,19 @@ fn row(algorithm: Algorithm, report: &ExtendedReport) -> String {
         _ => report.verdict.text.clone(),
     };
 
-    format!(
-        "{:<24}{:>14}{:>10}{:>8.1} %{:>13}{:>12}{:>12}{:>12}{:>12}  {:<24}  {verdict}\n",
-        algorithm,
+    [
+        algorithm.to_string(),
         grouped(report.completed().count),
         quantity(report.completed().per_s),
-        100.0 * admitted,
+        format!("{:.1} %", 100.0 * admitted),
         grouped(worst_burst as u64),
         latency_cell(report, "allowed", 0.5),
         latency_cell(report, "allowed", 0.99),
         latency_cell(report, "denied", 0.5),
         latency_cell(report, "denied", 0.99),
-        report.config.get("quota").map_or("", String::as_str),
-    )
+        report.config.get("quota").cloned().unwrap_or_default(),
+        verdict,
+    ]
 }
 
 /// A quantile of the latencies of the outcome `class`, such as "denied"; a dash if there are none.

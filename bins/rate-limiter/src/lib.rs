@@ -142,7 +142,9 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
                 "a file holds one report: choose one algorithm, not all".to_owned()
             ))
         }
-        several => all_algorithms::print_comparison(several, |algorithm| measure(args, &keys, algorithm)),
+        several => all_algorithms::print_comparison(several, args.text.details, |algorithm| {
+            measure(args, &keys, algorithm)
+        }),
     }
 }
 

@@ -22,6 +22,8 @@ use crate::{
 };
 
 const DEFAULT_PER_MINUTE: u64 = 60;
+/// The number of clients that fit on one screen below the totals.
+const SHORT_TOP: usize = 5;
 /// The least number of requests between two searches for states that can be dropped.
 const MIN_SWEEP_INTERVAL: u64 = 1 << 20;
 
@@ -92,14 +94,22 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         ))
     }));
 
+    let short_top = if args.given.contains("top") {
+        args.top
+    } else {
+        SHORT_TOP
+    };
     let mut tables = Vec::new();
+    let mut short_tables = Vec::new();
     let mut results = Vec::new();
     for (quota, limits) in &limits {
         let rows = limits.iter().map(|limit| replay.run(quota, limit));
         let rows = rows.collect::<anyhow::Result<Vec<_>>>()?;
 
         tables.push(replay.totals(quota, &rows));
-        tables.extend(replay.most_denied(quota, &rows));
+        tables.extend(replay.most_denied(quota, &Vec::from_iter(&rows), args.top));
+        short_tables.push(replay.totals(quota, &rows));
+        short_tables.extend(replay.most_denied(quota, &extremes(&rows), short_top));
         results.extend(rows);
     }
 
@@ -108,6 +118,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         notes,
         results,
         tables,
+        short_tables: (!args.text.details).then_some(short_tables),
         plot: None,
     };
     report.write(&replay.trace, &args.run.output)?;
@@ -276,12 +287,12 @@ impl Replay {
         table
     }
 
-    /// The clients with the most denials under any algorithm; `None` if there are none.
-    fn most_denied(&self, quota: &str, rows: &[Row]) -> Option<Table> {
+    /// The `top` clients with the most denials in any of `rows`; `None` if there are none.
+    fn most_denied(&self, quota: &str, rows: &[&Row], top: usize) -> Option<Table> {
         let candidates = rows.iter().flat_map(|row| &row.most_denied);
         let mut clients = Vec::from_iter(candidates.map(|client| client.number).collect::<BTreeSet<_>>());
         clients.sort_by_key(|client| Reverse(rows.iter().map(|row| row.denials_of(*client)).max()));
-        clients.truncate(self.top);
+        clients.truncate(top);
 
         let mut table = Table::new(
             format!("Whom {quota} would have denied most"),
@@ -308,6 +319,16 @@ impl Row {
         let found = self.denials.binary_search_by_key(&client, |(number, _)| *number);
         found.map_or(0, |index| self.denials[index].1)
     }
+}
+
+/// The algorithms that denied the fewest and the most requests.
+fn extremes(rows: &[Row]) -> Vec<&Row> {
+    let mut sorted = Vec::from_iter(rows);
+    sorted.sort_by_key(|row| row.denied_requests);
+    if sorted.len() > 2 {
+        sorted.drain(1..sorted.len() - 1);
+    }
+    sorted
 }
 
 fn is_private(key: &str) -> bool {

@@ -81,7 +81,8 @@ impl Screen {
     }
 
     /// The width of a line. The tables of a report need at least 40 columns.
-    pub(crate) fn width(&self) -> usize {
+    #[must_use]
+    pub fn width(&self) -> usize {
         self.columns.max(40)
     }
 
@@ -94,7 +95,8 @@ impl Screen {
     }
 
     /// Wraps `text` at spaces, and ends it with a newline. Further lines start at the column `indent`.
-    pub(crate) fn wrap(&self, text: &str, indent: usize) -> String {
+    #[must_use]
+    pub fn wrap(&self, text: &str, indent: usize) -> String {
         let indent = indent.min(self.width() / 2);
         let mut lines = Vec::new();
         let mut line = String::new();

@@ -95,6 +95,10 @@ pub(super) struct Args {
     #[arg(long, value_name = "FILE")]
     pub(super) json: Option<PathBuf>,
 
+    /// Print all columns, a legend, and advice on the variants
+    #[arg(long)]
+    pub(super) details: bool,
+
     /// Show no progress
     #[arg(long)]
     pub(super) quiet: bool,

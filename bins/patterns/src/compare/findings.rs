@@ -22,27 +22,43 @@ pub(super) struct Section {
 
 /// The sections that have entries, the most urgent first.
 pub(super) fn sections(comparison: &Comparison) -> Vec<Section> {
-    let left_out = comparison.left_out.iter();
-    let left_out = left_out.map(|entry| (entry.backend.clone(), entry.reason.clone()));
+    let others = non_empty([
+        ("Which to choose", advice(comparison)),
+        ("Memory of a node, on average", memory_of_nodes(comparison)),
+        ("Measured on", storages(comparison)),
+    ]);
+    let groups = [
+        essentials(comparison),
+        ratios(comparison),
+        others,
+        left_out(comparison),
+    ];
+    groups.into_iter().flatten().collect()
+}
 
-    let sections = [
+/// What went wrong, and the answer to `--slo`.
+pub(super) fn essentials(comparison: &Comparison) -> Vec<Section> {
+    non_empty([
         ("Without figures", faults(comparison)),
         ("Without latencies", latency_failures(comparison)),
         ("Keys left on the server", cleanup_errors(comparison)),
         ("Within the goal, the best first", rates_within_goal(comparison)),
+    ])
+}
+
+/// How the rows of the table compare.
+pub(super) fn ratios(comparison: &Comparison) -> Vec<Section> {
+    non_empty([
         ("What a backend costs", backend_costs(comparison)),
         ("What a variant saves", savings(comparison)),
-        ("Which to choose", advice(comparison)),
-        ("Memory of a node, on average", memory_of_nodes(comparison)),
-        ("Measured on", storages(comparison)),
-        ("Left out", left_out.collect()),
-    ];
+    ])
+}
 
-    sections
-        .into_iter()
-        .filter(|(_, entries)| !entries.is_empty())
-        .map(|(heading, entries)| Section { heading, entries })
-        .collect()
+/// The backends without rows, and how to get them.
+pub(super) fn left_out(comparison: &Comparison) -> Vec<Section> {
+    let left_out = comparison.left_out.iter();
+    let left_out = left_out.map(|entry| (entry.backend.clone(), entry.reason.clone()));
+    non_empty([("Left out", left_out.collect())])
 }
 
 /// How the figures came about: `Median of 3 rounds. Workload: --keys 100k`.
@@ -95,6 +111,16 @@ pub(super) fn warnings(results: &Results) -> Vec<String> {
     }
 
     warnings
+}
+
+pub(super) fn non_empty(
+    sections: impl IntoIterator<Item = (&'static str, Vec<(String, String)>)>,
+) -> Vec<Section> {
+    sections
+        .into_iter()
+        .filter(|(_, entries)| !entries.is_empty())
+        .map(|(heading, entries)| Section { heading, entries })
+        .collect()
 }
 
 /// The rows whose run has failed or broken an invariant, each with the reason.

@@ -1,6 +1,7 @@
-//! Formats a comparison for the terminal: a table, the findings, and a legend.
+//! Formats a comparison for the terminal: on one screen, or with all columns, findings and a legend.
 
-use std::fmt::Write as _;
+use bench::Screen;
+use binkit::table::{self, Role};
 
 use super::{
     columns::Column,
@@ -8,106 +9,134 @@ use super::{
     results::{Comparison, Results, Row},
 };
 
-/// A heading is broken before its last word, which keeps the table narrow.
-const HEADING_LINES: usize = 2;
+/// In a table that is too wide, these columns become a remark if all rows have the same value.
+const OFTEN_UNIFORM: [&str; 6] = [
+    "backend",
+    "variant",
+    "batch",
+    "errors",
+    "writes survive",
+    "invariants",
+];
+/// If it is still too wide, it loses these, in this order.
+const DISPENSABLE: [&str; 4] = ["client memory", "p50", "server memory", "+/-"];
+/// The lines that are left for warnings and the prompt of the shell.
+const RESERVED_LINES: usize = 4;
 
-pub(super) fn render(comparison: &Comparison) -> String {
-    let mut text = format!("{}: {}\n", comparison.pattern, comparison.definition.about);
-    let columns = Column::all_of(comparison);
+/// The main columns and findings. The results come last, so that they stay on the screen.
+pub(super) fn short(comparison: &Comparison, screen: &Screen) -> String {
+    let head = head(comparison, screen) + &screen.wrap("More columns, a legend and advice: --details", 2);
+    let mut body = narrow_table(columns(comparison), screen);
+    body += &lists(&findings::essentials(comparison), screen);
 
+    let ratios = lists(&findings::ratios(comparison), screen);
+    if fits(&[&head, &body, &ratios], screen) {
+        body += &ratios;
+    }
+
+    let mut left_out = lists(&findings::left_out(comparison), screen);
+    if !left_out.is_empty() && !fits(&[&head, &left_out, &body], screen) {
+        let names = Vec::from_iter(comparison.left_out.iter().map(|entry| entry.backend.as_str()));
+        left_out = screen.wrap(&format!("Left out: {}", names.join(", ")), 2);
+    }
+
+    head + &left_out + &body
+}
+
+/// Everything, for `--details`.
+pub(super) fn detailed(comparison: &Comparison, screen: &Screen) -> String {
+    let mut text = head(comparison, screen);
     if !comparison.rows.is_empty() {
-        let _ = writeln!(text, "{}\n", findings::method(comparison));
-        text += &table(comparison, &columns);
+        text += &format!("\n{}", table::render(&columns(comparison), screen));
     }
 
-    for section in findings::sections(comparison) {
-        text += &list(&section);
-    }
-
-    if !columns.is_empty() {
-        let entries = columns
-            .iter()
-            .map(|column| (column.heading.clone(), column.about.clone()));
-        text += &list(&Section {
-            heading: "Columns",
-            entries: entries.collect(),
-        });
-    }
-
-    text + "\n"
+    let mut sections = findings::sections(comparison);
+    let legend = Column::all_of(comparison).into_iter();
+    let legend = legend.map(|column| (column.heading, column.about));
+    sections.extend(findings::non_empty([("Columns", legend.collect())]));
+    text + &lists(&sections, screen)
 }
 
 /// The lines after the last comparison.
-pub(super) fn footer(results: &Results) -> String {
+pub(super) fn footer(results: &Results, details: bool, screen: &Screen) -> String {
     let mut lines = findings::warnings(results);
-    lines.push(findings::environment(results));
-    lines.join("\n") + "\n"
+    lines.extend(details.then(|| findings::environment(results)));
+    if lines.is_empty() {
+        return String::new();
+    }
+    format!("\n{}", screen.wrap(&lines.join("\n"), 0))
 }
 
-fn table(comparison: &Comparison, columns: &[Column]) -> String {
+fn head(comparison: &Comparison, screen: &Screen) -> String {
+    let title = format!("{}: {}", comparison.pattern, comparison.definition.about);
+    screen.wrap(&title, 2) + &screen.wrap(&findings::method(comparison), 2)
+}
+
+fn columns(comparison: &Comparison) -> Vec<table::Column> {
     let rows = &comparison.rows;
-    let mut padded_columns = vec![align_left("backend", rows.iter().map(|row| row.backend.clone()))];
+    let mut columns = vec![column("backend", Role::Name, rows, |row| row.backend.clone())];
     if comparison.definition.has_variants() {
-        padded_columns.push(align_left(
-            "variant",
-            rows.iter().map(|row| row.variant.to_owned()),
-        ));
+        columns.push(column("variant", Role::Name, rows, |row| row.variant.to_owned()));
     }
-    for column in columns {
-        padded_columns.push(align_right(
-            &column.heading,
-            rows.iter().map(|row| column.cell(row)),
-        ));
+    for figure in Column::all_of(comparison) {
+        columns.push(column(&figure.heading, Role::Figure, rows, |row| {
+            figure.cell(row)
+        }));
     }
-    padded_columns.push(align_left("invariants", rows.iter().map(Row::verdict)));
+    columns.push(column("invariants", Role::Text, rows, Row::verdict));
+    columns
+}
 
+fn column(heading: &str, role: Role, rows: &[Row], cell: impl Fn(&Row) -> String) -> table::Column {
+    table::Column {
+        heading: heading.to_owned(),
+        cells: rows.iter().map(cell).collect(),
+        role,
+    }
+}
+
+fn narrow_table(mut columns: Vec<table::Column>, screen: &Screen) -> String {
+    if columns[0].cells.is_empty() {
+        return String::new();
+    }
+
+    let mut remarks = Vec::new();
+    if table::width(&columns) > screen.width() {
+        let uniform = columns.extract_if(.., |column| {
+            OFTEN_UNIFORM.contains(&column.heading.as_str())
+                && column.cells.iter().all(|cell| *cell == column.cells[0])
+        });
+        remarks.extend(uniform.map(|column| format!("{} {}", column.heading, column.cells[0])));
+    }
+    for heading in DISPENSABLE {
+        if table::width(&columns) > screen.width() {
+            columns.retain(|column| column.heading != heading);
+        }
+    }
+
+    let mut text = format!("\n{}", table::render(&columns, screen));
+    if !remarks.is_empty() {
+        text += &screen.wrap(&format!("All rows: {}", remarks.join("; ")), 2);
+    }
+    text
+}
+
+fn lists(sections: &[Section], screen: &Screen) -> String {
     let mut text = String::new();
-    for line in 0..HEADING_LINES + rows.len() {
-        let cells: Vec<_> = padded_columns
-            .iter()
-            .map(|column| column[line].as_str())
-            .collect();
-        let joined = cells.join("  ");
+    for section in sections {
+        let width = section.entries.iter().map(|(term, _)| term.chars().count()).max();
+        let width = width.unwrap_or(0);
 
-        // The first line is empty if all headings are single words.
-        if !joined.trim().is_empty() {
-            let _ = writeln!(text, "{}", joined.trim_end());
+        text += &format!("\n{}\n", section.heading);
+        for (term, explanation) in &section.entries {
+            // A reason may quote a server, which must not control the terminal.
+            let explanation = explanation.replace(char::is_control, " ");
+            text += &screen.wrap(&format!("  {term:<width$}  {explanation}"), width + 4);
         }
     }
     text
 }
 
-/// The heading and the cells of a column, padded to one width.
-fn align_left(heading: &str, cells: impl Iterator<Item = String>) -> Vec<String> {
-    let (lines, width) = column_lines(heading, cells);
-    lines.iter().map(|line| format!("{line:<width$}")).collect()
-}
-
-fn align_right(heading: &str, cells: impl Iterator<Item = String>) -> Vec<String> {
-    let (lines, width) = column_lines(heading, cells);
-    lines.iter().map(|line| format!("{line:>width$}")).collect()
-}
-
-/// The lines of a column, and the width of the longest.
-fn column_lines(heading: &str, cells: impl Iterator<Item = String>) -> (Vec<String>, usize) {
-    let (first_line, second_line) = heading.rsplit_once(' ').unwrap_or(("", heading));
-    let lines: Vec<_> = [first_line.to_owned(), second_line.to_owned()]
-        .into_iter()
-        .chain(cells)
-        .collect();
-    let width = lines.iter().map(|line| line.chars().count()).max();
-    (lines, width.unwrap_or(0))
-}
-
-fn list(section: &Section) -> String {
-    let width = section.entries.iter().map(|(term, _)| term.chars().count()).max();
-    let width = width.unwrap_or(0);
-
-    let mut text = format!("\n{}\n", section.heading);
-    for (term, explanation) in &section.entries {
-        // A reason may quote a server, which must not control the terminal.
-        let explanation = explanation.replace(char::is_control, " ");
-        let _ = writeln!(text, "  {term:<width$}  {explanation}");
-    }
-    text
+fn fits(parts: &[&str], screen: &Screen) -> bool {
+    parts.concat().lines().count() + RESERVED_LINES <= screen.rows
 }

@@ -64,6 +64,9 @@ fn arguments(args: &Args) -> Result<Vec<OsString>, String> {
             arguments.extend([flag.into(), path.into()]);
         }
     }
+    if args.details {
+        arguments.push("--details".into());
+    }
     if args.quiet {
         arguments.push("--quiet".into());
     }

@@ -73,7 +73,7 @@ fn every_pattern_has_its_figures_and_its_own_measures() {
     let mut output = String::new();
     for (backend, patterns_on_it) in [("memory", 12), ("disk", 5)] {
         let (ended, result) = compare(&format!(
-            "all --only token-bucket,bloom --backend {backend} --requests 5k --quiet"
+            "all --only token-bucket,bloom --backend {backend} --requests 5k --quiet --details"
         ));
         assert_eq!(
             (ended.code, ended.stderr.as_str()),

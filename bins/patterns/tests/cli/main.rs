@@ -17,6 +17,7 @@ use testkit::{Binary, Scratch, Trials, tests};
 
 mod compare;
 mod reports;
+mod screens;
 
 const PATTERNS: Binary = Binary::new(env!("CARGO_BIN_EXE_patterns"));
 
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
     let mut trials = Trials::default();
     trials.add("commands", commands.into());
     trials.add("compare", compare::trials());
+    trials.add("screens", screens::trials());
     trials.add("reports", reports::trials());
     trials.main()
 }

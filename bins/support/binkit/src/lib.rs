@@ -8,6 +8,7 @@
 //! | [`defaults`] | the concurrency and the batch size for each backend |
 //! | [`count_in`], [`positive`] | parse a count within a range |
 //! | [`measure`], [`keys`] | call the load runner, with the errors of a binary |
+//! | [`table`] | lays out a table for the width of the terminal |
 //! | [`TextArgs`] | prints the report, in its short or its detailed form |
 //! | [`Report`], [`Fact`], [`Ceiling`] | the entries of a report, with their stable ids |
 //! | [`folder`] | a directory that only one run uses at a time |
@@ -43,6 +44,7 @@ mod redis;
 mod run;
 mod runtime;
 pub mod servers;
+pub mod table;
 mod text;
 
 pub use backend::Backend;

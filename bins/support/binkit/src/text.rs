@@ -11,7 +11,7 @@ use crate::Measured;
 pub struct TextArgs {
     /// Print the full report instead of one screen
     #[arg(long)]
-    details: bool,
+    pub details: bool,
     #[arg(skip)]
     rows: Option<usize>,
 }

@@ -103,7 +103,7 @@ impl TraceArgs {
     /// Names on standard error the flags of `command` that were given, but play no part in a replay. `used`
     /// has the fields of the binary that do.
     pub fn note_ignored(given: &GivenFlags, command: &Command, used: &[&str]) {
-        const ALWAYS_USED: [&str; 4] = ["backend", "json", "report", "quiet"];
+        const ALWAYS_USED: [&str; 5] = ["backend", "details", "json", "report", "quiet"];
 
         let ignored = command.get_arguments().filter(|flag| {
             let id = flag.get_id().as_str();

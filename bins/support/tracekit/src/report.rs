@@ -1,9 +1,10 @@
 //! The results of a replay: as text, as JSON, and as a page.
 
 use bench::{
-    Output,
+    Output, Screen,
     html::{self, escape},
 };
+use binkit::table::{self, Column, Role};
 use serde::Serialize;
 
 use crate::{Trace, summary::Summary};
@@ -29,6 +30,8 @@ pub struct Report<R> {
     pub results: Vec<R>,
     /// The results for people.
     pub tables: Vec<Table>,
+    /// What the terminal shows instead, if `tables` are too much for one screen.
+    pub short_tables: Option<Vec<Table>>,
     /// A plot above the tables of the page.
     pub plot: Option<html::LinePlot>,
 }
@@ -64,7 +67,8 @@ impl<R: Serialize> Report<R> {
     /// Returns the first error of an output. The others are still attempted.
     pub fn write(&self, trace: &Trace, output: &Output) -> anyhow::Result<()> {
         let notes = [trace.summary.notes(), self.notes.clone()].concat();
-        let mut results = vec![output.print(&self.text(trace, &notes)).map_err(Into::into)];
+        let text = self.text(trace, &notes, &output.screen());
+        let mut results = vec![output.print(&text).map_err(Into::into)];
 
         if let Some(path) = &output.json {
             let document = Document {
@@ -88,16 +92,17 @@ impl<R: Serialize> Report<R> {
             .map_err(anyhow::Error::from_boxed)
     }
 
-    fn text(&self, trace: &Trace, notes: &[String]) -> String {
+    fn text(&self, trace: &Trace, notes: &[String], screen: &Screen) -> String {
         let summary = &trace.summary;
         let headline = summary.headline(trace.kind);
-        let mut text = format!("{}: {headline}\n  read as {}\n", summary.file, summary.read_as);
+        let mut text = screen.wrap(&format!("{}: {headline}", summary.file), 4);
+        text += &screen.wrap(&format!("  read as {}", summary.read_as), 4);
 
         for note in notes {
-            text += &format!("  {note}\n");
+            text += &screen.wrap(&format!("  {note}"), 4);
         }
-        for table in &self.tables {
-            text += &format!("\n{}\n{}", table.title, table.text());
+        for table in self.short_tables.as_ref().unwrap_or(&self.tables) {
+            text += &format!("\n{}{}", screen.wrap(&table.title, 2), table.text(screen));
         }
         text
     }
@@ -148,56 +153,14 @@ impl Table {
         }
     }
 
-    /// A heading has one word a line, so that many columns fit a terminal.
-    fn text(&self) -> String {
-        let words: Vec<Vec<&str>> = self
-            .headings
-            .iter()
-            .map(|heading| heading_lines(heading))
-            .collect();
-        let height = words.iter().map(Vec::len).max().unwrap_or_default();
-
-        let mut lines: Vec<Vec<&str>> = Vec::new();
-        for from_bottom in (0..height).rev() {
-            let cells = words
-                .iter()
-                .map(|words| words.iter().rev().nth(from_bottom).copied());
-            lines.push(cells.map(Option::unwrap_or_default).collect());
-        }
-        lines.extend(
-            self.rows
-                .iter()
-                .map(|row| row.iter().map(String::as_str).collect()),
-        );
-
-        let mut widths = vec![0; self.headings.len()];
-        for (column, cell) in lines.iter().flat_map(|cells| cells.iter().enumerate()) {
-            widths[column] = widths[column].max(cell.chars().count());
-        }
-
-        lines.iter().map(|cells| aligned(cells, &widths)).collect()
+    fn text(&self, screen: &Screen) -> String {
+        let columns = self.headings.iter().enumerate().map(|(index, heading)| Column {
+            heading: heading.clone(),
+            cells: self.rows.iter().map(|row| row[index].clone()).collect(),
+            role: if index == 0 { Role::Name } else { Role::Figure },
+        });
+        table::render(&columns.collect::<Vec<_>>(), screen)
     }
-}
-
-/// Breaks a long heading after its spaces and hyphens.
-fn heading_lines(heading: &str) -> Vec<&str> {
-    const MAX_UNBROKEN: usize = 8;
-
-    if heading.len() <= MAX_UNBROKEN {
-        return vec![heading];
-    }
-    heading.split_inclusive([' ', '-']).map(str::trim_end).collect()
-}
-
-fn aligned(cells: &[&str], widths: &[usize]) -> String {
-    let mut line = String::new();
-    for (column, (cell, width)) in cells.iter().zip(widths).enumerate() {
-        line += &match column {
-            0 => format!("  {cell:<width$}"),
-            _ => format!("  {cell:>width$}"),
-        };
-    }
-    format!("{}\n", line.trim_end())
 }
 
 /// Formats `part` of `whole` as `12.34 %`. A part that is not zero never looks like it.
