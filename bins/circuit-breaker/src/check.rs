@@ -90,8 +90,9 @@ fn add_counts(sums: &mut [u64; 5], counts: [u64; 5]) {
     }
 }
 
-/// The records of some of the callers, so that they rarely wait for each other's lock.
+/// The records of some of the callers, so that they rarely wait for each other's lock or cache line.
 #[derive(Debug)]
+#[repr(align(128))]
 struct Shard {
     intervals: Vec<Interval>,
     /// How long callers would have waited without a circuit.
@@ -141,8 +142,10 @@ impl CallStats {
 
         Ok(Self {
             circuit_time: Stage::new(TIMING_SAMPLE_PERIOD)?,
-            // A shard has a histogram for each interval, so there are few shards, and callers share them.
-            shards: (0..callers.clamp(1, 4)).map(|_| shard()).collect(),
+            // A shard has a histogram for each interval, so callers that cannot run at once share them.
+            shards: (0..callers.clamp(1, 2 * bench::cpus()))
+                .map(|_| shard())
+                .collect(),
             probes: Probes::default(),
             epochs_with_calls: Mutex::default(),
             events: Mutex::default(),

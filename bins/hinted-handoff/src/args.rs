@@ -155,6 +155,13 @@ impl Args {
         run.concurrency.unwrap_or_else(bench::cpus)
     }
 
+    /// One request in this many is timed, because that costs as much as a delivery in memory.
+    pub(crate) fn sample_every(&self) -> u64 {
+        const AT_FULL_SPEED: u64 = 16;
+
+        binkit::defaults::timing_interval(&self.run, 1.0, AT_FULL_SPEED)
+    }
+
     /// Whether the number of requests is known beforehand.
     pub(crate) fn has_request_count(&self) -> bool {
         self.run.duration.is_none() && self.run.warmup.is_none()

@@ -30,7 +30,7 @@ use crate::{
 /// filter by which it finds duplicates.
 pub(crate) fn target(args: &Args, runtime: &Runtime, config: &Config, plan: Plan) -> anyhow::Result<Ceiling> {
     let store = HandledRequests::Memory(Sequences::default());
-    let handled_log = runtime.block_on(HandledLog::open(plan, store, args.keys))?;
+    let handled_log = runtime.block_on(HandledLog::open(plan, store, args))?;
 
     let deliveries = DirectDeliveries {
         receiver: Receiver {

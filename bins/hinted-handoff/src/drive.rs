@@ -6,7 +6,7 @@
 //!
 //! With `--kill`, the first process only supervises. It runs this code in child processes with `--resume`.
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::{Arc, OnceLock, atomic::AtomicBool};
 
 use backends::Disk;
 use bench::{ExitStatus, Label, RunArgs, Stage, Usage};
@@ -27,8 +27,6 @@ use crate::{
     workload::{RequestWorkload, RunState},
 };
 
-/// The clock is read for one delivery in this many, because a reading costs as much as a delivery in memory.
-const SAMPLE_EVERY: u64 = 16;
 /// Few requests are delivered during a replay, so all of them are timed.
 const SAMPLE_EVERY_DURING_REPLAY: u64 = 1;
 /// The number of requests in a run that has a duration or a warm-up, which must never run out of them.
@@ -134,7 +132,7 @@ async fn open_targets(
         }
         _ => HandledRequests::Memory(Sequences::default()),
     };
-    let handled_log = Arc::new(HandledLog::open(plan, store, args.keys).await?);
+    let handled_log = Arc::new(HandledLog::open(plan, store, args).await?);
 
     let total_requests = if args.has_request_count() {
         args.run.requests
@@ -171,7 +169,8 @@ async fn open_targets(
         schedule,
         messages: Messages::new(args.keys, args.payload as usize),
         outages,
-        without_replay: Stage::new(SAMPLE_EVERY).map_err(anyhow::Error::from_boxed)?,
+        warmup_hints: OnceLock::new(),
+        without_replay: Stage::new(args.sample_every()).map_err(anyhow::Error::from_boxed)?,
         during_replay: Stage::new(SAMPLE_EVERY_DURING_REPLAY).map_err(anyhow::Error::from_boxed)?,
     })
 }

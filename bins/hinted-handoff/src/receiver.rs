@@ -15,7 +15,7 @@ use streams::{
     inbox::{Id, InboxStore, Sequences},
 };
 
-use crate::{messages, transit::Transit};
+use crate::{Args, messages, transit::Transit};
 
 /// The requests that all targets have handled.
 #[derive(Debug)]
@@ -46,8 +46,8 @@ pub(crate) struct Receiver {
 
 impl HandledLog {
     /// Opens the log with the requests that are in `store`. `plan` is the size of the Bloom filter.
-    pub(crate) async fn open(plan: Plan, store: HandledRequests, keys: usize) -> anyhow::Result<Self> {
-        let mut last_sequences = vec![0_u64; keys];
+    pub(crate) async fn open(plan: Plan, store: HandledRequests, args: &Args) -> anyhow::Result<Self> {
+        let mut last_sequences = vec![0_u64; args.keys];
         let mut out_of_order = 0;
 
         // Check the order of the stored requests. The `publisher` of an id is the key of its request.
@@ -59,7 +59,7 @@ impl HandledLog {
 
         Ok(Self {
             inbox: Inbox::open_exclusive(plan, store).await?,
-            transit: Transit::new().map_err(anyhow::Error::from_boxed)?,
+            transit: Transit::new(args.sample_every()).map_err(anyhow::Error::from_boxed)?,
             // Requests are numbered from 1, so the last number of a key is also the count of its requests.
             handled_before: last_sequences.iter().sum(),
             last_sequences: last_sequences.into_iter().map(AtomicU64::new).collect(),

@@ -60,6 +60,8 @@ fn add_hints(state: &RunState, report: &mut Report) {
         expired += stats.expired;
     }
 
+    let warmup_hints = *state.warmup_hints.get().unwrap_or(&0);
+    let [written, replayed] = [written, replayed].map(|count| count.saturating_sub(warmup_hints));
     let [written, replayed, expired] = [written, replayed, expired].map(grouped);
     report.add_fact(
         Label::new("hints", "hints"),

@@ -4,7 +4,10 @@
 //! A request is *accepted* once it is delivered, or stored as a *hint* because its target is down. Hints are
 //! *replayed* when the target is back.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bench::{
     BoxError, Check, Class, ClassKind, Completion, Durability, Label, Measurement, MeasurementUnit, Outcome,
@@ -36,7 +39,6 @@ pub(crate) struct RequestWorkload {
 #[derive(Clone, Copy, Default)]
 struct MeasuredPhase {
     handled_before: u64,
-    hinted_before: u64,
     lost_before: u64,
     started_at: Time,
     /// The following times are taken only with `--all-hints`. This one is until the last hint was stored.
@@ -59,6 +61,8 @@ pub(crate) struct RunState {
     pub(crate) without_replay: Stage,
     /// The latencies of direct deliveries during such a replay.
     pub(crate) during_replay: Stage,
+    /// The hints of the warm-up, all of which are replayed before the measurement.
+    pub(crate) warmup_hints: OnceLock<u64>,
 }
 
 /// The remaining hints of a target are considered lost if none is delivered for this long.
@@ -305,12 +309,12 @@ impl Workload for RequestWorkload {
         let state = &*self.state;
         *self.measured.lock() = MeasuredPhase {
             handled_before: state.handled_log.total_handled(),
-            hinted_before: state.hinted(),
             lost_before: state.lost(),
             started_at: PreciseClock::new().now(),
             ..MeasuredPhase::default()
         };
 
+        state.warmup_hints.get_or_init(|| state.hinted());
         state.handled_log.transit.times.reset();
         state.without_replay.reset();
         state.during_replay.reset();
@@ -392,7 +396,7 @@ impl Workload for RequestWorkload {
     fn measures(&self) -> Vec<Measurement> {
         let state = &*self.state;
         let duplicates = state.handled_log.inbox.stats().repeated;
-        let hints = state.hinted() - self.measured.lock().hinted_before;
+        let hints = state.hinted() - state.warmup_hints.get().unwrap_or(&0);
 
         let mut measures = vec![
             Measurement::count("duplicates", "duplicates suppressed", duplicates),

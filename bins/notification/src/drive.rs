@@ -177,16 +177,13 @@ impl BenchArgs {
     }
 
     fn timed(&self) -> Timed {
-        /// A prime, so that no position in a batch is preferred.
-        const SAMPLE_EVERY: u64 = 61;
-        /// Up to this rate, reading the clock for each message does not slow the run down.
-        const MAX_RATE_FOR_ALL: f64 = 100_000.0;
+        const SAMPLE_EVERY: u64 = 64;
 
-        match self.run.rate {
-            _ if self.backlog.is_some() => Timed::Critical,
-            Some(rate) if rate <= MAX_RATE_FOR_ALL => Timed::OneIn(1),
-            _ => Timed::OneIn(SAMPLE_EVERY),
+        if self.backlog.is_some() {
+            return Timed::Critical;
         }
+        let batch = self.load().batch as f64;
+        Timed::OneIn(binkit::defaults::timing_interval(&self.run, batch, SAMPLE_EVERY))
     }
 
     /// What an accepted notification survives.
@@ -290,20 +287,20 @@ impl BenchArgs {
 fn add_facts(state: &RunState, end: &FinalState, report: &mut Report) {
     let ledger = &state.ledger;
     // The lower bound avoids a division by zero.
-    let sent_per_s = end.sent() as f64 / end.elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
+    let sent_per_s = end.measured.sent as f64 / end.elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
     let marked_repeats = ledger.marked_repeats.load(Ordering::Relaxed);
 
     report.add_fact(
         Label::new("sent", "sent"),
-        format!("{}, {}/s", grouped(end.sent()), quantity(sent_per_s)),
+        format!("{}, {}/s", grouped(end.measured.sent), quantity(sent_per_s)),
     );
     report.add_fact(
         Label::new("opted_out", "not wanted").shown_as("dropped by preferences"),
-        grouped(end.dropped()),
+        grouped(end.measured.dropped),
     );
     report.add_fact(
         Label::new("failed_attempts", "failed attempts"),
-        grouped(end.counts.failed.iter().sum()),
+        grouped(end.measured.failed_attempts),
     );
     report.add_fact(
         Label::new("duplicates", "repeated, and marked").shown_as("marked duplicates"),
@@ -311,7 +308,7 @@ fn add_facts(state: &RunState, end: &FinalState, report: &mut Report) {
     );
     report.add_fact(
         Label::new("dead_letters", "dead letters"),
-        grouped(end.dead_letters()),
+        grouped(end.measured.dead),
     );
 
     // The wait of a reminder is the time by which it is late.
@@ -336,14 +333,14 @@ fn add_facts(state: &RunState, end: &FinalState, report: &mut Report) {
 fn highlights(end: &FinalState) -> Vec<Highlight> {
     let unwanted = format!(
         "messages; recipients opted out of {} more",
-        grouped(end.dropped())
+        grouped(end.measured.dropped)
     );
     let attempts = format!(
         "messages given up on; {} attempts failed",
-        count_or_no(end.counts.failed.iter().sum())
+        count_or_no(end.measured.failed_attempts)
     );
     vec![
-        Highlight::new("sent", grouped(end.sent()), unwanted),
-        Highlight::new("dead letters", grouped(end.dead_letters()), attempts),
+        Highlight::new("sent", grouped(end.measured.sent), unwanted),
+        Highlight::new("dead letters", grouped(end.measured.dead), attempts),
     ]
 }

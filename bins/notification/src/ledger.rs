@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Stage};
+use bench::{BoxError, Rng, Stage};
 use clock::{Clock, PreciseClock};
 use notification::{
     BoxFuture, Channel, Faults, Outcome, OutgoingMessage, Priority, Provider, Recording, WorkerConfig,
@@ -56,7 +56,12 @@ pub(crate) struct Ledger {
 impl Ledger {
     /// Creates a ledger that recognizes a repeat as long as fewer than `window` later ids were assigned.
     pub(crate) fn new(window: u64, faults: Faults, timed: Timed) -> Result<Self, BoxError> {
-        const SAMPLE_EVERY: u64 = 64;
+        const SAMPLE_OF_BACKLOG: u64 = 64;
+
+        let sample_every = match timed {
+            Timed::OneIn(count) => count,
+            Timed::Critical => SAMPLE_OF_BACKLOG,
+        };
 
         Ok(Self {
             recording: Recording::new().failing(faults),
@@ -66,7 +71,7 @@ impl Ledger {
             unmarked_repeats: AtomicU64::new(0),
             marked_repeats: AtomicU64::new(0),
             critical_wait: Stage::new(1)?,
-            sampled_wait: Stage::new(SAMPLE_EVERY)?,
+            sampled_wait: Stage::new(sample_every)?,
             timed,
             until_sent: Stage::new(1)?,
             clock: PreciseClock::new(),
@@ -78,8 +83,9 @@ impl Ledger {
         self.arrived.iter().map(ArrivedIds::count).sum()
     }
 
-    /// Forgets the times so far.
-    pub(crate) fn reset_times(&self) {
+    /// Forgets the figures of the warm-up.
+    pub(crate) fn begin_measurement(&self) {
+        self.marked_repeats.store(0, Ordering::Relaxed);
         for stage in [&self.critical_wait, &self.sampled_wait, &self.until_sent] {
             stage.reset();
         }
@@ -87,7 +93,7 @@ impl Ledger {
 
     fn record_time_until_sent(&self, message: &OutgoingMessage) {
         let is_timed = match self.timed {
-            Timed::OneIn(count) => message.id.is_multiple_of(count),
+            Timed::OneIn(count) => Rng::new(0, message.id).below(count) == 0,
             Timed::Critical => message.priority == Priority::Critical,
         };
 

@@ -74,7 +74,7 @@ pub(crate) struct RunState {
     backlog_lock: tokio::sync::Mutex<()>,
     /// The number of opt-outs that `toggle_opt_outs` has completed.
     opt_outs: AtomicU64,
-    /// The time of the first operation.
+    /// When the measurement began.
     started_at: OnceLock<Time>,
     /// When the first reminder of the current phase is due.
     reminders_due: Mutex<Option<Time>>,
@@ -103,25 +103,33 @@ pub(crate) struct Load {
 /// The state at the end of the run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FinalState {
-    pub(crate) counts: Counts,
-    /// From the first operation to the last message.
+    counts: Counts,
+    /// The messages without those of the warm-up.
+    pub(crate) measured: Messages,
+    /// From the start of the measurement to the last message.
     pub(crate) elapsed: Duration,
 }
 
-impl FinalState {
-    /// The messages that were sent, over all channels.
-    pub(crate) fn sent(&self) -> u64 {
-        self.counts.sent.iter().sum()
-    }
+/// What has become of messages, over all channels.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Messages {
+    pub(crate) sent: u64,
+    /// Not sent though nothing failed, as after an opt-out.
+    pub(crate) dropped: u64,
+    /// Given up, including those that the queue no longer stores.
+    pub(crate) dead: u64,
+    pub(crate) failed_attempts: u64,
+}
 
-    /// The messages that were not sent though nothing failed, as after an opt-out.
-    pub(crate) fn dropped(&self) -> u64 {
-        self.counts.dropped.iter().flatten().sum()
-    }
-
-    /// The messages that were given up.
-    pub(crate) const fn dead_letters(&self) -> u64 {
-        dead_letters(&self.counts)
+impl Messages {
+    fn between(before: &Counts, after: &Counts) -> Self {
+        let growth = |count: fn(&Counts) -> u64| count(after).saturating_sub(count(before));
+        Self {
+            sent: growth(|counts| counts.sent.iter().sum()),
+            dropped: growth(|counts| counts.dropped.iter().flatten().sum()),
+            dead: growth(|counts| counts.dead + counts.forgotten),
+            failed_attempts: growth(|counts| counts.failed.iter().sum()),
+        }
     }
 }
 
@@ -339,6 +347,7 @@ impl RunState {
         let now = PreciseClock::new().now();
         FinalState {
             counts,
+            measured: Messages::between(&self.before.lock(), &counts),
             elapsed: now.since(self.started_at.get().copied().unwrap_or(now)),
         }
     }
@@ -381,7 +390,8 @@ impl Workload for NotifyWorkload {
         *state.before.lock() = *state.drained.lock();
         *state.reminders_due.lock() = None;
         state.accepted.store(0, Ordering::Relaxed);
-        state.ledger.reset_times();
+        state.ledger.begin_measurement();
+        state.started_at.get_or_init(|| PreciseClock::new().now());
     }
 
     fn due(&self, next_due: &mut Option<Time>, due: Time) {
@@ -402,7 +412,6 @@ impl Workload for NotifyWorkload {
         };
 
         let called_at = due.unwrap_or_else(|| center.clock().now());
-        state.started_at.get_or_init(|| called_at);
         let reminders_due = state
             .load
             .reminders
@@ -457,7 +466,7 @@ impl Workload for NotifyWorkload {
         // The queue counts dead letters by message, and those of a backlog among them.
         let given_up = match state.load.backlog {
             Some(_) => 0,
-            None => dead_letters(&drained).saturating_sub(dead_letters(&state.before.lock())),
+            None => Messages::between(&state.before.lock(), &drained).dead,
         };
         let failed = (state.load.in_progress(&drained) + given_up.div_ceil(CHANNELS)).min(accepted);
 
@@ -515,17 +524,12 @@ impl Workload for NotifyWorkload {
     }
 }
 
-/// The messages that were given up, including those that the queue no longer stores.
-const fn dead_letters(counts: &Counts) -> u64 {
-    counts.dead + counts.forgotten
-}
-
 /// Checks that each message has ended in one way, and that the ledger agrees with the queue.
 fn counts_add_up(end: &FinalState, arrived: u64) -> Check {
     let expected = end.counts.accepted * CHANNELS;
-    let sent = end.sent();
-    let dropped = end.dropped();
-    let dead = end.dead_letters();
+    let Messages {
+        sent, dropped, dead, ..
+    } = Messages::between(&Counts::default(), &end.counts);
     let ended = sent + dropped + dead;
 
     Check::new(

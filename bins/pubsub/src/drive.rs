@@ -26,7 +26,7 @@ use crate::{
     workload::PublishWorkload,
 };
 
-/// In memory, one message in this many is timed, since reading the clock costs as much as a delivery.
+/// At full speed in memory, one message in this many is timed, since that costs as much as a delivery.
 const TIMING_INTERVAL_IN_MEMORY: u64 = 16;
 
 /// The maximum number of combinations of publisher, topic and subscription. The check needs 16 bytes for
@@ -251,7 +251,8 @@ pub(crate) async fn subscribe_all<B: Bus>(
         readers: Mutex::default(),
         batch: args.batch(),
         timing_interval: if args.backend == Backend::Memory {
-            TIMING_INTERVAL_IN_MEMORY
+            let deliveries = args.batch() as f64 * mean_matches;
+            binkit::defaults::timing_interval(&args.run, deliveries, TIMING_INTERVAL_IN_MEMORY)
         } else {
             1
         },

@@ -194,7 +194,7 @@ impl Tally {
         csv
     }
 
-    /// Compares each key with the maximum that `limit` admits within `elapsed`, starting with a full quota.
+    /// Compares each key that was used with the most that `limit` admits within `elapsed`, from a full quota.
     pub(crate) fn check(
         &self,
         limit: &Limit,
@@ -202,7 +202,8 @@ impl Tally {
         run: &RunFacts,
         expected: Expectations,
     ) -> Vec<Check> {
-        let counts = self.by_key();
+        let mut counts = self.by_key();
+        counts.retain(|counts| counts.allowed + counts.denied > 0);
         let mut invariants = vec![within_quota(&counts, limit, elapsed)];
 
         // An interrupted operation may have taken tokens without being counted.

@@ -181,11 +181,7 @@ fn run_on_bus<B: Bus + Clone + 'static>(
             "between {} traders, in {symbols} symbols",
             grouped(args.traders.into())
         );
-        vec![Highlight::new(
-            "trades",
-            grouped(state.counts.lock().trades),
-            market,
-        )]
+        vec![Highlight::new("trades", grouped(state.measured().trades), market)]
     })
 }
 
@@ -223,7 +219,7 @@ fn serve_page(
 
 /// Adds the figures of the exchange.
 fn add_facts(state: &RunState, report: &mut Report) {
-    let counts = *state.counts.lock();
+    let counts = state.measured();
     report.add_fact(
         Label::new("orders_per_round_trip", "orders in a round trip"),
         format!("{:.1}", state.orders_per_round_trip()),

@@ -82,11 +82,24 @@ const MAX_RESTING: usize = 8;
 const FINAL_QUOTES_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl RunState {
-    /// The mean number of orders that travel over the bus together.
-    pub(crate) fn orders_per_round_trip(&self) -> f64 {
+    /// The counts without the warm-up. The starts of the engine are those of the whole run.
+    pub(crate) fn measured(&self) -> Counts {
         let before = *self.counts_before.lock();
         let counts = *self.counts.lock();
-        (counts.orders - before.orders) as f64 / (counts.round_trips - before.round_trips).max(1) as f64
+        Counts {
+            orders: counts.orders - before.orders,
+            round_trips: counts.round_trips - before.round_trips,
+            trades: counts.trades - before.trades,
+            refused: counts.refused - before.refused,
+            repeated: counts.repeated - before.repeated,
+            starts: counts.starts,
+        }
+    }
+
+    /// The mean number of orders that travel over the bus together.
+    pub(crate) fn orders_per_round_trip(&self) -> f64 {
+        let counts = self.measured();
+        counts.orders as f64 / counts.round_trips.max(1) as f64
     }
 
     /// Chooses the next command of a trader: the index of a symbol, and the action.

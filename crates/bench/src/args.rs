@@ -46,7 +46,7 @@ pub struct RunArgs {
     /// Seed of all inputs and arrival times
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
-    /// Time every Nth operation only
+    /// Time only one operation in N
     #[arg(long, value_name = "N", default_value = "1", value_parser = positive_count)]
     pub sample_every: u64,
     /// Start this many operations per second, even if earlier ones are still running (open loop). A batch is

@@ -23,7 +23,7 @@ pub struct Config {
     pub concurrency: usize,
     /// Determines all inputs and all arrivals.
     pub seed: u64,
-    /// Time every Nth operation only, for operations cheaper than reading the clock.
+    /// Time only one operation in N, for operations cheaper than reading the clock.
     pub sample_every: u64,
     /// Compute a digest of all inputs, to prove that two runs had the same ones.
     pub digest: bool,

@@ -21,7 +21,7 @@ pub(crate) fn new_histogram() -> Histogram<u64> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record {
     pub(crate) class: u8,
-    /// `None` if the operation was not timed: a run may time only every Nth one.
+    /// `None` if the operation was not timed: a run may time only a sample.
     pub(crate) timing: Option<Timing>,
 }
 

@@ -43,6 +43,23 @@ impl Rng {
     }
 }
 
+/// Whether call `index` is in a sample that has one of each `every` consecutive calls below `end`.
+///
+/// Its position among them varies by Fibonacci hashing. With a fixed position, the sample would always see the
+/// same step of a workload that repeats in cycles.
+#[inline]
+pub(crate) fn is_sampled(index: u64, every: u64, end: u64) -> bool {
+    if every == 1 {
+        return true;
+    }
+
+    let block = index.checked_div(every).unwrap_or(0);
+    let first = block * every;
+    let length = every.min(end.saturating_sub(first));
+    let offset = (u128::from(block.wrapping_mul(GOLDEN_GAMMA)) * u128::from(length)) >> 64;
+    index == first + offset as u64
+}
+
 /// The output function of `SplitMix64`: every bit of `z` affects all bits of the result.
 #[inline]
 const fn mix(mut z: u64) -> u64 {

@@ -1,7 +1,10 @@
 //! Times a part of an operation, such as the call of a store, beside the operation itself.
 
 use std::{
-    sync::atomic::{AtomicU64, AtomicUsize, Ordering},
+    sync::{
+        LazyLock,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -12,10 +15,11 @@ use parking_lot::Mutex;
 use crate::{
     BoxError, Fact, Latency, StageReport,
     format::{grouped, nanos},
+    rng::is_sampled,
 };
 
 /// Measures how long one stage of an operation takes, such as a call of a store, a load, or a database write.
-/// Every nth call is timed.
+/// It can time a sample of the calls.
 #[derive(Debug)]
 pub struct Stage {
     clock: PreciseClock,
@@ -31,13 +35,14 @@ struct Shard {
     histogram: Mutex<Histogram<u64>>,
 }
 
-const SHARDS: usize = 4;
+/// The workers of a run have a thread for each CPU, and the connections of a workload may have as many again.
+static SHARDS: LazyLock<usize> = LazyLock::new(|| 2 * crate::cpus());
 
 thread_local! {
     /// The shard of this thread; threads take them in turn.
     static SHARD: usize = {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
-        THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS
+        THREADS.fetch_add(1, Ordering::Relaxed) % *SHARDS
     };
 }
 
@@ -48,7 +53,7 @@ impl Stage {
     ///
     /// Returns an error if there is not enough memory for the histograms.
     pub fn new(sample_every: u64) -> Result<Self, BoxError> {
-        let shards = (0..SHARDS).map(|_| Shard::new()).collect::<Result<_, _>>()?;
+        let shards = (0..*SHARDS).map(|_| Shard::new()).collect::<Result<_, _>>()?;
         Ok(Self {
             clock: PreciseClock::new(),
             sample_every,
@@ -61,7 +66,7 @@ impl Stage {
     #[must_use]
     pub fn begin(&self) -> Option<Time> {
         let calls = self.shard().calls.fetch_add(1, Ordering::Relaxed);
-        calls.is_multiple_of(self.sample_every).then(|| self.clock.now())
+        is_sampled(calls, self.sample_every, u64::MAX).then(|| self.clock.now())
     }
 
     /// Records the time since `started_at`.
@@ -137,7 +142,7 @@ impl Stage {
         let latency_at = |quantile| nanos(merged.value_at_quantile(quantile).min(merged.max()) as f64);
 
         let sampling_note = if self.sample_every > 1 {
-            format!(", every {}th timed", self.sample_every)
+            format!(", one in {} timed", self.sample_every)
         } else {
             String::new()
         };

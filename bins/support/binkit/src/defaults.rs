@@ -108,6 +108,18 @@ pub fn concurrency_and_batch(
     }
 }
 
+/// Returns `n` such that one operation in `n` is timed until its work takes effect, which reads the clock
+/// `readings` times. It is `at_full_speed` only if that would slow the run down, and the sample is large enough.
+#[must_use]
+pub fn timing_interval(run: &RunArgs, readings: f64, at_full_speed: u64) -> u64 {
+    const MAX_READINGS_PER_S: f64 = 100_000.0;
+    const MAX_SHORT_RUN: u64 = 10_000;
+
+    let is_slow = run.rate.is_some_and(|rate| rate * readings <= MAX_READINGS_PER_S);
+    let is_short = run.duration.is_none() && run.requests <= MAX_SHORT_RUN;
+    if is_slow || is_short { 1 } else { at_full_speed }
+}
+
 /// With fewer, the server is idle while the client prepares the next batch.
 const MIN_WORKERS_FOR_BATCHES: usize = 4;
 
@@ -150,4 +162,15 @@ fn flags_win_over_defaults_and_keep_their_meaning() {
     assert!(matches!(chosen(Redis, "--rate 10", None), (Some(64..), 1)));
     // 123 requests do not fill a default batch.
     assert!(matches!(chosen(Redis, "--requests 123", None), (_, 1)));
+
+    for (flags, interval) in [
+        ("--requests=10k", 1),
+        ("--requests=11k", 16),
+        ("--rate=10k", 1),
+        ("--rate=11k", 16),
+        ("--duration=1s", 16),
+    ] {
+        let run = Flags::parse_from(["test", flags]).run;
+        assert_eq!(timing_interval(&run, 10.0, 16), interval, "{flags}");
+    }
 }

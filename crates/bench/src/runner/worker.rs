@@ -17,6 +17,7 @@ use crate::{
     BoxError, Check, Class, Completion, Durability, Invariant, Label, Measurement, Outcome, Rng, RunFacts,
     Unit, Workload,
     recorder::{Record, Timing},
+    rng::is_sampled,
 };
 
 mod closed;
@@ -170,7 +171,7 @@ impl<W: Workload> DynWorker for Worker<W> {
                 response: due_at.map(|due_at| nanos_between(due_at, ended_at)),
             };
             // Every operation is counted, but with `--sample-every` only some of the latencies are recorded.
-            let is_timed = index.is_multiple_of(phase.sample_every);
+            let is_timed = is_sampled(index, phase.sample_every, phase.end_index);
             let record = Record {
                 class: self.settle(phase, id, index, input, output),
                 timing: is_timed.then_some(timing),

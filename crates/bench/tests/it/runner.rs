@@ -217,6 +217,37 @@ fn some_are_timed_when_some_are_asked_for() {
     assert_eq!(report.service.unwrap().count, 100_000_u64.div_ceil(64));
 }
 
+#[test]
+fn a_sample_sees_each_step_of_a_workload_that_repeats() {
+    // The last operation of each ten fails, so a tenth of the 100 that are timed should be failures.
+    for pacing in [Pacing::Closed, open(1e6, Late::Queue)] {
+        let workload = Draw {
+            fail_every: 10,
+            ..Draw::new()
+        };
+        let config = Config {
+            pacing,
+            amount: Amount::Requests(1_000),
+            sample_every: 10,
+            ..config()
+        };
+
+        let failures = report(workload, &config).classes.remove(2);
+        let timed = failures.service.map_or(0, |service| service.count);
+        assert!((8..=12).contains(&timed), "{timed}");
+    }
+
+    let stage = bench::Stage::new(10).unwrap();
+    let mut timed_by_step = [0; 10];
+    for call in 0..1_000 {
+        timed_by_step[call % 10] += u32::from(stage.begin().is_some());
+    }
+    assert!(
+        timed_by_step.iter().all(|timed| (8..=12).contains(timed)),
+        "{timed_by_step:?}"
+    );
+}
+
 /// A run of ten seconds at 1,000/s with a stall of one second. The operations that were due during the stall
 /// wait between one second and zero, so the slowest 1 % of all operations wait at least 0.9 s.
 #[test]

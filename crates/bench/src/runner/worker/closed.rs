@@ -1,7 +1,7 @@
 //! The closed loop: a worker starts its next operation when the previous one has ended.
 //!
-//! A [`Phase`] is the warm-up or the measurement. It hands out the indices of operations, of which every
-//! `sample_every`th is timed. To *settle* an operation is to let the workload check its result and name its
+//! A [`Phase`] is the warm-up or the measurement. It hands out the indices of operations, of which one in
+//! `sample_every` is timed. To *settle* an operation is to let the workload check its result and name its
 //! class of outcome.
 
 use std::{sync::Arc, time::Duration};
@@ -12,6 +12,7 @@ use super::{Buffer, Phase, Worker, nanos_between};
 use crate::{
     Workload,
     recorder::{Record, Timing},
+    rng::is_sampled,
 };
 
 /// Runs operations in batches. Inputs are created before a batch is timed, and outcomes are settled
@@ -98,8 +99,8 @@ impl<W: Workload> ClosedLoop<W> {
         // The latest reading of the clock. If every operation is timed, it is also the start of the next one.
         let mut last_reading = started;
         for (index, input) in (first_index..).zip(&*inputs) {
-            let is_timed = phase.sample_every == 1 || index % phase.sample_every == 0;
-            // The operation before this one was not timed, so the start needs a reading of its own.
+            let is_timed = is_sampled(index, phase.sample_every, phase.end_index);
+            // The operation before this one is rarely timed, so the start needs a reading of its own.
             if phase.sample_every > 1 && is_timed {
                 last_reading = phase.clock.now();
             }
