@@ -223,6 +223,10 @@ impl Workload for ServerWorkload {
         WITH_BATCH
     }
 
+    fn class_labels(&self) -> Vec<Label> {
+        vec![Label::new("batch", "batch").shown_as("decided")]
+    }
+
     fn unit(&self) -> Unit {
         Unit::new("decisions").in_batches_of(self.state.batch)
     }

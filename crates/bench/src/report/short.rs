@@ -26,7 +26,8 @@ impl ExtendedReport {
     /// Failures and warnings are never left out. If they do not fit, the verdict is repeated at the end.
     ///
     /// The checks are summed up by the `detail` of the first invariant, up to a parenthesis or semicolon, so
-    /// write that as a sentence. If the ceiling with the id `server` exists, the throughput is compared to it.
+    /// write that as a sentence. If the ceiling with the id `server` exists, the throughput is compared to it,
+    /// unless the workload counts its [completed work](crate::Workload::completed) itself.
     #[must_use]
     pub fn short_text(&self, run: &Run, screen: &Screen, hint: &str) -> String {
         let report = &self.for_display();
@@ -35,7 +36,9 @@ impl ExtendedReport {
         // The figures of an incorrect run do not count.
         let mut text = title(report, &report.full_name(), screen) + "\n";
         if is_correct {
-            text += &table(&headline(report, self.ceiling_per_s("server")), screen);
+            // A ceiling counts calls, which says nothing about work that calls only queue.
+            let server_per_s = self.ceiling_per_s("server").filter(|_| run.completion.is_none());
+            text += &table(&headline(report, server_per_s), screen);
         }
 
         let problems = problems(report, screen);
@@ -165,7 +168,7 @@ fn throughput_note(report: &ExtendedReport, server_per_s: Option<f64>) -> String
 
     // A ceiling says nothing about a run at a fixed rate, or about one whose calls mostly bypass the server.
     let is_at_full_load = report.summary.offered_per_s.is_none();
-    match server_per_s.map(|per_s| report.work().per_s / per_s) {
+    match server_per_s.map(|per_s| report.completed().per_s / per_s) {
         Some(share) if share <= 1.0 && is_at_full_load && report.backend() != Some("memory") => {
             format!("{} of what the bare server achieves", percent(share))
         }

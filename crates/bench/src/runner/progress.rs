@@ -229,6 +229,8 @@ impl Snapshot {
         let counts: Vec<String> = self
             .classes
             .iter()
+            // A batch has one class, so a 0 for the classes of single requests would mislead.
+            .filter(|(_, count)| *count > 0)
             .map(|(name, count)| format!("{name} {}", grouped(*count)))
             .collect();
         let prefix = if self.unit.batch() > 1 { "batches: " } else { "" };
@@ -267,6 +269,10 @@ mod tests {
             display.snapshot(&mut sampler, &[], Duration::ZERO).recent_per_s > 0.0
         });
         assert_eq!(has_rate, [true, false, true]);
+
+        let mut snapshot = display.snapshot(&mut sampler, &["done", "failed"], Duration::ZERO);
+        snapshot.classes.push(("denied", 0));
+        assert_eq!(snapshot.classes_text(), "done 20, failed 10");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::samples::{closed, extended, full};
 const HINT: &str = "More: --details";
 
 /// A workload whose deliveries take the given times. Each pair has a number of deliveries and their time in
-/// microseconds.
+/// microseconds. Without any, the calls themselves are the work.
 struct Deliveries(&'static [(u64, u64)]);
 
 const TYPICAL: Deliveries = Deliveries(&[(120, 170), (610, 310), (250, 800), (19, 2_400), (1, 18_000)]);
@@ -47,7 +47,7 @@ impl Workload for Deliveries {
         for (count, micros) in self.0 {
             (0..*count).for_each(|_| times.record(Duration::from_micros(*micros)));
         }
-        Some(Completion::new("deliveries", times.calls()).with_latency_of(&times))
+        (!self.0.is_empty()).then(|| Completion::new("deliveries", times.calls()).with_latency_of(&times))
     }
 
     fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
@@ -105,7 +105,7 @@ fn buckets(text: &str) -> Vec<String> {
 
 #[test]
 fn a_good_run_shows_verdict_speed_result_and_the_histogram_of_its_headline() {
-    let (mut report, run) = measure(TYPICAL, "--requests 10");
+    let (report, run) = measure(TYPICAL, "--requests 10");
     let text = report.short_text(&run, &Screen::default(), HINT);
 
     assert!(
@@ -140,10 +140,17 @@ fn a_good_run_shows_verdict_speed_result_and_the_histogram_of_its_headline() {
     assert!(
         !serde_json::to_string(&report).unwrap().contains("91.4 %") && !report.to_string().contains("91.4 %")
     );
+}
 
-    // The throughput is compared only with a ceiling that the run stayed below.
-    report.set_id("bare GETs", "server", None);
-    for (factor, is_compared) in [(4.0, true), (0.5, false)] {
+#[test]
+fn only_calls_that_stay_below_the_ceiling_are_compared_with_the_bare_server() {
+    for (workload, factor, is_compared) in [
+        (Deliveries(&[]), 4.0, true),
+        (Deliveries(&[]), 0.5, false),
+        (TYPICAL, 4.0, false),
+    ] {
+        let (mut report, run) = measure(workload, "--requests 1k");
+        report.set_id("bare GETs", "server", None);
         let ops_per_s = factor * report.summary.ops_per_s;
         report.ceilings = vec![Ceiling {
             name: "bare GETs".to_owned(),
