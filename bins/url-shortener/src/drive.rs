@@ -90,6 +90,8 @@ const MAX_LINKS: u64 = 1 << 27;
 const MAX_SEARCHED_LINKS: u64 = 1 << 24;
 /// The memory that the [`Ledger`] takes for each link.
 const LEDGER_BYTES_PER_LINK: u64 = 8;
+/// With fewer links, the process grows mostly by the histograms of the runner.
+const MIN_LINKS_FOR_MEMORY: u64 = 100_000;
 /// The default of `--requests` in `RunArgs`. With this value, the flag is taken as not given.
 const DEFAULT_REQUESTS: u64 = 10_000_000;
 /// How long searches take, unless `--requests` or `--duration` is given.
@@ -192,7 +194,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         store = store.without_cache();
     }
 
-    let status = run_phases(args, &runtime, store);
+    let status = run_phases(args, &runtime, store, &name);
 
     // The links are removed after a failed run too, whose error then comes first.
     let removal = match args.server() {
@@ -204,8 +206,8 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     Ok(status)
 }
 
-fn run_phases(args: &Args, runtime: &Runtime, store: StoreAccess) -> anyhow::Result<ExitStatus> {
-    let server = Server::measure(args, runtime)?;
+fn run_phases(args: &Args, runtime: &Runtime, store: StoreAccess, name: &str) -> anyhow::Result<ExitStatus> {
+    let server = Server::measure(args, runtime, name)?;
     let server = server.as_ref();
 
     // The ledger records the code of each link, for the checks and for the phase that follows links. A run
@@ -237,21 +239,26 @@ struct Server<'a> {
     /// The throughput of bare requests, one at a time for each worker.
     ceiling: Option<Ceiling>,
     runtime: &'a Runtime,
+    /// The warning that the links stay, unless the run removes them.
+    leftovers: Option<Highlight>,
 }
 
 impl<'a> Server<'a> {
     /// Measures the ceiling. Returns `None` unless `--url` names one server or cluster.
-    fn measure(args: &Args, runtime: &'a Runtime) -> anyhow::Result<Option<Self>> {
+    fn measure(args: &Args, runtime: &'a Runtime, name: &str) -> anyhow::Result<Option<Self>> {
         let Some(config) = args.server() else {
             return Ok(None);
         };
 
         let batch = 1;
         let ceiling = binkit::bare_requests(&config, &args.run.config(None), batch, runtime)?;
+        let warning =
+            format!("the links stay on the server as {name}; a run with --clean-up removes its own");
         Ok(Some(Self {
             config,
             ceiling,
             runtime,
+            leftovers: (!args.clean_up).then(|| Highlight::warning(warning)),
         }))
     }
 
@@ -268,6 +275,12 @@ impl<'a> Server<'a> {
                 .extend(self.runtime.block_on(servers::memory(&self.config)));
         }
     }
+}
+
+/// The result of a phase, followed by what the run leaves on `server`.
+fn highlights(result: Highlight, server: Option<&Server<'_>>) -> Vec<Highlight> {
+    let leftovers = server.and_then(|server| server.leftovers.clone());
+    [result].into_iter().chain(leftovers).collect()
 }
 
 /// Creates links at full speed and without a report, so that they can be followed.
@@ -345,9 +358,15 @@ fn create(
     args.text
         .within(rows)
         .write(&args.run.output, measured, |report| {
-            let memory = report.fact("link_memory").map(|fact| format!(", {}", fact.value));
+            let is_large = report.completed().count >= MIN_LINKS_FOR_MEMORY;
+            let memory = report
+                .fact("link_memory")
+                .filter(|_| is_large)
+                .map(|fact| format!(", {}", fact.value));
             let note = format!("short URLs{}", memory.unwrap_or_default());
-            vec![Highlight::new("created", grouped(report.completed().count), note)]
+            let created = Highlight::new("created", grouped(report.completed().count), note);
+            let is_last_phase = args.work == Phases::Create || report.verdict.exit_code != 0;
+            highlights(created, server.filter(|_| is_last_phase))
         })
 }
 
@@ -429,11 +448,8 @@ fn resolve(
         .within(rows)
         .write(&args.run.output, measured, |report| {
             let note = format!("visits to {} short URLs", grouped(links as u64));
-            vec![Highlight::new(
-                "redirected",
-                grouped(report.completed().count),
-                note,
-            )]
+            let redirected = Highlight::new("redirected", grouped(report.completed().count), note);
+            highlights(redirected, server)
         })
 }
 
@@ -509,10 +525,7 @@ fn search(
 
     args.text.write(&run.output, measured, |report| {
         let note = format!("searches among {} short URLs", grouped(links));
-        vec![Highlight::new(
-            "answered",
-            grouped(report.completed().count),
-            note,
-        )]
+        let answered = Highlight::new("answered", grouped(report.completed().count), note);
+        highlights(answered, server)
     })
 }

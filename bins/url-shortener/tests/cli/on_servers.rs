@@ -75,18 +75,25 @@ fn without_the_cache_each_redirect_reaches_the_server(server: &RedisServer) {
 
 fn a_run_that_cleans_up_leaves_only_the_keys_of_others(server: &RedisServer) {
     let run = |flags: &str| {
-        let (code, report, said) =
-            BINARY.report(&format!("bench --url {} --work create {flags}", server.url()));
-        assert_eq!(code, 0, "{said}{report:#}");
+        let ended = BINARY.run(&format!("bench --url {} --quiet {flags}", server.url()));
+        assert_eq!(ended.code, Some(0), "{ended:?}");
 
         let mut left = keys(server, "*url-shortener*");
         left.sort();
-        left
+        (left, ended.stdout)
     };
 
-    let of_others = run("--requests 10");
+    let (of_others, text) = run("--requests 10");
     assert!(of_others.len() > 10, "{of_others:?}");
-    assert_eq!(run("--requests 1k --warmup 20ms --clean-up"), of_others);
+    let (prefix, _) = of_others[0].split_once(":links1").unwrap();
+    assert!(
+        text.contains(prefix) && text.matches("--clean-up").count() == 1,
+        "{text}"
+    );
+
+    let (left, text) = run("--work create --requests 1k --warmup 20ms --clean-up");
+    assert_eq!(left, of_others);
+    assert!(!text.contains("--clean-up"), "{text}");
 }
 
 #[cfg(feature = "postgres")]
