@@ -7,6 +7,7 @@
 //! A *gap* is the time between two consecutive departures. Times are nanoseconds since the start of the run.
 
 use std::{
+    mem,
     sync::atomic::{AtomicU32, AtomicU64, Ordering},
     time::Duration,
 };
@@ -59,7 +60,7 @@ pub(crate) struct DepartureStats {
     others_departed: AtomicU64,
     /// How many entries the others send in total.
     others_total: u64,
-    /// Departures of the flood while others waited.
+    /// Departures of the flood while others waited for the same shaper.
     contested_flood: AtomicU64,
     others_done: Snapshot,
     /// How long entries could not depart because a thread waited for a CPU, in nanoseconds.
@@ -77,7 +78,14 @@ struct Snapshot {
     /// The number of gaps so far.
     gaps: AtomicU64,
     cpu_wait_nanos: AtomicU64,
-    contested_flood: AtomicU64,
+}
+
+/// What one shaper carries from a departure to the next.
+#[derive(Debug, Default)]
+pub(crate) struct ShaperState {
+    cpu_waits: CpuWaits,
+    /// Its departures of the flood while others waited anywhere, since it last served one of them.
+    flood_streak: u64,
 }
 
 /// The gaps between departures.
@@ -168,14 +176,14 @@ impl DepartureStats {
         self.arrival_meter.lock().record(now, count);
     }
 
-    /// Records a departure at `now`. `cpu_waits` are those of the calling thread.
-    pub(crate) fn record_departure(&self, entry: &Delivery, now: Time, cpu_waits: &mut CpuWaits) {
+    /// Records a departure at `now`, on the thread of `shaper`.
+    pub(crate) fn record_departure(&self, entry: &Delivery, now: Time, shaper: &mut ShaperState) {
         let time = self.since_start(now);
         let delay = self.spacing.lock().record(now, time, self.interval);
         // The part of a delay in which this thread had no CPU is not the fault of the shaper.
         // `rate_used_without_cpu_waits` leaves it out.
         if delay >= MIN_EXAMINED_DELAY {
-            let cpu_wait = delay.min(cpu_waits.nanos_since_last_call());
+            let cpu_wait = delay.min(shaper.cpu_waits.nanos_since_last_call());
             self.cpu_wait_nanos.fetch_add(cpu_wait, Ordering::AcqRel);
         }
         self.departures.add(time, 1);
@@ -208,19 +216,22 @@ impl DepartureStats {
                 .record(Duration::from_nanos(time.saturating_sub(load(send_time))));
         }
 
-        self.count_for_fairness(publisher, time);
+        self.count_for_fairness(publisher, time, shaper);
         self.departed.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Counts a departure that is no duplicate. The last one of the others takes the snapshot.
-    fn count_for_fairness(&self, publisher: u32, time: u64) {
+    fn count_for_fairness(&self, publisher: u32, time: u64, shaper: &mut ShaperState) {
         if publisher == 0 {
             let are_others_waiting = load(&self.others_arrived) > load(&self.others_departed);
-            if are_others_waiting {
-                self.contested_flood.fetch_add(1, Ordering::AcqRel);
-            }
+            shaper.flood_streak += u64::from(are_others_waiting);
             return;
         }
+
+        // Keys take turns within a shaper. One that has only the flood left rightly keeps its share of the
+        // rate, so a streak counts only once it turns out that another publisher was behind it.
+        self.contested_flood
+            .fetch_add(mem::take(&mut shaper.flood_streak), Ordering::AcqRel);
 
         let others_departed = self.others_departed.fetch_add(1, Ordering::AcqRel) + 1;
         if others_departed == self.others_total {
@@ -228,7 +239,6 @@ impl DepartureStats {
             store(&snapshot.time, time);
             store(&snapshot.gaps, self.spacing.lock().gaps.len());
             store(&snapshot.cpu_wait_nanos, load(&self.cpu_wait_nanos));
-            store(&snapshot.contested_flood, load(&self.contested_flood));
         }
     }
 
@@ -270,6 +280,13 @@ impl DepartureStats {
         ideal_nanos / counted_nanos as f64
     }
 
+    /// The highest rate of departures over 10 ms, per second.
+    pub(crate) fn peak_rate(&self) -> f64 {
+        // Counting alone overstates a low rate, since a single departure in 10 ms would be 100/s.
+        let by_spacing = 1e9 / self.spacing.lock().min_gap as f64;
+        self.departures.peak_rate().min(by_spacing)
+    }
+
     /// Departures per second, from the first one until `time`.
     pub(crate) fn rate_before(&self, time: u64) -> f64 {
         let elapsed_nanos = time.saturating_sub(self.spacing.lock().first_time).max(1);
@@ -282,12 +299,12 @@ impl DepartureStats {
 
     /// Jain's fairness index (Jain, Chiu and Hawe, 1984) of the departures of each publisher, at the time
     /// when only the flood had entries left: 1 if all are equal. Departures of the flood count only if they
-    /// were *contested*: other entries were waiting.
+    /// were *contested*: other entries were waiting for the same shaper.
     pub(crate) fn fairness(&self, burst: u64) -> f64 {
         let publishers = self.last_sequences.len() as f64;
         let others = publishers - 1.0;
         let burst = burst as f64;
-        let flood = load(&self.others_done.contested_flood) as f64;
+        let flood = load(&self.contested_flood) as f64;
 
         // By then, each of the others has had `burst` departures.
         let sum = others * burst + flood;
@@ -442,4 +459,24 @@ fn store(target: &AtomicU64, value: u64) {
 
 fn load(source: &AtomicU64) -> u64 {
     source.load(Ordering::Acquire)
+}
+
+#[test]
+fn a_flood_is_unfair_only_to_the_publishers_of_its_own_shaper() {
+    use clap::Parser;
+
+    // The first shaper releases 20 entries of the flood before the last publisher has its turn.
+    for (shaper_of_last, is_fair) in [(0, false), (1, true)] {
+        let args = Args::parse_from(["leaky-bucket", "--publishers", "100", "--burst", "1"]);
+        let stats = DepartureStats::new(&args).unwrap();
+        let mut shapers: [ShaperState; 2] = Default::default();
+        (1..100).for_each(|publisher| stats.record_arrivals(publisher, 1));
+
+        for publisher in (0..99).chain([0; 20]) {
+            stats.count_for_fairness(publisher, 1, &mut shapers[publisher as usize % 2]);
+        }
+        stats.count_for_fairness(99, 1, &mut shapers[shaper_of_last]);
+
+        assert_eq!(stats.fairness(1) >= 0.95, is_fair);
+    }
 }

@@ -23,8 +23,7 @@ use tokio::{
 
 use crate::{
     Args,
-    check::{DepartureStats, MIN_PUBLISHERS_FOR_FAIRNESS},
-    cpu_waits::CpuWaits,
+    check::{DepartureStats, MIN_PUBLISHERS_FOR_FAIRNESS, ShaperState},
     report, warm_up,
     workload::Publishers,
 };
@@ -146,9 +145,9 @@ fn start_shapers(
     let mut shapers = Vec::new();
     for consumer in consumers {
         let stats = Arc::clone(stats);
-        let mut cpu_waits = CpuWaits::default();
+        let mut state = ShaperState::default();
         let sink = move |entry: &Delivery, now| {
-            stats.record_departure(entry, now, &mut cpu_waits);
+            stats.record_departure(entry, now, &mut state);
             // `true` tells the shaper to acknowledge the entry.
             true
         };

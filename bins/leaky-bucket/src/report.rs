@@ -39,17 +39,17 @@ pub(crate) fn highlights(args: &Args, stats: &DepartureStats) -> Vec<Highlight> 
     vec![
         Highlight::new(
             "peak in",
-            per_second(stats.arrivals.peak()),
+            per_second(stats.arrivals.peak_rate()),
             "the bursts of the publishers, over 10 ms",
         ),
-        Highlight::new("peak out", per_second(stats.departures.peak()), limit),
+        Highlight::new("peak out", per_second(stats.peak_rate()), limit),
     ]
 }
 
 /// Adds the peaks and the plots of the arrivals and the departures.
 fn add_traffic(args: &Args, stats: &DepartureStats, report: &mut Report) {
     let arrived = grouped(stats.arrived.load(Ordering::Acquire));
-    let arrival_peak = per_second(stats.arrivals.peak());
+    let arrival_peak = per_second(stats.arrivals.peak_rate());
     report.add_fact(
         Label::new("arrivals", "in: entries"),
         format!("{arrived}, at most {arrival_peak} in 10 ms"),
@@ -65,7 +65,7 @@ fn add_traffic(args: &Args, stats: &DepartureStats, report: &mut Report) {
         stats.departures.plot(end, COLUMNS),
     );
 
-    let departure_peak = per_second(stats.departures.peak());
+    let departure_peak = per_second(stats.peak_rate());
     let rate = quantity(args.rate() as f64);
     report.add_fact(
         Label::new("peak_departure_rate", "out: at the most").shown_as("out: peak rate"),
@@ -157,9 +157,8 @@ fn quantile_text(gaps: &Latency, quantile: f64) -> String {
     }
 }
 
-/// The rate of `count` events in 10 ms.
-fn per_second(count: u32) -> String {
-    format!("{}/s", quantity(f64::from(count) * 100.0))
+fn per_second(rate: f64) -> String {
+    format!("{}/s", quantity(rate))
 }
 
 fn percent(share: f64) -> String {

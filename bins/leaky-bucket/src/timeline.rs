@@ -31,9 +31,14 @@ impl Timeline {
         self.counts[step].fetch_add(count, Ordering::Relaxed);
     }
 
-    /// The highest count of a step.
+    /// The highest count of a step. The last one does not count, because it has no end.
     pub(crate) fn peak(&self) -> u32 {
-        self.counts().max().unwrap_or(0)
+        self.counts().take(MAX_STEPS - 1).max().unwrap_or(0)
+    }
+
+    /// The peak as events per second.
+    pub(crate) fn peak_rate(&self) -> f64 {
+        f64::from(self.peak()) * STEPS_PER_SECOND as f64
     }
 
     /// The number of events up to and including the step of `time`.
@@ -103,6 +108,7 @@ mod tests {
         (0..40).for_each(|step| even.add(step * STEP_NANOS, 10));
         assert_eq!(even.plot(40 * STEP_NANOS - 1, 4), "████");
         assert_eq!(burst.plot(40 * STEP_NANOS - 1, 4), "█   ");
+        burst.add(u64::MAX, 900);
         assert_eq!((burst.peak(), even.peak()), (800, 10));
         assert_eq!(
             (
