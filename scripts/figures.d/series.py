@@ -50,7 +50,8 @@ SERIES = [
     Series("exchange", "stock-exchange", "orders answered (batched on the backend)", BROKERS),
     Series("bucket", "leaky-bucket", "records consumed through a leaky bucket", (*BROKERS, "postgres"), stores=True, requests_per_unit=4),
     Series("hints", "hinted-handoff", "hints stored and replayed", ("disk", *REDIS, "kafka", "postgres"), stores=True),
-    Series("saga", "saga", "sagas finished or compensated", (*STORES, "kafka"), stores=True),
+    # The default number of customers runs out of money before 4M orders.
+    Series("saga", "saga", "sagas finished or compensated", (*STORES, "kafka"), flags="--customers 100k", stores=True),
     Series("cqrs", "cqrs", "CQRS commands stored and projected, or rejected", STORES, stores=True),
     Series("links", "url-shortener", "short links created", STORES, stores=True),
     Series("redirects", "url-shortener", "short links followed, without a cache", STORES, flags="--work resolve --no-cache --links 10k",
