@@ -7,7 +7,7 @@ use clap::{
     builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
 };
 
-use crate::servers;
+use crate::{driver, servers};
 
 /// Where a binary stores its state. Each binary supports some of these: see [`among`](Self::among).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -82,6 +82,63 @@ impl Backend {
     /// Returns an error if the URL is malformed.
     pub fn config(self, url: Option<&str>) -> Result<Config, Usage> {
         servers::config("--url", url.unwrap_or(self.url()))
+    }
+
+    /// Checks that `binary` can use this backend with the value of `--url`.
+    ///
+    /// # Errors
+    ///
+    /// Returns one line for the user.
+    pub fn check_flags(self, binary: &str, url: Option<&str>) -> Result<(), String> {
+        if self.is_memory() && url.is_some() {
+            return Err("--url does not go with --backend memory".to_owned());
+        }
+        self.require(binary, &format!("--backend {self}"))
+    }
+
+    /// Checks that the driver of this backend is built in. `flags` are those of `binary` that ask for it.
+    ///
+    /// # Errors
+    ///
+    /// Returns the text of [`not_built_in`](Self::not_built_in).
+    pub fn require(self, binary: &str, flags: &str) -> Result<(), String> {
+        match self.missing_feature() {
+            Some(_) => Err(self.not_built_in(binary, flags).0),
+            None => Ok(()),
+        }
+    }
+
+    /// The Cargo feature of the driver, if this program was built without it.
+    #[must_use]
+    pub fn missing_feature(self) -> Option<&'static str> {
+        (!self.is_memory() && driver::of(self).is_none()).then(|| self.feature())
+    }
+
+    /// Tells the user how to get a `binary` that has this backend, and so accepts `flags`.
+    #[must_use]
+    pub fn not_built_in(self, binary: &str, flags: &str) -> Usage {
+        let feature = self.feature();
+        Usage(format!(
+            "{feature} is not built in; install with --features {feature}, or in a checkout run: \
+             cargo run --release --bin {binary} --features {feature} -- {flags}"
+        ))
+    }
+
+    /// The kind of server that a URL names.
+    #[must_use]
+    pub fn of(server: &Config) -> Option<Self> {
+        let ignore_case = false;
+        Self::from_str(server.scheme().as_str(), ignore_case).ok()
+    }
+
+    const fn feature(self) -> &'static str {
+        match self {
+            Self::Memory => "",
+            Self::Redis | Self::RedisCluster => "redis",
+            Self::Kafka | Self::KafkaCluster => "kafka",
+            Self::Scylla | Self::ScyllaCluster => "scylla",
+            Self::Postgres => "postgres",
+        }
     }
 
     /// Checks that the backend can be used with `url`; otherwise the error names a command that works.

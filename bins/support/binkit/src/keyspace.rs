@@ -6,7 +6,7 @@ use anyhow::Context;
 use backends::{Config, Cql, ErrorKind};
 use bench::{Usage, print_error};
 
-use crate::servers;
+use crate::{Keyspace, Target, TargetBuilder, servers};
 
 /// The timeout for schema changes, which are slow on a busy server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -54,6 +54,46 @@ pub async fn prepare(flag: &str, url: &str, config: &Config) -> anyhow::Result<(
         "created the keyspace {keyspace} with replication factor {replicas}"
     ));
     Ok(())
+}
+
+/// Creates the keyspace that `flags` call for, and returns the URL with it.
+pub(crate) fn select(flags: &TargetBuilder<'_>, target: &mut Target) -> anyhow::Result<String> {
+    let flag = flags.url_flag;
+    let url = &match (flags.url, flags.keyspace) {
+        (None, Keyspace::Permanent(name)) => format!("{}/{name}", flags.kind.url()),
+        (url, _) => url.unwrap_or(flags.kind.url()).to_owned(),
+    };
+    let config = servers::config(flag, url)?;
+
+    let mistake = match (flags.keyspace, split(url)) {
+        (Keyspace::Permanent(_), _) => {
+            target.block_on(prepare(flag, url, &config))?;
+            return Ok(url.to_owned());
+        }
+        (Keyspace::Existing | Keyspace::ExistingOrTemporary, (_, Some(_))) => return Ok(url.to_owned()),
+        (Keyspace::Existing, _) => "the url names no keyspace, like scylla://127.0.0.1:9042/shop",
+        (Keyspace::Temporary, (_, Some(_))) => {
+            "each run creates its own keyspace; remove the keyspace from the URL"
+        }
+        (_, (server, None)) => return create_temporary(target, &server),
+    };
+    Err(Usage(format!("{flag}: {mistake}")).into())
+}
+
+/// Creates a keyspace that is dropped after the run, and returns its URL.
+fn create_temporary(target: &mut Target, server: &str) -> anyhow::Result<String> {
+    let name = target.name().replace([':', '-'], "_");
+    let (cql, _) = target.block_on(create(server, &name))?;
+    let (address, options) = split_options(server);
+    let url = format!("{address}/{name}{options}");
+
+    target.temporary_keyspace = Some(name.clone());
+    target.defer(async move {
+        let statement = format!("DROP KEYSPACE {name}");
+        let dropped = cql.session()?.query_unpaged(statement, ()).await;
+        dropped.with_context(|| format!("the keyspace {name} was not dropped"))
+    });
+    Ok(url)
 }
 
 /// Whether CQL accepts this name for a keyspace.

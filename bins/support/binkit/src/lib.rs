@@ -3,7 +3,8 @@
 //! | | |
 //! |---|---|
 //! | [`alone`] | measures a *ceiling*: the throughput of one part of an operation, which the whole cannot exceed |
-//! | [`Backend`] | where a run stores its state |
+//! | [`Target`] | where a run takes place: its connection, the name of its data, its ceiling and its clean-up |
+//! | [`Backend`] | the values of `--backend`, and the advice if one is not built in |
 //! | [`bare_requests`] | measures the ceiling of a Redis, PostgreSQL or CQL server |
 //! | [`defaults`] | the concurrency and the batch size for each backend |
 //! | [`count_in`], [`positive`] | parse a count within a range |
@@ -26,6 +27,7 @@ mod bare_requests;
 mod ceiling;
 mod count;
 pub mod defaults;
+mod driver;
 mod durability;
 mod entries;
 pub mod folder;
@@ -34,6 +36,7 @@ mod given_flags;
 pub mod kafka;
 #[cfg(feature = "cql")]
 pub mod keyspace;
+mod run_target;
 
 #[cfg(feature = "redis")]
 mod leftovers;
@@ -57,5 +60,6 @@ pub use given_flags::GivenFlags;
 pub use leftovers::Leftovers;
 pub use memory_growth::MemoryGrowth;
 pub use run::{Measured, keys, measure};
+pub use run_target::{KAFKA_TIMEOUT, Keyspace, Target, TargetBuilder};
 pub use runtime::{Runtime, spawn, wait, wait_on};
 pub use text::{TextArgs, count_or_no, part_of};

@@ -5,6 +5,7 @@
 use std::{
     io,
     pin::{Pin, pin},
+    sync::Arc,
 };
 
 use backends::BoxFuture;
@@ -14,8 +15,9 @@ use tokio::{
 };
 
 /// A Tokio runtime for a service, or for the connections and tasks that outlive a run.
-#[derive(Debug)]
-pub struct Runtime(runtime::Runtime);
+/// It stops when its last clone is dropped.
+#[derive(Clone, Debug)]
+pub struct Runtime(Arc<runtime::Runtime>);
 
 impl Runtime {
     /// Starts a runtime with one thread for each CPU.
@@ -24,7 +26,7 @@ impl Runtime {
     ///
     /// Returns an error if the system refuses threads or file descriptors.
     pub fn new() -> io::Result<Self> {
-        runtime::Runtime::new().map(Self)
+        runtime::Runtime::new().map(Arc::new).map(Self)
     }
 
     /// Starts a runtime with this number of threads.
@@ -37,6 +39,7 @@ impl Runtime {
             .worker_threads(threads)
             .enable_all()
             .build()
+            .map(Arc::new)
             .map(Self)
     }
 

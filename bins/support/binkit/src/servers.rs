@@ -6,10 +6,11 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use backends::{BoxFuture, Config, Redis};
-use bench::{Label, Measurement, Usage, resp};
+use anyhow::Context;
+use backends::{BoxFuture, Config, Redis, redis_1::Batch};
+use bench::{Durability, Label, Measurement, Survives, Usage, resp};
 
-use crate::{Ceiling, Fact};
+use crate::{Backend, Ceiling, Fact, Runtime, driver};
 
 pub use crate::durability::durability;
 
@@ -114,6 +115,46 @@ pub(crate) fn unix_micros() -> u128 {
     #[expect(clippy::disallowed_methods, reason = "the time makes a name unique")]
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     now.as_micros()
+}
+
+/// Reads the settings of a server, and says what a write survives once the server has acknowledged it. "A
+/// restart" includes one after a kill. Of a cluster, one node is asked.
+///
+/// The result is [`Survives::Unknown`], with the reason, if the server does not answer, or hides its settings
+/// as hosted ones do.
+#[must_use]
+pub fn durability_of(runtime: &Runtime, server: &Config) -> Durability {
+    Backend::of(server)
+        .and_then(driver::of)
+        .context("this command cannot ask such a server")
+        .and_then(|driver| driver.durability(runtime, server))
+        .unwrap_or_else(|error| Durability::new(Survives::Unknown, error.to_string()))
+}
+
+/// Removes the keys that begin with `prefix`, and that `is_selected` accepts, from all Redis masters. A
+/// dropped call may have removed some.
+///
+/// # Errors
+///
+/// Returns the errors of the server, which must allow `SCAN` and `UNLINK`.
+pub async fn remove_keys(
+    server: &Config,
+    prefix: &str,
+    is_selected: impl Fn(&[u8]) -> bool,
+) -> backends::Result<()> {
+    let redis = Redis::connect(server).await?;
+
+    let mut scan = redis.scan(prefix.as_bytes()).await?;
+    while let Some(keys) = scan.next().await? {
+        let mut unlink = Batch::with_capacity(keys.len());
+        for key in keys.iter().filter(|key| is_selected(key)) {
+            unlink.push_filled(&[b"UNLINK"], key.len(), |out| out.extend(key));
+        }
+        for reply in redis.connection()?.send("remove", &unlink).await {
+            reply?;
+        }
+    }
+    Ok(())
 }
 
 #[test]

@@ -1,0 +1,64 @@
+//! ScyllaDB and Cassandra.
+
+use backends::{Config, Cql, Storage};
+use bench::{Durability, Label, Rng, Survives};
+
+use crate::{Ceiling, Part, Runtime, Target, TargetBuilder, driver::Driver};
+
+pub(super) struct CqlDriver;
+
+impl Driver for CqlDriver {
+    fn url(&self, flags: &TargetBuilder<'_>, target: &mut Target) -> anyhow::Result<String> {
+        crate::keyspace::select(flags, target)
+    }
+
+    fn connect(&self, runtime: &Runtime, server: &Config) -> backends::Result<Storage> {
+        runtime.block_on(Cql::connect(server)).map(Storage::Cql)
+    }
+
+    fn durability(&self, runtime: &Runtime, server: &Config) -> anyhow::Result<Durability> {
+        /// Only Cassandra has this table. What a write survives on ScyllaDB depends on its statement.
+        const SETTING: &str = "SELECT value FROM system_views.settings WHERE name = 'commitlog_sync'";
+
+        let cql = runtime.block_on(Cql::connect(server))?;
+        let Ok(reply) = runtime.block_on(cql.session()?.query_unpaged(SETTING, ())) else {
+            anyhow::bail!("the server does not show commitlog_sync");
+        };
+        let (mode,): (String,) = reply.into_rows_result()?.single_row()?;
+
+        let survives = match mode.as_str() {
+            "batch" | "group" => Survives::PowerCut,
+            "periodic" => Survives::ServerRestart,
+            _ => Survives::Unknown,
+        };
+        Ok(Durability::new(survives, format!("commitlog_sync {mode}")))
+    }
+
+    fn ceiling(
+        &self,
+        target: &Target,
+        run: &bench::Config,
+        _batch: usize,
+    ) -> anyhow::Result<Option<Ceiling>> {
+        let select = BareSelect(target.block_on(Cql::connect(target.server()?))?);
+        let label = Label::new("server", "bare SELECT on the same server");
+        crate::alone(run, label, select).map(Some)
+    }
+}
+
+/// A `SELECT` that does no work.
+struct BareSelect(Cql);
+
+impl Part for BareSelect {
+    type Input = ();
+
+    fn input(&self, _: &mut Rng) {}
+
+    async fn op(&self, (): &()) -> bool {
+        let select = "SELECT key FROM system.local WHERE key = 'local'";
+        match self.0.session() {
+            Ok(session) => session.query_unpaged(select, ()).await.is_ok(),
+            Err(_) => false,
+        }
+    }
+}
