@@ -16,6 +16,7 @@ use streams::{Backend, Consumer, Delivery, Error, Options, Record, Stream};
 use testkit::{Binary, Scratch, Trials, tests};
 
 mod compare;
+mod figures;
 mod reports;
 mod screens;
 
@@ -48,6 +49,7 @@ fn main() -> ExitCode {
     trials.add("commands", commands.into());
     trials.add("compare", compare::trials());
     trials.add("screens", screens::trials());
+    trials.add("figures", figures::trials());
     trials.add("reports", reports::trials());
     trials.main()
 }
