@@ -23,7 +23,7 @@ use crate::{
 
 const DEFAULT_PER_MINUTE: u64 = 60;
 /// The number of clients that fit on one screen below the totals.
-const SHORT_TOP: usize = 5;
+const SHORT_TOP: usize = 3;
 /// The least number of requests between two searches for states that can be dropped.
 const MIN_SWEEP_INTERVAL: u64 = 1 << 20;
 

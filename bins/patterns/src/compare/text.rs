@@ -27,12 +27,11 @@ const RESERVED_LINES: usize = 4;
 pub(super) fn short(comparison: &Comparison, screen: &Screen) -> String {
     let head = head(comparison, screen) + &screen.wrap("More columns, a legend and advice: --details", 2);
     let mut body = narrow_table(columns(comparison), screen);
-    body += &lists(&findings::essentials(comparison), screen);
-
     let ratios = lists(&findings::ratios(comparison), screen);
     if fits(&[&head, &body, &ratios], screen) {
         body += &ratios;
     }
+    body += &lists(&findings::essentials(comparison), screen);
 
     let mut left_out = lists(&findings::left_out(comparison), screen);
     if !left_out.is_empty() && !fits(&[&head, &left_out, &body], screen) {

@@ -232,7 +232,8 @@ fn failures_and_warnings_are_never_cut_and_the_verdict_is_on_the_last_screen() {
 
     let text = unwrapped(&report.short_text(&run, &Screen::default(), HINT));
     assert!(
-        text.starts_with("FAILED rate-limiter on Redis: threshold crossed") && text.contains("throughput"),
+        text.starts_with("FAILED rate-limiter (gcra) on Redis: threshold crossed")
+            && text.contains("throughput"),
         "{text}"
     );
     assert!(problems.iter().all(|problem| text.contains(problem)), "{text}");
