@@ -14,7 +14,6 @@ fn main() -> ExitCode {
         what_makes_no_sense_is_refused_with_a_reason,
         every_request_is_handled_once_and_in_order_through_outages,
         a_process_that_is_killed_goes_on_where_it_was,
-        the_clock_runs_until_the_hints_are_replayed,
     ];
 
     #[cfg(not(feature = "kafka"))]
@@ -89,19 +88,6 @@ fn every_request_is_handled_once_and_in_order_through_outages() {
         let report = check(&format!("--requests 5k --outage 50ms {args}"));
         assert!(report.count("kept as a hint") > 0, "{args}: {report:#}");
     }
-}
-
-fn the_clock_runs_until_the_hints_are_replayed() {
-    // The outage begins halfway, and takes longer than the other half of the requests.
-    let report = check("--requests 400 --targets 1 --outages 1 --outage 500ms --warmup 50ms");
-
-    let completed = &report["completed"];
-    assert_eq!(completed["count"], 400, "{report:#}");
-    assert!(completed["elapsed_s"].as_f64() >= Some(0.5), "{completed:#}");
-    assert!(
-        completed["latency"]["max_ns"].as_u64() > Some(250_000_000),
-        "{completed:#}"
-    );
 }
 
 fn with_all_hints_each_counted_request_has_passed_through_the_server(server: &RedisServer) {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bench::{Rng, format::percent};
 use testkit::{Trials, tests};
 
-use self::short_report::ShortReport;
+use self::short_report::{ShortReport, numbers_in};
 
 mod short_report;
 
@@ -258,23 +258,24 @@ fn leaderboard_shows_the_sums_of_the_points() {
 }
 
 fn stock_exchange_counts_no_trade_of_the_warm_up() {
-    // The replay of the journal counts the trades separately.
-    let report = ShortReport::of("stock-exchange --traders 10 --symbols 2 --requests 200");
-    report.assert_work(200, "orders");
-    report.assert_row("trades", "between 10 traders, in 2 symbols");
-    report.assert_row("checks", "4 passed 200 orders answered, 200 executed");
-    let trades = format!(", {} trades", report.numbers("trades")[0]);
-    assert!(
-        report
-            .json
-            .invariants
-            .iter()
-            .any(|check| check.detail.ends_with(&trades)),
-        "{report}"
-    );
+    // Each trader places an order in a warm-up, however short it is.
+    for warmup in ["", "--warmup 1ms"] {
+        let report = ShortReport::of(&format!(
+            "stock-exchange --traders 200 --symbols 2 --requests 200 {warmup}"
+        ));
+        report.assert_work(200, "orders");
+        report.assert_row("trades", "between 200 traders, in 2 symbols");
 
-    // One order can only meet the resting orders of the other trader, who keeps at most nine.
-    let report = ShortReport::of("stock-exchange --traders 2 --symbols 1 --requests 1 --warmup 100ms");
-    report.assert_work(1, "orders");
-    assert!(report.numbers("trades")[0] <= 9.0, "{report}");
+        // The replay of the journal counts all trades separately: "9,000 bytes, 50 trades".
+        let mut details = report.json.invariants.iter().map(|check| &check.detail);
+        let in_journal = numbers_in(details.find(|detail| detail.ends_with(" trades")).unwrap())[1];
+        let trades = report.numbers("trades")[0];
+
+        if warmup.is_empty() {
+            report.assert_row("checks", "4 passed 200 orders answered, 200 executed");
+            report.assert_row("trades", &format!("{in_journal} between"));
+        } else {
+            assert!(0.0 < trades && trades < in_journal, "{report}");
+        }
+    }
 }

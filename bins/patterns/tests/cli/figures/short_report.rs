@@ -155,7 +155,7 @@ fn spaced(text: &str) -> String {
     format!(" {} ", text.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-fn numbers_in(line: &str) -> Vec<f64> {
+pub(super) fn numbers_in(line: &str) -> Vec<f64> {
     let line = line.replace(',', "").replace("/s", "");
     let mut words = line.split_whitespace().peekable();
 
