@@ -328,7 +328,7 @@ pub fn matches(
     let arguments: Vec<_> = arguments.into_iter().collect();
     let command = help::with_leading_example(ignore_case_of_values(command));
     let command = if arguments.iter().any(|argument| argument == "-h") {
-        help::as_summary(command)
+        help::as_summary(backend_flag::extend_summary(command))
     } else {
         help::in_full(backend_flag::extend_help(command))
     };

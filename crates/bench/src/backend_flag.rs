@@ -34,6 +34,17 @@ pub(crate) fn extend_help(command: Command) -> Command {
     })
 }
 
+/// Like [`extend_help`], for the summary of `-h`, which has no room for a sentence.
+pub(crate) fn extend_summary(command: Command) -> Command {
+    let takes_url = has_flag(&command, "url");
+    command
+        .mut_subcommands(extend_summary)
+        .mut_args(|arg| match arg.get_long() {
+            Some("backend") if takes_url && arg.get_action().takes_values() => arg.value_name("NAME|URL"),
+            _ => arg,
+        })
+}
+
 /// Replaces `--backend redis://host` by `--backend redis --url redis://host`, and `--backend ./data` by
 /// `--folder ./data`, after reading a value from its file or variable.
 ///
