@@ -1,16 +1,54 @@
-//! The flags of the circuit.
+//! The command line flags.
 
 use std::time::Duration;
 
 use bench::{
-    Usage,
+    ExitStatus, RunArgs, Usage,
     format::{parse_count, parse_duration},
 };
-use binkit::{Report, count_in};
+use binkit::{GivenFlags, Report, TextArgs, count_in};
 use circuit_breaker::{Builder, CircuitBreaker, Mode};
-use clap::{Args, ValueEnum};
+use clap::{Parser, ValueEnum};
 
-#[derive(Args, Clone, Debug)]
+use crate::{NAME, fleet::FleetArgs};
+
+const EXAMPLES: &str = "\
+Examples:
+  circuit-breaker                              10M calls through several outages in 100 simulated seconds
+  circuit-breaker --duration 10s               the same outages in 10 s of real time
+  circuit-breaker --consecutive 5 --open-for 30s
+                                               the classic settings
+  circuit-breaker --mode disabled              the same calls without a circuit breaker
+  circuit-breaker --fleet 16 --backend redis   16 processes share a circuit
+  circuit-breaker --report out/circuit-breaker.html
+                                               an HTML page with the timeline
+  circuit-breaker --virtual-time --seed 7      one call after the other: the same outcome each time";
+
+const SCRIPT_HELP: &str = "\
+The simulated service is healthy, slow, healthy, failing, healthy, flapping, recovering and healthy again. Slow calls \
+take 300 to 800 ms. Failing ones return an error at once or time out after 1 s, and a few hang until long \
+after the recovery. Rejected calls are judged, too: a bad call would have been slow or failed, a good one \
+would have succeeded.";
+
+/// Load test a circuit breaker in front of a failing or slow service
+#[derive(Debug, Parser)]
+#[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{SCRIPT_HELP}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["consecutive", "failures", "window", "open-for", "fleet"])))]
+pub struct Args {
+    // Must be the first field.
+    #[command(flatten)]
+    pub(crate) given: GivenFlags,
+    #[command(flatten)]
+    pub(crate) rules: RuleArgs,
+    #[command(flatten)]
+    pub(crate) fleet: FleetArgs,
+    #[command(flatten)]
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    pub(crate) text: TextArgs,
+}
+
+#[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Circuit")]
 pub(crate) struct RuleArgs {
     /// Open after this many failures in a row

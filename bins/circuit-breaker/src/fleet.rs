@@ -18,12 +18,10 @@ use std::{
     time::Duration,
 };
 
-use backends::Redis;
+use backends::{Redis, Storage};
 use bench::{ExitStatus, RunArgs, Usage};
-use binkit::{Backend, GivenFlags, Runtime, TextArgs, count_in, servers};
-use circuit_breaker::{
-    Cause, CircuitBreaker, DynStore, Event, FleetMember, FleetRules, Memory, RedisStore, State,
-};
+use binkit::{Backend, GivenFlags, Runtime, Target, TextArgs, count_in, servers};
+use circuit_breaker::{Cause, CircuitBreaker, Event, FleetMember, FleetRules, State};
 use clap::{Args, Command};
 use clock::{Clock as _, PreciseClock, Time};
 use parking_lot::Mutex;
@@ -80,8 +78,7 @@ struct Process {
 
 impl FleetArgs {
     fn check(&self, processes: u32) -> Result<(), String> {
-        let is_compiled = |feature: &str| feature == "redis";
-        self.backend.check(self.url.as_deref(), NAME, is_compiled)?;
+        self.backend.check_flags(NAME, self.url.as_deref())?;
 
         if self.agree >= processes {
             return Err(
@@ -129,7 +126,10 @@ pub(crate) fn drive(
     let runtime = Runtime::new()?;
     let dependency = Arc::<Dependency>::default();
     // The processes keep calling for as long as `_callers` lives.
-    let (processes, _callers) = runtime.block_on(start_processes(args, count, &dependency))?;
+    let (processes, _callers) = Target::builder(NAME, args.backend, args.url.as_deref())
+        .name(servers::run_name("fleet").replace(':', "-"))
+        .runtime(&runtime)
+        .run(|target| target.block_on(start_processes(args, target, count, &dependency)))?;
     let stopped_by_too_few =
         runtime.block_on(count_stopped_by_too_few(&processes, &dependency, args.agree))?;
 
@@ -180,6 +180,7 @@ pub(crate) fn drive(
 /// dropped.
 async fn start_processes(
     args: &FleetArgs,
+    target: &Target,
     count: u32,
     dependency: &Arc<Dependency>,
 ) -> anyhow::Result<(Vec<Process>, JoinSet<()>)> {
@@ -187,17 +188,14 @@ async fn start_processes(
     let mut callers = JoinSet::new();
     // The fleet makes one probe at a time, which may take up to `TIMEOUT`.
     let rules = FleetRules::new(args.agree, OPEN_FOR).probes(1, TIMEOUT);
-    let memory = Memory::new();
-    // On Redis, each process gets a connection of its own, and all use this name.
-    let name = servers::run_name("fleet").replace(':', "-");
 
     for number in 0..count {
-        let store: Arc<dyn DynStore> = if args.backend == Backend::Memory {
-            Arc::new(memory.clone())
-        } else {
-            let config = args.backend.config(args.url.as_deref())?;
-            Arc::new(RedisStore::new(Redis::connect(&config).await?, &name)?)
+        // On Redis, each process gets a connection of its own.
+        let backend = match target.storage() {
+            Storage::Redis(_) => Redis::connect(target.server()?).await?.into(),
+            _ => target.backend().clone(),
         };
+        let store = circuit_breaker::open(&backend, target.name()).await?;
 
         // Each process opens its own circuit after 5 failures in a row.
         let breaker = CircuitBreaker::new(5, OPEN_FOR);

@@ -3,12 +3,39 @@
 use std::{path::PathBuf, time::Duration};
 
 use bench::{
-    Durability, KeyDistribution, Survives, Usage,
+    ExitStatus, KeyDistribution, RunArgs,
     format::{parse_duration, seconds},
 };
-use binkit::{Backend, Report, count_in, positive, servers};
-use clap::Args;
+use binkit::{Backend, Report, TextArgs, count_in, positive};
+use clap::Parser;
 use cqrs::{Checkpoint, Memory};
+
+const EXAMPLES: &str = "\
+Examples:
+  cqrs                                   10M commands on accounts and orders in memory
+  cqrs --accounts 1                      a single account: one long stream of events
+  cqrs --rebuild-every 1s                read models are rebuilt while commands continue
+  cqrs --read-back 1 --requests 1M       each write is read back from a read model
+  cqrs --folder out/shop --requests 1M   events on disk; the next run continues with them
+  cqrs --backend redis --requests 1M     events in Redis; also redis-cluster
+  cqrs --backend scylla --requests 20k   in ScyllaDB or Cassandra; also scylla-cluster
+  cqrs --backend postgres --requests 1M  in PostgreSQL; needs cargo's --features postgres
+  cqrs --feed kafka://127.0.0.1:9092     read models fed over Kafka; needs cargo's --features kafka
+  cqrs --rate 100k --arrivals poisson    latency at a given load
+  cqrs --report out/cqrs.html            a report as one HTML page with plots";
+
+/// Load test event sourcing and CQRS with an event store and read models
+#[derive(Debug, Parser)]
+#[command(name = "cqrs", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["folder", "accounts", "shards", "rate"])))]
+pub struct Args {
+    #[command(flatten)]
+    pub(crate) shop: ShopArgs,
+    #[command(flatten)]
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    pub(crate) text: TextArgs,
+}
 
 const BACKENDS: [&str; 6] = [
     "memory",
@@ -19,7 +46,7 @@ const BACKENDS: [&str; 6] = [
     "postgres",
 ];
 
-#[derive(Args, Debug)]
+#[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Shop")]
 pub(crate) struct ShopArgs {
     /// Where events are stored
@@ -64,25 +91,7 @@ fn interval(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Returns whether this build has the backend of a Cargo feature.
-fn is_built_in(feature: &str) -> bool {
-    feature == "redis"
-        || (feature == "scylla" && cfg!(feature = "scylla"))
-        || (feature == "postgres" && cfg!(feature = "postgres"))
-}
-
-impl ShopArgs {
-    /// What an acknowledged event survives.
-    pub(crate) async fn durability(&self) -> Result<Durability, Usage> {
-        Ok(match (self.backend, &self.folder) {
-            (Backend::Memory, None) => Durability::new(Survives::Nothing, "in memory"),
-            (Backend::Memory, Some(folder)) => binkit::folder::durability(folder),
-            (server, _) => servers::durability(&server.config(self.url.as_deref())?).await,
-        })
-    }
-}
-
-impl crate::Args {
+impl Args {
     /// Fails if the flags contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.run.check()?;
@@ -94,12 +103,11 @@ impl crate::Args {
             return Err(format!("--folder does not go with --backend {backend}"));
         }
 
-        backend.check(url.as_deref(), "cqrs", is_built_in)?;
-
-        if self.shop.feed.is_some() && !cfg!(feature = "kafka") {
-            let command = "cargo run --release --bin cqrs --features kafka -- --feed URL";
-            return Err(format!("--feed: kafka is not built in; run: {command}"));
+        backend.check_flags("cqrs", url.as_deref())?;
+        if self.shop.feed.is_some() {
+            Backend::Kafka.require("cqrs", "--feed URL")?;
         }
+
         self.run.require_real_time("read models follow on a real clock")
     }
 

@@ -1,58 +1,210 @@
-//! Chooses the event store of a run: in memory, in a directory, or on a server.
+//! Sets up a run: the event store, aggregates, read models and clients.
 //!
-//! Each run first measures a *ceiling* for comparison: the throughput of the bare storage. The last argument
-//! of `measure` and `measure_stored` reports the memory of a server; `Vec::new` reports none.
+//! Each run first measures a *ceiling* for comparison: the throughput of the bare storage.
 
-use backends::Disk;
-use bench::{ExitStatus, Label};
-use binkit::{Backend, Runtime, defaults};
-use cqrs::{DiskStore, Memory};
+use std::{
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
-use crate::{Args, ceilings::BareBalances, disk, run::RunSettings};
+use anyhow::bail;
+use backends::{Scheme, Storage};
+use bench::{Config, Durability, ExitStatus, Keys, Label, RunArgs, Stage, Usage};
+use binkit::{Backend, Ceiling, KAFKA_TIMEOUT, Keyspace, Report, Runtime, Target, defaults};
+use cqrs::{Aggregates, DynStore, EventStore, Feed, Memory, View};
+use parking_lot::Mutex;
 
-pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    let keys = binkit::keys(args.shop.accounts, args.shop.distribution)?;
-    let run = match args.shop.folder {
+use crate::{
+    Args,
+    ceilings::BareBalances,
+    check::{Logs, Oracle},
+    disk,
+    read_models::{Balances, Sales},
+    rebuilds::Rebuilds,
+    report,
+    workload::{RunState, ShopWorkload},
+};
+
+/// Removing millions of events takes a while.
+const POSTGRES_TIMEOUT: Duration = Duration::from_secs(300);
+/// Creating a table is slow on a busy server.
+const CQL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// An event store in a directory or on a server, and the ceiling of that storage.
+pub(crate) type Opened = (Arc<dyn DynStore>, Ceiling);
+
+/// Runs the benchmark that the flags describe.
+///
+/// # Errors
+///
+/// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot
+/// be written.
+pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    args.check().map_err(Usage)?;
+    let shop = &args.shop;
+    let keys = binkit::keys(shop.accounts, shop.distribution)?;
+    let run = match shop.folder {
         Some(_) => defaults::concurrency_on_disk("cqrs", &args.run),
-        None => defaults::concurrency("cqrs", args.shop.backend, &args.run),
+        None => defaults::concurrency("cqrs", shop.backend, &args.run),
     };
     let config = run.config(None);
 
-    // Read models have separate threads, as in a busy service.
-    let runtime = Runtime::with_threads(2)?;
-    let settings = RunSettings {
-        args,
-        run,
-        config,
-        keys,
-        runtime,
-    };
+    let _lock = shop.folder.as_deref().map(binkit::folder::take).transpose()?;
+    Target::builder("cqrs", shop.backend, shop.url.as_deref())
+        .directory(shop.folder.as_deref())
+        .keyspace(Keyspace::Temporary)
+        .timeout(Scheme::Postgres, POSTGRES_TIMEOUT)
+        .timeout(Scheme::Scylla, CQL_TIMEOUT)
+        // Read models have separate threads, as in a busy service.
+        .runtime(&Runtime::with_threads(2)?)
+        .run(|target| {
+            let test = LoadTest {
+                args,
+                target,
+                run,
+                config,
+                keys,
+            };
+            test.open_store_and_measure()
+        })
+}
 
-    match args.shop.backend {
-        Backend::Memory => {}
-        #[cfg(feature = "scylla")]
-        Backend::Scylla | Backend::ScyllaCluster => return crate::scylla::drive(&settings),
-        #[cfg(feature = "postgres")]
-        Backend::Postgres => return crate::postgres::drive(&settings),
-        _ => return crate::redis::drive(&settings),
+/// A load test, apart from its event store.
+struct LoadTest<'a> {
+    args: &'a Args,
+    target: &'a Target,
+    /// The flags of the runner, with the default concurrency of the store.
+    run: RunArgs,
+    config: Config,
+    keys: Keys,
+}
+
+impl LoadTest<'_> {
+    fn open_store_and_measure(&self) -> anyhow::Result<ExitStatus> {
+        let Self { target, config, .. } = self;
+        let shards = self.args.shop.shards;
+
+        let (store, ceiling) = match target.storage() {
+            Storage::Memory => {
+                let label = Label::new("bare_table", "balances in a table, without events");
+                let ceiling = binkit::alone(config, label, BareBalances::new(&self.keys))?;
+                return self.measure(&Memory::with_shards(shards), ceiling);
+            }
+            Storage::Disk(disk) => {
+                let ceiling = disk::ceiling(target.runtime(), disk.directory(), config)?;
+                (target.block_on(cqrs::open(target.backend(), "shop"))?, ceiling)
+            }
+            Storage::Redis(redis) => crate::redis::open(target, redis, config, shards)?,
+            #[cfg(feature = "scylla")]
+            Storage::Cql(cql) => crate::scylla::open(target, cql, config, shards)?,
+            #[cfg(feature = "postgres")]
+            Storage::Postgres(postgres) => crate::postgres::open(target, postgres, config, shards)?,
+            _ => return Err(target.not_built_in()),
+        };
+        self.measure(&store, ceiling)
     }
 
-    let Some(folder) = &args.shop.folder else {
-        let ceiling = binkit::alone(
-            &settings.config,
-            Label::new("bare_table", "balances in a table, without events"),
-            BareBalances::new(&settings.keys),
-        )?;
-        return settings.measure(&Memory::with_shards(args.shop.shards), ceiling, &Vec::new);
-    };
+    /// Runs the benchmark on `store`, with read models that follow it directly or over Kafka.
+    fn measure<S: EventStore + Clone + 'static>(
+        &self,
+        store: &S,
+        ceiling: Ceiling,
+    ) -> anyhow::Result<ExitStatus> {
+        let Some(url) = &self.args.shop.feed else {
+            return self.measure_with_feed(store, store, ceiling);
+        };
 
-    // Keeps other runs out of the directory, since they would mistake this run's data for their own.
-    let _lock = binkit::folder::take(folder)?;
-    let disk = settings.runtime.block_on(Disk::open(folder))?;
-    let ceiling = disk::ceiling(&settings.runtime, folder, &settings.config)?;
-    let store = settings.runtime.block_on(DiskStore::open(&disk, "shop"))?;
-    let status = settings.measure_stored(store, ceiling, &Vec::new);
+        Target::builder("cqrs", Backend::Kafka, Some(url))
+            .url_flag("--feed")
+            .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
+            .runtime(self.target.runtime())
+            .run(|brokers| match brokers.storage() {
+                #[cfg(feature = "kafka")]
+                Storage::Kafka(kafka) => {
+                    let feed = crate::kafka::relay(brokers, kafka.clone(), store)?;
+                    self.measure_with_feed(store, &feed, ceiling)
+                }
+                _ => bail!(Backend::Kafka.not_built_in("cqrs", "--feed URL")),
+            })
+    }
 
-    settings.runtime.block_on(disk.close());
-    status
+    /// Runs the benchmark with read models that follow `feed`.
+    fn measure_with_feed<S: EventStore + Clone + 'static>(
+        &self,
+        store: &S,
+        feed: &(impl Feed + Clone + 'static),
+        ceiling: Ceiling,
+    ) -> anyhow::Result<ExitStatus> {
+        let durability = self.target.durability();
+        let shop = Arc::new(self.target.block_on(self.open(store, feed, durability))?);
+        let rebuilds = Arc::new(Rebuilds::default());
+
+        // With `--rebuild-every`, a task rebuilds both read models again and again during the run.
+        let rebuilding = self.args.shop.rebuild_every.map(|every| {
+            let shop = Arc::clone(&shop);
+            let rebuilds = Arc::clone(&rebuilds);
+            let skipped_event = self.args.shop.skip_event;
+
+            self.target.runtime().spawn(async move {
+                loop {
+                    tokio::time::sleep(every).await;
+                    rebuilds
+                        .rebuild(&shop.balances, Balances::skipping(skipped_event))
+                        .await;
+                    rebuilds.rebuild(&shop.sales, Sales::default()).await;
+                }
+            })
+        });
+
+        let complete_report = |report: &mut Report| {
+            self.args.describe(report);
+            report.ceilings.push(ceiling);
+            report::add(&shop, &rebuilds, report);
+            self.target.add_memory(report);
+        };
+
+        let workload = ShopWorkload(Arc::clone(&shop));
+        let measured = binkit::measure("cqrs", &self.run, &self.config, workload, complete_report);
+
+        if let Some(rebuilding) = rebuilding {
+            rebuilding.abort();
+        }
+        self.args
+            .text
+            .write(&self.run.output, measured?, report::highlights)
+    }
+
+    /// Creates the aggregates, starts the read models, and sets up the *oracle*, against which the results
+    /// are checked.
+    async fn open<S: EventStore + Clone + 'static>(
+        &self,
+        store: &S,
+        feed: &(impl Feed + Clone + 'static),
+        durability: Durability,
+    ) -> anyhow::Result<RunState<S>> {
+        let shop = &self.args.shop;
+        // The run continues from the events of earlier runs.
+        let existing = Logs::read(store).await?;
+
+        Ok(RunState {
+            store: store.clone(),
+            accounts: Aggregates::new(store),
+            orders: Aggregates::new(store),
+            // `skip_event` is an injected fault, which the final check must find.
+            balances: View::follow(feed, Balances::skipping(shop.skip_event)),
+            sales: View::follow(feed, Sales::default()),
+            keys: self.keys.clone(),
+            // New orders are numbered from here. No earlier order has such a number, since each of them has
+            // an event.
+            first_order: existing.tally.events,
+            oracle: Oracle::new(&existing.tally, shop.accounts),
+            read_back_every: shop.read_back,
+            reads: Stage::new(1).map_err(anyhow::Error::from_boxed)?,
+            stale: AtomicU64::new(0),
+            done: AtomicU64::new(0),
+            refused: AtomicU64::new(0),
+            durability,
+            end: Mutex::default(),
+        })
+    }
 }

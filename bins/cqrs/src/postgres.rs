@@ -1,42 +1,34 @@
-//! Runs the benchmark in PostgreSQL. The report compares it with a *ceiling*: the throughput of bare
-//! statements on the same server.
+//! The event store in PostgreSQL, and its *ceiling*:
+//! the throughput of bare writes to the same server.
 
-use std::time::Duration;
+use std::sync::Arc;
 
 use backends::{
     ErrorKind, Postgres,
     tokio_postgres_0_7::{Value, tokio_postgres::types::Type},
 };
-use bench::{ExitStatus, Label, Rng};
-use binkit::{Ceiling, Part, servers};
+use bench::{Config, Label, Rng};
+use binkit::{Ceiling, Part, Target};
 use cqrs::PostgresStore;
 
-use crate::run::RunSettings;
+use crate::drive::Opened;
 
-/// Removing millions of events takes a while.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
-
-pub(crate) fn drive(settings: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
-    let shop = &settings.args.shop;
-    let runtime = &settings.runtime;
-    let config = shop
-        .backend
-        .config(shop.url.as_deref())?
-        .request_timeout(REQUEST_TIMEOUT);
-    let postgres = runtime.block_on(Postgres::connect(&config))?;
-    let name = servers::run_name("cqrs");
-    let store = runtime.block_on(PostgresStore::open_with_shards(
+pub(crate) fn open(
+    target: &Target,
+    postgres: &Postgres,
+    config: &Config,
+    shards: u32,
+) -> anyhow::Result<Opened> {
+    let store = target.block_on(PostgresStore::open_with_shards(
         postgres.clone(),
-        &name,
-        shop.shards,
+        target.name(),
+        shards,
     ))?;
+    let to_remove = store.clone();
+    target.defer(async move { to_remove.remove().await });
 
-    // `Vec::new` stands for the facts about the server's memory, of which there are none here. An error is
-    // returned only after the store has been removed.
-    let status = ceiling(settings, &postgres, &name)
-        .and_then(|ceiling| settings.measure_stored(store.clone(), ceiling, &Vec::new));
-    runtime.block_on(store.remove())?;
-    status
+    let ceiling = ceiling(target, postgres, config)?;
+    Ok((Arc::new(store), ceiling))
 }
 
 /// Rows of the size of an event, each in a statement of its own.
@@ -62,9 +54,10 @@ impl Part for Rows {
 }
 
 /// Measures plain inserts into a temporary table: a throughput to compare the run with.
-fn ceiling(settings: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyhow::Result<Ceiling> {
+fn ceiling(target: &Target, postgres: &Postgres, config: &Config) -> anyhow::Result<Ceiling> {
+    let name = target.name();
     let table = format!("patterns.\"{name}\"");
-    let run = |sql: String| settings.runtime.block_on(postgres.query("bare", &sql, &[]));
+    let run = |sql: String| target.block_on(postgres.query("bare", &sql, &[]));
 
     match run(format!(
         "CREATE TABLE {table} (key bigint PRIMARY KEY, row bytea)"
@@ -77,14 +70,11 @@ fn ceiling(settings: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyho
                 statement: "SELECT $1, $2".into(),
             };
 
-            return binkit::alone(
-                &settings.config,
-                Label::new(
-                    "server",
-                    "bare SELECT on the same server, as the user may not create a table",
-                ),
-                rows,
+            let label = Label::new(
+                "server",
+                "bare SELECT on the same server, as the user may not create a table",
             );
+            return binkit::alone(config, label, rows);
         }
         created => created?,
     };
@@ -93,11 +83,8 @@ fn ceiling(settings: &RunSettings<'_>, postgres: &Postgres, name: &str) -> anyho
         postgres: postgres.clone(),
         statement: format!("INSERT INTO {table} VALUES ($1, $2)"),
     };
-    let ceiling = binkit::alone(
-        &settings.config,
-        Label::new("server", "bare INSERT on the same server"),
-        rows,
-    );
+    let label = Label::new("server", "bare INSERT on the same server");
+    let ceiling = binkit::alone(config, label, rows);
 
     run(format!("DROP TABLE {table}"))?;
     ceiling

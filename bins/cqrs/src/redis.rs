@@ -1,5 +1,5 @@
-//! Runs the benchmark on a Redis server or a cluster. The report compares it with a *ceiling*: the throughput
-//! of bare `XADD`s on the same server.
+//! The event store on Redis, and its *ceiling*:
+//! the throughput of bare writes to the same server.
 
 use std::sync::Arc;
 
@@ -7,26 +7,19 @@ use backends::{
     Redis,
     redis_1::{Batch, RedisConnection},
 };
-use bench::{ExitStatus, Label, Rng};
-use binkit::{Ceiling, Part, servers};
+use bench::{Config, Label, Rng};
+use binkit::{Ceiling, Part, Target};
 use cqrs::RedisStore;
 
-use crate::run::RunSettings;
+use crate::drive::Opened;
 
-pub(crate) fn drive(settings: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
-    let shop = &settings.args.shop;
-    let runtime = &settings.runtime;
-    let config = shop.backend.config(shop.url.as_deref())?;
-    let redis = Arc::new(runtime.block_on(Redis::connect(&config))?);
-    let name = servers::run_name("cqrs");
-    let ceiling = ceiling(settings, &redis, &name)?;
-    let store = runtime.block_on(RedisStore::open_with_shards(redis, &name, shop.shards))?;
-    let memory = || runtime.block_on(servers::memory(&config));
-    let status = settings.measure_stored(store.clone(), ceiling, &memory);
+pub(crate) fn open(target: &Target, redis: &Redis, config: &Config, shards: u32) -> anyhow::Result<Opened> {
+    let ceiling = ceiling(target, redis, config, shards)?;
+    let store = target.block_on(RedisStore::open_with_shards(redis.clone(), target.name(), shards))?;
+    let to_remove = store.clone();
+    target.defer(async move { to_remove.remove().await });
 
-    // The store is removed after a failed run, too.
-    runtime.block_on(store.remove())?;
-    status
+    Ok((Arc::new(store), ceiling))
 }
 
 /// Entries of the size of an event. Each is appended separately to one of several streams.
@@ -52,8 +45,9 @@ impl Part for Entries {
 }
 
 /// Measures plain `XADD`s to temporary streams: a throughput to compare the run with.
-fn ceiling(settings: &RunSettings<'_>, redis: &Redis, name: &str) -> anyhow::Result<Ceiling> {
-    let keys: Vec<_> = (0..settings.args.shop.shards)
+fn ceiling(target: &Target, redis: &Redis, config: &Config, shards: u32) -> anyhow::Result<Ceiling> {
+    let name = target.name();
+    let keys: Vec<_> = (0..shards)
         .map(|shard| format!("{{{name}:{shard}}}:bare"))
         .collect();
     let connection = redis.connection()?;
@@ -69,13 +63,10 @@ fn ceiling(settings: &RunSettings<'_>, redis: &Redis, name: &str) -> anyhow::Res
         connection: connection.clone(),
         keys,
     };
-    let ceiling = binkit::alone(
-        &settings.config,
-        Label::new("server", "bare XADD on the same server"),
-        entries,
-    );
+    let label = Label::new("server", "bare XADD on the same server");
+    let ceiling = binkit::alone(config, label, entries);
 
-    for unlinked in settings.runtime.block_on(connection.send("bare", &unlink)) {
+    for unlinked in target.block_on(connection.send("bare", &unlink)) {
         unlinked?;
     }
     ceiling

@@ -1,39 +1,20 @@
-//! Runs the benchmark in a temporary keyspace of ScyllaDB or Cassandra. First measures the *ceiling* of the
-//! server, which the report shows for comparison: the throughput of plain inserts.
+//! The event store in a temporary keyspace of ScyllaDB or Cassandra, and its *ceiling*:
+//! the throughput of bare writes to the same server.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use ::scylla::{client::session::Session, statement::prepared::PreparedStatement};
 use backends::Cql;
-use bench::{ExitStatus, Label, Rng};
-use binkit::{Ceiling, Part, keyspace::OwnKeyspace, servers};
+use bench::{Config, Label, Rng};
+use binkit::{Ceiling, Part, Target};
 use cqrs::CqlStore;
 
-use crate::run::RunSettings;
+use crate::drive::Opened;
 
-/// Creating a table is slow on a busy server.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-
-pub(crate) fn drive(settings: &RunSettings<'_>) -> anyhow::Result<ExitStatus> {
-    let shop = &settings.args.shop;
-    let runtime = &settings.runtime;
-    let url = shop.url.as_deref().unwrap_or_else(|| shop.backend.url());
-    let keyspace = runtime.block_on(OwnKeyspace::make(url, "cqrs"))?;
-    let config = servers::config("--url", keyspace.url())?.request_timeout(REQUEST_TIMEOUT);
-
-    let status = runtime
-        .block_on(Cql::connect(&config))
-        .map_err(Into::into)
-        .and_then(|cql| {
-            let ceiling = ceiling(settings, &cql)?;
-            let store = runtime.block_on(CqlStore::open_with_shards(cql, "shop", shop.shards))?;
-            // The last argument reports the memory of the server, which is not measured here.
-            settings.measure_stored(store, ceiling, &Vec::new)
-        });
-
-    // The keyspace is removed even if the run has failed.
-    runtime.block_on(keyspace.remove())?;
-    status
+pub(crate) fn open(target: &Target, cql: &Cql, config: &Config, shards: u32) -> anyhow::Result<Opened> {
+    let ceiling = ceiling(target, cql, config)?;
+    let store = target.block_on(CqlStore::open_with_shards(cql.clone(), "shop", shards))?;
+    Ok((Arc::new(store), ceiling))
 }
 
 /// Rows of the size of an event, each written separately.
@@ -57,8 +38,8 @@ impl Part for Rows {
     }
 }
 
-fn ceiling(settings: &RunSettings<'_>, cql: &Cql) -> anyhow::Result<Ceiling> {
-    let rows = settings.runtime.block_on(async {
+fn ceiling(target: &Target, cql: &Cql, config: &Config) -> anyhow::Result<Ceiling> {
+    let rows = target.block_on(async {
         let table = cql
             .table("ceiling", "bare", "(key bigint PRIMARY KEY, row blob)")
             .await?;
@@ -70,9 +51,6 @@ fn ceiling(settings: &RunSettings<'_>, cql: &Cql) -> anyhow::Result<Ceiling> {
         anyhow::Ok(Rows { session, insert })
     })?;
 
-    binkit::alone(
-        &settings.config,
-        Label::new("server", "bare INSERT on the same server"),
-        rows,
-    )
+    let label = Label::new("server", "bare INSERT on the same server");
+    binkit::alone(config, label, rows)
 }

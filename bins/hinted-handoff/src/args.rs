@@ -3,16 +3,13 @@
 //! A *target* is a simulated service with outages. A *hint* is a request that is stored while its target is
 //! down, and delivered later. Targets recognize duplicates with the help of a Bloom filter.
 
-use std::{
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::PathBuf, time::Duration};
 
 use bench::{
-    Durability, ExitStatus, RunArgs, Usage,
+    ExitStatus, RunArgs,
     format::{parse_count, parse_duration, seconds},
 };
-use binkit::{Backend, Report, TextArgs, count_in, servers};
+use binkit::{Backend, Report, TextArgs, count_in};
 use clap::Parser;
 use filters::{MAX_BITS, Plan};
 
@@ -107,8 +104,7 @@ pub struct Args {
 impl Args {
     /// Checks for values that are out of range, and for flags that contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.backend
-            .check(self.url.as_deref(), "hinted-handoff", is_feature_enabled)?;
+        self.backend.check_flags("hinted-handoff", self.url.as_deref())?;
         self.run.check()?;
         // The plan is discarded. Making it fails for a size that no filter can have.
         self.filter_plan()?;
@@ -167,22 +163,6 @@ impl Args {
         self.run.duration.is_none() && self.run.warmup.is_none()
     }
 
-    /// What a stored hint survives. Without a server, it is in `directory`.
-    pub(crate) async fn durability(&self, directory: &Path) -> Result<Durability, Usage> {
-        if self.backend.is_memory() {
-            return Ok(binkit::folder::durability(directory));
-        }
-        Ok(servers::durability(&self.backend.config(self.url.as_deref())?).await)
-    }
-
-    /// The Redis server or cluster that stores the hints; `None` for other backends.
-    pub(crate) fn redis_config(&self) -> Result<Option<backends::Config>, Usage> {
-        match self.backend {
-            Backend::Redis | Backend::RedisCluster => self.backend.config(self.url.as_deref()).map(Some),
-            _ => Ok(None),
-        }
-    }
-
     /// The size and the number of hash functions of the Bloom filter. A run whose number of requests is
     /// unknown is planned for at least ten million.
     pub(crate) fn filter_plan(&self) -> Result<Plan, String> {
@@ -224,14 +204,5 @@ impl Args {
         report.add_optional_flag("total-bits", self.total_bits);
         report.add_flag("payload", self.payload);
         report.add_switch("kill", self.kill);
-    }
-}
-
-/// Whether this program was built with that feature of Cargo. It always has Redis.
-fn is_feature_enabled(feature: &str) -> bool {
-    match feature {
-        "kafka" => cfg!(feature = "kafka"),
-        "postgres" => cfg!(feature = "postgres"),
-        other => other == "redis",
     }
 }

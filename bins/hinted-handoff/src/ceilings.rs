@@ -13,15 +13,14 @@ use std::{
 };
 
 use anyhow::Context;
-use backends::Disk;
+use backends::Storage;
 use bench::{Config, Label, Rng};
-use binkit::{Backend, Ceiling, Part, Runtime, servers};
+use binkit::{Ceiling, Part, Runtime, Target};
 use filters::Plan;
 use streams::{Stream, handoff::Target as _, inbox::Sequences};
 
 use crate::{
-    Args,
-    hints::HintStreams,
+    Args, hints,
     messages::Messages,
     receiver::{HandledLog, HandledRequests, Receiver},
 };
@@ -47,48 +46,34 @@ pub(crate) fn target(args: &Args, runtime: &Runtime, config: &Config, plan: Plan
     )
 }
 
-/// Measures the backend that stores the hints. What this stores, in `directory` or under a name that starts
-/// with `run_name`, is removed again. `None` for a Redis server that needs TLS or a login.
+/// Measures the backend that stores the hints, and removes what that has stored. `None` for a Redis server that
+/// needs TLS.
 pub(crate) fn backend(
     args: &Args,
-    runtime: &Runtime,
+    storage: &Target,
     config: &Config,
     directory: &Path,
-    run_name: &str,
 ) -> anyhow::Result<Option<Ceiling>> {
-    // Outages come one after the other, so hints go to one stream at a time.
-    const TARGETS: usize = 1;
-
-    if let Some(server) = args.redis_config()? {
-        // On Redis, the ceiling is that of bare requests, one for each operation.
+    if let Storage::Redis(_) = storage.storage() {
         let batch = 1;
-        return Ok(servers::redis_ceiling(&server, config.concurrency, batch));
+        return storage.ceiling(config, batch);
     }
 
-    // Without a server, the hints are stored in a directory.
-    if args.backend == Backend::Memory {
-        let directory = directory.join("hinted-handoff-ceiling");
-        let disk = runtime.block_on(Disk::open(&directory))?;
-        let hints = runtime.block_on(HintStreams::on_disk(&disk, TARGETS))?;
-        let ceiling = measure_appends(args, config, &hints);
+    let directory = directory.join("hinted-handoff-ceiling");
+    let ceiling = hints::storage(args, &directory, format!("{}:ceiling", storage.name()))
+        .runtime(storage.runtime())
+        .run(|scratch| measure_appends(args, config, scratch));
 
-        drop(hints);
-        runtime.block_on(disk.close());
+    if args.backend.is_memory() && directory.exists() {
         fs::remove_dir_all(&directory).with_context(|| directory.display().to_string())?;
-        return ceiling.map(Some);
     }
-
-    let prefix = format!("{run_name}:ceiling");
-    let hints = runtime.block_on(HintStreams::on_server(args, &prefix, TARGETS))?;
-    let ceiling = measure_appends(args, config, &hints);
-
-    runtime.block_on(hints.remove_from_server())?;
     ceiling.map(Some)
 }
 
-fn measure_appends(args: &Args, config: &Config, hints: &HintStreams) -> anyhow::Result<Ceiling> {
+fn measure_appends(args: &Args, config: &Config, storage: &Target) -> anyhow::Result<Ceiling> {
     let appends = Appends {
-        stream: Arc::clone(&hints.streams[0]),
+        // Outages come one after the other, so hints go to one stream at a time.
+        stream: hints::open(storage, 0)?,
         messages: Messages::new(args.keys, args.payload as usize),
         keys: args.keys as u64,
     };

@@ -6,19 +6,21 @@
 //!
 //! With `--kill`, the first process only supervises. It runs this code in child processes with `--resume`.
 
-use std::sync::{Arc, OnceLock, atomic::AtomicBool};
+use std::{
+    path::Path,
+    sync::{Arc, OnceLock, atomic::AtomicBool},
+};
 
-use backends::Disk;
+use backends::{Disk, Storage};
 use bench::{ExitStatus, Label, RunArgs, Stage, Usage};
-use binkit::{Backend, Runtime, servers};
+use binkit::{Target, servers};
 use filters::Plan;
-use streams::{DiskLedger, Handoff, inbox::Sequences};
+use streams::{DiskLedger, Handoff, SharedStream, inbox::Sequences};
 
 use crate::{
     Args, ceilings,
     directory::StateDirectory,
-    hints::HintStreams,
-    kill,
+    hints, kill,
     messages::Messages,
     outages::Outages,
     receiver::{HandledLog, HandledRequests, Receiver},
@@ -43,23 +45,22 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         return kill::drive(args);
     }
 
-    let plan = args.filter_plan().map_err(Usage)?;
-    // The targets outlive the run, so they need a runtime of their own.
-    let runtime = Runtime::with_threads(1)?;
     let directory = StateDirectory::new(args.resume.as_deref().or(args.state.as_deref()))?;
     let run_name = match &args.name {
         Some(name) => name.clone(),
         None => servers::run_name("hinted-handoff"),
     };
 
-    // The disk stores the hints of `--backend memory`, and the handled requests of a run with a kill.
-    let mut disk = None;
-    if args.backend == Backend::Memory || args.resume.is_some() {
-        disk = Some(runtime.block_on(Disk::open(directory.path()))?);
-    }
+    hints::storage(args, directory.path(), run_name).run(|storage| measure(args, storage, directory.path()))
+}
 
-    let hints = runtime.block_on(open_hints(args, disk.as_ref(), &run_name))?;
-    let state = Arc::new(runtime.block_on(open_targets(args, plan, disk.as_ref(), &hints))?);
+fn measure(args: &Args, storage: &Target, directory: &Path) -> anyhow::Result<ExitStatus> {
+    let plan = args.filter_plan().map_err(Usage)?;
+    let hints = (0..args.targets).map(|number| hints::open(storage, number));
+    let hints = hints.collect::<anyhow::Result<Vec<_>>>()?;
+    let handled = storage.block_on(open_handled_requests(args, storage))?;
+    let state = Arc::new(storage.block_on(open_targets(args, plan, handled, &hints))?);
+
     // Both counts are for the report of a resumed run: they show what the killed process has left.
     let handled_at_start = state.schedule.total_accepted();
     let hints_at_start: u64 = state.targets.iter().map(Handoff::waiting).sum();
@@ -67,10 +68,10 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let run_args = run_args(args, &state.schedule);
     let config = run_args.config(None);
     // A ceiling is the throughput of one part alone, with which the report compares the run.
-    let target_ceiling = ceilings::target(args, &runtime, &config, plan)?;
-    let backend_ceiling = ceilings::backend(args, &runtime, &config, directory.path(), &run_name)?;
+    let target_ceiling = ceilings::target(args, storage.runtime(), &config, plan)?;
+    let backend_ceiling = ceilings::backend(args, storage, &config, directory)?;
 
-    let durability = runtime.block_on(args.durability(directory.path()))?;
+    let durability = storage.durability();
     let workload = RequestWorkload::new(Arc::clone(&state), args.all_hints, durability);
     let measured = binkit::measure("hinted-handoff", &run_args, &config, workload, |report| {
         args.describe(report);
@@ -84,22 +85,9 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         }
 
         report::add(args, &plan, &state, report);
-        // On Redis, also report the memory of the server.
-        if let Ok(Some(server)) = args.redis_config() {
-            report.facts.extend(runtime.block_on(servers::memory(&server)));
-        }
-    });
-    let status =
-        measured.and_then(|measured| args.text.write(&args.run.output, measured, report::highlights));
-
-    // The targets are dropped before their streams are removed. The clean-up also follows a failed
-    // run, so `status` is checked last.
-    drop(state);
-    runtime.block_on(hints.remove_from_server())?;
-    if let Some(disk) = disk {
-        runtime.block_on(disk.close());
-    }
-    status
+        storage.add_memory(report);
+    })?;
+    args.text.write(&args.run.output, measured, report::highlights)
 }
 
 /// The settings of the load runner. After a kill, it sends only the remaining requests.
@@ -112,26 +100,26 @@ fn run_args(args: &Args, schedule: &Schedule) -> RunArgs {
     run_args
 }
 
-async fn open_hints(args: &Args, disk: Option<&Disk>, run_name: &str) -> anyhow::Result<HintStreams> {
-    match disk {
-        Some(disk) if args.backend == Backend::Memory => HintStreams::on_disk(disk, args.targets).await,
-        _ => HintStreams::on_server(args, run_name, args.targets).await,
-    }
+/// Opens the record of handled requests, which is on disk in a run with a kill.
+async fn open_handled_requests(args: &Args, storage: &Target) -> anyhow::Result<HandledRequests> {
+    let disk = match (&args.resume, storage.storage()) {
+        (None, _) => return Ok(HandledRequests::Memory(Sequences::default())),
+        (Some(_), Storage::Disk(disk)) => disk.clone(),
+        (Some(directory), _) => Disk::open(directory).await?,
+    };
+
+    let to_close = backends::Backend::from(disk.clone());
+    storage.defer(async move { to_close.close().await });
+    Ok(HandledRequests::Disk(DiskLedger::open(disk, kill::INBOX).await?))
 }
 
 /// Creates the targets. After a kill, this also reads which requests they have handled already.
 async fn open_targets(
     args: &Args,
     plan: Plan,
-    disk: Option<&Disk>,
-    hints: &HintStreams,
+    store: HandledRequests,
+    hints: &[SharedStream],
 ) -> anyhow::Result<RunState> {
-    let store = match disk {
-        Some(disk) if args.resume.is_some() => {
-            HandledRequests::Disk(DiskLedger::open(disk.clone(), kill::INBOX).await?)
-        }
-        _ => HandledRequests::Memory(Sequences::default()),
-    };
     let handled_log = Arc::new(HandledLog::open(plan, store, args).await?);
 
     let total_requests = if args.has_request_count() {
@@ -146,7 +134,7 @@ async fn open_targets(
     let mut targets = Vec::new();
     // `Outages` takes a target down by setting the flag that it shares with the receiver.
     let mut down_flags = Vec::new();
-    for stream in &hints.streams {
+    for stream in hints {
         let receiver = Receiver {
             handled_log: Arc::clone(&handled_log),
             is_down: Arc::new(AtomicBool::new(false)),

@@ -2,11 +2,10 @@
 
 mod args;
 mod ceilings;
+mod check;
 mod directory;
 mod drive;
 mod hints;
-#[cfg(feature = "kafka")]
-mod kafka;
 mod kill;
 mod messages;
 mod outages;

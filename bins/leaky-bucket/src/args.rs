@@ -109,8 +109,7 @@ impl Args {
 
     /// Checks for values that are out of range, and for flags that contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.backend
-            .check(self.url.as_deref(), "leaky-bucket", is_feature_enabled)?;
+        self.backend.check_flags("leaky-bucket", self.url.as_deref())?;
 
         if self.compare && self.backend == Backend::Postgres {
             return Err(
@@ -224,16 +223,6 @@ impl Args {
         report.add_flag("flood", self.flood());
         report.add_switch("kill-consumer", self.kill_consumer);
     }
-}
-
-/// Whether this program was built with that feature of Cargo.
-fn is_feature_enabled(feature: &str) -> bool {
-    let features = [
-        ("redis", cfg!(feature = "redis")),
-        ("kafka", cfg!(feature = "kafka")),
-        ("postgres", cfg!(feature = "postgres")),
-    ];
-    features.contains(&(feature, true))
 }
 
 #[test]

@@ -12,7 +12,7 @@ use streams::{Consumer, Memory, Options, Record, Stream};
 
 use crate::{
     Args,
-    measure::PARTITIONS,
+    drive::PARTITIONS,
     payload,
     rounds::{self, Contender, Round},
     workload::APPEND_BATCH,

@@ -1,13 +1,46 @@
-//! Checks the flags, and starts the run on the backend that they name. `measure` has the run itself.
+//! A run of the benchmark: publishers append bursts of entries to a stream, and shapers release them at a
+//! constant rate.
+//!
+//! A *shaper* is a consumer of the stream that passes one entry to a callback for each *permit* that it gets;
+//! the entry then *departs*. All shapers share one source of permits, so the rate holds for their sum. The
+//! key of an entry is its publisher, and a consumer serves the keys that it has fetched in turn.
+//!
+//! The first publisher also sends a *flood*, far more entries than the others, to check that it starves none
+//! of them.
 
-use bench::{ExitStatus, Usage};
-use binkit::{Backend, Runtime};
-use streams::{Memory, shaper::LocalPermits};
+use std::{
+    sync::{Arc, OnceLock, atomic::Ordering},
+    time::Duration,
+};
+
+use backends::{Scheme, Storage};
+use bench::{Durability, ExitStatus, Survives, Usage};
+use binkit::{Backend, Ceiling, KAFKA_TIMEOUT, Runtime, Target};
+use streams::{
+    Consumer, Delivery, Memory, Options, Shaper, Stream,
+    shaper::{LocalPermits, Permits},
+};
+use tokio::{
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
 
 use crate::{
-    Args, bare,
-    measure::{MEMORY_CAPACITY, PARTITIONS, measure},
+    Args, bare, ceilings,
+    check::{DepartureStats, MIN_PUBLISHERS_FOR_FAIRNESS, ShaperState},
+    report, warm_up,
+    workload::Publishers,
 };
+
+/// The number of unhandled entries that the stream in memory holds.
+const MEMORY_CAPACITY: usize = 1 << 20;
+/// The number of partitions of the stream, on each backend.
+pub(crate) const PARTITIONS: u32 = 16;
+/// The least number of entries that a consumer fetches ahead. Only publishers with a fetched entry can get
+/// a turn.
+const MIN_PREFETCH: usize = 8_192;
+/// How long a shaper may take to stop. Entries that are left after an interrupted run are not needed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the benchmark with these flags.
 ///
@@ -21,21 +54,184 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         args.note_ignored_by_comparison();
     }
 
-    // The consumers outlive the run, so they need a runtime of their own.
-    let runtime = Runtime::with_threads(1)?;
+    Target::builder("leaky-bucket", args.backend, args.url.as_deref())
+        .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
+        .run(|target| match target.storage() {
+            Storage::Memory if args.compare => bare::compare_memory(args, target.runtime()),
+            Storage::Memory => {
+                let stream = Memory::with_capacity("leaky-bucket", PARTITIONS, MEMORY_CAPACITY);
+                measure(args, target, stream, LocalPermits::default(), None)
+            }
+            #[cfg(feature = "redis")]
+            Storage::Redis(redis) => crate::redis::drive(args, target, redis),
+            #[cfg(feature = "kafka")]
+            Storage::Kafka(kafka) if args.compare => crate::kafka::compare(args, target, kafka),
+            other if args.compare || matches!(other, Storage::Redis(_)) => Err(target.not_built_in()),
+            // Only Redis provides permits, so here the consumers of this process share local ones.
+            _ => measure_on_server(args, target, LocalPermits::default()),
+        })
+}
 
-    match args.backend {
-        Backend::Memory if args.compare => bare::compare_memory(args, &runtime),
-        Backend::Memory => {
-            let stream = Memory::with_capacity("leaky-bucket", PARTITIONS, MEMORY_CAPACITY);
-            measure(args, &runtime, stream, LocalPermits::default(), None)
+pub(crate) fn measure_on_server(
+    args: &Args,
+    target: &Target,
+    permits: impl Permits,
+) -> anyhow::Result<ExitStatus> {
+    // The measurement leaves its entries behind, so it gets a stream of its own.
+    let ceiling = ceilings::measure(args, target.open_stream(".ceiling", PARTITIONS as u16)?)?;
+    target.clean_up()?;
+
+    let stream = target.open_stream("", PARTITIONS as u16)?;
+    measure(args, target, stream, permits, Some(ceiling))
+}
+
+/// Starts a shaper for each of `--consumers`, runs the publishers, and writes the report. `ceiling` is a
+/// throughput of the server for the report to compare the run with.
+fn measure<S: Stream + Clone + 'static>(
+    args: &Args,
+    target: &Target,
+    stream: S,
+    permits: impl Permits,
+    ceiling: Option<Ceiling>,
+) -> anyhow::Result<ExitStatus> {
+    let runtime = target.runtime();
+    let durability = match args.backend {
+        Backend::Memory => Durability::new(Survives::Nothing, ""),
+        _ => target.durability(),
+    };
+
+    let consumers = runtime.block_on(join_consumers(args, &stream))?;
+    let stats = Arc::new(DepartureStats::new(args).map_err(anyhow::Error::from_boxed)?);
+    // Shapers spawn their tasks on the current runtime.
+    let mut shapers = runtime.block_on(async { start_shapers(args, consumers, permits, &stats) })?;
+
+    let mut killer = None;
+    if args.kill_consumer {
+        let victim = shapers.swap_remove(0);
+        killer = Some(kill_halfway(args, runtime, victim, Arc::clone(&stats)));
+    }
+
+    let publishers = Publishers {
+        stream,
+        stats: Arc::clone(&stats),
+        args: args.clone(),
+        durability,
+        server_error: OnceLock::new(),
+    };
+
+    let run_args = args.run_args();
+    let config = run_args.config(None);
+    let measured = binkit::measure("leaky-bucket", &run_args, &config, publishers, |report| {
+        args.describe(report);
+        report.ceilings.extend(ceiling);
+        report::add(args, &stats, report);
+
+        target.add_memory(report);
+    });
+    let status = measured.and_then(|measured| {
+        args.text
+            .write(&args.output, measured, |_| report::highlights(args, &stats))
+    });
+
+    if let Some(killer) = killer {
+        // The task still waits if the run has ended before half of the entries had departed.
+        killer.abort();
+    }
+    runtime.block_on(async {
+        for shaper in shapers {
+            // The report is written by now, so a shaper that fails to stop does not change the result.
+            let _ = timeout(STOP_TIMEOUT, shaper.stop()).await;
         }
-        #[cfg(feature = "redis")]
-        Backend::Redis | Backend::RedisCluster => crate::redis::drive(args, &runtime),
-        #[cfg(feature = "kafka")]
-        Backend::Kafka | Backend::KafkaCluster => crate::kafka::drive(args, &runtime),
-        #[cfg(feature = "postgres")]
-        Backend::Postgres => crate::postgres::drive(args, &runtime),
-        _ => unreachable!("`Args::check` refuses a backend that is not built in"),
+    });
+
+    status
+}
+
+/// Joins `--consumers` to one group. On a server, this waits until they have shared out the partitions.
+async fn join_consumers(args: &Args, stream: &impl Stream) -> streams::Result<Vec<Consumer>> {
+    let mut consumers = Vec::new();
+    for _ in 0..args.consumers {
+        consumers.push(Consumer::join(stream, "bucket", consumer_options(args)).await?);
+    }
+
+    if args.backend != Backend::Memory {
+        warm_up::wait_for_balance(stream, &consumers, PARTITIONS).await?;
+    }
+    Ok(consumers)
+}
+
+fn consumer_options(args: &Args) -> Options {
+    let departures_in_100_ms = args.rate() as usize / 10;
+    let options = Options::new()
+        .prefetch(MIN_PREFETCH.max(departures_in_100_ms))
+        // The buffer is large, since a flood that fills it would block the other publishers.
+        .max_buffered(4 * MEMORY_CAPACITY)
+        .max_buffered_bytes(usize::MAX)
+        .max_in_flight_per_key(max_in_flight_per_key(args));
+
+    if args.kill_consumer {
+        // The others take over the entries of the killed consumer when its lease has expired.
+        options.lease(Duration::from_secs(1))
+    } else {
+        options
+    }
+}
+
+/// Starts a shaper for each consumer. All of them share `permits`, and record their departures in `stats`.
+fn start_shapers(
+    args: &Args,
+    consumers: Vec<Consumer>,
+    permits: impl Permits,
+    stats: &Arc<DepartureStats>,
+) -> streams::Result<Vec<Shaper>> {
+    let permits = Arc::new(permits);
+
+    let mut shapers = Vec::new();
+    for consumer in consumers {
+        let stats = Arc::clone(stats);
+        let mut state = ShaperState::default();
+        let sink = move |entry: &Delivery, now| {
+            stats.record_departure(entry, now, &mut state);
+            // `true` tells the shaper to acknowledge the entry.
+            true
+        };
+
+        shapers.push(Shaper::start(
+            consumer,
+            Arc::clone(&permits),
+            args.interval(),
+            sink,
+        )?);
+    }
+
+    Ok(shapers)
+}
+
+/// Spawns a task that ends `victim` as in a crash, when half of all entries have departed.
+fn kill_halfway(
+    args: &Args,
+    runtime: &Runtime,
+    victim: Shaper,
+    stats: Arc<DepartureStats>,
+) -> JoinHandle<()> {
+    let entries = args.publishers * args.burst + args.flood();
+
+    runtime.spawn(async move {
+        while stats.departed.load(Ordering::Acquire) < entries / 2 {
+            sleep(Duration::from_millis(1)).await;
+        }
+        stats.record_kill();
+        victim.abandon();
+    })
+}
+
+/// How many entries of one publisher a consumer may hand out before the first is acknowledged, while no other
+/// publisher waits. If fairness is checked, it is 1, so that the flood gets no lead over later publishers.
+/// Otherwise it is large, so that a few publishers can use the whole rate.
+fn max_in_flight_per_key(args: &Args) -> usize {
+    if args.publishers < MIN_PUBLISHERS_FOR_FAIRNESS {
+        MIN_PREFETCH
+    } else {
+        1
     }
 }

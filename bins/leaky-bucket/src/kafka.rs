@@ -1,86 +1,39 @@
-//! A run on Apache Kafka, and the *bare* loop of `--compare`, which uses the driver alone.
-//!
-//! A run first measures a *ceiling* to compare its publishers with: the rate of appends to a topic that
-//! nobody reads.
-
-use std::{sync::Arc, time::Duration};
+//! `--compare` on Apache Kafka, whose *bare* loop uses the driver alone.
 
 use backends::Kafka;
 use bench::ExitStatus;
-use binkit::{Runtime, servers};
+use binkit::{KAFKA_TIMEOUT, Target};
 use rdkafka::{
     ClientConfig, Message as _, Offset, TopicPartitionList,
     consumer::{BaseConsumer, CommitMode, Consumer as _},
     error::KafkaResult,
 };
-use streams::{KafkaStream, shaper::LocalPermits};
+use streams::KafkaStream;
 
 use crate::{
     Args,
     bare::{self, Stopwatch, TimingStart},
-    ceilings,
-    measure::{PARTITIONS, measure},
+    drive::PARTITIONS,
     rounds::{self, Contender, Round},
 };
 
-/// Brokers may be slow while other processes use the machine.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// The bare loop commits this often, as a consumer of `streams` does.
 const COMMIT_INTERVAL_SECONDS: f64 = 0.1;
 /// Reading the clock for each record would slow down the bare loop.
 const RECORDS_PER_CLOCK_READING: u64 = 1_024;
 
-/// Runs the load test, or with `--compare` the comparison, on topics that it creates and removes.
-pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
-    let config = args
-        .backend
-        .config(args.url.as_deref())?
-        .request_timeout(REQUEST_TIMEOUT);
-    // The name of a topic must not have colons.
-    let name = servers::run_name("leaky-bucket").replace(':', "-");
-    let kafka = Arc::new(runtime.block_on(Kafka::connect(&config))?);
-
-    if args.compare {
-        return rounds::compare(args, runtime, "a bare poll loop", move |args, number| {
-            Box::pin(round(
-                args,
-                Arc::clone(&kafka),
-                format!("{name}-{number}"),
-                number,
-            ))
-        });
-    }
-
-    let ceiling_stream = runtime.block_on(open(&kafka, &format!("{name}.ceiling")))?;
-    let ceiling = ceilings::measure(args, ceiling_stream.clone());
-    // Each topic is removed before the result of its measurement is checked, so that a failure
-    // leaves none behind.
-    runtime.block_on(ceiling_stream.remove())?;
-    let ceiling = ceiling?;
-
-    let stream = runtime.block_on(open(&kafka, &name))?;
-    // Brokers provide no permits, so the consumers of this process share local ones.
-    let status = measure(
-        args,
-        runtime,
-        stream.clone(),
-        LocalPermits::default(),
-        Some(ceiling),
-    );
-    runtime.block_on(stream.remove())?;
-    status
-}
-
-async fn open(kafka: &Arc<Kafka>, name: &str) -> streams::Result<KafkaStream> {
-    KafkaStream::builder()
-        .partitions(PARTITIONS as u16)
-        .open(Arc::clone(kafka), name)
-        .await
+pub(crate) fn compare(args: &Args, target: &Target, kafka: &Kafka) -> anyhow::Result<ExitStatus> {
+    let kafka = kafka.clone();
+    let name = target.topic_name();
+    rounds::compare(args, target.runtime(), "a bare poll loop", move |args, number| {
+        Box::pin(round(args, kafka.clone(), format!("{name}-{number}"), number))
+    })
 }
 
 /// Times a consumer of `streams`, and a loop that only polls and commits.
-async fn round(args: Args, kafka: Arc<Kafka>, topic: String, number: u64) -> anyhow::Result<Round> {
-    let stream = open(&kafka, &topic).await?;
+async fn round(args: Args, kafka: Kafka, topic: String, number: u64) -> anyhow::Result<Round> {
+    let builder = KafkaStream::builder().partitions(PARTITIONS as u16);
+    let stream = builder.open(kafka.clone(), &topic).await?;
     // Both contenders read the same `count` records, each in its own consumer group.
     let count = bare::fill(&stream, &args).await?;
 
@@ -119,11 +72,11 @@ fn bare_loop(config: ClientConfig, topic: &str, count: u64) -> anyhow::Result<f6
     let mut last_commit_seconds = 0.0;
 
     while remaining > 0 {
-        let record = match consumer.poll(REQUEST_TIMEOUT) {
+        let record = match consumer.poll(KAFKA_TIMEOUT) {
             Some(record) => record?,
             // `poll` also returns when partitions were assigned, or a commit is complete.
-            None if since_progress.seconds() < REQUEST_TIMEOUT.as_secs_f64() => continue,
-            None => anyhow::bail!("no record came within {REQUEST_TIMEOUT:?}"),
+            None if since_progress.seconds() < KAFKA_TIMEOUT.as_secs_f64() => continue,
+            None => anyhow::bail!("no record came within {KAFKA_TIMEOUT:?}"),
         };
 
         let stopwatch = since_first_record.get_or_insert_with(Stopwatch::start);

@@ -3,17 +3,13 @@
 
 mod args;
 mod bare;
-#[cfg(any(feature = "kafka", feature = "postgres", feature = "redis"))]
 mod ceilings;
 mod check;
 mod cpu_waits;
 mod drive;
 #[cfg(feature = "kafka")]
 mod kafka;
-mod measure;
 mod payload;
-#[cfg(feature = "postgres")]
-mod postgres;
 #[cfg(feature = "redis")]
 mod redis;
 mod report;

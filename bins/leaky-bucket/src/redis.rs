@@ -1,20 +1,15 @@
-//! A run on Redis or Redis Cluster, and the *bare* loop of `--compare`, which sends the commands itself.
-//!
-//! Before the run, its *ceiling* is measured: how fast the publishers can append without any consumer.
-
-use std::sync::Arc;
+//! A run on Redis, and the *bare* loop of `--compare`, which sends the commands itself.
 
 use backends::{Redis, redis_1::Batch};
 use bench::ExitStatus;
-use binkit::{Runtime, servers};
+use binkit::Target;
 use redis::{Cmd, Value, cmd};
 use streams::{RedisStream, redis::RedisPermits};
 
 use crate::{
     Args,
     bare::{self, Stopwatch, TimingStart},
-    ceilings,
-    measure::{PARTITIONS, measure},
+    drive::{PARTITIONS, measure_on_server},
     rounds::{self, Contender, Round},
 };
 
@@ -23,45 +18,26 @@ const GROUP: &str = "bare";
 /// Number of entries that the bare loop reads from a partition at once.
 const READ_COUNT: usize = 256;
 
-pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
-    let config = args.backend.config(args.url.as_deref())?;
-    let name = servers::run_name("leaky-bucket");
-    let redis = Arc::new(runtime.block_on(Redis::connect(&config))?);
-
-    if args.compare {
-        return rounds::compare(
-            args,
-            runtime,
-            "XREADGROUP and XACK alone, pipelined",
-            move |args, number| Box::pin(round(args, Arc::clone(&redis), format!("{name}:{number}"))),
-        );
+pub(crate) fn drive(args: &Args, target: &Target, redis: &Redis) -> anyhow::Result<ExitStatus> {
+    let redis = redis.clone();
+    let name = target.name().to_owned();
+    if !args.compare {
+        // The consumers share the rate through these permits on the server.
+        return measure_on_server(args, target, RedisPermits::new(redis, &name)?);
     }
 
-    // The measurement leaves its entries behind, so it gets a stream of its own. That is removed even if the
-    // measurement fails.
-    let ceiling_stream = runtime.block_on(open(&redis, &format!("{name}.ceiling")))?;
-    let ceiling = ceilings::measure(args, ceiling_stream.clone());
-    runtime.block_on(ceiling_stream.remove())?;
-    let ceiling = ceiling?;
-
-    let stream = runtime.block_on(open(&redis, &name))?;
-    // The consumers share the rate through these permits on the server.
-    let permits = RedisPermits::new(redis, &name)?;
-    let status = measure(args, runtime, stream.clone(), permits, Some(ceiling));
-    runtime.block_on(stream.remove())?;
-    status
-}
-
-async fn open(redis: &Arc<Redis>, name: &str) -> streams::Result<RedisStream> {
-    RedisStream::open_with_partitions(Arc::clone(redis), name, PARTITIONS).await
+    let bare_loop_name = "XREADGROUP and XACK alone, pipelined";
+    rounds::compare(args, target.runtime(), bare_loop_name, move |args, number| {
+        Box::pin(round(args, redis.clone(), format!("{name}:{number}")))
+    })
 }
 
 /// Times a consumer of `streams`, and then a loop that only sends `XREADGROUP` and `XACK`.
-async fn round(args: Args, redis: Arc<Redis>, name: String) -> anyhow::Result<Round> {
+async fn round(args: Args, redis: Redis, name: String) -> anyhow::Result<Round> {
     let mut round = Round::default();
     for contender in [Contender::Streams, Contender::BareLoop] {
         let name = format!("{name}:{contender:?}");
-        let stream = open(&redis, &name).await?;
+        let stream = RedisStream::open_with_partitions(redis.clone(), &name, PARTITIONS).await?;
         let count = bare::fill(&stream, &args).await?;
 
         let seconds = match contender {

@@ -15,11 +15,7 @@ use std::{
 };
 
 use backends::ErrorKind;
-use bench::{
-    BoxError, Check, Class, ClassKind, Completion, Durability, Label, Outcome, Rng, RunFacts, Workload,
-    format::grouped,
-};
-use binkit::count_or_no;
+use bench::{BoxError, Check, Class, ClassKind, Completion, Durability, Outcome, Rng, RunFacts, Workload};
 use clock::{Clock, PreciseClock, Time};
 use notification::{
     Backoff, Category, Center, Channel, Channels, Counts, Notification, Priority, Provider, Queue,
@@ -32,6 +28,7 @@ use tokio::{
 };
 
 use crate::{
+    check,
     ledger::{LIFETIME, Ledger, TOGGLING_RECIPIENTS},
     probes,
     remote_queue::Remote,
@@ -41,7 +38,7 @@ use crate::{
 pub(crate) const BACKLOG_BATCH: u64 = 128;
 
 /// The number of messages of a notification.
-const CHANNELS: u64 = Channel::ALL.len() as u64;
+pub(crate) const CHANNELS: u64 = Channel::ALL.len() as u64;
 
 /// The index of the only category of notifications.
 const CATEGORY: u8 = 0;
@@ -73,7 +70,7 @@ pub(crate) struct RunState {
     /// Held while a batch is added to the backlog, so that `finish` can wait for that batch.
     backlog_lock: tokio::sync::Mutex<()>,
     /// The number of opt-outs that `toggle_opt_outs` has completed.
-    opt_outs: AtomicU64,
+    pub(crate) opt_outs: AtomicU64,
     /// When the measurement began.
     started_at: OnceLock<Time>,
     /// When the first reminder of the current phase is due.
@@ -103,7 +100,7 @@ pub(crate) struct Load {
 /// The state at the end of the run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FinalState {
-    counts: Counts,
+    pub(crate) counts: Counts,
     /// The messages without those of the warm-up.
     pub(crate) measured: Messages,
     /// From the start of the measurement to the last message.
@@ -122,7 +119,7 @@ pub(crate) struct Messages {
 }
 
 impl Messages {
-    fn between(before: &Counts, after: &Counts) -> Self {
+    pub(crate) fn between(before: &Counts, after: &Counts) -> Self {
         let growth = |count: fn(&Counts) -> u64| count(after).saturating_sub(count(before));
         Self {
             sent: growth(|counts| counts.sent.iter().sum()),
@@ -491,61 +488,6 @@ impl Workload for NotifyWorkload {
         let end = binkit::wait(state.finish(run.interrupted));
         let end = state.end.get_or_init(|| end);
 
-        let after_opt_out = state.ledger.after_opt_out.load(Ordering::Relaxed);
-        let unmarked_repeats = state.ledger.unmarked_repeats.load(Ordering::Relaxed);
-
-        let mut invariants = vec![
-            Check::new(
-                Label::new("opt_outs_respected", "no message was sent after an opt-out"),
-                after_opt_out == 0,
-                format!(
-                    "{} messages were sent despite an opt-out ({} opt-outs during the run)",
-                    count_or_no(after_opt_out),
-                    grouped(state.opt_outs.load(Ordering::Relaxed))
-                ),
-            ),
-            Check::new(
-                Label::new("duplicates_marked", "each repeated message was marked as such"),
-                unmarked_repeats == 0,
-                format!("{} duplicates were unmarked", count_or_no(unmarked_repeats)),
-            ),
-        ];
-
-        if !run.interrupted {
-            invariants.push(counts_add_up(end, state.ledger.arrived()));
-        }
-
-        if let Some(Remote { server, queue }) = &state.remote {
-            let waiting = (!run.interrupted).then_some(end.counts.open);
-            invariants.push(binkit::wait(probes::check(server, queue, waiting)));
-        }
-
-        invariants
+        check::all(state, end, run)
     }
-}
-
-/// Checks that each message has ended in one way, and that the ledger agrees with the queue.
-fn counts_add_up(end: &FinalState, arrived: u64) -> Check {
-    let expected = end.counts.accepted * CHANNELS;
-    let Messages {
-        sent, dropped, dead, ..
-    } = Messages::between(&Counts::default(), &end.counts);
-    let ended = sent + dropped + dead;
-
-    Check::new(
-        Label::new(
-            "counts_add_up",
-            "accepted x channels = sent + not wanted + dead letters",
-        ),
-        // A message may have arrived with an unknown outcome, and have been dropped or given up later.
-        expected == ended && (sent..=ended).contains(&arrived),
-        format!(
-            "{} = {} + {} + {}, and {} arrived",
-            grouped(expected),
-            grouped(sent),
-            grouped(dropped),
-            grouped(dead),
-            grouped(arrived)
-        ),
-    )
 }

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use bench::format::{parse_count, parse_duration, seconds};
-use binkit::{Backend, Report, count_in, defaults};
-use clap::Args;
+use bench::{
+    ExitStatus, RunArgs,
+    format::{parse_count, parse_duration, seconds},
+};
+use binkit::{Backend, Report, TextArgs, count_in, defaults};
+use clap::Parser;
 use pubsub::{Options, Overflow};
 
 use crate::{
@@ -12,7 +15,52 @@ use crate::{
     topics::{Patterns, Topics},
 };
 
-#[derive(Args, Clone, Debug)]
+const EXAMPLES: &str = "\
+Examples:
+  pubsub                                  10M messages in memory
+  pubsub --overflow drop-oldest --stall-subscriber 1s
+                                          a stalled subscriber learns how many messages it has missed
+  pubsub --patterns 'orders.*,orders.eu.>' --subscribers 100
+                                          100 subscribers to two wildcard patterns
+  pubsub --queue-group --subscribers 16   queue groups: each message goes to one subscriber of a pattern
+  pubsub --backend redis --publishers 64 --requests 1M
+                                          messages over Redis
+  pubsub --backend redis-cluster --batch 64 --publishers 8
+                                          over a cluster, 64 messages in a round trip
+  pubsub --backend kafka --batch 1000     over Apache Kafka; needs cargo's --features kafka
+  pubsub --rate 100k --arrivals poisson   latency at 100k messages per second
+  pubsub --report out/pubsub.html         a report as one HTML page with plots";
+
+const TIMES: &str = "\
+--requests counts messages, and --rate calls. The throughput counts deliveries: one for each subscription that a message matches.
+
+Times:
+  publish     from the call to its return; in an open loop also from when it was due (response)
+  delivery    from the call to when a subscriber has the message
+  end to end  from when the message was due to when a subscriber has it; in an open loop only";
+
+/// Load test publish/subscribe with wildcards and queue groups
+#[derive(Clone, Debug, Parser)]
+#[command(name = "pubsub", version, after_help = format!("{EXAMPLES}\n\n{TIMES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["subscribers", "patterns", "overflow", "rate"])))]
+pub struct Args {
+    /// Message broker, or memory
+    #[arg(long, default_value = "memory", value_parser = Backend::among_or(Backend::MESSAGING, ["scylla"]))]
+    pub(crate) backend: Backend,
+    /// URL of the server [default: the one that scripts/backends starts]
+    #[arg(long)]
+    pub(crate) url: Option<String>,
+    #[command(flatten)]
+    pub(crate) bus: BusArgs,
+    #[command(flatten)]
+    pub(crate) faults: FaultArgs,
+    #[command(flatten)]
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    pub(crate) text: TextArgs,
+}
+
+#[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Publishers and subscribers")]
 pub(crate) struct BusArgs {
     /// Number of publishers, each with one call in flight; the same as --concurrency
@@ -50,7 +98,7 @@ pub(crate) struct BusArgs {
     pub(crate) queue_group: bool,
 }
 
-#[derive(Args, Clone, Debug)]
+#[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Faults")]
 pub(crate) struct FaultArgs {
     /// Let the first subscriber read one message and then nothing for this long
@@ -61,21 +109,17 @@ pub(crate) struct FaultArgs {
     pub(crate) lose_message: Option<usize>,
 }
 
-impl crate::Args {
+impl Args {
     /// Fails if the flags contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
         /// In bytes.
         const MAX_PAYLOAD: u64 = 1 << 26;
 
         if self.backend == Backend::Scylla {
-            let text =
-                "scylla has no subscriptions; run: cargo run --release --bin pubsub -- --backend memory";
-            return Err(text.to_owned());
+            return Err("scylla has no subscriptions; use --backend memory".to_owned());
         }
 
-        // Only Kafka is optional in this binary.
-        let has_feature = |feature: &str| feature != "kafka" || cfg!(feature = "kafka");
-        self.backend.check(self.url.as_deref(), "pubsub", has_feature)?;
+        self.backend.check_flags("pubsub", self.url.as_deref())?;
         self.run.check()?;
         self.run.require_real_time("subscribers read on a real clock")?;
 

@@ -7,11 +7,12 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64},
 };
 
-use bench::{Config, Durability, ExitStatus, Measurement, MeasurementUnit, Stage, Survives, Usage};
-use binkit::{Backend, Ceiling, Fact, Report, Runtime};
+use backends::{Scheme, Storage};
+use bench::{Config, Durability, ExitStatus, Measurement, MeasurementUnit, Stage, Survives, Usage, resp};
+use binkit::{Backend, Ceiling, KAFKA_TIMEOUT, Report, Target, servers};
 use clock::PreciseClock;
 use parking_lot::Mutex;
-use pubsub::{Bus, ErrorKind, Memory};
+use pubsub::{Bus, ErrorKind, Memory, RedisBus};
 use tokio::sync::watch;
 
 use crate::{
@@ -19,7 +20,7 @@ use crate::{
     delivery_check::{DeliveryCheck, Published},
     ledger::Ledger,
     payload::Payloads,
-    report, servers,
+    report,
     state::RunState,
     subscriber::{ReaderState, Subscriber},
     topics::Topics,
@@ -33,8 +34,15 @@ const TIMING_INTERVAL_IN_MEMORY: u64 = 16;
 /// each.
 const MAX_COUNTERS: usize = 1 << 27;
 
-/// Publishes messages, and checks what became of them.
-pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+/// Runs the load test that the flags describe.
+///
+/// # Errors
+///
+/// If the flags contradict each other, the run cannot be started, or its report cannot be written.
+pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    args.check().map_err(Usage)?;
+    let args = &args.with_defaults();
+
     let config = args.run.config(None).in_batches(args.batch());
     let topics = Topics::new(args.bus.patterns.list(), args.bus.topics, args.run.seed);
     let counters = config
@@ -47,116 +55,84 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         return Err(Usage(format!("{text}: use fewer")).into());
     }
 
-    // The connections need a runtime of their own, because they are used before and after the run.
-    let runtime = Runtime::with_threads(1)?;
-    let settings = RunSettings {
-        args,
-        config,
-        runtime,
-    };
-
-    match args.backend {
-        Backend::Redis | Backend::RedisCluster => settings.run_on_redis(topics),
-        #[cfg(feature = "kafka")]
-        Backend::Kafka | Backend::KafkaCluster => settings.run_on_kafka(topics),
-        _ => settings.run_in_memory(topics),
-    }
+    Target::builder("pubsub", args.backend, args.url.as_deref())
+        .name(servers::run_name("pubsub-bench"))
+        .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
+        .run(|target| {
+            let test = LoadTest { args, target, config };
+            test.open_bus_and_measure(topics)
+        })
 }
 
-/// The settings of a run.
-struct RunSettings<'a> {
+/// A load test, apart from its bus.
+struct LoadTest<'a> {
     args: &'a Args,
+    target: &'a Target,
     config: Config,
-    runtime: Runtime,
 }
 
-impl RunSettings<'_> {
-    fn run_in_memory(&self, topics: Topics) -> anyhow::Result<ExitStatus> {
-        let args = self.args;
-
-        // The ceiling in memory is a broadcast channel. It gets as many receivers as a message has matching
-        // subscriptions on average.
-        let mean_matches = topics.mean_matches(args.subscriptions(&topics));
-        let receivers = (mean_matches.round() as usize).max(1);
+impl LoadTest<'_> {
+    fn open_bus_and_measure(&self, topics: Topics) -> anyhow::Result<ExitStatus> {
+        let Self { args, target, config } = self;
         let payload_bytes = args.bus.payload as usize;
-        let ceiling = ceilings::measure(
-            &self.config,
-            receivers,
-            args.bus.capacity,
-            payload_bytes,
-            args.batch(),
-        )
-        .map_err(anyhow::Error::from_boxed)?;
+        let batch = args.batch();
 
-        // `Vec::new` stands for the facts about a server, of which there are none.
-        self.measure(topics, &Memory::new(), vec![ceiling], Vec::new)
-    }
-
-    fn run_on_redis(&self, topics: Topics) -> anyhow::Result<ExitStatus> {
-        let server = self.runtime.block_on(servers::redis(self.args))?;
-        let ceilings = server.ceilings(self.args, self.config.concurrency);
-        let server_memory = || self.runtime.block_on(server.memory());
-
-        self.measure(topics, &server.bus, ceilings, server_memory)
-    }
-
-    #[cfg(feature = "kafka")]
-    fn run_on_kafka(&self, topics: Topics) -> anyhow::Result<ExitStatus> {
-        use binkit::kafka::{Brokers, Traffic};
-
-        let args = self.args;
-        let url = args.url.as_deref().unwrap_or_else(|| args.backend.url());
-        let brokers = self.runtime.block_on(Brokers::connect(url, "pubsub-bench"))?;
-
-        let traffic = Traffic {
-            workers: self.config.concurrency,
-            messages_per_op: args.batch(),
-            payload_bytes: args.bus.payload as usize,
-        };
-        let ceiling = self.runtime.block_on(brokers.ceiling(traffic));
-        let result = ceiling.and_then(|ceiling| self.measure(topics, brokers.bus(), vec![ceiling], Vec::new));
-
-        // The topics are removed after a failed run too, whose error then comes first.
-        let removal = self.runtime.block_on(brokers.remove_topics());
-        let status = result?;
-        removal?;
-        Ok(status)
+        // The buses keep their types, because each clone is a publisher of its own, unlike that of a `SharedBus`.
+        match target.storage() {
+            Storage::Memory => {
+                // The ceiling in memory is a broadcast channel. It gets as many receivers as a message has
+                // matching subscriptions on average.
+                let mean_matches = topics.mean_matches(args.subscriptions(&topics));
+                let receivers = (mean_matches.round() as usize).max(1);
+                let ceiling = ceilings::measure(config, receivers, args.bus.capacity, payload_bytes, batch)
+                    .map_err(anyhow::Error::from_boxed)?;
+                self.measure(topics, &Memory::new(), Some(ceiling))
+            }
+            Storage::Redis(redis) => {
+                let bus = RedisBus::with_prefix(redis.clone(), &format!("{}:", target.name()))?;
+                let in_flight = config.concurrency * batch;
+                let measured = resp::try_publishes(target.server()?, payload_bytes, in_flight, batch);
+                self.measure(topics, &bus, servers::ceiling_or_note(measured))
+            }
+            #[cfg(feature = "kafka")]
+            Storage::Kafka(_) => {
+                let ceiling = target.producer_ceiling(config.concurrency, batch, payload_bytes)?;
+                self.measure(topics, &target.kafka_bus()?, Some(ceiling))
+            }
+            _ => Err(target.not_built_in()),
+        }
     }
 
     /// What a published message survives.
-    fn durability(&self) -> anyhow::Result<Durability> {
-        let Args { backend, url, .. } = self.args;
-        if !matches!(backend, Backend::Kafka | Backend::KafkaCluster) {
-            return Ok(Durability::new(Survives::Nothing, "the bus stores no messages"));
+    fn durability(&self) -> Durability {
+        match self.args.backend {
+            Backend::Kafka | Backend::KafkaCluster => self.target.durability(),
+            _ => Durability::new(Survives::Nothing, "the bus stores no messages"),
         }
-
-        let config = backend.config(url.as_deref())?;
-        Ok(self.runtime.block_on(binkit::servers::durability(&config)))
     }
 
-    /// Runs on `bus`, of which each publisher has a clone. `server_facts` is called after the run.
+    /// Runs on `bus`, of which each publisher has a clone.
     fn measure<B: Bus + Clone + 'static>(
         &self,
         topics: Topics,
         bus: &B,
-        ceilings: Vec<Ceiling>,
-        server_facts: impl FnOnce() -> Vec<Fact>,
+        ceiling: Option<Ceiling>,
     ) -> anyhow::Result<ExitStatus> {
         let args = self.args;
         let buses = (0..self.config.concurrency).map(|_| bus.clone()).collect();
-        let state = Arc::new(self.runtime.block_on(subscribe_all(args, topics, buses))?);
+        let state = Arc::new(self.target.block_on(subscribe_all(args, topics, buses))?);
         let subscribers = state.subscribers.lock().len();
 
         let complete = |report: &mut Report| {
             args.describe(subscribers, state.published().topics.names.len(), report);
-            report.ceilings.extend(ceilings);
+            report.ceilings.extend(ceiling);
             report::add(&state, report);
-            report.facts.extend(server_facts());
+            self.target.add_memory(report);
         };
 
         let workload = PublishWorkload {
             state: Arc::clone(&state),
-            durability: self.durability()?,
+            durability: self.durability(),
         };
         let (mut report, run, status) =
             binkit::measure("pubsub", &args.run, &self.config, workload, complete)?;

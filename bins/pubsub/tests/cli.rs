@@ -36,10 +36,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--backend redis --url mysql://127.0.0.1", "--url"),
         ("--virtual-time", "leave it out"),
         ("--backend mysql", "possible values"),
-        (
-            "--backend scylla",
-            "cargo run --release --bin pubsub -- --backend memory",
-        ),
+        ("--backend scylla", "no subscriptions; use --backend memory"),
     ] {
         BINARY.refuses(args, 2, why);
     }

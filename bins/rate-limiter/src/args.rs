@@ -1,17 +1,80 @@
-//! The flags for a run against a server, and the settings that follow from them and the other flags.
+//! The flags of the command, and the settings that follow from them.
 //!
 //! A *decision* allows or denies one request. `--batch` sends many decisions in one round trip. `--lease`
 //! instead takes tokens from the server in advance, and decides in memory.
 
 use std::path::PathBuf;
 
-use binkit::{Backend, Report, count_in, defaults};
+use bench::{ExitStatus, KeyDistribution, RunArgs};
+use binkit::{Backend, GivenFlags, Report, TextArgs, count_in, defaults};
+use clap::Parser;
 use rate_limiter::{Limit, Part, Quota};
+use tracekit::{ExampleArgs, TraceArgs};
 
 use crate::{
-    Args,
+    all_algorithms::Algorithms,
+    check::MAX_KEYS,
     quota_flag::{QuotaFlag, algorithms_of},
 };
+
+const EXAMPLES: &str = "\
+Examples:
+  rate-limiter                                  10M decisions in memory, each checked against its quota
+  rate-limiter --algorithm all                  compare all algorithms in one table
+  rate-limiter --trace access.log --quota 60/min
+                                                whom this quota would have denied among your own clients
+  rate-limiter --quota '100/s burst 20' --keys 1M
+                                                one million clients with this quota
+  rate-limiter --backend redis                  limits in Redis, many decisions in a round trip
+  rate-limiter --backend redis --batch 1        one call for each decision
+  rate-limiter --backend redis-cluster --lease 1000
+                                                permits taken in batches, decisions in memory
+  rate-limiter --backend postgres --lease 100   limits in PostgreSQL; needs cargo's --features postgres
+  rate-limiter --rate 200k --arrivals poisson   latency at a given load
+  rate-limiter --report out/rate-limiter.html   a report as one HTML page with plots
+  rate-limiter --virtual-time --seed 7          a simulated clock: the same outcome each time";
+
+/// The backends that can store limits.
+const BACKENDS: [&str; 5] = ["memory", "redis", "redis-cluster", "scylla", "postgres"];
+
+/// Load test a rate limiter (token bucket, GCRA, leaky bucket, windows)
+#[derive(Clone, Debug, Parser)]
+#[command(name = "rate-limiter", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["algorithm", "quota", "keys", "trace"])))]
+pub struct Args {
+    #[command(flatten)]
+    pub(crate) given: GivenFlags,
+    /// Where the state of the limits is stored
+    #[arg(long, default_value = "memory", value_parser = Backend::among_or(BACKENDS, ["kafka"]))]
+    pub(crate) backend: Backend,
+    /// Algorithm: token-bucket, gcra, leaky-bucket, leaky-bucket-queue, fixed-window, sliding-window-counter,
+    /// sliding-window-log, several with commas, or all
+    #[arg(long, default_value = "token-bucket")]
+    pub(crate) algorithm: Algorithms,
+    /// Quota of each key, like 100/s, '100/s burst 20' or '10/s and 1000/month'; with --trace, it may be
+    /// repeated [default: one that admits about half; 60/min with --trace]
+    #[arg(long, allow_hyphen_values = true)]
+    pub(crate) quota: Vec<QuotaFlag>,
+    /// Number of the most denied clients that a replay of --trace names
+    #[arg(long, default_value = "10", value_name = "N", requires = "trace", value_parser = binkit::count_in::<usize>(0..=u32::MAX.into()))]
+    pub(crate) top: usize,
+    /// Number of keys, such as clients
+    #[arg(long, default_value = "100k", value_name = "N", value_parser = bench::format::parse_count)]
+    pub(crate) keys: u64,
+    /// Key distribution: uniform, zipf:EXPONENT or hotspot:FRACTION:SHARE
+    #[arg(long, default_value = "zipf:0.99")]
+    pub(crate) distribution: KeyDistribution,
+    #[command(flatten)]
+    pub(crate) server: ServerArgs,
+    #[command(flatten)]
+    pub(crate) trace: TraceArgs,
+    #[command(flatten)]
+    pub(crate) example: ExampleArgs,
+    #[command(flatten)]
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    pub(crate) text: TextArgs,
+}
 
 const MAX_BATCH_SIZE: usize = 10_000;
 /// The largest lease where leases are the default.
@@ -23,7 +86,7 @@ pub(crate) struct ServerArgs {
     /// URL of the server; for scylla with a keyspace, which is created if it is missing [default: the one
     /// that scripts/backends starts]
     #[arg(long)]
-    url: Option<String>,
+    pub(crate) url: Option<String>,
     /// Decisions in one round trip to Redis [default: enough to saturate it; 1 with --concurrency or --rate]
     #[arg(long, value_name = "N")]
     pub(crate) batch: Option<usize>,
@@ -54,7 +117,7 @@ impl ServerArgs {
             return Err(message.to_owned());
         }
 
-        backend.check(self.url.as_deref(), "rate-limiter", is_feature_enabled)?;
+        backend.check_flags("rate-limiter", self.url.as_deref())?;
 
         if let Some(flag) = self.unsupported_flag(backend) {
             return Err(format!("{flag} does not go with --backend {backend}"));
@@ -106,25 +169,39 @@ impl ServerArgs {
     pub(crate) fn batch_size(&self) -> usize {
         self.batch.unwrap_or(1)
     }
-
-    /// The value of `--url`, or else the URL of the local server that `scripts/backends` starts.
-    pub(crate) fn url(&self, backend: Backend) -> String {
-        if let Some(url) = &self.url {
-            return url.clone();
-        }
-
-        // The URL of a CQL server has to name a keyspace.
-        let keyspace = if backend == Backend::Scylla {
-            "/rate_limiter"
-        } else {
-            ""
-        };
-        format!("{}{keyspace}", backend.url())
-    }
 }
 
-// `Args` has all flags of the program; its field `server` has those above.
 impl Args {
+    /// Fails if the flags of a load test contradict each other.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        self.run.check()?;
+        self.server.check(self.backend)?;
+        if self.quota.len() > 1 {
+            return Err("--quota can be repeated only with --trace".to_owned());
+        }
+
+        if let [QuotaFlag::Limit(text, _)] = &self.quota[..]
+            && self.given.contains("algorithm")
+        {
+            return Err(format!(
+                "--quota '{text}' already determines the algorithm; leave --algorithm out"
+            ));
+        }
+
+        if self.keys > MAX_KEYS {
+            return Err(format!(
+                "{} keys cannot be checked one by one; the maximum is {MAX_KEYS}",
+                self.keys
+            ));
+        }
+
+        let writes_file = self.run.output.is_file() || self.server.tally.is_some();
+        if writes_file && self.algorithm.as_slice().len() != 1 {
+            return Err("a file holds one report: choose one algorithm, not all".to_owned());
+        }
+        Ok(())
+    }
+
     /// A copy in which `--concurrency`, `--batch` and `--lease`, unless given, have values that saturate the
     /// backend.
     pub(crate) fn with_defaults(&self) -> Self {
@@ -187,20 +264,8 @@ fn allows_leases(flag: &QuotaFlag) -> bool {
         .all(|quota| per_second(quota) >= 200.0 && quota.burst() > 1)
 }
 
-/// Whether this program was built with the Cargo feature of a backend.
-fn is_feature_enabled(feature: &str) -> bool {
-    match feature {
-        "scylla" => cfg!(feature = "scylla"),
-        "postgres" => cfg!(feature = "postgres"),
-        // Redis is always built in.
-        _ => true,
-    }
-}
-
 #[test]
 fn cql_leases_by_default_where_the_quota_allows_it() {
-    use clap::Parser;
-
     for (flags, lease) in [
         ("--backend scylla --quota 200/s", Some(1_000)),
         ("--backend scylla --quota 200/s --lease 5", Some(5)),

@@ -97,10 +97,7 @@ impl Args {
     /// Fails if the flags contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
         self.backend
-            // The closure says whether the Cargo feature of a backend is compiled in.
-            .check(self.url.as_deref(), "realtime-dashboard", |feature| {
-                feature != "kafka" || cfg!(feature = "kafka")
-            })?;
+            .check_flags("realtime-dashboard", self.url.as_deref())?;
         self.run
             .require_real_time("the board is sampled on a real clock")?;
         self.run.check()

@@ -7,16 +7,14 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
     sync::{
         Arc,
-        atomic::{AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicU32, AtomicU64},
     },
 };
 
-use backends::Redis;
-use bench::{
-    Config, Durability, ExitStatus, Highlight, Label, Rng, RunArgs, Survives, Usage, format::grouped,
-};
-use binkit::{Backend, Ceiling, Fact, Part, Report, Runtime, alone, servers};
-use leaderboard::{Board, Leaderboard, Limits, RedisBoard, Score, page::Page};
+use backends::{Redis, Scheme, Storage};
+use bench::{Config, ExitStatus, Label, RunArgs, Usage};
+use binkit::{Backend, Ceiling, KAFKA_TIMEOUT, Report, Target, alone, servers};
+use leaderboard::{Board, Leaderboard, Limits, RedisBoard, page::Page};
 use parking_lot::Mutex;
 use servicekit::http;
 use tokio::sync::watch;
@@ -25,11 +23,14 @@ use crate::{
     Args,
     args::Command,
     bench_service,
+    ceilings::BarePoints,
     game::{Game, MAX_POINTS},
     gate::Gate,
     names,
     page_times::PageTimes,
-    pages, serve,
+    pages,
+    report::{add_observations, highlights},
+    serve,
     state::RunState,
     watcher::{BusReplica, Watcher},
     workload::ScoreWorkload,
@@ -57,31 +58,32 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     );
     let config = run.config(None).in_batches(args.batch());
 
-    // Connections and pages outlive the run.
-    let runtime = Runtime::with_threads(1)?;
-    let test = LoadTest {
-        args,
-        run,
-        config,
-        runtime,
-    };
-
-    let url = args.url.as_deref().unwrap_or_else(|| args.backend.url());
-    match args.backend {
-        Backend::Memory => test.run_in_memory(),
-        Backend::Redis | Backend::RedisCluster => test.run_on_redis(url),
-        #[cfg(feature = "kafka")]
-        Backend::Kafka | Backend::KafkaCluster => test.run_on_kafka(url),
-        _ => unreachable!("the flags accept no other backend"),
-    }
+    Target::builder("realtime-dashboard", args.backend, args.url.as_deref())
+        .name(servers::run_name("dashboard"))
+        .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
+        .run(|target| {
+            let test = LoadTest {
+                args,
+                target,
+                run,
+                config,
+            };
+            match target.storage() {
+                Storage::Memory => test.run_in_memory(),
+                Storage::Redis(redis) => test.run_on_redis(redis),
+                #[cfg(feature = "kafka")]
+                Storage::Kafka(_) => test.run_on_kafka(),
+                _ => Err(target.not_built_in()),
+            }
+        })
 }
 
 /// A load test, apart from its board.
 struct LoadTest<'a> {
     args: &'a Args,
+    target: &'a Target,
     run: RunArgs,
     config: Config,
-    runtime: Runtime,
 }
 
 impl LoadTest<'_> {
@@ -96,36 +98,22 @@ impl LoadTest<'_> {
         let ceiling = binkit::in_batches(ceiling, self.args.batch());
 
         let board = Arc::new(Leaderboard::new(self.limits())?);
-        self.measure(&board, None, Some(ceiling), Vec::new)
+        self.measure(&board, None, Some(ceiling))
     }
 
-    fn run_on_redis(&self, url: &str) -> anyhow::Result<ExitStatus> {
-        let server = servers::config("--url", url)?;
-        let redis = self.runtime.block_on(Redis::connect(&server))?;
-        let board = Arc::new(RedisBoard::new(
-            redis,
-            &servers::run_name("dashboard"),
-            self.args.k,
-        )?);
-        let ceiling = servers::redis_ceiling(&server, self.config.concurrency, self.args.batch());
+    fn run_on_redis(&self, redis: &Redis) -> anyhow::Result<ExitStatus> {
+        let board = Arc::new(RedisBoard::new(redis.clone(), self.target.name(), self.args.k)?);
+        let to_remove = Arc::clone(&board);
+        self.target.defer(async move { to_remove.remove().await });
 
-        let server_memory = || self.runtime.block_on(servers::memory(&server));
-        let result = self.measure(&board, None, ceiling, server_memory);
-
-        // The board is removed after a failed run too, whose error then comes first.
-        let removal = self.runtime.block_on(board.remove());
-        let status = result?;
-        removal?;
-        Ok(status)
+        let ceiling = self.target.ceiling(&self.config, self.args.batch())?;
+        self.measure(&board, None, ceiling)
     }
 
     #[cfg(feature = "kafka")]
-    fn run_on_kafka(&self, url: &str) -> anyhow::Result<ExitStatus> {
-        use binkit::kafka::{Brokers, Traffic};
-
-        let brokers = self.runtime.block_on(Brokers::connect(url, "dashboard"))?;
-        let join = leaderboard::BusBoard::join(brokers.bus().clone(), "reports".parse()?, self.limits());
-        let (board, replica) = self.runtime.block_on(join)?;
+    fn run_on_kafka(&self) -> anyhow::Result<ExitStatus> {
+        let join = leaderboard::BusBoard::join(self.target.kafka_bus()?, "reports".parse()?, self.limits());
+        let (board, replica) = self.target.block_on(join)?;
         let bus_replica = BusReplica {
             replica,
             points: vec![0; self.args.participants as usize],
@@ -133,32 +121,11 @@ impl LoadTest<'_> {
         };
 
         // An operation is one message, with a byte for the version and 8 bytes for each score.
-        let traffic = Traffic {
-            workers: self.config.concurrency,
-            messages_per_op: 1,
-            payload_bytes: 1 + 8 * self.args.batch(),
-        };
+        let bytes = 1 + 8 * self.args.batch();
+        let ceiling = self.target.producer_ceiling(self.config.concurrency, 1, bytes);
+
         // As on Redis, the run does without a ceiling that cannot be measured.
-        let ceiling = self.runtime.block_on(brokers.ceiling(traffic)).ok();
-
-        let result = self.measure(&board, Some(bus_replica), ceiling, Vec::new);
-
-        // The topics are removed after a failed run too, whose error then comes first.
-        let removal = self.runtime.block_on(brokers.bus().remove_topics());
-        let status = result?;
-        removal?;
-        Ok(status)
-    }
-
-    /// What an acknowledged update survives.
-    fn durability(&self) -> Result<Durability, Usage> {
-        let Args { backend, url, .. } = self.args;
-        if backend.is_memory() {
-            return Ok(Durability::new(Survives::Nothing, "in memory"));
-        }
-
-        let server = backend.config(url.as_deref())?;
-        Ok(self.runtime.block_on(servers::durability(&server)))
+        self.measure(&board, Some(bus_replica), ceiling.ok())
     }
 
     fn limits(&self) -> Limits {
@@ -170,13 +137,12 @@ impl LoadTest<'_> {
     }
 
     /// Runs the test on a board, and reports it. `bus_replica` is there if the board is built from the
-    /// messages of a bus. `server_facts` is called after the run.
+    /// messages of a bus.
     fn measure<B: Board + Clone + 'static>(
         &self,
         board: &B,
         bus_replica: Option<BusReplica>,
         ceiling: Option<Ceiling>,
-        server_facts: impl FnOnce() -> Vec<Fact>,
     ) -> anyhow::Result<ExitStatus> {
         let args = self.args;
         let page_times = Arc::new(PageTimes::new().map_err(anyhow::Error::from_boxed)?);
@@ -209,19 +175,19 @@ impl LoadTest<'_> {
             bus: bus_replica,
         };
 
-        *state.watcher.lock() = Some(self.runtime.spawn(watcher.watch()));
+        *state.watcher.lock() = Some(self.target.runtime().spawn(watcher.watch()));
 
         // Adds the details of this test to the report, after the run.
         let complete = |report: &mut Report| {
             args.describe(report);
             report.ceilings.extend(ceiling);
             add_observations(&state, report);
-            report.facts.extend(server_facts());
+            self.target.add_memory(report);
         };
 
         let workload = ScoreWorkload {
             state: Arc::clone(&state),
-            durability: self.durability()?,
+            durability: self.target.durability(),
             warmup_updates: AtomicU64::new(0),
             flush_error: Mutex::default(),
         };
@@ -248,7 +214,7 @@ impl LoadTest<'_> {
             None => return Ok(None),
         };
 
-        let listener = self.runtime.block_on(http::listen("--serve", address))?;
+        let listener = self.target.block_on(http::listen("--serve", address))?;
         let address = listener.local_addr()?;
 
         if args.serve.is_some() {
@@ -259,78 +225,20 @@ impl LoadTest<'_> {
         // of leaders.
         let mut last_board = state.page_times.last_board.subscribe();
         let shutdown = async move { drop(last_board.wait_for(Option::is_some).await) };
-        self.runtime.spawn(http::serve(
+        self.target.runtime().spawn(http::serve(
             listener,
             page.router(board.clone()),
             Box::pin(shutdown),
         ));
 
         for _ in 0..args.pages {
-            let task = self
-                .runtime
-                .spawn(pages::read(address, Arc::clone(&state.page_times)));
-            state.pages.lock().push(task);
+            let reader = pages::read(address, Arc::clone(&state.page_times));
+            state.pages.lock().push(self.target.runtime().spawn(reader));
         }
 
         if !args.stall_page {
             return Ok(None);
         }
-        Ok(Some(self.runtime.block_on(pages::open_feed(address))?))
-    }
-}
-
-/// Adds to the report what the watcher and the pages have seen.
-fn add_observations<B>(state: &RunState<B>, report: &mut Report) {
-    let observations = state.observations.lock();
-    let shown = format!(
-        "{}, {} changed",
-        grouped(observations.shown),
-        grouped(observations.changed)
-    );
-
-    report.add_fact(
-        Label::new("updates", "updates on the board"),
-        grouped(state.gate.updates()),
-    );
-    report.add_fact(Label::new("boards_shown", "boards shown"), shown);
-    if observations.skipped > 0 {
-        report.add_fact(
-            Label::new("samples_skipped", "looks while reports were open")
-                .shown_as("samples skipped during updates"),
-            grouped(observations.skipped),
-        );
-    }
-
-    report
-        .stages
-        .extend(state.page_times.to_page.report("to open page"));
-}
-
-/// The first two places of the final board, which lead the report.
-fn highlights(leaders: &[Score]) -> Vec<Highlight> {
-    let places = ["1st place", "2nd place"].into_iter().zip(leaders);
-    places
-        .map(|(place, score)| {
-            let note = format!("points for {}", names::name(score.participant));
-            Highlight::new(place, grouped(score.points.into()), note)
-        })
-        .collect()
-}
-
-/// The ceiling for a board in memory: it only stores points, which every board has to do.
-struct BarePoints(Box<[AtomicU32]>);
-
-impl Part for BarePoints {
-    type Input = Score;
-
-    fn input(&self, rng: &mut Rng) -> Score {
-        let participant = rng.below(self.0.len() as u64) as u32;
-        let points = rng.below(MAX_POINTS.into()) as u32;
-        Score { points, participant }
-    }
-
-    async fn op(&self, score: &Score) -> bool {
-        self.0[score.participant as usize].fetch_max(score.points, Ordering::Relaxed);
-        true
+        Ok(Some(self.target.block_on(pages::open_feed(address))?))
     }
 }

@@ -6,6 +6,7 @@
 
 mod args;
 mod bench_service;
+mod ceilings;
 mod check;
 mod client;
 mod drive;
@@ -15,6 +16,7 @@ mod names;
 mod observations;
 mod page_times;
 mod pages;
+mod report;
 mod serve;
 mod state;
 mod transit;

@@ -1,10 +1,67 @@
 //! The flags, and the rules for their combinations.
 
-use bench::format::{parse_count, parse_share, percentage};
-use binkit::{Backend, Report, count_in};
-use clap::Args;
+use std::path::PathBuf;
 
-#[derive(Args, Clone, Debug)]
+use bench::{
+    ExitStatus, RunArgs,
+    format::{parse_count, parse_share, percentage},
+};
+use binkit::{Backend, Report, TextArgs, count_in};
+use clap::Parser;
+
+use crate::operator_commands::Command;
+
+const EXAMPLES: &str = "\
+Examples:
+  saga                                     10M orders in memory; some are rejected, some responses are lost
+  saga --crash-every 100k                  the coordinator crashes now and then, and another takes over
+  saga --folder out/shop --requests 100k --concurrency 256
+                                           on disk: stop it with kill -9, then run it again
+  saga --stuck 0.1% --requests 100k        some refunds always fail and wait for an operator
+  saga --backend redis --crash-every 10k   the saga log in Redis; also redis-cluster, kafka, scylla, postgres
+  saga list --folder out/shop --parked     list the sagas that wait for an operator
+  saga show order-17 --folder out/shop     show the history of a saga
+  saga retry order-17 --folder out/shop    try the parked step again in the next run
+  saga resolve order-17 --step charge --why 'sent a cheque' --folder out/shop
+                                           mark the step as done by hand
+  saga list --backend redis --log orders   the saga log of a service, in Redis
+  saga list --backend scylla --url scylla://127.0.0.1/shop --log orders
+                                           the same in ScyllaDB or Cassandra
+  saga --report out/saga.html              an HTML page with plots and the timeline of a saga";
+
+/// Load test sagas (transactions with compensation), or manage stored sagas
+#[derive(Clone, Debug, Parser)]
+#[command(name = "saga", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(args_conflicts_with_subcommands = true)]
+#[command(mut_args(bench::in_summary(&[])))]
+pub struct Args {
+    #[command(subcommand)]
+    pub(crate) command: Option<Command>,
+    /// Store sagas, balances and stock in this directory; unfinished sagas in it are finished first
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(crate) folder: Option<PathBuf>,
+    /// With --folder, store only a new saga log there, and keep balances and stock in memory, as a run on a
+    /// server does
+    #[arg(long)]
+    pub(crate) shop_in_memory: bool,
+    /// Where the saga log is stored during the run; balances and stock are in memory
+    #[arg(long, default_value = "memory", value_enum)]
+    pub(crate) backend: Backend,
+    /// URL of the server; without a keyspace, the run creates one [default: the one that scripts/backends
+    /// starts]
+    #[arg(long)]
+    pub(crate) url: Option<String>,
+    #[command(flatten)]
+    pub(crate) shop: ShopArgs,
+    #[command(flatten)]
+    pub(crate) faults: FaultArgs,
+    #[command(flatten)]
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    pub(crate) text: TextArgs,
+}
+
+#[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Shop")]
 pub(crate) struct ShopArgs {
     /// Number of customers, each with a balance of 10,000.00
@@ -18,7 +75,7 @@ pub(crate) struct ShopArgs {
     pub(crate) pieces: u64,
 }
 
-#[derive(Args, Clone, Debug)]
+#[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Faults")]
 pub(crate) struct FaultArgs {
     /// Share of the orders whose last step is rejected, so that payment and stock are compensated
@@ -38,18 +95,7 @@ pub(crate) struct FaultArgs {
     pub(crate) crash_every: Option<u64>,
 }
 
-/// Whether the binary was built with a feature.
-pub(crate) fn has_feature(feature: &str) -> bool {
-    match feature {
-        "kafka" => cfg!(feature = "kafka"),
-        "scylla" => cfg!(feature = "scylla"),
-        "postgres" => cfg!(feature = "postgres"),
-        // Redis is always built in.
-        feature => feature == "redis",
-    }
-}
-
-impl crate::Args {
+impl Args {
     /// Fails if the flags contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
         /// With fewer writes, hardly any saga would reach its end.
@@ -63,7 +109,7 @@ impl crate::Args {
             return Err(format!("--crash-every: use at least {MIN_WRITES}"));
         }
 
-        self.backend.check(self.url.as_deref(), "saga", has_feature)?;
+        self.backend.check_flags("saga", self.url.as_deref())?;
         if self.folder.is_some() && self.backend != Backend::Memory {
             return Err(format!("--folder does not go with --backend {}", self.backend));
         }

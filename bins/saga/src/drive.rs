@@ -1,72 +1,76 @@
-//! Chooses the saga log of a run: in memory, in a directory, or on a server.
+//! Sets up a run, with its saga log in memory, in a directory, or on a server.
 //!
 //! The *ledger* has the accounts and the stock that the orders change.
 
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
-use backends::Disk;
-use bench::{ExitStatus, Usage};
-use binkit::{Backend, Runtime, servers};
+use backends::{Disk, Storage};
+use bench::{ExitStatus, Label, Usage};
+use binkit::{Keyspace, Report, Target, defaults};
 use clock::{Clock, WallClock};
+use parking_lot::Mutex;
 use saga::{Memory, SagaLog};
 
 use crate::{
     Args,
-    operator_commands::LOG,
-    report::measure,
+    audit::Audit,
+    ceilings::Writes,
+    coordinator::Coordinator,
+    operator_commands::{self, LOG},
+    report::{add_recovery_facts, highlights, sample_timeline, with_section},
     server,
     shop::{InMemory, Ledger, disk::OnDisk},
+    state::RunState,
+    workload::OrderWorkload,
 };
 
-pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    // This runtime outlives the measurement, so the log can be used before and after it.
-    let runtime = Runtime::with_threads(1)?;
-    if args.backend != Backend::Memory {
-        return server::drive(args, &runtime);
+/// Runs the load test, or the command of an operator, that the flags describe.
+///
+/// # Errors
+///
+/// If the flags contradict each other, the directory cannot be used, or the report cannot be written.
+pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    if let Some(command) = &args.command {
+        return operator_commands::run(command);
     }
+    args.check().map_err(Usage)?;
 
-    match &args.folder {
-        Some(directory) => drive_on_disk(args, &runtime, directory),
-        None => drive_in_memory(args, &runtime),
-    }
-}
-
-fn drive_in_memory(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
-    let ledger = Arc::new(Ledger::Memory(InMemory::new(&args.shop)));
-    let logs = [Memory::new(), Memory::new()];
-    measure_locally(args, runtime, ledger, logs, String::from("order-"))
-}
-
-fn drive_on_disk(args: &Args, runtime: &Runtime, directory: &Path) -> anyhow::Result<ExitStatus> {
-    let run = binkit::defaults::concurrency_on_disk("saga", &args.run);
+    let run = match args.folder {
+        Some(_) => defaults::concurrency_on_disk("saga", &args.run),
+        None => defaults::concurrency("saga", args.backend, &args.run),
+    };
     let args = &Args { run, ..args.clone() };
 
-    // Two runs in one directory would each mistake the other's orders for their own.
-    let _lock = binkit::folder::take(directory)?;
-    let disk = runtime.block_on(Disk::open(directory))?;
-    let backend = backends::Backend::from(disk.clone());
-    let open = |name| saga::open(&backend, name);
-    // The sagas that other runs have left in `LOG` belong to the shop on disk.
-    let name = if args.shop_in_memory {
-        servers::run_name("saga")
-    } else {
-        LOG.to_owned()
-    };
-    let log = runtime.block_on(open(&name))?;
-    // A second log, on which bare writes are measured for comparison.
-    let ceiling_log = runtime.block_on(open("floor"))?;
+    let _lock = args.folder.as_deref().map(binkit::folder::take).transpose()?;
+    Target::builder("saga", args.backend, args.url.as_deref())
+        .directory(args.folder.as_deref())
+        .keyspace(Keyspace::ExistingOrTemporary)
+        .run(|target| match target.storage() {
+            Storage::Memory => {
+                let ledger = Ledger::Memory(InMemory::new(&args.shop));
+                let logs = [Memory::new(), Memory::new()];
+                measure(args, target, ledger, logs, "order-", None)
+            }
+            Storage::Disk(disk) => drive_on_disk(args, target, disk),
+            _ => server::drive(args, target),
+        })
+}
 
-    let ledger = Arc::new(if args.shop_in_memory {
+fn drive_on_disk(args: &Args, target: &Target, disk: &Disk) -> anyhow::Result<ExitStatus> {
+    // The sagas that other runs have left in `LOG` belong to the shop on disk.
+    let name = if args.shop_in_memory { target.name() } else { LOG };
+    let log = target.block_on(saga::open(target.backend(), name))?;
+    let ceiling_log = target.block_on(saga::open(target.backend(), "floor"))?;
+
+    let ledger = if args.shop_in_memory {
         Ledger::Memory(InMemory::new(&args.shop))
     } else {
-        Ledger::Disk(runtime.block_on(open_shop(args, &disk))?)
-    });
+        Ledger::Disk(target.block_on(open_shop(args, disk))?)
+    };
 
     // A directory keeps the sagas of earlier runs, and an id can be used only once. So ids include the time.
     let id_prefix = format!("order-{}-", WallClock.now().as_micros() / 1_000);
-    let status = measure_locally(args, runtime, ledger, [log, ceiling_log], id_prefix);
-    runtime.block_on(disk.close());
-    status
+    measure(args, target, ledger, [log, ceiling_log], &id_prefix, None)
 }
 
 async fn open_shop(args: &Args, disk: &Disk) -> anyhow::Result<OnDisk> {
@@ -80,26 +84,73 @@ async fn open_shop(args: &Args, disk: &Disk) -> anyhow::Result<OnDisk> {
     Ok(shop)
 }
 
-/// Runs the orders without a server. The first log is for the orders; on the second, bare writes are measured
-/// for comparison.
-fn measure_locally<L: SagaLog + Clone>(
+/// Runs the orders on `log`, and measures bare writes to `ceiling_log` for comparison.
+///
+/// `ledger` has the accounts and the stock, and `id_prefix` begins the id of each saga. `operator_flags` are
+/// the flags with which an operator reaches `log` after the run.
+pub(crate) fn measure<L: SagaLog + Clone>(
     args: &Args,
-    runtime: &Runtime,
-    ledger: Arc<Ledger>,
-    logs: [L; 2],
-    id_prefix: String,
+    target: &Target,
+    ledger: Ledger,
+    [log, ceiling_log]: [L; 2],
+    id_prefix: &str,
+    operator_flags: Option<String>,
 ) -> anyhow::Result<ExitStatus> {
-    // Only a run on a server has flags that lead the operator's commands to its log, and facts about a
-    // server.
-    let operator_flags = None;
-    let no_server_facts = Vec::new;
-    measure(
-        args,
-        runtime,
-        ledger,
-        logs,
-        id_prefix,
-        operator_flags,
-        no_server_facts,
-    )
+    let config = args.run.config(None);
+    let ceiling = binkit::alone(
+        &config,
+        Label::new("log", "the four writes of a saga, without a saga")
+            .shown_as("the four log writes of a saga alone"),
+        Writes { log: ceiling_log },
+    )?;
+
+    let coordinator = Coordinator::new(Arc::new(ledger), log, args.faults.crash_every)?;
+    // Finishes the sagas of an earlier run that was killed, so that they do not change the totals during this
+    // one.
+    let left_over = target.block_on(coordinator.finish())?;
+    let initial_totals = target.block_on(coordinator.ledger().totals())?;
+
+    let state = Arc::new(RunState {
+        coordinator,
+        shop: args.shop.clone(),
+        faults: args.faults.clone(),
+        id_prefix: id_prefix.to_owned(),
+        initial_totals,
+        completed: Default::default(),
+        undone: Default::default(),
+        parked: Default::default(),
+        sample_saga: Mutex::default(),
+        audit: (!args.backend.is_memory()).then(Audit::default),
+        recovered: Mutex::default(),
+    });
+
+    let workload = OrderWorkload {
+        state: Arc::clone(&state),
+        durability: target.durability(),
+        in_warmup: Mutex::default(),
+    };
+    let complete_report = |report: &mut Report| {
+        args.describe(report);
+        report.ceilings.push(ceiling);
+        target.add_memory(report);
+
+        add_recovery_facts(report, &state, left_over, operator_flags);
+    };
+
+    let measured = binkit::measure("saga", &args.run, &config, workload, complete_report)?;
+
+    let output = &args.run.output;
+    let section = if output.report.is_some() {
+        sample_timeline(target.runtime(), &state)
+    } else {
+        Ok(String::new())
+    };
+
+    // The report is written even if the timeline cannot be read.
+    let add_section = |page: String| with_section(&page, section.as_deref().unwrap_or_default());
+    let status = args
+        .text
+        .write_with_page(output, measured, highlights, add_section)?;
+
+    section.map(|_| status)
 }

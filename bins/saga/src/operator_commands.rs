@@ -12,13 +12,12 @@ use bench::{
     ExitStatus, Usage,
     format::{grouped, nanos, parse_count},
 };
-use binkit::{Backend, Runtime};
+use binkit::{Backend, Runtime, Target};
 use clap::{Args, Subcommand};
 use clock::{Clock, WallClock};
 use saga::{DiskLog, ListFilter, Operator, Phase};
 
 use crate::{
-    args::has_feature,
     server::{self, Log},
     timeline::{self, without_control_chars},
 };
@@ -123,16 +122,17 @@ pub(crate) struct LogArgs {
 }
 
 impl LogArgs {
-    async fn open(&self) -> anyhow::Result<Operator<Log>> {
-        if let Some(backend) = self.backend {
-            backend
-                .check(self.url.as_deref(), "saga", has_feature)
-                .map_err(Usage)?;
-            return Ok(Operator::new(
-                server::open_existing(backend, self.url.as_deref(), &self.log).await?,
-            ));
-        }
+    fn open(&self, runtime: &Runtime) -> anyhow::Result<Operator<Log>> {
+        let Some(backend) = self.backend else {
+            return runtime.block_on(self.open_directory());
+        };
 
+        Target::builder("saga", backend, self.url.as_deref())
+            .runtime(runtime)
+            .run(|target| server::open_existing(target, &self.log).map(Operator::new))
+    }
+
+    async fn open_directory(&self) -> anyhow::Result<Operator<Log>> {
         // Without `--backend`, clap requires `--folder`, so the empty path is never used. The directory is
         // checked first, because opening would create it.
         let directory = self.folder.as_deref().unwrap_or(Path::new(""));
@@ -161,39 +161,39 @@ impl LogArgs {
 
 pub(crate) fn run(command: &Command) -> anyhow::Result<ExitStatus> {
     let runtime = Runtime::with_threads(1)?;
-    let text = runtime.block_on(execute(command))?;
+    let text = runtime.block_on(execute(command, &runtime))?;
     // `print` returns no error if the reader of the output has closed it early, as `head` does.
     bench::print(&text)?;
     Ok(ExitStatus::Ok)
 }
 
-async fn execute(command: &Command) -> anyhow::Result<String> {
+async fn execute(command: &Command, runtime: &Runtime) -> anyhow::Result<String> {
     match command {
-        Command::List { log, parked, limit } => list(&log.open().await?, *parked, *limit).await,
+        Command::List { log, parked, limit } => list(&log.open(runtime)?, *parked, *limit).await,
         Command::Show { id, log } => {
-            let history = log.open().await?.show(&id.as_str().into()).await?;
+            let history = log.open(runtime)?.show(&id.as_str().into()).await?;
             Ok(timeline::text(
                 &history.with_context(|| format!("there is no saga {id}"))?,
             ))
         }
         Command::Retry { id, log } => {
-            log.open().await?.retry(&id.as_str().into()).await?;
+            log.open(runtime)?.retry(&id.as_str().into()).await?;
             Ok(format!("{id} continues at the next recovery\n"))
         }
         Command::Refuse { id, step, why, log } => {
-            log.open().await?.refuse(&id.as_str().into(), step, why).await?;
+            log.open(runtime)?.refuse(&id.as_str().into(), step, why).await?;
             Ok(format!("{id} is undone at the next recovery\n"))
         }
         Command::Undo { id, why, log } => {
-            log.open().await?.undo(&id.as_str().into(), why).await?;
+            log.open(runtime)?.undo(&id.as_str().into(), why).await?;
             Ok(format!("{id} is undone at the next recovery\n"))
         }
         Command::Park { id, why, log } => {
-            log.open().await?.park(&id.as_str().into(), why).await?;
+            log.open(runtime)?.park(&id.as_str().into(), why).await?;
             Ok(format!("{id} waits for an operator\n"))
         }
         Command::Resolve { id, step, why, log } => {
-            log.open().await?.resolve(&id.as_str().into(), step, why).await?;
+            log.open(runtime)?.resolve(&id.as_str().into(), step, why).await?;
             Ok(format!("{id} continues after {step} at the next recovery\n"))
         }
     }

@@ -6,23 +6,19 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::Redis;
+use anyhow::ensure;
+use backends::Storage;
 use bench::{ExitStatus, Usage};
-use binkit::{Backend, Fact, Runtime, defaults, servers};
+use binkit::{Backend, Target};
 use clock::{Clock, WallClock};
 use saga::{BoxFuture, DynSagaLog, ListFilter, RedisLog, SagaLog};
 use tokio::time::interval;
 
 use crate::{
     Args,
-    report::measure,
+    drive::measure,
     shop::{InMemory, Ledger},
 };
-
-#[cfg(feature = "scylla")]
-mod cql;
-#[cfg(feature = "kafka")]
-mod kafka;
 
 /// The names of the backends that are servers.
 pub(crate) const KINDS: [&str; 7] = [
@@ -40,17 +36,6 @@ pub(crate) const RETENTION: Duration = Duration::from_secs(10);
 
 pub(crate) type Log = Arc<dyn DynSagaLog>;
 
-/// A connection to the server that has the logs.
-enum Server {
-    Redis(Arc<Redis>),
-    #[cfg(feature = "kafka")]
-    Kafka(Arc<backends::Kafka>),
-    #[cfg(feature = "scylla")]
-    Cql(Box<cql::Keyspace>),
-    #[cfg(feature = "postgres")]
-    Postgres(Box<backends::Postgres>),
-}
-
 /// An open log.
 struct OpenLog {
     log: Log,
@@ -59,176 +44,74 @@ struct OpenLog {
 }
 
 /// Runs the orders on a new log of the server, and removes it afterwards.
-pub(crate) fn drive(args: &Args, runtime: &Runtime) -> anyhow::Result<ExitStatus> {
-    let run = defaults::concurrency("saga", args.backend, &args.run);
-    let args = Args { run, ..args.clone() };
-
-    let is_for_run = true;
-    let server = runtime.block_on(Server::connect(args.backend, args.url.as_deref(), is_for_run))?;
-
-    let name = server.new_log_name();
-    let orders = runtime.block_on(server.open(&name))?;
-    let ceiling = runtime.block_on(server.open(&format!("{name}.floor")))?;
+pub(crate) fn drive(args: &Args, target: &Target) -> anyhow::Result<ExitStatus> {
+    let name = match args.backend {
+        // The name of a Kafka topic cannot have a colon.
+        Backend::Kafka | Backend::KafkaCluster => target.name().replace(':', "."),
+        _ => target.name().to_owned(),
+    };
+    let orders = open(target, &name)?;
+    let ceiling = open(target, &format!("{name}.floor"))?;
     // The accounts and the stock of the shop stay in memory; only the saga log is on the server.
-    let ledger = Arc::new(Ledger::Memory(InMemory::new(&args.shop)));
-    // With these flags, an operator can open the log after the run.
-    let operator_flags = format!(
-        "--backend {}{} --log {name}",
-        args.backend,
-        server.url_flag(&args)
-    );
+    let ledger = Ledger::Memory(InMemory::new(&args.shop));
+    let operator_flags = format!("{} --log {name}", server_flags(args, target));
 
     let logs = [Arc::clone(&orders.log), ceiling.log];
-    let forget_task = runtime.spawn(forget_ended_sagas(Arc::clone(&orders.log)));
-    let status = measure(
-        &args,
-        runtime,
-        ledger,
-        logs,
-        String::from("order-"),
-        Some(operator_flags),
-        || runtime.block_on(redis_memory(&args)),
-    );
+    let forget_task = target.runtime().spawn(forget_ended_sagas(orders.log.clone()));
+    let status = measure(args, target, ledger, logs, "order-", Some(operator_flags));
     forget_task.abort();
 
-    let cleaned_up = runtime.block_on(async {
-        // The log stays if parked sagas wait for an operator.
-        let parked = SagaLog::list(&orders.log, ListFilter::Parked, None, 1).await?;
-        if parked.is_empty() {
-            server.clean_up([orders.remove, ceiling.remove]).await
-        } else {
-            Ok(ceiling.remove.await?)
-        }
-    });
+    // The log stays if parked sagas may wait for an operator. A temporary keyspace takes both logs with it.
+    let parked = target.block_on(SagaLog::list(&orders.log, ListFilter::Parked, None, 1));
+    if !parked.as_ref().is_ok_and(Vec::is_empty) {
+        target.keep_data();
+        target.defer(ceiling.remove);
+    } else if target.temporary_keyspace().is_none() {
+        target.defer(ceiling.remove);
+        target.defer(orders.remove);
+    }
 
-    // An error of the run is returned only after the clean-up, and takes precedence over an error of that.
     let status = status?;
-    cleaned_up?;
+    parked?;
     Ok(status)
 }
 
-/// The memory of each Redis node; nothing for other servers.
-async fn redis_memory(args: &Args) -> Vec<Fact> {
-    match (args.backend, args.backend.config(args.url.as_deref())) {
-        (Backend::Redis | Backend::RedisCluster, Ok(config)) => servers::memory(&config).await,
-        _ => Vec::new(),
+/// The flags with which an operator reaches the server.
+fn server_flags(args: &Args, target: &Target) -> String {
+    let backend = args.backend;
+
+    // A given URL may have a password, so only a placeholder is shown.
+    match (&args.url, target.temporary_keyspace()) {
+        (None, None) => format!("--backend {backend}"),
+        (None, Some(keyspace)) => format!("--backend {backend} --url {}/{keyspace}", backend.url()),
+        (Some(_), None) => format!("--backend {backend} --url URL"),
+        (Some(_), Some(keyspace)) => format!("--backend {backend} --url URL/{keyspace}"),
     }
 }
 
-impl Server {
-    /// Connects to the server. If the URL of a CQL server names no keyspace, a run (`is_for_run`) creates a
-    /// temporary one, and an operator gets an error.
-    #[cfg_attr(not(feature = "scylla"), allow(unused_variables, reason = "for keyspaces"))]
-    async fn connect(backend: Backend, url: Option<&str>, is_for_run: bool) -> anyhow::Result<Self> {
-        let url = url.unwrap_or_else(|| backend.url());
-        match backend {
-            #[cfg(feature = "kafka")]
-            Backend::Kafka | Backend::KafkaCluster => Ok(Self::Kafka(kafka::connect(url).await?)),
-            #[cfg(feature = "scylla")]
-            Backend::Scylla | Backend::ScyllaCluster => Ok(Self::Cql(Box::new(
-                cql::Keyspace::connect(backend, url, is_for_run).await?,
-            ))),
-            #[cfg(feature = "postgres")]
-            Backend::Postgres => {
-                let postgres = backends::Postgres::connect(&servers::config("--url", url)?).await?;
-                Ok(Self::Postgres(Box::new(postgres)))
+fn open(target: &Target, name: &str) -> anyhow::Result<OpenLog> {
+    // A macro, because `remove` is a method of each type of log, and not of a trait.
+    macro_rules! opened {
+        ($log:expr) => {{
+            let log = $log;
+            let log_to_remove = log.clone();
+            OpenLog {
+                log: Arc::new(log),
+                remove: Box::pin(async move { log_to_remove.remove().await }),
             }
-            // `Redis` and `RedisCluster`: one client serves both.
-            _ => Ok(Self::Redis(Arc::new(
-                Redis::connect(&servers::config("--url", url)?).await?,
-            ))),
-        }
+        }};
     }
 
-    async fn open(&self, name: &str) -> anyhow::Result<OpenLog> {
-        // A macro, because `remove` is a method of each type of log, and not of a trait.
-        macro_rules! opened {
-            ($log:expr) => {{
-                let log = $log;
-                let log_to_remove = log.clone();
-                OpenLog {
-                    log: Arc::new(log),
-                    remove: Box::pin(async move { log_to_remove.remove().await }),
-                }
-            }};
-        }
-
-        Ok(match self {
-            Self::Redis(redis) => opened!(RedisLog::open(Arc::clone(redis), name)?),
-            #[cfg(feature = "kafka")]
-            Self::Kafka(kafka) => opened!(saga::KafkaLog::open(Arc::clone(kafka), name).await?),
-            #[cfg(feature = "scylla")]
-            Self::Cql(keyspace) => opened!(keyspace.open(name)?),
-            #[cfg(feature = "postgres")]
-            Self::Postgres(postgres) => opened!(saga::PostgresLog::open((**postgres).clone(), name)?),
-        })
-    }
-
-    /// A name that no log has had.
-    fn new_log_name(&self) -> String {
-        let name = servers::run_name("saga");
-        match self {
-            // The name of a Kafka topic cannot have a colon.
-            #[cfg(feature = "kafka")]
-            Self::Kafka(_) => name.replace(':', "."),
-            _ => name,
-        }
-    }
-
-    /// Returns `false` if the log certainly does not exist. An operator checks this first, because opening a
-    /// log may create it, and an operator's command must not.
-    #[cfg_attr(not(feature = "kafka"), allow(unused_variables, reason = "for topics"))]
-    async fn may_have_log(&self, name: &str) -> anyhow::Result<bool> {
-        match self {
-            #[cfg(feature = "kafka")]
-            Self::Kafka(kafka) => kafka::has_log(kafka, name).await,
-            #[cfg(feature = "postgres")]
-            Self::Postgres(postgres) => {
-                // The query reads nothing, and only shows whether the table of sagas exists. A missing table
-                // gives an error that is not worth a retry.
-                let found = postgres
-                    .query("list", "SELECT FROM patterns.saga_heads1 LIMIT 0", &[])
-                    .await;
-
-                match found {
-                    Err(error) if error.retry() == saga::Retry::Never => Ok(false),
-                    found => Ok(found.map(|_| true)?),
-                }
-            }
-            _ => Ok(true),
-        }
-    }
-
-    /// The flag with which an operator reaches the server.
-    fn url_flag(&self, args: &Args) -> String {
+    Ok(match target.storage().clone() {
+        Storage::Redis(redis) => opened!(RedisLog::open(redis, name)?),
+        #[cfg(feature = "kafka")]
+        Storage::Kafka(kafka) => opened!(target.block_on(saga::KafkaLog::open(kafka, name))?),
         #[cfg(feature = "scylla")]
-        if let Self::Cql(keyspace) = self {
-            return keyspace.url_flag(args.backend, args.url.is_some());
-        }
-
-        // The URL may have a password, so only a placeholder is shown.
-        if args.url.is_some() {
-            " --url URL".to_owned()
-        } else {
-            String::new()
-        }
-    }
-
-    /// Removes everything that the run has left.
-    async fn clean_up(self, logs: [BoxFuture<'static, saga::Result<()>>; 2]) -> anyhow::Result<()> {
-        #[cfg(feature = "scylla")]
-        // Dropping a keyspace that the run has created removes both logs.
-        if let Self::Cql(keyspace) = &self
-            && keyspace.remove().await?
-        {
-            return Ok(());
-        }
-
-        for remove in logs {
-            remove.await?;
-        }
-        Ok(())
-    }
+        Storage::Cql(cql) => opened!(saga::CqlLog::open(cql, name)?),
+        #[cfg(feature = "postgres")]
+        Storage::Postgres(postgres) => opened!(saga::PostgresLog::open(postgres, name)?),
+        _ => return Err(target.not_built_in()),
+    })
 }
 
 /// Removes sagas that have ended, as services do by `Engine::watch`. Millions of them would fill the memory
@@ -250,17 +133,41 @@ async fn forget_ended_sagas(log: Log) {
 }
 
 /// Opens a log, which must have a saga.
-pub(crate) async fn open_existing(backend: Backend, url: Option<&str>, name: &str) -> anyhow::Result<Log> {
-    let is_for_run = false;
-    let server = Server::connect(backend, url, is_for_run).await?;
-    if server.may_have_log(name).await? {
-        let log = server.open(name).await?.log;
-        if !SagaLog::list(&log, ListFilter::All, None, 1).await?.is_empty() {
-            return Ok(log);
+pub(crate) fn open_existing(target: &Target, name: &str) -> anyhow::Result<Log> {
+    let no_sagas = Usage(format!("--log {name}: the server has no sagas in this log"));
+
+    // Opening a log may create its topic or its tables, which an operator's command must not.
+    match target.storage() {
+        #[cfg(feature = "kafka")]
+        Storage::Kafka(kafka) => {
+            for topic in target.block_on(kafka.topics("list", vec![format!("saga.{name}")]))? {
+                ensure!(topic?.is_some(), no_sagas);
+            }
         }
+        #[cfg(feature = "scylla")]
+        Storage::Cql(cql) => {
+            let session = cql.session()?;
+            let state = session.get_cluster_state();
+            let keyspace = session.get_keyspace().and_then(|name| state.get_keyspace(&*name));
+            let has_table = keyspace.is_some_and(|keyspace| keyspace.tables.contains_key("sagas1"));
+            let no_table = Usage("--url: the keyspace has no table of sagas".to_owned());
+            ensure!(has_table, no_table);
+        }
+        #[cfg(feature = "postgres")]
+        Storage::Postgres(postgres) => {
+            // A missing table gives an error that is not worth a retry.
+            let select = postgres.query("list", "SELECT FROM patterns.saga_heads1 LIMIT 0", &[]);
+            if let Err(error) = target.block_on(select) {
+                ensure!(error.retry() != saga::Retry::Never, no_sagas);
+                return Err(error.into());
+            }
+        }
+        Storage::Redis(_) => {}
+        _ => return Err(target.not_built_in()),
     }
 
-    anyhow::bail!(Usage(format!(
-        "--log {name}: the server has no sagas in this log"
-    )))
+    let log = open(target, name)?.log;
+    let first = target.block_on(SagaLog::list(&log, ListFilter::All, None, 1))?;
+    ensure!(!first.is_empty(), no_sagas);
+    Ok(log)
 }

@@ -95,10 +95,7 @@ const UNTIL_INTERRUPTED: Duration = Duration::from_secs(30 * 24 * 3600);
 impl Args {
     /// Fails if the flags contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
-        // Of the backends, only Kafka is an optional feature of this binary.
-        let is_compiled_in = |feature: &str| feature != "kafka" || cfg!(feature = "kafka");
-        self.backend
-            .check(self.url.as_deref(), "stock-exchange", is_compiled_in)?;
+        self.backend.check_flags("stock-exchange", self.url.as_deref())?;
         self.run.require_real_time("orders are sent on a real clock")?;
 
         if self.run.concurrency.is_some() {

@@ -15,9 +15,9 @@ use std::{
     time::Duration,
 };
 
-use backends::Redis;
-use bench::{ExitStatus, Highlight, Label, Usage, format::grouped};
-use binkit::{Backend, Ceiling, Fact, Report, Runtime, servers};
+use backends::{Scheme, Storage};
+use bench::{ExitStatus, Highlight, Usage, format::grouped};
+use binkit::{Ceiling, KAFKA_TIMEOUT, Report, Runtime, Target, servers};
 use exchange::{Exchange, Gateway, Prices, Venue, page::Page};
 use parking_lot::Mutex;
 use pubsub::{Bus, Memory, RedisBus};
@@ -30,6 +30,7 @@ use crate::{
     exchange_task::{Counts, EXCHANGE_NAME, ExchangeTask},
     journal::Journal,
     prices::{FinalQuotes, Pace, ReadCounts, Values, follow},
+    report::add_facts,
     serve,
     warm_up::warm_up,
     workload::{RunState, TradeWorkload, executed_commands},
@@ -51,52 +52,34 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 
     args.check().map_err(Usage)?;
-    // The exchange, its connections and its page outlive the run.
-    let runtime = Runtime::with_threads(1)?;
-    let url = args.url.as_deref().unwrap_or_else(|| args.backend.url());
-
-    match args.backend {
-        Backend::Memory => run_on_bus(args, &runtime, &Memory::new(), None, Vec::new),
-        Backend::Redis | Backend::RedisCluster => run_on_redis(args, &runtime, url),
-        #[cfg(feature = "kafka")]
-        Backend::Kafka | Backend::KafkaCluster => run_on_kafka(args, &runtime, url),
-        // `args.check` has refused all other backends.
-        _ => unreachable!("checked before"),
-    }
+    Target::builder("stock-exchange", args.backend, args.url.as_deref())
+        .name(servers::run_name("exchange"))
+        .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
+        .run(|target| match target.storage() {
+            Storage::Memory => run_on_bus(args, target, &Memory::new(), None),
+            Storage::Redis(redis) => {
+                let bus = RedisBus::with_prefix(redis.clone(), &format!("{}:", target.name()))?;
+                let ceiling = ceilings::redis(target.server()?, args.traders);
+                run_on_bus(args, target, &bus, ceiling)
+            }
+            #[cfg(feature = "kafka")]
+            Storage::Kafka(_) => {
+                let bus = target.kafka_bus()?;
+                let ceiling = ceilings::kafka(args, target.runtime(), &bus)?;
+                run_on_bus(args, target, &bus, Some(ceiling))
+            }
+            _ => Err(target.not_built_in()),
+        })
 }
 
-fn run_on_redis(args: &Args, runtime: &Runtime, url: &str) -> anyhow::Result<ExitStatus> {
-    let config = servers::config("--url", url)?;
-    let prefix = format!("{}:", servers::run_name("exchange"));
-    let bus = runtime.block_on(async { RedisBus::with_prefix(Redis::connect(&config).await?, &prefix) })?;
-
-    let ceiling = ceilings::redis(&config, args.traders);
-    let memory_of_server = || runtime.block_on(servers::memory(&config));
-    run_on_bus(args, runtime, &bus, ceiling, memory_of_server)
-}
-
-#[cfg(feature = "kafka")]
-fn run_on_kafka(args: &Args, runtime: &Runtime, url: &str) -> anyhow::Result<ExitStatus> {
-    let bus = runtime.block_on(binkit::kafka::bus(url, "exchange"))?;
-    let status = ceilings::kafka(args, runtime, &bus)
-        .and_then(|ceiling| run_on_bus(args, runtime, &bus, Some(ceiling), Vec::new));
-
-    // The topics are removed after a failed run, too. The error of the run is the one to report.
-    let removed = runtime.block_on(bus.remove_topics());
-    let status = status?;
-    removed?;
-    Ok(status)
-}
-
-/// Opens the exchange on `bus`, and runs the traders. `backend_facts` is called at the end, for the report;
-/// a backend without any passes `Vec::new`.
+/// Opens the exchange on `bus`, and runs the traders.
 fn run_on_bus<B: Bus + Clone + 'static>(
     args: &Args,
-    runtime: &Runtime,
+    target: &Target,
     bus: &B,
     server_ceiling: Option<Ceiling>,
-    backend_facts: impl FnOnce() -> Vec<Fact>,
 ) -> anyhow::Result<ExitStatus> {
+    let runtime = target.runtime();
     let setup = args.setup();
     let run = args.run();
     let config = run.config(None);
@@ -171,7 +154,7 @@ fn run_on_bus<B: Bus + Clone + 'static>(
         report.ceilings.push(engine_ceiling);
         report.ceilings.extend(server_ceiling);
         add_facts(&state, report);
-        report.facts.extend(backend_facts());
+        target.add_memory(report);
     };
 
     let workload = TradeWorkload(Arc::clone(&state));
@@ -215,38 +198,4 @@ fn serve_page(
     let ended = async move { drop(prices_delivered.wait_for(|delivered| *delivered).await) };
     runtime.spawn(http::serve(listener, page.router(), Box::pin(ended)));
     Ok(())
-}
-
-/// Adds the figures of the exchange.
-fn add_facts(state: &RunState, report: &mut Report) {
-    let counts = state.measured();
-    report.add_fact(
-        Label::new("orders_per_round_trip", "orders in a round trip"),
-        format!("{:.1}", state.orders_per_round_trip()),
-    );
-    report.add_fact(Label::new("trades", "trades"), grouped(counts.trades));
-    report.add_fact(
-        Label::new("duplicates", "repeated orders"),
-        format!("{}, each executed once", grouped(counts.repeated)),
-    );
-
-    if counts.starts > 1 {
-        report.add_fact(
-            Label::new("engine_starts", "lives of the engine").shown_as("starts of the engine"),
-            counts.starts,
-        );
-    }
-
-    for (pace, counts) in state.read_counts.lock().iter() {
-        let name = match pace {
-            Pace::Fast => Label::new("fast_subscriber", "prices read by a fast subscriber"),
-            Pace::Slow => Label::new("slow_subscriber", "prices read by a slow subscriber"),
-        };
-        let value = format!(
-            "{}; {} were replaced by newer ones",
-            grouped(counts.read),
-            grouped(counts.skipped)
-        );
-        report.add_fact(name, value);
-    }
 }

@@ -8,11 +8,13 @@
 mod args;
 mod bench_service;
 mod ceilings;
+mod check;
 mod client;
 mod drive;
 mod exchange_task;
 mod journal;
 mod prices;
+mod report;
 mod serve;
 mod symbols;
 mod warm_up;

@@ -1,27 +1,23 @@
-//! The simulated traders of the load run without a service, and the checks at its end.
+//! The simulated traders of the load run without a service.
 //!
 //! Each trader has one command in flight. It places orders around what it thinks that a symbol is worth, and
 //! now and then replaces or cancels one.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
 };
 
 use backends::Result;
 use bench::{
     BoxError, Check, Class, ClassKind, Durability, Label, Measurement, MeasurementUnit, Outcome, Rng,
-    RunFacts, Workload, format::grouped,
+    RunFacts, Workload,
 };
-use binkit::count_or_no;
 use exchange::{
     Action, Exchange, Gateway, Kind, Order, OrderId, Outcome as CommandOutcome, Response, Side, Trader,
 };
 use parking_lot::Mutex;
-use tokio::{sync::watch, task::JoinHandle, time::timeout};
+use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{
     exchange_task::{Counts, FinalExchange},
@@ -78,8 +74,6 @@ const FAILED: u8 = 3;
 
 /// The maximum number of orders that a trader leaves in the books.
 const MAX_RESTING: usize = 8;
-/// How long a subscriber may take to get the final prices.
-const FINAL_QUOTES_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl RunState {
     /// The counts without the warm-up. The starts of the engine are those of the whole run.
@@ -144,91 +138,6 @@ impl RunState {
             quantity: 1 + rng.below(100) as u32,
         };
         (symbol, Action::Place(order))
-    }
-
-    /// Ends the subscribers and the exchange, and checks what the run has left.
-    async fn finish_and_check(&self, is_interrupted: bool) -> anyhow::Result<Vec<Check>> {
-        // After this signal, the task of the exchange takes no more commands, and repeats the final
-        // prices until `prices_delivered` is set.
-        self.traders_done.send_replace(true);
-        let subscriber_count = self.subscribers.lock().len();
-        let up_to_date = self.join_subscribers().await;
-        self.prices_delivered.send_replace(true);
-
-        let exchange_task = self.exchange_task.lock().take();
-        let Some(exchange_task) = exchange_task else {
-            return Ok(Vec::new());
-        };
-        let (exchange, mut journal) = exchange_task.await??;
-        // A replay of the journal must give the same state, and the same digest of all events, as
-        // the run.
-        let (replayed, replayed_events) = journal.replay()?;
-
-        let answered = self.answered.load(Ordering::Relaxed);
-        let mismatched = self.mismatched.load(Ordering::Relaxed);
-        let executed = executed_commands(&exchange) - self.executed_before;
-
-        // After an interruption, each trader may lack the response to its last command.
-        let in_flight = if is_interrupted {
-            u64::from(exchange.setup().traders)
-        } else {
-            0
-        };
-
-        let audit = exchange.audit();
-        Ok(vec![
-            Check::new(
-                Label::new("executed_once", "each order was executed once and has one answer")
-                    .shown_as("each order was executed once and has one response"),
-                mismatched == 0 && (answered..=answered + in_flight).contains(&executed),
-                format!(
-                    "{} orders answered, {} executed; {} responses were mixed up",
-                    grouped(answered),
-                    grouped(executed),
-                    count_or_no(mismatched)
-                ),
-            ),
-            Check::new(
-                Label::new("sums_unchanged", "the sums of cash and shares are unchanged"),
-                audit.is_ok(),
-                audit
-                    .err()
-                    .unwrap_or_else(|| "to the last tick and share".to_owned()),
-            ),
-            Check::new(
-                Label::new("replay_matches", "the journal gives the same bytes again")
-                    .shown_as("a replay of the journal gives the same events"),
-                replayed_events.value() == journal.events.value() && replayed.state() == exchange.state(),
-                format!(
-                    "{} bytes, {} trades",
-                    grouped(journal.len()),
-                    grouped(replayed_events.trades)
-                ),
-            ),
-            Check::new(
-                Label::new(
-                    "prices_up_to_date",
-                    "every price subscriber has the last prices, however slow it is",
-                ),
-                up_to_date == subscriber_count,
-                format!("{up_to_date} of {subscriber_count} subscribers are up to date"),
-            ),
-        ])
-    }
-
-    /// Waits for the subscribers, and keeps their counts. Returns how many got the final prices in time.
-    async fn join_subscribers(&self) -> usize {
-        let subscribers = std::mem::take(&mut *self.subscribers.lock());
-
-        let mut up_to_date = 0;
-        for (pace, subscriber) in subscribers {
-            if let Ok(Ok(counts)) = timeout(FINAL_QUOTES_TIMEOUT, subscriber).await {
-                up_to_date += 1;
-                self.read_counts.lock().push((pace, counts));
-            }
-        }
-
-        up_to_date
     }
 }
 

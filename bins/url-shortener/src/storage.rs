@@ -1,11 +1,11 @@
 //! Opens the storage of links that the flags name.
 
-use std::{path::Path, sync::Arc};
+use std::path::Path;
 
-use backends::{Backend, Config, Scheme};
+use backends::{Config, Scheme};
 use bench::Usage;
 use servicekit::ServiceArgs;
-use url_shortener::{Builder, Cached, DynStore, Shortener, http::COOKIE};
+use url_shortener::{Builder, Cached, Shortener, http::COOKIE};
 
 /// Describes this service to `servicekit`, for the defaults and the help of the flags that all services
 /// share.
@@ -51,17 +51,12 @@ pub(crate) async fn open_for_service(
         }
         (Some(_), None) => Shortener::builder(Cached::new(store, CACHED_LINKS)?),
         #[cfg(feature = "kafka")]
-        (Some(id), Some(url)) => crate::clicks::over_kafka(
-            url,
-            name,
-            id,
-            Cached::new(Arc::clone(&store), CACHED_LINKS)?,
-            store,
-        )?,
+        (Some(id), Some(url)) => {
+            crate::clicks::over_kafka(url, name, id, Cached::new(store.clone(), CACHED_LINKS)?, store)?
+        }
         #[cfg(not(feature = "kafka"))]
         (Some(_), Some(_)) => {
-            let run = "run: cargo run --release --bin url-shortener --features kafka";
-            return Err(Usage(format!("--clicks: kafka is not built in; {run}")).into());
+            anyhow::bail!(binkit::Backend::Kafka.not_built_in("url-shortener", "serve --clicks URL"))
         }
     };
 
@@ -91,13 +86,4 @@ pub(crate) async fn prepare(flag: &str, url: &str) -> anyhow::Result<()> {
         // This `await` keeps the function async without the feature `scylla`.
         _ => std::future::ready(Ok(())).await,
     }
-}
-
-/// Opens the links with this name on the server of `--url`.
-pub(crate) async fn open_for_bench(url: &str, name: &str) -> anyhow::Result<Arc<dyn DynStore>> {
-    prepare("--url", url).await?;
-    let backend = Backend::open_with_env(url, binkit::servers::env)
-        .await
-        .map_err(|error| Usage(format!("--url: {error}")))?;
-    Ok(url_shortener::open(&backend, name).await?)
 }

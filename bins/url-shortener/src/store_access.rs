@@ -1,15 +1,15 @@
 //! The store that the load test drives.
 
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
-use backends::{Disk, Result};
+use backends::{Result, Storage};
 use bench::{Durability, Survives};
 use clock::{Clock, Time, WallClock};
 use url_shortener::{
     Cached, Change, Code, Created, DetailedLink, DiskStore, DynStore, Key, Memory, NewLink, Numbering, Target,
 };
 
-use crate::storage;
+use crate::args::BenchArgs;
 
 /// A store, accessed in its fastest way.
 #[derive(Clone, Debug)]
@@ -36,23 +36,31 @@ impl StoreAccess {
         Self::Memory(Arc::new(Memory::new(numbering)))
     }
 
-    pub(crate) async fn disk(directory: &Path) -> Result<Self> {
-        let backend = Arc::new(DiskStore::open(Disk::open(directory).await?).await?);
-        Self::behind_cache(backend, binkit::folder::durability(directory))
-    }
+    /// Opens the store that the flags describe.
+    pub(crate) fn open(args: &BenchArgs, target: &binkit::Target) -> anyhow::Result<Self> {
+        if args.is_in_memory() {
+            return Ok(Self::memory(args.run.seed));
+        }
 
-    pub(crate) async fn server(url: &str, name: &str) -> anyhow::Result<Self> {
-        let backend = storage::open_for_bench(url, name).await?;
-        let durability = match binkit::servers::config("--url", url) {
-            Ok(server) => binkit::servers::durability(&server).await,
-            Err(_) => Durability::new(Survives::Unknown, ""),
+        let backend: Arc<dyn DynStore> = match target.storage() {
+            Storage::Disk(disk) if args.data.is_some() => {
+                Arc::new(target.block_on(DiskStore::open(disk.clone()))?)
+            }
+            _ => target.block_on(url_shortener::open(target.backend(), target.name()))?,
         };
-        Ok(Self::behind_cache(backend, durability)?)
-    }
+        let durability = match (&args.url, target.server()) {
+            // The URL is a list of storages, or not that of a server.
+            (Some(_), Err(_)) => Durability::new(Survives::Unknown, ""),
+            _ => target.durability(),
+        };
 
-    fn behind_cache(backend: Arc<dyn DynStore>, durability: Durability) -> Result<Self> {
+        let store: Arc<dyn DynStore> = if args.no_cache {
+            Arc::clone(&backend)
+        } else {
+            Arc::new(Cached::new(Arc::clone(&backend), CACHED_LINKS)?)
+        };
         Ok(Self::Stored {
-            store: Arc::new(Cached::new(Arc::clone(&backend), CACHED_LINKS)?),
+            store,
             backend,
             durability,
         })

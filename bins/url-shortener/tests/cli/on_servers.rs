@@ -123,17 +123,16 @@ async fn a_run_that_cleans_up_leaves_no_rows(url: &str) {
 
 #[cfg(feature = "scylla")]
 async fn a_run_that_cleans_up_leaves_only_the_partitions_of_others(url: &str) {
-    let keyspace = binkit::keyspace::OwnKeyspace::make(url, "links").await.unwrap();
-    let run = |flags: &str| {
-        BINARY.run(&format!(
-            "bench --url {} --concurrency 8 --quiet {flags}",
-            keyspace.url()
-        ))
-    };
+    // The first run creates the keyspace.
+    let keyspace = binkit::servers::run_name("links").replace([':', '-'], "_");
+    let (address, options) = url.split_at(url.find('?').unwrap_or(url.len()));
+    let url = format!("{}/{keyspace}{options}", address.trim_end_matches('/'));
+    let run = |flags: &str| BINARY.run(&format!("bench --url {url} --concurrency 8 --quiet {flags}"));
     let kept = run("--work create --requests 1");
     let removed = run("--work create --requests 20 --clean-up");
 
-    let config = backends::Config::parse(keyspace.url()).unwrap();
+    let config = backends::Config::parse(&url).unwrap();
+    let config = config.request_timeout(Duration::from_secs(30));
     let cql = backends::Cql::connect(&config).await.unwrap();
     let mut rows = Vec::new();
     for table in ["stores", "links", "urls", "owners", "parts"] {
@@ -141,7 +140,8 @@ async fn a_run_that_cleans_up_leaves_only_the_partitions_of_others(url: &str) {
         let names = cql.session().unwrap().query_unpaged(select, ()).await;
         rows.push(names.unwrap().into_rows_result().unwrap().rows_num());
     }
-    keyspace.remove().await.unwrap();
+    let statement = format!("DROP KEYSPACE {keyspace}");
+    cql.session().unwrap().query_unpaged(statement, ()).await.unwrap();
 
     assert_eq!(
         (kept.code, removed.code),

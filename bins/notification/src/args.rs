@@ -1,0 +1,230 @@
+//! The commands, and the flags of `bench`.
+
+use std::path::PathBuf;
+
+use bench::{ExitStatus, RunArgs, Usage};
+use binkit::{Backend, Report, Target, TextArgs, count_in, servers};
+use clap::{Parser, Subcommand};
+use notification::{Faults, Settings};
+
+use crate::{
+    ledger::{LIFETIME, TOGGLING_RECIPIENTS, Timed},
+    probes, serve,
+    workload::{BACKLOG_BATCH, Load},
+};
+
+const EXAMPLES: &str = "\
+Examples:
+  notification serve --demo --memory               the service with generated traffic, on http://127.0.0.1:8090
+  notification serve                               an empty service, with its data in ./notification.data
+  notification serve --smtp smtp://127.0.0.1:25 --from 'Shop <shop@example.com>' --public-url https://example.com/news
+                                                   sends e-mails, and is reached through a proxy
+  notification serve --tokens tokens.txt           only for the owners of tokens: name, token and roles on each line
+  notification serve --backend redis://127.0.0.1   data in Redis; a second service is a standby
+  notification bench                               10M notifications to three channels, while recipients opt out and in
+  notification bench --help                        other loads: urgent ones ahead of a backlog, reminders, failures";
+
+/// Run or load test a notification service for email, SMS and push
+#[derive(Debug, Parser)]
+#[command(name = "notification", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+pub struct Args {
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Run the service with an HTTP API and a live dashboard
+    Serve(Box<serve::ServeArgs>),
+    /// Run a load test, and check that notifications are delivered and opt-outs are honored
+    Bench(Box<BenchArgs>),
+}
+
+/// The upper limit of the flags that count notifications or recipients.
+const MAX_COUNT: u64 = 50_000_000;
+
+#[expect(clippy::doc_markdown, reason = "shown as help, where brackets would be noise")]
+#[derive(Debug, clap::Args)]
+#[command(mut_args(bench::in_summary(&["folder", "url", "people", "faults", "rate"])))]
+pub(crate) struct BenchArgs {
+    /// Notifications per call [default: 64, or 1 with --rate]
+    #[arg(long, value_name = "N", value_parser = count_in::<u64>(1..=MAX_COUNT))]
+    pub(crate) batch: Option<u64>,
+    /// Limit of notifications in flight; callers wait until there is capacity. No limit with --reminders
+    #[arg(long, value_name = "N", default_value = "100k", value_parser = count_in::<u64>(1..=MAX_COUNT))]
+    pub(crate) max_in_flight: u64,
+    /// Number of recipients, of which 64 opt out and in again all the time
+    #[arg(long, value_name = "N", default_value = "1M", value_parser = count_in::<u64>(1..=MAX_COUNT))]
+    pub(crate) people: u64,
+    /// Keep this many notifications of priority NORMAL waiting, and send one CRITICAL one with each call
+    #[arg(long, value_name = "N", value_parser = count_in::<u64>(1..=MAX_COUNT), conflicts_with = "reminders")]
+    pub(crate) backlog: Option<u64>,
+    /// Schedule all notifications for the same second
+    #[arg(long)]
+    pub(crate) reminders: bool,
+    /// Failure rates of channels: 'later 10%, unknown 1%, hang 1%, refused 1%'; retries begin after 20 ms
+    #[arg(long, value_name = "FAULTS")]
+    pub(crate) faults: Option<Faults>,
+    /// Store notifications in this directory, which must be new
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(crate) folder: Option<PathBuf>,
+    /// Store notifications on this server, like redis://127.0.0.1, redis-cluster://127.0.0.1:7000,
+    /// kafka://127.0.0.1 or postgres://127.0.0.1; they are removed at the end
+    #[arg(long, value_name = "URL", conflicts_with = "folder")]
+    pub(crate) url: Option<String>,
+    #[command(flatten)]
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    pub(crate) text: TextArgs,
+}
+
+impl BenchArgs {
+    pub(crate) fn check(&self) -> Result<(), Usage> {
+        self.run.check().map_err(Usage)?;
+        self.run
+            .require_real_time("messages are sent on a real clock")
+            .map_err(Usage)?;
+
+        if self.people <= TOGGLING_RECIPIENTS as u64 {
+            return Err(Usage(format!("--people takes more than {TOGGLING_RECIPIENTS}")));
+        }
+
+        if self.load().batch as u64 > self.capacity() {
+            return Err(Usage("--batch takes no more than --max-in-flight".to_owned()));
+        }
+
+        let fits_into_queue = self.run.duration.is_none() && self.run.requests <= MAX_COUNT;
+        if self.reminders && !fits_into_queue {
+            return Err(Usage(
+                "--reminders takes up to 50M --requests, and no --duration".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// The kind of server that `--url` names.
+    pub(crate) fn backend(&self) -> Result<Backend, Usage> {
+        let Some(url) = &self.url else {
+            return Ok(Backend::Memory);
+        };
+
+        let known = "--url takes redis://.., redis-cluster://.., kafka://.. or postgres://..";
+        let backend = Backend::of(&servers::config("--url", url)?)
+            .filter(|backend| *backend != Backend::Scylla)
+            .ok_or_else(|| Usage(known.to_owned()))?;
+        backend
+            .require("notification", "bench --url URL")
+            .map_err(Usage)?;
+        Ok(backend)
+    }
+
+    pub(crate) fn load(&self) -> Load {
+        const FULL_SPEED_BATCH: usize = 64;
+
+        let batch = match self.batch {
+            // Ahead of a backlog, each call sends one critical notification.
+            _ if self.backlog.is_some() => 1,
+            Some(batch) => batch as usize,
+            // Batches would turn an even rate into bursts.
+            None if self.run.rate.is_some() => 1,
+            None => FULL_SPEED_BATCH,
+        };
+
+        Load {
+            people: self.people,
+            batch,
+            backlog: self.backlog,
+            reminders: self.reminders,
+        }
+    }
+
+    /// The flags of the runner, with the default number of callers.
+    pub(crate) fn run_args(&self) -> RunArgs {
+        /// A stored queue writes one transaction after the other, with the calls that have come meanwhile. A few
+        /// callers would leave these nearly empty.
+        const CALLERS_WITH_BATCHES: usize = 64;
+
+        if self.folder.is_none() && self.url.is_none() {
+            return self.run.clone();
+        }
+        if self.load().batch == 1 {
+            return binkit::defaults::concurrency_on_disk("notification", &self.run);
+        }
+
+        RunArgs {
+            concurrency: self.run.concurrency.or(Some(CALLERS_WITH_BATCHES)),
+            ..self.run.clone()
+        }
+    }
+
+    pub(crate) fn timed(&self) -> Timed {
+        const SAMPLE_EVERY: u64 = 64;
+
+        if self.backlog.is_some() {
+            return Timed::Critical;
+        }
+        let batch = self.load().batch as f64;
+        Timed::OneIn(binkit::defaults::timing_interval(&self.run, batch, SAMPLE_EVERY))
+    }
+
+    /// The number of consecutive ids among which the ledger recognizes repeats, at one bit for each id and
+    /// channel.
+    pub(crate) fn ledger_window(&self) -> u64 {
+        const MAX_WINDOW: u64 = 1 << 30;
+        /// For notifications beyond `--requests`, such as those of a warm-up.
+        const MARGIN: u64 = 1 << 23;
+
+        // The notifications of a backlog are sent beside those that were requested.
+        let is_count_unknown = self.run.duration.is_some() || self.backlog.is_some();
+        if is_count_unknown {
+            return MAX_WINDOW;
+        }
+        self.run.requests.saturating_add(MARGIN).min(MAX_WINDOW)
+    }
+
+    /// The most notifications of the load that may be in progress.
+    fn capacity(&self) -> u64 {
+        // All reminders wait in the queue at the same time.
+        let in_flight = if self.reminders {
+            self.run.requests.saturating_add(self.load().batch as u64)
+        } else {
+            self.max_in_flight
+        };
+
+        // A full backlog leaves room for as many notifications again, and for the batch that refills it.
+        let for_backlog = self.backlog.map_or(0, |backlog| 2 * backlog + BACKLOG_BATCH);
+        in_flight.max(for_backlog)
+    }
+
+    pub(crate) fn queue_settings(&self) -> Settings {
+        let for_probes = if self.url.is_some() { probes::COUNT } else { 0 };
+
+        Settings {
+            capacity: (self.capacity() + for_probes) as usize,
+            lifetime: LIFETIME,
+            // The status of notifications that have ended is not kept.
+            remembered: 0,
+            ..Settings::default()
+        }
+    }
+
+    /// Adds the flags that decide what is measured.
+    pub(crate) fn add_flags(&self, target: &Target, report: &mut Report) {
+        let backend = match target.server() {
+            Ok(server) => server.scheme().as_str(),
+            Err(_) if self.folder.is_some() => "disk",
+            Err(_) => "memory",
+        };
+
+        report.add_flag("backend", backend);
+        report.add_flag("people", self.people);
+        report.add_flag("batch", self.load().batch);
+        report.add_flag("max-in-flight", self.max_in_flight);
+        report.add_optional_flag("backlog", self.backlog);
+        report.add_switch("reminders", self.reminders);
+
+        if let Some(faults) = self.faults {
+            report.add_flag("faults", format!("{faults:?}"));
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Sets up a run for each algorithm. `server` has the runs that are not in memory.
+
+use std::sync::Arc;
+
+use anyhow::{Context, bail};
+use bench::{Config, ExitStatus, Keys, Label, Usage};
+use binkit::{Backend, Keyspace, Measured, Target};
+use clock::PreciseClock;
+use rate_limiter::{Algorithm, Limit, Memory, RateLimiter};
+
+use crate::{
+    Args, all_algorithms, ceilings::BareCounters, quota, quota_flag::QuotaFlag, replay, report::highlights,
+    run_clock::RunClock, server, workload::memory::MemoryWorkload,
+};
+
+/// Runs the benchmark that the flags describe.
+///
+/// # Errors
+///
+/// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot
+/// be written.
+pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    if let Some(status) = args.example.write(args.run.seed)? {
+        return Ok(status);
+    }
+    if args.trace.is_given() {
+        return replay::drive(args);
+    }
+
+    args.check().map_err(Usage)?;
+    let args = &args.with_defaults();
+    let keys = binkit::keys(args.keys, args.distribution)?;
+
+    match args.algorithm.as_slice() {
+        [algorithm] => {
+            let measured = measure(args, &keys, *algorithm)?;
+            args.text.write(&args.run.output, measured, highlights)
+        }
+        several => all_algorithms::print_comparison(several, args.text.details, |algorithm| {
+            measure(args, &keys, algorithm)
+        }),
+    }
+}
+
+/// Runs one algorithm, and checks the admitted requests.
+fn measure(args: &Args, keys: &Keys, algorithm: Algorithm) -> anyhow::Result<Measured> {
+    let virtual_clock = args.run.virtual_clock();
+    let config = args.run.config(virtual_clock.clone());
+
+    // In a comparison, all algorithms get the same quota, and windowed ones cannot have a separate burst.
+    let has_separate_burst = args.algorithm.as_slice().len() == 1 && !algorithm.is_windowed();
+    let limit = match args.quota.first() {
+        Some(QuotaFlag::Limit(_, limit)) => Ok(limit.clone()),
+        Some(QuotaFlag::Plain(quota)) => Limit::new(algorithm, *quota),
+        None => {
+            let rate = args.expected_rate();
+            let quota =
+                quota::admitting_half(&config, args.keys, args.distribution, has_separate_burst, rate);
+            Limit::new(algorithm, quota)
+        }
+    };
+    let limit = limit.map_err(|error| Usage(format!("--quota: {error}")))?;
+
+    if args.backend != Backend::Memory {
+        if virtual_clock.is_some() {
+            bail!(Usage(format!(
+                "--virtual-time: the backend {} has a clock of its own",
+                args.backend
+            )));
+        }
+
+        return Target::builder("rate-limiter", args.backend, args.server.url.as_deref())
+            .name(server::name_of_quotas(args))
+            .keyspace(Keyspace::Permanent("rate_limiter"))
+            .run(|target| server::measure(args, target, &config, keys, &limit));
+    }
+
+    let clock = virtual_clock.map_or_else(|| RunClock::Real(PreciseClock::new()), RunClock::Virtual);
+    measure_in_memory(args, &config, keys, limit, clock)
+}
+
+fn measure_in_memory(
+    args: &Args,
+    config: &Config,
+    keys: &Keys,
+    limit: Limit,
+    clock: RunClock,
+) -> anyhow::Result<Measured> {
+    // The report compares the limiter with the least work that any decision needs.
+    let ceiling = binkit::alone(
+        config,
+        Label::new("bare_array", "clock and compare-and-swap in a bare array")
+            .shown_as("a bare array of atomic counters"),
+        BareCounters::new(keys),
+    )?;
+
+    // A fifth more than necessary, because keys are spread over the shards of the store at random.
+    let capacity =
+        usize::try_from(args.keys + args.keys / 5 + 1).context("too many keys for this machine")?;
+    let store = Memory::builder()
+        .clock(clock.clone())
+        .max_keys(capacity)
+        .build()?;
+    let workload = MemoryWorkload::new(RateLimiter::new(store, limit), keys.clone(), clock);
+
+    // The run consumes the workload. The report needs these two afterwards.
+    let limiter = Arc::clone(&workload.limiter);
+    let worst_burst = Arc::clone(&workload.worst_burst);
+
+    binkit::measure("rate-limiter", &args.run, config, workload, |report| {
+        args.add_to_report(limiter.limit(), report);
+        report.ceilings.push(ceiling);
+        report.facts.push(worst_burst.fact());
+
+        let stats = limiter.store().stats();
+        report.add_fact(
+            Label::new("keys_stored", "keys remembered").shown_as("keys stored"),
+            stats.keys,
+        );
+        report.add_fact(
+            Label::new("keys_without_capacity", "keys crowded out").shown_as("keys beyond the capacity"),
+            stats.crowded_out,
+        );
+    })
+}
