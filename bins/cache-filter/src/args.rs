@@ -7,21 +7,77 @@
 use std::{path::PathBuf, time::Duration};
 
 use bench::{
-    KeyDistribution,
+    ExitStatus, KeyDistribution, RunArgs,
     format::{parse_count, parse_duration, parse_share, percentage, seconds},
 };
-use binkit::{Backend, Report};
+use binkit::{Backend, GivenFlags, Report, TextArgs};
 use cachekit::{EntryArgs, SizeArgs, check_conflicts, check_run, parse_positive};
-use clap::Args;
+use clap::Parser;
+use tracekit::{ExampleArgs, TraceArgs};
 
 use crate::{
+    NAME,
     filter_name::FilterName,
     hasher::{AnyHasher, HashName},
     row::{MAX_ITEMS, MIN_PAYLOAD},
     size::parse_bytes,
 };
 
-#[derive(Args, Debug)]
+const EXAMPLES: &str = "\
+Examples:
+  cache-filter                                  10M reads in memory, 9 in 10 of absent rows
+  cache-filter --filter none                    the same without a filter
+  cache-filter --trace access.log               the database calls that each filter saves on your own requests
+  cache-filter --items 10M --capacity 100k --fpr 0.000008
+                                                a filter with a false-positive rate of 0.0008 %
+  cache-filter --items 31M --capacity 100k --memory 95MB
+                                                a filter of 95 MB
+  cache-filter --writes 5% --rebuild-every 1s --duration 10s
+                                                new rows, and a filter that is rebuilt while it serves
+  cache-filter --backend redis --concurrency 64 --requests 1M
+                                                cache entries in Redis, the filter in front of it
+  cache-filter --compare-filters --items 10M    all kinds of filters on the same keys
+  cache-filter --report out/cache-filter.html   a report as one HTML page with plots";
+
+/// Load test a Bloom filter or a similar filter in front of a cache
+#[derive(Debug, Parser)]
+#[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["db", "filter", "bits", "items", "compare-filters", "trace"])))]
+pub struct Args {
+    #[command(flatten)]
+    pub(crate) given: GivenFlags,
+    /// Where cache entries are stored
+    #[arg(long, default_value = "memory", value_parser = Backend::among_or(["memory", "redis", "redis-cluster"], ["kafka", "scylla"]))]
+    pub(crate) backend: Backend,
+    /// Where rows are stored
+    #[arg(long, default_value = "memory", value_parser = cachekit::database::parser())]
+    pub(crate) db: Backend,
+    /// URL of the server for cache entries and for a hosted filter [default: the one that scripts/backends
+    /// starts]
+    #[arg(long)]
+    pub(crate) url: Option<String>,
+    /// URL of the database, with its keyspace [default: the one that scripts/backends starts]
+    #[arg(long, value_name = "URL")]
+    pub(crate) db_url: Option<String>,
+    #[command(flatten)]
+    pub(crate) filter: FilterArgs,
+    #[command(flatten)]
+    pub(crate) cache: CacheArgs,
+    #[command(flatten)]
+    pub(crate) rows: RowArgs,
+    #[command(flatten)]
+    pub(crate) faults: FaultArgs,
+    #[command(flatten)]
+    pub(crate) trace: TraceArgs,
+    #[command(flatten)]
+    pub(crate) example: ExampleArgs,
+    #[command(flatten)]
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    pub(crate) text: TextArgs,
+}
+
+#[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Filter")]
 pub(crate) struct FilterArgs {
     /// Filter in front of the cache: none; bloom, blocked, split, counting, fuse8, fuse16, ribbon or rfilter,
@@ -61,14 +117,14 @@ pub(crate) struct FilterArgs {
     pub(crate) compare_filters: bool,
 }
 
-#[derive(Args, Debug)]
+#[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Cache")]
 pub(crate) struct CacheArgs {
     #[command(flatten)]
     pub(crate) entries: EntryArgs,
 }
 
-#[derive(Args, Clone, Debug)]
+#[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Rows and operations")]
 pub(crate) struct RowArgs {
     /// Number of rows at the start
@@ -87,7 +143,7 @@ pub(crate) struct RowArgs {
     pub(crate) size: SizeArgs,
 }
 
-#[derive(Args, Debug)]
+#[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Faults")]
 pub(crate) struct FaultArgs {
     /// Latency of the simulated database
@@ -98,27 +154,16 @@ pub(crate) struct FaultArgs {
     pub(crate) lose_keys: Option<f64>,
 }
 
-impl crate::Args {
+impl Args {
     /// Checks for flags that contradict each other, and warns of a hash function that may change.
     pub(crate) fn check(&self) -> Result<(), String> {
-        const RUN: &str = "run: cargo run --release --bin cache-filter";
-
-        match self.backend {
-            Backend::Kafka => {
-                return Err(format!(
-                    "kafka cannot store entries, since a log has no look-up by key; {RUN} -- --backend redis"
-                ));
-            }
-            Backend::Scylla => {
-                return Err(format!(
-                    "scylla is a database here, not a store of entries; {RUN} --features scylla -- --backend redis --db scylla"
-                ));
-            }
-            _ => {}
+        if self.db == Backend::Postgres {
+            return Err(format!(
+                "{NAME} cannot use postgres as its database; use --db memory"
+            ));
         }
 
-        // The second argument tells whether this build can use ScyllaDB.
-        self.db.check(crate::NAME, cfg!(feature = "scylla"), None)?;
+        cachekit::database::check(NAME, self.backend, self.db)?;
         check_run(&self.run)?;
         self.check_store_and_database_flags()?;
         self.check_filter()?;
@@ -135,6 +180,14 @@ impl crate::Args {
         }
 
         Ok(())
+    }
+
+    /// The server for the entries and for a hosted filter. With the entries in memory, it is a single Redis.
+    pub(crate) fn server(&self) -> Backend {
+        match self.backend {
+            Backend::Memory if self.uses_redis() => Backend::Redis,
+            backend => backend,
+        }
     }
 
     pub(crate) fn check_items(&self) -> Result<(), String> {

@@ -7,27 +7,25 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
-use bench::{Config, ExitStatus, Keys, Label};
-use binkit::{Ceiling, MemoryGrowth, Report, Runtime, alone};
+use backends::Storage;
+use bench::{Config, ExitStatus, Keys, Label, Usage};
+use binkit::{Ceiling, Keyspace, Report, Runtime, Target, alone};
 use bytes::Bytes;
-use cache::Store;
-#[cfg(feature = "scylla")]
-use cachekit::database::Db;
+use cache::{Raw, RedisStore, Store};
 use cachekit::{EntryReads, MeasuredPhase, ReadMemoryStats, TimedStore, timed_every};
 use filters::{Membership, Rebuilt};
 use parking_lot::Mutex;
 
 use crate::{
-    Args, ceilings,
+    Args, NAME, ceilings, compare,
     counters::Counters,
-    database::{CountedRows, Database, Rows},
+    database::{self, Database},
     filter::{self, InitialFilter, LossyScan},
+    replay,
     report::{self, FilterFacts},
     row::value,
-    servers,
     size::Size,
     state::{Inserts, RunState},
-    table::Table,
     trace::Trace,
     workload::FilterWorkload,
 };
@@ -39,70 +37,71 @@ const MAX_INSERTS: u64 = 1 << 30;
 struct Parts<'a> {
     config: Config,
     keys: Keys,
-    /// Connections and rebuilds outlive the run.
-    runtime: &'a Runtime,
+    target: &'a Target,
     database: Database,
     filter: Option<(Arc<filter::TimedFilter>, InitialFilter)>,
     ceilings: Vec<Ceiling>,
-    memory_growth: Option<MemoryGrowth>,
 }
 
-/// Runs the operations, and checks what the filter denied.
-pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    let batch = args.rows.size.batch;
-    let run_args = cachekit::run_with_defaults(crate::NAME, &args.run, args.uses_redis(), args.db, batch);
-    let config = run_args.config(None).in_batches(batch);
-
-    let keys = binkit::keys(args.rows.items, args.rows.distribution)?;
-    let runtime = Runtime::with_threads(2)?;
-
-    let (database, mut ceilings) = runtime.block_on(open_database(args, &config))?;
-    match &database.inner.rows {
-        Rows::Memory(table) => {
-            let table = Arc::clone(table);
-            let keys = keys.clone();
-
-            ceilings.push(alone(
-                &config,
-                Label::new("database", "database alone: loads"),
-                ceilings::Loads { table, keys, batch },
-            )?);
-        }
-        // Its ceiling was measured when it was opened.
-        #[cfg(feature = "scylla")]
-        Rows::Cql(_) => {}
+/// Runs the command that the flags describe.
+///
+/// # Errors
+///
+/// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot
+/// be written.
+pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    if let Some(status) = args.example.write(args.run.seed)? {
+        return Ok(status);
+    }
+    if args.trace.is_given() {
+        return replay::drive(args);
     }
 
-    // A hosted filter is a part of what the run adds.
-    let server = args.uses_redis().then(|| args.server()).transpose()?;
-    let memory_growth = server.and_then(|server| MemoryGrowth::start(&server, &runtime));
+    args.check().map_err(Usage)?;
+    if args.filter.compare_filters {
+        return compare::show(args);
+    }
 
-    let filter = runtime.block_on(filter::open(args, &database.inner.rows))?;
-    let filter_to_close = filter.as_ref().map(|(filter, _)| Arc::clone(filter));
+    let batch = args.rows.size.batch;
+    let run = cachekit::run_with_defaults(NAME, &args.run, args.server(), args.db, batch);
+    let config = run.config(None).in_batches(batch);
+    let keys = binkit::keys(args.rows.items, args.rows.distribution)?;
 
-    let status = open_store_and_measure(
-        args,
-        Parts {
+    let runtime = Runtime::with_threads(2)?;
+    let (database, ceiling) = Target::builder(NAME, args.db, args.db_url.as_deref())
+        .url_flag("--db-url")
+        .keyspace(Keyspace::Permanent("cache_filter_bench"))
+        .runtime(&runtime)
+        .run(|db| database::open(args, db, &config, &keys, insert_capacity(args)))?;
+
+    let store = Target::builder(NAME, args.server(), args.url.as_deref())
+        .name(binkit::servers::run_name("cache-filter-bench"))
+        .runtime(&runtime);
+    store.run(|target| {
+        // A hosted filter is a part of what the run adds.
+        target.track_memory();
+        let filter = target.block_on(filter::open(args, target, &database.inner.rows))?;
+
+        let parts = Parts {
             config,
             keys,
-            runtime: &runtime,
+            target,
             database,
             filter,
-            ceilings,
-            memory_growth,
-        },
-    );
-
-    // Even after a failed run, a hosted filter must be removed from its server, and a stored one closed.
-    let closed = filter_to_close.map_or(Ok(()), |filter| runtime.block_on(filter.shut_down()));
-    let status = status?;
-    closed.context("the filter cannot be saved")?;
-    Ok(status)
+            ceilings: vec![ceiling],
+        };
+        open_store_and_measure(args, parts)
+    })
 }
 
 /// Measures the filter alone, opens the store, and continues with `measure`.
 fn open_store_and_measure(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
+    let target = parts.target;
     if let Some((filter, _)) = &parts.filter {
+        // This removes a hosted filter from its server, and closes a stored one.
+        let to_close = Arc::clone(filter);
+        target.defer(async move { to_close.shut_down().await.context("the filter cannot be saved") });
+
         let filter = Arc::clone(&filter.inner);
         let hasher = args.hasher();
         let present_share = args.rows.present_share;
@@ -122,72 +121,22 @@ fn open_store_and_measure(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<E
         )?);
     }
 
-    if args.backend.is_memory() {
-        let store = args.cache.entries.memory(args.rows.items)?;
-        return measure(
-            args,
-            parts,
-            Arc::clone(&store),
-            Box::new(move || Some(store.stats())),
-        );
-    }
-
-    let server = args.server()?;
-    let store = parts.runtime.block_on(servers::store(&server))?;
-    parts
-        .ceilings
-        .extend(args.rows.size.ceiling(&server, parts.config.concurrency));
-    measure(args, parts, store, Box::new(|| None))
-}
-
-/// Opens the database, and measures the ceiling of a server.
-#[cfg_attr(
-    not(feature = "scylla"),
-    expect(
-        clippy::unused_async,
-        unused_variables,
-        reason = "only a server needs an async call"
-    )
-)]
-async fn open_database(args: &Args, config: &Config) -> anyhow::Result<(Database, Vec<Ceiling>)> {
-    // One in `sampling_interval` calls of the database is timed: each call of a server, and fewer if the
-    // table responds at once.
-    let (rows, sampling_interval, ceilings) = match args.db {
-        #[cfg(feature = "scylla")]
-        Db::Scylla | Db::ScyllaCluster => {
-            let rows = crate::scylla::CqlRows::open(args).await?;
-            let ceiling = rows
-                .table
-                .ceiling(config.concurrency, args.rows.size.batch)
-                .await?;
-            let ceiling = Ceiling {
-                name: format!("database alone: {}", ceiling.name),
-                ..ceiling
-            };
-
-            (Rows::Cql(Box::new(rows)), 1, vec![ceiling])
+    match target.storage() {
+        Storage::Redis(redis) if !args.backend.is_memory() => {
+            let builder = RedisStore::<u64, Bytes>::builder()
+                .prefix(target.name())
+                .codec(Raw);
+            let store: Arc<dyn cache::DynStore<u64, Bytes>> = Arc::new(builder.build(redis.clone()));
+            let bare_reads = args.rows.size.ceiling(target.server()?, parts.config.concurrency);
+            parts.ceilings.extend(bare_reads);
+            measure(args, parts, store, Box::new(|| None))
         }
         _ => {
-            let latency = args.faults.db_latency.unwrap_or_default();
-            let table = Table::new(
-                args.rows.items,
-                insert_capacity(args),
-                args.rows.size.payload,
-                latency,
-            );
-
-            (
-                Rows::Memory(Arc::new(table)),
-                timed_every(latency.is_zero()),
-                Vec::new(),
-            )
+            let store = args.cache.entries.memory(args.rows.items)?;
+            let memory = Arc::clone(&store);
+            measure(args, parts, store, Box::new(move || Some(memory.stats())))
         }
-    };
-
-    Ok((
-        Database::new(CountedRows::new(rows), sampling_interval).map_err(anyhow::Error::from_boxed)?,
-        ceilings,
-    ))
+    }
 }
 
 /// The number of distinct rows that the run can insert. It is four times the estimate, because the estimate
@@ -209,11 +158,10 @@ fn measure<T: Store<u64, Bytes> + Clone>(
     let Parts {
         config,
         keys,
-        runtime,
+        target,
         database,
         filter,
         mut ceilings,
-        memory_growth,
     } = parts;
 
     // Measure the store alone, before the cache uses it.
@@ -224,7 +172,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
     ceilings.push(alone(
         &config,
         Label::new("store", "store alone: reads of one entry"),
-        runtime.block_on(reads)?,
+        target.block_on(reads)?,
     )?);
 
     let store = TimedStore::new(store, timed_every(args.backend.is_memory()), Trace::record_hit);
@@ -250,7 +198,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         inserts: Inserts::new(insert_capacity(args)),
         rebuilds: Arc::default(),
         is_all_in_memory: !args.uses_redis() && args.db.is_memory(),
-        handle: runtime.handle().clone(),
+        handle: target.runtime().handle().clone(),
         snapshot: Mutex::default(),
     });
 
@@ -267,7 +215,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         report.ceilings.extend(ceilings);
 
         final_state = match &run_state.filter {
-            Some(filter) => runtime.block_on(Membership::state(&**filter)).ok(),
+            Some(filter) => target.block_on(Membership::state(&**filter)).ok(),
             None => None,
         };
         let positions = args.plan(args.planned_keys()).map_or(0, |plan| plan.positions());
@@ -286,24 +234,17 @@ fn measure<T: Store<u64, Bytes> + Clone>(
                 .push(args.cache.entries.fact(args.rows.items, &stats));
         }
 
-        if args.uses_redis()
-            && let Ok(server) = args.server()
-        {
-            report
-                .facts
-                .extend(runtime.block_on(binkit::servers::memory(&server)));
-        }
+        target.add_memory(report);
 
-        let mut measures = Vec::from_iter(memory_growth.and_then(|growth| growth.finish(runtime, report)));
         // Rows that were inserted now would stay in the database.
         if let Some(filter) = run_state.filter.as_ref().filter(|_| args.rows.writes <= 0.0) {
             filter.switch_off();
-            measures.extend(cachekit::baseline("filter", workload(), &config, report));
+            let measures = cachekit::baseline("filter", workload(), &config, report);
+            report.measures.extend(measures);
         }
-        report.measures.extend(measures);
     };
 
-    let measured = binkit::measure(crate::NAME, &args.run, &config, workload(), complete_report)?;
+    let measured = binkit::measure(NAME, &args.run, &config, workload(), complete_report)?;
     args.text.write(&args.run.output, measured, |report| {
         report::highlights(report, final_state)
     })

@@ -13,15 +13,16 @@ use std::{
 };
 
 use anyhow::Context;
+use backends::Redis;
 use bench::{BoxError, Label, Rng, Stage, Usage};
-use binkit::Fact;
+use binkit::{Fact, Target};
 use clock::{Clock, PreciseClock};
 use filters::{
     Announced, Answer, BoxFuture, Capability, HostedBloom, Local, Membership, Plan, Rebuilt, Result, Scan,
     State, fingerprint,
 };
 
-use crate::{Args, database::Rows, filter_name::FilterName, servers, trace::Trace};
+use crate::{Args, database::Rows, filter_name::FilterName, trace::Trace};
 
 /// A filter whose calls are timed.
 #[derive(Debug)]
@@ -102,6 +103,7 @@ impl TimedFilter {
 /// Opens the filter of the flags, with all rows of the database.
 pub(crate) async fn open(
     args: &Args,
+    target: &Target,
     rows: &Rows,
 ) -> anyhow::Result<Option<(Arc<TimedFilter>, InitialFilter)>> {
     let hasher = args.hasher();
@@ -133,7 +135,11 @@ pub(crate) async fn open(
             Arc::new(builder.build()?)
         }
         FilterName::Hosted => {
-            let filter = servers::hosted(args).await?;
+            // The filter has a name and a connection of its own, so that it does not wait behind the entries.
+            let builder = HostedBloom::builder()
+                .prefix(binkit::servers::run_name("cache-filter-bench"))
+                .hasher(fingerprint(&hasher));
+            let filter = Arc::new(builder.build(Redis::connect(target.server()?).await?)?);
             hosted = Some(Arc::clone(&filter));
             filter
         }

@@ -1,71 +1,39 @@
-//! The database of the load test on ScyllaDB or Cassandra: fills its table before a run, and deletes the
-//! inserted rows afterwards.
+//! The database of the load test on ScyllaDB or Cassandra.
 
-use std::sync::Arc;
-
-use anyhow::Context;
+use backends::Cql;
+use bench::Config;
+use binkit::Ceiling;
 use bytes::Bytes;
-use cache::{
-    Source,
-    scylla::{Consistency, CqlSource},
+use cache::scylla::{Consistency, CqlSource};
+use cachekit::database::scylla::CqlTable;
+use filters::{BoxFuture, Scan};
+
+use crate::{
+    Args, NAME,
+    database::{Rows, ServerRows},
+    hasher::AnyHasher,
+    row::{is_value_of, value},
 };
-use cachekit::database::{CqlTable, IN_FLIGHT};
-use parking_lot::Mutex;
-use tokio::task::JoinSet;
 
-use crate::{Args, row::value};
+/// Creates the table if necessary, writes missing rows, and measures bare selects.
+pub(crate) async fn open(args: &Args, cql: &Cql, config: &Config) -> anyhow::Result<(Rows, Ceiling)> {
+    let payload = args.rows.size.payload;
+    let is_own = |key, row: &[u8]| is_value_of(row, key);
+    let table = CqlTable::open(cql, "cache_filter", args.rows.items, payload, is_own).await?;
 
-/// A table of rows.
-#[derive(Debug)]
-pub(crate) struct CqlRows {
-    pub(crate) rows: Arc<CqlSource<u64, Bytes>>,
-    pub(crate) table: CqlTable,
+    let rows = table.source(Consistency::Quorum, Consistency::Quorum).await?;
+    let progress_prefix = (!args.run.quiet).then_some(NAME);
+    table
+        .fill(&rows, move |key| value(key, payload), progress_prefix)
+        .await?;
+
+    let mut ceiling = table.ceiling(config.concurrency, args.rows.size.batch).await?;
+    ceiling.name = format!("database alone: {}", ceiling.name);
+    Ok((Rows::Server(rows), ceiling))
 }
 
-impl CqlRows {
-    /// Connects to the server, creates the keyspace and the table if necessary, and writes missing rows.
-    pub(crate) async fn open(args: &Args) -> anyhow::Result<Self> {
-        let items = args.rows.items;
-        let payload = args.rows.size.payload;
-        let url = args.db_url.as_deref();
-        let table = CqlTable::open(args.db, url, "cache_filter_bench", items, payload).await?;
-        // Reads and writes both use quorums.
-        let rows = table.source(Consistency::Quorum, Consistency::Quorum).await?;
-        let value = move |key| value(key, payload);
-
-        table
-            .fill(&rows, value, (!args.run.quiet).then_some(crate::NAME))
-            .await?;
-        Ok(Self { rows, table })
-    }
-
-    /// Deletes the rows that the run inserted.
-    pub(crate) async fn delete(
-        &self,
-        keys: impl Iterator<Item = u64> + Send + 'static,
-    ) -> anyhow::Result<()> {
-        // `IN_FLIGHT` tasks take keys from one iterator. It is fused, because each of them reads past its
-        // end.
-        let keys = Arc::new(Mutex::new(keys.fuse()));
-        let mut writers = JoinSet::new();
-        for _ in 0..IN_FLIGHT {
-            let rows = Arc::clone(&self.rows);
-            let keys = Arc::clone(&keys);
-
-            writers.spawn(async move {
-                loop {
-                    let Some(key) = keys.lock().next() else {
-                        return anyhow::Ok(());
-                    };
-                    // Storing `None` deletes the row.
-                    Source::store(&*rows, &key, None).await?;
-                }
-            });
-        }
-
-        while let Some(writer) = writers.join_next().await {
-            writer?.context("cannot delete the rows that were inserted")?;
-        }
-        Ok(())
+impl ServerRows for CqlSource<u64, Bytes> {
+    fn scan_keys(&self, hasher: AnyHasher) -> BoxFuture<'_, cache::Result<Box<dyn Scan>>> {
+        Box::pin(async move { Ok(Box::new(self.scan(hasher).await?) as Box<dyn Scan>) })
     }
 }

@@ -63,12 +63,9 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             "--db-url does not go with --db memory",
         ),
         ("--backend mysql", "possible values"),
-        (
-            "--backend kafka",
-            "cargo run --release --bin cache-filter -- --backend redis",
-        ),
+        ("--backend kafka", "no look-up by key; use --backend redis"),
         ("--backend scylla", "--db scylla"),
-        ("--db redis", "--bin cache-filter -- --backend redis"),
+        ("--db redis", "cannot be the database; use --backend redis"),
         ("--compare-filters --filter none --hgrm a", "one kind"),
     ] {
         BINARY.refuses(args, 2, why);

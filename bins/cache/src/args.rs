@@ -2,24 +2,127 @@
 //!
 //! The *store* (`--backend`) holds the cache's *entries*. The *database* (`--db`) holds the *rows* of which
 //! they are copies. A write changes the row, and then *invalidates* its entry.
-//!
-//! [`Args`](crate::Args), in `lib.rs`, has the flags `--backend`, `--url`, `--db`, `--db-url` and
-//! `--consistency`, and contains the three groups of this file as `cache`, `workload` and `faults`.
 
 use std::{path::PathBuf, str::FromStr, time::Duration};
 
 use bench::{
-    KeyDistribution, RunArgs,
+    ExitStatus, KeyDistribution, RunArgs,
     format::{parse_count, parse_duration, parse_share, percentage, seconds},
 };
-use binkit::Report;
+use binkit::{Backend, GivenFlags, Report, TextArgs};
 use cache::{Ack, Protocol};
-use cachekit::{EntryArgs, SizeArgs, check_run, database::Db, parse_positive};
-use clap::Args;
+use cachekit::{EntryArgs, SizeArgs, check_run, parse_positive};
+use clap::{Parser, ValueEnum};
+use tracekit::{ExampleArgs, TraceArgs};
 
-use crate::{backend::Backend, row::MIN_PAYLOAD, version_tracker::MAX_ROWS};
+use crate::{row::MIN_PAYLOAD, version_tracker::MAX_ROWS};
 
-#[derive(Args, Debug)]
+const EXAMPLES: &str = "\
+Examples:
+  cache                                         10M reads and writes in memory, then a search for stale entries
+  cache --trace access.log                      the hit rate of your own requests, by size and policy
+  cache --no-cache --db-latency 1ms --concurrency 256 --duration 5s
+                                                the database alone, for comparison
+  cache --capacity 1% --policy lru              a smaller cache with another eviction policy
+  cache --protocol delete-after --db-latency 8ms --concurrency 2000 --requests 80k \\
+      --rows 4k --distribution uniform --capacity 40k --writes 30%
+                                                deleting after a write, as is usual, leaves stale entries
+  cache --protocol lease --db-latency 8ms --concurrency 2000 --requests 80k --rows 4k \\
+      --distribution uniform --capacity 40k --writes 30%
+                                                leases leave none under the same load
+  cache --replica-lag 50%:20ms --evict 1000/s   loads from a replica that lags behind
+  cache --backend redis --concurrency 64 --requests 1M
+                                                entries in Redis
+  cache --backend tiered --concurrency 64 --requests 1M
+                                                copies in memory in front of Redis
+  cache --backend redis --kill-store 2s --duration 10s --concurrency 64
+                                                a Redis that is killed every 2 s; the run starts its own
+  cache --backend redis-cluster --fail-over 5s --ack replicas:1 --duration 20s \\
+      --concurrency 64
+                                                failovers in a cluster; the run starts its own
+  cache --db postgres --requests 100k --concurrency 64
+                                                rows in PostgreSQL; needs cargo's --features postgres
+  cache --report out/cache.html                 a report as one HTML page with plots";
+
+/// Load test cache-aside in memory or on Redis, and check for stale entries
+#[derive(Debug, Parser)]
+#[command(name = "cache", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_args(bench::in_summary(&["db", "protocol", "capacity", "policy", "ttl", "rows", "trace"])))]
+pub struct Args {
+    #[command(flatten)]
+    pub(crate) given: GivenFlags,
+    /// Where cache entries are stored; tiered: in Redis, with copies in memory
+    #[arg(long, default_value = "memory")]
+    pub(crate) backend: StoreKind,
+    /// Where rows are stored
+    #[arg(long, default_value = "memory", value_parser = cachekit::database::parser())]
+    pub(crate) db: Backend,
+    /// URL of the server for cache entries [default: the one that scripts/backends starts]
+    #[arg(long)]
+    pub(crate) url: Option<String>,
+    /// URL of the database, for CQL with its keyspace [default: the one that scripts/backends starts]
+    #[arg(long, value_name = "URL")]
+    pub(crate) db_url: Option<String>,
+    /// Consistency level of loads and writes in the database [default: quorum]
+    #[arg(long)]
+    pub(crate) consistency: Option<Level>,
+    #[command(flatten)]
+    pub(crate) cache: CacheArgs,
+    #[command(flatten)]
+    pub(crate) workload: WorkloadArgs,
+    #[command(flatten)]
+    pub(crate) faults: FaultArgs,
+    #[command(flatten)]
+    pub(crate) trace: TraceArgs,
+    #[command(flatten)]
+    pub(crate) example: ExampleArgs,
+    #[command(flatten)]
+    pub(crate) run: RunArgs,
+    #[command(flatten)]
+    pub(crate) text: TextArgs,
+}
+
+/// Where entries are stored. Backends that cannot store them are also parsed: users who try one get the
+/// reason instead of "invalid value".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum StoreKind {
+    Memory,
+    Redis,
+    RedisCluster,
+    /// Copies in memory, in front of a Redis.
+    Tiered,
+    #[value(hide = true)]
+    Kafka,
+    #[value(hide = true)]
+    Scylla,
+}
+
+impl StoreKind {
+    pub(crate) const fn server(self) -> Backend {
+        match self {
+            Self::Memory => Backend::Memory,
+            Self::Redis | Self::Tiered => Backend::Redis,
+            Self::RedisCluster => Backend::RedisCluster,
+            Self::Kafka => Backend::Kafka,
+            Self::Scylla => Backend::Scylla,
+        }
+    }
+
+    pub(crate) const fn is_memory(self) -> bool {
+        matches!(self, Self::Memory)
+    }
+}
+
+/// How many replicas of a row a load and a write wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Level {
+    Quorum,
+    One,
+}
+
+binkit::shown_as_flags!(StoreKind, Level);
+
+#[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Cache")]
 pub(crate) struct CacheArgs {
     /// How writes keep the cache up to date: lease, delete-after or delete-first
@@ -42,7 +145,7 @@ pub(crate) struct CacheArgs {
     pub(crate) trust_fsync: bool,
 }
 
-#[derive(Args, Clone, Debug)]
+#[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Rows and operations")]
 pub(crate) struct WorkloadArgs {
     /// Number of rows
@@ -61,7 +164,7 @@ pub(crate) struct WorkloadArgs {
     pub(crate) size: SizeArgs,
 }
 
-#[derive(Args, Debug)]
+#[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Faults")]
 pub(crate) struct FaultArgs {
     /// Mean latency of the simulated database, which varies by up to a half
@@ -159,16 +262,10 @@ fn parse_rate(text: &str) -> Result<f64, String> {
     }
 }
 
-impl crate::Args {
+impl Args {
     /// Checks for flags that contradict each other.
     pub(crate) fn check(&self) -> Result<(), String> {
-        self.backend.check()?;
-
-        let has_scylla = cfg!(feature = "scylla");
-        let has_postgres = cfg!(feature = "postgres");
-        // Refuses a database whose feature this program was built without.
-        self.db.check("cache", has_scylla, Some(has_postgres))?;
-
+        cachekit::database::check("cache", self.backend.server(), self.db)?;
         check_run(&self.run)?;
         self.check_store_flags()?;
         self.check_database_flags()?;
@@ -211,7 +308,7 @@ impl crate::Args {
             conflict.refuse_if_given("--redis-server", faults.redis_server.is_some())?;
         }
 
-        if !matches!(backend, Backend::Redis | Backend::Tiered) {
+        if !matches!(backend, StoreKind::Redis | StoreKind::Tiered) {
             let conflict = Conflict {
                 chosen: &chosen,
                 advice: "use --backend redis or tiered",
@@ -220,7 +317,7 @@ impl crate::Args {
             conflict.refuse_if_given("--freeze-store", faults.freeze_store.is_some())?;
         }
 
-        if backend != Backend::RedisCluster {
+        if backend != StoreKind::RedisCluster {
             let conflict = Conflict {
                 chosen: &chosen,
                 advice: "a replica takes the place of a master in a cluster; use --backend redis-cluster",
@@ -229,7 +326,7 @@ impl crate::Args {
             conflict.refuse_if_given("--cut-off", faults.cut_off.is_some())?;
         }
 
-        if !matches!(backend, Backend::Memory | Backend::Tiered) {
+        if !matches!(backend, StoreKind::Memory | StoreKind::Tiered) {
             let conflict = Conflict {
                 chosen: &chosen,
                 advice: "the server decides how much it holds; use --backend memory or tiered",
@@ -278,7 +375,7 @@ impl crate::Args {
             conflict.refuse_if_given("--replica-lag", faults.replica_lag.is_some())?;
         }
 
-        if !matches!(db, Db::Scylla | Db::ScyllaCluster) {
+        if !matches!(db, Backend::Scylla | Backend::ScyllaCluster) {
             let conflict = Conflict {
                 chosen: &chosen,
                 advice: "use --db scylla or scylla-cluster",
@@ -317,8 +414,8 @@ impl crate::Args {
     /// Returns the flags of the benchmark runner. Unless `--concurrency` is given, it gets a default that
     /// suits the slower of the store and the database.
     pub(crate) fn run_with_defaults(&self) -> RunArgs {
-        let uses_redis = !self.backend.is_memory();
-        cachekit::run_with_defaults("cache", &self.run, uses_redis, self.db, self.workload.size.batch)
+        let store = self.backend.server();
+        cachekit::run_with_defaults("cache", &self.run, store, self.db, self.workload.size.batch)
     }
 
     /// Whether the run starts its own Redis, as every fault of a server requires.
@@ -371,11 +468,11 @@ impl crate::Args {
         report.add_flag("writes", percentage(self.workload.writes));
         report.add_flag("absent", percentage(self.workload.absent));
 
-        if matches!(self.backend, Backend::Memory | Backend::Tiered) {
+        if matches!(self.backend, StoreKind::Memory | StoreKind::Tiered) {
             report.add_flag("capacity", self.capacity());
         }
 
-        if self.backend == Backend::Memory {
+        if self.backend == StoreKind::Memory {
             report.add_flag("policy", self.cache.entries.policy_name());
         }
 

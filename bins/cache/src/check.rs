@@ -44,6 +44,8 @@ pub(crate) struct FinalCheck {
     pub(crate) examples: Vec<String>,
     /// The reason why the check could not be completed.
     pub(crate) error: Option<String>,
+    /// Whether another run may have written the rows, without invalidating the entries of this one.
+    pub(crate) is_table_shared: bool,
 }
 
 impl FinalCheck {
@@ -86,6 +88,10 @@ impl FinalCheck {
                 grouped(self.keys),
                 grouped(self.entries),
                 grouped(self.written)
+            ),
+            _ if self.is_table_shared && !held => format!(
+                "{}; a concurrent run in this keyspace causes that too, so give each its own with --db-url",
+                self.summary()
             ),
             _ => self.summary(),
         };
@@ -134,6 +140,7 @@ pub(crate) async fn check<T: Store<u64, Value>>(
     let mut keys: Vec<u64> = written.collect();
     let mut result = FinalCheck {
         written: keys.len() as u64,
+        is_table_shared: matches!(&cache.source().inner, Rows::Server(rows) if rows.is_shared()),
         ..FinalCheck::default()
     };
     // Add an evenly spread sample of all rows.
@@ -224,4 +231,18 @@ async fn compare<T: Store<u64, Value>>(
 /// An absent row has version 0.
 fn version_of(value: Option<Value>) -> u64 {
     value.map_or(0, |value| value.version)
+}
+
+#[test]
+fn only_stale_entries_of_a_shared_table_point_to_other_runs() {
+    for (stale, is_table_shared, expected) in [(1, true, true), (1, false, false), (0, true, false)] {
+        let result = FinalCheck {
+            stale,
+            is_table_shared,
+            ..FinalCheck::default()
+        };
+        let check = result.no_stale_entries();
+        assert_eq!(check.detail.contains("a concurrent run"), expected, "{check:?}");
+        assert_eq!(check.held, stale == 0);
+    }
 }

@@ -1,12 +1,14 @@
 //! The rows behind the cache, in memory or in a database.
 
-#[cfg(feature = "postgres")]
 use std::sync::Arc;
 
+use backends::{BoxFuture, Storage};
+use bench::{Config, Keys};
+use binkit::{Ceiling, Target};
 use cache::{Floor, Reads, Result, Row, Source, SourceError};
-use cachekit::TimedSource;
+use cachekit::{TimedSource, timed_every};
 
-use crate::{row::Value, table::Table};
+use crate::{Args, row::Value, table::Table};
 
 /// The rows, with a measurement of the time of each call.
 pub(crate) type Database = TimedSource<Rows>;
@@ -14,10 +16,62 @@ pub(crate) type Database = TimedSource<Rows>;
 #[derive(Debug)]
 pub(crate) enum Rows {
     Memory(Table),
-    #[cfg(feature = "scylla")]
-    Cql(Box<crate::scylla::CqlRows>),
-    #[cfg(feature = "postgres")]
-    Postgres(Arc<crate::postgres::PostgresRows>),
+    Server(Arc<dyn ServerRows>),
+}
+
+/// A table on a server.
+pub(crate) trait ServerRows: cache::DynSource<u64, Value> {
+    /// Whether other runs use the table too.
+    fn is_shared(&self) -> bool {
+        false
+    }
+
+    /// The current row of each key, in the order of `keys`.
+    fn latest_rows<'a>(&'a self, keys: &'a [u64]) -> BoxFuture<'a, Result<Vec<Row<Value>>>>;
+}
+
+/// A table on a server, and the throughput of bare selects from it.
+pub(crate) type Opened = (Arc<dyn ServerRows>, Ceiling);
+
+/// Opens the database, and measures the ceiling of a server.
+#[allow(unused_variables, reason = "without features, there is no database server")]
+pub(crate) fn open(
+    args: &Args,
+    db: &Target,
+    config: &Config,
+    keys: &Keys,
+) -> anyhow::Result<(Database, Vec<Ceiling>)> {
+    const TIME_EVERY_CALL: u64 = 1;
+
+    let opened: anyhow::Result<Opened> = match db.storage() {
+        Storage::Memory => return Ok((in_memory(args)?, Vec::new())),
+        #[cfg(feature = "scylla")]
+        Storage::Cql(cql) => db.block_on(crate::scylla::open(args, cql, config)),
+        #[cfg(feature = "postgres")]
+        Storage::Postgres(postgres) => crate::postgres::open(args, db, postgres, config, keys),
+        _ => Err(args.db.not_built_in("cache", &format!("--db {}", args.db)).into()),
+    };
+
+    let (rows, ceiling) = opened?;
+    let database = Database::new(Rows::Server(rows), TIME_EVERY_CALL).map_err(anyhow::Error::from_boxed)?;
+    Ok((database, vec![ceiling]))
+}
+
+fn in_memory(args: &Args) -> anyhow::Result<Database> {
+    let latency = args.faults.db_latency.unwrap_or_default();
+    let mut table = Table::new(
+        args.workload.rows,
+        args.workload.size.payload,
+        latency,
+        args.run.seed,
+    );
+    if let Some(lag) = args.faults.replica_lag {
+        table = table.with_lag(lag.share, lag.delay);
+    }
+
+    // Without a latency, reading the clock costs as much as a call, so only some calls are timed.
+    let timing_interval = timed_every(latency.is_zero());
+    Database::new(Rows::Memory(table), timing_interval).map_err(anyhow::Error::from_boxed)
 }
 
 impl Rows {
@@ -25,46 +79,31 @@ impl Rows {
     pub(crate) fn replica_loads(&self) -> u64 {
         match self {
             Self::Memory(table) => table.replica_loads(),
-            #[cfg(feature = "scylla")]
-            Self::Cql(_) => 0,
-            #[cfg(feature = "postgres")]
-            Self::Postgres(_) => 0,
+            Self::Server(_) => 0,
         }
     }
 
     /// The current rows, never from a lagging replica.
     pub(crate) async fn latest_rows(&self, keys: &[u64]) -> Result<Vec<Row<Value>>> {
         match self {
-            Self::Memory(table) => {
-                std::future::ready(Ok(keys.iter().map(|key| table.latest(*key)).collect())).await
-            }
-            #[cfg(feature = "scylla")]
-            Self::Cql(rows) => rows.latest_rows(keys).await,
-            #[cfg(feature = "postgres")]
-            Self::Postgres(rows) => rows.latest_rows(keys).await,
+            Self::Memory(table) => Ok(keys.iter().map(|key| table.latest(*key)).collect()),
+            Self::Server(rows) => rows.latest_rows(keys).await,
         }
     }
 }
 
-// The futures of the drivers have several kilobytes. Unless they are boxed, each call in memory copies them.
 impl Source<u64, Value> for Rows {
     fn reads(&self) -> Reads {
         match self {
             Self::Memory(table) => table.reads(),
-            #[cfg(feature = "scylla")]
-            Self::Cql(rows) => rows.reads(),
-            #[cfg(feature = "postgres")]
-            Self::Postgres(rows) => rows.reads(),
+            Self::Server(rows) => rows.reads(),
         }
     }
 
     async fn load(&self, key: &u64) -> Result<Row<Value>> {
         match self {
             Self::Memory(table) => Ok(table.load(*key).await),
-            #[cfg(feature = "scylla")]
-            Self::Cql(rows) => Box::pin(rows.load(*key)).await,
-            #[cfg(feature = "postgres")]
-            Self::Postgres(rows) => Box::pin(rows.load(*key)).await,
+            Self::Server(rows) => rows.load(key).await,
         }
     }
 
@@ -73,10 +112,11 @@ impl Source<u64, Value> for Rows {
     async fn store(&self, key: &u64, value: Option<&Value>) -> Result<Floor, SourceError> {
         let (version, floor) = match self {
             Self::Memory(table) => table.store(*key).await?,
-            #[cfg(feature = "scylla")]
-            Self::Cql(rows) => Box::pin(rows.store(*key, value)).await?,
-            #[cfg(feature = "postgres")]
-            Self::Postgres(rows) => Box::pin(rows.store(*key, value)).await?,
+            Self::Server(rows) => {
+                let floor = rows.store(key, value).await?;
+                // Versions are unique, so that of the write is the one above the floor.
+                (floor.version().get() + 1, floor)
+            }
         };
 
         if let Some(value) = value {

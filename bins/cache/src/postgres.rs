@@ -1,27 +1,25 @@
 //! The database behind the cache for `--db postgres`: a table that the run creates, fills and drops.
 
-use std::{fmt::Write, time::Duration};
+use std::{fmt::Write, sync::Arc};
 
 use backends::{
-    Postgres,
+    BoxFuture, Postgres,
     tokio_postgres_0_7::{column, tokio_postgres::types::Type},
 };
 use bench::{Config, Keys, Label, Rng};
-use binkit::{Backend, Ceiling, Part, servers};
+use binkit::{Part, Target};
 use cache::{Error, Floor, PostgresSource, Reads, Result, Row, Source, SourceError, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Args,
+    database::{Opened, ServerRows},
     row::{MIN_PAYLOAD, Value},
 };
 
-/// Creating a million rows takes some seconds.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
-
 /// A table that belongs to the run.
 #[derive(Debug)]
-pub(crate) struct PostgresRows {
+struct PostgresRows {
     postgres: Postgres,
     table: String,
     source: PostgresSource<u64, Columns>,
@@ -34,33 +32,49 @@ struct Columns {
     bytes: String,
 }
 
-impl PostgresRows {
-    /// Connects to the server, and creates a table with all rows.
-    pub(crate) async fn open(args: &Args) -> anyhow::Result<Self> {
-        let url = args.db_url.as_deref().unwrap_or(Backend::Postgres.url());
-        let config = servers::config("--db-url", url)?.request_timeout(REQUEST_TIMEOUT);
-        let postgres = Postgres::connect(&config).await?;
-        let table = format!("\"{}\"", servers::run_name("cache"));
+/// Creates a table with all rows, which is dropped after the run.
+pub(crate) fn open(
+    args: &Args,
+    db: &Target,
+    postgres: &Postgres,
+    config: &Config,
+    keys: &Keys,
+) -> anyhow::Result<Opened> {
+    let table = format!("\"{}\"", db.name());
+    let drop_table = format!("DROP TABLE IF EXISTS {table}");
+    let connection = postgres.clone();
+    db.defer(async move { connection.query("remove", &drop_table, &[]).await });
 
-        // This call fails, since the table is still missing. It is made for its side effect: it creates the
-        // SQL function that sets the versions of rows.
-        let _ = PostgresSource::<u64, Columns>::open(postgres.clone(), &table, "key").await;
-        create_table(&postgres, &table, args).await?;
-        let source = PostgresSource::open(postgres.clone(), &table, "key").await?;
+    // This call fails, since the table is still missing. It is made for its side effect: it creates the
+    // SQL function that sets the versions of rows.
+    let open_source = || db.block_on(PostgresSource::open(postgres.clone(), &table, "key"));
+    let _ = open_source();
+    db.block_on(create_table(postgres, &table, args))?;
+    let source = open_source()?;
 
-        Ok(Self {
-            postgres,
-            table,
-            source,
-        })
-    }
+    let selects = Selects {
+        postgres: postgres.clone(),
+        keys: keys.clone(),
+        select: format!("SELECT bytes FROM {table} WHERE key = $1"),
+    };
+    let label = Label::new("database", "bare SELECT on the same server");
+    let ceiling = binkit::in_batches(binkit::alone(config, label, selects)?, args.workload.size.batch);
 
-    pub(crate) fn reads(&self) -> Reads {
+    let rows = PostgresRows {
+        postgres: postgres.clone(),
+        table,
+        source,
+    };
+    Ok((Arc::new(rows), ceiling))
+}
+
+impl Source<u64, Value> for PostgresRows {
+    fn reads(&self) -> Reads {
         self.source.reads()
     }
 
-    pub(crate) async fn load(&self, key: u64) -> Result<Row<Value>> {
-        let Row { value, version } = self.source.load(&key).await?;
+    async fn load(&self, key: &u64) -> Result<Row<Value>> {
+        let Row { value, version } = self.source.load(key).await?;
         let bytes = value.map(|columns| from_hex(&columns.bytes)).transpose()?;
         Ok(Row {
             value: bytes.map(|bytes| Value::from_bytes(&bytes, version.get())),
@@ -68,71 +82,45 @@ impl PostgresRows {
         })
     }
 
-    /// Writes a row; also returns its new version.
-    pub(crate) async fn store(
-        &self,
-        key: u64,
-        value: Option<&Value>,
-    ) -> std::result::Result<(u64, Floor), SourceError> {
+    async fn store(&self, key: &u64, value: Option<&Value>) -> Result<Floor, SourceError> {
         let columns = value.map(|value| Columns {
             bytes: to_hex(&value.bytes),
         });
-        let floor = self.source.store(&key, columns.as_ref()).await?;
-        // The source returns only the floor, the highest version that the write has made stale. The version
-        // of the write is one above it.
-        Ok((floor.version().get() + 1, floor))
+        self.source.store(key, columns.as_ref()).await
     }
+}
 
-    /// The current row of each key, in the order of `keys`.
-    pub(crate) async fn latest_rows(&self, keys: &[u64]) -> Result<Vec<Row<Value>>> {
-        // The ordinality keeps the order of `keys`, and the left join gives a row for a missing key too.
-        let sql = format!(
-            "SELECT t.row_version, t.bytes FROM unnest($1) WITH ORDINALITY u (key, position)
+impl ServerRows for PostgresRows {
+    fn latest_rows<'a>(&'a self, keys: &'a [u64]) -> BoxFuture<'a, Result<Vec<Row<Value>>>> {
+        Box::pin(async move {
+            // The ordinality keeps the order of `keys`, and the left join gives a row for a missing key too.
+            let sql = format!(
+                "SELECT t.row_version, t.bytes FROM unnest($1) WITH ORDINALITY u (key, position)
              LEFT JOIN {} t ON t.key = u.key ORDER BY u.position",
-            self.table
-        );
+                self.table
+            );
 
-        let keys: Vec<i64> = keys.iter().map(|key| key.cast_signed()).collect();
-        let rows = self
-            .postgres
-            .query("check", &sql, &[(&keys, Type::INT8_ARRAY)])
-            .await?;
+            let keys: Vec<i64> = keys.iter().map(|key| key.cast_signed()).collect();
+            let rows = self
+                .postgres
+                .query("check", &sql, &[(&keys, Type::INT8_ARRAY)])
+                .await?;
 
-        let mut latest = Vec::with_capacity(rows.len());
-        for row in &rows {
-            // The version is NULL for a key without a row.
-            let number: Option<i64> = column("check", row, 0)?;
-            let Some(version) = number.and_then(|number| Version::new(number.unsigned_abs())) else {
-                latest.push(Row::ABSENT);
-                continue;
-            };
+            let mut latest = Vec::with_capacity(rows.len());
+            for row in &rows {
+                // The version is NULL for a key without a row.
+                let number: Option<i64> = column("check", row, 0)?;
+                let Some(version) = number.and_then(|number| Version::new(number.unsigned_abs())) else {
+                    latest.push(Row::ABSENT);
+                    continue;
+                };
 
-            let value = Value::from_bytes(column("check", row, 1)?, version.get());
-            latest.push(Row::new(value, version));
-        }
+                let value = Value::from_bytes(column("check", row, 1)?, version.get());
+                latest.push(Row::new(value, version));
+            }
 
-        Ok(latest)
-    }
-
-    /// Measures the *ceiling* of the database: the throughput of selects without the cache, where `batch` of
-    /// them count as one operation.
-    pub(crate) fn ceiling(&self, config: &Config, keys: &Keys, batch: usize) -> anyhow::Result<Ceiling> {
-        let select = format!("SELECT bytes FROM {} WHERE key = $1", self.table);
-        let selects = Selects {
-            postgres: self.postgres.clone(),
-            keys: keys.clone(),
-            select,
-        };
-
-        let label = Label::new("database", "bare SELECT on the same server");
-        Ok(binkit::in_batches(binkit::alone(config, label, selects)?, batch))
-    }
-
-    pub(crate) async fn drop_table(&self) -> Result<()> {
-        self.postgres
-            .query("remove", &format!("DROP TABLE {}", self.table), &[])
-            .await
-            .map(drop)
+            Ok(latest)
+        })
     }
 }
 
@@ -166,7 +154,7 @@ async fn create_table(postgres: &Postgres, table: &str, args: &Args) -> Result<(
     Ok(())
 }
 
-/// Selects of random keys without the cache, for [`PostgresRows::ceiling`].
+/// Selects of random keys without the cache.
 struct Selects {
     postgres: Postgres,
     keys: Keys,

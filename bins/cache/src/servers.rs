@@ -10,16 +10,16 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use backends::{Config, Redis};
+use backends::{Config, Redis, Scheme};
 use bench::{Label, Usage};
-use binkit::{Ceiling, Fact, servers};
+use binkit::{Fact, Target, TargetBuilder, servers};
 use bytes::Bytes;
 use cache::{Ack, Codec, DynStore, MemoryStats, RedisStore, Result, Tiered};
 use launcher::{RedisBuilder, RedisServer, poll};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{Args, backend::Backend, cluster::Cluster, row::Value};
+use crate::{Args, args::StoreKind, cluster::Cluster, row::Value};
 
 pub(crate) type AnyStore = Arc<dyn DynStore<u64, Value>>;
 type TieredStore = Tiered<u64, Value, RedisStore<u64, Value, ValueCodec>>;
@@ -50,7 +50,6 @@ pub(crate) struct ServerStore {
     pub(crate) shared_store: Option<AnyStore>,
     /// The local copies, for their statistics.
     pub(crate) copies: Option<Arc<TieredStore>>,
-    pub(crate) config: Config,
 }
 
 /// The encoding of a row as an entry: its version, followed by its bytes.
@@ -88,7 +87,7 @@ pub(crate) fn spawn(args: &Args) -> anyhow::Result<PrivateServers> {
         _ => &["--appendonly", "no"],
     };
 
-    if args.backend == Backend::RedisCluster {
+    if args.backend == StoreKind::RedisCluster {
         let with_replicas = args.faults.spawn_replica || args.fails_over();
         let cluster = Cluster::start(&program, persistence_args, with_replicas)?;
         return Ok(PrivateServers {
@@ -155,58 +154,57 @@ fn find_program(given: Option<&Path>) -> Result<PathBuf, String> {
     }
 }
 
-/// Connects to the private servers, or else to those of the flags.
-pub(crate) async fn connect(args: &Args, private: &PrivateServers) -> anyhow::Result<ServerStore> {
-    let url = if let Some(master) = &private.master {
-        master.lock().url()
-    } else if let Some(cluster) = &private.cluster {
-        cluster.lock().url()
-    } else {
-        args.url
-            .as_deref()
-            .unwrap_or(args.backend.default_url())
-            .to_owned()
-    };
-
-    let mut config = servers::config("--url", &url)?;
-    let has_server_faults = args.faults.kill_store.is_some() || args.faults.freeze_store.is_some();
-    if has_server_faults || args.fails_over() {
-        config = config.request_timeout(FAULT_TIMEOUT);
+impl PrivateServers {
+    pub(crate) fn url(&self) -> Option<String> {
+        match &self.master {
+            Some(master) => Some(master.lock().url()),
+            None => Some(self.cluster.as_ref()?.lock().url()),
+        }
     }
+}
 
-    // A prefix of this run keeps its entries apart from those of other runs on the same server.
-    let prefix = servers::run_name("cache-bench");
-    let redis_store = open_store(args, &config, &url, &prefix).await?;
-    if args.backend != Backend::Tiered {
+/// Where the entries are stored.
+pub(crate) fn target<'a>(args: &Args, url: Option<&'a str>) -> TargetBuilder<'a> {
+    let target = Target::builder("cache", args.backend.server(), url).name(servers::run_name("cache-bench"));
+    if args.fails_over() {
+        target.timeout(Scheme::RedisCluster, FAULT_TIMEOUT)
+    } else if args.faults.kill_store.is_some() || args.faults.freeze_store.is_some() {
+        target.timeout(Scheme::Redis, FAULT_TIMEOUT)
+    } else {
+        target
+    }
+}
+
+/// Opens the store that `--backend` names.
+pub(crate) async fn open(args: &Args, target: &Target, redis: Redis) -> anyhow::Result<ServerStore> {
+    let redis_store = open_store(args, target, redis).await?;
+    if args.backend != StoreKind::Tiered {
         return Ok(ServerStore {
             store: Arc::new(redis_store),
             shared_store: None,
             copies: None,
-            config,
         });
     }
 
     // A tiered store keeps copies of the entries in the memory of this process, in front of Redis.
     let capacity = usize::try_from(args.capacity())?;
     let tiered = Arc::new(Tiered::new(redis_store, capacity, args.cache.entries.ttl)?);
-    let shared_store: AnyStore = Arc::new(open_store(args, &config, &url, &prefix).await?);
+    let second_connection = Redis::connect(target.server()?).await?;
+    let shared_store: AnyStore = Arc::new(open_store(args, target, second_connection).await?);
 
     Ok(ServerStore {
         store: Arc::new(Arc::clone(&tiered)),
         shared_store: Some(shared_store),
         copies: Some(tiered),
-        config,
     })
 }
 
-/// Opens a connection of its own to the entries under `prefix`. `url` is for error messages.
 async fn open_store(
     args: &Args,
-    config: &Config,
-    url: &str,
-    prefix: &str,
+    target: &Target,
+    redis: Redis,
 ) -> anyhow::Result<RedisStore<u64, Value, ValueCodec>> {
-    let redis = Redis::connect(config).await?;
+    let server = target.server()?;
     // During a failover, a replica may be gone, so invalidations wait only briefly for it.
     let ack_timeout = if args.fails_over() {
         FAULT_TIMEOUT
@@ -214,7 +212,7 @@ async fn open_store(
         ACK_TIMEOUT
     };
     let builder = RedisStore::<u64, Value>::builder()
-        .prefix(prefix)
+        .prefix(target.name())
         .codec(ValueCodec)
         .ack_timeout(ack_timeout);
 
@@ -223,48 +221,38 @@ async fn open_store(
         Ack::Fsync { .. } if args.cache.trust_fsync => Ok(builder.trust_fsync().build(redis)),
         Ack::Fsync { .. } => {
             let built = builder.build_with_fsync(redis).await;
-            built.map_err(|error| explain_unverified_fsync(args, url, error))
+            built.map_err(|error| explain_unverified_fsync(args, server, error))
         }
         _ => Ok(builder.build(redis)),
     }
 }
 
 impl ServerStore {
-    /// Measures the throughput of plain reads on the server, which the cache cannot exceed.
-    pub(crate) fn ceiling(&self, args: &Args, concurrency: usize) -> Option<Ceiling> {
-        args.workload.size.ceiling(&self.config, concurrency)
-    }
+    /// Describes the local copies, if there are any.
+    pub(crate) fn copies_fact(&self, stats: &MemoryStats) -> Option<Fact> {
+        let copies = self.copies.as_ref()?;
+        let value = format!(
+            "{} now; {} hits, {} misses, {} evicted; the link was lost {} times",
+            stats.entries,
+            stats.hits,
+            stats.misses,
+            stats.evicted,
+            copies.subscriptions_lost()
+        );
 
-    /// The `stats` of the local copies, and the memory of each node as reported by the node.
-    pub(crate) async fn facts(&self, stats: Option<MemoryStats>) -> Vec<Fact> {
-        let mut facts = Vec::new();
-        if let (Some(copies), Some(stats)) = (&self.copies, stats) {
-            let value = format!(
-                "{} now; {} hits, {} misses, {} evicted; the link was lost {} times",
-                stats.entries,
-                stats.hits,
-                stats.misses,
-                stats.evicted,
-                copies.subscriptions_lost()
-            );
-
-            facts.push(Fact::new(Label::new("local_copies", "copies in memory"), value));
-        }
-
-        facts.extend(servers::memory(&self.config).await);
-        facts
+        Some(Fact::new(Label::new("local_copies", "copies in memory"), value))
     }
 }
 
 /// Explains which flags help if the guarantees of a server cannot be verified.
-fn explain_unverified_fsync(args: &Args, url: &str, error: cache::Error) -> anyhow::Error {
+fn explain_unverified_fsync(args: &Args, server: &Config, error: cache::Error) -> anyhow::Error {
     if error.kind() != cache::ErrorKind::Unsupported {
         return error.into();
     }
 
     let ack = args.cache.ack;
     Usage(format!(
-        "--ack {ack}: {url}: {error}; use --ack replicas:N, --spawn-store, or --trust-fsync"
+        "--ack {ack}: {server}: {error}; use --ack replicas:N, --spawn-store, or --trust-fsync"
     ))
     .into()
 }

@@ -74,12 +74,9 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ),
         ("--consistency one", "use --db scylla"),
         ("--backend mysql", "possible values"),
-        (
-            "--backend kafka",
-            "cargo run --release --bin cache -- --backend memory",
-        ),
+        ("--backend kafka", "no look-up by key; use --backend redis"),
         ("--backend scylla", "--db scylla"),
-        ("--db redis", "--bin cache -- --backend redis"),
+        ("--db redis", "cannot be the database; use --backend redis"),
     ] {
         BINARY.refuses(args, 2, why);
     }

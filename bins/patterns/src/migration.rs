@@ -17,31 +17,25 @@ It needs the right to create the schema, or to create tables in it if it exists.
 /// Returns the SQL for a schema.
 type Migration = fn(&str) -> String;
 
-/// The migration of each pattern, by its name on the command line. It is empty without the feature
-/// `postgres`.
+/// The migration of each pattern, by its name on the command line.
+#[cfg(feature = "postgres")]
 const MIGRATIONS: &[(&str, Migration)] = &[
-    #[cfg(feature = "postgres")]
     ("cache", cache::PostgresSource::<i64, ()>::migration),
-    #[cfg(feature = "postgres")]
     ("cqrs", cqrs::PostgresStore::migration),
-    #[cfg(feature = "postgres")]
     ("inbox", streams::inbox::PostgresInbox::migration),
-    #[cfg(feature = "postgres")]
     ("notification", notification::ServerQueue::postgres_migration),
-    #[cfg(feature = "postgres")]
     ("rate-limiter", rate_limiter::PostgresStore::migration),
-    #[cfg(feature = "postgres")]
     ("saga", saga::PostgresLog::migration),
-    #[cfg(feature = "postgres")]
     (
         "saga-barrier",
         saga::tokio_postgres_0_7::PostgresBarrier::migration,
     ),
-    #[cfg(feature = "postgres")]
     ("streams", streams::PostgresStream::migration),
-    #[cfg(feature = "postgres")]
     ("url-shortener", url_shortener::PostgresStore::migration),
 ];
+
+#[cfg(not(feature = "postgres"))]
+const MIGRATIONS: &[(&str, Migration)] = &[];
 
 pub(crate) fn command(name: &'static str) -> Command {
     let mut patterns = Arg::new("patterns")
@@ -69,6 +63,12 @@ pub(crate) fn command(name: &'static str) -> Command {
 }
 
 pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
+    if MIGRATIONS.is_empty() {
+        return Err(binkit::Backend::Postgres
+            .not_built_in("patterns", "migration")
+            .into());
+    }
+
     let schema = matches
         .get_one::<String>("schema")
         .map_or("patterns", String::as_str);
@@ -87,18 +87,9 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
 }
 
 /// Checks the name of a schema with the parser of connection strings, so that both accept the same names.
-#[cfg(feature = "postgres")]
 fn check_schema(schema: &str) -> Result<(), String> {
     let quoted = schema.replace('\\', "\\\\").replace('\'', "\\'");
     backends::Config::parse(&format!("schema='{quoted}'"))
         .map(drop)
         .map_err(|error| format!("--schema: {error}"))
-}
-
-/// Without the feature `postgres` there is no SQL to print, so this always fails. The error says how to build
-/// with the feature.
-#[cfg(not(feature = "postgres"))]
-fn check_schema(_: &str) -> Result<(), String> {
-    let command = "cargo run --release --bin patterns --features postgres -- migration";
-    Err(format!("postgres is not built in; run: {command}"))
 }

@@ -68,14 +68,10 @@ impl Kind {
         matches!(self, Self::Scylla | Self::ScyllaCluster | Self::Postgres)
     }
 
-    /// The Cargo feature of its driver, if this executable was built without it.
-    pub(super) const fn missing_feature(self) -> Option<&'static str> {
-        match self {
-            Self::Kafka | Self::KafkaCluster if !cfg!(feature = "kafka") => Some("kafka"),
-            Self::Scylla | Self::ScyllaCluster if !cfg!(feature = "scylla") => Some("scylla"),
-            Self::Postgres if !cfg!(feature = "postgres") => Some("postgres"),
-            _ => None,
-        }
+    /// The value of `--backend` in a load test. A directory has `memory`.
+    pub(super) fn backend(self) -> binkit::Backend {
+        let ignore_case = false;
+        clap::ValueEnum::from_str(self.name(), ignore_case).unwrap_or(binkit::Backend::Memory)
     }
 }
 

@@ -61,7 +61,7 @@ pub(super) fn of_storage(pattern: &Pattern, kind: Kind, storage: &Storage, runti
 
     match (storage.directory(), storage.config(kind)) {
         (Some(directory), _) => binkit::folder::durability(directory),
-        (None, Some(config)) => runtime.block_on(binkit::servers::durability(&config)),
+        (None, Some(config)) => binkit::servers::durability(runtime, &config),
         (None, None) => Durability::new(Survives::Nothing, ""),
     }
 }

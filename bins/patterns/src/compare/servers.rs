@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use backends::Config;
 use bench::Survives;
-use clap::ValueEnum;
 use launcher::{RedisCluster, RedisServer, Scratch, SharedServer};
 
 use super::backend::{Backend, Kind};
@@ -45,7 +44,7 @@ impl Source {
     /// Finds the source for `backend`. The error tells the user how to get one.
     pub(super) fn find(backend: &Backend, masters: usize) -> Result<Self, String> {
         let kind = backend.kind;
-        if let Some(feature) = kind.missing_feature() {
+        if let Some(feature) = kind.backend().missing_feature() {
             return Err(format!("not built in; install with --features {feature}"));
         }
         if let Some(url) = &backend.url {
@@ -142,7 +141,7 @@ impl Storage {
 
     /// The address of the server, which is of this `kind`; `None` for memory and for a directory.
     pub(super) fn config(&self, kind: Kind) -> Option<Config> {
-        let url = self.url().unwrap_or_else(|| usual_url(kind).to_owned());
+        let url = self.url().unwrap_or_else(|| kind.backend().url().to_owned());
         let has_server = !url.is_empty();
         binkit::servers::config("--backend", &url)
             .ok()
@@ -159,17 +158,11 @@ impl Storage {
 
 /// The URL at which `scripts/backends` starts a server of this kind; for CQL with a keyspace.
 pub(super) fn script_url(kind: Kind) -> String {
-    let url = usual_url(kind);
+    let url = kind.backend().url();
     match kind {
         Kind::Scylla | Kind::ScyllaCluster => format!("{url}/compare"),
         _ => url.to_owned(),
     }
-}
-
-/// Empty for a kind that is no server.
-fn usual_url(kind: Kind) -> &'static str {
-    let ignore_case = false;
-    binkit::Backend::from_str(kind.name(), ignore_case).map_or("", binkit::Backend::url)
 }
 
 fn redis_program() -> Option<PathBuf> {

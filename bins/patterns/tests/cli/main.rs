@@ -45,7 +45,15 @@ fn main() -> ExitCode {
         leaderboard_is_a_name_of_realtime_dashboard,
     ];
 
+    let on_cql = tests![|test, url| test(url); the_two_cache_tests_can_share_a_keyspace]
+        .on(
+            testkit::Backend::Scylla,
+            testkit::Test::setup_if(cfg!(feature = "scylla"), "scylla"),
+        )
+        .deadline(std::time::Duration::from_secs(300));
+
     let mut trials = Trials::default();
+    trials.add("databases", on_cql.into());
     trials.add("commands", commands.into());
     trials.add("compare", compare::trials());
     trials.add("screens", screens::trials());
@@ -142,6 +150,14 @@ fn the_summary_of_every_command_fits_one_screen_and_the_help_has_everything() {
         let mut flags = help.split_whitespace().filter(|word| word.starts_with("--"));
         let has_all_flags = flags.all(|flag| summary.contains(flag));
         assert!(has_all_flags || summary.contains("Use --help"), "{summary}");
+
+        assert_eq!(
+            summary.contains("  --db <"),
+            help.contains("  --db <"),
+            "{summary}"
+        );
+        let takes_url = help.contains("  --backend <") && help.contains("  --url <");
+        assert_eq!(summary.contains("  --backend <NAME|URL>"), takes_url, "{summary}");
 
         // Every load test has a flag for its length, and one that few people need.
         if help.contains("  --hgrm <") {
@@ -584,4 +600,20 @@ fn an_operator_lists_and_drops_a_blocked_key() {
     assert_eq!(serve("shipped").unwrap(), "paid");
     assert_eq!(run("drop-key orders --group mails --key ann").code, Some(0));
     assert_eq!(serve("returned").unwrap(), "returned");
+}
+
+fn the_two_cache_tests_can_share_a_keyspace(url: &str) {
+    let flags =
+        format!("--db scylla --db-url {url}/test_two_caches --requests 200 --concurrency 4 --writes 0%");
+
+    // The number of rows chooses the table, so each command comes first once.
+    for command in [
+        "cache-filter --items 20",
+        "cache --rows 20",
+        "cache --rows 21",
+        "cache-filter --items 21",
+    ] {
+        let ended = PATTERNS.run(&format!("{command} {flags}"));
+        assert_eq!(ended.code, Some(0), "{command}: {ended:?}");
+    }
 }

@@ -7,7 +7,7 @@ use clap::{
     builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
 };
 
-use crate::{driver, servers};
+use crate::driver;
 
 /// Where a binary stores its state. Each binary supports some of these: see [`among`](Self::among).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -75,15 +75,6 @@ impl Backend {
         }
     }
 
-    /// Parses `--url`, or the [default](Self::url) if the flag is not given.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the URL is malformed.
-    pub fn config(self, url: Option<&str>) -> Result<Config, Usage> {
-        servers::config("--url", url.unwrap_or(self.url()))
-    }
-
     /// Checks that `binary` can use this backend with the value of `--url`.
     ///
     /// # Errors
@@ -139,39 +130,6 @@ impl Backend {
             Self::Scylla | Self::ScyllaCluster => "scylla",
             Self::Postgres => "postgres",
         }
-    }
-
-    /// Checks that the backend can be used with `url`; otherwise the error names a command that works.
-    /// `has_feature` returns whether `binary` was built with the Cargo feature of that name.
-    ///
-    /// # Errors
-    ///
-    /// Returns one line for the user.
-    pub fn check(
-        self,
-        url: Option<&str>,
-        binary: &str,
-        has_feature: impl Fn(&str) -> bool,
-    ) -> Result<(), String> {
-        let feature = match self {
-            Self::Memory if url.is_some() => {
-                return Err("--url does not go with --backend memory".to_owned());
-            }
-            Self::Memory => return Ok(()),
-            Self::Redis | Self::RedisCluster => "redis",
-            Self::Kafka | Self::KafkaCluster => "kafka",
-            Self::Scylla | Self::ScyllaCluster => "scylla",
-            Self::Postgres => "postgres",
-        };
-
-        if has_feature(feature) {
-            return Ok(());
-        }
-
-        let command = format!("cargo run --release --bin {binary} --features");
-        Err(format!(
-            "{feature} is not built in; install with --features {feature}, or in a checkout run: {command} {feature} -- --backend {self}"
-        ))
     }
 }
 

@@ -23,9 +23,12 @@ pub const CEILING_TIME: Duration = measuring_time(Duration::from_millis(300));
 
 /// Returns `full`, or a tenth of it in a debug build. Debug builds are not used for measurements, and a
 /// ceiling keeps all CPUs busy for longer than the whole run of a typical test.
-pub(crate) const fn measuring_time(full: Duration) -> Duration {
-    let divisor = if cfg!(debug_assertions) { 10 } else { 1 };
-    full.checked_div(divisor).expect("the divisor is not zero")
+#[must_use]
+pub const fn measuring_time(full: Duration) -> Duration {
+    match full.checked_div(10) {
+        Some(tenth) if cfg!(debug_assertions) => tenth,
+        _ => full,
+    }
 }
 
 /// Measures the ceiling of `part` in a loop with the settings of the run, for [`CEILING_TIME`].

@@ -13,8 +13,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Splits a URL into the URL without its keyspace, and the keyspace, if it has one.
 // For example, `scylla://h/shop?timeout=2s` gives `scylla://h?timeout=2s` and `shop`.
-#[must_use]
-pub fn split(url: &str) -> (String, Option<&str>) {
+fn split(url: &str) -> (String, Option<&str>) {
     let (address, options) = split_options(url);
     let hosts_start = address.find("://").map_or(0, |index| index + "://".len());
     let (scheme, hosts_and_path) = address.split_at(hosts_start);
@@ -112,68 +111,6 @@ async fn create(server: &str, keyspace: &str) -> anyhow::Result<(Cql, usize)> {
     let created = cql.create_keyspace(keyspace).await;
     let replicas = created.with_context(|| format!("cannot create the keyspace {keyspace}"))?;
     Ok((cql, replicas))
-}
-
-/// A temporary keyspace for a run.
-#[derive(Debug)]
-pub struct OwnKeyspace {
-    admin: Cql,
-    name: String,
-    url: String,
-}
-
-impl OwnKeyspace {
-    /// Creates a keyspace on the server of `--url`, which must not name one.
-    ///
-    /// # Errors
-    ///
-    /// Returns a [`Usage`] for a URL with a keyspace, and the errors of the server.
-    pub async fn make(url: &str, binary: &str) -> anyhow::Result<Self> {
-        let (server, None) = split(url) else {
-            let text = "--url: each run creates its own keyspace; remove the keyspace from the URL";
-            return Err(Usage(text.to_owned()).into());
-        };
-
-        let name = servers::run_name(binary).replace([':', '-'], "_");
-        // Only to report a malformed URL as a mistake in the flag.
-        servers::config("--url", &server)?;
-        let (admin, _) = create(&server, &name).await?;
-        let (address, options) = split_options(&server);
-
-        Ok(Self {
-            admin,
-            url: format!("{address}/{name}{options}"),
-            name,
-        })
-    }
-
-    /// The name of the keyspace.
-    #[must_use]
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
-    /// The URL with the keyspace.
-    #[must_use]
-    pub fn url(&self) -> &str {
-        &self.url
-    }
-
-    /// Removes the keyspace with its contents.
-    ///
-    /// # Errors
-    ///
-    /// The errors of the server.
-    pub async fn remove(&self) -> anyhow::Result<()> {
-        let dropped = self
-            .admin
-            .session()?
-            .query_unpaged(format!("DROP KEYSPACE {}", self.name), ())
-            .await;
-
-        dropped.with_context(|| format!("the keyspace {} was not dropped", self.name))?;
-        Ok(())
-    }
 }
 
 #[test]

@@ -1,13 +1,13 @@
 //! Removes the keys that a load test has left on Redis, after its process has ended.
 //!
 //! A run cannot be relied on to do that itself, since it may be killed. Its keys are recognised by their
-//! [`run_name`](crate::servers::run_name), which has the time and the process id.
+//! [`run_name`](servers::run_name), which has the time and the process id.
 
 use std::ops::RangeInclusive;
 
 use backends::Config;
 
-use crate::servers::unix_micros;
+use crate::servers::{self, unix_micros};
 
 /// The Unix time in microseconds has this many hexadecimal digits from 1978 to 2112.
 const TIME_DIGITS: usize = 13;
@@ -38,7 +38,7 @@ impl Leftovers {
         let process = Process::new(pid, self.since_micros..=unix_micros());
 
         // Libraries put prefixes of their own before the name of a run, so no prefix narrows the scan.
-        crate::redis::remove_keys(config, |key| process.owns(key)).await
+        Ok(servers::remove_keys(config, "", |key| process.owns(key)).await?)
     }
 }
 
@@ -82,7 +82,7 @@ fn time_at_end(text: &str) -> Option<u128> {
 #[test]
 fn only_the_keys_of_the_process_are_its_own() {
     let since = unix_micros();
-    let name = crate::servers::run_name("saga");
+    let name = servers::run_name("saga");
     let pid = std::process::id();
     let process = Process::new(pid, since..=unix_micros());
 

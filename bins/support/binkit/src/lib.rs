@@ -5,7 +5,6 @@
 //! | [`alone`] | measures a *ceiling*: the throughput of one part of an operation, which the whole cannot exceed |
 //! | [`Target`] | where a run takes place: its connection, the name of its data, its ceiling and its clean-up |
 //! | [`Backend`] | the values of `--backend`, and the advice if one is not built in |
-//! | [`bare_requests`] | measures the ceiling of a Redis, PostgreSQL or CQL server |
 //! | [`defaults`] | the concurrency and the batch size for each backend |
 //! | [`count_in`], [`positive`] | parse a count within a range |
 //! | [`measure`], [`keys`] | call the load runner, with the errors of a binary |
@@ -14,51 +13,37 @@
 //! | [`Report`], [`Fact`], [`Ceiling`] | the entries of a report, with their stable ids |
 //! | [`folder`] | a directory that only one run uses at a time |
 //! | [`GivenFlags`] | the flags on the command line, and a note on those that a mode ignores |
-//! | `Leftovers` | removes the keys that a run has left on Redis |
-//! | [`MemoryGrowth`] | the memory that a run adds to Redis |
+//! | [`Leftovers`] | removes the keys that a run has left on Redis |
 //! | [`Runtime`], [`spawn`], [`wait`] | run futures from synchronous code |
 //! | [`servers`] | URLs, memory and durability of servers, and unique names for the data of a run |
 //! | [`shown_as_flags`] | displays values as they are written in flags |
-//! | `kafka` | Kafka as the bus of a run, and its ceiling |
 //! | `keyspace` | keyspaces in CQL, from a URL or temporary |
 
 mod backend;
-mod bare_requests;
 mod ceiling;
 mod count;
 pub mod defaults;
 mod driver;
-mod durability;
 mod entries;
 pub mod folder;
 mod given_flags;
-#[cfg(feature = "kafka")]
-pub mod kafka;
 #[cfg(feature = "cql")]
 pub mod keyspace;
-mod run_target;
-
-#[cfg(feature = "redis")]
 mod leftovers;
-mod memory_growth;
 mod name;
-#[cfg(feature = "redis")]
-mod redis;
 mod run;
+mod run_target;
 mod runtime;
 pub mod servers;
 pub mod table;
 mod text;
 
 pub use backend::Backend;
-pub use bare_requests::bare_requests;
-pub use ceiling::{CEILING_TIME, Part, alone, in_batches};
+pub use ceiling::{CEILING_TIME, Part, alone, in_batches, measuring_time};
 pub use count::{count_in, positive};
 pub use entries::{Ceiling, Fact, Report};
 pub use given_flags::GivenFlags;
-#[cfg(feature = "redis")]
 pub use leftovers::Leftovers;
-pub use memory_growth::MemoryGrowth;
 pub use run::{Measured, keys, measure};
 pub use run_target::{KAFKA_TIMEOUT, Keyspace, Target, TargetBuilder};
 pub use runtime::{Runtime, spawn, wait, wait_on};

@@ -101,7 +101,7 @@ impl Target {
     /// What an acknowledged write survives.
     pub fn durability(&self) -> Durability {
         match (&self.server, &self.directory) {
-            (Some(server), _) => servers::durability_of(&self.runtime, server),
+            (Some(server), _) => servers::durability(&self.runtime, server),
             (None, Some(directory)) => crate::folder::durability(directory),
             (None, None) => Durability::new(Survives::Nothing, "in memory"),
         }

@@ -1,5 +1,5 @@
-//! Helpers for benchmarks that use a server: parsing its URL, a unique name for the data of a run, and two
-//! measurements of Redis for the report, its memory and its throughput of plain reads.
+//! Helpers for runs that use a server: parsing its URL, a unique name for the data of a run, its memory and its
+//! durability.
 
 use std::{
     io,
@@ -8,11 +8,9 @@ use std::{
 
 use anyhow::Context;
 use backends::{BoxFuture, Config, Redis, redis_1::Batch};
-use bench::{Durability, Label, Measurement, Survives, Usage, resp};
+use bench::{Durability, Label, Measurement, Survives, Usage};
 
 use crate::{Backend, Ceiling, Fact, Runtime, driver};
-
-pub use crate::durability::durability;
 
 const NODE_MEMORY: Label = Label::new("node_memory", "memory of *");
 
@@ -81,18 +79,6 @@ pub(crate) fn total_memory(facts: &[Fact]) -> Option<Measurement> {
     Some(Measurement::bytes("server_memory", "memory of the servers", sum))
 }
 
-/// Measures plain `GET`s on a Redis server, with as many in flight as the run has: `workers` times `batch`.
-/// The result counts `batch` requests as one operation. `None`, with a note, if the measurement fails, as it
-/// does if the server needs TLS.
-#[must_use]
-pub fn redis_ceiling(config: &Config, workers: usize, batch: usize) -> Option<Ceiling> {
-    /// About the size of a counter or a score, in bytes.
-    const PAYLOAD: usize = 16;
-
-    let in_flight = workers.saturating_mul(batch);
-    ceiling_or_note(resp::try_gets(config, PAYLOAD, in_flight, batch))
-}
-
 /// Returns the ceiling of a server, or says on standard error why the report will have none.
 #[must_use]
 pub fn ceiling_or_note(measured: io::Result<bench::Ceiling>) -> Option<Ceiling> {
@@ -123,7 +109,7 @@ pub(crate) fn unix_micros() -> u128 {
 /// The result is [`Survives::Unknown`], with the reason, if the server does not answer, or hides its settings
 /// as hosted ones do.
 #[must_use]
-pub fn durability_of(runtime: &Runtime, server: &Config) -> Durability {
+pub fn durability(runtime: &Runtime, server: &Config) -> Durability {
     Backend::of(server)
         .and_then(driver::of)
         .context("this command cannot ask such a server")

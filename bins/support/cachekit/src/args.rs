@@ -16,8 +16,6 @@ use binkit::{Backend, Ceiling, Fact, Report, defaults};
 use cache::{Builder, Cache, Memory, MemoryStats, Policy};
 use clap::Args;
 
-use crate::database::Db;
-
 /// Enough for the writes during a restart of a server.
 const MAX_PENDING_INVALIDATIONS: usize = 1 << 16;
 const MAX_PAYLOAD: usize = 1 << 20;
@@ -166,13 +164,8 @@ impl SizeArgs {
 /// Returns `run` with the default concurrency for the slowest of the store and the database, unless a flag
 /// sets it.
 #[must_use]
-pub fn run_with_defaults(command: &str, run: &RunArgs, uses_redis: bool, db: Db, batch: usize) -> RunArgs {
-    let slowest = match db {
-        Db::Postgres => Backend::Postgres,
-        Db::Scylla | Db::ScyllaCluster => Backend::Scylla,
-        _ if uses_redis => Backend::Redis,
-        _ => Backend::Memory,
-    };
+pub fn run_with_defaults(command: &str, run: &RunArgs, store: Backend, db: Backend, batch: usize) -> RunArgs {
+    let slowest = if db.is_memory() { store } else { db };
 
     // The batch size is given, so only the concurrency gets a default.
     let (run, _batch) = defaults::concurrency_and_batch(command, slowest, run, Some(batch));

@@ -12,8 +12,9 @@ use std::{
 };
 
 use anyhow::Context;
-use backends::{Config, Cql};
+use backends::Cql;
 use bench::{Label, format::grouped};
+use binkit::{Ceiling, measuring_time};
 use bytes::Bytes;
 use cache::{
     Source,
@@ -22,62 +23,57 @@ use cache::{
 use clock::{Clock, PreciseClock};
 use tokio::task::JoinSet;
 
-use super::Db;
-use binkit::{Backend, Ceiling, keyspace, servers};
+use super::IN_FLIGHT;
 
-/// The number of concurrent writes during the initial load.
-pub const IN_FLIGHT: usize = 128;
 /// The number of rows between two records of its progress.
 const ROWS_PER_STEP: u64 = 20_000;
 /// The key of the row that records the number of loaded rows.
 const PROGRESS_KEY: u64 = u64::MAX;
 /// How long to warm up a server, whose selects are slow after a start and after the initial load.
-const WARMUP: Duration = Duration::from_secs(1);
+const WARMUP: Duration = measuring_time(Duration::from_secs(1));
 /// The length of the measurement.
-const MEASURING_TIME: Duration = Duration::from_millis(500);
+const MEASURING_TIME: Duration = measuring_time(Duration::from_millis(500));
 /// The maximum number of selects in flight during the measurement.
 const MAX_READERS: usize = 10_000;
 
 /// A table in ScyllaDB or Cassandra whose keys are numbers.
 #[derive(Debug)]
 pub struct CqlTable {
-    config: Config,
+    cql: Cql,
     name: String,
     rows: u64,
 }
 
 impl CqlTable {
-    /// Connects to the server, and creates the keyspace if necessary: the one in `url`, or `keyspace` on the
-    /// server that `scripts/backends` starts for `db`.
+    /// Chooses the table for this many rows of `payload` bytes.
+    ///
+    /// `cache` and `cache-filter` cannot read each other's rows. So if the table has a row that `is_own` does not
+    /// accept, given its key and its value, a second one is chosen, whose name ends in `command`.
     ///
     /// # Errors
     ///
-    /// Returns a [`Usage`](bench::Usage) if the URL has no valid keyspace, and an error if the server does
-    /// not respond or refuses.
+    /// The errors of the server.
     pub async fn open(
-        db: Db,
-        url: Option<&str>,
-        keyspace: &str,
+        cql: &Cql,
+        command: &str,
         rows: u64,
         payload: usize,
+        is_own: fn(u64, &[u8]) -> bool,
     ) -> anyhow::Result<Self> {
-        let server = if db == Db::ScyllaCluster {
-            Backend::ScyllaCluster
-        } else {
-            Backend::Scylla
-        };
-
-        let default_url = format!("{}/{keyspace}", server.url());
-        let url = url.unwrap_or(&default_url);
-        let config = servers::config("--db-url", url)?;
-        keyspace::prepare("--db-url", url, &config).await?;
-
-        // The name includes the number and the length of rows, so that other tables are not reused.
-        Ok(Self {
-            config,
+        let mut table = Self {
+            cql: cql.clone(),
             name: format!("rows_{rows}_{payload}"),
             rows,
-        })
+        };
+
+        // Row 0 begins with the same value in both commands, so it is read only if there is no other.
+        let key = u64::from(rows > 1);
+        let source = table.source(Consistency::Quorum, Consistency::Quorum).await?;
+        let row = source.load(&key).await?;
+        if row.value.is_some_and(|value| !is_own(key, &value)) {
+            table.name = format!("{}_{command}", table.name);
+        }
+        Ok(table)
     }
 
     /// The source for the rows, with these consistency levels for reads and writes.
@@ -90,7 +86,7 @@ impl CqlTable {
         reads: Consistency,
         writes: Consistency,
     ) -> anyhow::Result<Arc<CqlSource<u64, Bytes>>> {
-        let builder = CqlSource::builder(Cql::connect(&self.config).await?).consistency(reads, writes);
+        let builder = CqlSource::builder(self.cql.clone()).consistency(reads, writes);
         // No other process writes these rows during the run.
         Ok(Arc::new(builder.unique_timestamps().create(&self.name).await?))
     }
@@ -147,19 +143,18 @@ impl CqlTable {
     /// The errors of the server.
     pub async fn ceiling(&self, concurrency: usize, batch: usize) -> anyhow::Result<Ceiling> {
         let in_flight = concurrency * batch;
-        let cql = Cql::connect(&self.config).await?;
         // The first round only warms up the server, so its rate is not used.
-        self.measure_selects(&cql, in_flight, WARMUP).await?;
+        self.measure_selects(in_flight, WARMUP).await?;
 
-        let rate = self.measure_selects(&cql, in_flight, MEASURING_TIME).await?;
+        let rate = self.measure_selects(in_flight, MEASURING_TIME).await?;
         let label = Label::new("database", "bare selects, * in flight");
         // One operation of the benchmark reads `batch` keys.
         Ok(Ceiling::new(label, rate / batch as f64).filled_with(in_flight))
     }
 
     /// Runs selects for `duration`, with `in_flight` at once; returns the selects per second.
-    async fn measure_selects(&self, cql: &Cql, in_flight: usize, duration: Duration) -> anyhow::Result<f64> {
-        let session = cql.session()?;
+    async fn measure_selects(&self, in_flight: usize, duration: Duration) -> anyhow::Result<f64> {
+        let session = self.cql.session()?;
         let select = session
             .prepare(format!("SELECT value FROM {} WHERE key = ?", self.name))
             .await?;
