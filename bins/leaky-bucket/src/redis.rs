@@ -63,7 +63,8 @@ async fn bare_loop(redis: &Redis, name: &str, count: u64) -> anyhow::Result<f64>
 
     let mut create_groups = Batch::default();
     for key in &keys {
-        create_groups.push(cmd("XGROUP").arg("CREATE").arg(key).arg(GROUP).arg(0));
+        // With few publishers, a partition may have no entry, and so no key.
+        create_groups.push(cmd("XGROUP").arg(&["CREATE", key, GROUP, "0", "MKSTREAM"]));
     }
     for reply in connection.send("bare", &create_groups).await {
         reply?;
