@@ -55,7 +55,7 @@ pub struct Args {
     /// repeated [default: one that admits about half; 60/min with --trace]
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) quota: Vec<QuotaFlag>,
-    /// Number of the most denied clients that a replay of --trace names
+    /// Number of the most denied clients that a replay of --trace names; without this flag, the short report has 3
     #[arg(long, default_value = "10", value_name = "N", requires = "trace", value_parser = binkit::count_in::<usize>(0..=u32::MAX.into()))]
     pub(crate) top: usize,
     /// Number of keys, such as clients
