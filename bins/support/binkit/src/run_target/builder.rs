@@ -21,6 +21,7 @@ pub struct TargetBuilder<'a> {
     pub(crate) url_flag: &'static str,
     directory: Option<&'a Path>,
     name: String,
+    #[allow(dead_code, reason = "only the optional driver for CQL reads it")]
     pub(crate) keyspace: Keyspace,
     timeouts: Vec<(Scheme, Duration)>,
     runtime: Option<Runtime>,
