@@ -155,6 +155,17 @@ impl Progress {
         self.last_success().saturating_sub(failing_since) >= PERIOD
     }
 
+    /// Moves recorded times that are later than `now` back to it. Call this if your clock can be set back, because a
+    /// success in the future would hide all failures until then.
+    pub fn clamp_to(&self, now: Duration) {
+        let now_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        self.last_success_ms.fetch_min(now_ms, Ordering::Relaxed);
+        if let Some(failures) = &mut lock(&self.attempts).failures {
+            failures.first_at = failures.first_at.min(now);
+            failures.last_at = failures.last_at.min(now);
+        }
+    }
+
     /// Records that no failed work remains, for example because it was abandoned or moved to another process.
     /// Its failures no longer count towards the health check.
     pub fn settled(&self) {

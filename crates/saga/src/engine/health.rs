@@ -91,6 +91,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
                 writes.refusal.check(Duration::from_micros(engine.now()))?;
             }
 
+            // The engine's clock may have been set back.
+            let now = engine.now();
+            engine.vitals.progress.clamp_to(Duration::from_micros(now));
+            engine.vitals.overloaded_since.clamp_to(now);
+
             let is_full = engine.running.count() >= engine.max_running;
             check_progress(engine, engine.vitals.overloaded_since.get().filter(|_| is_full))?;
             check_due_sagas(engine).await
@@ -113,6 +118,7 @@ impl Vitals {
     /// Records a failed attempt of a call that first failed at `since`. Returns `None` if the call is known to
     /// fail on its own, because it must not keep the failures of other calls from being cleared.
     pub(super) fn failed(&self, now: u64, since: u64, key: Key<'_>, why: &str) -> Option<FailingCall<'_>> {
+        self.progress.clamp_to(Duration::from_micros(now));
         let since = Duration::from_micros(since);
         if self.progress.fails_alone(since) {
             return None;
@@ -159,6 +165,10 @@ impl Timestamp {
 
     pub(super) fn set(&self, time: u64) {
         self.0.store(time.saturating_add(1), Ordering::Relaxed);
+    }
+
+    fn clamp_to(&self, time: u64) {
+        self.0.fetch_min(time.saturating_add(1), Ordering::Relaxed);
     }
 
     pub(super) fn clear(&self) {

@@ -2,7 +2,10 @@
 
 use std::{future::pending, time::Duration};
 
-use saga::{Backoff, Call, Engine, ErrorKind, HandlerError, HandlerResult, Memory, Saga, Step, TokioClock};
+use saga::{
+    Backoff, Call, Engine, ErrorKind, HandlerError, HandlerResult, ManualClock, Memory, Saga, Step, Time,
+    TokioClock,
+};
 use tokio::time::{sleep, timeout};
 
 use crate::left::Leaves;
@@ -88,6 +91,33 @@ async fn sagas_that_fail_alone_are_no_outage_and_do_not_hide_or_prolong_one() {
         engine.outcome(id, SECOND).await.unwrap();
     }
     engine.health().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_is_set_back_hides_no_outage() {
+    for (step, is_rejected, is_healthy) in [
+        ("fail", false, false),
+        ("hang", true, false),
+        ("hang", false, true),
+    ] {
+        let clock = ManualClock::at(Time::ZERO + 7_200 * SECOND);
+        let builder = Engine::builder(saga(), (), Memory::new()).clock(clock.clone());
+        let engine = builder.max_running(2).build().unwrap();
+        assert!(engine.execute("fine", ()).await.unwrap().is_completed());
+        start(&engine, &format!("{step} 1")).await;
+        start(&engine, &format!("{step} 2")).await;
+        if is_rejected {
+            engine.execute("fine 2", ()).await.unwrap_err();
+        }
+
+        clock.set(Time::ZERO + 3_600 * SECOND);
+        engine.health().await.unwrap();
+        for _ in 0..60 {
+            clock.advance(SECOND);
+            sleep(SECOND).await;
+        }
+        assert_eq!(engine.health().await.is_ok(), is_healthy, "{step}");
+    }
 }
 
 fn engine(log: Memory, clock: TokioClock, max_running: u64) -> Engine<()> {
