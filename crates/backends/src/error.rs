@@ -103,12 +103,6 @@ impl Error {
     /// the request was rejected and had no effect. See [`is_refusal`](Self::is_refusal).
     pub const REFUSAL: &'static str = "refused, without an effect";
 
-    /// The `description` of an error whose request was never sent, and whose source is a
-    /// [`RetryAfter`](crate::RetryAfter). A circuit breaker marks its errors this way, because their types are
-    /// generic and unknown to this crate. Handlers use [`HandlerError::not_sent`](crate::HandlerError::not_sent).
-    #[doc(hidden)]
-    pub const NOT_SENT: &'static str = "not sent";
-
     /// Creates an error for a temporary failure in your handler, such as a service that is down. After a delay,
     /// a stream redelivers the record, a saga retries the step if it has attempts left, and a reactor (a CQRS
     /// event handler) receives the event again.

@@ -102,13 +102,13 @@ impl HandlerError {
         Error::permanent(cause).into()
     }
 
-    /// Creates an error for a request that your handler never sent, for example because your own rate limit
-    /// held it back. The handler is called again after `delay`, without using up an attempt. Using `?` on a
-    /// circuit breaker's rejection has the same effect.
+    /// Creates an error for a call in which your handler sent no request at all, for example because your own
+    /// rate limit held it back. The handler is called again after `delay`, without using up an attempt.
     ///
-    /// If a saga step keeps returning this error, the saga by default gives up after 5 minutes. It does not
-    /// compensate the step if none of the step's requests were sent. If your handler sent an earlier request,
-    /// call [`after_effect`](Self::after_effect) on the error, so that the step is compensated.
+    /// If a saga step keeps returning this error, the saga by default gives up after 5 minutes, and does not
+    /// compensate the step. If your handler may have sent an earlier request, or an earlier attempt of this one,
+    /// call [`after_effect`](Self::after_effect) on the error, so that the step is compensated. Using `?` on a
+    /// circuit breaker's rejection always does that.
     ///
     /// ```
     /// use std::time::Duration;
@@ -183,7 +183,8 @@ impl HandlerError {
         self.class.is_not_sent
     }
 
-    /// Returns `true` if the error is marked with [`after_effect`](Self::after_effect).
+    /// Returns `true` if the error is marked with [`after_effect`](Self::after_effect), or was converted from a
+    /// circuit breaker's rejection.
     #[must_use]
     pub const fn is_after_effect(&self) -> bool {
         self.class.follows_effect
@@ -258,16 +259,16 @@ impl Class {
             });
         }
 
-        // We cannot downcast to a generic type, such as the error of a circuit breaker or of an aggregate.
-        #[expect(
-            deprecated,
-            reason = "`description` is the only method that can carry a marker"
-        )]
-        let is_not_sent = error.description() == Error::NOT_SENT;
-        if is_not_sent
-            && let Some(&RetryAfter(delay)) = error.source().and_then(|source| source.downcast_ref())
+        // We cannot downcast to a circuit breaker's error, because it is generic. We recognize it by its source and
+        // its `Display` instead, which boxes and transparent wrappers pass on.
+        if let Some(&RetryAfter(delay)) = error.source().and_then(|source| source.downcast_ref())
+            && Error::describe(&error).1 == Some((ErrorKind::Unavailable, Some(delay)))
         {
-            return Some(Self::not_sent(delay));
+            // The circuit knows only about this request. The handler may have sent others before it.
+            return Some(Self {
+                follows_effect: true,
+                ..Self::not_sent(delay)
+            });
         }
 
         Error::is_refusal(error).then(|| Self {

@@ -74,8 +74,8 @@ pub enum Dropped {
 ///
 /// Its [source](Error::source) is a [`RetryAfter`] that holds the retry delay. If your handler in a stream
 /// consumer, a saga or a CQRS reactor returns this error, the handler is retried after that delay, without
-/// using up an attempt. A saga also treats the rejected call as [not sent](backends::HandlerError::not_sent),
-/// and does not run a compensation for it.
+/// using up an attempt. If a saga gives up on the step, it compensates it, because the step may have sent other
+/// requests. See [`HandlerError::not_sent`](backends::HandlerError::not_sent) for a step that has not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Rejection {
@@ -89,8 +89,6 @@ pub struct Rejection {
     pub retry_after: Duration,
     /// A copy of `retry_after`, because a source is borrowed from its error.
     delay: RetryAfter,
-    /// Whether the rejected call was a retry, so that an earlier attempt may have had an effect.
-    pub(crate) is_retry: bool,
 }
 
 impl Rejection {
@@ -99,7 +97,6 @@ impl Rejection {
             state,
             retry_after,
             delay: RetryAfter(retry_after),
-            is_retry: false,
         }
     }
 }
@@ -110,7 +107,7 @@ impl fmt::Display for Rejection {
             state, retry_after, ..
         } = self;
         // Pass the delay to a caller of `Error::describe`, which finds it even if this error is wrapped in
-        // another. A consumer of a stream then waits for the circuit, without using an attempt.
+        // another. A handler then waits for the circuit, without using an attempt.
         backends::Error::note_displayed(backends::ErrorKind::Unavailable, Some(*retry_after));
 
         write!(f, "the circuit is {state}; retry after {retry_after:?}")
@@ -120,14 +117,6 @@ impl fmt::Display for Rejection {
 impl Error for Rejection {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         Some(&self.delay)
-    }
-
-    fn description(&self) -> &str {
-        if self.is_retry {
-            "open"
-        } else {
-            backends::Error::NOT_SENT
-        }
     }
 }
 
@@ -198,10 +187,10 @@ impl<E: Error + 'static> Error for CallError<E> {
         }
     }
 
-    #[expect(deprecated, reason = "a saga recognises a refusal or an unsent call by it")]
+    #[expect(deprecated, reason = "a saga recognises a refusal by it")]
     fn description(&self) -> &str {
         match self {
-            Self::Open(rejection) => rejection.description(),
+            Self::Open(_) => "open",
             Self::Failed(error) => error.description(),
         }
     }
@@ -246,6 +235,7 @@ mod tests {
         for error in [
             HandlerError::from(rejection),
             open.into(),
+            Box::new(open).into(),
             Box::<dyn Error + Send + Sync>::from(open).into(),
             std::io::Error::other(open).into(),
             HandlerError::from_ref(&open),
@@ -255,6 +245,7 @@ mod tests {
                 (true, Some(delay)),
                 "{error:?}"
             );
+            assert!(error.is_after_effect(), "{error:?}");
         }
 
         let busy = backends::Error::transient("429").with_retry_after(delay);

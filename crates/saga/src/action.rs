@@ -15,7 +15,7 @@ use crate::{BoxFuture, Call};
 /// when its step never ran, or is still running. Use a [`Barrier`](crate::Barrier) in the service that you call
 /// to handle these cases.
 ///
-/// An error that is a [refusal](HandlerError::is_refusal) or was [not sent](HandlerError::not_sent) promises
+/// An error that is a [refusal](HandlerError::is_refusal) or comes from [`HandlerError::not_sent`] promises
 /// that the call had no effect. If a step makes several requests and a later one fails, the earlier ones may
 /// already have had an effect. Mark such errors with [`after_effect`](HandlerError::after_effect), so that the
 /// step is compensated:
@@ -73,7 +73,7 @@ pub(crate) enum Class {
     /// The request was held back, for example by an open circuit. This also postpones the step.
     NotSent {
         delay: Duration,
-        /// Whether the same call has sent another request before.
+        /// Whether the same call may have sent another request before.
         is_after_effect: bool,
     },
 }

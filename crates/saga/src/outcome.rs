@@ -47,8 +47,8 @@ pub enum SagaOutcome<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// A step failed without having an effect: its request was either
-    /// [refused](crate::HandlerError::is_refusal) or [never sent](crate::HandlerError::not_sent).
+    /// A step failed without having an effect: its request was [refused](crate::HandlerError::is_refusal), or it
+    /// returned [`HandlerError::not_sent`](crate::HandlerError::not_sent).
     Refused {
         /// The name of the step that failed.
         step: String,

@@ -10,11 +10,6 @@ pub trait Classify<R, E> {
     /// Returns whether `result` counts as a success or a failure, or is ignored.
     #[doc(alias = "classify")]
     fn judge(&self, result: Result<&R, &E>) -> Outcome;
-
-    /// Records in `error` that it comes from a retry. The retry layer cannot do that itself, because it does
-    /// not know the type of the error.
-    #[doc(hidden)]
-    fn mark_as_retry(&self, _error: &mut E) {}
 }
 
 impl<R, E, F: Fn(Result<&R, &E>) -> Outcome> Classify<R, E> for F {
@@ -58,12 +53,6 @@ impl<R, E, Classifier: Classify<R, E>> Classify<R, CallError<E>> for IgnoreRejec
             Ok(response) => self.0.judge(Ok(response)),
             Err(CallError::Failed(error)) => self.0.judge(Err(error)),
             Err(CallError::Open(_)) => Outcome::Ignored,
-        }
-    }
-
-    fn mark_as_retry(&self, error: &mut CallError<E>) {
-        if let CallError::Open(rejection) = error {
-            rejection.is_retry = true;
         }
     }
 }

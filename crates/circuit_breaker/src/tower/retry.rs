@@ -202,14 +202,7 @@ where
         loop {
             let next_step = match this.step.as_mut().project() {
                 StepProjection::Calling { future } => {
-                    let mut result = ready!(future.poll(context));
-                    // A saga must not conclude from a rejected retry that nothing was sent.
-                    if let Err(error) = &mut result
-                        && *this.attempts_made > 1
-                    {
-                        this.classifier.mark_as_retry(error);
-                    }
-
+                    let result = ready!(future.poll(context));
                     let has_failed = this.classifier.judge(result.as_ref()) == Outcome::Failure;
                     let wants_retry = has_failed && this.request.is_some();
                     if !wants_retry || !this.policy.budget.try_withdraw() {

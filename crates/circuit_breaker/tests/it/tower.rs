@@ -369,7 +369,7 @@ async fn clients_judge_responses_and_retry_them() {
     assert_eq!(ask(&mut service, 503).await.unwrap().status(), 503);
     assert_eq!(client.0.load(Ordering::SeqCst), 4);
     // The first of these calls is sent once, and its retry is rejected. The second is never sent.
-    for is_not_sent in [false, true] {
+    for _ in 0..2 {
         let Err(CallError::Open(rejection)) = ask(&mut service, 503).await else {
             panic!("the circuit is open");
         };
@@ -377,7 +377,7 @@ async fn clients_judge_responses_and_retry_them() {
 
         let error = backends::HandlerError::from(rejection);
         assert_eq!(error.retry_after(), Some(rejection.retry_after));
-        assert_eq!(error.is_not_sent(), is_not_sent);
+        assert!(error.is_not_sent() && error.is_after_effect());
     }
 }
 
