@@ -452,7 +452,8 @@ impl Consumer {
     /// The check fails if records are ready for delivery but none has been handled successfully for 30 s. The cause
     /// may be that your handlers fail, hang or are never called.
     ///
-    /// The check still passes if a handler is slow while no other record is ready, or if only some keys are failing.
+    /// The check still passes if records wait for a handler that is within its [`Options::ack_timeout`] or its
+    /// [extension](Self::extend), or if only some keys are failing.
     /// [Postponed](Self::retry_after) records, and records that a [`Shaper`](crate::Shaper) is delaying, do not fail
     /// the check either.
     ///

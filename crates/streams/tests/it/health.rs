@@ -32,6 +32,15 @@ async fn append(stream: &Memory, key: &str, payload: &'static str) {
     stream.append_one(record).await.unwrap();
 }
 
+/// Returns a stream with 100 records of different keys.
+async fn backlog(payload: &'static str) -> Memory {
+    let orders = Memory::new("orders");
+    for key in 0..100 {
+        append(&orders, &key.to_string(), payload).await;
+    }
+    orders
+}
+
 /// Does what the payload says.
 async fn obey(delivery: Delivery) -> HandlerResult {
     match &delivery.payload()[..] {
@@ -198,33 +207,57 @@ async fn a_loop_that_exits_with_its_only_record_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_that_hang_are_reported_once_another_key_waits_for_their_slots() {
-    let orders = Memory::new("orders");
-    for key in ["a", "a", "b", "b"] {
-        append(&orders, key, "hang").await;
+async fn calls_that_hang_are_reported_once_they_exceed_their_ack_timeout() {
+    for ack_timeout in [30 * SECOND, 128 * SECOND] {
+        let orders = backlog("hang").await;
+        let options = Options::new().parallel(2).ack_timeout(ack_timeout);
+        let consumer = Consumer::join(&orders, "g", options).await.unwrap();
+
+        let watch = async {
+            expect_healthy(&consumer, ack_timeout - 2 * SECOND).await;
+            for _ in 0..100 {
+                pass(3 * SECOND).await;
+                consumer.health().unwrap_err();
+            }
+            orders.health().await.unwrap();
+        };
+        let _ = consumer.process_until(watch, obey).await;
     }
-    let options = Options::new().parallel(2).ack_timeout(HOUR);
-    let consumer = Consumer::join(&orders, "g", options).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_behind_a_job_is_healthy_for_as_long_as_the_job_is_extended() {
+    let orders = backlog("succeed").await;
+    let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
+    let jobs = consumer.take(1).await.unwrap();
+    for _ in 0..10 {
+        assert!(consumer.extend(&jobs[0]));
+        expect_healthy(&consumer, 28 * SECOND).await;
+    }
+
+    pass(3 * SECOND).await;
+    consumer.health().unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_ack_timeout_hides_neither_failures_nor_dropped_records() {
+    let options = || Options::new().ack_timeout(HOUR);
+    let orders = backlog("fail slowly").await;
+    let failing = Consumer::join(&orders, "failing", options()).await.unwrap();
+    let dropping = Consumer::join(&orders, "dropping", options()).await.unwrap();
+    drop(dropping.take(1).await.unwrap());
 
     let watch = async {
-        expect_healthy(&consumer, 10 * MINUTE).await;
-        append(&orders, "c", "succeed").await;
-        expect_healthy(&consumer, 28 * SECOND).await;
-
-        pass(3 * SECOND).await;
-        consumer.health().unwrap_err();
-        orders.health().await.unwrap();
+        pass(41 * SECOND).await;
+        failing.health().unwrap_err();
+        dropping.health().unwrap_err();
     };
-    consumer.process_until(watch, obey).await.unwrap_err();
+    let _ = failing.process_until(watch, obey).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_backlog_that_the_handler_keeps_postponing_is_no_failure() {
-    let orders = Memory::new("orders");
-    for key in 0..100 {
-        append(&orders, &key.to_string(), "postpone slowly").await;
-    }
-
+    let orders = backlog("postpone slowly").await;
     let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
     let watch = expect_healthy(&consumer, 5 * MINUTE);
     consumer.process_until(watch, obey).await.unwrap();

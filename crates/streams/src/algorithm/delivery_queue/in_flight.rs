@@ -55,6 +55,9 @@ struct TakenBatch {
     unfinished: u32,
     /// Entries that were taken.
     taken: u32,
+    taken_at: Time,
+    /// When a handler last asked for more time, or zero.
+    extended_at: Time,
     /// When the time limit of the current entry started.
     timeout_start: Time,
     /// The time limit of each entry. `Duration::MAX` stands for none.
@@ -88,6 +91,8 @@ impl InFlight {
             number,
             unfinished: 0,
             taken: 0,
+            taken_at: now,
+            extended_at: Time::ZERO,
             timeout_start: now,
             ack_timeout,
             must_restart: false,
@@ -196,9 +201,21 @@ impl InFlight {
 
         let state = &mut self.batches[batch as usize];
         state.timeout_start = now;
+        state.extended_at = now;
         state.must_restart = false;
         self.activity_count += 1;
         true
+    }
+
+    /// The latest extension, or zero, of the batches that handlers have held since `time`. `None` if there is no such
+    /// batch.
+    pub(super) fn last_extension_of_held(&self, time: Time) -> Option<Time> {
+        self.batches
+            .iter()
+            .filter(|batch| batch.unfinished > 0 && batch.taken_at <= time)
+            .filter(|batch| Arc::strong_count(&batch.liveness) > 1)
+            .map(|batch| batch.extended_at)
+            .max()
     }
 
     /// Starts the time limit of entries that had none so far, `ack_timeout` for each. They move from their

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use backends::{Result, health::Progress};
+use backends::{
+    Result,
+    health::{PERIOD, Progress},
+};
 use clock::Time;
 
 use super::{DeliveryQueue, NEVER, QueuedEntry};
@@ -25,13 +28,23 @@ impl DeliveryQueue {
     pub(crate) fn check_progress(&mut self, now: Time, backend: &'static str, group: &str) -> Result<()> {
         self.settle_failures();
 
-        let waiting_since = self.waiting_since(now).map(uptime);
+        let waiting_since = self
+            .waiting_since(now)
+            .filter(|since| !self.has_long_job(*since, now))
+            .map(uptime);
         self.outcomes.progress.check(
             uptime(now),
             waiting_since,
             backend,
             format_args!("the group {group}"),
         )
+    }
+
+    /// Whether the wait that began at `since` is due to a handler that is within its ack timeout or its extension.
+    /// Handlers that started after the check was due to fail do not count, or each retry would hide an outage.
+    fn has_long_job(&self, since: Time, now: Time) -> bool {
+        let extended_at = self.in_flight.last_extension_of_held(since + PERIOD);
+        extended_at.is_some_and(|at| now.since(at.max(since)) < self.rules.ack_timeout)
     }
 
     /// Since when entries have been waiting for a handler, rather than for a delay, a throttle or their key.
