@@ -41,9 +41,11 @@ use crate::{
 mod gauges;
 pub(crate) mod idle;
 mod sink;
+mod status;
 
 pub(crate) use idle::POLL_INTERVAL;
 pub(crate) use sink::{EventSink, Round, Signals, Turn};
+pub use status::Status;
 
 /// The maximum number of events that are read and applied together.
 pub(crate) const BATCH_SIZE: usize = 1_024;
@@ -51,6 +53,8 @@ pub(crate) const BATCH_SIZE: usize = 1_024;
 pub(crate) const CONCURRENCY: usize = 16;
 /// How long `ready` waits for the last calls of a reactor.
 const LAST_CALLS: Duration = Duration::from_secs(1);
+/// How long `replay` waits for the other events that a reactor has read.
+const OTHER_CALLS: Duration = Duration::from_secs(5);
 /// The pauses after a failure.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
@@ -96,6 +100,8 @@ struct Inner {
     /// The last events that the sink has seen, which reveal a store that has lost events. It is
     /// replaced together with the model of a view.
     history: Mutex<Arc<History>>,
+    /// The latest value of [`Status::seen`].
+    reported: Mutex<Checkpoint>,
     /// When to retry the streams that were parked before the start.
     retry_parked_at: Instant,
     /// Whether they have been retried.
@@ -115,23 +121,6 @@ impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
-}
-
-/// The progress and health of a view, reactor or other reader, returned by [`Follower::status`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Status {
-    /// The last position that the reader has seen in each shard.
-    pub seen: Checkpoint,
-    /// The number of streams that are [parked](Follower::parked) because one of their events failed.
-    pub parked: usize,
-    /// The number of streams that are [temporarily blocked](Follower::waiting) in a [`Reactor`](crate::Reactor). A
-    /// stream is blocked by an event that is still being handled or is waiting for a retry. The stream is counted
-    /// until the events behind that one have been handled too. Other streams are not affected.
-    pub waiting: usize,
-    /// The error that is currently delaying the reader or one of its streams, if any.
-    #[doc(alias = "last_error")]
-    pub trouble: Option<Arc<str>>,
 }
 
 impl Follower {
@@ -155,6 +144,7 @@ impl Follower {
             caller_waits: Notify::new(),
             passes: Requests::new(name),
             history: Mutex::default(),
+            reported: Mutex::default(),
             retry_parked_at: Instant::now() + retry_parked_after,
             has_retried_parked: AtomicBool::new(false),
             first_ends: Mutex::default(),
@@ -236,27 +226,10 @@ impl Follower {
             return Err(shared.timeout_with_cause(format!("the reader has not caught up after {within:?}")));
         };
 
-        // Calls that take longer do not delay the start of a service. `waiting` lists them.
+        // Calls that take longer do not delay the start of a service. `status` counts them.
         let handled = shared.signals.callers.until(|| shared.poll_caught_up(true));
         let _ = timeout(LAST_CALLS.min(within.saturating_sub(start.elapsed())), handled).await;
         result
-    }
-
-    /// Returns this reader's progress, the number of blocked streams, and its current error, if any.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        let last_error = self.shared.last_error();
-        self.shared.with_progress(|progress| {
-            // The progress also lists streams that a reactor still retries by itself. Those count as waiting.
-            let parked = progress.given_up().count();
-            let waiting = progress.parked().len() - parked;
-            Status {
-                seen: progress.seen().clone(),
-                parked,
-                waiting,
-                trouble: last_error.clone(),
-            }
-        })
     }
 
     /// Checks that this reader is healthy. Even one [parked](Self::parked) stream fails the check, so use the
@@ -301,18 +274,24 @@ impl Follower {
     }
 
     /// Returns the streams that are temporarily blocked in a [`Reactor`](crate::Reactor). A stream is blocked by an
-    /// event that is still being handled or is waiting for a retry. The stream is listed until the events behind that
-    /// one have been handled too. Unlike [parked](Self::parked) streams, these streams continue automatically.
+    /// event that is waiting for a retry, or whose call has been running for 5 s. The stream is listed until the events
+    /// behind that one have been handled too.
+    ///
+    /// Unlike [parked](Self::parked) streams, these streams continue automatically, so check the
+    /// [reason](Parked::reason) before you skip an event. To find out whether any work is left, use
+    /// [`status`](Self::status).
     #[must_use]
     pub fn waiting(&self) -> Vec<(String, Parked)> {
-        self.shared.list_parked(|parked| !parked.is_given_up())
+        self.shared
+            .list_parked(|parked| !parked.is_given_up() && !parked.is_healthy())
     }
 
     /// Retries all [parked](Self::parked) streams, each from the event that failed, and returns how many streams
     /// are still blocked. A reader also does this once when it starts.
     ///
     /// A read model applies no new events during the replay. If an [`EventHandler`](crate::EventHandler) has postponed
-    /// an event, that event is not retried until its delay has passed.
+    /// an event, that event is not retried until its delay has passed. A reactor also waits up to 5 s for the other
+    /// events that it has already read.
     ///
     /// Cancel safe: streams that were not retried stay parked.
     ///
@@ -327,6 +306,10 @@ impl Follower {
         drop(paused);
 
         if let Some(round) = requested {
+            let read = shared.read_position();
+            let is_handled =
+                || shared.with_progress(|progress| progress.has_reached(&read, true).then_some(()));
+            let _ = timeout(OTHER_CALLS, shared.signals.callers.until(is_handled)).await;
             shared.signals.callers.until(|| shared.poll_round(round)).await?;
         }
 
@@ -372,7 +355,8 @@ impl Follower {
     /// Asks the store, because the background task may not have noticed a loss yet. Call it while paused.
     pub(crate) async fn has_lost_events(&self) -> Result<bool> {
         let history = Arc::clone(&self.shared.history.lock());
-        let verified = history.verify(&*self.shared.feed, &self.status().seen).await;
+        let seen = self.shared.with_progress(|progress| progress.seen().clone());
+        let verified = history.verify(&*self.shared.feed, &seen).await;
         if history.loss().is_some() {
             return Ok(true);
         }
@@ -513,6 +497,7 @@ impl Inner {
 
             let history = Arc::clone(&self.history.lock());
             history.rewind(&seen);
+            self.with_progress(|progress| self.report_seen(progress));
             if let Turn::Resume { stamps } = &turn {
                 history.resume(&seen, stamps);
             }

@@ -24,7 +24,7 @@
 //! ```
 //!
 //! A call that takes more than 5 s counts as `Retry`, although it keeps running. When saved progress is loaded,
-//! `Trial` becomes `Replay`, and `Running` becomes `CatchUp`.
+//! `Trial` becomes `Replay`, and `Running` and `Turn` become `CatchUp`.
 //!
 //! In the stored form, numbers are little-endian, and the sizes in parentheses are bytes. Each string is prefixed
 //! with its length (4).
@@ -113,6 +113,8 @@ pub(crate) enum ParkedUntil {
     Retry,
     /// The result of a first attempt.
     Running,
+    /// Like `Running`, but some of its events are part of a backlog, and their calls have not started.
+    Turn,
     /// The stream's missed events. The failed event has now succeeded, and the stream is catching up with the others.
     CatchUp,
 }
@@ -169,7 +171,12 @@ impl Parked {
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.until == ParkedUntil::Running
+        matches!(self.until, ParkedUntil::Running | ParkedUntil::Turn)
+    }
+
+    /// Returns whether the stream is being handled normally, possibly by another process.
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.is_running() || (self.is_catching_up() && *self.reason != *CATCHING_UP)
     }
 
     /// Returns whether the stream is catching up, and a read that starts at `first` includes its first missed event.
@@ -312,15 +319,31 @@ impl Progress {
         self.round >= round && self.parked.values().all(is_done)
     }
 
-    /// Returns whether all events up to `goal` have been seen. If `is_handled` is set, their first handler calls must
-    /// have finished too.
+    /// Returns whether all events up to `goal` have been seen, and none waits for its turn. If `is_handled` is set,
+    /// their first handler calls must have finished too.
     pub(crate) fn has_reached(&self, goal: &Checkpoint, is_handled: bool) -> bool {
-        let mut in_progress = self
-            .parked
-            .values()
-            .filter(|parked| parked.is_running() || parked.is_catching_up());
-        self.seen.covers(goal)
-            && !(is_handled && in_progress.any(|parked| parked.holds_back(goal.at(parked.position.shard))))
+        let mut pending = self
+            .in_progress()
+            .filter(|parked| is_handled || parked.until == ParkedUntil::Turn);
+        self.seen.covers(goal) && !pending.any(|parked| parked.holds_back(goal.at(parked.position.shard)))
+    }
+
+    /// Returns the checkpoint before the first events whose first calls have not finished, but at least `floor`, as
+    /// far as that was seen.
+    pub(crate) fn handled(&self, floor: &Checkpoint) -> Checkpoint {
+        let firsts: Checkpoint = first_per_shard(self.in_progress()).into_iter().collect();
+        let handled = |Position { shard, number }| {
+            let before_first = firsts.at(shard).checked_sub(1).unwrap_or(number);
+            let number = before_first.max(floor.at(shard)).min(number);
+            Position { shard, number }
+        };
+        self.seen.positions().map(handled).collect()
+    }
+
+    /// The streams whose next event has neither failed nor timed out.
+    fn in_progress(&self) -> impl Iterator<Item = &Parked> {
+        let streams = self.parked.values();
+        streams.filter(|parked| parked.is_running() || parked.is_catching_up())
     }
 
     /// Forgets all events after `last`.

@@ -95,7 +95,7 @@ impl Reactor {
     /// handler is still running for this event, it is aborted.
     ///
     /// Returns `false` if the stream is not blocked at this position, so calling this twice does not skip a second
-    /// event.
+    /// event. A stream that is only catching up after a failure or a restart is not blocked.
     ///
     /// ```
     /// async fn skip_deleted_customers(reactor: &cqrs::Reactor) -> cqrs::Result<()> {

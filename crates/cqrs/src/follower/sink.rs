@@ -78,7 +78,7 @@ pub(crate) trait EventSink: Send + Sync + 'static {
 /// Announces changes of the progress.
 #[derive(Default)]
 pub(crate) struct Signals {
-    pub(super) callers: Notifier,
+    pub(crate) callers: Notifier,
     /// Waiting for this does not count as a caller that waits.
     pub(super) gauges: Notify,
 }

@@ -49,6 +49,7 @@ pub struct ReactorBuilder {
     starts_at_end: bool,
     lease: Duration,
     pub(super) concurrency: usize,
+    max_calls: Option<usize>,
     pub(super) drain: Duration,
     pub(super) max_postponements: Option<u32>,
     pub(super) claims_only_for_work: bool,
@@ -62,6 +63,7 @@ impl ReactorBuilder {
             starts_at_end: false,
             lease: Duration::from_secs(3),
             concurrency: 16,
+            max_calls: None,
             drain: Duration::from_secs(5),
             max_postponements: None,
             claims_only_for_work: false,
@@ -88,9 +90,21 @@ impl ReactorBuilder {
     }
 
     /// Sets how many streams are handled concurrently. The default is 16. Retries do not count towards this limit,
-    /// and a handler call stops counting once it has run for 5 s.
+    /// and a handler call stops counting once it has run for 5 s. For a hard limit, use [`max_calls`](Self::max_calls).
     pub fn concurrency(self, concurrency: usize) -> Self {
         Self { concurrency, ..self }
+    }
+
+    /// Sets a hard limit on the handler calls that run at once, including retries and slow calls. It must be at
+    /// least 1, and by default there is no limit. For more than 16, raise [`concurrency`](Self::concurrency) too.
+    ///
+    /// Use it if the service that you call has a limited capacity, because otherwise the retries after an outage can
+    /// overload it. Give your calls a timeout, because this many hanging calls stop the reactor.
+    pub fn max_calls(self, max: usize) -> Self {
+        Self {
+            max_calls: Some(max.min(Semaphore::MAX_PERMITS)),
+            ..self
+        }
     }
 
     /// Sets how long [`Reactor::close`] waits for running handlers to finish. The default is 5 s, and the maximum
@@ -195,6 +209,7 @@ impl ReactorBuilder {
             register,
             lease,
             retries: Semaphore::new(MAX_RETRIES),
+            calls: self.max_calls.map(Semaphore::new),
             published: Mutex::new(stored.progress),
             signals: Arc::default(),
             wake,
@@ -221,6 +236,9 @@ impl ReactorBuilder {
         }
         if self.concurrency == 0 {
             return invalid("the concurrency must be at least 1".to_owned());
+        }
+        if self.max_calls == Some(0) {
+            return invalid("`max_calls` must be at least 1".to_owned());
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use std::{
 
 use backends::{Result, health};
 use tokio::{
-    sync::{Notify, oneshot},
+    sync::{Notify, SemaphorePermit, oneshot},
     task::coop::consume_budget,
     time::{Instant, timeout},
 };
@@ -89,7 +89,9 @@ impl Term {
         self.update(|state| {
             let schedule = &mut state.schedule;
             let is_held_up = match schedule.current(stream).cloned() {
-                Some(event) => event.position == position && schedule.remove(&event),
+                Some(event) => {
+                    event.position == position && schedule.may_skip(&event) && schedule.remove(&event)
+                }
                 None => {
                     let parked = schedule.stored.progress.parked().get(stream)?;
                     parked.position() == position && !parked.is_catching_up()
@@ -131,8 +133,12 @@ impl Term {
                 ..Attempt::default()
             };
             let recorded = event.get();
+            let _permit = self.wait_for_permit(&event).await;
             if let Err(failure) = self.call(&recorded, attempt).await {
                 return self.update(|state| {
+                    if let NextAttempt::After(_) | NextAttempt::NotBefore(_) = failure.next_attempt {
+                        state.postponed_at = Instant::now();
+                    }
                     if state.schedule.remove(&event) {
                         self.record_failure(state, &recorded.stream().into(), attempt, &failure);
                     }
@@ -146,6 +152,28 @@ impl Term {
             };
             event = next;
         }
+    }
+
+    /// Waits until `max_calls` allows the first call for `event`. Its slot does not time out meanwhile.
+    async fn wait_for_permit(self: &Arc<Self>, event: &OwnedEvent) -> Option<SemaphorePermit<'_>> {
+        let calls = self.context.calls.as_ref()?;
+        if let Ok(permit) = calls.try_acquire() {
+            return Some(permit);
+        }
+
+        self.update(|state| state.schedule.set_started_at(event, None));
+        let permit = calls.acquire().await.ok();
+        self.until(|state| {
+            let now = Instant::now();
+            let may_start = self.may_start(state, now);
+            state.schedule.set_started_at(event, may_start.then_some(now));
+            may_start
+        })
+        .await;
+
+        // The slot has a deadline again, and the event no longer waits.
+        self.update(|_| ());
+        permit
     }
 
     /// Records a success, and returns the next event for the same slot.
@@ -271,7 +299,12 @@ impl Term {
             let _ = timeout(delay, hurry.notified()).await;
         }
 
-        // Like a slot, the permit is returned if the call takes long.
+        let _call_permit = match &self.context.calls {
+            Some(calls) => calls.acquire().await.ok(),
+            None => None,
+        };
+
+        // Like a slot, this permit is returned if the call takes long.
         let permit = self.context.retries.acquire().await;
         self.until(|state| self.may_start(state, Instant::now())).await;
         let mut call = pin!(self.read_and_call(&stream, attempt));

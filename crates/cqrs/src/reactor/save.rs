@@ -14,7 +14,10 @@ use crate::progress::Progress;
 
 /// While calls are running, results are collected for this long, so that one write stores many.
 const SAVE_DELAY: Duration = Duration::from_millis(10);
-/// A call without a result is stored, and so listed as waiting, after this time.
+/// A write includes all blocked streams, so the delay is repeated for each this many of them, up to a second.
+const STREAMS_PER_DELAY: usize = 200;
+const MAX_DELAYS: usize = 100;
+/// A call without a result is stored, and so counted as waiting, after this time.
 const SLOW_CALL: Duration = Duration::from_secs(1);
 
 impl Term {
@@ -47,8 +50,15 @@ impl Term {
 
         let has_result = self.until(|state| is_urgent(state) || state.schedule.change != Change::Start);
         let _ = timeout(SLOW_CALL, has_result).await;
-        let is_idle = self.until(|state| is_urgent(state) || !state.schedule.is_busy());
-        let _ = timeout(SAVE_DELAY, is_idle).await;
+
+        let blocked = self.state.lock().schedule.stored.progress.parked().len();
+        for _ in 0..(1 + blocked / STREAMS_PER_DELAY).min(MAX_DELAYS) {
+            let is_idle = self.until(|state| is_urgent(state) || !state.schedule.is_busy());
+            let is_idle = timeout(SAVE_DELAY, is_idle).await.is_ok();
+            if is_idle || self.context.signals.callers.is_awaited() || self.state.lock().unsaved_skips > 0 {
+                break;
+            }
+        }
     }
 
     /// Keeps new instances away until the write that follows `revision`, and then lets calls start.

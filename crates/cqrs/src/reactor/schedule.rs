@@ -8,6 +8,9 @@
 //! - If its stream has a *lane*, it waits there for the earlier events of the stream.
 //! - Otherwise it gets a lane and the slot.
 //!
+//! A lane keeps its slot until it is empty. During a backlog, that would let busy streams starve the others, so lanes
+//! then *take turns*: the next streams in the queue get lanes too, and each lane gives up its slot after one event.
+//!
 //! A [snapshot](Schedule::snapshot) lists each lane in the progress, so it can be saved at any time.
 
 use std::{collections::VecDeque, time::Duration};
@@ -33,6 +36,10 @@ const MIN_EVENT_BYTES: usize = 2 << 10;
 const SHORT_LANE: usize = 16;
 /// A call that delays this many events of its stream shows up in `Status::trouble`.
 const LONG_LANE: usize = 100;
+/// Lanes take turns once events have waited for a slot for this long. A shorter burst starts in the order of the log.
+const TURNS_AFTER: Duration = Duration::from_secs(1);
+/// No further lane is opened while this many wait for a slot, because every write of the progress lists them.
+const MAX_WAITING_LANES: usize = 16;
 
 pub(super) struct Schedule {
     pub(super) stored: StoredProgress,
@@ -43,9 +50,13 @@ pub(super) struct Schedule {
     max_streams: usize,
     new: Queue,
     lanes: HashTable<Lane>,
-    /// The current events of the lanes that wait for a slot. They take turns with the new events.
+    /// The current events of the lanes that wait for their turn. They come before `new`.
+    turns: VecDeque<OwnedEvent>,
+    /// The current events of the lanes that wait for a slot to catch up. They get every second one.
     ready: VecDeque<OwnedEvent>,
     is_turn_of_ready: bool,
+    /// Since when events have been waiting for their calls to start.
+    pub(super) waiting_since: Option<Instant>,
 }
 
 /// The most important change since the last snapshot.
@@ -64,9 +75,11 @@ pub(super) enum Change {
 struct Lane {
     current: OwnedEvent,
     later: Queue,
-    /// `None` while the lane waits for a slot.
+    /// `None` while the lane waits for a slot, or for a permit of `max_calls`.
     started_at: Option<Instant>,
     has_slot: bool,
+    /// Whether the lane got events while all slots were in use.
+    takes_turns: bool,
     /// The events up to this number were missed.
     missed_until: u64,
     /// Where the stream has to catch up from after these events. It is listed in the progress until then.
@@ -91,8 +104,10 @@ impl Schedule {
             used_slots: 0,
             new: Queue::default(),
             lanes: HashTable::new(),
+            turns: VecDeque::new(),
             ready: VecDeque::new(),
             is_turn_of_ready: false,
+            waiting_since: None,
         }
     }
 
@@ -104,8 +119,11 @@ impl Schedule {
         !self.new.events.is_empty() || !self.lanes.is_empty()
     }
 
-    pub(super) fn is_waiting_for_slot(&self) -> bool {
-        !self.new.events.is_empty() || !self.ready.is_empty()
+    /// Starts or clears `waiting_since`.
+    pub(super) fn track_waiting(&mut self, now: Instant) {
+        let is_waiting =
+            !self.new.events.is_empty() || self.lanes.iter().any(|lane| lane.started_at.is_none());
+        self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or(now));
     }
 
     pub(super) const fn is_busy(&self) -> bool {
@@ -134,6 +152,20 @@ impl Schedule {
         Some(&lane.current)
     }
 
+    /// Returns whether an operator may skip `event`, which is the current event of its lane. A stream that catches up
+    /// is listed as waiting, but nothing holds it up until a call times out.
+    pub(super) fn may_skip(&self, event: &OwnedEvent) -> bool {
+        let lane = self.lanes.find(event.hash, |lane| lane.is_at(event));
+        lane.is_some_and(|lane| lane.has_timed_out() || !lane.is_catching_up())
+    }
+
+    /// Records when the call for `event` has really started, or that it has not yet.
+    pub(super) fn set_started_at(&mut self, event: &OwnedEvent, time: Option<Instant>) {
+        if let Some(lane) = self.lanes.find_mut(event.hash, |lane| lane.is_at(event)) {
+            lane.started_at = time;
+        }
+    }
+
     pub(super) fn has_room_for_new(&self) -> bool {
         let long_lanes = self
             .lanes
@@ -143,7 +175,7 @@ impl Schedule {
     }
 
     pub(super) fn has_room_for_missed(&self) -> bool {
-        self.ready.is_empty()
+        self.ready.len() < MAX_WAITING_LANES
     }
 
     /// If all queued events wait for their own streams, drops most of them to make room for other streams.
@@ -209,6 +241,7 @@ impl Schedule {
             self.is_turn_of_ready = !self.is_turn_of_ready;
             let ready = self.is_turn_of_ready.then(|| self.ready.pop_front()).flatten();
             let event = ready
+                .or_else(|| self.turns.pop_front())
                 .or_else(|| self.take_new())
                 .or_else(|| self.ready.pop_front())?;
 
@@ -241,11 +274,16 @@ impl Schedule {
             if !is_admitted {
                 continue;
             }
+            let takes_turns = self.used_slots >= self.concurrency;
             match self.lanes.find_mut(event.hash, |lane| lane.is_for(&event)) {
-                Some(lane) => lane.later.push(event),
+                Some(lane) => {
+                    lane.takes_turns |= takes_turns;
+                    lane.later.push(event);
+                }
                 None => {
-                    self.lanes
-                        .insert_unique(event.hash, Lane::new(event.clone(), 0), Lane::hash);
+                    let mut lane = Lane::new(event.clone(), 0);
+                    lane.takes_turns = takes_turns;
+                    self.lanes.insert_unique(event.hash, lane, Lane::hash);
                     return Some(event);
                 }
             }
@@ -261,6 +299,14 @@ impl Schedule {
         may_continue: bool,
     ) -> Option<OwnedEvent> {
         self.change = Change::Result;
+        let takes_turns = may_continue && self.waiting_since.is_some_and(|since| now - since >= TURNS_AFTER);
+        while takes_turns
+            && self.turns.len() < MAX_WAITING_LANES
+            && let Some(next) = self.take_new()
+        {
+            self.turns.push_back(next);
+        }
+
         let mut entry = self.lanes.find_entry(event.hash, |lane| lane.is_at(event)).ok()?;
         let lane = entry.get_mut();
         let mut has_next = false;
@@ -268,7 +314,7 @@ impl Schedule {
         // A stream that catches up gives its slot back after each event, so that new events do not starve.
         if let Some(next) = lane.later.pop() {
             lane.current = next;
-            lane.started_at = (may_continue && !lane.is_catching_up()).then_some(now);
+            lane.started_at = (may_continue && !takes_turns && !lane.is_catching_up()).then_some(now);
             if lane.started_at.is_some() {
                 return Some(lane.current.clone());
             }
@@ -279,8 +325,10 @@ impl Schedule {
         self.used_slots -= usize::from(lane.has_slot);
         lane.has_slot = false;
 
-        if has_next {
+        if has_next && lane.is_catching_up() {
             self.ready.push_back(lane.current.clone());
+        } else if has_next {
+            self.turns.push_back(lane.current.clone());
         } else if let Some(next) = entry.remove().0.resume_at {
             self.stored.progress.record_behind(event.stream(), next);
         }
@@ -313,6 +361,10 @@ impl Schedule {
                 self.change = Change::Result;
             }
         }
+        self.next_deadline()
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.lanes.iter().filter_map(Lane::deadline).min()
     }
 
@@ -328,13 +380,11 @@ impl Schedule {
 
         // A call that has timed out is already listed.
         let mut stored = self.stored.clone();
-        for lane in self
-            .lanes
-            .iter()
-            .filter(|lane| lane.has_slot || lane.started_at.is_none())
-        {
+        for lane in self.lanes.iter().filter(|lane| !lane.has_timed_out()) {
+            let has_unstarted = lane.started_at.is_none() || !lane.later.events.is_empty();
             let (reason, until) = match lane.later.events.len() {
                 _ if lane.is_catching_up() => (CATCHING_UP, ParkedUntil::CatchUp),
+                _ if lane.takes_turns && has_unstarted => (IN_PROGRESS, ParkedUntil::Turn),
                 LONG_LANE.. => (NO_ANSWER, ParkedUntil::Running),
                 _ => (IN_PROGRESS, ParkedUntil::Running),
             };
@@ -354,6 +404,7 @@ impl Lane {
             later: Queue::default(),
             started_at: None,
             has_slot: false,
+            takes_turns: false,
             missed_until,
             resume_at: None,
             task: None,
@@ -374,6 +425,10 @@ impl Lane {
 
     const fn is_catching_up(&self) -> bool {
         self.current.position.number <= self.missed_until
+    }
+
+    const fn has_timed_out(&self) -> bool {
+        !self.has_slot && self.started_at.is_some()
     }
 
     fn deadline(&self) -> Option<Instant> {

@@ -49,6 +49,8 @@ pub(super) struct Context {
     pub(super) lease: Lease,
     /// Limits how many retries run at a time.
     pub(super) retries: Semaphore,
+    /// Enforces `max_calls`. It is fair, so neither retries nor new events starve.
+    pub(super) calls: Option<Semaphore>,
     /// The progress that callers see, and how they learn about a change.
     pub(super) published: Mutex<Progress>,
     pub(super) signals: Arc<Signals>,

@@ -54,8 +54,8 @@ pub(super) struct State {
     /// The shards whose logs are known to match the progress.
     pub(super) verified: HashSet<u32>,
     pub(super) has_lost_events: bool,
-    /// Since when events have been waiting for a slot.
-    waiting_since: Option<Instant>,
+    /// When a slot last became free because the handler postponed its event.
+    pub(super) postponed_at: Instant,
     /// The callers of `skip` that wait for a write, and the number of skips that are not stored yet.
     pub(super) skip_results: Vec<oneshot::Sender<Result<()>>>,
     pub(super) unsaved_skips: usize,
@@ -97,7 +97,7 @@ impl Term {
                 phase: Phase::Running,
                 verified: HashSet::new(),
                 has_lost_events,
-                waiting_since: None,
+                postponed_at: context.started_at,
                 skip_results: Vec::new(),
                 unsaved_skips: 0,
                 edits: Vec::new(),
@@ -119,8 +119,7 @@ impl Term {
             let spawn = |event: &OwnedEvent| Some(self.spawn_calls(event));
             while state.schedule.start(now, spawn).is_some() {}
         }
-        let is_waiting = state.schedule.is_waiting_for_slot();
-        state.waiting_since = is_waiting.then(|| state.waiting_since.unwrap_or(now));
+        state.schedule.track_waiting(now);
 
         drop(state);
         self.changed.notify();
@@ -153,7 +152,8 @@ impl Term {
             .collect();
         starts.sort_unstable();
 
-        let queued_since = state.waiting_since.map(|since| since - context.started_at);
+        let queued_since = state.schedule.waiting_since;
+        let queued_since = queued_since.map(|since| since.max(state.postponed_at) - context.started_at);
         let overflow_since = starts.get(context.settings.concurrency).copied();
         queued_since.into_iter().chain(overflow_since).min()
     }
@@ -234,9 +234,10 @@ impl Term {
         let mut lease = self.context.lease.watch();
         while lease.borrow_and_update().term() == Some(self.number) {
             let changed = pin!(lease.changed());
+            let has_deadline = self.until(|state| state.schedule.next_deadline().is_some());
             match self.update(|state| state.schedule.expire(Instant::now())) {
                 Some(deadline) => _ = timeout_at(deadline, changed).await,
-                None => _ = select(pin!(self.until(|state| state.schedule.is_busy())), changed).await,
+                None => _ = select(pin!(has_deadline), changed).await,
             }
         }
     }

@@ -7,8 +7,8 @@ use std::{
 };
 
 use cqrs::{
-    Checkpoint, CommandIds, EventHandler, EventStore, HandlerError, HandlerResult, Memory, NewEvents,
-    Position, Reactor, Recorded, StreamId,
+    Checkpoint, CommandIds, ErrorKind, EventHandler, EventStore, HandlerError, HandlerResult, Memory,
+    NewEvents, Position, Reactor, Recorded, StreamId,
 };
 use parking_lot::Mutex;
 use testkit::SplitMix64;
@@ -23,6 +23,8 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 const HANGS: u64 = u64::MAX;
 /// A call that fails during the first minute.
 const IS_DOWN: u64 = 101;
+/// A call that postpones its event by an hour.
+const IS_NOT_DUE: u64 = 1_001;
 
 /// Takes as many milliseconds as the amount of the event says.
 #[derive(Clone)]
@@ -57,6 +59,10 @@ impl EventHandler for Service {
             sleep(Duration::from_millis(millis)).await;
         }
         self.calls.lock().running -= 1;
+
+        if millis == IS_NOT_DUE {
+            return Err(HandlerError::transient("not due").with_retry_after(60 * MINUTE));
+        }
         Ok(())
     }
 }
@@ -74,6 +80,11 @@ impl Service {
         builder.start(link, link, self.clone()).await.unwrap()
     }
 
+    async fn start_limited(&self, link: &Link, max_calls: usize) -> cqrs::Result<Reactor> {
+        let builder = Reactor::builder("calls").max_calls(max_calls);
+        builder.start(link, link, self.clone()).await
+    }
+
     fn first_call(&self, key: &str) -> Instant {
         self.calls.lock().starts[key][0].1
     }
@@ -86,12 +97,20 @@ impl Service {
 
 /// Starts a stream with `count` events.
 pub(super) async fn append(link: &Link, key: &str, count: usize, millis: u64) -> Position {
+    append_at(link, key, 0, count, millis).await
+}
+
+async fn append_at(link: &Link, key: &str, version: u64, count: usize, millis: u64) -> Position {
     let mut events = NewEvents::new();
     events
         .add(&vec![Happened::Deposited(millis); count], None)
         .unwrap();
     let stream = StreamId::new("account", key).unwrap();
-    link.store().append(&stream, 0, &events).await.unwrap().position
+    link.store()
+        .append(&stream, version, &events)
+        .await
+        .unwrap()
+        .position
 }
 
 /// The mean is 100 ms, and one call in a hundred takes 2 s.
@@ -153,7 +172,7 @@ async fn the_next_instance_keeps_to_the_concurrency_after_a_deployment() {
     let old = service.start(&link, 16).await;
     sleep(700 * MILLISECOND).await;
     old.close().await.unwrap();
-    assert!(old.waiting().len() > 4 && old.status().trouble.is_none());
+    assert!(old.status().waiting > 4 && old.status().trouble.is_none());
 
     service.calls.lock().max_running = 0;
     service.start(&link, 4).await.wait(written, MINUTE).await.unwrap();
@@ -243,7 +262,7 @@ async fn streams_that_catch_up_share_the_slots_with_new_events() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn ready_waits_for_quick_calls_and_lists_slow_ones() {
+async fn ready_waits_for_quick_calls_and_counts_slow_ones() {
     let (link, service) = (Link::default(), Service::new());
     for (key, millis) in [("instant", 0), ("quick", 500), ("slow", 4_000)] {
         append(&link, key, 1, millis).await;
@@ -251,15 +270,15 @@ async fn ready_waits_for_quick_calls_and_lists_slow_ones() {
 
     let reactor = service.start(&link, 16).await;
     reactor.ready(2 * SECOND).await.unwrap();
-    let waiting: Vec<_> = reactor.waiting().into_iter().map(|(stream, _)| stream).collect();
-    assert_eq!(waiting, ["account-slow"]);
+    assert_eq!((reactor.status().waiting, service.calls.lock().running), (1, 1));
+    assert_eq!(reactor.waiting(), []);
 
     // A call that is running has not failed.
     assert_eq!(
         (reactor.replay().await.unwrap(), reactor.status().trouble),
         (0, None)
     );
-    assert_eq!(service.calls.lock().running, 1);
+    assert_eq!(service.calls.lock().running, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -288,5 +307,143 @@ async fn health_fails_if_events_wait_and_no_call_returns() {
             sleep(MINUTE).await;
             reactor.health().await.unwrap();
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_streams_take_turns_with_the_others() {
+    // With appends of one event, the busy streams alternate in the log.
+    for (concurrency, busy, per_append) in [(1, 1, 200), (4, 4, 200), (1, 3, 1), (4, 12, 1)] {
+        let (link, service) = (Link::default(), Service::new());
+        *link.store.lock() = Memory::with_shards(1);
+        let mut written = Checkpoint::default();
+        for version in (0..200).step_by(per_append) {
+            for key in 0..busy {
+                written.advance(append_at(&link, &key.to_string(), version, per_append, 200).await);
+            }
+        }
+
+        let reactor = service.start(&link, concurrency).await;
+        sleep(3 * SECOND).await;
+        let quiet = append(&link, "quiet", 1, 0).await;
+        reactor.wait(quiet, 2 * SECOND).await.unwrap();
+        assert_eq!(reactor.waiting(), []);
+
+        reactor.ready(3 * MINUTE).await.unwrap();
+        assert!(reactor.status().seen.covers(&written));
+        (0..busy).for_each(|key| service.assert_handled_once(&key.to_string(), 200));
+        assert_eq!(service.calls.lock().max_running, concurrency);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_burst_keeps_the_order_of_the_log() {
+    let (link, service) = (Link::default(), Service::new());
+    *link.store.lock() = Memory::with_shards(1);
+    append(&link, "first", 90, 10).await;
+    let last = append(&link, "second", 1, 10).await;
+
+    service.start(&link, 1).await.wait(last, SOON).await.unwrap();
+    assert!(service.first_call("second") - service.first_call("first") >= 900 * MILLISECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_is_not_seen_before_its_call_returns() {
+    let (link, service) = (Link::default(), Service::new());
+    let written = append(&link, "slow", 3, 4_000).await.into();
+    let owner = service.start(&link, 16).await;
+    let standby = service.start(&link, 16).await;
+
+    // A replay does not wait for all the work of other streams.
+    sleep(SECOND).await;
+    assert_eq!(owner.replay().await.unwrap(), 0);
+    for (time, is_done) in [(5 * SECOND, false), (3 * SECOND, true)] {
+        sleep(time).await;
+        for reactor in [&owner, &standby] {
+            let status = reactor.status();
+            assert_eq!(
+                (status.seen.covers(&written), status.waiting == 0),
+                (is_done, is_done)
+            );
+            assert_eq!(reactor.waiting(), []);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_catches_up_stays_seen_and_cannot_be_skipped() {
+    let (link, service) = (Link::default(), Service::new());
+    append(&link, "late", 1, IS_DOWN).await;
+    let last = append_at(&link, "late", 1, 10, 4_000).await;
+    let reactor = service.start(&link, 16).await;
+    sleep(SECOND).await;
+    assert!(reactor.status().seen.covers(&last.into()));
+
+    sleep(MINUTE + 10 * SECOND).await;
+    assert!(reactor.status().seen.covers(&last.into()));
+    let (stream, event) = reactor.waiting().remove(0);
+    assert!(!reactor.skip(&stream, event.position()).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_postponed_streams_are_healthy_and_are_saved_less_often_unless_a_caller_waits() {
+    let (link, service) = (Link::default(), Service::new());
+    for job in 0..1_000 {
+        append(&link, &job.to_string(), 1, IS_NOT_DUE).await;
+    }
+    let reactor = service.start(&link, 16).await;
+    for _ in 0..70 {
+        sleep(SECOND).await;
+        reactor.health().await.unwrap();
+    }
+
+    append(&link, "busy", 1_000, 5).await;
+    link.saves.store(0, Ordering::Relaxed);
+    sleep(SECOND).await;
+    let saves = link.saves.load(Ordering::Relaxed);
+    assert!((10..20).contains(&saves), "{saves} writes in a second");
+
+    for key in ["first", "second"] {
+        let written = append(&link, key, 1, 0).await;
+        reactor.wait(written, 25 * MILLISECOND).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn max_calls_includes_retries_and_slow_calls() {
+    for millis in [IS_DOWN, 8_000] {
+        let (link, service) = (Link::default(), Service::new());
+        let mut written = Checkpoint::default();
+        for job in 0..100 {
+            written.advance(append(&link, &job.to_string(), 2, millis).await);
+        }
+
+        let reactor = service.start_limited(&link, 3).await.unwrap();
+        reactor.wait(written, 10 * MINUTE).await.unwrap();
+        assert_eq!(service.calls.lock().max_running, 3);
+        (0..100).for_each(|job| service.assert_handled_once(&job.to_string(), 2));
+    }
+
+    let error = Service::new()
+        .start_limited(&Link::default(), 0)
+        .await
+        .unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Config);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_waits_for_max_calls_has_not_started() {
+    for (millis, is_healthy, started) in [(4_000, true, 9), (HANGS, false, 1)] {
+        let (link, service) = (Link::default(), Service::new());
+        for job in 0..12 {
+            append(&link, &job.to_string(), 1, millis).await;
+        }
+
+        let reactor = service.start_limited(&link, 1).await.unwrap();
+        sleep(33 * SECOND).await;
+        assert_eq!(reactor.waiting().len(), usize::from(!is_healthy));
+        assert_eq!(reactor.health().await.is_ok(), is_healthy);
+        assert_eq!(reactor.close().await.is_ok(), is_healthy);
+        assert_eq!(service.calls.lock().starts.len(), started);
     }
 }
