@@ -203,7 +203,7 @@ impl Follower {
             .until(|| shared.poll_parked(&goal, &goal_streams));
 
         match timeout(within.saturating_sub(start.elapsed()), applied).await {
-            Ok(result) => result.map_err(|reason| shared.error(ErrorKind::Corrupt, &reason)),
+            Ok(result) => result,
             Err(_) => Err(shared.timeout_error(&goal, within)),
         }
     }
@@ -221,14 +221,17 @@ impl Follower {
     pub async fn ready(&self, within: Duration) -> Result<()> {
         let shared = &*self.shared;
         let start = Instant::now();
-        let seen = shared.signals.callers.until(|| shared.poll_caught_up(false));
+        let seen = shared.signals.callers.until(|| shared.poll_caught_up(usize::MAX));
         let Ok(result) = timeout(within, seen).await else {
             return Err(shared.timeout_with_cause(format!("the reader has not caught up after {within:?}")));
         };
 
-        // Calls that take longer do not delay the start of a service. `status` counts them.
-        let handled = shared.signals.callers.until(|| shared.poll_caught_up(true));
-        let _ = timeout(LAST_CALLS.min(within.saturating_sub(start.elapsed())), handled).await;
+        // A reactor is still in its backlog until a slot is free. After that, slow calls do not delay the start of a
+        // service. `status` counts them.
+        for (unfinished, limit) in [(shared.sink.concurrency() - 1, within), (0, LAST_CALLS)] {
+            let handled = shared.signals.callers.until(|| shared.poll_caught_up(unfinished));
+            let _ = timeout(limit.min(within.saturating_sub(start.elapsed())), handled).await;
+        }
         result
     }
 
@@ -307,8 +310,7 @@ impl Follower {
 
         if let Some(round) = requested {
             let read = shared.read_position();
-            let is_handled =
-                || shared.with_progress(|progress| progress.has_reached(&read, true).then_some(()));
+            let is_handled = || shared.with_progress(|progress| progress.has_reached(&read, 0).then_some(()));
             let _ = timeout(OTHER_CALLS, shared.signals.callers.until(is_handled)).await;
             shared.signals.callers.until(|| shared.poll_round(round)).await?;
         }
@@ -389,13 +391,13 @@ impl Inner {
     }
 
     /// The result for a caller whose `goal` may be in a parked stream; `None` while it has to wait.
-    fn poll_parked(
-        &self,
-        goal: &Checkpoint,
-        goal_streams: &[(Position, String)],
-    ) -> Option<Result<(), String>> {
+    fn poll_parked(&self, goal: &Checkpoint, goal_streams: &[(Position, String)]) -> Option<Result<()>> {
+        let has_stopped = self.has_stopped.load(Ordering::Acquire);
         let has_retried_parked = self.has_retried_parked.load(Ordering::Acquire);
-        let result = self.with_progress(|progress| progress.wait_result(goal, goal_streams))?;
+        let Some(result) = self.with_progress(|progress| progress.wait_result(goal, goal_streams)) else {
+            return has_stopped.then(|| Err(self.closed_error()));
+        };
+        let result = result.map_err(|reason| self.error(ErrorKind::Corrupt, &reason));
 
         // Until the streams that were parked before the start have been retried, their state is not final.
         // Only the success of a single write is reported before that.
@@ -404,8 +406,8 @@ impl Inner {
     }
 
     /// The result for a caller of `Follower::ready`; `None` while it has to wait.
-    fn poll_caught_up(&self, is_handled: bool) -> Option<Result<()>> {
-        if self.has_caught_up(is_handled) {
+    fn poll_caught_up(&self, unfinished: usize) -> Option<Result<()>> {
+        if self.has_caught_up(unfinished) {
             return Some(Ok(()));
         }
         if self.has_stopped.load(Ordering::Acquire) {
@@ -623,18 +625,18 @@ impl Inner {
     fn set_caught_up(&self, ends: Checkpoint) {
         if !self.has_caught_up.load(Ordering::Acquire) {
             self.first_ends.lock().get_or_insert(ends);
-            self.has_caught_up(true);
+            self.has_caught_up(0);
             self.notify();
         }
     }
 
     /// See [`Progress::has_reached`]. Once the events are handled, the answer stays `true`.
-    fn has_caught_up(&self, is_handled: bool) -> bool {
+    fn has_caught_up(&self, unfinished: usize) -> bool {
         let ends = self.first_ends.lock().clone();
         let is_there =
-            ends.is_some_and(|ends| self.with_progress(|progress| progress.has_reached(&ends, is_handled)));
+            ends.is_some_and(|ends| self.with_progress(|progress| progress.has_reached(&ends, unfinished)));
         self.has_caught_up
-            .fetch_or(is_there && is_handled, Ordering::AcqRel)
+            .fetch_or(is_there && unfinished == 0, Ordering::AcqRel)
             || is_there
     }
 
@@ -746,7 +748,7 @@ impl Inner {
 
     fn timeout_error(&self, goal: &Checkpoint, within: Duration) -> Error {
         let behind: u64 = self.with_progress(|progress| {
-            let seen = progress.seen();
+            let seen = self.report_seen(progress);
             goal.positions()
                 .map(|at| at.number.saturating_sub(seen.at(at.shard)))
                 .sum()

@@ -24,7 +24,7 @@
 //! ```
 //!
 //! A call that takes more than 5 s counts as `Retry`, although it keeps running. When saved progress is loaded,
-//! `Trial` becomes `Replay`, and `Running` and `Turn` become `CatchUp`.
+//! `Trial` becomes `Replay`, and `Running` becomes `CatchUp`.
 //!
 //! In the stored form, numbers are little-endian, and the sizes in parentheses are bytes. Each string is prefixed
 //! with its length (4).
@@ -113,8 +113,6 @@ pub(crate) enum ParkedUntil {
     Retry,
     /// The result of a first attempt.
     Running,
-    /// Like `Running`, but some of its events are part of a backlog, and their calls have not started.
-    Turn,
     /// The stream's missed events. The failed event has now succeeded, and the stream is catching up with the others.
     CatchUp,
 }
@@ -171,7 +169,7 @@ impl Parked {
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        matches!(self.until, ParkedUntil::Running | ParkedUntil::Turn)
+        self.until == ParkedUntil::Running
     }
 
     /// Returns whether the stream is being handled normally, possibly by another process.
@@ -319,13 +317,11 @@ impl Progress {
         self.round >= round && self.parked.values().all(is_done)
     }
 
-    /// Returns whether all events up to `goal` have been seen, and none waits for its turn. If `is_handled` is set,
-    /// their first handler calls must have finished too.
-    pub(crate) fn has_reached(&self, goal: &Checkpoint, is_handled: bool) -> bool {
-        let mut pending = self
-            .in_progress()
-            .filter(|parked| is_handled || parked.until == ParkedUntil::Turn);
-        self.seen.covers(goal) && !pending.any(|parked| parked.holds_back(goal.at(parked.position.shard)))
+    /// Returns whether all events up to `goal` have been seen, and at most `unfinished` streams have some among them
+    /// whose first handler calls have not finished.
+    pub(crate) fn has_reached(&self, goal: &Checkpoint, unfinished: usize) -> bool {
+        let is_behind = |parked: &&Parked| parked.holds_back(goal.at(parked.position.shard));
+        self.seen.covers(goal) && self.in_progress().filter(is_behind).count() <= unfinished
     }
 
     /// Returns the checkpoint before the first events whose first calls have not finished, but at least `floor`, as

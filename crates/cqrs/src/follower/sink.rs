@@ -37,6 +37,11 @@ pub(crate) trait EventSink: Send + Sync + 'static {
         None
     }
 
+    /// Returns how many streams are handled at a time.
+    fn concurrency(&self) -> usize {
+        1
+    }
+
     /// Announces a batch that is known to continue the log of `shard`, even an empty one. The returned future
     /// waits until the sink has room for it, and is cancel safe.
     fn prepare<'a>(&'a self, _shard: u32, _batch: &'a Batch) -> Option<BoxFuture<'a, ()>> {

@@ -12,7 +12,8 @@ use crate::{Checkpoint, progress::Progress};
 #[non_exhaustive]
 pub struct Status {
     /// The last position that the reader has seen in each shard. A [`Reactor`](crate::Reactor) has seen an event once
-    /// its call has returned, or its stream is blocked.
+    /// its call has returned, or its stream is blocked. This is the position before the first event that it has not
+    /// seen, so it can be behind a write for which [`wait`](Follower::wait) has returned.
     pub seen: Checkpoint,
     /// The number of streams that are [parked](Follower::parked) because one of their events failed.
     pub parked: usize,

@@ -99,7 +99,8 @@ impl ReactorBuilder {
     /// least 1, and by default there is no limit. For more than 16, raise [`concurrency`](Self::concurrency) too.
     ///
     /// Use it if the service that you call has a limited capacity, because otherwise the retries after an outage can
-    /// overload it. Give your calls a timeout, because this many hanging calls stop the reactor.
+    /// overload it. Failed and postponed events get at most half of the calls, rounded up, so that new ones do not
+    /// starve. Give your calls a timeout, because this many hanging calls stop the reactor.
     pub fn max_calls(self, max: usize) -> Self {
         Self {
             max_calls: Some(max.min(Semaphore::MAX_PERMITS)),
@@ -208,7 +209,7 @@ impl ReactorBuilder {
             feed: Arc::clone(&feed),
             register,
             lease,
-            retries: Semaphore::new(MAX_RETRIES),
+            retries: Semaphore::new(self.max_calls.map_or(MAX_RETRIES, |max| max.div_ceil(2))),
             calls: self.max_calls.map(Semaphore::new),
             published: Mutex::new(stored.progress),
             signals: Arc::default(),

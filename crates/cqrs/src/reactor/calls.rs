@@ -299,17 +299,17 @@ impl Term {
             let _ = timeout(delay, hurry.notified()).await;
         }
 
-        let _call_permit = match &self.context.calls {
+        // Like a slot, the permit is returned if the call takes long, unless there is a hard limit.
+        let permit = self.context.retries.acquire().await;
+        let call_permit = match &self.context.calls {
             Some(calls) => calls.acquire().await.ok(),
             None => None,
         };
-
-        // Like a slot, this permit is returned if the call takes long.
-        let permit = self.context.retries.acquire().await;
         self.until(|state| self.may_start(state, Instant::now())).await;
         let mut call = pin!(self.read_and_call(&stream, attempt));
         let result = match timeout(SLOT_TIMEOUT, &mut call).await {
             Ok(result) => result,
+            Err(_) if call_permit.is_some() => call.await,
             Err(_) => {
                 drop(permit);
                 call.await

@@ -8,12 +8,15 @@
 //! - If its stream has a *lane*, it waits there for the earlier events of the stream.
 //! - Otherwise it gets a lane and the slot.
 //!
-//! A lane keeps its slot until it is empty. During a backlog, that would let busy streams starve the others, so lanes
-//! then *take turns*: the next streams in the queue get lanes too, and each lane gives up its slot after one event.
+//! A lane keeps its slot until it is empty. If busy streams would then starve the others, the lanes *take turns*: the
+//! next streams in the queue get lanes too, and each lane gives up its slot after one event.
 //!
 //! A [snapshot](Schedule::snapshot) lists each lane in the progress, so it can be saved at any time.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{
+    collections::{HashMap, VecDeque},
+    time::Duration,
+};
 
 use hashbrown::HashTable;
 use tokio::time::Instant;
@@ -36,8 +39,10 @@ const MIN_EVENT_BYTES: usize = 2 << 10;
 const SHORT_LANE: usize = 16;
 /// A call that delays this many events of its stream shows up in `Status::trouble`.
 const LONG_LANE: usize = 100;
-/// Lanes take turns once events have waited for a slot for this long. A shorter burst starts in the order of the log.
-const TURNS_AFTER: Duration = Duration::from_secs(1);
+/// A stream with this many queued events is busy.
+const BUSY_STREAM: usize = 32;
+/// How often to look for starving streams while events wait. A shorter burst starts in the order of the log.
+const STARVATION_CHECK: Duration = Duration::from_secs(1);
 /// No further lane is opened while this many wait for a slot, because every write of the progress lists them.
 const MAX_WAITING_LANES: usize = 16;
 
@@ -57,6 +62,8 @@ pub(super) struct Schedule {
     is_turn_of_ready: bool,
     /// Since when events have been waiting for their calls to start.
     pub(super) waiting_since: Option<Instant>,
+    /// The time and the result of the latest check for starving streams.
+    last_check: Option<(Instant, bool)>,
 }
 
 /// The most important change since the last snapshot.
@@ -78,8 +85,6 @@ struct Lane {
     /// `None` while the lane waits for a slot, or for a permit of `max_calls`.
     started_at: Option<Instant>,
     has_slot: bool,
-    /// Whether the lane got events while all slots were in use.
-    takes_turns: bool,
     /// The events up to this number were missed.
     missed_until: u64,
     /// Where the stream has to catch up from after these events. It is listed in the progress until then.
@@ -108,6 +113,7 @@ impl Schedule {
             ready: VecDeque::new(),
             is_turn_of_ready: false,
             waiting_since: None,
+            last_check: None,
         }
     }
 
@@ -180,7 +186,9 @@ impl Schedule {
 
     /// If all queued events wait for their own streams, drops most of them to make room for other streams.
     pub(super) fn shorten_lanes(&mut self) {
-        if !self.new.events.is_empty() {
+        // Each stream reads the log again to catch up, which is too expensive for a backlog of many.
+        let is_many = !self.turns.is_empty() && self.lanes.len() > MAX_WAITING_LANES;
+        if !self.new.events.is_empty() || is_many {
             return;
         }
 
@@ -274,16 +282,11 @@ impl Schedule {
             if !is_admitted {
                 continue;
             }
-            let takes_turns = self.used_slots >= self.concurrency;
             match self.lanes.find_mut(event.hash, |lane| lane.is_for(&event)) {
-                Some(lane) => {
-                    lane.takes_turns |= takes_turns;
-                    lane.later.push(event);
-                }
+                Some(lane) => lane.later.push(event),
                 None => {
-                    let mut lane = Lane::new(event.clone(), 0);
-                    lane.takes_turns = takes_turns;
-                    self.lanes.insert_unique(event.hash, lane, Lane::hash);
+                    self.lanes
+                        .insert_unique(event.hash, Lane::new(event.clone(), 0), Lane::hash);
                     return Some(event);
                 }
             }
@@ -299,7 +302,7 @@ impl Schedule {
         may_continue: bool,
     ) -> Option<OwnedEvent> {
         self.change = Change::Result;
-        let takes_turns = may_continue && self.waiting_since.is_some_and(|since| now - since >= TURNS_AFTER);
+        let takes_turns = may_continue && self.takes_turns(now);
         while takes_turns
             && self.turns.len() < MAX_WAITING_LANES
             && let Some(next) = self.take_new()
@@ -333,6 +336,45 @@ impl Schedule {
             self.stored.progress.record_behind(event.stream(), next);
         }
         may_continue.then(|| self.start(now, |_| task))?
+    }
+
+    fn takes_turns(&mut self, now: Instant) -> bool {
+        if self
+            .waiting_since
+            .is_none_or(|since| now - since < STARVATION_CHECK)
+        {
+            return false;
+        }
+        if self.last_check.is_none_or(|(at, _)| now - at >= STARVATION_CHECK) {
+            self.last_check = Some((now, self.has_starving_stream()));
+        }
+        self.last_check.is_some_and(|(_, is_starving)| is_starving)
+    }
+
+    /// Returns whether a stream waits behind enough busy ones to fill all slots, and taking turns would reach it.
+    fn has_starving_stream(&self) -> bool {
+        let lanes = self.lanes.iter().filter(|lane| !lane.has_timed_out());
+        let mut queued: HashMap<_, _> = lanes.map(|lane| (lane.hash(), lane.later.events.len())).collect();
+        let mut busy = queued.values().filter(|count| **count >= BUSY_STREAM).count();
+
+        for event in &self.new.events {
+            if !queued.contains_key(&event.hash) {
+                if busy >= self.concurrency {
+                    return true;
+                }
+                if queued.len().saturating_sub(self.concurrency) >= MAX_WAITING_LANES {
+                    return false;
+                }
+            }
+            let count = queued.entry(event.hash).or_default();
+            *count += 1;
+            busy += usize::from(*count == BUSY_STREAM);
+        }
+
+        // If the streams in the slots have filled the queue, nobody else's events can be read.
+        let hides_others = queued.len() == self.concurrency && !self.has_room_for_new();
+        let has_waiting_lane = !self.turns.is_empty() || !self.ready.is_empty();
+        busy >= self.concurrency && (has_waiting_lane || hides_others)
     }
 
     /// Drops the lane of `event`, and aborts its task. Returns `false` if the lane is not at this event.
@@ -381,10 +423,8 @@ impl Schedule {
         // A call that has timed out is already listed.
         let mut stored = self.stored.clone();
         for lane in self.lanes.iter().filter(|lane| !lane.has_timed_out()) {
-            let has_unstarted = lane.started_at.is_none() || !lane.later.events.is_empty();
             let (reason, until) = match lane.later.events.len() {
                 _ if lane.is_catching_up() => (CATCHING_UP, ParkedUntil::CatchUp),
-                _ if lane.takes_turns && has_unstarted => (IN_PROGRESS, ParkedUntil::Turn),
                 LONG_LANE.. => (NO_ANSWER, ParkedUntil::Running),
                 _ => (IN_PROGRESS, ParkedUntil::Running),
             };
@@ -404,7 +444,6 @@ impl Lane {
             later: Queue::default(),
             started_at: None,
             has_slot: false,
-            takes_turns: false,
             missed_until,
             resume_at: None,
             task: None,

@@ -49,7 +49,7 @@ pub(super) struct Context {
     pub(super) lease: Lease,
     /// Limits how many retries run at a time.
     pub(super) retries: Semaphore,
-    /// Enforces `max_calls`. It is fair, so neither retries nor new events starve.
+    /// Enforces `max_calls`.
     pub(super) calls: Option<Semaphore>,
     /// The progress that callers see, and how they learn about a change.
     pub(super) published: Mutex<Progress>,
@@ -241,6 +241,10 @@ impl EventSink for ReactorState {
 
     fn read_ahead(&self) -> Option<Checkpoint> {
         Some(self.term.lock().as_ref()?.state.lock().read.clone())
+    }
+
+    fn concurrency(&self) -> usize {
+        self.context.settings.concurrency
     }
 
     fn prepare<'a>(&'a self, shard: u32, batch: &'a Batch) -> Option<BoxFuture<'a, ()>> {

@@ -330,21 +330,50 @@ async fn busy_streams_take_turns_with_the_others() {
         assert_eq!(reactor.waiting(), []);
 
         reactor.ready(3 * MINUTE).await.unwrap();
-        assert!(reactor.status().seen.covers(&written));
+        assert!(reactor.status().waiting < concurrency);
+        reactor.wait(written, MINUTE).await.unwrap();
         (0..busy).for_each(|key| service.assert_handled_once(&key.to_string(), 200));
         assert_eq!(service.calls.lock().max_running, concurrency);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_short_burst_keeps_the_order_of_the_log() {
+async fn calls_start_in_the_order_of_the_log_if_no_stream_starves() {
+    // A short burst, a backlog of quiet streams, and busy streams that alternate anyway.
+    for (streams, appends, per_append, millis) in [(2, 1, 90, 10), (20, 1, 10, 100), (3, 50, 2, 100)] {
+        let (link, service) = (Link::default(), Service::new());
+        *link.store.lock() = Memory::with_shards(1);
+        let mut log = Vec::new();
+        for first in (0..appends * per_append).step_by(per_append) {
+            for key in (0..streams).map(|key| key.to_string()) {
+                append_at(&link, &key, first as u64, per_append, millis).await;
+                log.extend((first..first + per_append).map(|index| (key.clone(), index)));
+            }
+        }
+
+        service.start(&link, 1).await.ready(MINUTE).await.unwrap();
+        let starts = &service.calls.lock().starts;
+        assert!(
+            log.iter().is_sorted_by_key(|(key, index)| starts[key][*index].1),
+            "{streams} streams"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_import_that_fills_all_slots_and_the_queue_starves_nobody_and_survives_a_deployment() {
     let (link, service) = (Link::default(), Service::new());
     *link.store.lock() = Memory::with_shards(1);
-    append(&link, "first", 90, 10).await;
-    let last = append(&link, "second", 1, 10).await;
+    let busy = append(&link, "busy", 6_000, 10).await;
+    let other = append(&link, "other", 1, 10).await;
 
-    service.start(&link, 1).await.wait(last, SOON).await.unwrap();
-    assert!(service.first_call("second") - service.first_call("first") >= 900 * MILLISECOND);
+    let old = service.start(&link, 1).await;
+    old.wait(other, 3 * SECOND).await.unwrap();
+    old.close().await.unwrap();
+    assert_eq!(old.wait(busy, SOON).await.unwrap_err().kind(), ErrorKind::Closed);
+
+    service.start(&link, 1).await.ready(2 * MINUTE).await.unwrap();
+    service.assert_handled_once("busy", 6_000);
 }
 
 #[tokio::test(start_paused = true)]
@@ -446,4 +475,18 @@ async fn a_call_that_waits_for_max_calls_has_not_started() {
         assert_eq!(reactor.close().await.is_ok(), is_healthy);
         assert_eq!(service.calls.lock().starts.len(), started);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn retries_leave_half_of_max_calls_to_new_events() {
+    let (link, service) = (Link::default(), Service::new());
+    for job in 0..300 {
+        append(&link, &job.to_string(), 1, IS_DOWN).await;
+    }
+
+    let reactor = service.start_limited(&link, 2).await.unwrap();
+    sleep(MINUTE + 6 * SECOND).await;
+    let new = append(&link, "new", 1, 0).await;
+    reactor.wait(new, 50 * MILLISECOND).await.unwrap();
+    assert!(reactor.waiting().len() > 100);
 }
