@@ -232,10 +232,11 @@ impl SagaLog for DiskLog {
 
         self.disk
             .read("list", move |connection| {
-                // Every condition mentions ?3, so that all statements take the same arguments.
+                // Every condition mentions ?3, so that all statements take the same arguments. SQLite uses
+                // the partial index `saga_open` only if its condition is repeated literally.
                 let (condition, until) = match filter {
-                    ListFilter::Due(at) => ("phase = 0 AND until <= ?3", sql_int(at)),
-                    ListFilter::Parked => ("phase = 1 AND ?3 = 0", 0),
+                    ListFilter::Due(at) => ("phase < 2 AND phase = 0 AND until <= ?3", sql_int(at)),
+                    ListFilter::Parked => ("phase < 2 AND phase = 1 AND ?3 = 0", 0),
                     ListFilter::All => ("?3 = 0", 0),
                 };
 

@@ -151,7 +151,8 @@ impl DiskBarrier {
 
     /// Deletes the barrier's records of old steps, and returns how many it deleted. A record is old if it was
     /// written before `before`, in microseconds since the Unix epoch. Choose a time far enough in the past that
-    /// no delayed call for those steps can still arrive.
+    /// no delayed call for those steps can still arrive. Each call reads all of the barrier's records, so call it
+    /// rarely.
     ///
     /// Not cancel safe, but safe to retry.
     ///
