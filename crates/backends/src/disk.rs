@@ -23,6 +23,7 @@ use tokio::{
 use crate::{BoxFuture, Error, ErrorKind, Result};
 
 mod error;
+mod wal;
 mod writer;
 
 pub use error::disk_error;
@@ -431,6 +432,7 @@ fn try_connect(directory: &Path, access: Access) -> rusqlite::Result<Connection>
 
     // A checkpoint blocks writers, so it runs every 10,000 pages (40 MB) instead of every 1,000.
     connection.pragma_update(None, "wal_autocheckpoint", 10_000)?;
+    connection.pragma_update(None, "journal_size_limit", wal::SIZE_LIMIT)?;
     // A negative size is in KiB: 32 MiB.
     connection.pragma_update(None, "cache_size", -32_768)?;
     connection.pragma_update(None, "query_only", access == Access::ReadOnly)?;

@@ -12,7 +12,7 @@ use std::{
 use rusqlite::{Connection, ErrorCode, TransactionBehavior, ffi};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Job, Output, disk_error};
+use super::{Job, Output, disk_error, wal::Wal};
 use crate::{Result, Retry};
 
 /// Maximum number of jobs in a transaction.
@@ -33,6 +33,7 @@ pub(super) struct PendingWrite {
 
 /// Writes until all senders of jobs are dropped.
 pub(super) fn run(mut connection: Connection, mut queue: mpsc::Receiver<PendingWrite>) {
+    let mut wal = Wal::of(&connection);
     let mut batch = Vec::new();
     while let Some(write) = queue.blocking_recv() {
         batch.push(write);
@@ -48,6 +49,9 @@ pub(super) fn run(mut connection: Connection, mut queue: mpsc::Receiver<PendingW
         for write in batch.drain(..) {
             write.respond(commit_result.as_ref().err());
         }
+
+        // If this fails, the log only stays larger.
+        let _ = wal.limit(&connection);
     }
 }
 

@@ -11,6 +11,8 @@ use backends::{Backend, Disk, ErrorKind, Retry, Storage, rusqlite_0_39::rusqlite
 use testkit::Scratch;
 use tokio::{runtime::Runtime, sync::oneshot};
 
+mod wal;
+
 const STEPS: &[&str] = &["CREATE TABLE numbers (n INTEGER PRIMARY KEY) STRICT"];
 /// Passes to a child process the directory in which it writes until it is killed.
 const FOLDER: &str = "PATTERNS_DISK_TEST_FOLDER";
