@@ -77,6 +77,7 @@ const UNIX_SOCKET_PORT: u16 = 0;
 /// | `datacenter=dc1` | CQL: the preferred datacenter, which is used as long as one of its nodes is available |
 /// | `schema=shop` | PostgreSQL: the schema for the tables and functions of patterns, by default `patterns` |
 /// | `max_connections=20` | PostgreSQL: the size of the pool, by default 16 |
+/// | `prepare=false` | PostgreSQL: use no prepared statements or planner settings, as behind a pooler |
 ///
 /// PostgreSQL URLs also accept libpq options, such as `host`, `user`, `passfile`, `target_session_attrs` and
 /// `keepalives_idle`. Options that are not implemented, such as `sslcrl` or `service`, are rejected. The user

@@ -18,6 +18,7 @@ mod error;
 mod migrate;
 mod passfile;
 mod pool;
+mod prepared;
 mod schema;
 mod session;
 mod tls;
@@ -30,6 +31,7 @@ pub use error::postgres_error;
 pub use migrate::migration;
 use pool::Pool;
 pub use pool::{Connection, Value};
+use prepared::Planning;
 
 const BACKEND: &str = Scheme::Postgres.as_str();
 
@@ -164,7 +166,30 @@ impl Postgres {
     /// If you drop the future, the statement may still be executed. It is cancelled if it is still running a
     /// second later.
     pub async fn query(&self, op: &'static str, sql: &str, values: &[Value<'_>]) -> Result<Vec<Row>> {
-        self.pool(op)?.query(op, &self.with_schema(sql), values).await
+        self.pool(op)?
+            .query(op, &self.with_schema(sql), values, Planning::Plain)
+            .await
+    }
+
+    /// Like [`query`](Self::query), with the same errors and cancel safety. On a direct connection, the statement
+    /// is prepared, and planned without sequential scans. Internal to the crates of this workspace.
+    ///
+    /// Use it for frequent statements that find their rows by an index, and that run no SQL of the user. The
+    /// same `sql` must always come with the same types.
+    #[doc(hidden)]
+    pub async fn query_prepared(
+        &self,
+        op: &'static str,
+        sql: &str,
+        values: &[Value<'_>],
+    ) -> Result<Vec<Row>> {
+        let planning = match self.config.postgres().prepares {
+            Some(false) => Planning::Plain,
+            _ => Planning::Prepared,
+        };
+        self.pool(op)?
+            .query(op, &self.with_schema(sql), values, planning)
+            .await
     }
 
     /// Runs one statement on your own connection or transaction. The schema prefix `patterns.` in `sql` is

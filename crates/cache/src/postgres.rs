@@ -361,10 +361,14 @@ where
             return Ok(Row::ABSENT);
         };
 
-        let rows = self
-            .postgres
-            .query("load", &self.table.select(), &[(&key, Type::TEXT)])
-            .await;
+        // Views and policies are the user's SQL, like the triggers of a write, and keep the user's settings.
+        let sql = self.table.select();
+        let values: [Value<'_>; 1] = [(&key, Type::TEXT)];
+        let rows = if self.table.is_plain {
+            self.postgres.query_prepared("load", &sql, &values).await
+        } else {
+            self.postgres.query("load", &sql, &values).await
+        };
 
         let corrupt = |text: String| Error::new(ErrorKind::Corrupt, BACKEND, "load", text);
         match &rows.map_err(Error::mark_idempotent)?[..] {

@@ -423,7 +423,7 @@ impl EventStore for PostgresStore {
         ];
 
         let query = async |sql: &str| {
-            let rows = inner.postgres.query("find", sql, &values).await;
+            let rows = inner.postgres.query_prepared("find", sql, &values).await;
             rows.map_err(Error::mark_idempotent)
         };
         let mut rows = query(FIND_COMMAND).await?;
@@ -452,7 +452,10 @@ impl CheckpointStore for PostgresStore {
         inner.ensure_open("load")?;
         let values: [Value<'_>; 2] = [(&inner.store, Type::INT4), (&name, Type::TEXT)];
 
-        let rows = inner.postgres.query("load", LOAD_REGISTER, &values).await;
+        let rows = inner
+            .postgres
+            .query_prepared("load", LOAD_REGISTER, &values)
+            .await;
         parse_register(&rows.map_err(Error::mark_idempotent)?)
     }
 
@@ -466,7 +469,13 @@ impl CheckpointStore for PostgresStore {
             (&revision.cast_signed(), Type::INT8),
             (&value, Type::BYTEA),
         ];
-        parse_new_revision(name, &inner.postgres.query("save", SAVE_REGISTER, &values).await?)
+        parse_new_revision(
+            name,
+            &inner
+                .postgres
+                .query_prepared("save", SAVE_REGISTER, &values)
+                .await?,
+        )
     }
 }
 

@@ -212,7 +212,8 @@ impl SagaLog for PostgresLog {
         // The claim succeeds only if the saga still has the epoch and the end of the lease that `head` shows.
         // Otherwise there is no row.
         let sql = "SELECT * FROM patterns.saga_claim1($1, $2, $3, $4, $5, $6)";
-        let rows = self.query("claim", sql, &values).await?;
+        self.ensure_ready("claim").await?;
+        let rows = self.postgres.query_prepared("claim", sql, &values).await?;
         rows.first().map(|row| parse_stored("claim", row)).transpose()
     }
 

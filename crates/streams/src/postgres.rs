@@ -258,6 +258,19 @@ impl Inner {
             .await
     }
 
+    /// Like [`query`](Self::query), for a frequent statement that finds its rows by an index.
+    async fn query_prepared(
+        &self,
+        op: &'static str,
+        sql: &str,
+        other_values: &[Value<'_>],
+    ) -> Result<Vec<Row>> {
+        let stream: [Value<'_>; 1] = [(&self.stream_id, Type::INT4)];
+        self.postgres
+            .query_prepared(op, sql, &[&stream, other_values].concat())
+            .await
+    }
+
     /// The position after the last record of each partition, once its pending records have positions.
     async fn partition_ends(&self, op: &'static str) -> Result<BTreeMap<i32, u64>> {
         let sql = "SELECT p.partition, coalesce((SELECT max(r.position) + 1 FROM patterns.stream_records1 r

@@ -83,6 +83,15 @@ pub(super) fn is_serialization_failure(error: &DriverError) -> bool {
     )
 }
 
+/// Whether a prepared statement may have been refused because it was deallocated, or because the types of its
+/// columns have changed.
+pub(super) fn is_outdated_statement(error: &DriverError) -> bool {
+    matches!(
+        error.code(),
+        Some(&SqlState::INVALID_SQL_STATEMENT_NAME | &SqlState::FEATURE_NOT_SUPPORTED)
+    )
+}
+
 /// Whether the statement was refused because the server takes no writes.
 pub(super) fn is_read_only(error: &DriverError) -> bool {
     error.as_db_error().is_some_and(needs_primary)

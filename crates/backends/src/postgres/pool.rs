@@ -25,6 +25,7 @@ use super::{
     BACKEND,
     connect::{Connector, target_mismatch},
     error::{is_read_only, is_serialization_failure, postgres_error},
+    prepared::Planning,
     session::{GRACE_PERIOD, Session, is_utility},
 };
 use crate::{Backoff, Config, Error, ErrorKind, Result, config::postgres::Target};
@@ -114,6 +115,10 @@ impl Pool {
 
     /// Takes a connection for exclusive use. It counts as dirty until the caller marks it clean.
     pub(super) async fn take(self: &Arc<Self>, op: &'static str) -> Result<Connection> {
+        self.take_for(op, Planning::Plain).await
+    }
+
+    async fn take_for(self: &Arc<Self>, op: &'static str, planning: Planning) -> Result<Connection> {
         let permit = timeout(self.request_timeout, Arc::clone(&self.permits).acquire_owned()).await;
         let Ok(Ok(permit)) = permit else {
             let text = "all connections of the pool are in use";
@@ -125,6 +130,7 @@ impl Pool {
             candidate => self.prepare_in_background(op, candidate, permit).await?,
         };
         connection.state = State::Dirty;
+        connection.session_mut().switch_to(planning);
         Ok(connection)
     }
 
@@ -196,12 +202,13 @@ impl Pool {
         op: &'static str,
         sql: &str,
         values: &[Value<'_>],
+        planning: Planning,
     ) -> Result<Vec<Row>> {
         let started = Instant::now();
         let mut backoff = BACKOFF;
 
         loop {
-            let mut connection = self.take(op).await?;
+            let mut connection = self.take_for(op, planning).await?;
             let error = match connection.run(op, sql, values).await? {
                 Ok(rows) => return Ok(rows),
                 Err(error) => error,

@@ -5,6 +5,7 @@
 
 use std::{
     future::poll_fn,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -20,12 +21,14 @@ use tokio::{
 };
 use tokio_postgres::{
     AsyncMessage, Client, Config as DriverConfig, Connection, Error, NoTls, Row, SimpleQueryMessage,
-    config::SslMode, error::SqlState,
+    Statement, config::SslMode, error::SqlState,
 };
 
 use super::{
     Value,
     cancel::{Peer, announced_pid, cancel},
+    error::is_outdated_statement,
+    prepared::{Planning, Prepared},
     tls::Tls,
 };
 
@@ -56,6 +59,8 @@ pub(super) struct Session {
     /// The statements that reset the session. There are none behind a pooler, where they would reach a server
     /// connection that other clients use.
     reset: String,
+    /// `None` behind a pooler, where the name of a statement may be that of another client's.
+    prepared: Option<Prepared>,
     status: Status,
     /// When `status` was read.
     pub(super) checked_at: Instant,
@@ -102,6 +107,7 @@ impl Session {
             peer: peer.clone(),
             tls,
             reset: String::new(),
+            prepared: None,
             status: Status::default(),
             checked_at: Instant::now(),
             skipped_replication,
@@ -115,12 +121,20 @@ impl Session {
             let keepalives = server_keepalives(driver).unwrap_or_default();
             session.client.batch_execute(&keepalives).await?;
             session.reset = format!("{RESET} {keepalives}");
+            session.prepared = Some(Prepared::default());
         }
         Ok(session)
     }
 
     pub(super) fn status(&self) -> Status {
         self.status
+    }
+
+    /// Sets how the following statements are planned. Does nothing behind a pooler.
+    pub(super) fn switch_to(&mut self, planning: Planning) {
+        if let Some(prepared) = &mut self.prepared {
+            prepared.switch_to(planning, &self.client);
+        }
     }
 
     /// Reads the status again.
@@ -141,6 +155,9 @@ impl Session {
         ))
         .await?;
         self.skipped_replication.store(false, Ordering::Relaxed);
+        if let Some(prepared) = &mut self.prepared {
+            prepared.planning = Planning::Plain;
+        }
         Ok(())
     }
 
@@ -168,8 +185,45 @@ impl Session {
 
     /// Runs a statement in a transaction of its own at READ COMMITTED, in one round trip.
     pub(super) async fn query(&self, sql: &str, values: &[Value<'_>]) -> Result<Vec<Row>, Error> {
+        let prepared = match &self.prepared {
+            Some(prepared) if prepared.planning == Planning::Prepared => prepared,
+            _ => return self.run(sql, None, values).await,
+        };
+
+        if let Some(statement) = prepared.get(sql) {
+            match self.run(sql, Some(&statement), values).await {
+                // The statement had no effect, so it can run again.
+                Err(error) if is_outdated_statement(&error) => prepared.clear(),
+                reply => return reply,
+            }
+        }
+
+        // The first call runs unprepared, and prepares the statement in the same round trip. An error returns
+        // at once, since preparing may wait for the same lock as a statement that was cancelled.
+        let preparing = async {
+            prepared.add(&self.client, sql, values).await;
+            Ok(())
+        };
+        let (rows, ()) = tokio::try_join!(biased; self.run(sql, None, values), preparing)?;
+        Ok(rows)
+    }
+
+    /// Runs `sql` at READ COMMITTED, by its prepared `statement` if there is one.
+    async fn run(
+        &self,
+        sql: &str,
+        statement: Option<&Statement>,
+        values: &[Value<'_>],
+    ) -> Result<Vec<Row>, Error> {
+        let query = pin!(async {
+            let Some(statement) = statement else {
+                return self.client.query_typed(sql, values).await;
+            };
+            let values: Vec<_> = values.iter().map(|(value, _)| *value).collect();
+            self.client.query(statement, &values).await
+        });
         if self.status.is_read_committed || is_utility(sql) {
-            return self.client.query_typed(sql, values).await;
+            return query.await;
         }
 
         // The default level is another one, so the statement is wrapped in a transaction. Changing the
@@ -180,7 +234,7 @@ impl Session {
         let (_, rows, committed) = tokio::join!(
             biased;
             self.client.batch_execute(BEGIN),
-            self.client.query_typed(sql, values),
+            query,
             self.client.batch_execute("COMMIT"),
         );
         let rows = rows?;

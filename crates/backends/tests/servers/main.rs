@@ -222,6 +222,7 @@ fn on_postgres() -> Suite<Test> {
         postgres::pool::an_unconfirmed_commit_is_ambiguous,
         postgres::pool::a_read_only_server_is_left,
         postgres::pool::only_a_session_without_a_pooler_is_changed,
+        postgres::prepared::preparing_changes_nothing_for_users,
         postgres::vanished::the_server_probes_idle_sessions_as_the_client_does,
     ];
     let tls = tests![

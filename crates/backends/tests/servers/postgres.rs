@@ -10,6 +10,7 @@ use testkit::{Direction, Failed, FaultProxy, PostgresServer, Scratch, unique};
 use tokio::task::JoinSet;
 
 pub(crate) mod pool;
+pub(crate) mod prepared;
 pub(crate) mod vanished;
 
 async fn connect(url: &str) -> Result<Postgres, Error> {

@@ -25,7 +25,7 @@ const ENUM_CATEGORY: &str = "E";
 /// Describes the table `$1`; [`table_field`] names the results.
 ///
 /// `family` is the table and those that inherit from it, except partitions, which get the triggers of their
-/// parent. The last result is the first of these that lacks the version trigger, or NULL. That trigger must
+/// parent. `WITHOUT_TRIGGER` is the first of these that lacks the version trigger, or NULL. That trigger must
 /// be enabled, and have neither a condition nor a list of columns. The mask 23 of `tgtype` is ROW (1), BEFORE
 /// (2), INSERT (4) and UPDATE (16).
 const DESCRIBE_TABLE: &str = "
@@ -40,7 +40,8 @@ SELECT c.oid, n.nspname::text, c.relname::text, c.relkind IN ('r', 'p'), pg_is_i
     (SELECT CASE WHEN depth = 0 THEN $1 ELSE family.oid::regclass::text END FROM family WHERE NOT EXISTS (
         SELECT FROM pg_trigger WHERE tgrelid = family.oid AND tgfoid = 'patterns.row_version1'::regproc AND tgenabled IN ('O', 'A')
             AND tgtype & 23 = 23 AND tgqual IS NULL AND cardinality(tgattr::int2[]) = 0
-    ) ORDER BY depth, family.oid LIMIT 1)
+    ) ORDER BY depth, family.oid LIMIT 1),
+    c.relkind = 'r' AND NOT c.relrowsecurity
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = to_regclass($1)";
 
 /// Describes each column of the table with the oid `$1`, with domains resolved to their base types;
@@ -67,6 +68,7 @@ mod table_field {
     pub(super) const IS_ON_STANDBY: usize = 4;
     pub(super) const FUNCTION_SCHEMA: usize = 5;
     pub(super) const WITHOUT_TRIGGER: usize = 6;
+    pub(super) const IS_PLAIN: usize = 7;
 }
 
 /// The indices of the results of [`DESCRIBE_COLUMNS`].
@@ -91,6 +93,8 @@ pub(super) struct Table {
     /// The schema of the functions of this crate, quoted if SQL needs that.
     pub(super) function_schema: String,
     pub(super) is_on_standby: bool,
+    /// Whether it is an ordinary table, without partitions or row security.
+    pub(super) is_plain: bool,
     pub(super) columns: BTreeMap<String, Column>,
     /// The name of the key column.
     pub(super) key: String,
@@ -199,6 +203,7 @@ impl Table {
             ),
             function_schema,
             is_on_standby: column(OP, relation, table_field::IS_ON_STANDBY)?,
+            is_plain: column(OP, relation, table_field::IS_PLAIN)?,
             key: key.to_owned(),
             key_type,
             key_parameter: format!("$1::text::{cast}"),

@@ -134,7 +134,10 @@ impl<'a> AppendBatch<'a> {
             .to_vec();
         values.push((&patience_ms, Type::INT4));
 
-        let rows = inner.postgres.query("append", APPEND_TO_SHARDS, &values).await;
+        let rows = inner
+            .postgres
+            .query_prepared("append", APPEND_TO_SHARDS, &values)
+            .await;
         self.responses(&rows.map_err(mark_conflict_safe)?)
     }
 
@@ -142,7 +145,7 @@ impl<'a> AppendBatch<'a> {
     pub(super) async fn append(&self, inner: &Inner) -> Result<Vec<Response>> {
         let shard = self.shards.first();
         let values = self.values(&inner.store, (&shard, Type::INT4));
-        let rows = inner.postgres.query("append", APPEND, &values).await;
+        let rows = inner.postgres.query_prepared("append", APPEND, &values).await;
         self.responses_of_one_shard(rows)
     }
 

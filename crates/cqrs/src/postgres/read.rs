@@ -100,7 +100,7 @@ impl Inner {
 
         let rows = self
             .postgres
-            .query("news", &sql, &[(&self.store, Type::INT4)])
+            .query_prepared("news", &sql, &[(&self.store, Type::INT4)])
             .await;
 
         // The columns are the shard, the number of its last event, and the id of the server's run.

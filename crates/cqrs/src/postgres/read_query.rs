@@ -62,7 +62,7 @@ impl ReadQuery {
 
     /// Executes the statement by itself.
     pub(super) async fn execute(&self, postgres: &Postgres) -> Result<Batch> {
-        let rows = postgres.query("read", &self.sql(), &self.values()).await;
+        let rows = postgres.query_prepared("read", &self.sql(), &self.values()).await;
         self.batch(&rows.map_err(Error::mark_idempotent)?)
     }
 

@@ -150,7 +150,7 @@ impl Reader {
             (&max_rows, Type::INT8),
             (&share, Type::INT8),
         ];
-        self.postgres.query("read", &statement(), &values).await
+        self.postgres.query_prepared("read", &statement(), &values).await
     }
 }
 

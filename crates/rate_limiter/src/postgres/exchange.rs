@@ -89,7 +89,7 @@ pub(super) async fn exchange(
         (&arguments.read_unless, Type::INT4_ARRAY),
     ];
 
-    let rows = match postgres.query(OP, EXCHANGE, &values).await {
+    let rows = match postgres.query_prepared(OP, EXCHANGE, &values).await {
         Err(error) if arguments.keys.is_empty() => return Err(error.mark_idempotent()),
         rows => rows?,
     };

@@ -25,10 +25,12 @@ const QUEUE_CAPACITY: usize = 65_536;
 
 /// Executes writes in the order of the arrays. A null `$10` leaves the limit on waits for locks as it is. The
 /// second column tells whether the transaction has not written so far, as it then has no id.
+///
+/// The subquery for `$2` hides the number of writes, or the server would plan each short batch anew.
 const WRITE: &str = "SELECT result, pg_current_xact_id_if_assigned() IS NULL FROM (
         SELECT CASE WHEN owner IS NULL THEN patterns.saga_append1($1, id, epoch, place, record, phase, until, at)
             ELSE patterns.saga_begin1($1, id, owner, until, record, at) END AS result
-        FROM unnest($2, $3, $4, $5, $6, $7, $8, $9) w (id, owner, epoch, place, record, phase, until, at)
+        FROM unnest((SELECT $2), $3, $4, $5, $6, $7, $8, $9) w (id, owner, epoch, place, record, phase, until, at)
         WHERE $10 IS NULL OR (SELECT set_config('lock_timeout', $10, true)) IS NOT NULL
     ) results";
 /// How long a batch waits for a lock. It is below `deadlock_timeout`, so the batch is the one that gives way.
@@ -163,7 +165,7 @@ impl Writer {
             (&lock_timeout, Type::TEXT),
         ];
 
-        let rows = self.postgres.query(op, WRITE, &values).await?;
+        let rows = self.postgres.query_prepared(op, WRITE, &values).await?;
         let Some(last_row) = rows.last().filter(|_| rows.len() == writes.len()) else {
             return Err(Error::unexpected_reply(BACKEND, op).with_retry(Retry::Ambiguous));
         };

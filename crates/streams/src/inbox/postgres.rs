@@ -214,7 +214,7 @@ impl InboxStore for PostgresInbox {
         let retention = millis(self.0.retention);
         self.0
             .postgres
-            .query("insert", sql, &key.values(&[(&retention, Type::INT8)]))
+            .query_prepared("insert", sql, &key.values(&[(&retention, Type::INT8)]))
             .await?;
 
         self.clean_up_if_due();
@@ -264,7 +264,7 @@ impl InboxStore for PostgresInbox {
         let lease = millis(lease);
 
         let values = key.values(&[(&owner, Type::INT8), (&lease, Type::INT8)]);
-        read_claim(&self.0.postgres.query("claim", CLAIM, &values).await?)
+        read_claim(&self.0.postgres.query_prepared("claim", CLAIM, &values).await?)
     }
 
     async fn release(&self, id: Id, owner: u64) -> Result<()> {

@@ -220,7 +220,7 @@ impl Inner {
 
             let rows = self
                 .postgres
-                .query("append", TRY_APPEND, &batch.values(&self.stream_id))
+                .query_prepared("append", TRY_APPEND, &batch.values(&self.stream_id))
                 .await;
 
             let ids = match rows
@@ -322,7 +322,7 @@ impl Inner {
         let _permit = self.appends.lock_waits.acquire().await;
         let rows = self
             .postgres
-            .query("append", APPEND, &batch.values(&self.stream_id))
+            .query_prepared("append", APPEND, &batch.values(&self.stream_id))
             .await;
 
         match rows

@@ -288,7 +288,7 @@ impl PostgresMember {
         ];
 
         self.shared
-            .query("take", &sql, &values)
+            .query_prepared("take", &sql, &values)
             .await
             .map_err(Error::mark_idempotent)
     }

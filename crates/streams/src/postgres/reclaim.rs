@@ -213,7 +213,7 @@ impl Inner {
              FROM patterns.stream_trim1($1, $2, $3) t";
         let values: [Value<'_>; 2] = [(&partitions, Type::INT4_ARRAY), (&MAX_DELETED, Type::INT4)];
         let rows = self
-            .query(op, sql, &values)
+            .query_prepared(op, sql, &values)
             .await
             .map_err(Error::mark_idempotent)?;
 

@@ -31,6 +31,7 @@ const SUPPORTED: &[(&str, Option<&str>)] = &[
     ("timeout", None),
     ("schema", None),
     ("max_connections", None),
+    ("prepare", None),
     ("server_name", None),
 ];
 

@@ -164,7 +164,8 @@ fn split_value(text: &str) -> Result<(String, &str), String> {
 /// Looks up a keyword. If it is unknown, the error quotes `name`, unless that may be a part of a password.
 fn find_keyword(name: &str, may_be_secret: bool) -> Result<&'static str, String> {
     keywords::find(name).ok_or_else(|| {
-        let known = "you can use the libpq options, plus timeout, schema, max_connections and server_name";
+        let known =
+            "you can use the libpq options, plus timeout, schema, max_connections, prepare and server_name";
         if may_be_secret {
             format!("an option is unknown, or a password is not percent-encoded or quoted: {known}")
         } else {

@@ -15,7 +15,7 @@ use tokio::{
 
 use super::{connect, drop_schema, kind_and_retry, table};
 
-const LOGIN: &str = "host all all 127.0.0.1/32 trust";
+pub(super) const LOGIN: &str = "host all all 127.0.0.1/32 trust";
 
 async fn text(postgres: &Postgres, expression: &str) -> Result<String, Failed> {
     let rows = postgres
@@ -253,7 +253,7 @@ pub(crate) async fn a_read_only_server_is_left(program: &str) -> Result<(), Fail
 
 /// Relays one connection like a pooler that passes the client's settings on, but announces its own process
 /// id.
-async fn relay_as_pooler(listener: TcpListener, server: SocketAddr) -> io::Result<()> {
+pub(super) async fn relay_as_pooler(listener: TcpListener, server: SocketAddr) -> io::Result<()> {
     let (mut from_client, mut to_client) = listener.accept().await?.0.into_split();
     let (mut from_server, mut to_server) = TcpStream::connect(server).await?.into_split();
     tokio::spawn(async move { copy(&mut from_client, &mut to_server).await });

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
 use backends::{Config, Postgres, tokio_postgres_0_7::column};
-use cache::{Cache, ErrorKind, Key, Memory, PostgresSource, WriteError};
+use cache::{Cache, ErrorKind, Key, Memory, PostgresSource, Source as _, WriteError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use testkit::{Backend, Failed, PostgresServer, Setup, Suite, Trials, unique};
 use tokio::time::timeout;
@@ -30,6 +30,7 @@ pub(crate) fn trials() -> Trials {
         "a_refusal_has_the_statement_that_mends_it",
         "tables_that_inherit_need_the_trigger",
         "a_key_out_of_range_does_not_end_following",
+        "loads_follow_an_altered_table_and_leave_settings_alone",
         "bulk_writes_and_truncate_are_followed",
     ];
 
@@ -42,6 +43,7 @@ pub(crate) fn trials() -> Trials {
             "a_refusal_has_the_statement_that_mends_it" => refusals(&shop).await?,
             "tables_that_inherit_need_the_trigger" => inheritance(&shop).await?,
             "a_key_out_of_range_does_not_end_following" => key_out_of_range(&shop).await?,
+            "loads_follow_an_altered_table_and_leave_settings_alone" => altered(&shop).await?,
             _ => bulk_writes(&shop).await?,
         }
 
@@ -514,5 +516,29 @@ async fn publication(shop: &Shop) -> Result<(), Failed> {
         .await?;
 
     assert_eq!(deleted.len(), 1);
+    Ok(())
+}
+
+async fn altered(shop: &Shop) -> Result<(), Failed> {
+    let create =
+        "CREATE TABLE t (id int PRIMARY KEY, name text CHECK (current_setting('enable_seqscan') = 'on'))";
+    shop.cache::<i64, Named>("t", create).await?;
+    let postgres = Postgres::connect(&Config::parse(&format!("{}&max_connections=1", shop.url))?).await?;
+    let table = Sql::open(postgres.clone(), &shop.table("t"), "id").await?;
+
+    assert_eq!(table.load(&1).await?.value, None);
+    table.store(&1, Some(&named("ann"))).await.unwrap();
+    for _ in 0..8 {
+        assert_eq!(table.load(&1).await?.value, Some(named("ann")));
+    }
+
+    shop.run("ALTER TABLE t ALTER id TYPE bigint, DROP name, ADD name varchar DEFAULT 'bob'")
+        .await?;
+    assert_eq!(table.load(&1).await?.value, Some(named("bob")));
+
+    shop.run("CREATE VIEW v AS SELECT id, row_version, current_setting('enable_seqscan') AS name FROM t")
+        .await?;
+    let view = Sql::open(postgres, &shop.table("v"), "id").await?;
+    assert_eq!(view.load(&1).await?.value, Some(named("on")));
     Ok(())
 }

@@ -63,7 +63,7 @@ impl PostgresStorage {
         let number = self.queue_number.load(Ordering::Relaxed);
         let first_value: [Value<'_>; 1] = [(&number, Type::INT4)];
         self.postgres
-            .query(op, sql, &[&first_value, other_values].concat())
+            .query_prepared(op, sql, &[&first_value, other_values].concat())
             .await
     }
 
