@@ -18,6 +18,7 @@ use backends::{
 use clock::Time;
 use tokio::sync::Mutex;
 
+use self::batches::Batches;
 use super::{
     Batch, Capability, Change, ClickStore, ClickTotals, Clicks, Code, Created, DetailedLink, Details,
     IdempotencyKey, Key, Link, NewLink, Numbering, Referrer, Store, Target,
@@ -26,6 +27,8 @@ use super::{
     system::{from_seconds, seconds},
     words::is_barred,
 };
+
+mod batches;
 
 const BACKEND: &str = "postgres";
 /// How many numbers for codes a process takes at once. Those that it does not use are lost.
@@ -64,6 +67,7 @@ pub struct PostgresStore {
     numbering: Numbering,
     /// Numbers for codes that this process has reserved, and not used yet.
     numbers: Arc<Mutex<Range<u64>>>,
+    batches: Batches,
 }
 
 impl PostgresStore {
@@ -95,8 +99,10 @@ impl PostgresStore {
         let key = column::<&[u8]>("open", row, 1)?.try_into();
         let key = key.map_err(|_| Error::unexpected_reply(BACKEND, "open"))?;
 
+        let store_id = column("open", row, 0)?;
         Ok(Self {
-            store_id: column("open", row, 0)?,
+            batches: Batches::new(postgres.clone(), store_id),
+            store_id,
             postgres,
             numbering: Numbering::Scattered(Key::from_bytes(key)),
             numbers: Arc::default(),
@@ -115,6 +121,19 @@ impl PostgresStore {
         let store: [Value<'_>; 1] = [(&self.store_id, Type::INT4)];
         self.postgres
             .query(op, sql, &[&store, other_values].concat())
+            .await
+    }
+
+    /// Like [`query`](Self::query), for a frequent statement that finds its rows by an index.
+    async fn query_prepared(
+        &self,
+        op: &'static str,
+        sql: &str,
+        other_values: &[Value<'_>],
+    ) -> Result<Vec<Row>> {
+        let store: [Value<'_>; 1] = [(&self.store_id, Type::INT4)];
+        self.postgres
+            .query_prepared(op, sql, &[&store, other_values].concat())
             .await
     }
 
@@ -155,6 +174,39 @@ impl PostgresStore {
                 return Ok(Some(code));
             }
         }
+    }
+
+    /// Calls `short_create1` for one link, and returns its result.
+    async fn create_alone(&self, code: Code, new: &NewLink<'_>, now: Time) -> Result<Row> {
+        let request = new.request.map(|request| request.key);
+        let digest = new.request.map_or(0, |request| request.digest.cast_signed());
+
+        // `$1` is the store. Then: the code, whether it is an alias, the owner, the URL, the expiry,
+        // whether the link is shared, the time, and the idempotency key with its digest and retention.
+        // Times are seconds.
+        let values: [Value<'_>; 10] = [
+            (&code.as_str(), Type::TEXT),
+            (&new.alias.is_some(), Type::BOOL),
+            (&new.owner, Type::TEXT),
+            (&new.target.as_str(), Type::TEXT),
+            (
+                &new.expires.map(|expires| seconds(expires).cast_signed()),
+                Type::INT8,
+            ),
+            (&new.is_shared(), Type::BOOL),
+            (&seconds(now).cast_signed(), Type::INT8),
+            (&request, Type::TEXT),
+            (&digest, Type::INT8),
+            (&IdempotencyKey::RETENTION_SECS.cast_signed(), Type::INT8),
+        ];
+
+        let sql = format!(
+            "SELECT outcome, code, {WAIT_FOR_STANDBYS}
+             FROM patterns.short_create1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
+        );
+        let mut rows = self.query_prepared("create", &sql, &values).await?;
+        rows.pop()
+            .ok_or_else(|| Error::unexpected_reply(BACKEND, "create"))
     }
 
     /// Reserves a range of numbers that no other process gets.
@@ -248,35 +300,10 @@ impl Store for PostgresStore {
                 None => self.next_code().await?.ok_or_else(|| full(BACKEND))?,
             };
 
-            let request = new.request.map(|request| request.key);
-            let digest = new.request.map_or(0, |request| request.digest.cast_signed());
-
-            // `$1` is the store. Then: the code, whether it is an alias, the owner, the URL, the expiry,
-            // whether the link is shared, the time, and the idempotency key with its digest and retention.
-            // Times are seconds.
-            let values: [Value<'_>; 10] = [
-                (&code.as_str(), Type::TEXT),
-                (&new.alias.is_some(), Type::BOOL),
-                (&new.owner, Type::TEXT),
-                (&new.target.as_str(), Type::TEXT),
-                (
-                    &new.expires.map(|expires| seconds(expires).cast_signed()),
-                    Type::INT8,
-                ),
-                (&new.is_shared(), Type::BOOL),
-                (&seconds(now).cast_signed(), Type::INT8),
-                (&request, Type::TEXT),
-                (&digest, Type::INT8),
-                (&IdempotencyKey::RETENTION_SECS.cast_signed(), Type::INT8),
-            ];
-
-            let sql = format!(
-                "SELECT outcome, code, {WAIT_FOR_STANDBYS}
-                 FROM patterns.short_create1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)"
-            );
-            let rows = self.query("create", &sql, &values).await?;
-
-            let row = first_row("create", &rows)?;
+            let row = &match self.batches.create(code, new, now).await? {
+                Some(row) => row,
+                None => self.create_alone(code, new, now).await?,
+            };
             return Ok(match column::<i32>("create", row, 0)? {
                 outcome::NEW => Created::New(parse_code("create", row, 1)?),
                 outcome::SAME => Created::Same(parse_code("create", row, 1)?),
@@ -300,7 +327,7 @@ impl Store for PostgresStore {
         let with = "WITH changed AS (
                 UPDATE patterns.short_links1 SET url = '', title = '', is_shared = false, is_removed = true
                 WHERE store = $1 AND code = $2 AND owner = $3 AND NOT is_removed RETURNING code
-            ), clicks AS (DELETE FROM patterns.short_clicks1 WHERE store = $1 AND code IN (SELECT code FROM changed))";
+            ), clicks AS (DELETE FROM patterns.short_clicks1 WHERE store = $1 AND code = $2 AND EXISTS (SELECT FROM changed))";
 
         let values: [Value<'_>; 2] = [(&code.as_str(), Type::TEXT), (&owner, Type::TEXT)];
         Ok(self.count_changed("remove", with, &values).await? > 0)
@@ -320,7 +347,10 @@ impl Store for PostgresStore {
 
     async fn find_detailed(&self, code: &Code) -> Result<Option<Arc<DetailedLink>>> {
         let sql = format!("{SELECT_LINK} FROM patterns.short_links1 WHERE store = $1 AND code = $2");
-        let rows = self.select("find", &sql, &[(&code.as_str(), Type::TEXT)]).await?;
+        let rows = self
+            .query_prepared("find", &sql, &[(&code.as_str(), Type::TEXT)])
+            .await
+            .map_err(Error::mark_idempotent)?;
         rows.first().map(|row| parse_link("find", row)).transpose()
     }
 
@@ -344,7 +374,7 @@ impl Store for PostgresStore {
     async fn free(&self, alias: &Code, owner: &str) -> Result<bool> {
         let with = "WITH changed AS (
                 DELETE FROM patterns.short_links1 WHERE store = $1 AND code = $2 AND owner = $3 AND is_alias AND is_removed RETURNING code
-            ), clicks AS (DELETE FROM patterns.short_clicks1 WHERE store = $1 AND code IN (SELECT code FROM changed))";
+            ), clicks AS (DELETE FROM patterns.short_clicks1 WHERE store = $1 AND code = $2 AND EXISTS (SELECT FROM changed))";
         let values: [Value<'_>; 2] = [(&alias.as_str(), Type::TEXT), (&owner, Type::TEXT)];
         Ok(self.count_changed("free", with, &values).await? > 0)
     }
@@ -404,6 +434,7 @@ impl Store for PostgresStore {
     }
 
     async fn close(&self) -> Result<()> {
+        self.batches.close();
         self.postgres.close().await;
         Ok(())
     }
@@ -445,7 +476,7 @@ impl ClickStore for PostgresStore {
         ];
 
         let sql = "SELECT patterns.short_add1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13)";
-        self.query("add clicks", sql, &values).await.map(drop)
+        self.query_prepared("add clicks", sql, &values).await.map(drop)
     }
 
     async fn clicks(&self, code: &Code, hour: u32) -> Result<Vec<Clicks>> {

@@ -6,6 +6,8 @@ use std::process::ExitCode;
 
 use testkit::Trials;
 
+#[cfg(feature = "postgres")]
+mod batches;
 mod changes;
 mod clicks;
 #[cfg(feature = "scylla")]
@@ -23,6 +25,8 @@ mod stores;
 
 fn main() -> ExitCode {
     let mut trials = Trials::default();
+    #[cfg(feature = "postgres")]
+    trials.add("batches", batches::trials());
     trials.add("changes", changes::trials());
     trials.add("clicks", clicks::trials());
     #[cfg(feature = "scylla")]

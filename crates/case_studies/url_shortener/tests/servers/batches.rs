@@ -1,0 +1,67 @@
+//! On PostgreSQL, concurrent calls create their links in one statement.
+
+use backends::{Config, ErrorKind, Postgres};
+use testkit::{Backend, Failed, Test, Trials, block_on, tests, unique};
+use tokio::task::JoinSet;
+use url_shortener::{CreateError, CreateRequest, PostgresStore, Shortener};
+
+pub(crate) fn trials() -> Trials {
+    tests![|test, url| block_on(test(url))?; links_share_a_commit_but_not_a_failure]
+        .on(Backend::Postgres, Test::setup())
+        .into()
+}
+
+async fn links_share_a_commit_but_not_a_failure(url: &str) -> Result<(), Failed> {
+    let schema = unique("links").replace('-', "_");
+    let postgres = Postgres::connect(&Config::parse(&format!("{url}?schema={schema}&timeout=60s"))?).await?;
+    let store = PostgresStore::open(postgres.clone(), "links").await?;
+    let links = Shortener::builder(store.clone()).build();
+
+    // Closing a clone leaves the queue to the others.
+    let closed = Shortener::builder(store).build();
+    assert!(create_all(&closed, "ann", 1).await.is_empty());
+    closed.close().await?;
+    assert_eq!(create_all(&closed, "ann", 1).await, [ErrorKind::Closed]);
+
+    assert!(create_all(&links, "bob", 40).await.is_empty());
+    let count = "SELECT count(DISTINCT xmin::text) FROM patterns.short_links1 WHERE owner = 'bob'";
+    let commits: i64 = postgres.query("count", count, &[]).await?[0].get(0);
+    assert!(commits <= 8, "{commits}");
+
+    let refuse = "ALTER TABLE patterns.short_links1 ADD CHECK (url NOT LIKE '%/2') NOT VALID";
+    postgres.query("refuse", refuse, &[]).await?;
+    assert_eq!(create_all(&links, "eve", 4).await, [ErrorKind::Invalid]);
+
+    postgres
+        .query("drop", &format!("DROP SCHEMA {schema} CASCADE"), &[])
+        .await?;
+    Ok(())
+}
+
+/// Creates links concurrently, checks that each caller gets its own, and returns the errors.
+async fn create_all(links: &Shortener, owner: &'static str, count: u32) -> Vec<ErrorKind> {
+    let mut calls = JoinSet::new();
+    for number in 0..count {
+        let links = links.clone();
+        calls.spawn(async move {
+            let url = format!("https://example.com/{number}");
+            let request = CreateRequest {
+                owner,
+                url: &url,
+                ..CreateRequest::default()
+            };
+            (links.create(request).await, url)
+        });
+    }
+
+    let mut errors = Vec::new();
+    for (created, url) in calls.join_all().await {
+        if let Err(CreateError::Store(error)) = created {
+            errors.push(error.kind());
+        } else {
+            let code = created.unwrap().code().unwrap();
+            assert_eq!(*links.find(&code).await.unwrap().unwrap().url, url);
+        }
+    }
+    errors
+}
