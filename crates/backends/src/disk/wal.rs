@@ -4,20 +4,15 @@
 //! that moment never comes. So if the log is too large, the writer pauses until the current reads have ended.
 //! It does not pause for a long reader such as a backup, so the log grows until that one ends.
 
-use std::{
-    fs,
-    path::PathBuf,
-    thread,
-    time::{Duration, Instant},
-};
+use std::{fs, path::PathBuf, thread, time::Duration};
 
 use rusqlite::Connection;
 
 /// The size in bytes above which the log is too large. SQLite cuts the file to this size when it starts over.
 pub(super) const SIZE_LIMIT: u32 = 48 << 20;
-/// The longest pause of the writer.
-const MAX_PAUSE: Duration = Duration::from_millis(500);
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The writer pauses for at most this many intervals.
+const MAX_POLLS: u32 = 100;
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) struct Wal {
     path: PathBuf,
@@ -66,10 +61,11 @@ impl Wal {
     fn restart(&self, connection: &Connection) -> Option<i64> {
         let mut oldest_reader = try_restart(connection)?;
         let earlier = self.last_attempt.and_then(|last| last.oldest_reader);
-        let are_reads_short = earlier.is_some_and(|earlier| earlier != oldest_reader);
+        if earlier.is_none_or(|earlier| earlier == oldest_reader) {
+            return Some(oldest_reader);
+        }
 
-        let started = Instant::now();
-        while are_reads_short && started.elapsed() < MAX_PAUSE {
+        for _ in 0..MAX_POLLS {
             thread::sleep(POLL_INTERVAL);
             oldest_reader = try_restart(connection)?;
         }

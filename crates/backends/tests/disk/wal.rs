@@ -44,7 +44,7 @@ async fn the_log_grows_for_a_long_read_but_not_for_overlapping_short_ones() {
     assert_eq!(count(&reader), 0);
 
     // Each read begins before the last one ends.
-    let (stop, stopped) = mpsc::channel::<()>();
+    let (stop, stopped) = mpsc::sync_channel::<()>(0);
     let shared = disk.clone();
     let reading = thread::spawn(move || {
         while stopped.recv_timeout(Duration::from_millis(10)) == Err(mpsc::RecvTimeoutError::Timeout) {

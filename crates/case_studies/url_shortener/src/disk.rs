@@ -30,6 +30,9 @@ mod create;
 mod rows;
 mod schema;
 
+/// The number of links that a search reads from one snapshot. A long read would let the write-ahead log grow.
+const SEARCH_PAGE_SIZE: usize = 256;
+
 /// Stores links in a directory of this machine. Acknowledged writes survive `kill -9` and a power cut.
 ///
 /// Codes are scattered by a key that is created with the directory and stored in it. Several processes may
@@ -230,6 +233,7 @@ impl Store for DiskStore {
             let mut found = Vec::new();
             // Computing the code of a row is slow, and needless if no code can contain the text.
             let fits_code = pattern.fits_code();
+            let mut scanned = 0;
 
             while found.len() < limit
                 && let Some(row) = rows.next()?
@@ -241,6 +245,13 @@ impl Store for DiskStore {
                     || (fits_code && pattern.is_in_code(&parse_code(row, numbering)?));
                 if is_found {
                     found.push(parse_detailed(row, numbering)?);
+                }
+
+                scanned += 1;
+                if scanned % SEARCH_PAGE_SIZE == 0 {
+                    let number: i64 = row.get("number")?;
+                    drop(rows);
+                    rows = statement.query(params![owner, number])?;
                 }
             }
 

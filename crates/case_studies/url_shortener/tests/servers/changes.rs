@@ -371,6 +371,10 @@ async fn a_search_in_memory_finds_what_the_store_has() {
         codes.push(make(&store, number).await);
     }
 
+    // The store reads this many links in several pages.
+    let all = other.search("ann", "page", None, 400).await.unwrap();
+    assert!(all.iter().rev().map(|one| &one.link.code).eq(&codes));
+
     let found = async |text: &str| -> Vec<Code> {
         let links = store.search("ann", text, None, 9).await.unwrap();
         links.iter().map(|one| one.link.code).collect()
