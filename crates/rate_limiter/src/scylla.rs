@@ -80,9 +80,11 @@ struct KeyLocks {
     locks: Box<[Mutex<()>]>,
 }
 
-/// The prepared statements: a serial read, and the conditional writes for a key without and with a row.
+/// The prepared statements: a serial read, the query of the time, and the conditional writes for a key without
+/// and with a row.
 struct Statements {
     read: PreparedStatement,
+    time: PreparedStatement,
     create_row: PreparedStatement,
     update: PreparedStatement,
 }
@@ -95,6 +97,7 @@ pub struct CqlBuilder {
 }
 
 /// The contents of a row.
+#[derive(Default)]
 struct RowState {
     /// The stored state; `None` if there is no row.
     bytes: Option<Vec<u8>>,
@@ -102,8 +105,8 @@ struct RowState {
     written_at: i64,
     /// `bytes` decoded, or the default state without them.
     state: LimitState,
-    /// The time of the decision, in microseconds.
-    now: u64,
+    /// The time of the decision, in microseconds. A read returns it only with a row.
+    now: Option<u64>,
 }
 
 impl CqlStore {
@@ -237,6 +240,7 @@ impl Statements {
 
         // A serial read sees the writes of all earlier transactions.
         let read = format!("SELECT state, at, toTimestamp(now()) FROM {table} WHERE key = ?");
+        let time = "SELECT toTimestamp(now()) FROM system.local WHERE key = 'local'".to_owned();
         // Not INSERT: the row that it creates would outlive its state if the state is rewritten with a
         // shorter TTL.
         let create_row =
@@ -246,6 +250,7 @@ impl Statements {
 
         Ok(Self {
             read: prepare(read, serial_read).await?,
+            time: prepare(time, quorum).await?,
             create_row: prepare(create_row, quorum).await?,
             update: prepare(update, quorum).await?,
         })
@@ -266,14 +271,8 @@ impl CqlStore {
         let rows = rows.map_err(|error| cql_error("acquire", error).mark_idempotent())?;
 
         let rows = rows.into_rows_result().map_err(corrupt)?;
-        // The time is a column of the result. Without a row, it takes a second request.
         let Some((bytes, at, coordinator_time)) = rows.maybe_first_row::<Columns>().map_err(corrupt)? else {
-            return Ok(RowState {
-                bytes: None,
-                written_at: 0,
-                state: LimitState::default(),
-                now: self.coordinator_time(session).await?,
-            });
+            return Ok(RowState::default());
         };
 
         let state = match &bytes {
@@ -295,7 +294,7 @@ impl CqlStore {
             bytes,
             written_at,
             state,
-            now,
+            now: Some(now),
         })
     }
 
@@ -323,14 +322,12 @@ impl CqlStore {
     }
 
     /// The time of a coordinator, for keys without a row.
-    async fn coordinator_time(&self, session: &Session) -> Result<u64> {
+    async fn coordinator_time(&self, session: &Session, statements: &Statements) -> Result<u64> {
         if let Some(test_clock) = &self.test_clock {
             return Ok(test_clock());
         }
 
-        let rows = session
-            .query_unpaged("SELECT toTimestamp(now()) FROM system.local", ())
-            .await;
+        let rows = session.execute_unpaged(&statements.time, ()).await;
         let rows = rows.map_err(|error| cql_error("acquire", error).mark_idempotent())?;
         let rows = rows.into_rows_result().map_err(corrupt)?;
         let (time,) = rows.single_row::<(CqlTimestamp,)>().map_err(corrupt)?;
@@ -345,10 +342,11 @@ impl CqlStore {
         key: &[u8],
         row: &RowState,
         next: &LimitState,
+        now: u64,
     ) -> Result<bool> {
-        let ttl = ttl(row.now, next.fresh_at());
+        let ttl = ttl(now, next.fresh_at());
         let bytes = encoding::encode(next);
-        let now = i64::try_from(row.now).unwrap_or(i64::MAX);
+        let now = i64::try_from(now).unwrap_or(i64::MAX);
 
         let result = match &row.bytes {
             None => {
@@ -388,8 +386,13 @@ impl CqlStore {
                 self.take_over(&session, statements, key, limit, &mut row).await?;
             }
 
+            let now = match row.now {
+                Some(now) => now,
+                None => self.coordinator_time(&session, statements).await?,
+            };
+
             let mut next = row.state.clone();
-            let result = change(&mut next, row.now);
+            let result = change(&mut next, now);
 
             // A decision that changes nothing needs no transaction.
             if next == row.state {
@@ -397,7 +400,7 @@ impl CqlStore {
             }
 
             let is_written = self
-                .compare_and_set(&session, statements, &primary_key, &row, &next)
+                .compare_and_set(&session, statements, &primary_key, &row, &next, now)
                 .await?;
             if is_written {
                 return Ok(result);
