@@ -9,9 +9,9 @@ use tokio::{sync::Notify, task::yield_now};
 
 use crate::rights::NAME;
 
-const LONG: Duration = Duration::from_secs(300);
+pub(crate) const LONG: Duration = Duration::from_secs(300);
 
-type Outcome = Result<(), Failed>;
+pub(crate) type Outcome = Result<(), Failed>;
 
 /// Runs the example for a row of the table in `docs/redis.md`.
 pub(crate) async fn run(pattern: &str, backend: &Backend) -> Outcome {
@@ -176,30 +176,30 @@ async fn breaker(backend: &Backend) -> Outcome {
     Ok(())
 }
 
+#[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+pub(crate) enum AccountEvent {
+    Deposited { cents: u64 },
+}
+cqrs::json_event!(AccountEvent { Deposited = "deposited" 1 });
+
+#[derive(Clone, Default)]
+pub(crate) struct Account;
+
+impl cqrs::Aggregate for Account {
+    const CATEGORY: &'static str = "account";
+    type Command = u64;
+    type Event = AccountEvent;
+    type Error = &'static str;
+
+    fn handle(&self, &cents: &u64) -> Result<Vec<AccountEvent>, &'static str> {
+        Ok(vec![AccountEvent::Deposited { cents }])
+    }
+
+    fn apply(&mut self, _: &AccountEvent) {}
+}
+
 async fn events(backend: &Backend) -> Outcome {
-    use cqrs::{Aggregate, Aggregates, EventError, Projection, Recorded, View};
-
-    #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-    enum AccountEvent {
-        Deposited { cents: u64 },
-    }
-    cqrs::json_event!(AccountEvent { Deposited = "deposited" 1 });
-
-    #[derive(Clone, Default)]
-    struct Account;
-
-    impl Aggregate for Account {
-        const CATEGORY: &'static str = "account";
-        type Command = u64;
-        type Event = AccountEvent;
-        type Error = &'static str;
-
-        fn handle(&self, &cents: &u64) -> Result<Vec<AccountEvent>, &'static str> {
-            Ok(vec![AccountEvent::Deposited { cents }])
-        }
-
-        fn apply(&mut self, _: &AccountEvent) {}
-    }
+    use cqrs::{Aggregates, EventError, Projection, Recorded, View};
 
     struct Turnover(u64);
 

@@ -8,11 +8,15 @@ use testkit::Trials;
 
 mod alerts;
 mod examples;
+#[cfg(all(feature = "disk", feature = "postgres"))]
+mod history;
 mod rights;
 
 fn main() -> ExitCode {
     let mut trials = Trials::default();
     trials.add("rights", rights::trials());
     trials.add("alerts", alerts::trials());
+    #[cfg(all(feature = "disk", feature = "postgres"))]
+    trials.add("history", history::trials());
     trials.main()
 }

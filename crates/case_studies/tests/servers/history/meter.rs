@@ -1,0 +1,145 @@
+//! Compares what a database reads before and after a store has grown, by the database's own counters.
+
+#![expect(
+    unsafe_code,
+    reason = "only SQLite's C interface reaches all connections of a store"
+)]
+
+use std::{
+    ffi::{c_char, c_int, c_void},
+    ops::Range,
+    ptr,
+    sync::atomic::{AtomicI64, Ordering::Relaxed},
+};
+
+use backends::{Backend, Postgres, Storage, rusqlite_0_39::rusqlite::ffi};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use testkit::Failed;
+
+use super::Outcome;
+
+/// The number of requests in the long history. The short one has ten.
+const LONG_HISTORY: u64 = 1_000;
+
+/// The instructions that SQLite has executed in this process. A row takes several.
+static SQLITE_STEPS: AtomicI64 = AtomicI64::new(0);
+
+pub(super) struct Meter {
+    pub(super) backend: Backend,
+}
+
+impl Meter {
+    pub(super) async fn on_disk(directory: &str) -> Result<Self, Failed> {
+        // SAFETY: `count_steps` has the signature of an extension's entry point.
+        unsafe { ffi::sqlite3_auto_extension(Some(count_steps)) };
+        let backend = Backend::open(directory).await?;
+        Ok(Self { backend })
+    }
+
+    /// Uses one connection, because both plans and recent counts belong to a session.
+    pub(super) async fn on_postgres(url: &str) -> Result<Self, Failed> {
+        let backend = Backend::open(&format!("{url}?max_connections=1&timeout=60s")).await?;
+        Ok(Self { backend })
+    }
+
+    pub(super) fn postgres(&self) -> Option<&Postgres> {
+        match self.backend.storages() {
+            [Storage::Postgres(postgres)] => Some(postgres),
+            _ => None,
+        }
+    }
+
+    /// Fails if a `request`, followed by the store's `other_calls`, reads much more after a long history of
+    /// requests. Both get the number of the request.
+    pub(super) async fn check(
+        &self,
+        request: impl AsyncFn(u64) -> Outcome,
+        other_calls: impl AsyncFn(u64) -> Outcome,
+    ) -> Outcome {
+        let round = async |number| {
+            Box::pin(request(number)).await?;
+            Box::pin(other_calls(number)).await
+        };
+
+        // The first rounds find the store empty.
+        self.least_cost(0..6, &round).await?;
+        let short = self.least_cost(6..10, &round).await?;
+
+        // Autovacuum analyzes a table after 50 changes, and PostgreSQL keeps a plan from the sixth call on.
+        burst(30..70, &request).await?;
+        self.analyze().await?;
+        self.least_cost(10..17, &round).await?;
+
+        burst(70..LONG_HISTORY, &request).await?;
+        let after_burst = self.least_cost(17..21, &round).await?;
+        self.analyze().await?;
+        let long = self.least_cost(21..25, &round).await?;
+
+        if short == 0 || after_burst.max(long) > short + LONG_HISTORY.cast_signed() / 2 {
+            return Err(
+                format!("{short} at first, {after_burst} after a burst, {long} with new statistics").into(),
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the cost of the cheapest round, since work in the background only adds to it.
+    async fn least_cost(
+        &self,
+        numbers: Range<u64>,
+        round: &impl AsyncFn(u64) -> Outcome,
+    ) -> Result<i64, Failed> {
+        let mut least = i64::MAX;
+        for number in numbers {
+            let before = self.count().await?;
+            round(number).await?;
+            least = least.min(self.count().await? - before);
+        }
+        Ok(least)
+    }
+
+    /// Returns the rows and index entries that PostgreSQL has read, or the instructions of SQLite.
+    async fn count(&self) -> Result<i64, Failed> {
+        let Some(postgres) = self.postgres() else {
+            return Ok(SQLITE_STEPS.load(Relaxed));
+        };
+
+        let sql = "SELECT coalesce(sum(pg_stat_get_tuples_returned(oid)), 0)::bigint FROM pg_class
+             WHERE relnamespace = to_regnamespace('patterns')";
+        postgres
+            .query("count", "SELECT pg_stat_force_next_flush()", &[])
+            .await?;
+        Ok(postgres.query("count", sql, &[]).await?[0].get(0))
+    }
+
+    async fn analyze(&self) -> Outcome {
+        if let Some(postgres) = self.postgres() {
+            let sql = "SELECT 'ANALYZE ' || string_agg(relid::regclass::text, ', ') FROM pg_stat_user_tables
+                 WHERE n_mod_since_analyze > 0 OR last_analyze IS NULL";
+            let rows = postgres.query("analyze", sql, &[]).await?;
+            postgres.query("analyze", rows[0].get(0), &[]).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn burst(numbers: Range<u64>, request: &impl AsyncFn(u64) -> Outcome) -> Outcome {
+    let requests = stream::iter(numbers).map(|number| Box::pin(request(number)));
+    requests.buffer_unordered(128).try_collect().await
+}
+
+// SAFETY: only SQLite calls this, for each connection that it opens.
+unsafe extern "C" fn count_steps(
+    connection: *mut ffi::sqlite3,
+    _: *mut *mut c_char,
+    _: *const ffi::sqlite3_api_routines,
+) -> c_int {
+    // SAFETY: SQLite passes an open connection, and `count_step` ignores its argument.
+    unsafe { ffi::sqlite3_progress_handler(connection, 1, Some(count_step), ptr::null_mut()) };
+    ffi::SQLITE_OK
+}
+
+extern "C" fn count_step(_: *mut c_void) -> c_int {
+    SQLITE_STEPS.fetch_add(1, Relaxed);
+    ffi::SQLITE_OK
+}
