@@ -18,6 +18,8 @@ use rdkafka::{error::KafkaError, producer::FutureProducer};
 
 use crate::{Config, Error, ErrorKind, Result, Scheme, config::Sasl, warning::warn};
 
+#[cfg(feature = "rdkafka-0_39")]
+mod coordinator;
 mod error;
 #[cfg(feature = "rdkafka-0_39")]
 mod fetched;

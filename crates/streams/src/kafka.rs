@@ -639,6 +639,74 @@ mod tests {
         assert_eq!(stream.waiting("billing").await.unwrap(), 0);
     }
 
+    /// What a new broker replies until it has elected and loaded a coordinator. The driver tries three times.
+    const ELECTION: [RDKafkaRespErr; 4] = [
+        RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_COORDINATOR,
+        RDKafkaRespErr::RD_KAFKA_RESP_ERR_COORDINATOR_NOT_AVAILABLE,
+        RDKafkaRespErr::RD_KAFKA_RESP_ERR_COORDINATOR_LOAD_IN_PROGRESS,
+        RDKafkaRespErr::RD_KAFKA_RESP_ERR_COORDINATOR_LOAD_IN_PROGRESS,
+    ];
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn requests_about_a_group_wait_for_its_coordinator() {
+        let brokers = MockCluster::new(1).unwrap();
+        brokers.create_topic("orders", 1, 1).unwrap();
+        let stream = KafkaStream(Arc::new(stream(&brokers.bootstrap_servers(), TIMEOUT)));
+        stream.append_one(Record::new("paid")).await.unwrap();
+
+        brokers.request_errors(RDKafkaApiKey::OffsetFetch, &ELECTION);
+        assert_eq!(stream.waiting("billing").await.unwrap(), 1);
+
+        brokers.request_errors(RDKafkaApiKey::OffsetFetch, &ELECTION);
+        assert!(stream.blocked_keys("billing", 1).await.unwrap().is_empty());
+
+        brokers.request_errors(RDKafkaApiKey::OffsetCommit, &ELECTION);
+        stream.create_group_at_end("billing").await.unwrap();
+        assert_eq!(stream.waiting("billing").await.unwrap(), 0);
+
+        // A second attempt would succeed, but other errors are not retried.
+        let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_GROUP_AUTHORIZATION_FAILED];
+        brokers.request_errors(RDKafkaApiKey::OffsetFetch, &refused);
+        let error = stream.waiting("billing").await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Config);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_flush_waits_for_the_coordinator() {
+        let brokers = MockCluster::new(1).unwrap();
+        brokers.create_topic("orders", 1, 1).unwrap();
+        let stream = KafkaStream(Arc::new(stream(&brokers.bootstrap_servers(), TIMEOUT)));
+        let (mut member, id) = tokio::time::timeout(TIMEOUT, member_with_entry(&stream))
+            .await
+            .unwrap();
+
+        let loading = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_COORDINATOR_LOAD_IN_PROGRESS; 3];
+        brokers.request_errors(RDKafkaApiKey::OffsetCommit, &loading);
+        let flush = FetchRequest {
+            done: vec![id],
+            flush: true,
+            ..FetchRequest::default()
+        };
+        member.exchange(&flush).await.unwrap();
+        assert_eq!(stream.waiting("billing").await.unwrap(), 0);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_wait_for_a_coordinator_ends_with_the_request_timeout() {
+        let brokers = MockCluster::new(1).unwrap();
+        brokers.create_topic("orders", 1, 1).unwrap();
+        let address = format!("{}?timeout=1s", brokers.bootstrap_servers());
+        let stream = KafkaStream(Arc::new(stream(&address, TIMEOUT)));
+
+        let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_COORDINATOR; 50];
+        brokers.request_errors(RDKafkaApiKey::OffsetFetch, &refused);
+        let error = stream.waiting("billing").await.unwrap_err();
+        assert!(
+            matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout),
+            "{error}"
+        );
+    }
+
     /// Other members have the partitions already, so handlers and redrives must not go on with them.
     #[tokio::test(flavor = "multi_thread")]
     async fn a_member_that_the_group_has_removed_loses_its_partitions_at_once() {

@@ -9,12 +9,7 @@ use crate::{Error, ErrorKind as Kind, Retry};
 /// request had no effect, `Ambiguous` if a record may have been stored, and `Never` if a retry would fail
 /// again.
 pub fn kafka_error(op: &'static str, error: KafkaError) -> Error {
-    let code = match &error {
-        KafkaError::AdminOp(code) => Some(*code),
-        other => other.rdkafka_error_code(),
-    };
-
-    let (kind, retry, text) = match (&error, code) {
+    let (kind, retry, text) = match (&error, code_of(&error)) {
         (_, Some(code)) => classify(code),
         (KafkaError::ClientConfig(_, reason, key, _), _) => {
             // The driver's error contains the value, which may be a password. So it does not become the
@@ -34,6 +29,14 @@ pub fn kafka_error(op: &'static str, error: KafkaError) -> Error {
     Error::new(kind, BACKEND, op, text)
         .with_retry(retry)
         .with_source(error)
+}
+
+/// The driver's own method leaves out the codes of admin requests.
+pub(super) fn code_of(error: &KafkaError) -> Option<Code> {
+    match error {
+        KafkaError::AdminOp(code) => Some(*code),
+        other => other.rdkafka_error_code(),
+    }
 }
 
 /// The kind, the advice on retrying, and the message for an error code.

@@ -5,7 +5,9 @@
 pub use crate::deprecated::rdkafka::{Shape, first_kept};
 
 pub use super::{
-    blocking, drop_later,
+    blocking,
+    coordinator::{ask_coordinator, committed_offsets},
+    drop_later,
     partition_reader::{Continuity, PartitionReader},
     position::{leader_epochs, low_watermark, set_leader_epochs},
     producer::flush,

@@ -16,6 +16,8 @@ use rdkafka::{
     types::{RDKafkaErrorCode as Code, RDKafkaRespErr},
 };
 
+use super::coordinator::ask_coordinator;
+
 /// A consumer context that defers the rebalances of a consumer group. It stores each rebalance until you
 /// [`take`](Self::take) it and call [`Rebalance::accept`]. This lets a group member keep revoked partitions
 /// until it has handled and committed their records.
@@ -86,14 +88,16 @@ const COMMIT_PAUSE: Duration = Duration::from_millis(50);
 /// # Errors
 ///
 /// Returns the commit's last error after about 5 s of retries. Fails immediately if the error is not caused by
-/// a rebalance, or if the consumer has lost its partitions.
+/// a rebalance or a change of the coordinator, or if the consumer has lost its partitions.
 pub fn commit_offsets(
     consumer: &BaseConsumer<Rebalances>,
     offsets: &TopicPartitionList,
     mode: CommitMode,
 ) -> KafkaResult<()> {
+    let commit = || ask_coordinator(COMMIT_PAUSE * COMMIT_RETRIES, || consumer.commit(offsets, mode));
+
     for _ in 0..COMMIT_RETRIES {
-        let Err(error) = consumer.commit(offsets, mode) else {
+        let Err(error) = commit() else {
             return Ok(());
         };
 
@@ -108,7 +112,7 @@ pub fn commit_offsets(
         thread::sleep(COMMIT_PAUSE);
     }
 
-    consumer.commit(offsets, mode)
+    commit()
 }
 
 /// How often members of a group look for new topics and partitions.

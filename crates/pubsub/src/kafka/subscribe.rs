@@ -16,7 +16,7 @@ use std::{
 
 use backends::{
     Error, ErrorKind, Result,
-    rdkafka_0_39::kit::{blocking, refresh_topics},
+    rdkafka_0_39::kit::{blocking, committed_offsets, refresh_topics},
 };
 use parking_lot::Mutex;
 use rdkafka::{
@@ -343,7 +343,7 @@ impl fmt::Debug for Readers {
 /// Queries whether the group of the consumer has committed an offset in any of these topics. This blocks.
 fn has_committed_offsets(consumer: &Consumer, topics: &[KafkaTopic], timeout: Duration) -> KafkaResult<bool> {
     // `Offset::Invalid` stands for "no offset", both in the request and in the response.
-    let committed = consumer.committed_offsets(all_partitions(topics, Offset::Invalid)?, timeout)?;
+    let committed = committed_offsets(consumer, &all_partitions(topics, Offset::Invalid)?, timeout)?;
     let elements = committed.elements();
     for element in &elements {
         element.error()?;

@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use backends::{
     Error, ErrorKind, Result, Retry,
-    rdkafka_0_39::{
-        kafka_error,
-        kit::{admin, blocking},
-    },
+    rdkafka_0_39::kit::{admin, ask_coordinator, blocking, committed_offsets},
 };
 use rdkafka::{
     Offset, TopicPartitionList,
@@ -15,6 +12,7 @@ use rdkafka::{
     error::{KafkaError, KafkaResult},
     types::RDKafkaErrorCode as Code,
 };
+use tokio::runtime::Handle;
 
 use super::{BACKEND, Inner, committed_progress, member::is_fenced, takeover::partition_list};
 use crate::{Group, backlog::Backlog, groups::in_use};
@@ -84,14 +82,14 @@ impl Inner {
     /// this topic, and would still read old records. Blocks.
     fn try_create_group_at_end(&self, group: &str) -> KafkaResult<bool> {
         let consumer: BaseConsumer = self.consumer_config(group).create()?;
+        let timeout = self.kafka.request_timeout();
 
         // The ends are read before the commits. So if two calls race, neither skips a record that was appended
         // after the other has returned.
         let mut ends = TopicPartitionList::new();
         let mut is_empty = true;
         for partition in 0..self.partitions.cast_signed() {
-            let (first, end) =
-                consumer.fetch_watermarks(&self.name, partition, self.kafka.request_timeout())?;
+            let (first, end) = consumer.fetch_watermarks(&self.name, partition, timeout)?;
             ends.add_partition_offset(&self.name, partition, Offset::Offset(end))?;
             is_empty &= first == end;
         }
@@ -100,7 +98,7 @@ impl Inner {
             return Ok(true);
         }
 
-        match consumer.commit(&ends, CommitMode::Sync) {
+        match ask_coordinator(timeout, || consumer.commit(&ends, CommitMode::Sync)) {
             // The brokers reject a commit from outside while the group has members. With the default id, those
             // read this topic, so the group is not new. With a custom id, they may read other topics.
             Err(error) if is_fenced(&error) => {
@@ -124,7 +122,11 @@ impl Inner {
     /// What the group of `consumer` has committed in each partition. Blocks.
     fn commits(&self, consumer: &BaseConsumer) -> KafkaResult<TopicPartitionList> {
         let numbers: Vec<i32> = (0..self.partitions.cast_signed()).collect();
-        consumer.committed_offsets(partition_list(&self.name, &numbers), self.kafka.request_timeout())
+        committed_offsets(
+            consumer,
+            &partition_list(&self.name, &numbers),
+            self.kafka.request_timeout(),
+        )
     }
 
     /// All groups, sorted by name.
@@ -132,7 +134,8 @@ impl Inner {
         let shared = Arc::clone(self);
         let list = move || {
             let consumer: BaseConsumer = shared.kafka.client_config().create()?;
-            let cluster_groups = consumer.fetch_group_list(None, shared.kafka.request_timeout())?;
+            let timeout = shared.kafka.request_timeout();
+            let cluster_groups = ask_coordinator(timeout, || consumer.fetch_group_list(None, timeout))?;
             let mut groups = Vec::new();
             // On the brokers, a group is named `STREAM.GROUP`, unless it has an id of its own.
             let prefix = format!("{}.", shared.name);
@@ -173,21 +176,21 @@ impl Inner {
             return Ok(false);
         }
 
-        let to_error = |error| kafka_error("remove_group", error);
         let (admin, options) = admin(&self.kafka, "remove_group")?;
-
         let id = self.group_id(name);
-        // There is one result for each group, and only one group.
-        match admin
-            .delete_groups(&[&id], &options)
-            .await
-            .map_err(to_error)?
-            .pop()
-        {
-            Some(Err((_, Code::NonEmptyGroup))) => Err(in_use(BACKEND, name)),
-            Some(Err((_, Code::GroupIdNotFound))) | None => Ok(false),
-            Some(Err((_, code))) => Err(to_error(KafkaError::AdminOp(code))),
-            Some(Ok(_)) => Ok(true),
-        }
+        let name = name.to_owned();
+        let delete = move || {
+            let mut results = Handle::current().block_on(admin.delete_groups(&[&id], &options))?;
+            // There is one result for each group, and only one group.
+            match results.pop() {
+                Some(Err((_, Code::NonEmptyGroup))) => Ok(Err(in_use(BACKEND, &name))),
+                Some(Err((_, Code::GroupIdNotFound))) | None => Ok(Ok(false)),
+                Some(Err((_, code))) => Err(KafkaError::AdminOp(code)),
+                Some(Ok(_)) => Ok(Ok(true)),
+            }
+        };
+
+        let timeout = self.kafka.request_timeout();
+        blocking("remove_group", move || ask_coordinator(timeout, delete)).await?
     }
 }

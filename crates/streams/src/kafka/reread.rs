@@ -5,7 +5,10 @@
 
 use std::{sync::Arc, thread, time::Duration};
 
-use backends::{Error, Result, rdkafka_0_39::kit::blocking};
+use backends::{
+    Error, Result,
+    rdkafka_0_39::kit::{blocking, committed_offsets},
+};
 use bytes::Bytes;
 use clock::{Clock as _, WallClock};
 use parking_lot::Mutex;
@@ -59,10 +62,7 @@ pub(super) async fn blocked_keys(stream: &Arc<Inner>, group: &str, limit: usize)
             let partitions = partition_list(&stream.name, &numbers);
 
             let mut attempts = Vec::new();
-            for commit in client
-                .committed_offsets(partitions, stream.kafka.request_timeout())?
-                .elements()
-            {
+            for commit in committed_offsets(client, &partitions, stream.kafka.request_timeout())?.elements() {
                 if let Some(progress) = committed_progress(commit.offset(), commit.metadata()) {
                     attempts.extend(progress.all_attempts(commit.partition().cast_unsigned()));
                 }

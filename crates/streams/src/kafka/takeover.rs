@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use backends::{
     Error,
-    rdkafka_0_39::kit::{leader_epochs, set_leader_epochs},
+    rdkafka_0_39::kit::{committed_offsets, leader_epochs, set_leader_epochs},
 };
 use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, error::KafkaResult};
 
@@ -46,8 +46,11 @@ pub(super) fn take_over(
         return Ok(takeover);
     }
 
-    let committed =
-        consumer.committed_offsets(partition_list(topic, partitions), stream.kafka.request_timeout())?;
+    let committed = committed_offsets(
+        consumer,
+        &partition_list(topic, partitions),
+        stream.kafka.request_timeout(),
+    )?;
     let mut offsets_with_epoch = TopicPartitionList::new();
     let mut epochs = Vec::new();
 

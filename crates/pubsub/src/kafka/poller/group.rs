@@ -19,7 +19,7 @@ use backends::{
     ErrorKind, Result,
     rdkafka_0_39::{
         kafka_error,
-        kit::{Rebalance, commit_offsets, leader_epochs, set_leader_epochs},
+        kit::{Rebalance, commit_offsets, committed_offsets, leader_epochs, set_leader_epochs},
     },
 };
 use hashbrown::HashSet;
@@ -249,9 +249,7 @@ impl Poller {
             return Ok(starts);
         }
 
-        let committed = self
-            .consumer
-            .committed_offsets(partitions.clone(), BROKER_TIMEOUT)?;
+        let committed = committed_offsets(&self.consumer, partitions, BROKER_TIMEOUT)?;
         let mut epochs = Vec::new();
 
         for (element, epoch) in committed.elements().iter().zip(leader_epochs(&committed)) {
