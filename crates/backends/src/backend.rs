@@ -21,7 +21,7 @@ use crate::Kafka;
 use crate::Postgres;
 #[cfg(feature = "redis")]
 use crate::Redis;
-use crate::{BoxFuture, Error, ErrorKind, Name, Result};
+use crate::{BoxFuture, Error, ErrorKind, Name, Result, compile_once};
 
 pub(crate) mod address;
 
@@ -159,7 +159,7 @@ impl Backend {
         let addresses = address::parse(text, &env)?;
         let mut storages = Vec::with_capacity(addresses.len());
         for address in addresses {
-            storages.push(connect(address).await?);
+            storages.push(connect_boxed(address).await?);
         }
         Ok(storages.into_iter().collect())
     }
@@ -494,6 +494,10 @@ impl Storage {
             Ok(())
         })
     }
+}
+
+fn connect_boxed(address: Address) -> impl Future<Output = Result<Storage>> {
+    compile_once(connect(address))
 }
 
 #[cfg_attr(

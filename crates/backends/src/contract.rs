@@ -202,6 +202,8 @@ macro_rules! contract_method {
             $name:ident(&$self:ident $(, $arg:ident: $type:ty)* $(,)?) $output:ty, $body_or_semicolon:tt]
         [$($args:tt)*]
     ) => {
+        // As with `compile_once`, other crates then link to the copy that the pattern's `open` has compiled.
+        #[inline(never)]
         fn $name<'a>($($args)*) -> BoxFuture<'a, $output> $($bounds)* {
             Box::pin($contract::$name($self $(, $arg)*))
         }

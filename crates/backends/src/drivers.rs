@@ -29,6 +29,8 @@ pub mod rdkafka_0_39 {
 /// feature.
 #[cfg(feature = "scylla-1")]
 pub mod scylla_1 {
+    #[doc(hidden)]
+    pub use crate::scylla::kit;
     pub use crate::scylla::{TransactionRetryPolicy, cql_error, prepare, rows, was_applied};
 }
 

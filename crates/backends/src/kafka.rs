@@ -16,7 +16,7 @@ use rdkafka::{ClientConfig, error::KafkaResult, metadata::Metadata, producer::Pr
 #[cfg(feature = "rdkafka-0_39")]
 use rdkafka::{error::KafkaError, producer::FutureProducer};
 
-use crate::{Config, Error, ErrorKind, Result, Scheme, config::Sasl, warning::warn};
+use crate::{Config, Error, ErrorKind, Result, Scheme, compile_once, config::Sasl, warning::warn};
 
 #[cfg(feature = "rdkafka-0_39")]
 mod coordinator;
@@ -282,16 +282,18 @@ impl Kafka {
     }
 
     /// Checks that a broker replies, by a request for metadata.
-    async fn check_brokers(&self, op: &'static str) -> Result<()> {
-        let request = self.fetch_metadata(op, self.config.effective_request_timeout());
-        if self.was_reached.load(Ordering::Relaxed) {
-            let result = request.await;
-            return result.map(drop).map_err(|error| error.with_servers(&self.config));
-        }
+    fn check_brokers(&self, op: &'static str) -> impl Future<Output = Result<()>> {
+        compile_once(async move {
+            let request = self.fetch_metadata(op, self.config.effective_request_timeout());
+            if self.was_reached.load(Ordering::Relaxed) {
+                let result = request.await;
+                return result.map(drop).map_err(|error| error.with_servers(&self.config));
+            }
 
-        Box::pin(first_contact::check(&self.config, op, request)).await?;
-        self.was_reached.store(true, Ordering::Relaxed);
-        Ok(())
+            first_contact::check(&self.config, op, request).await?;
+            self.was_reached.store(true, Ordering::Relaxed);
+            Ok(())
+        })
     }
 
     /// Fetches the metadata of all topics, and remembers the broker that replied for later requests.
@@ -416,7 +418,7 @@ pub async fn blocking<T: Send + 'static>(
     op: &'static str,
     f: impl FnOnce() -> KafkaResult<T> + Send + 'static,
 ) -> Result<T> {
-    match tokio::task::spawn_blocking(f).await {
+    match compile_once(async { tokio::task::spawn_blocking(f).await }).await {
         Ok(result) => result.map_err(|error| kafka_error(op, error)),
         Err(join_error) => Err(
             Error::new(ErrorKind::Closed, BACKEND, op, "the runtime is shutting down")

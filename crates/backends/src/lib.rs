@@ -12,6 +12,7 @@ mod ack;
 mod backend;
 mod backoff;
 mod capability;
+mod compile_once;
 mod config;
 pub mod conformance;
 mod contract;
@@ -94,6 +95,8 @@ pub mod warning;
 pub use ack::Ack;
 pub use backend::{Backend, Storage};
 pub use backoff::Backoff;
+#[doc(hidden)]
+pub use compile_once::compile_once;
 pub use config::{Config, Scheme};
 pub use contract::BoxFuture;
 #[cfg(feature = "redis")]

@@ -5,12 +5,14 @@ use std::sync::{Arc, PoisonError, RwLock};
 #[cfg(feature = "scylla-1")]
 use scylla::client::session::Session;
 
-use crate::{Config, Error, ErrorKind, Result, Scheme};
+use crate::{Config, Error, ErrorKind, Result, Scheme, compile_once};
 
 mod connect;
 mod error;
 #[cfg(feature = "scylla-1")]
 mod keyspace;
+#[cfg(feature = "scylla-1")]
+pub mod kit;
 #[cfg(feature = "scylla-1")]
 mod retry;
 mod session;
@@ -76,7 +78,7 @@ impl Cql {
     /// includes the addresses and the cause.
     pub async fn connect(config: &Config) -> Result<Self> {
         let connector = Connector::new(config)?;
-        let session = connector.connect().await;
+        let session = compile_once(connector.connect()).await;
         let session = session.map_err(|failure| failure.to_error("connect"))?;
         Ok(Self::new(config, LazySession::connected_to(connector, session)))
     }
@@ -109,11 +111,17 @@ impl Cql {
     /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
     /// [`Closed`](crate::ErrorKind::Closed) if the check fails.
     pub async fn health(&self) -> Result<()> {
-        let session = self.lazy_session("health")?.session("health").await?;
-        let read = session.query_unpaged("SELECT key FROM system.local", ()).await;
-        // A read changes nothing, so it is safe to repeat.
-        read.map(|_| ())
-            .map_err(|error| cql_error("health", error).with_retry(crate::Retry::Safe))
+        self.ping().await
+    }
+
+    fn ping(&self) -> impl Future<Output = Result<()>> {
+        compile_once(async move {
+            let session = self.lazy_session("health")?.session("health").await?;
+            let read = session.query_unpaged("SELECT key FROM system.local", ()).await;
+            // A read changes nothing, so it is safe to repeat.
+            read.map(|_| ())
+                .map_err(|error| cql_error("health", error).with_retry(crate::Retry::Safe))
+        })
     }
 
     /// Closes this handle, so that later calls on it return [`Closed`](crate::ErrorKind::Closed). Statements in
@@ -178,6 +186,21 @@ impl Cql {
     /// A dropped call may have created the table.
     #[cfg(feature = "scylla-1")]
     pub async fn table(&self, op: &'static str, table: &str, definition: &str) -> Result<String> {
+        self.table_boxed(op, table, definition).await
+    }
+
+    #[cfg(feature = "scylla-1")]
+    fn table_boxed(
+        &self,
+        op: &'static str,
+        table: &str,
+        definition: &str,
+    ) -> impl Future<Output = Result<String>> {
+        compile_once(self.create_table(op, table, definition))
+    }
+
+    #[cfg(feature = "scylla-1")]
+    async fn create_table(&self, op: &'static str, table: &str, definition: &str) -> Result<String> {
         if !table::is_valid_name(table) {
             let message = "a table name must be up to 48 lower-case letters, digits and underscores";
             return Err(Error::new(ErrorKind::Invalid, BACKEND, op, message));

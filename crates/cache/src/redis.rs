@@ -223,8 +223,8 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
             return self.decode_get_reply(key, reply, (self.clock)());
         }
 
-        // The box keeps the future of a lone read small.
-        match Box::pin(self.same_key_reads.share(connection, self.redis.backend(), name)).await {
+        let shared = self.same_key_reads.share(connection, self.redis.backend(), name);
+        match shared.await {
             Ok(bytes) => Ok(bytes.and_then(|bytes| self.decode_or_miss(key, bytes, (self.clock)()))),
             Err(error) if self.count_if_wrong_type(&error) => Ok(None),
             Err(error) => Err(error.clone_without_source()),
@@ -283,13 +283,7 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
         }
 
         if could_share {
-            let new_read = || SharedRead {
-                connection,
-                uses_mget: Arc::clone(&self.uses_mget),
-            };
-
-            // The predicate accepts every waiting command, since any two reads can share one.
-            let reply = guard.join(name, |_| true, new_read).await;
+            let reply = SharedRead::join(&guard, name, connection, &self.uses_mget).await;
             return reply.unwrap_or_else(|_| Err(runtime_ended(self.redis.backend())));
         }
 

@@ -40,7 +40,10 @@
 use std::{fmt, marker::PhantomData, sync::Arc};
 
 use ::scylla::{errors::ExecutionError, statement::prepared::PreparedStatement};
-use backends::{Cql, Error, ErrorKind, Result, Retry, scylla_1::cql_error};
+use backends::{
+    Cql, Error, ErrorKind, Result, Retry,
+    scylla_1::{cql_error, kit},
+};
 use bytes::Bytes;
 
 mod builder;
@@ -147,8 +150,7 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
     async fn load(&self, key: &K) -> Result<Row<V>> {
         let session = self.cql.session()?;
         let key = encode_key(key, "load")?;
-        let rows = session
-            .execute_unpaged(&self.select, (key,))
+        let rows = kit::execute_unpaged(&session, &self.select, (key,))
             .await
             .map_err(read_error)?;
 
@@ -185,12 +187,8 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
         // The cast is lossless: a version is at most 2^53 - 1.
         let timestamp = version.get() as i64;
         let written = match value {
-            Some(value) => {
-                session
-                    .execute_unpaged(&self.insert, (key, value, timestamp))
-                    .await
-            }
-            None => session.execute_unpaged(&self.delete, (timestamp, key)).await,
+            Some(value) => kit::execute_unpaged(&session, &self.insert, (key, value, timestamp)).await,
+            None => kit::execute_unpaged(&session, &self.delete, (timestamp, key)).await,
         };
 
         match written {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backends::{Backend, Name, Result, Storage};
+use backends::{Backend, Name, Result, Storage, compile_once};
 
 #[cfg(feature = "redis")]
 use crate::RedisStore;
@@ -44,6 +44,14 @@ let member = FleetMember::join(&breaker, shared, "payments", FleetRules::new(2, 
 ///
 /// Cancel safe.
 pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
+    open_boxed(backend, name).await
+}
+
+fn open_boxed(backend: &Backend, name: &str) -> impl Future<Output = Result<Arc<dyn DynStore>>> {
+    compile_once(choose_and_open(backend, name))
+}
+
+async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
     let name = Name::new(name)?;
 
     Ok(match backend.choose_volatile("circuits", &["memory", "redis"])? {

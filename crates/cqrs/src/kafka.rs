@@ -16,7 +16,7 @@ use std::{
 };
 
 use backends::{
-    Error, ErrorKind, Kafka, Result,
+    Error, ErrorKind, Kafka, Result, compile_once,
     rdkafka_0_39::{kafka_error, kit::Topic},
 };
 use rdkafka::{
@@ -86,6 +86,14 @@ impl KafkaFeed {
     /// Returns [`Unavailable`](crate::ErrorKind::Unavailable) if no relay has created the topic yet. Also fails
     /// if a request to the brokers fails.
     pub async fn open(kafka: Kafka, topic: &str) -> Result<Self> {
+        Self::open_boxed(kafka, topic).await
+    }
+
+    fn open_boxed(kafka: Kafka, topic: &str) -> impl Future<Output = Result<Self>> {
+        compile_once(Self::follow_topic(kafka, topic))
+    }
+
+    async fn follow_topic(kafka: Kafka, topic: &str) -> Result<Self> {
         let lookup = Topic {
             kafka: &kafka,
             op: "open",

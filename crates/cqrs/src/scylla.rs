@@ -66,7 +66,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use backends::{Cql, Error, ErrorKind, Result};
+use backends::{Cql, Error, ErrorKind, Result, compile_once};
 use futures_util::future::{join, try_join_all};
 use tokio::sync::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
@@ -175,6 +175,10 @@ impl CqlStore {
     ///
     /// If the future is dropped, tables may have been created.
     pub async fn open_with_shards(cql: Cql, name: &str, shards: u32) -> Result<Self> {
+        compile_once(Self::open_tables(cql, name, shards)).await
+    }
+
+    async fn open_tables(cql: Cql, name: &str, shards: u32) -> Result<Self> {
         check_store(BACKEND, name, shards)?;
         let (tables, shards) = Tables::open(&cql, name, shards).await?;
         let ends = ShardEnds::new(shards);
@@ -331,10 +335,7 @@ impl Feed for CqlStore {
             return Ok(Batch::empty(shard));
         }
 
-        let batch = inner
-            .tables
-            .read_log(shard, after, limit, inner.ends.at(shard))
-            .await?;
+        let batch = compile_once(inner.tables.read_log(shard, after, limit, inner.ends.at(shard))).await?;
 
         // `read_log` has returned `None` if the log ends before `after`.
         let lost = || {
@@ -360,7 +361,7 @@ impl Feed for CqlStore {
         inner
             .ends
             .throttle
-            .until(&inner.notifier, is_ready, || inner.refresh_ends())
+            .until(&inner.notifier, is_ready, || compile_once(inner.refresh_ends()))
             .await
     }
 
@@ -391,7 +392,7 @@ impl EventStore for CqlStore {
         let queue = &inner.shards[shard as usize].queue;
         let (append, response) = PendingAppend::new(BACKEND, stream, expected, events);
         if let Some(worker) = append_queue::push(BACKEND, shard, queue, append) {
-            tokio::spawn(run_appends(Arc::clone(inner), shard, worker));
+            tokio::spawn(compile_once(run_appends(Arc::clone(inner), shard, worker)));
         }
         response.await
     }
@@ -405,22 +406,21 @@ impl EventStore for CqlStore {
             return Ok(Batch::empty(shard));
         }
 
-        inner
-            .query_index(shard, |end| {
-                inner
-                    .tables
-                    .read_stream(shard, stream.as_str(), after, limit, end)
-            })
-            .await
+        compile_once(inner.query_index(shard, |end| {
+            inner
+                .tables
+                .read_stream(shard, stream.as_str(), after, limit, end)
+        }))
+        .await
     }
 
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         let inner = &*self.0;
         inner.ensure_open("find")?;
         let shard = inner.shard_of(stream);
-        let found = inner
-            .query_index(shard, |_| inner.tables.command(stream.as_str(), command))
-            .await?;
+        let found =
+            compile_once(inner.query_index(shard, |_| inner.tables.command(stream.as_str(), command)))
+                .await?;
 
         Ok(found.map(|last| last.to_appended(shard)))
     }
@@ -433,14 +433,14 @@ impl EventStore for CqlStore {
 impl CheckpointStore for CqlStore {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         self.0.ensure_open("load")?;
-        Ok(registers::load(&self.0.tables, name)
+        Ok(compile_once(registers::load(&self.0.tables, name))
             .await?
             .map(|row| row.register))
     }
 
     async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
         self.0.ensure_open("save")?;
-        registers::save(&self.0.tables, name, revision, value).await
+        compile_once(registers::save(&self.0.tables, name, revision, value)).await
     }
 }
 

@@ -46,7 +46,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, ErrorKind, Kafka, Result, rdkafka_0_39::kit::blocking};
+use backends::{Error, ErrorKind, Kafka, Result, compile_once, rdkafka_0_39::kit::blocking};
 use bytes::Bytes;
 use tokio::{
     sync::Notify,
@@ -176,10 +176,8 @@ impl KafkaBus {
             Some(target) => target,
             None => {
                 // The call returns one result for each message, so here exactly one.
-                let mut targets = self
-                    .shared
-                    .find_or_create_targets(slice::from_ref(&message))
-                    .await;
+                let mut targets =
+                    compile_once(self.shared.find_or_create_targets(slice::from_ref(&message))).await;
                 targets.remove(0)?
             }
         };
@@ -202,7 +200,7 @@ impl KafkaBus {
             results.push(result);
         }
 
-        let found_targets = self.shared.find_or_create_targets(&valid).await;
+        let found_targets = compile_once(self.shared.find_or_create_targets(&valid)).await;
 
         // For each message that has a target: its entry in `results`, the message, and the target.
         let mut pending_results = Vec::new();
@@ -344,7 +342,7 @@ impl Bus for KafkaBus {
     }
 
     async fn subscribe(&self, pattern: &Pattern, options: Options) -> Result<Subscription> {
-        telemetry::subscribe(BACKEND, self.start_subscription(pattern, options)).await
+        telemetry::subscribe(BACKEND, compile_once(self.start_subscription(pattern, options))).await
     }
 
     async fn health(&self) -> Result<()> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backends::{Backend, Name, Result, Storage};
+use backends::{Backend, Name, Result, Storage, compile_once};
 
 #[cfg(feature = "kafka")]
 use crate::KafkaBus;
@@ -57,6 +57,14 @@ pub type SharedBus = Arc<dyn DynBus>;
 ///
 /// Cancel safe.
 pub async fn open(backend: &Backend, name: &str) -> Result<SharedBus> {
+    open_boxed(backend, name).await
+}
+
+fn open_boxed(backend: &Backend, name: &str) -> impl Future<Output = Result<SharedBus>> {
+    compile_once(choose_and_open(backend, name))
+}
+
+async fn choose_and_open(backend: &Backend, name: &str) -> Result<SharedBus> {
     let name = Name::new(name)?;
 
     let bus: SharedBus = match backend.choose_volatile("messages", &["memory", "redis", "kafka"])? {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backends::{Backend, Name, Result, Storage};
+use backends::{Backend, Name, Result, Storage, compile_once};
 
 #[cfg(feature = "scylla")]
 use crate::CqlStore;
@@ -49,6 +49,14 @@ use crate::{DynStore, Limit, Memory};
 ///
 /// If you drop the future, the store's database table may already have been created.
 pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
+    open_boxed(backend, name).await
+}
+
+fn open_boxed(backend: &Backend, name: &str) -> impl Future<Output = Result<Arc<dyn DynStore>>> {
+    compile_once(choose_and_open(backend, name))
+}
+
+async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
     let name = Name::new(name)?;
 
     // Limits may be lost with the process, so a backend that has only a directory keeps them in memory.

@@ -23,8 +23,8 @@ use ::scylla::{
     value::CqlTimestamp,
 };
 use backends::{
-    Cql, Error, ErrorKind, Result,
-    scylla_1::{self, cql_error, was_applied},
+    Cql, Error, ErrorKind, Result, compile_once,
+    scylla_1::{self, cql_error, kit, was_applied},
 };
 use tokio::{
     sync::{Mutex, MutexGuard, OnceCell},
@@ -267,7 +267,7 @@ impl CqlStore {
     async fn read_row(&self, session: &Session, statements: &Statements, key: &[u8]) -> Result<RowState> {
         type Columns = (Option<Vec<u8>>, Option<i64>, CqlTimestamp);
 
-        let rows = session.execute_unpaged(&statements.read, (key,)).await;
+        let rows = kit::execute_unpaged(session, &statements.read, (key,)).await;
         let rows = rows.map_err(|error| cql_error("acquire", error).mark_idempotent())?;
 
         let rows = rows.into_rows_result().map_err(corrupt)?;
@@ -327,7 +327,7 @@ impl CqlStore {
             return Ok(test_clock());
         }
 
-        let rows = session.execute_unpaged(&statements.time, ()).await;
+        let rows = kit::execute_unpaged(session, &statements.time, ()).await;
         let rows = rows.map_err(|error| cql_error("acquire", error).mark_idempotent())?;
         let rows = rows.into_rows_result().map_err(corrupt)?;
         let (time,) = rows.single_row::<(CqlTimestamp,)>().map_err(corrupt)?;
@@ -349,15 +349,14 @@ impl CqlStore {
         let now = i64::try_from(now).unwrap_or(i64::MAX);
 
         let result = match &row.bytes {
-            None => {
-                session
-                    .execute_unpaged(&statements.create_row, (ttl, bytes, now, key))
-                    .await
-            }
+            None => kit::execute_unpaged(session, &statements.create_row, (ttl, bytes, now, key)).await,
             Some(before) => {
-                session
-                    .execute_unpaged(&statements.update, (ttl, bytes, now, key, before, row.written_at))
-                    .await
+                kit::execute_unpaged(
+                    session,
+                    &statements.update,
+                    (ttl, bytes, now, key, before, row.written_at),
+                )
+                .await
             }
         };
 
@@ -367,6 +366,15 @@ impl CqlStore {
     /// Changes the stored state of `key` by `change`, which may be called several times, each time with the latest
     /// state.
     async fn change<T>(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        change: impl Fn(&mut LimitState, u64) -> T,
+    ) -> Result<T> {
+        compile_once(self.read_and_write(key, limit, change)).await
+    }
+
+    async fn read_and_write<T>(
         &self,
         key: &[u8],
         limit: &Limit,

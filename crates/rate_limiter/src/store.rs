@@ -178,11 +178,13 @@ pub trait DynStore: fmt::Debug + Send + Sync + 'static {
     fn close(&self) -> BoxFuture<'_, Result<()>>;
 }
 
+// With `inline(never)`, other crates link to the copies that `open` has compiled.
 impl<S: Store> DynStore for S {
     fn capability(&self) -> Capability {
         Store::capability(self)
     }
 
+    #[inline(never)]
     fn ask<'a>(
         &'a self,
         key: &'a [u8],
@@ -192,6 +194,7 @@ impl<S: Store> DynStore for S {
         Box::pin(Store::ask(self, key, limit, request))
     }
 
+    #[inline(never)]
     fn ask_by_part<'a>(
         &'a self,
         key: &'a [u8],
@@ -202,6 +205,7 @@ impl<S: Store> DynStore for S {
         Box::pin(Store::ask_by_part(self, key, limit, request, parts))
     }
 
+    #[inline(never)]
     fn refund<'a>(
         &'a self,
         key: &'a [u8],
@@ -212,14 +216,17 @@ impl<S: Store> DynStore for S {
         Box::pin(Store::refund(self, key, limit, cost, taken_at))
     }
 
+    #[inline(never)]
     fn reset_key<'a>(&'a self, key: &'a [u8], limit: &'a Limit) -> BoxFuture<'a, Result<()>> {
         Box::pin(Store::reset_key(self, key, limit))
     }
 
+    #[inline(never)]
     fn health(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(Store::health(self))
     }
 
+    #[inline(never)]
     fn close(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(Store::close(self))
     }

@@ -60,7 +60,7 @@
 
 use std::sync::Arc;
 
-use backends::{Error, ErrorKind, Kafka, Result, rdkafka_0_39::kit::Topic, text::check_name};
+use backends::{Error, ErrorKind, Kafka, Result, compile_once, rdkafka_0_39::kit::Topic, text::check_name};
 use tokio::time::Instant;
 
 use crate::{Append, Capability, Head, Lease, ListFilter, SagaId, SagaLog, Stored, store::taken_over_error};
@@ -139,7 +139,10 @@ impl KafkaLog {
     ///
     /// If the future is dropped, the topic may have been created.
     pub async fn open(kafka: impl Into<Arc<Kafka>>, name: &str) -> Result<Self> {
-        let kafka = kafka.into();
+        compile_once(Self::open_topic(kafka.into(), name)).await
+    }
+
+    async fn open_topic(kafka: Arc<Kafka>, name: &str) -> Result<Self> {
         let invalid = |text: String| Error::new(ErrorKind::Invalid, BACKEND, "open", text);
         check_name("a log", name).map_err(invalid)?;
 

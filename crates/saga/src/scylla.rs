@@ -51,7 +51,11 @@ use std::{
 };
 
 use ::scylla::{client::session::Session, value::MaybeUnset};
-use backends::{Cql, Error, ErrorKind, Result, Retry, scylla_1::was_applied, text::check_name};
+use backends::{
+    Cql, Error, ErrorKind, Result, Retry, compile_once,
+    scylla_1::{kit, was_applied},
+    text::check_name,
+};
 use tokio::sync::{Mutex, OnceCell};
 
 use crate::{
@@ -158,7 +162,7 @@ impl Inner {
 
         let statements = self
             .statements
-            .get_or_try_init(|| Statements::new(&self.cql, op))
+            .get_or_try_init(|| compile_once(Statements::new(&self.cql, op)))
             .await?;
 
         Ok(CallContext {
@@ -248,10 +252,7 @@ impl Inner {
             seen.is_cancelled,
         );
 
-        let response = context
-            .session
-            .execute_unpaged(&context.statements.claim, values)
-            .await;
+        let response = kit::execute_unpaged(&context.session, &context.statements.claim, values).await;
         was_applied(context.op, response)
     }
 
@@ -316,17 +317,11 @@ impl Inner {
                 is_cancelled,
             );
 
-            context
-                .session
-                .execute_unpaged(&context.statements.append, values)
-                .await
+            kit::execute_unpaged(&context.session, &context.statements.append, values).await
         } else {
             // Only the head changes: three new values, the key, and the expected epoch, length and flag.
             let values = (phase, at, until, log, saga, epoch, index, is_cancelled);
-            context
-                .session
-                .execute_unpaged(&context.statements.update_head, values)
-                .await
+            kit::execute_unpaged(&context.session, &context.statements.update_head, values).await
         };
 
         was_applied(context.op, response)
@@ -343,7 +338,7 @@ impl SagaLog for CqlLog {
         let context = inner.context("begin").await?;
 
         // The new entry keeps its part open until the result is known.
-        let new_entry = inner.add_entry(&context, saga, at).await?;
+        let new_entry = compile_once(inner.add_entry(&context, saga, at)).await?;
         let entry = &new_entry.entry;
         let [until, at] = [lease.until, at].map(u64::cast_signed);
 
@@ -363,24 +358,23 @@ impl SagaLog for CqlLog {
                 saga_id,
             );
 
-            let response = context
-                .session
-                .execute_unpaged(&context.statements.begin, values)
-                .await;
+            let response = kit::execute_unpaged(&context.session, &context.statements.begin, values).await;
             if was_applied(context.op, response)? {
                 return Ok(true);
             }
 
             // The id is taken. If the saga is no longer found, it was forgotten meanwhile, and the id is free
             // again.
-            let Some((first_record, existing_entry)) = inner.read_first_record(&context, saga).await? else {
+            let Some((first_record, existing_entry)) =
+                compile_once(inner.read_first_record(&context, saga)).await?
+            else {
                 continue;
             };
 
             if existing_entry != *entry {
                 // The saga belongs to another call, so the new entry is not needed. If this fails, a list
                 // removes the entry later.
-                let _ = inner.remove_entry(&context, saga.as_str(), entry).await;
+                let _ = compile_once(inner.remove_entry(&context, saga.as_str(), entry)).await;
             }
             // The same first record means that this call is a repetition.
             return Ok(first_record == record);
@@ -397,17 +391,16 @@ impl SagaLog for CqlLog {
         // that fails.
         let mut is_cancelled = false;
         for _ in 0..MAX_ATTEMPTS {
-            if inner.try_append(&context, saga, &append, is_cancelled).await? {
+            if compile_once(inner.try_append(&context, saga, &append, is_cancelled)).await? {
                 if append.resulting_phase(is_cancelled) == Phase::Ended {
-                    inner.mark_ended(&context, saga).await;
+                    compile_once(inner.mark_ended(&context, saga)).await;
                 }
                 return Ok(is_cancelled);
             }
 
             // A serial read sees the result of every earlier transaction.
-            let found = inner
-                .read_head(&context, &context.statements.head_serial, saga)
-                .await?;
+            let found =
+                compile_once(inner.read_head(&context, &context.statements.head_serial, saga)).await?;
             // The transaction was refused, and the head shows why: the saga has another owner, this append
             // was applied before, the saga has moved on, or the cancel flag was not the assumed one.
             let head = match found {
@@ -419,7 +412,7 @@ impl SagaLog for CqlLog {
             if is_already_applied(&append, &head) {
                 // The first call may have been interrupted before it marked the entry in the index.
                 if is_ended {
-                    inner.mark_ended(&context, saga).await;
+                    compile_once(inner.mark_ended(&context, saga)).await;
                 }
                 return Ok(head.is_cancelled);
             }
@@ -435,7 +428,7 @@ impl SagaLog for CqlLog {
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
         let mut is_undecided = false;
-        let result = self.0.claim(head, lease, &mut is_undecided).await;
+        let result = compile_once(self.0.claim(head, lease, &mut is_undecided)).await;
 
         // A node may still apply an undecided attempt, so no later error can say that nothing has happened.
         result.map_err(|error| match error.retry() {
@@ -446,13 +439,11 @@ impl SagaLog for CqlLog {
 
     async fn load(&self, saga: &SagaId) -> Result<Option<Stored>> {
         let context = self.0.context("load").await?;
-        self.0
-            .read_saga(&context, &context.statements.load_serial, saga)
-            .await
+        compile_once(self.0.read_saga(&context, &context.statements.load_serial, saga)).await
     }
 
     async fn list(&self, filter: ListFilter, after: Option<&SagaId>, limit: usize) -> Result<Vec<Head>> {
-        pages::list(&self.0, filter, after, limit).await
+        compile_once(pages::list(&self.0, filter, after, limit)).await
     }
 
     async fn cancel(&self, saga: &SagaId) -> Result<bool> {
@@ -461,15 +452,12 @@ impl SagaLog for CqlLog {
 
         was_applied(
             context.op,
-            context
-                .session
-                .execute_unpaged(&context.statements.cancel, values)
-                .await,
+            kit::execute_unpaged(&context.session, &context.statements.cancel, values).await,
         )
     }
 
     async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
-        forget::forget(&self.0, before, limit).await
+        compile_once(forget::forget(&self.0, before, limit)).await
     }
 
     /// Also creates the tables if they do not exist, so a service can call this when it starts.

@@ -127,8 +127,7 @@ impl Consumer {
             watchlist.add(&shared);
         }
 
-        let driver = Driver::new(Arc::clone(&shared), member, options);
-        let driver = tokio::spawn(driver.run()).abort_handle();
+        let driver = Driver::new(Arc::clone(&shared), member, options).spawn();
         Ok(Self { shared, driver })
     }
 

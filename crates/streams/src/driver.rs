@@ -24,7 +24,7 @@ use std::{
 use backends::{Backoff, ErrorKind, Result, lease::usable_until};
 use tokio::{
     select,
-    task::yield_now,
+    task::{AbortHandle, yield_now},
     time::{Instant, sleep, sleep_until},
 };
 
@@ -119,8 +119,13 @@ impl Driver {
         }
     }
 
+    /// Starts the task. Unlike its caller, this is neither generic nor `async`, so the task is compiled once.
+    pub(crate) fn spawn(self) -> AbortHandle {
+        tokio::spawn(self.run()).abort_handle()
+    }
+
     /// Runs until the consumer or its stream is closed.
-    pub(crate) async fn run(mut self) {
+    async fn run(mut self) {
         // The error with which the backend has reported that the stream is closed or the group removed.
         let mut closed_error = None;
         while closed_error.is_none() && !self.is_time_to_leave() {

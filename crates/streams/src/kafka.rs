@@ -15,7 +15,7 @@ use std::{
 };
 
 use backends::{
-    Error, ErrorKind, Kafka, Result, Retry,
+    Error, ErrorKind, Kafka, Result, Retry, compile_once,
     rdkafka_0_39::{
         Producer, confirmed_offset, kafka_error,
         kit::{Topic, TopicSpec, blocking, flush, refresh_topics},
@@ -425,7 +425,7 @@ impl Stream for KafkaStream {
 
     async fn blocked_keys(&self, group: &str, limit: usize) -> Result<Vec<BlockedKey>> {
         self.0.check_open("blocked_keys")?;
-        reread::blocked_keys(&self.0, group, limit).await
+        compile_once(reread::blocked_keys(&self.0, group, limit)).await
     }
 
     async fn health(&self) -> Result<()> {

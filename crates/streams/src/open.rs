@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backends::{Backend, BoxFuture, Name, Result, Storage};
+use backends::{Backend, BoxFuture, Name, Result, Storage, compile_once};
 
 #[cfg(feature = "redis")]
 use self::redis::check_separate;
@@ -86,6 +86,15 @@ pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStream>> {
 ///
 /// Cancel safe.
 pub async fn open_existing(backend: &Backend, name: &str) -> Result<Option<SharedStream>> {
+    open_existing_boxed(backend, name).await
+}
+
+fn open_existing_boxed(backend: &Backend, name: &str) -> impl Future<Output = Result<Option<SharedStream>>> {
+    compile_once(find_and_open(backend, name))
+}
+
+#[allow(clippy::unused_async, reason = "it awaits nothing without features")]
+async fn find_and_open(backend: &Backend, name: &str) -> Result<Option<SharedStream>> {
     let name = Name::new(name)?;
     // If only the in-memory backend is compiled in, the name is validated but not used.
     let _ = &name;

@@ -24,7 +24,7 @@ use std::{
 #[cfg(feature = "tokio-postgres-0_7")]
 use backends::tokio_postgres_0_7::tokio_postgres::GenericClient;
 use backends::{
-    Error, ErrorKind, Postgres, Result,
+    Error, ErrorKind, Postgres, Result, compile_once,
     tokio_postgres_0_7::{
         Value, column, migration,
         tokio_postgres::{Row, types::Type},
@@ -476,7 +476,7 @@ impl Stream for PostgresStream {
                 // The remaining groups may have no members that would trim the stream.
                 let all_partitions: Vec<i32> = (0..self.0.partitions.cast_signed()).collect();
                 let trimmed = self.0.trim("remove_group", &all_partitions).await?;
-                Reclaimer::default().run_now(&self.0, &trimmed, None).await?;
+                compile_once(Reclaimer::default().run_now(&self.0, &trimmed, None)).await?;
                 return Ok(true);
             }
         }
@@ -492,7 +492,7 @@ impl Stream for PostgresStream {
         self.0.postgres.health().await?;
         // Fails if too many records are kept that nobody reads. This stream has no capacity, so a default is
         // assumed.
-        check_backlog(self, CAPACITY).await?;
+        compile_once(check_backlog(self, CAPACITY)).await?;
         self.0.watchlist.check()
     }
 

@@ -25,7 +25,7 @@ use std::{
 
 use ::redis::{Value, cmd};
 use backends::{
-    Error, ErrorKind, Redis, Result,
+    Error, ErrorKind, Redis, Result, compile_once,
     redis_1::{Batch, Reply, Script, redis_error},
 };
 use tokio::{task::AbortHandle, time::Instant};
@@ -471,7 +471,7 @@ impl Stream for RedisStream {
         self.0.redis.health().await?;
         // Fail if the server is full or may delete records, or if a group without consumers keeps too many.
         self.0.check_server().await?;
-        check_backlog(self, CAPACITY).await?;
+        compile_once(check_backlog(self, CAPACITY)).await?;
         self.0.watchlist.check()
     }
 

@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use super::{BACKEND, Kafka, TopicInfo, drop_later, kafka_error, queries};
-use crate::{Error, ErrorKind, Result, Retry, warning::warn};
+use crate::{Error, ErrorKind, Result, Retry, compile_once, warning::warn};
 
 /// Pause before the brokers are queried again for a new topic.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -83,6 +83,14 @@ impl Topic<'_> {
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if they are down, and
     /// [`Timeout`](crate::ErrorKind::Timeout) if the new topic does not appear in time.
     pub async fn open(&self, spec: &TopicSpec<'_>) -> Result<(u32, bool)> {
+        self.open_boxed(spec).await
+    }
+
+    fn open_boxed(&self, spec: &TopicSpec<'_>) -> impl Future<Output = Result<(u32, bool)>> {
+        compile_once(self.find_or_create(spec))
+    }
+
+    async fn find_or_create(&self, spec: &TopicSpec<'_>) -> Result<(u32, bool)> {
         let timeout = self.kafka.request_timeout();
         let deadline = Instant::now() + timeout;
 

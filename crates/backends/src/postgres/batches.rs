@@ -97,6 +97,8 @@ impl<T: Send + 'static> BatchQueue<T> {
     /// # Errors
     ///
     /// Fails if the queue is full.
+    // Not inlined, so that other crates link to the store's copy of the task. See `compile_once`.
+    #[inline(never)]
     pub fn push(&self, executor: &Arc<impl Executor<Job = T>>, job: T) -> Result<(), Full> {
         let Some(worker) = self.queue.push(job, self.capacity)? else {
             self.signals.pushed.notify_one();

@@ -13,7 +13,7 @@ use tokio_postgres::{
 };
 
 use super::{BACKEND, Postgres, column, pool::Pool, postgres_error, schema};
-use crate::{Backoff, Error, ErrorKind, Result};
+use crate::{Backoff, Error, ErrorKind, Result, compile_once};
 
 /// How long the steps may take. They wait for other processes that apply them.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,7 +33,16 @@ const CREATE_FORMAT_TABLE: &str =
     "CREATE TABLE IF NOT EXISTS patterns.format1 (pattern text PRIMARY KEY, steps int NOT NULL);";
 
 /// Applies the steps that the database lacks. The pool remembers a success, so a later call sends no request.
-pub(super) async fn migrate(
+pub(super) fn migrate(
+    postgres: &Postgres,
+    pool: &Arc<Pool>,
+    pattern: &'static str,
+    steps: &[&str],
+) -> impl Future<Output = Result<()>> {
+    compile_once(run_migration(postgres, pool, pattern, steps))
+}
+
+async fn run_migration(
     postgres: &Postgres,
     pool: &Arc<Pool>,
     pattern: &'static str,

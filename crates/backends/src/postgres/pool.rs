@@ -28,7 +28,7 @@ use super::{
     prepared::Planning,
     session::{GRACE_PERIOD, Session, is_utility},
 };
-use crate::{Backoff, Config, Error, ErrorKind, Result, config::postgres::Target};
+use crate::{Backoff, Config, Error, ErrorKind, Result, compile_once, config::postgres::Target};
 
 /// A statement parameter with its type. Giving the type saves a round trip.
 pub type Value<'a> = (&'a (dyn ToSql + Sync), Type);
@@ -127,7 +127,7 @@ impl Pool {
 
         let mut connection = match self.pop_idle() {
             Some(idle) if !idle.needs_check() => self.lend(idle.session, permit, false),
-            candidate => self.prepare_in_background(op, candidate, permit).await?,
+            candidate => compile_once(self.prepare_in_background(op, candidate, permit)).await?,
         };
         connection.state = State::Dirty;
         connection.session_mut().switch_to(planning);
@@ -197,7 +197,17 @@ impl Pool {
 
     /// Runs a statement. Until the request timeout, it is repeated after a serialization failure or a
     /// deadlock, and after a reused connection has turned out to be read-only.
-    pub(super) async fn query(
+    pub(super) fn query(
+        self: &Arc<Self>,
+        op: &'static str,
+        sql: &str,
+        values: &[Value<'_>],
+        planning: Planning,
+    ) -> impl Future<Output = Result<Vec<Row>>> {
+        compile_once(self.query_with_retries(op, sql, values, planning))
+    }
+
+    async fn query_with_retries(
         self: &Arc<Self>,
         op: &'static str,
         sql: &str,
@@ -237,22 +247,24 @@ impl Pool {
     }
 
     /// Checks that a server replies, and is of the kind that the URL requires.
-    pub(super) async fn health(self: &Arc<Self>) -> Result<()> {
-        let op = "health";
-        let mut connection = self.take(op).await?;
+    pub(super) fn health(self: &Arc<Self>) -> impl Future<Output = Result<()>> {
+        compile_once(async move {
+            let op = "health";
+            let mut connection = self.take(op).await?;
 
-        let mut problem = connection.check(op).await?;
+            let mut problem = connection.check(op).await?;
 
-        // After a failover, a new connection may lead to the right server.
-        if problem.is_some() && !connection.is_new {
-            drop(connection);
-            problem = self.take(op).await?.check(op).await?;
-        }
+            // After a failover, a new connection may lead to the right server.
+            if problem.is_some() && !connection.is_new {
+                drop(connection);
+                problem = self.take(op).await?.check(op).await?;
+            }
 
-        match problem {
-            Some(text) => Err(Error::new(ErrorKind::Unavailable, BACKEND, op, text)),
-            None => Ok(()),
-        }
+            match problem {
+                Some(text) => Err(Error::new(ErrorKind::Unavailable, BACKEND, op, text)),
+                None => Ok(()),
+            }
+        })
     }
 
     /// Resets a dirty session and returns it to the pool. Closes a retired session, and one whose reset

@@ -140,6 +140,8 @@ impl<C: SharedCall> RequestGuard<'_, C> {
     /// # Panics
     ///
     /// Panics if called outside a Tokio runtime.
+    // Not inlined, so that other crates link to the store's copy of the task. See `compile_once`.
+    #[inline(never)]
     pub fn join(
         &self,
         key: &[u8],

@@ -21,7 +21,7 @@ use super::{
     resp::Reply,
     route::{SLOTS, hash_slot},
 };
-use crate::{Error, ErrorKind, Result, Retry};
+use crate::{Error, ErrorKind, Result, Retry, compile_once};
 
 const OP: &str = "probe_fsync";
 /// How long the key of a probe is kept, in milliseconds.
@@ -168,6 +168,14 @@ impl Redis {
     /// Returns [`Unsupported`](crate::ErrorKind::Unsupported) if the server is older than 7.2. Also returns the
     /// same errors as any other write, but never with `Retry::Ambiguous`, because the probe is safe to repeat.
     pub async fn probe_fsync(&self) -> Result<FsyncSupport> {
+        self.probe_fsync_boxed().await
+    }
+
+    fn probe_fsync_boxed(&self) -> impl Future<Output = Result<FsyncSupport>> {
+        compile_once(self.probe_each_master())
+    }
+
+    async fn probe_each_master(&self) -> Result<FsyncSupport> {
         let backend = self.backend();
         let connection = self.open(OP)?;
         let nodes = match connection.server() {

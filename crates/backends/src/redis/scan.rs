@@ -7,7 +7,7 @@ use redis::{Value, cmd};
 use tokio::time::Instant;
 
 use super::{Redis, connection::Server, node::Node, redis_error};
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result, compile_once};
 
 const OP: &str = "scan";
 /// Number of keys that a server examines before it serves other clients.
@@ -46,6 +46,14 @@ impl Redis {
     /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close). On a cluster, it also fails
     /// if the slot map cannot be loaded.
     pub async fn scan(&self, prefix: &[u8]) -> Result<Scan> {
+        self.scan_boxed(prefix).await
+    }
+
+    fn scan_boxed(&self, prefix: &[u8]) -> impl Future<Output = Result<Scan>> {
+        compile_once(self.start_scan(prefix))
+    }
+
+    async fn start_scan(&self, prefix: &[u8]) -> Result<Scan> {
         let connection = self.open(OP)?;
         let nodes = match connection.server() {
             Server::Single(node) => vec![Arc::clone(node)],

@@ -11,7 +11,7 @@ use scylla::{
 };
 
 use super::{BACKEND, Cql, cql_error, table};
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result, compile_once};
 
 const OP: &str = "create_keyspace";
 /// The longest name of a keyspace in CQL.
@@ -102,7 +102,7 @@ impl Features {
     /// Asks a node. Versions would need a table of releases, and `release_version` is not ScyllaDB's own.
     pub(super) async fn read(session: &Session, op: &'static str) -> Result<Self> {
         let select = "SELECT supported_features FROM system.local WHERE key = 'local'";
-        let result = match session.query_unpaged(select, ()).await {
+        let result = match compile_once(session.query_unpaged(select, ())).await {
             Ok(result) => result,
             // Cassandra has no such column.
             Err(error) if is_refusal(&error) => return Ok(Self::default()),

@@ -13,7 +13,7 @@ use scylla::{
     value::Row,
 };
 
-use super::{BACKEND, Cql, TransactionRetryPolicy, cql_error};
+use super::{BACKEND, Cql, TransactionRetryPolicy, cql_error, kit};
 use crate::{Error, ErrorKind, Result, Retry};
 
 /// Prepares a statement with `QUORUM` consistency, which needs a majority of the replicas across all
@@ -33,8 +33,7 @@ pub async fn prepare(
     op: &'static str,
     statement: impl Into<Statement>,
 ) -> Result<PreparedStatement> {
-    let mut prepared = session
-        .prepare(statement)
+    let mut prepared = kit::prepare(session, statement.into())
         .await
         .map_err(|error| cql_error(op, error))?;
     prepared.set_consistency(Consistency::Quorum);
@@ -70,7 +69,7 @@ impl Cql {
     where
         T: for<'frame, 'metadata> DeserializeRow<'frame, 'metadata>,
     {
-        rows(op, self.session()?.execute_unpaged(read, values).await)
+        rows(op, kit::execute_unpaged(&*self.session()?, read, values).await)
     }
 
     /// Executes a query, and returns its first row, if there is one.
@@ -113,7 +112,7 @@ impl Cql {
         write: &PreparedStatement,
         values: impl SerializeRow,
     ) -> Result<()> {
-        let written = self.session()?.execute_unpaged(write, values).await;
+        let written = kit::execute_unpaged(&*self.session()?, write, values).await;
         written.map(drop).map_err(|error| cql_error(op, error))
     }
 
@@ -134,7 +133,10 @@ impl Cql {
         transaction: &PreparedStatement,
         values: impl SerializeRow,
     ) -> Result<bool> {
-        was_applied(op, self.session()?.execute_unpaged(transaction, values).await)
+        was_applied(
+            op,
+            kit::execute_unpaged(&*self.session()?, transaction, values).await,
+        )
     }
 }
 

@@ -19,7 +19,7 @@ use scylla::{
 use tokio::time::{Instant, sleep};
 
 use super::{BACKEND, cql_error};
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result, compile_once};
 
 /// The longest name of a table in CQL.
 const MAX_NAME_LEN: usize = 48;
@@ -57,7 +57,7 @@ pub(super) async fn create(session: &Session, statement: String) -> Result<(), E
     let mut statement = Statement::new(statement);
     statement.set_load_balancing_policy(Some(Arc::new(NodesById)));
     statement.set_request_timeout(Some(CREATE_TIMEOUT));
-    session.query_unpaged(statement, ()).await.map(drop)
+    compile_once(session.query_unpaged(statement, ())).await.map(drop)
 }
 
 /// Waits until statements on a table can be prepared and the nodes agree on the schema. A node lists a table

@@ -12,16 +12,20 @@ use std::sync::{
 use ::redis::{RedisError, Value};
 use backends::{
     Error, Result,
-    redis_1::{Batch, KeyedCommand, RedisConnection, Reply, kit::SharedCall},
+    redis_1::{
+        Batch, KeyedCommand, RedisConnection, Reply,
+        kit::{RequestGuard, SharedCall},
+    },
 };
+use tokio::sync::oneshot;
 
 use super::call::driver_error;
 
 /// A read of many keys in one round trip.
 pub(super) struct SharedRead {
-    pub(super) connection: RedisConnection,
+    connection: RedisConnection,
     /// Shared by all reads of a store. Cleared for good once the server has refused `MGET`.
-    pub(super) uses_mget: Arc<AtomicBool>,
+    uses_mget: Arc<AtomicBool>,
 }
 
 impl SharedCall for SharedRead {
@@ -52,6 +56,22 @@ impl SharedCall for SharedRead {
 }
 
 impl SharedRead {
+    /// Adds `key` to a read that has not been sent yet. Unlike the store, this is not generic, so it is compiled once.
+    pub(super) fn join(
+        guard: &RequestGuard<'_, Self>,
+        key: &[u8],
+        connection: RedisConnection,
+        uses_mget: &Arc<AtomicBool>,
+    ) -> oneshot::Receiver<Result<Value>> {
+        let new_read = || Self {
+            connection,
+            uses_mget: Arc::clone(uses_mget),
+        };
+
+        // The predicate accepts every waiting command, since any two reads can share one.
+        guard.join(key, |_| true, new_read)
+    }
+
     /// Returns the reply to one `MGET`, or `None` if there are no keys.
     async fn mget(&self, keys: &[&[u8]]) -> Option<Result<Value>> {
         let (first_key, other_keys) = keys.split_first()?;

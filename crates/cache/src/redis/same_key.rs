@@ -16,7 +16,7 @@ use std::{
 
 use ::redis::{Cmd, Value};
 use backends::{
-    Error, Result,
+    Error, Result, compile_once,
     redis_1::{RedisConnection, redis_error},
 };
 use bytes::Bytes;
@@ -98,7 +98,16 @@ impl SameKeyReads {
     }
 
     /// Returns the reply to a `GET` of `name` that is sent after this call began.
-    pub(super) async fn share(
+    pub(super) fn share(
+        self: &Arc<Self>,
+        connection: RedisConnection,
+        backend: &'static str,
+        name: Vec<u8>,
+    ) -> impl Future<Output = Result<Option<Bytes>, Arc<Error>>> {
+        compile_once(self.follow_or_lead(connection, backend, name))
+    }
+
+    async fn follow_or_lead(
         self: &Arc<Self>,
         connection: RedisConnection,
         backend: &'static str,

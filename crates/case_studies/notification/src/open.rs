@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use backends::{Backend, Result, Storage};
+use backends::{Backend, Result, Storage, compile_once};
 use parking_lot::Mutex;
 
 #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
@@ -47,6 +47,17 @@ use crate::{
 ///
 /// After a dropped call, other processes may have to wait for the end of the lease.
 pub async fn open(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>, Arc<dyn RecipientStore>)> {
+    open_boxed(backend, name).await
+}
+
+fn open_boxed(
+    backend: &Backend,
+    name: &str,
+) -> impl Future<Output = Result<(Arc<dyn Queue>, Arc<dyn RecipientStore>)>> {
+    compile_once(choose_and_open(backend, name))
+}
+
+async fn choose_and_open(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>, Arc<dyn RecipientStore>)> {
     let storage = backend.choose("notifications", &["memory", "disk", "redis", "kafka", "postgres"])?;
 
     match storage {

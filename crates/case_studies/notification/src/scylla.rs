@@ -20,7 +20,7 @@
 use std::ops::RangeInclusive;
 
 use ::scylla::statement::{Consistency, prepared::PreparedStatement};
-use backends::{Cql, Error, ErrorKind, Result, scylla_1::prepare, text::check_name};
+use backends::{Cql, Error, ErrorKind, Result, compile_once, scylla_1::prepare, text::check_name};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 
@@ -98,6 +98,14 @@ impl CqlRecipientStore {
     ///
     /// After a dropped call, processes that opened the store before may be unable to write.
     pub async fn open(cql: Cql, name: &str) -> Result<Self> {
+        Self::open_boxed(cql, name).await
+    }
+
+    fn open_boxed(cql: Cql, name: &str) -> impl Future<Output = Result<Self>> {
+        compile_once(Self::create_and_prepare(cql, name))
+    }
+
+    async fn create_and_prepare(cql: Cql, name: &str) -> Result<Self> {
         check_name("a register", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
         let statements = Statements::new(&cql).await?;

@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use backends::{Cql, Error, ErrorKind, Result, text::check_name};
+use backends::{Cql, Error, ErrorKind, Result, compile_once, text::check_name};
 use clock::Time;
 
 use self::{
@@ -58,7 +58,7 @@ impl CqlStore {
     pub async fn open(cql: Cql, name: &str) -> Result<Self> {
         check_name("links", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
 
-        Ok(Self(Arc::new(Client::open(cql, name).await?)))
+        Ok(Self(Arc::new(compile_once(Client::open(cql, name)).await?)))
     }
 
     /// Identifies these links among all others, including those with the same name on another server.
@@ -74,11 +74,13 @@ impl Store for CqlStore {
     }
 
     async fn create(&self, new: &NewLink<'_>, now: Time) -> Result<Created> {
-        self.0.create(new, now).await
+        compile_once(self.0.create(new, now)).await
     }
 
     async fn find(&self, code: &Code) -> Result<Option<Arc<Link>>> {
-        Ok(self.0.find(code).await?.map(|stored| Arc::new(stored.link)))
+        Ok(compile_once(self.0.find(code))
+            .await?
+            .map(|stored| Arc::new(stored.link)))
     }
 
     async fn find_detailed(&self, code: &Code) -> Result<Option<Arc<DetailedLink>>> {
@@ -99,19 +101,19 @@ impl Store for CqlStore {
     }
 
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
-        self.0.change(code, owner, change).await
+        compile_once(self.0.change(code, owner, change)).await
     }
 
     async fn remove(&self, code: &Code, owner: &str) -> Result<bool> {
-        self.0.remove(code, owner).await
+        compile_once(self.0.remove(code, owner)).await
     }
 
     async fn free(&self, alias: &Code, owner: &str) -> Result<bool> {
-        self.0.free(alias, owner).await
+        compile_once(self.0.free(alias, owner)).await
     }
 
     async fn list(&self, owner: &str, after: Option<&Code>, limit: usize) -> Result<Vec<Arc<Link>>> {
-        let links = self.0.list(owner, after, limit).await?;
+        let links = compile_once(self.0.list(owner, after, limit)).await?;
         Ok(links.into_iter().map(|stored| Arc::new(stored.link)).collect())
     }
 
@@ -134,13 +136,11 @@ impl Store for CqlStore {
         let mut after = after.copied();
         let mut found = Vec::new();
         while found.len() < limit {
-            let page = self.0.list(owner, after.as_ref(), page_size).await?;
+            let page = compile_once(self.0.list(owner, after.as_ref(), page_size)).await?;
             let Some(last) = page.last() else { break };
             after = Some(last.link.code);
 
-            let matching = self
-                .0
-                .with_details(page)
+            let matching = compile_once(self.0.with_details(page))
                 .await?
                 .into_iter()
                 .filter(|link| pattern.matches(link));
@@ -151,11 +151,11 @@ impl Store for CqlStore {
     }
 
     async fn owners(&self) -> Result<Vec<Box<str>>> {
-        self.0.owners().await
+        compile_once(self.0.owners()).await
     }
 
     async fn reassign(&self, from: &str, to: &str) -> Result<u64> {
-        self.0.reassign(from, to).await
+        compile_once(self.0.reassign(from, to)).await
     }
 
     fn identity(&self) -> Option<u32> {
@@ -176,27 +176,27 @@ impl ClickStore for CqlStore {
     async fn add(&self, batch: &Batch) -> Result<()> {
         // A batch may be sent again. The row of its writer, the sending process, shows whether it is stored
         // already.
-        let stored = self.0.read_writer(batch.writer).await?;
+        let stored = compile_once(self.0.read_writer(batch.writer)).await?;
 
         if !stored.includes(batch) {
-            self.0.add_clicks(batch).await?;
+            compile_once(self.0.add_clicks(batch)).await?;
             // Write the totals last: they confirm that the whole batch is stored.
-            self.0.add_to_writer(&stored, batch).await?;
+            compile_once(self.0.add_to_writer(&stored, batch)).await?;
         }
 
         if batch.is_last {
             // The process that sent the batch has ended: merge its row of totals into the common sums.
-            self.0.fold_ended_writers().await?;
+            compile_once(self.0.fold_ended_writers()).await?;
         }
         Ok(())
     }
 
     async fn clicks(&self, code: &Code, hour: u32) -> Result<Vec<Clicks>> {
-        self.0.clicks(code, hour).await
+        compile_once(self.0.clicks(code, hour)).await
     }
 
     async fn totals(&self) -> Result<ClickTotals> {
-        self.0.click_totals().await
+        compile_once(self.0.click_totals()).await
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::Result;
+use backends::{Result, compile_once};
 use parking_lot::Mutex;
 use rdkafka::ClientConfig;
 
@@ -50,7 +50,17 @@ impl History {
     /// event in memory. Returns `None` if the events were deleted.
     ///
     /// Cancel safe.
-    pub(super) async fn read(
+    pub(super) fn read(
+        self: &Arc<Self>,
+        shard: u32,
+        after: u64,
+        limit: usize,
+        first_cached: u64,
+    ) -> impl Future<Output = Result<Option<Batch>>> {
+        compile_once(self.read_from_brokers(shard, after, limit, first_cached))
+    }
+
+    async fn read_from_brokers(
         self: &Arc<Self>,
         shard: u32,
         after: u64,

@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::{
-    Backoff, Error, ErrorKind, Kafka, Result,
+    Backoff, Error, ErrorKind, Kafka, Result, compile_once,
     rdkafka_0_39::{
         confirmed_offset, kafka_error,
         kit::{Topic, TopicSpec, drop_later},
@@ -186,7 +186,11 @@ impl KafkaRelay {
     }
 
     /// Copies events from the ends of the partitions on, until an error occurs.
-    async fn copy(&self, requests: &Requests) -> Result<std::convert::Infallible> {
+    fn copy(&self, requests: &Requests) -> impl Future<Output = Result<std::convert::Infallible>> {
+        compile_once(self.copy_until_error(requests))
+    }
+
+    async fn copy_until_error(&self, requests: &Requests) -> Result<std::convert::Infallible> {
         // A new producer, since one that has failed for good cannot be reused.
         let producer = self
             .producer_config()
@@ -286,7 +290,11 @@ impl KafkaRelay {
     }
 
     /// Returns the ends of all partitions.
-    async fn ends(&self) -> Result<Vec<TopicEnd>> {
+    fn ends(&self) -> impl Future<Output = Result<Vec<TopicEnd>>> {
+        compile_once(self.read_ends())
+    }
+
+    async fn read_ends(&self) -> Result<Vec<TopicEnd>> {
         let mut ends = Vec::new();
         for shards in self.shards().chunks(CONCURRENCY) {
             ends.extend(try_join_all(shards.iter().map(|shard| self.end(*shard))).await?);

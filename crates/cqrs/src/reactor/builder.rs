@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{Error, ErrorKind, Result, health};
+use backends::{Error, ErrorKind, Result, compile_once, health};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore},
@@ -173,7 +173,16 @@ impl ReactorBuilder {
         .await
     }
 
-    pub(crate) async fn start_dyn(
+    pub(crate) fn start_dyn(
+        self,
+        feed: Arc<dyn DynFeed>,
+        checkpoints: Arc<dyn DynCheckpointStore>,
+        handler: Box<dyn DynHandler>,
+    ) -> impl Future<Output = Result<Reactor>> {
+        compile_once(self.load_and_spawn(feed, checkpoints, handler))
+    }
+
+    async fn load_and_spawn(
         self,
         feed: Arc<dyn DynFeed>,
         checkpoints: Arc<dyn DynCheckpointStore>,

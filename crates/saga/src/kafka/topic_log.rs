@@ -16,7 +16,7 @@ use std::{
 };
 
 use backends::{
-    Error, ErrorKind, Kafka, Result, Retry,
+    Error, ErrorKind, Kafka, Result, Retry, compile_once,
     rdkafka_0_39::{Producer, confirmed_offset, kafka_error},
 };
 use parking_lot::Mutex;
@@ -206,7 +206,7 @@ impl TopicLog {
         .map_err(open_error)?;
 
         // The topic has had records, and has none now. Compaction would have left a snapshot.
-        if first_offset > 0 && first_offset == self.fetch_end(op).await? {
+        if first_offset > 0 && first_offset == compile_once(self.fetch_end(op)).await? {
             let text = format!(
                 "the saga log is lost: all records of the topic {} have been deleted",
                 self.topic
@@ -227,7 +227,7 @@ impl TopicLog {
             // The progress is noted before the end is fetched, so an intact topic cannot end before
             // `before.read`.
             let before = *progress.borrow();
-            let end = self.fetch_end(op).await?;
+            let end = compile_once(self.fetch_end(op)).await?;
             if end < before.read {
                 let text = format!(
                     "records of the topic {} are missing: the topic was deleted and created again, or the \

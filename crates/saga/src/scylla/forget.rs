@@ -9,7 +9,10 @@
 
 use std::sync::Arc;
 
-use backends::{Result, scylla_1::was_applied};
+use backends::{
+    Result, compile_once,
+    scylla_1::{kit, was_applied},
+};
 
 use super::{
     Inner,
@@ -58,7 +61,11 @@ pub(super) async fn forget(inner: &Arc<Inner>, before: u64, limit: usize) -> Res
 }
 
 /// Removes every saga.
-pub(super) async fn remove(inner: &Arc<Inner>) -> Result<()> {
+pub(super) fn remove(inner: &Arc<Inner>) -> impl Future<Output = Result<()>> {
+    compile_once(remove_all(inner))
+}
+
+async fn remove_all(inner: &Arc<Inner>) -> Result<()> {
     let context = inner.context("remove").await?;
     // Only finished parts are taken off the lists below, so this process first finishes the one it writes to.
     inner.finish_current_part().await;
@@ -124,10 +131,12 @@ async fn remove_saga(inner: Arc<Inner>, part: Arc<str>, row: IndexRow) -> Result
     // deletion.
     let condition_values = (log, saga, &*entry.part, entry.number);
     let delete_values = (log, saga);
-    let response = context
-        .session
-        .batch(&context.statements.remove, (condition_values, delete_values))
-        .await;
+    let response = kit::batch(
+        &context.session,
+        &context.statements.remove,
+        &[&condition_values, &delete_values],
+    )
+    .await;
     let is_saga_removed = was_applied(context.op, response)?;
 
     // An entry without a saga may belong to a `begin` in progress. It stays, unless it is marked as ended or

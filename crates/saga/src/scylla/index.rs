@@ -18,7 +18,10 @@ use std::{
     },
 };
 
-use backends::{Error, ErrorKind, Result, scylla_1::cql_error};
+use backends::{
+    Error, ErrorKind, Result,
+    scylla_1::{cql_error, kit},
+};
 use tokio::task::{JoinError, JoinSet};
 
 use super::{BACKEND, CallContext, Inner, rows::EntryId};
@@ -235,10 +238,7 @@ impl Inner {
         ended: u64,
     ) -> Result<()> {
         let values = (&*self.name, part, name, number, ended.cast_signed());
-        let written = context
-            .session
-            .execute_unpaged(&context.statements.add_entry, values)
-            .await;
+        let written = kit::execute_unpaged(&context.session, &context.statements.add_entry, values).await;
         // The write is idempotent.
         written
             .map(drop)
@@ -253,10 +253,7 @@ impl Inner {
         entry: &EntryId,
     ) -> Result<()> {
         let values = (&*self.name, &*entry.part, name, entry.number);
-        let removed = context
-            .session
-            .execute_unpaged(&context.statements.remove_entry, values)
-            .await;
+        let removed = kit::execute_unpaged(&context.session, &context.statements.remove_entry, values).await;
         removed
             .map(drop)
             .map_err(|error| cql_error(context.op, error).mark_idempotent())

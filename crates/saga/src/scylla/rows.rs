@@ -9,7 +9,10 @@ use std::sync::Arc;
 use ::scylla::{
     response::query_result::QueryRowsResult, statement::prepared::PreparedStatement, value::CqlTimestamp,
 };
-use backends::{Error, ErrorKind, Result, scylla_1::cql_error};
+use backends::{
+    Error, ErrorKind, Result,
+    scylla_1::{cql_error, kit},
+};
 
 use super::{BACKEND, CallContext, Inner};
 use crate::{Head, Lease, Phase, SagaId, Stored};
@@ -203,7 +206,7 @@ impl CallContext<'_> {
         statement: &PreparedStatement,
         values: impl ::scylla::serialize::row::SerializeRow,
     ) -> Result<QueryRowsResult> {
-        let rows = self.session.execute_unpaged(statement, values).await;
+        let rows = kit::execute_unpaged(&self.session, statement, values).await;
         let rows = rows.map_err(|error| cql_error(self.op, error).mark_idempotent())?;
         rows.into_rows_result().map_err(|_| self.unexpected_reply())
     }

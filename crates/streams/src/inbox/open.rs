@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backends::{Backend, Name, Result, Storage};
+use backends::{Backend, Name, Result, Storage, compile_once};
 
 use super::{Claim, Id, InboxStore, MemoryInbox};
 
@@ -34,6 +34,14 @@ impl SharedInboxStore {
     /// valid [`Name`]. [`Config`](backends::ErrorKind::Config) if `retention` is zero. Errors from the storage are
     /// passed on.
     pub async fn open(backend: &Backend, name: &str, retention: Duration) -> Result<Self> {
+        Self::open_boxed(backend, name, retention).await
+    }
+
+    fn open_boxed(backend: &Backend, name: &str, retention: Duration) -> impl Future<Output = Result<Self>> {
+        compile_once(Self::choose_and_open(backend, name, retention))
+    }
+
+    async fn choose_and_open(backend: &Backend, name: &str, retention: Duration) -> Result<Self> {
         let name = Name::new(name)?;
 
         Ok(Self(

@@ -14,7 +14,7 @@ use std::{
 };
 
 use backends::{
-    Error, ErrorKind, Result, Retry,
+    Error, ErrorKind, Result, Retry, compile_once,
     queue::{Full, Queue, Worker, abandoned},
     tokio_postgres_0_7::{
         Value, column, shard_of,
@@ -114,7 +114,7 @@ impl Inner {
 
         match self.appends.queue.push(Job { records, response }, MAX_WAITING) {
             // No task serves the queue at present, so start one.
-            Ok(Some(worker)) => _ = tokio::spawn(Arc::clone(self).run(worker)),
+            Ok(Some(worker)) => _ = tokio::spawn(compile_once(Arc::clone(self).run(worker))),
             Ok(None) => {}
             Err(Full) => return fail_all(&overloaded(), count),
         }

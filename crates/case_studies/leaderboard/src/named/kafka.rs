@@ -18,7 +18,7 @@ use std::{
 };
 
 use backends::{
-    Error, ErrorKind, Kafka, Result, Retry,
+    Error, ErrorKind, Kafka, Result, Retry, compile_once,
     rdkafka_0_39::{
         Producer, RecordQueue, confirmed_offset, kafka_error,
         kit::{Topic, blocking, drop_later},
@@ -123,7 +123,7 @@ impl KafkaStore {
         .open_log("boards", MAX_RECORD_BYTES)
         .await?;
 
-        Self::open_topic(kafka, topic).await
+        compile_once(Self::open_topic(kafka, topic)).await
     }
 
     /// Opens the boards in an existing topic.

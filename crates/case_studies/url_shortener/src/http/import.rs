@@ -15,6 +15,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use axum::http::StatusCode;
+use backends::compile_once;
 use futures_util::future::try_join_all;
 use service::{
     Permit, Problem,
@@ -136,7 +137,7 @@ impl Service {
     /// runs, and 503 if the store fails; some links may exist then.
     pub async fn import_with(&self, file: &[u8], options: &ImportOptions) -> Result<ImportReport, Problem> {
         let _import_guard = self.import_lock.lock().await;
-        self.run_import(file, options, None).await
+        compile_once(self.run_import(file, options, None)).await
     }
 
     /// Runs an import; the caller holds `import_lock`. New links count towards the quota of `quota_payer`.

@@ -16,7 +16,7 @@ use std::{
 use ::scylla::{response::PagingState, value::CqlTimestamp};
 use backends::{
     Error, Result,
-    scylla_1::{self, cql_error},
+    scylla_1::{self, cql_error, kit},
 };
 
 use super::client::{BACKEND, Client, from_timestamp};
@@ -210,9 +210,8 @@ impl Client {
         let mut owners = BTreeSet::new();
         let mut next_page = ControlFlow::Continue(PagingState::start());
         while let ControlFlow::Continue(position) = next_page {
-            let reply = session
-                .execute_single_page(&self.statements.select_part_keys, key, position)
-                .await;
+            let reply =
+                kit::execute_single_page(&session, &self.statements.select_part_keys, key, position).await;
             let (page, paging) = reply.map_err(|error| cql_error("owners", error).mark_idempotent())?;
 
             let rows = scylla_1::rows::<(String,)>("owners", Ok(page))?;

@@ -7,7 +7,10 @@
 
 use std::ops::Add;
 
-use backends::{Result, scylla_1::was_applied};
+use backends::{
+    Result,
+    scylla_1::{kit, was_applied},
+};
 
 use super::client::Client;
 use crate::{Batch, ClickTotals};
@@ -158,11 +161,12 @@ impl Client {
             let delete = (&*self.name, ended.writer);
 
             // If another process was faster, this changes nothing, and the loop reads the totals again.
-            let reply = self
-                .cql
-                .session()?
-                .batch(&self.statements.fold_writer, (update, delete))
-                .await;
+            let reply = kit::batch(
+                &*self.cql.session()?,
+                &self.statements.fold_writer,
+                &[&update, &delete],
+            )
+            .await;
             was_applied("add clicks", reply)?;
         }
     }

@@ -8,6 +8,7 @@ use axum::{
     http::{StatusCode, Uri, header},
     response::Response,
 };
+use backends::compile_once;
 use futures_util::stream::{self, StreamExt, try_unfold};
 use serde::{Deserialize, Serialize};
 use service::{
@@ -63,7 +64,7 @@ pub(super) async fn import(State(app): State<App>, request: Request) -> HandlerR
     // A service without tokens charges the imported links to the caller's quota. A file would otherwise be a
     // way around it.
     let quota_payer = app.access.is_open().then_some(&scope.permit);
-    let report = app.run_import(&file, &options, quota_payer).await?;
+    let report = compile_once(app.run_import(&file, &options, quota_payer)).await?;
 
     Ok(if report.refused {
         refusal(&report)

@@ -1,0 +1,74 @@
+//! The requests of a [`Session`], for the crates of this workspace. They may change with any release.
+//!
+//! Each has the results, errors and cancel safety of the driver's method of the same name. Calling that method
+//! directly would compile the driver's request path again in the calling crate.
+
+#![expect(clippy::missing_errors_doc, reason = "the errors are those of the driver")]
+
+use scylla::{
+    client::session::Session,
+    errors::{ExecutionError, PrepareError},
+    response::{PagingState, PagingStateResponse, query_result::QueryResult},
+    serialize::row::SerializeRow,
+    statement::{Statement, batch::Batch, bound::BoundStatement, prepared::PreparedStatement},
+};
+
+use crate::compile_once;
+
+type Reply = Result<QueryResult, ExecutionError>;
+type Page = Result<(QueryResult, PagingStateResponse), ExecutionError>;
+
+/// Prepares a statement with the session's defaults.
+pub fn prepare(
+    session: &Session,
+    statement: Statement,
+) -> impl Future<Output = Result<PreparedStatement, PrepareError>> {
+    compile_once(session.prepare(statement))
+}
+
+/// Runs a statement that has no values.
+pub fn query_unpaged(session: &Session, statement: Statement) -> impl Future<Output = Reply> {
+    compile_once(session.query_unpaged(statement, ()))
+}
+
+/// Runs a prepared statement.
+pub async fn execute_unpaged(
+    session: &Session,
+    statement: &PreparedStatement,
+    values: impl SerializeRow,
+) -> Reply {
+    let bound = statement.clone().bind(&values)?;
+    execute_bound(session, &bound).await
+}
+
+/// Reads the page of a prepared statement's rows that begins at `position`.
+pub async fn execute_single_page(
+    session: &Session,
+    statement: &PreparedStatement,
+    values: impl SerializeRow,
+    position: PagingState,
+) -> Page {
+    let bound = statement.clone().bind(&values)?;
+    read_bound_page(session, &bound, position).await
+}
+
+/// Runs a batch, with one item of `values` for each of its statements.
+pub fn batch(
+    session: &Session,
+    batch: &Batch,
+    values: &[&(dyn SerializeRow + Sync)],
+) -> impl Future<Output = Reply> + Send {
+    compile_once(session.batch(batch, values))
+}
+
+fn execute_bound(session: &Session, bound: &BoundStatement) -> impl Future<Output = Reply> {
+    compile_once(session.execute_bound_unpaged(bound))
+}
+
+fn read_bound_page(
+    session: &Session,
+    bound: &BoundStatement,
+    position: PagingState,
+) -> impl Future<Output = Page> {
+    compile_once(session.execute_bound_single_page(bound, position))
+}
