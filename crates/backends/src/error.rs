@@ -271,7 +271,8 @@ impl Error {
     }
 
     /// Returns the name of the backend, such as `memory`, `redis`, `redis-cluster`, `kafka`, `scylla` or
-    /// `postgres`. It is empty for errors created with `transient` or `permanent`.
+    /// `postgres`. It is empty for errors created with `transient` or `permanent`, and `any` for an invalid
+    /// setting that involves no backend.
     #[must_use]
     pub fn backend(&self) -> &'static str {
         self.0.backend
@@ -302,11 +303,16 @@ impl fmt::Display for Error {
 
         Self::note_displayed(*kind, *retry_after);
 
-        // `transient` and `permanent` create errors without a backend and an operation.
-        if !backend.is_empty() {
-            write!(f, "{backend} {op}: ")?;
+        match *backend {
+            // `transient` and `permanent` create errors without a backend and an operation.
+            "" => {}
+            "any" => write!(f, "{op}: ")?,
+            _ => write!(f, "{backend} {op}: ")?,
         }
-        write!(f, "{message} ({})", kind.as_str())
+
+        // A message that quotes another error may already end with the kind.
+        let suffix = format!(" ({})", kind.as_str());
+        write!(f, "{}{suffix}", message.strip_suffix(&suffix).unwrap_or(message))
     }
 }
 
@@ -380,6 +386,23 @@ mod tests {
             ("no such seat (invalid)".to_owned(), Retry::Never)
         );
         assert!(Error::is_refusal(&never) && !Error::is_refusal(&later));
+    }
+
+    #[test]
+    fn an_error_without_a_backend_starts_with_its_operation() {
+        let error = Error::new(ErrorKind::Config, "any", "quota", "unknown unit");
+        assert_eq!(error.to_string(), "quota: unknown unit (config)");
+        assert_eq!(error.backend(), "any");
+    }
+
+    #[test]
+    fn the_kind_of_a_quoted_error_is_not_repeated() {
+        let busy = Error::transient("busy");
+        assert_eq!(Error::transient(&busy).to_string(), "busy (unavailable)");
+        assert_eq!(
+            Error::permanent(&busy).to_string(),
+            "busy (unavailable) (invalid)"
+        );
     }
 
     #[test]

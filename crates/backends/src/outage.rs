@@ -1,4 +1,5 @@
-//! Decides which failures of a retry loop are logged, so that an outage takes a few lines instead of one per retry.
+//! Decides which repeated failures are logged, so that they take a few lines instead of one each. Use an
+//! [`Outage`] for failures that a success ends, and a [`Throttle`] for the rest.
 //!
 //! All times are durations since an origin that the caller chooses.
 
@@ -6,11 +7,12 @@ use std::{
     fmt::Display,
     sync::{
         Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
+const THROTTLE_INTERVAL: Duration = Duration::from_secs(10);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 /// Limits the lines of an outage whose errors all differ, for example by an id.
 const MAX_CAUSES: usize = 8;
@@ -21,6 +23,13 @@ pub struct Outage {
     /// Whether `current` is set. It keeps the lock off the path of requests that succeed.
     is_ongoing: AtomicBool,
     state: Mutex<State>,
+}
+
+/// Limits a repeated log message to one every 10 s, without a lock.
+#[derive(Debug, Default)]
+pub struct Throttle {
+    /// When the next message is due, in microseconds.
+    due_at: AtomicU64,
 }
 
 /// The fields for a log event.
@@ -93,6 +102,22 @@ impl Outage {
     }
 }
 
+impl Throttle {
+    /// Returns whether to log the message now. Of concurrent callers, only one gets `true`.
+    pub fn is_due(&self, now: Duration) -> bool {
+        let now = now.as_micros() as u64;
+        let interval = THROTTLE_INTERVAL.as_micros() as u64;
+
+        let postpone = |due_at: u64| {
+            let was_clock_set_back = due_at.saturating_sub(now) >= 2 * interval;
+            (now >= due_at || was_clock_set_back).then_some(now.saturating_add(interval))
+        };
+        self.due_at
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone)
+            .is_ok()
+    }
+}
+
 impl Current {
     fn report(&self, now: Duration) -> Report {
         Report {
@@ -128,6 +153,14 @@ mod tests {
     #[test]
     fn the_start_a_reminder_per_minute_and_the_end_are_logged() {
         assert_eq!(logged("+aa.a.a.aa.a++"), "+Aa.a.a.Aa.a!+");
+    }
+
+    #[test]
+    fn a_throttle_allows_one_message_in_ten_seconds_even_if_the_clock_is_set_back() {
+        let throttle = Throttle::default();
+        let mut seconds = vec![0, 0, 9, 10, 9, 19, 100, 50, 59, 60];
+        seconds.retain(|now| throttle.is_due(Duration::from_secs(*now)));
+        assert_eq!(seconds, [0, 10, 100, 50, 60]);
     }
 
     #[test]

@@ -72,10 +72,11 @@ fn check_distinct_kinds(addresses: &[Address]) -> Result<()> {
         }
 
         let message = match address {
+            Address::Memory => "memory: is listed twice",
             Address::Directory(_) => {
                 "two directories are listed, but only one can be used; if the path has a space, write file:///srv/my%20data"
             }
-            _ => {
+            Address::Server(_) => {
                 "two servers of one kind are listed, but only one can be used; separate a cluster's nodes with commas"
             }
         };
@@ -237,6 +238,8 @@ mod tests {
             ("file://data", "absolute path"),
             ("~/data", "absolute path"),
             ("redis://a password=secret", "the whole text"),
+            ("redis://h:secret", "the port must be a number"),
+            ("memory: memory:", "memory: is listed twice"),
             ("./my data", "two directories"),
             ("redis://a redis-cluster://b", "two servers of one kind"),
         ] {

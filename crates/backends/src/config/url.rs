@@ -277,7 +277,10 @@ fn set_nodes_and_path(config: &mut Config, location: &str) -> Result<(), String>
 fn invalid_node_message(node: &str, has_login: bool) -> String {
     match node.split_once(':') {
         Some((host, _)) if !has_login => {
-            format!("invalid host or port: \"{host}:..\"; in a password, write a space as %20")
+            format!(
+                "invalid host or port: \"{host}:..\"; the port must be a number from 1 to 65535, and is hidden \
+                 in case it is part of a password; in a password, write a space as %20"
+            )
         }
         _ => format!("invalid host or port: {node:?}"),
     }
