@@ -34,6 +34,10 @@ use tokio::{
 
 use crate::{Decision, Direct, KeyedLimiter, Limit, Memory, RateLimiter, Request, Response, Store, Under};
 
+/// The maximum number of requests that the queue of one key has in flight. A store decides a key's requests one
+/// at a time, so a whole burst at once could make them time out.
+const MAX_IN_FLIGHT: usize = 32;
+
 impl<S: Store> RateLimiter<S> {
     /// Takes `cost` tokens from `key`, waiting for up to `max_wait`.
     ///
@@ -42,8 +46,9 @@ impl<S: Store> RateLimiter<S> {
     /// is denied immediately. Otherwise, it is denied if it is still queued after `max_wait`. With
     /// `leaky-bucket-queue`, the call also sleeps for the request's delay.
     ///
-    /// The order is not guaranteed while the key has plenty of tokens left. Concurrent calls are then sent to
-    /// the store in parallel, and the store may serve them in any order.
+    /// The order is not guaranteed while the key has plenty of tokens left. Up to 32 calls are then sent to
+    /// the store in parallel, and the store may serve them in any order. A call that reaches `max_wait` is
+    /// still sent, unless an earlier caller is waiting for tokens.
     ///
     /// A [`KeyedLimiter`] whose keys are not bytes has [the same method](KeyedWait::wait).
     ///
@@ -83,8 +88,8 @@ impl<S: Store> Under<'_, S> {
             let ask = |request| async move { Ok(limiter.shadowed(self.decide(key, request).await?)) };
             let waiter = Waiter::new(cost, max_wait, ask);
 
-            let queue = limiter.queues().id(key, self.limit);
-            let response = waiter.take_from_store(limiter.queues(), queue).await?;
+            let ticket = limiter.queues().ticket(limiter.queues().id(key, self.limit));
+            let response = waiter.take_from_store(&ticket.turns).await?;
             wait_out_delay(response, waiter.deadline, |taken_at| {
                 self.refund(key, cost, taken_at)
             })
@@ -228,6 +233,7 @@ impl<C: Clock> Direct<C> {
 /// One call of `wait`.
 struct Waiter<F> {
     cost: u32,
+    max_wait: Duration,
     /// `None` if the time is beyond the range of the clock.
     deadline: Option<Instant>,
     /// Sends a request to the store.
@@ -242,6 +248,7 @@ where
     fn new(cost: u32, max_wait: Duration, ask: F) -> Self {
         Self {
             cost,
+            max_wait,
             deadline: Instant::now().checked_add(max_wait),
             ask,
         }
@@ -249,9 +256,38 @@ where
 
     /// Takes the tokens from a store that may be slow to reply. If each caller held the turn during its round
     /// trip, a key would get only one grant per round trip, whatever its quota.
-    async fn take_from_store(&self, queues: &WaitQueues, id: u64) -> Result<Response> {
+    async fn take_from_store(&self, turns: &Turns) -> Result<Response> {
+        // A caller continues without these permits at its deadline, because slow replies to others are no
+        // reason to deny it.
+        let entered = self.acquire(&turns.entrance).await;
+        let _in_flight = self.acquire(&turns.in_flight).await;
+
+        if turns.claim_spare(self.cost) || entered.is_none() {
+            drop(entered);
+            return self.take_behind_head(turns).await;
+        }
+
+        // The next callers wait at the entrance until this reply shows how many of them may follow.
+        let result = self.take_behind_head(turns).await;
+        let spare = match result
+            .as_ref()
+            .map(|response| (response.decision, response.taken))
+        {
+            Ok((Decision::Allowed { remaining, .. }, 1..)) => remaining,
+            Ok((Decision::Denied { retry_after }, _)) if retry_after <= self.max_wait => 0,
+            // There is nothing to take turns for: the store is failing, no wait would be long enough, or
+            // shadow mode lets everyone pass.
+            _ => u64::MAX,
+        };
+        turns.spare.store(spare, Ordering::Relaxed);
+        result
+    }
+
+    /// Asks the store immediately, unless an earlier caller is waiting for tokens. If this caller has to wait,
+    /// it stays ahead of everyone who has not entered yet.
+    async fn take_behind_head(&self, turns: &Turns) -> Result<Response> {
         let mut retry_at = None;
-        if !queues.has_waiters(id) {
+        if turns.head.available_permits() > 0 {
             let response = (self.ask)(Request::Take(self.cost)).await?;
             retry_at = self.retry_at(response.decision);
             if retry_at.is_none() {
@@ -259,40 +295,8 @@ where
             }
         }
 
-        let ticket = queues.ticket(id);
-        let Turns {
-            entrance,
-            head,
-            spare,
-        } = &*ticket.turns;
-        let Some(entered) = self.acquire(entrance).await else {
-            return self.denial_after_timeout().await;
-        };
-
-        let claim = |tokens: u64| tokens.checked_sub(self.cost.into());
-        if spare
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim)
-            .is_err()
-        {
-            let response = self.take_in_turn(head, retry_at).await?;
-            let left = match response.decision {
-                Decision::Allowed { remaining, .. } => remaining,
-                Decision::Denied { .. } | Decision::NeverFits { .. } => 0,
-            };
-            spare.store(left, Ordering::Relaxed);
-            return Ok(response);
-        }
-
-        // An earlier caller has seen enough tokens for this one, so the next need not wait for the reply.
-        drop(entered);
-        let response = (self.ask)(Request::Take(self.cost)).await?;
-        let Some(retry_at) = self.retry_at(response.decision) else {
-            return Ok(response);
-        };
-
-        // Another process has taken them. This caller stays ahead of everyone who has not entered yet.
-        spare.store(0, Ordering::Relaxed);
-        self.take_in_turn(head, Some(retry_at)).await
+        turns.spare.store(0, Ordering::Relaxed);
+        self.take_in_turn(&turns.head, retry_at).await
     }
 
     /// Waits for the `turn`, and holds it until the tokens are granted or the deadline is too close. `retry_at`
@@ -392,11 +396,13 @@ struct Queue {
     tickets: usize,
 }
 
-/// The order of the callers of one key. Each semaphore has one permit.
+/// The order of the callers of one key.
 #[derive(Debug)]
 struct Turns {
     /// Callers of a store wait here first, in the order of their arrival.
     entrance: Semaphore,
+    /// Limits the callers that have passed the entrance.
+    in_flight: Semaphore,
     /// Held by the caller that gets the next tokens.
     head: Semaphore,
     /// The tokens that the store had left after the last grant, minus those that callers have claimed since.
@@ -410,17 +416,20 @@ struct QueueTicket<'a> {
     turns: Arc<Turns>,
 }
 
+impl Turns {
+    /// Returns whether an earlier caller has seen enough tokens for this `cost`, and deducts it if so.
+    fn claim_spare(&self, cost: u32) -> bool {
+        let claim = |tokens: u64| tokens.checked_sub(cost.into());
+        self.spare
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim)
+            .is_ok()
+    }
+}
+
 impl WaitQueues {
     /// Identifies the queue of `key`. Plans that count different things have separate queues.
     fn id(&self, key: &(impl Hash + ?Sized), limit: &Limit) -> u64 {
         self.hasher.hash_one(key) ^ limit.name()
-    }
-
-    fn has_waiters(&self, id: u64) -> bool {
-        self.queues.lock().get(&id).is_some_and(|queue| {
-            let Turns { entrance, head, .. } = &*queue.turns;
-            entrance.available_permits() == 0 || head.available_permits() == 0
-        })
     }
 
     fn ticket(&self, key: u64) -> QueueTicket<'_> {
@@ -428,6 +437,7 @@ impl WaitQueues {
         let queue = queues.entry(key).or_insert_with(|| Queue {
             turns: Arc::new(Turns {
                 entrance: Semaphore::new(1),
+                in_flight: Semaphore::new(MAX_IN_FLIGHT),
                 head: Semaphore::new(1),
                 spare: AtomicU64::new(0),
             }),

@@ -6,6 +6,7 @@ use rate_limiter::{
     Capability, Limit, Memory, RateLimiter, Request, Response, Result, SharedLimiter, Store, Time, TokioClock,
 };
 use tokio::{
+    sync::Semaphore,
     task::JoinSet,
     time::{Instant, sleep_until},
 };
@@ -14,8 +15,9 @@ use super::LONG;
 
 const ROUND_TRIP: Duration = Duration::from_millis(5);
 
+/// A store that panics if it has more concurrent requests than its semaphore has permits.
 #[derive(Debug)]
-struct Distant(Memory<Vec<u8>, Limit, TokioClock>);
+struct Distant(Memory<Vec<u8>, Limit, TokioClock>, Semaphore);
 
 impl Store for Distant {
     fn capability(&self) -> Capability {
@@ -23,6 +25,7 @@ impl Store for Distant {
     }
 
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+        let _request = self.1.try_acquire().unwrap();
         let response = self.0.try_decide(key, limit, request);
         sleep_until(Instant::now() + ROUND_TRIP).await;
         response
@@ -37,16 +40,20 @@ impl Store for Distant {
     }
 
     async fn close(&self) -> Result<()> {
-        Ok(())
+        self.0.close().await
     }
 }
 
 fn limiter(limit: &str) -> SharedLimiter {
+    limiter_with_capacity(limit, Semaphore::MAX_PERMITS)
+}
+
+fn limiter_with_capacity(limit: &str, requests: usize) -> SharedLimiter {
     let memory = Memory::builder()
         .clock(TokioClock::starting_at(Time::ZERO))
         .build()
         .unwrap();
-    RateLimiter::new(Distant(memory), limit.parse().unwrap()).into_shared()
+    RateLimiter::new(Distant(memory, Semaphore::new(requests)), limit.parse().unwrap()).into_shared()
 }
 
 /// Starts `count` callers in order. Each returns its position if it is allowed.
@@ -109,4 +116,46 @@ async fn a_caller_whose_tokens_were_taken_by_someone_else_keeps_its_place() {
 
     let order = callers.join_all().await;
     assert!(order[..3].contains(&1), "{order:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_of_callers_does_not_flood_the_store() {
+    for (limit, max_requests) in [("10/s", 10), ("1000/min", 32)] {
+        let limiter = limiter_with_capacity(limit, max_requests);
+        let callers = start_callers(&limiter, 200, LONG).await;
+        assert_eq!(callers.join_all().await.into_iter().flatten().count(), 200);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_on_a_full_bucket_pass_even_if_their_wait_ends_in_the_queue() {
+    for round_trips in 0..4 {
+        let callers = start_callers(&limiter("200/h"), 200, round_trips * ROUND_TRIP).await;
+        assert_eq!(callers.join_all().await.into_iter().flatten().count(), 200);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_at_its_deadline_does_not_overtake_one_that_waits_for_tokens() {
+    let limiter = limiter("10/s");
+    assert!(limiter.acquire("k", 5).await.unwrap().is_allowed());
+
+    let (large, small) = tokio::join!(limiter.wait("k", 10, LONG), limiter.wait("k", 1, 2 * ROUND_TRIP));
+    assert!(large.unwrap().is_allowed() && !small.unwrap().is_allowed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_do_not_take_turns_if_there_is_nothing_to_wait_for() {
+    let [exhausted, shadowed, closed] = [limiter("1/day"), limiter("1/day").shadow(), limiter("1/day")];
+    for limiter in [&exhausted, &shadowed] {
+        assert!(limiter.allow("k").await.unwrap());
+    }
+    closed.close().await.unwrap();
+
+    for limiter in [exhausted, shadowed, closed] {
+        let start = Instant::now();
+        let wait = || limiter.wait("k", 1, LONG);
+        let _ = tokio::join!(wait(), wait(), wait(), wait());
+        assert_eq!(start.elapsed(), 2 * ROUND_TRIP);
+    }
 }
