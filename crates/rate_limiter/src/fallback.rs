@@ -13,24 +13,23 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, ErrorKind, Result};
+use backends::{Error, ErrorKind, Result, outage::Throttle};
 use clock::{Clock, PreciseClock};
 use tokio::time::{Instant, timeout};
 
-use self::deadline::Deadline;
+use self::{deadline::Deadline, grants::LocalGrants};
 use crate::{
     Capability, Decision, Limit, Memory, Part, Request, Response, Store, limit::Usage, rule::capped_micros,
     store::Remaining, telemetry,
 };
 
 mod deadline;
+mod grants;
 
 const BACKEND: &str = "fallback";
 /// Pause between two attempts to reach an unavailable store, at first and at most.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// The least time between two warnings, in microseconds.
-const WARNING_INTERVAL: u64 = 10_000_000;
 /// For how long a local decision fails `health`, in microseconds. Only a request can end an outage, and a
 /// service that is not healthy may get none.
 const UNHEALTHY_FOR: u64 = 5_000_000;
@@ -76,8 +75,11 @@ impl OnStoreError {
 ///
 /// **Accuracy.** While the store responds and no tokens are withheld, you get exactly the store's decisions.
 /// An outage can give a key up to one extra local share per process, because neither the store nor other
-/// processes learn what was granted. During an outage, refunds fail, and a reset refills only the local share
-/// and returns an error.
+/// processes learn what was granted. During an outage, a reset refills only the local share and returns an
+/// error.
+///
+/// **Refunds** go to where the tokens were taken. The process remembers its latest 250,000 local grants, and
+/// refunds those locally. Any other refund goes to the store, and fails during an outage.
 ///
 /// Only timeouts and an unavailable or overloaded store count as an outage. Other errors are returned to you,
 /// for example [`Config`](crate::ErrorKind::Config) for a missing permission.
@@ -101,6 +103,7 @@ pub struct Fallback<S, C = PreciseClock> {
     deadline: Deadline,
     /// The tokens that each key has taken from its share during outages.
     local: Memory<Vec<u8>, Limit, C>,
+    local_grants: LocalGrants,
     /// When the store is tried again, in microseconds; 0 while the store responds.
     next_attempt: AtomicU64,
     /// Pause between attempts, in microseconds.
@@ -109,8 +112,7 @@ pub struct Fallback<S, C = PreciseClock> {
     last_down: AtomicU64,
     failures: AtomicU64,
     decided_here: AtomicU64,
-    /// When the next warning may be logged, in microseconds.
-    next_warning: AtomicU64,
+    warnings: Throttle,
     /// Whether a warning was logged since the store last responded.
     has_warned: AtomicBool,
 }
@@ -242,13 +244,14 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
                 .clock(self.clock.clone())
                 .max_keys(self.max_keys)
                 .build()?,
+            local_grants: LocalGrants::default(),
             clock: self.clock,
             next_attempt: AtomicU64::new(0),
             pause: AtomicU64::new(capped_micros(FIRST_PAUSE.as_micros())),
             last_down: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             decided_here: AtomicU64::new(0),
-            next_warning: AtomicU64::new(0),
+            warnings: Throttle::default(),
             has_warned: AtomicBool::new(false),
         })
     }
@@ -408,16 +411,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             self.deadline.record_outage(now);
         }
 
-        self.warn_if_due(cause, now);
-    }
-
-    fn warn_if_due(&self, cause: &dyn fmt::Display, now: u64) {
-        let postpone = |due| (now >= due).then_some(now + WARNING_INTERVAL);
-        let claim = self
-            .next_warning
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone);
-
-        if claim.is_ok() {
+        if self.warnings.is_due(Duration::from_micros(now)) {
             self.has_warned.store(true, Ordering::Relaxed);
             tracing::warn!(
                 backend = self.store.capability().backend,
@@ -448,13 +442,13 @@ impl<S: Store, C: Clock> Fallback<S, C> {
             request.cost()
         };
 
-        match self.on_error {
-            OnStoreError::Allow => Ok(Response {
+        let response = match self.on_error {
+            OnStoreError::Allow => Response {
                 decision: Decision::allowed(0, Duration::ZERO),
                 taken,
                 at: now,
-            }),
-            OnStoreError::Deny => Ok(self.denial_until_probe(now)),
+            },
+            OnStoreError::Deny => self.denial_until_probe(now),
             OnStoreError::Local { fraction } => {
                 let share = share(limit, fraction)?;
                 let mut response = self.local.try_decide(key, &share, request)?;
@@ -469,9 +463,14 @@ impl<S: Store, C: Clock> Fallback<S, C> {
                         return Ok(self.denial_until_probe(now));
                     }
                 }
-                Ok(response)
+                response
             }
+        };
+
+        if response.taken > 0 {
+            self.local_grants.insert(key, response.at);
         }
+        Ok(response)
     }
 
     /// Tells the caller to try again when the store is probed next.
@@ -546,7 +545,9 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         let refund = response.taken - taken;
         if refund > 0 {
             // If this fails, the key has fewer tokens than it should, never more.
-            let _ = self.refund(key, limit, refund, response.at).await;
+            let _ = self
+                .unless_down("refund", self.store.refund(key, limit, refund, response.at))
+                .await;
         }
 
         subtract_held(parts, &held, refund);
@@ -607,8 +608,19 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
-        self.unless_down("refund", self.store.refund(key, limit, cost, taken_at))
-            .await
+        if !self.local_grants.contains(key, taken_at) {
+            let refund = self.store.refund(key, limit, cost, taken_at);
+            return self.unless_down("refund", refund).await;
+        }
+
+        match self.on_error {
+            OnStoreError::Local { fraction } => {
+                self.local
+                    .try_refund(key, &share(limit, fraction)?, cost, taken_at)
+            }
+            // Nothing was counted, so this only rejects a cost of zero or a closed store.
+            OnStoreError::Allow | OnStoreError::Deny => self.local.try_refund(key, limit, cost, taken_at),
+        }
     }
 
     async fn reset_key(&self, key: &[u8], limit: &Limit) -> Result<()> {

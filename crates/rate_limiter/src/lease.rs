@@ -21,7 +21,7 @@ use self::{
     leases::{Leases, Lookup, MAX_BATCH_WAITS},
 };
 use crate::{
-    Capability, Decision, Limit, Request, Response, Store,
+    Algorithm, Capability, Decision, Limit, Request, Response, Store,
     store::{Remaining, no_cost},
 };
 
@@ -109,6 +109,8 @@ impl<S: Store> PermitSource for S {
 /// A request that costs more than a batch goes directly to the source. [`Decision::Allowed`] reports the
 /// permits left in the local batch, not in the whole quota. Likewise, `acquire_up_to` takes at most the permits
 /// left in the local batch.
+///
+/// With `leaky-bucket-queue`, every request goes to the source, because each needs its own delay.
 ///
 /// **Staleness.** A process's view of a key can be out of date for up to one
 /// [lease duration](LeaseBuilder::lease_duration). During that time, the process may keep denying a key,
@@ -298,6 +300,15 @@ impl<S: PermitSource, C: Clock> Leased<S, C> {
         }
 
         let shared = &self.shared;
+        if limit
+            .parts()
+            .any(|part| part.algorithm() == Algorithm::LeakyBucketQueue)
+        {
+            // A batch has only one delay, so its requests would all go ahead at once.
+            shared.leases.check_open("acquire")?;
+            return Ok(Lookup::Miss);
+        }
+
         let now = shared.clock.now().as_micros();
 
         let (lookup, new_fetch) = with_lease_key(key, limit, |lease_key| {

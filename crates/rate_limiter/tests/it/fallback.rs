@@ -166,6 +166,49 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
     }
 }
 
+#[tokio::test]
+async fn a_refund_goes_to_where_the_tokens_were_taken() {
+    for (on_error, withheld) in [
+        (OnStoreError::Allow, 0),
+        (OnStoreError::Local { fraction: 0.5 }, 3),
+    ] {
+        let clock = ManualClock::new();
+        let memory = Memory::builder().max_keys(64).clock(clock.clone());
+        let switch = Switch {
+            store: Arc::new(memory.build::<Vec<u8>, Limit>().unwrap()),
+            is_down: Arc::default(),
+        };
+        let fallback = Fallback::builder(on_error).max_keys(64).clock(clock.clone());
+        let fallback = fallback.build(switch.clone()).unwrap();
+        let limiter = RateLimiter::new(fallback, "100/month".parse().unwrap()).into_shared();
+        let reserve = async || limiter.reserve("k", 20).await.unwrap();
+        let remaining = async || limiter.remaining("k").await.unwrap().tokens;
+
+        let [in_store, lost] = [reserve().await, reserve().await];
+        switch.is_down.store(true, Ordering::SeqCst);
+        assert!(limiter.allow("another key at the same time").await.unwrap());
+        clock.advance(Duration::from_secs(2));
+
+        let local = reserve().await;
+        for _ in 0..2 {
+            reserve().await.commit_part(1).await.unwrap();
+        }
+        assert_eq!(
+            lost.commit_part(0).await.unwrap_err().kind(),
+            ErrorKind::Unavailable
+        );
+
+        switch.is_down.store(false, Ordering::SeqCst);
+        clock.advance(Duration::from_secs(2));
+        assert!(limiter.allow("probe").await.unwrap());
+
+        local.commit_part(1).await.unwrap();
+        assert_eq!(remaining().await, 60 - withheld, "{on_error:?}");
+        in_store.commit_part(0).await.unwrap();
+        assert_eq!(remaining().await, 80 - withheld, "{on_error:?}");
+    }
+}
+
 /// A store that never responds.
 #[derive(Debug)]
 struct Mute;

@@ -65,14 +65,10 @@ async fn refunded_tokens_can_be_taken_again() {
         stack.clock.advance(LEASE / 10);
         assert_eq!(stack.allowed(&limiter, None, 9).await, 4, "{shape:?}");
 
-        // During an outage, a refund fails and gives nothing back.
-        let refund = limiter.refund("ann", 3, first.at).await;
-        assert_eq!(refund.is_err(), shape.is_down, "{shape:?}");
+        limiter.refund("ann", 3, first.at).await.unwrap();
 
-        let decision = limiter.acquire("ann", 2).await.unwrap();
-        assert_eq!(decision.is_allowed(), !shape.is_down, "{shape:?}");
-        let allowed = stack.allowed(&limiter, None, 9).await;
-        assert_eq!(allowed, u32::from(!shape.is_down), "{shape:?}");
+        assert!(limiter.acquire("ann", 2).await.unwrap().is_allowed(), "{shape:?}");
+        assert_eq!(stack.allowed(&limiter, None, 9).await, 1, "{shape:?}");
     }
 }
 
@@ -171,5 +167,21 @@ async fn a_denial_names_the_part_that_denied() {
 
         let response = stack.respond(&limiter, None).await;
         assert_eq!(remaining(&response), r#""default-2/h";r=0;t=1799"#, "{shape:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_queue_gives_each_request_its_own_delay() {
+    for stack in stacks() {
+        for limit in [
+            "1000/s leaky-bucket-queue",
+            "9000/s and 1000/s leaky-bucket-queue",
+        ] {
+            let limiter = stack.limiter(limit);
+            for position in 0..20 {
+                let delay = limiter.acquire("ann", 1).await.unwrap().delay();
+                assert_eq!(delay.as_millis(), position, "{limit}, {:?}", stack.shape);
+            }
+        }
     }
 }
