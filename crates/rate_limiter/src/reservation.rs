@@ -19,14 +19,17 @@ pub use on_store::AsyncReservation;
 /// Use it for work that may not happen, or whose cost is known only once it has finished:
 ///
 /// ```
-/// use rate_limiter::{Limit, Memory, RateLimiter};
+/// use rate_limiter::RateLimiter;
 ///
-/// let limiter = RateLimiter::<Memory<String>>::in_memory(Limit::token_bucket("1000/min".parse()?)?);
+/// let limiter = RateLimiter::keyed("1000/min sliding-window-counter")?;
 /// let reservation = limiter.try_reserve("alice", 300)?;
 /// let used = 120; // what the work turned out to cost
 /// reservation.commit_part(used);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// Use a window algorithm for work that takes time. A token bucket refunds only the tokens that have not refilled
+/// since the reservation, so overlapping slow calls can be denied far below the quota.
 #[must_use = "the tokens are given back when this is dropped"]
 pub struct Reservation<'a, K: Hash, C: Clock> {
     store: &'a Memory<K, Limit, C>,
@@ -34,8 +37,9 @@ pub struct Reservation<'a, K: Hash, C: Clock> {
     key: K,
     /// When the tokens were taken, in microseconds. A refund needs it.
     at: u64,
-    /// The tokens that a drop gives back.
     cost: u32,
+    /// The tokens that a drop gives back.
+    unspent: u32,
 }
 
 /// The error returned when tokens cannot be reserved.
@@ -57,16 +61,24 @@ pub enum Refusal {
 }
 
 impl<K: Hash, C: Clock> Reservation<'_, K, C> {
+    /// Marks `tokens` more of the reserved tokens as used, so that they are not refunded even if the reservation
+    /// is dropped. It never charges more than you reserved.
+    pub const fn spend(&mut self, tokens: u32) {
+        self.unspent = self.unspent.saturating_sub(tokens);
+    }
+
     /// Keeps all the reserved tokens, so that none are refunded.
     pub fn commit(mut self) {
         // `self` is dropped here, and then has nothing to give back.
-        self.cost = 0;
+        self.unspent = 0;
     }
 
     /// Keeps `used` of the reserved tokens, and refunds the rest.
+    ///
+    /// `used` is the total, including what you have [spent](Self::spend). Spent tokens are never refunded.
     pub fn commit_part(mut self, used: u32) {
         // `self` is dropped here, and gives back what is left.
-        self.cost = self.cost.saturating_sub(used);
+        self.unspent = self.unspent.min(self.cost.saturating_sub(used));
     }
 
     /// Returns the number of tokens that were taken.
@@ -78,9 +90,11 @@ impl<K: Hash, C: Clock> Reservation<'_, K, C> {
 
 impl<K: Hash, C: Clock> Drop for Reservation<'_, K, C> {
     fn drop(&mut self) {
-        if self.cost > 0 {
+        if self.unspent > 0 {
             // If the store was closed meanwhile, there is nothing to give back to.
-            let _ = self.store.try_refund(&self.key, self.limit, self.cost, self.at);
+            let _ = self
+                .store
+                .try_refund(&self.key, self.limit, self.unspent, self.at);
         }
     }
 }
@@ -143,6 +157,7 @@ impl<'a, K: Hash, C: Clock> Under<'a, Memory<K, Limit, C>> {
             key: key.to_owned(),
             at: response.at,
             cost,
+            unspent: cost,
         })
     }
 

@@ -31,11 +31,27 @@ use crate::{Limit, RateLimiter, Refusal, Request, Store, Under, plans};
 /// # }
 /// ```
 ///
-/// If you drop the reservation, for example because the work has failed, a background task refunds all its
+/// Use a window algorithm for work that takes time. A token bucket refunds only the tokens that have not refilled
+/// since the reservation, so overlapping slow calls can be denied far below the quota.
+///
+/// If you drop the reservation, for example because the work has failed, a background task refunds its unspent
 /// tokens. They stay taken if that refund fails, if there is no Tokio runtime, or if the process exits first.
 /// To wait for the refund, call `commit_part(0)`.
 ///
-/// The reservation does not borrow the limiter, so you can move it into a task or a streaming response.
+/// The reservation does not borrow the limiter, so you can move it into a task or a streaming response. A
+/// client can hang up at any time, so [`spend`](Self::spend) the tokens as you send them:
+///
+/// ```
+/// # use rate_limiter::{AsyncReservation, Store};
+/// # async fn send(_: &str) -> std::io::Result<()> { Ok(()) }
+/// async fn stream<S: Store + Clone>(mut reservation: AsyncReservation<S>, words: &[&str]) -> std::io::Result<()> {
+///     for word in words {
+///         reservation.spend(1);
+///         send(word).await?;
+///     }
+///     Ok(()) // however this function ends, only the unspent tokens are refunded
+/// }
+/// ```
 #[must_use = "the tokens are given back when this is dropped"]
 pub struct AsyncReservation<S: Store + Clone> {
     store: S,
@@ -43,17 +59,26 @@ pub struct AsyncReservation<S: Store + Clone> {
     key: Vec<u8>,
     /// When the tokens were taken, in microseconds. A refund needs it.
     at: u64,
-    /// The tokens that a drop gives back.
     cost: u32,
+    /// The tokens that a drop gives back.
+    unspent: u32,
 }
 
 impl<S: Store + Clone> AsyncReservation<S> {
+    /// Marks `tokens` more of the reserved tokens as used, so that they are not refunded even if the reservation
+    /// is dropped. It does not call the store, and never charges more than you reserved.
+    pub const fn spend(&mut self, tokens: u32) {
+        self.unspent = self.unspent.saturating_sub(tokens);
+    }
+
     /// Keeps all the reserved tokens, without calling the store.
     pub fn commit(mut self) {
-        self.cost = 0;
+        self.unspent = 0;
     }
 
     /// Keeps `used` tokens, and refunds the rest. It never charges more than you reserved.
+    ///
+    /// `used` is the total, including what you have [spent](Self::spend). Spent tokens are never refunded.
     ///
     /// # Errors
     ///
@@ -65,11 +90,11 @@ impl<S: Store + Clone> AsyncReservation<S> {
     /// tokens or none.
     pub fn commit_part(mut self, used: u32) -> impl Future<Output = Result<(), Error>> + Send {
         // This is outside the future, so that dropping it before the first poll keeps the used tokens.
-        self.cost = self.cost.saturating_sub(used);
+        self.unspent = self.unspent.min(self.cost.saturating_sub(used));
 
         async move {
             // The refund may reach the store even if this future is dropped, so `drop` must not send it again.
-            match mem::take(&mut self.cost) {
+            match mem::take(&mut self.unspent) {
                 0 => Ok(()),
                 unused => plans::refund(&self.store, &self.key, &self.limit, unused, self.at).await,
             }
@@ -86,7 +111,7 @@ impl<S: Store + Clone> AsyncReservation<S> {
 
 impl<S: Store + Clone> Drop for AsyncReservation<S> {
     fn drop(&mut self) {
-        let (cost @ 1.., Ok(runtime)) = (self.cost, Handle::try_current()) else {
+        let (cost @ 1.., Ok(runtime)) = (self.unspent, Handle::try_current()) else {
             return;
         };
 
@@ -153,6 +178,7 @@ impl<S: Store + Clone> Under<'_, S> {
                 key: key.to_vec(),
                 at: response.at,
                 cost: response.taken,
+                unspent: response.taken,
             })
         }
     }

@@ -59,6 +59,57 @@ fn what_is_committed_stays_taken() {
     assert_eq!(left(&limiter), 500);
 }
 
+/// For a reservation of 300: the tokens that are spent twice, the total that is committed, and the charge.
+const SPENDING: [(u32, Option<u32>, u32); 5] = [
+    (0, None, 0),
+    (50, None, 100),
+    (50, Some(0), 100),
+    (50, Some(120), 120),
+    (u32::MAX, None, 300),
+];
+
+#[test]
+fn spent_tokens_are_not_refunded() {
+    for (spent, committed, charged) in SPENDING {
+        let limiter = limiter(Algorithm::FixedWindow);
+        let mut reservation = limiter.try_reserve("k", 300).unwrap();
+        reservation.spend(spent);
+        reservation.spend(spent);
+        assert_eq!(reservation.cost(), 300);
+
+        match committed {
+            Some(used) => reservation.commit_part(used),
+            None => drop(reservation),
+        }
+        assert_eq!(left(&limiter), 1_000 - charged);
+    }
+}
+
+#[cfg(feature = "tokio")]
+#[tokio::test]
+async fn spent_tokens_are_not_refunded_to_a_store() {
+    for (spent, committed, charged) in SPENDING {
+        let limiter = RateLimiter::keyed_with_clock("1000/month", ManualClock::new());
+        let limiter = limiter.unwrap().into_shared();
+        let mut reservation = limiter.reserve("k", 300).await.unwrap();
+        reservation.spend(spent);
+        reservation.spend(spent);
+        assert_eq!(reservation.cost(), 300);
+
+        match committed {
+            Some(used) => reservation.commit_part(used).await.unwrap(),
+            None => drop(reservation),
+        }
+
+        // A drop refunds in a task.
+        tokio::task::yield_now().await;
+        assert_eq!(
+            limiter.remaining("k").await.unwrap().tokens,
+            u64::from(1_000 - charged)
+        );
+    }
+}
+
 #[test]
 fn a_refusal_says_why() {
     let limiter = limiter(Algorithm::TokenBucket);
