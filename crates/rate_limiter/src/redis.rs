@@ -196,7 +196,7 @@ impl RedisStore {
         replicas: u32,
         timeout: Duration,
     ) -> Result<Acknowledged> {
-        self.decide_and_wait(key, limit, request, Wait::for_replicas(replicas, timeout))
+        self.decide_and_wait(key, limit, request, Wait::for_replicas(replicas, timeout), None)
             .await
     }
 }
@@ -210,7 +210,7 @@ impl Store for RedisStore {
 
     async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
         if let Some(Replication { wait, .. }) = self.replication {
-            let acknowledged = self.decide_and_wait(key, limit, request, wait).await?;
+            let acknowledged = self.decide_and_wait(key, limit, request, wait, None).await?;
             return self.require_replicas(acknowledged.answer, acknowledged.replicas);
         }
 
@@ -244,18 +244,29 @@ impl Store for RedisStore {
         request: Request,
         parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Response> {
-        // A peek writes nothing that replicas would have to acknowledge.
-        let waits_for_replicas = self.replication.is_some() && !matches!(request, Request::Peek(_));
+        let Some(parts) = parts.filter(|_| limit.quota_count() > 1) else {
+            return self.ask(key, limit, request).await;
+        };
 
-        match parts {
-            Some(parts) if limit.quota_count() > 1 && !waits_for_replicas => {
-                let connection = self.redis.connection()?;
-                self.client
-                    .decide_by_part(&connection, key, limit, request, parts)
-                    .await
+        // A peek writes nothing that replicas would have to acknowledge.
+        if let Some(Replication { wait, .. }) = self.replication
+            && !matches!(request, Request::Peek(_))
+        {
+            let Acknowledged { answer, replicas } = self
+                .decide_and_wait(key, limit, request, wait, Some(parts))
+                .await?;
+            let result = self.require_replicas(answer, replicas);
+            if result.as_ref().ok() != Some(&answer) {
+                // The parts describe a grant that the caller does not get.
+                parts.clear();
             }
-            _ => self.ask(key, limit, request).await,
+            return result;
         }
+
+        let connection = self.redis.connection()?;
+        self.client
+            .decide_by_part(&connection, key, limit, request, parts)
+            .await
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
@@ -312,16 +323,21 @@ impl RedisStore {
         limit: &Limit,
         request: Request,
         wait: Wait,
+        parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Acknowledged> {
         let script = self.client.scripts.for_one(limit);
         let keys = [self.client.redis_key(key, limit)];
-        let arguments = self.client.arguments(limit, Operation::Ask(request))?;
+        let mut arguments = self.client.arguments(limit, Operation::Ask(request))?;
+        if parts.is_some() {
+            arguments[3] = script::REPORT_PARTS;
+        }
 
         let (reply, replicas) = client::run_and_wait(&self.redis, script, &keys, &arguments, wait).await?;
-        Ok(Acknowledged {
-            answer: script::parse_response(&reply)?,
-            replicas,
-        })
+        let answer = match parts {
+            Some(parts) => client::parse_with_parts(&reply, limit, request, parts)?,
+            None => script::parse_response(&reply)?,
+        };
+        Ok(Acknowledged { answer, replicas })
     }
 
     /// Lets equal requests share a call of the script, and its wait for replicas.

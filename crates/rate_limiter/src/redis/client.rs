@@ -70,20 +70,7 @@ impl Client {
             .await?;
 
         parse(&reply, |integers| {
-            let (response, pairs) = script::split_off_parts(integers);
-            let response = script::parse_response(response)?;
-
-            // In a grant, the script counts the cost of a peek as taken.
-            let peeked = match request {
-                Request::Peek(cost) if response.decision.is_allowed() => cost,
-                _ => 0,
-            };
-            let pairs = pairs.chunks_exact(2).take(limit.quota_count());
-            parts.extend(pairs.map(|pair| Remaining {
-                tokens: pair[0].unsigned_abs() + u64::from(peeked),
-                reset_after: Duration::from_micros(pair[1].unsigned_abs()),
-            }));
-            Ok(response)
+            parse_with_parts(integers, limit, request, parts)
         })
     }
 
@@ -328,6 +315,29 @@ pub(super) fn parse<T>(reply: &Reply, parser: impl FnOnce(&[i64]) -> Result<T>) 
         Reply::Value(value) => parser(&to_integers(value)?),
         _ => Err(unexpected_reply()),
     }
+}
+
+/// Parses the reply to a call with [`script::REPORT_PARTS`].
+pub(super) fn parse_with_parts(
+    reply: &[i64],
+    limit: &Limit,
+    request: Request,
+    parts: &mut Vec<Remaining>,
+) -> Result<Response> {
+    let (response, pairs) = script::split_off_parts(reply);
+    let response = script::parse_response(response)?;
+
+    // In a grant, the script counts the cost of a peek as taken.
+    let peeked = match request {
+        Request::Peek(cost) if response.decision.is_allowed() => cost,
+        _ => 0,
+    };
+    let pairs = pairs.chunks_exact(2).take(limit.quota_count());
+    parts.extend(pairs.map(|pair| Remaining {
+        tokens: pair[0].unsigned_abs() + u64::from(peeked),
+        reset_after: Duration::from_micros(pair[1].unsigned_abs()),
+    }));
+    Ok(response)
 }
 
 #[cold]

@@ -25,6 +25,7 @@ pub(crate) fn trials() -> Trials {
         faults::slot::a_node_that_joins_learns_the_script,
         faults::there_is_no_burst_when_the_server_is_back,
         faults::waits::a_wait_that_stalls_delays_no_other_decision,
+        faults::waits::a_decision_that_waits_reports_each_quota,
         faults::names::limits_on_one_server_do_not_mix,
         faults::names::state_without_a_name_is_taken_over,
         faults::names::a_user_with_the_rights_of_a_limiter_needs_no_others,

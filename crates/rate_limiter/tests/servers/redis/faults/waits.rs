@@ -4,11 +4,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rate_limiter::{BatchStore as _, Limit, Request, redis::RedisStore};
+use rate_limiter::{
+    BatchStore as _, Limit, Request, Store as _,
+    redis::{OnUnderReplicated, RedisStore},
+};
 use testkit::{RedisServer, eventually};
 use tokio::{task::JoinSet, time::Instant};
 
-use super::load::{LONG, Outcome, connect, limit, tell};
+use super::load::{LONG, Outcome, connect, limit, redis, tell};
 
 const REQUESTS: usize = 100_000;
 const TASKS: usize = 8;
@@ -79,6 +82,29 @@ pub(crate) async fn a_wait_that_stalls_delays_no_other_decision(program: &str) -
     while let Some(acknowledged) = waiting.join_next().await {
         let acknowledged = acknowledged??;
         assert!(acknowledged.answer.decision.is_allowed() && acknowledged.replicas == 1);
+    }
+    Ok(())
+}
+
+/// `Fallback` and the HTTP layer need the balance of each quota. The server has no replica.
+pub(crate) async fn a_decision_that_waits_reports_each_quota(program: &str) -> Outcome {
+    let server = super::start(program)?;
+    let limit: Limit = "10/h and 1000/month".parse()?;
+
+    for (too_few, taken, expected) in [
+        (OnUnderReplicated::Allow, Some(2), &[8, 998][..]),
+        (OnUnderReplicated::Deny, Some(0), &[]),
+        (OnUnderReplicated::Fail, None, &[]),
+    ] {
+        let store = RedisStore::builder().wait(1, Duration::from_millis(1), too_few);
+        let store = store.build(redis(&server.url()).await?);
+
+        let mut parts = Vec::new();
+        let result = store
+            .ask_by_part(b"k", &limit, Request::Take(2), Some(&mut parts))
+            .await;
+        assert_eq!(result.ok().map(|response| response.taken), taken);
+        assert_eq!(parts.iter().map(|part| part.tokens).collect::<Vec<_>>(), expected);
     }
     Ok(())
 }
