@@ -267,7 +267,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         match (lease, self.fill_for(row, started.elapsed(), random)) {
             (Some(mut lease), Some(fill)) => {
                 let fill_step = leader.begin_step();
-                let was_lease_valid = lease.fill(fill).await;
+                let was_lease_valid = lease.fill(fill).await.unwrap_or(false);
 
                 // If the lease was still valid, there was no invalidation since the load started. The value is then
                 // also current for followers that joined during the load.
@@ -495,6 +495,17 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         self.inner.offered_leases.offer(self.token);
         self.is_offered = true;
     }
+
+    /// Invalidates the entry that this lease was meant to replace, unless a write has already replaced it.
+    pub(crate) async fn discard_old_entry(&self) -> Result<()> {
+        let Inner { store, settings, .. } = &**self.inner;
+        if store.current_lease(self.key).await? == Some(self.token) {
+            store
+                .invalidate(self.key, crate::Floor::UNKNOWN, settings.floor, crate::Ack::None)
+                .await?;
+        }
+        Ok(())
+    }
 }
 
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Lease<'_, K, V, S, T> {
@@ -510,7 +521,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 
     /// Fills the entry. Returns whether the lease was still valid.
-    pub(crate) async fn fill(&mut self, fill: Fill<V>) -> bool {
+    pub(crate) async fn fill(&mut self, fill: Fill<V>) -> Result<bool> {
         let filled = self.inner.store.fill(self.key, self.token, fill).await;
         // A fill consumes the lease, even if it is rejected. The lease can only survive if the call failed.
         self.needs_release &= filled.is_err();
@@ -529,12 +540,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             Err(error) => self.inner.record_fill_error(error),
         }
 
-        match filled {
-            // After an error, the state of the lease is unknown. The other rejections are about the row's version,
-            // so the lease was valid.
-            Ok(FillResponse::Refused(Refusal::Revoked)) | Err(_) => false,
-            Ok(_) => true,
-        }
+        // The other refusals are about the row's version, so the lease was valid.
+        Ok(filled? != FillResponse::Refused(Refusal::Revoked))
     }
 
     /// Renews the lease during `load`, but only until `deadline`, because other processes wait for its

@@ -286,6 +286,14 @@ impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for Me
     fn fill(&mut self, value: V) -> BoxFuture<'_, bool> {
         let key = self.leader.key();
         let Some(fill) = self.entries.to_fill(key, value) else {
+            // `stale_if_error` must not go back to an older value. A fresh one was stored during this load.
+            let memory = &self.entries.shared.memory;
+            if memory
+                .get_now(key)
+                .is_some_and(|old| old.fresh_ms <= self.entries.stale_ms)
+            {
+                memory.remove_now(key);
+            }
             return Box::pin(ready(false));
         };
 

@@ -413,7 +413,16 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V>> Lease<V> for Serv
     }
 
     fn fill(&mut self, value: V) -> BoxFuture<'_, bool> {
-        Box::pin(self.lease.fill(self.expiry.to_fill(self.key, value)))
+        Box::pin(async move {
+            match self.lease.fill(self.expiry.to_fill(self.key, value)).await {
+                Err(error) if error.kind() == ErrorKind::Invalid && self.expiry.stale_ms() > 0 => {
+                    // `stale_if_error` must not go back to an older value. If this fails, that value expires.
+                    drop(self.lease.discard_old_entry().await);
+                    false
+                }
+                filled => filled.unwrap_or(false),
+            }
+        })
     }
 
     fn offer(&mut self) {

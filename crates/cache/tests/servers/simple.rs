@@ -36,7 +36,16 @@ pub(crate) fn trials() -> Trials {
     let closed = on_all("a_closed_cache_loads_every_read", async |url: &str| {
         closed(url).await
     });
-    let all = late.and(shared).and(overdue).and(lifetimes).and(closed);
+    let rejected = on_all(
+        "a_value_that_cannot_be_cached_ends_the_stale_one",
+        async |url: &str| rejected(url).await,
+    );
+    let all = late
+        .and(shared)
+        .and(overdue)
+        .and(lifetimes)
+        .and(closed)
+        .and(rejected);
 
     #[cfg(feature = "redis")]
     let all = {
@@ -299,6 +308,35 @@ async fn lifetimes(url: &str) -> Result<(), Failed> {
         }
         assert_eq!(ages.get_with(&ended, async { Err("down") }).await, Err("down"));
         ages.invalidate_all().await?;
+    }
+
+    Ok(())
+}
+
+async fn rejected(url: &str) -> Result<(), Failed> {
+    let backend = Backend::open(url).await?;
+
+    for copy_age in [Duration::ZERO, HOUR] {
+        // A negative value is stale at once. Infinity is too heavy for memory, and JSON cannot represent it.
+        let values = SimpleCache::<u32, f64>::builder()
+            .expire_after(|_, value| u32::from(*value > 0.0) * HOUR)
+            .stale_if_error(HOUR)
+            .local_copies(copy_age)
+            .max_weight(10, |_, value| value.abs().min(11.0) as usize)
+            .open(&backend, &unique("simple"))
+            .await?;
+        let read_in_outage = async || values.get_with(&1, async { Err("down") }).await;
+
+        values.insert(1, -1.0).await?;
+        assert_eq!(read_in_outage().await, Ok(-1.0));
+        values.get_or_insert_with(&1, async { f64::INFINITY }).await;
+        assert_eq!(read_in_outage().await, Err("down"));
+
+        // A value that is inserted during the load is newer, so it stays.
+        let load = async { values.insert(1, 2.0).await.map(|()| f64::INFINITY) };
+        values.get_with(&1, load).await?;
+        assert_eq!(read_in_outage().await, Ok(2.0));
+        values.invalidate_all().await?;
     }
 
     Ok(())
