@@ -85,7 +85,8 @@ impl Permits for LocalPermits {
 /// rate.
 ///
 /// A dedicated thread sleeps until shortly before each release, and then spins. At intervals below 60 µs it uses a
-/// whole CPU, and any time that it spends waiting for a CPU lowers the rate.
+/// whole CPU, and any time that it spends waiting for a CPU lowers the rate. If it wakes up late while another
+/// shaper has the next window, it skips its turn, because their releases would be less than an interval apart.
 ///
 /// ```
 /// use std::time::Duration;

@@ -63,7 +63,7 @@ impl Slots {
     }
 
     /// Returns when the next entry may depart (`now` or later), or `None` if another window has to be leased first.
-    /// Windows that are used up are dropped.
+    /// Windows that are used up are dropped, except the last.
     pub(crate) fn next_slot(&mut self, now: u64) -> Option<u64> {
         loop {
             let window = *self.windows.front()?;
@@ -71,6 +71,11 @@ impl Slots {
             // A whole interval must remain, because another consumer may depart as soon as this window ends.
             if slot.saturating_add(self.interval) <= window.end {
                 return Some(slot);
+            }
+
+            // The next window may extend this one. A late departure then need not wait until that one starts.
+            if self.windows.len() == 1 {
+                return None;
             }
             self.windows.pop_front();
         }
@@ -144,6 +149,21 @@ mod tests {
                 }
             }
             prop_assert!(departures.windows(2).all(|pair| pair[1] - pair[0] >= INTERVAL), "{departures:?}");
+        }
+    }
+
+    #[test]
+    fn a_late_departure_waits_only_if_another_consumer_has_the_next_window() {
+        for (next_start, expected) in [(101, 5), (202, 202)] {
+            let mut slots = Slots::new(100);
+            slots.add_window(Window { start: 0, end: 101 });
+            assert_eq!(slots.next_slot(2), None);
+
+            slots.add_window(Window {
+                start: next_start,
+                end: next_start + 101,
+            });
+            assert_eq!(slots.next_slot(5), Some(expected));
         }
     }
 

@@ -51,6 +51,8 @@ struct WindowConverter {
     best_since: u64,
     /// The offset for earlier windows, whose replies may still be on their way.
     previous_offset: i128,
+    /// The end of the latest window, in microseconds of the server's time and in local time.
+    latest_end: Option<(u64, Time)>,
 }
 
 /// Clocks drift, so the best measurement is replaced after this time.
@@ -109,7 +111,7 @@ impl Permits for RedisPermits {
         let mut converter = self.converter.lock();
         let converter = converter.get_or_insert(WindowConverter::new(measurement));
         converter.update(measurement, start_micros);
-        Ok(converter.local_window(start_micros, length_micros))
+        Ok(converter.next_window(start_micros, length_micros))
     }
 }
 
@@ -134,6 +136,7 @@ impl WindowConverter {
             best: measurement,
             best_since: 0,
             previous_offset: measurement.offset,
+            latest_end: None,
         }
     }
 
@@ -152,6 +155,18 @@ impl WindowConverter {
             self.previous_offset = self.best.offset;
             self.best = measurement;
             self.best_since = start_micros;
+        }
+    }
+
+    /// Converts a new window. One that continues the latest window does so in local time too, even with a new
+    /// offset, because any gap costs a shaper up to a whole interval.
+    fn next_window(&mut self, start_micros: u64, length_micros: u64) -> (Time, Time) {
+        let (start, end) = self.local_window(start_micros, length_micros);
+        let end_micros = start_micros.saturating_add(length_micros);
+
+        match self.latest_end.replace((end_micros, end)) {
+            Some((on_server, local)) if on_server == start_micros => (start.min(local), end),
+            _ => (start, end),
         }
     }
 
@@ -214,6 +229,18 @@ mod tests {
             );
             converter.update(measurement(5_000, 0), 160);
             assert_eq!(converter.best.offset, second, "a slower round trip tells less");
+        }
+    }
+
+    #[test]
+    fn a_new_offset_leaves_no_gap_between_adjacent_windows() {
+        for (start, gap) in [(120, 0), (130, 13)] {
+            let mut converter = WindowConverter::new(measurement(9_000, 2_000));
+            let (_, first_end) = converter.next_window(100, 20);
+            converter.update(measurement(4_000, 5_000), start);
+
+            let (second_start, _) = converter.next_window(start, 20);
+            assert_eq!(second_start, first_end + Duration::from_micros(gap));
         }
     }
 

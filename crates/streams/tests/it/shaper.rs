@@ -208,3 +208,26 @@ async fn a_single_key_departs_in_order_also_without_waiting_for_acknowledgements
     assert!(numbers.iter().copied().eq(0..COUNT), "{numbers:?}");
     assert_eq!(stream.waiting("g").await.unwrap(), 0);
 }
+
+/// Permits whose windows started a second before the shaper gets them.
+#[derive(Debug, Default)]
+struct LatePermits(LocalPermits);
+
+impl Permits for LatePermits {
+    async fn lease(&self, length: Duration) -> streams::Result<(Time, Time)> {
+        let (start, end) = self.0.lease(length).await?;
+        Ok([start, end]
+            .map(|time| Time::from_nanos(time.as_nanos() - 1_000_000_000))
+            .into())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shaper_that_is_late_for_its_window_does_not_wait_for_an_interval() {
+    let stream = Memory::new("s");
+    append(&stream, "k", 1).await;
+
+    let (shaper, _) = start(&stream, LatePermits::default(), Duration::from_secs(3_600)).await;
+    eventually("the record departs", || shaper.departed() == 1);
+    shaper.stop().await.unwrap();
+}
