@@ -157,3 +157,22 @@ impl Drop for WaitGuard {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::flights::next_id;
+
+    #[test]
+    fn a_load_leaves_the_graph_with_its_last_wait() {
+        let waiter = next_id();
+        let wait = || CURRENT_FLIGHT.sync_scope(waiter, || begin_wait(next_id(), &"key").unwrap());
+        let is_in_graph = || WAITS.lock().as_ref().unwrap().contains_key(&waiter);
+
+        let [first, second] = [wait(), wait()];
+        drop(first);
+        assert!(is_in_graph());
+        drop(second);
+        assert!(!is_in_graph());
+    }
+}

@@ -1,12 +1,24 @@
 //! Subscribers that read at different speeds: the messages they receive, and the losses that are reported.
 
-use std::collections::HashMap;
+use std::{
+    collections::HashMap,
+    pin::pin,
+    task::{Context, Waker},
+};
 
+use bytes::Bytes;
 use proptest::prelude::*;
 use pubsub::{Bus, Event, Memory, Message, Options, Overflow, Subscription};
 
 /// The number of messages that a subscriber may take in addition to the queued ones.
 const TAKEN: usize = 32;
+const POLICIES: [Overflow; 5] = [
+    Overflow::Block,
+    Overflow::DropOldest,
+    Overflow::DropNewest,
+    Overflow::Conflate,
+    Overflow::Disconnect,
+];
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
@@ -66,6 +78,52 @@ fn each_policy_keeps_what_it_says() {
     check(Overflow::DropNewest, "1 2 3 -4");
     check(Overflow::Conflate, "-3 7 -2 6");
     check(Overflow::Disconnect, "1 2 3 -4 .");
+}
+
+#[test]
+fn a_subscription_is_woken_after_it_has_moved_to_another_task() {
+    for overflow in POLICIES {
+        let bus = Memory::new();
+        let mut subscription = subscribe(&bus, "a", overflow, 3);
+        let mut first_task = Context::from_waker(Waker::noop());
+        assert!(pin!(subscription.next()).poll(&mut first_task).is_pending());
+
+        block_on(async {
+            let second_task = tokio::spawn(async move { subscription.next().await });
+            tokio::task::yield_now().await;
+            assert!(!second_task.is_finished());
+
+            publish(&bus, "a", 0, 1);
+            tokio::task::yield_now().await;
+            assert!(second_task.is_finished(), "{overflow}");
+        });
+    }
+}
+
+#[test]
+fn messages_are_freed_once_every_subscriber_has_read_them_or_left() {
+    for (overflow, leaves) in POLICIES
+        .into_iter()
+        .flat_map(|policy| [(policy, false), (policy, true)])
+    {
+        let bus = Memory::new();
+        let mut fast = subscribe(&bus, "a", overflow, 1_000);
+        let mut slow = subscribe(&bus, "a", overflow, 1_000);
+        let payload = Bytes::from(vec![b'x'; 100]);
+        for _ in 0..200 {
+            bus.try_publish(Message::new(&"a".parse().unwrap(), payload.clone()))
+                .unwrap();
+        }
+
+        read(&mut fast);
+        assert!(!payload.is_unique(), "{overflow}");
+        if leaves {
+            drop(slow);
+        } else {
+            read(&mut slow);
+        }
+        assert!(payload.is_unique(), "{overflow}, leaves: {leaves}");
+    }
 }
 
 #[test]
