@@ -295,6 +295,8 @@ impl<S, T> Builder<S, T> {
                 self.settings.max_refreshes.min(Semaphore::MAX_PERMITS),
             )),
             retry_queue: InvalidationQueue::new(self.settings.max_pending),
+            #[cfg(feature = "tracing")]
+            log: crate::write::InvalidationLog::default(),
             settings: self.settings,
             flights: Flights::new(),
             foreign_leases: ForeignLeases::default(),

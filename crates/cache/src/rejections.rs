@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+#[cfg(feature = "tracing")]
+use backends::outage::Throttle;
 use backends::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -17,8 +19,8 @@ use crate::stats::Counters;
 /// The number of rejections without a hit in between at which a cache is unhealthy. A single value that is
 /// too large, among others that are served, does not make it so.
 const UNHEALTHY_STREAK: u64 = 10;
-/// How long a rejection counts for `health`, and the pause between two lines in the log. Without this limit,
-/// a process that gets no requests while it is unhealthy would never recover.
+/// How long a rejection counts for `health`. Without this limit, a process that gets no requests while it
+/// is unhealthy would never recover.
 const PERIOD: Duration = Duration::from_secs(10);
 
 const UNREADABLE: &str = "replacing an entry that was written for another type or by another codec; \
@@ -29,6 +31,10 @@ const UNREADABLE: &str = "replacing an entry that was written for another type o
 pub(crate) struct Rejections {
     #[cfg(feature = "tracing")]
     cache_name: String,
+    #[cfg(feature = "tracing")]
+    warnings: Throttle,
+    #[cfg(feature = "tracing")]
+    started: Instant,
     /// The store's count of unreadable entries at the last fill.
     unreadable: AtomicU64,
     last: Mutex<Option<Rejection>>,
@@ -42,7 +48,6 @@ struct Rejection {
     hits: u64,
     /// The number of rejections since the last hit, including this one.
     streak: u64,
-    logged_at: Instant,
 }
 
 impl Rejections {
@@ -54,6 +59,10 @@ impl Rejections {
         Self {
             #[cfg(feature = "tracing")]
             cache_name: cache_name.to_owned(),
+            #[cfg(feature = "tracing")]
+            warnings: Throttle::default(),
+            #[cfg(feature = "tracing")]
+            started: Instant::now(),
             unreadable: AtomicU64::new(0),
             last: Mutex::new(None),
         }
@@ -80,21 +89,16 @@ impl Rejections {
             .as_ref()
             .filter(|last| last.hits == hits)
             .map_or(0, |last| last.streak);
-        let recent_log = last
-            .as_ref()
-            .map(|last| last.logged_at)
-            .filter(|logged| time < *logged + PERIOD);
         *last = Some(Rejection {
             error: error.clone_without_source(),
             time,
             hits,
             streak: earlier_streak + 1,
-            logged_at: recent_log.unwrap_or(time),
         });
         drop(last);
 
         #[cfg(feature = "tracing")]
-        if recent_log.is_none() {
+        if self.warnings.is_due(self.started.elapsed()) {
             tracing::warn!(cache = &*self.cache_name, %error, "a row cannot be cached, so each read loads it from the database");
         }
     }

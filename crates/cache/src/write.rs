@@ -6,6 +6,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+#[cfg(feature = "tracing")]
+use backends::outage::{Outage, Report, Throttle};
 use backends::{Backoff, Error, Retry};
 use tokio::runtime::Handle;
 
@@ -185,16 +187,20 @@ impl<K: Key, V, S, T> Inner<K, V, S, T> {
     fn record_queued(&self, reason: &dyn std::fmt::Display) {
         self.counters.invalidations_queued.increment();
         #[cfg(feature = "tracing")]
-        tracing::warn!(cache = &*self.name, %reason, "an invalidation failed and will be retried");
+        if let Some(Report { seconds, failures }) = self.log.retries.failed(self.log.now(), reason) {
+            tracing::warn!(cache = &*self.name, %reason, seconds, failures, "an invalidation failed and will be retried");
+        }
     }
 
     /// Counts and logs an invalidation that is given up.
     fn record_dropped(&self, reason: &dyn std::fmt::Display) {
         self.counters.invalidations_dropped.increment();
         #[cfg(feature = "tracing")]
-        tracing::error!(
-            cache = &*self.name, %reason, "an invalidation is lost and will not be retried: other processes may read the old entry until it expires"
-        );
+        if self.log.losses.is_due(self.log.now()) {
+            tracing::error!(
+                cache = &*self.name, %reason, "an invalidation is lost and will not be retried: other processes may read the old entry until it expires"
+            );
+        }
         #[cfg(not(feature = "tracing"))]
         let _ = (&self.name, reason);
     }
@@ -249,6 +255,34 @@ where
     }
 
     guard.has_finished = true;
+
+    #[cfg(feature = "tracing")]
+    if let Some(Report { seconds, failures }) = inner.log.retries.succeeded(inner.log.now()) {
+        tracing::info!(
+            cache = &*inner.name,
+            seconds,
+            failures,
+            "all queued invalidations were delivered"
+        );
+    }
+}
+
+/// Decides which failed invalidations are logged, because every write has one during an outage.
+#[cfg(feature = "tracing")]
+#[derive(Default)]
+pub(crate) struct InvalidationLog {
+    first_failure: std::sync::OnceLock<tokio::time::Instant>,
+    retries: Outage,
+    losses: Throttle,
+}
+
+#[cfg(feature = "tracing")]
+impl InvalidationLog {
+    fn now(&self) -> Duration {
+        self.first_failure
+            .get_or_init(tokio::time::Instant::now)
+            .elapsed()
+    }
 }
 
 /// Marks a running delivery. After a panic or cancellation, the next failed invalidation starts a new one.

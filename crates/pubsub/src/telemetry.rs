@@ -6,10 +6,9 @@
 //! calls of the same names. All carry the labels of [`backends::telemetry`]. Losses are also logged as
 //! errors. Without the features, this module compiles to nothing.
 
-#[cfg(feature = "tracing")]
-use std::time::Duration;
-
 use backends::Result;
+#[cfg(feature = "tracing")]
+use backends::outage::Throttle;
 #[cfg(feature = "tracing")]
 use tokio::time::Instant;
 
@@ -170,25 +169,24 @@ pub(crate) fn count_received(backend: &'static str, stats: Stats) {
 pub(crate) struct LossLog {
     /// A subscription that conflates asks for outdated messages to be dropped, so only its gaps are losses.
     is_conflating: bool,
-    logged_at: Option<Instant>,
+    started: Instant,
+    throttle: Throttle,
 }
 
 #[cfg(feature = "tracing")]
 impl LossLog {
-    const INTERVAL: Duration = Duration::from_secs(10);
-
     pub(crate) fn new(options: &Options) -> Self {
         Self {
             is_conflating: options.overflow == Some(Overflow::Conflate),
-            logged_at: None,
+            started: Instant::now(),
+            throttle: Throttle::default(),
         }
     }
 
     /// `read` counts the events of one read, and `totals` those of all reads.
-    pub(crate) fn note(&mut self, backend: &'static str, read: Stats, totals: Stats) {
+    pub(crate) fn note(&self, backend: &'static str, read: Stats, totals: Stats) {
         let has_loss = read.gaps > 0 || (read.lost > 0 && !self.is_conflating);
-        if has_loss && self.logged_at.is_none_or(|at| at.elapsed() >= Self::INTERVAL) {
-            self.logged_at = Some(Instant::now());
+        if has_loss && self.throttle.is_due(self.started.elapsed()) {
             tracing::error!(
                 target: "patterns.pubsub", backend, lost = totals.lost, gaps = totals.gaps,
                 "a subscription has lost messages"

@@ -18,6 +18,8 @@ use crate::{
 };
 
 mod failures;
+#[cfg(feature = "tracing")]
+mod logs;
 
 type Local = Memory<u64, String, ManualClock>;
 type Client<T = Arc<Local>> = Cache<u64, String, Rows, T>;
@@ -137,6 +139,43 @@ async fn two_caches_on_one_store_make_one_load() {
         assert_eq!(waiter.await.unwrap().as_deref(), Some("one"));
     }
     assert_eq!(rows.loads(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_that_joins_a_load_takes_its_value_unless_another_cache_has_written() {
+    for (is_written, expected, lease_requests) in [(false, "old", 1), (true, "new", 2)] {
+        let rows = Rows::new().with(1, "old");
+        let store = Arc::new(Unreliable::new(local().1));
+        let build = || Cache::builder(rows.clone(), Arc::clone(&store)).build().unwrap();
+        let [reader, writer]: [Client<_>; 2] = [build(), build()];
+        let mut context = Context::from_waker(Waker::noop());
+        rows.hold();
+
+        assert!(pin!(reader.get(&1)).poll(&mut context).is_pending());
+        if is_written {
+            writer.write(&1, "new".to_owned()).await.unwrap();
+        }
+        let mut follower = pin!(reader.get(&1));
+        assert!(follower.as_mut().poll(&mut context).is_pending());
+
+        rows.let_through();
+        assert_eq!(follower.await.unwrap().as_deref(), Some(expected));
+        assert_eq!(store.lease_requests(), lease_requests);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_does_not_release_a_lease_that_it_was_denied() {
+    let rows = Rows::new().with(1, "one");
+    let store = Arc::new(Unreliable::new(local().1));
+    let build = || Cache::builder(rows.clone(), Arc::clone(&store)).build().unwrap();
+    let [first, second]: [Client<_>; 2] = [build(), build()];
+    rows.hold();
+
+    let (loaded, awaited, ()) = tokio::join!(first.get(&1), second.get(&1), async { rows.let_through() });
+    assert_eq!(loaded.unwrap(), awaited.unwrap());
+    settle().await;
+    assert_eq!((store.lease_requests(), store.releases()), (3, 0));
 }
 
 #[tokio::test(start_paused = true)]

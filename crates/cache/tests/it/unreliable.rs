@@ -1,7 +1,7 @@
 //! A store that fails on request.
 
 use std::{
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
 
@@ -16,6 +16,8 @@ pub(crate) struct Unreliable<T> {
     everything: AtomicBool,
     invalidations: AtomicBool,
     fills: AtomicBool,
+    lease_requests: AtomicU64,
+    releases: AtomicU64,
 }
 
 impl<T> Unreliable<T> {
@@ -25,6 +27,8 @@ impl<T> Unreliable<T> {
             everything: AtomicBool::new(false),
             invalidations: AtomicBool::new(false),
             fills: AtomicBool::new(false),
+            lease_requests: AtomicU64::new(0),
+            releases: AtomicU64::new(0),
         }
     }
 
@@ -38,6 +42,14 @@ impl<T> Unreliable<T> {
 
     pub(crate) fn fail_fills(&self, fail: bool) {
         self.fills.store(fail, Relaxed);
+    }
+
+    pub(crate) fn lease_requests(&self) -> u64 {
+        self.lease_requests.load(Relaxed)
+    }
+
+    pub(crate) fn releases(&self) -> u64 {
+        self.releases.load(Relaxed)
     }
 
     fn works(&self) -> Result<()> {
@@ -72,6 +84,7 @@ impl<T: Store<u64, String>> Store<u64, String> for Unreliable<T> {
 
     async fn lease(&self, key: &u64, request: LeaseRequest) -> Result<LeaseResponse<Entry<String>>> {
         self.works()?;
+        self.lease_requests.fetch_add(1, Relaxed);
         self.store.lease(key, request).await
     }
 
@@ -85,6 +98,7 @@ impl<T: Store<u64, String>> Store<u64, String> for Unreliable<T> {
 
     async fn release(&self, key: &u64, token: LeaseToken) -> Result<()> {
         self.works()?;
+        self.releases.fetch_add(1, Relaxed);
         self.store.release(key, token).await
     }
 

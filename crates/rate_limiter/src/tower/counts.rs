@@ -2,14 +2,11 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use backends::Error;
-use clock::{Clock as _, WallClock};
+use backends::{Error, outage::Throttle};
+use clock::{Clock as _, Time, WallClock};
 
 use super::{OnStoreError, denial::Denial};
 use crate::telemetry;
-
-/// The minimum time between two warnings about the store, in microseconds.
-const WARNING_INTERVAL: u64 = 10_000_000;
 
 /// Counts the requests that the layer rejected or could not check.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,8 +28,7 @@ pub(super) struct Counters {
     never_fits: AtomicU64,
     no_key: AtomicU64,
     store_failed: AtomicU64,
-    /// The time of the last warning, in microseconds.
-    warned_at: AtomicU64,
+    warnings: Throttle,
 }
 
 impl Counters {
@@ -62,23 +58,13 @@ impl Counters {
 
         telemetry::count_local_decisions(backend, on_error.label(), 1);
 
-        if !self.try_claim_warning() {
+        if !self.warnings.is_due(WallClock.now().since(Time::ZERO)) {
             return;
         }
 
         // The caller counts the current request only after this call.
         let requests = self.read().store_failed + 1;
         tracing::warn!(%error, requests, "the rate limit store is failing: requests {effect}");
-    }
-
-    /// Returns whether it is time for another warning. Of concurrent callers, only one gets `true`.
-    fn try_claim_warning(&self) -> bool {
-        let now = WallClock.now().as_micros();
-        // With `abs_diff`, warnings continue after the wall clock was set back.
-        let advance_if_due = |warned_at: u64| (now.abs_diff(warned_at) >= WARNING_INTERVAL).then_some(now);
-        self.warned_at
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, advance_if_due)
-            .is_ok()
     }
 
     pub(super) fn read(&self) -> Counts {

@@ -1,8 +1,14 @@
 //! The log of a service: its format, its targets, and a limit on repeated lines.
 
-use std::{io, mem, time::Duration};
+use std::{
+    io,
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
-use parking_lot::Mutex;
+use backends::outage;
 use tokio::time::Instant;
 use tracing::{Level, level_filters::LevelFilter};
 use tracing_subscriber::{Layer, filter::Targets, fmt, layer::SubscriberExt, util::SubscriberInitExt};
@@ -13,9 +19,6 @@ pub const LOG_TARGET: &str = "servicekit";
 /// The target of the server's own messages. Operators filter by these names, so they do not follow the names
 /// of modules.
 pub(super) const SERVER_TARGET: &str = "servicekit::server";
-
-/// The time between two lines about the same kind of event.
-const THROTTLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The format of log messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,30 +53,22 @@ impl LogFormat {
     }
 }
 
-/// Lets the first event of a kind be logged at once, and then at most one in each [`THROTTLE_INTERVAL`].
+/// An [`outage::Throttle`] that also counts the events between two lines.
 #[derive(Debug, Default)]
-pub(super) struct Throttle(Mutex<ThrottleState>);
-
-#[derive(Debug, Default)]
-struct ThrottleState {
-    last_line: Option<Instant>,
-    unlogged_events: u64,
+pub(super) struct Throttle {
+    first_event: OnceLock<Instant>,
+    lines: outage::Throttle,
+    unlogged_events: AtomicU64,
 }
 
 impl Throttle {
     /// Counts an event. If it is time for a line, returns the number of events that the line stands for.
     pub(super) fn record_event(&self) -> Option<u64> {
-        let mut state = self.0.lock();
-        state.unlogged_events += 1;
+        self.unlogged_events.fetch_add(1, Ordering::Relaxed);
 
-        let is_too_soon = state
-            .last_line
-            .is_some_and(|last_line| last_line.elapsed() < THROTTLE_INTERVAL);
-        if is_too_soon {
-            return None;
-        }
-
-        state.last_line = Some(Instant::now());
-        Some(mem::take(&mut state.unlogged_events))
+        let now = self.first_event.get_or_init(Instant::now).elapsed();
+        self.lines
+            .is_due(now)
+            .then(|| self.unlogged_events.swap(0, Ordering::Relaxed))
     }
 }
