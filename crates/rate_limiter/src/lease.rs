@@ -110,7 +110,8 @@ impl<S: Store> PermitSource for S {
 /// permits left in the local batch, not in the whole quota. Likewise, `acquire_up_to` takes at most the permits
 /// left in the local batch.
 ///
-/// With `leaky-bucket-queue`, every request goes to the source, because each needs its own delay.
+/// With `leaky-bucket-queue`, every request goes to the source, because each needs its own delay. The exception
+/// is [`try_acquire`](Self::try_acquire), which grants from a batch and reports no delay.
 ///
 /// **Staleness.** A process's view of a key can be out of date for up to one
 /// [lease duration](LeaseBuilder::lease_duration). During that time, the process may keep denying a key,
@@ -300,15 +301,6 @@ impl<S: PermitSource, C: Clock> Leased<S, C> {
         }
 
         let shared = &self.shared;
-        if limit
-            .parts()
-            .any(|part| part.algorithm() == Algorithm::LeakyBucketQueue)
-        {
-            // A batch has only one delay, so its requests would all go ahead at once.
-            shared.leases.check_open("acquire")?;
-            return Ok(Lookup::Miss);
-        }
-
         let now = shared.clock.now().as_micros();
 
         let (lookup, new_fetch) = with_lease_key(key, limit, |lease_key| {
@@ -349,10 +341,18 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
             Request::Take(cost) => cost > 1 && cost > self.shared.batch_limit(limit),
             Request::TakeUpTo(_) | Request::Peek(_) => false,
         };
+        // So does a request to a queue. A batch has only one delay, so its requests would all go ahead at once.
+        let is_queue = limit
+            .parts()
+            .any(|part| part.algorithm() == Algorithm::LeakyBucketQueue);
 
         // Other requests may use up a new batch before this one sees it, so it waits several times. After
         // that, or after a miss, it goes to the source directly.
-        let max_waits = if is_too_large { 0 } else { MAX_BATCH_WAITS };
+        let max_waits = if is_too_large || is_queue {
+            0
+        } else {
+            MAX_BATCH_WAITS
+        };
         for _ in 0..max_waits {
             match self.lookup(key, limit, request)? {
                 Lookup::Decided(response) => {
