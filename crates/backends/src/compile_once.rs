@@ -15,10 +15,11 @@ use std::{
 /// A crate reaches the call only from a function that is neither `async` nor generic. So make the call in
 /// such a function, or in code that one already leads to, as a pattern's `open` leads to all of its stores.
 ///
-/// Unlike a [`BoxFuture`](crate::BoxFuture), the result is `Send` or `Sync` exactly if `future` is, which may
-/// depend on the enabled features. It is also as lazy and as cancel safe as `future`.
+/// The result is as lazy and as cancel safe as `future`. Unlike a [`BoxFuture`](crate::BoxFuture), it is `Sync`
+/// if `future` is, which may depend on the enabled features. `Send` is declared, because a caller that has to
+/// prove it through all layers of a driver comes close to the compiler's recursion limit.
 #[inline(never)]
-pub fn compile_once<F: Future>(future: F) -> impl Future<Output = F::Output> {
+pub fn compile_once<F: Future + Send>(future: F) -> impl Future<Output = F::Output> + Send {
     Compiled {
         future: ManuallyDrop::new(Some(Box::pin(future))),
         poll: F::poll,

@@ -371,15 +371,6 @@ impl CqlStore {
         limit: &Limit,
         change: impl Fn(&mut LimitState, u64) -> T,
     ) -> Result<T> {
-        compile_once(self.read_and_write(key, limit, change)).await
-    }
-
-    async fn read_and_write<T>(
-        &self,
-        key: &[u8],
-        limit: &Limit,
-        change: impl Fn(&mut LimitState, u64) -> T,
-    ) -> Result<T> {
         let statements = self.statements("acquire").await?;
         let session = self.cql.session()?;
         // Limits with different names keep separate rows for the same key.
@@ -441,24 +432,23 @@ impl Store for CqlStore {
         parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Response> {
         check_request(key, request.cost())?;
-        let decided = self.change(key, limit, |stored, now| {
+        let decided = compile_once(self.change(key, limit, |stored, now| {
             limit.change_stored(stored, now, |state| request.apply(limit, state, now))
-        });
+        }));
         Ok(decided.await?.report_to(parts))
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         check_request(key, cost)?;
-        self.change(key, limit, |stored, now| {
+        compile_once(self.change(key, limit, |stored, now| {
             limit.change_stored(stored, now, |state| limit.refund(state, now, taken_at, cost));
-        })
+        }))
         .await
     }
 
     async fn reset_key(&self, key: &[u8], limit: &Limit) -> Result<()> {
         check_request(key, 1)?;
-        self.change(key, limit, |stored, _| *stored = LimitState::default())
-            .await
+        compile_once(self.change(key, limit, |stored, _| *stored = LimitState::default())).await
     }
 
     async fn health(&self) -> Result<()> {

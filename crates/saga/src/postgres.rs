@@ -14,7 +14,7 @@ use std::sync::{
 };
 
 use backends::{
-    Error, ErrorKind, Postgres, Result, Retry,
+    Error, ErrorKind, Postgres, Result, Retry, compile_once,
     text::check_name,
     tokio_postgres_0_7::{
         Value, column, migration,
@@ -167,7 +167,7 @@ impl SagaLog for PostgresLog {
         let Written {
             result,
             has_only_read,
-        } = self.writer.write(Write::begin(saga, lease, record, at)).await?;
+        } = compile_once(self.writer.write(Write::begin(saga, lease, record, at))).await?;
 
         // The function returns whether this call has begun the saga; `false` if another saga has the id.
         let has_begun = result.ok_or_else(|| Error::unexpected_reply(BACKEND, "begin"))?;
@@ -184,7 +184,7 @@ impl SagaLog for PostgresLog {
         let Written {
             result: is_cancelled,
             has_only_read,
-        } = self.writer.write(Write::append(saga, append)).await?;
+        } = compile_once(self.writer.write(Write::append(saga, append))).await?;
 
         // A rejection counts, too: the repetition of an append that has ended the saga gets one.
         if has_only_read && (is_cancelled.is_some() || append.phase == Phase::Ended) {

@@ -57,7 +57,7 @@ pub fn batch(
     session: &Session,
     batch: &Batch,
     values: &[&(dyn SerializeRow + Sync)],
-) -> impl Future<Output = Reply> + Send {
+) -> impl Future<Output = Reply> {
     compile_once(session.batch(batch, values))
 }
 

@@ -84,7 +84,10 @@ impl Store for CqlStore {
     }
 
     async fn find_detailed(&self, code: &Code) -> Result<Option<Arc<DetailedLink>>> {
-        let (found, details) = tokio::try_join!(self.0.find(code), self.0.find_details(code))?;
+        let (found, details) = tokio::try_join!(
+            compile_once(self.0.find(code)),
+            compile_once(self.0.find_details(code))
+        )?;
         let Some(stored) = found else { return Ok(None) };
 
         // The details of a removed link are deleted a little later, so they may still be there and have to be
