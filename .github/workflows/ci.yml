@@ -41,7 +41,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [packages, docs, archive, examples, models, windows, fuzz, benches, oldest-rust, install, released, peer-benches, features, fresh, tests]
+        step: [packages, docs, archive, caller-size, examples, models, windows, fuzz, benches, oldest-rust, install, released, peer-benches, features, fresh, tests]
     env:
       BACKENDS_NATIVE: "1"
     steps:
