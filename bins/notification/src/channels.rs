@@ -54,7 +54,8 @@ pub(crate) struct ChannelArgs {
     /// Allow a push service in addition to the major browsers' own
     #[arg(long, value_name = "ORIGIN", requires = "push")]
     push_service: Vec<String>,
-    /// Rate limit for the server of a channel, like 'email 100/s'
+    /// Rate limit for the server of a channel, like 'email 100/s'. 'email 30/min' sends up to 60 in the first
+    /// minute, unless you add 'burst 1'
     #[arg(long, value_name = "CHANNEL QUOTA", value_delimiter = ',')]
     limit: Vec<String>,
     /// Failure rates of channels without a server: 'later 10%, unknown 1%, hang 1%, refused 1%, gone 1%'

@@ -247,7 +247,6 @@ impl<C: Clock> AtomicCircuit<C> {
     }
 
     /// Rejects a call in any state. If the circuit would admit it by now, it may be retried at once.
-    #[cfg(feature = "tower")]
     pub(crate) fn reject_now(&self) -> Rejection {
         let word = self.word.load(Ordering::Acquire);
         let remaining = match code_of(word) {
@@ -259,7 +258,6 @@ impl<C: Clock> AtomicCircuit<C> {
     }
 
     /// Whether a call would be rejected. Does not count as a call.
-    #[cfg(feature = "tower")]
     pub(crate) fn is_open(&self) -> bool {
         match code_of(self.word.load(Ordering::Acquire)) {
             FORCED_OPEN => true,

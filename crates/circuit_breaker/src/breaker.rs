@@ -174,6 +174,19 @@ impl<C: Clock> CircuitBreaker<C> {
         Ok(OwnedPermit::new(self.clone(), self.circuit.admit()?))
     }
 
+    /// Checks whether it is worth preparing a call, without taking a permit or using up a probe.
+    ///
+    /// # Errors
+    ///
+    /// Returns a `Rejection` if the circuit rejects all calls right now. That counts as a rejected call, so that
+    /// metrics and the fleet see the demand.
+    pub fn check(&self) -> Result<(), Rejection> {
+        if self.circuit.is_open() {
+            return Err(self.circuit.reject_now());
+        }
+        Ok(())
+    }
+
     /// Returns the current state. An open circuit becomes half-open on the first call after its open interval, not
     /// on a timer.
     #[must_use]

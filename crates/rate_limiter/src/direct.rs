@@ -108,9 +108,31 @@ impl<C: Clock> Direct<C> {
         })
     }
 
+    /// Returns what [`try_acquire`](Self::try_acquire) would decide, without taking any tokens.
+    ///
+    /// # Errors
+    ///
+    /// [`Invalid`](crate::ErrorKind::Invalid) when `cost` is zero.
+    pub fn peek(&self, cost: u32) -> Result<Decision> {
+        if cost == 0 {
+            return Err(no_cost(memory::BACKEND));
+        }
+        Ok(self.peek_at(self.now(), cost))
+    }
+
     /// Returns the limit that this limiter enforces.
     pub const fn limit(&self) -> &Limit {
         &self.limit
+    }
+
+    fn peek_at(&self, now: u64, cost: u32) -> Decision {
+        match &self.cell {
+            // Taking from a copy gives the decision, and leaves the state unchanged.
+            StateCell::Word(bucket, word) => {
+                self.take_word(bucket, &AtomicU64::new(word.load(Ordering::Relaxed)), now, cost)
+            }
+            StateCell::Locked(state) => self.limit.peek(&state.lock(), now, cost),
+        }
     }
 
     /// Takes `cost` tokens from a bucket that is kept in one word.
@@ -176,7 +198,7 @@ impl<C: Clock> Direct<C> {
     pub(crate) fn decide(&self, request: crate::Request) -> Result<crate::Response> {
         let at = self.now();
         let (decision, cost) = match request {
-            crate::Request::Peek(cost) if cost > 0 => (self.peek(at, cost), 0),
+            crate::Request::Peek(cost) if cost > 0 => (self.peek_at(at, cost), 0),
             _ => (self.try_acquire(request.cost())?, request.cost()),
         };
 
@@ -188,16 +210,6 @@ impl<C: Clock> Direct<C> {
     pub(crate) fn leave_queue(&self, cost: u32, taken_at: u64) {
         if let StateCell::Locked(state) = &self.cell {
             self.limit.refund(&mut state.lock(), self.now(), taken_at, cost);
-        }
-    }
-
-    fn peek(&self, now: u64, cost: u32) -> Decision {
-        match &self.cell {
-            // Taking from a copy gives the decision, and leaves the state unchanged.
-            StateCell::Word(bucket, word) => {
-                self.take_word(bucket, &AtomicU64::new(word.load(Ordering::Relaxed)), now, cost)
-            }
-            StateCell::Locked(state) => self.limit.peek(&state.lock(), now, cost),
         }
     }
 }

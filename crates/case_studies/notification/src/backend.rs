@@ -1,9 +1,10 @@
-//! What the author of another storage implements.
+//! What the author of another storage implements, and the [`Wait`] of a provider.
 //!
 //! A [`Queue`] keeps notifications until their delivery has ended, and a [`RecipientStore`] keeps recipients.
 //! [`Builder::queue`](crate::Builder::queue) and [`Recipients::open`](crate::Recipients::open) take them.
 
 pub use crate::{
-    queue::{Queue, Settled, Verdict},
+    provider::Wait,
+    queue::{Queue, Settled, Throttle, Verdict},
     recipient_store::{RecipientRecord, RecipientStore},
 };

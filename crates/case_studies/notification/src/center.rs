@@ -24,6 +24,7 @@ use crate::{
 mod builder;
 mod dispatcher;
 mod recent;
+mod throttle;
 mod worker;
 
 pub use builder::Builder;
@@ -235,7 +236,11 @@ impl Center {
         // This outcome stays if the channel has no provider.
         let mut outcome = Outcome::NoAddress;
         for provider in &dispatcher.providers[channel as usize] {
-            outcome = test_outcome(dispatcher.attempt(provider, &message, &mut now, gate.get()).await);
+            outcome = test_outcome(
+                dispatcher
+                    .attempt(provider, &message, &mut now, gate.get(), None)
+                    .await,
+            );
 
             // The next provider is tried only if this one cannot take the message now.
             if !matches!(outcome, Outcome::Later { .. }) {
@@ -285,10 +290,7 @@ impl Center {
     /// Whether any provider of `channel` can reach a recipient with this profile.
     #[cfg(feature = "http")]
     pub(crate) fn can_reach(&self, channel: Channel, profile: &crate::Profile) -> bool {
-        let providers = &self.0.dispatcher.providers[channel as usize];
-        providers
-            .iter()
-            .any(|guarded| guarded.provider.can_reach(profile))
+        self.0.dispatcher.can_reach(channel, profile)
     }
 
     /// Closes the queue, and waits at most `within` for workers to finish what they are sending. What is left

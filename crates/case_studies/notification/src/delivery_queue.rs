@@ -17,7 +17,8 @@
 //! does not have, it is `Unasked`.
 //!
 //! This file admits notifications and hands out messages. `completion` ends them, `plans` handles recurring
-//! notifications and digests, and `dead_letters` keeps what could not be sent.
+//! notifications and digests, `waiting` holds messages back until their channel can send, and `dead_letters`
+//! keeps what could not be sent.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -41,6 +42,7 @@ mod dead_letters;
 mod entry;
 mod plans;
 mod timers;
+mod waiting;
 
 pub(crate) use changes::Change;
 pub(crate) use completion::ProviderKind;
@@ -72,6 +74,10 @@ pub(crate) struct DeliveryQueue {
     slots: HashMap<u64, u32>,
     /// By channel.
     lanes: [PriorityQueue; 3],
+    /// By channel, when its lanes were last searched for messages that need not wait.
+    swept_at: [Time; 3],
+    /// The slots and channels of messages that a worker has, but that only wait for their turn.
+    waiting_with_worker: BTreeSet<(u32, Channel)>,
     timers: Timers,
     dead_letters: BTreeMap<(u64, Channel), DeadEntry>,
     /// Dead letters that were dropped for newer ones, and have not been logged yet.
@@ -108,6 +114,8 @@ impl DeliveryQueue {
             free_slots: Vec::new(),
             slots: HashMap::new(),
             lanes: Default::default(),
+            swept_at: [Time::ZERO; 3],
+            waiting_with_worker: BTreeSet::new(),
             timers: Timers::default(),
             dead_letters: BTreeMap::new(),
             evicted: Vec::new(),
@@ -261,8 +269,17 @@ impl DeliveryQueue {
         }
     }
 
-    /// Moves up to `max` messages into `batch`, only critical ones for a reserved worker. Returns whether
-    /// more are left for other workers.
+    /// The number of messages that a worker could take.
+    pub(crate) fn available(&self, channel: Channel, is_reserved: bool) -> usize {
+        let queued_by_priority = &self.counts.queued[channel as usize];
+        if is_reserved {
+            queued_by_priority[Priority::Critical as usize] as usize
+        } else {
+            queued_by_priority.iter().sum::<u64>() as usize
+        }
+    }
+
+    /// Moves up to `max` messages into the empty `batch`, only critical ones for a reserved worker.
     pub(crate) fn take(
         &mut self,
         now: Time,
@@ -270,43 +287,33 @@ impl DeliveryQueue {
         is_reserved: bool,
         max: usize,
         batch: &mut Vec<OutgoingMessage>,
-    ) -> bool {
-        let Self { entries, counts, .. } = self;
-        let queued_by_priority = &mut counts.queued[channel as usize];
-
-        let available = if is_reserved {
-            queued_by_priority[Priority::Critical as usize]
-        } else {
-            queued_by_priority.iter().sum()
-        };
-        batch.reserve(max.min(available as usize));
+    ) {
+        batch.reserve(max.min(self.available(channel, is_reserved)));
 
         let lanes = &mut self.lanes[channel as usize];
         // The closure returns whether the message is still wanted.
-        let taken = lanes.take(now, self.settings.aging, is_reserved, max, |queued| {
-            let entry = &mut entries[queued.slot as usize];
-            let delivery = &mut entry.deliveries[channel as usize];
-
-            // Cancelled messages stay in their lane, and their slot may belong to another entry by now.
-            if entry.generation != queued.generation || delivery.state != State::Queued {
+        lanes.take(now, self.settings.aging, is_reserved, max, |queued| {
+            let entry = &mut self.entries[queued.slot as usize];
+            if !entry.is_queued_as(channel, queued) {
                 return false;
             }
 
-            delivery.state = State::Sending;
-            queued_by_priority[entry.priority as usize] -= 1;
-            batch.push(entry.to_message(channel, queued));
+            batch.push(entry.begin_attempt(channel, queued));
             true
         });
-        counts.sending[channel as usize] += taken as u64;
+        self.record_taken(channel, batch);
+    }
 
-        if self.journal.is_some() {
+    fn record_taken(&mut self, channel: Channel, batch: &[OutgoingMessage]) {
+        self.counts.sending[channel as usize] += batch.len() as u64;
+
+        for message in batch {
+            self.counts.queued[channel as usize][message.priority as usize] -= 1;
             // The state `Sending` is stored, so that `resume` knows after a crash what may have arrived.
-            for message in &batch[batch.len() - taken..] {
+            if self.journal.is_some() {
                 self.journal_progress(Handle::from_bits(message.handle).slot);
             }
         }
-
-        available > taken as u64
     }
 
     /// Replaces a notification that no channel has begun to send, and returns the new entry.

@@ -20,7 +20,7 @@ use crate::{
     link::Links,
     notification::Channel,
     profile::Profile,
-    provider::{BoxFuture, Outcome, OutgoingMessage, Provider},
+    provider::{BoxFuture, Outcome, OutgoingMessage, Provider, Wait},
     recipients::Recipients,
     template::Templates,
 };
@@ -35,7 +35,7 @@ const RECIPIENT_DEFERRED: &str = "the recipient is refused for now";
 
 /// Sends e-mail over a mail server, and keeps connections for later messages. If a kept connection fails before
 /// the text is sent, the mail goes over a new one. If the server refuses a further connection, the mail waits
-/// for one of the others, and critical mails go first.
+/// for one of the others, and critical mails go first. A cancellation or an opt-out still stops a mail that waits.
 ///
 /// Each mail has plain text and HTML, and a `Message-ID` that stays the same when it is sent again. If
 /// recipients can opt out of the category, the mail has a link for that, also for the button of mail programs
@@ -112,7 +112,7 @@ impl Email {
         })
     }
 
-    async fn deliver(&self, message: &OutgoingMessage) -> Outcome {
+    async fn deliver(&self, message: &OutgoingMessage, wait: Option<&dyn Wait>) -> Outcome {
         let Some(address) = self
             .recipients
             .profile(message.to)
@@ -134,7 +134,13 @@ impl Email {
 
         match self
             .server
-            .send(&self.from.email, &address, &mail.formatted(), message.priority)
+            .send(
+                &self.from.email,
+                &address,
+                &mail.formatted(),
+                message.priority,
+                wait,
+            )
             .await
         {
             Ok(()) => Outcome::Sent,
@@ -333,7 +339,15 @@ impl Provider for Email {
     }
 
     fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
-        Box::pin(self.deliver(message))
+        Box::pin(self.deliver(message, None))
+    }
+
+    fn send_in_turn<'a>(
+        &'a self,
+        message: &'a OutgoingMessage,
+        wait: &'a dyn Wait,
+    ) -> BoxFuture<'a, Outcome> {
+        Box::pin(self.deliver(message, Some(wait)))
     }
 }
 

@@ -20,7 +20,7 @@ use crate::{
     delivery_queue::{Change, Delivery, DeliveryQueue, Entry, ProviderKind},
     notification::{Channel, Channels, Notification, RecipientId},
     provider::{BoxFuture, OutgoingMessage},
-    queue::{Counts, DeadLetter, Queue, Receipt, Recurring, Settings, Settled, Status, Verdict},
+    queue::{Counts, DeadLetter, Queue, Receipt, Recurring, Settings, Settled, Status, Throttle, Verdict},
     shared_queue::SharedQueue,
     zone::Zone,
 };
@@ -251,9 +251,15 @@ impl<J: Journal> JournaledQueue<J> {
 
     /// Waits for messages, and returns them once the journal says that they are being sent. A `reserved`
     /// worker takes only critical ones.
-    async fn take_batch(&self, channel: Channel, reserved: bool, max: usize) -> Result<Vec<OutgoingMessage>> {
+    async fn take_batch(
+        &self,
+        channel: Channel,
+        reserved: bool,
+        max: usize,
+        throttle: Option<&dyn Throttle>,
+    ) -> Result<Vec<OutgoingMessage>> {
         let store = |changes| self.journal.store("take", changes);
-        let (batch, written) = self.queue.take(channel, reserved, max, store).await?;
+        let (batch, written) = self.queue.take(channel, reserved, max, throttle, store).await?;
         // If the write fails or this call is dropped, dropping `taken` returns the messages to the queue.
         let mut taken = TakenMessages {
             queue: &self.queue,
@@ -355,7 +361,21 @@ impl<J: Journal> Queue for JournaledQueue<J> {
         reserved: bool,
         max: usize,
     ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>> {
-        Box::pin(self.take_batch(channel, reserved, max))
+        Box::pin(self.take_batch(channel, reserved, max, None))
+    }
+
+    fn take_throttled<'a>(
+        &'a self,
+        channel: Channel,
+        reserved: bool,
+        max: usize,
+        throttle: &'a dyn Throttle,
+    ) -> BoxFuture<'a, Result<Vec<OutgoingMessage>>> {
+        Box::pin(self.take_batch(channel, reserved, max, Some(throttle)))
+    }
+
+    fn set_waiting(&self, message: &OutgoingMessage, is_waiting: bool) -> bool {
+        self.queue.with(|queue, _| queue.set_waiting(message, is_waiting))
     }
 
     fn may_send(&self) -> bool {
@@ -476,6 +496,20 @@ macro_rules! delegate_queue {
                 max: usize,
             ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>> {
                 self.0.take(channel, reserved, max)
+            }
+
+            fn take_throttled<'a>(
+                &'a self,
+                channel: Channel,
+                reserved: bool,
+                max: usize,
+                throttle: &'a dyn $crate::queue::Throttle,
+            ) -> BoxFuture<'a, Result<Vec<OutgoingMessage>>> {
+                self.0.take_throttled(channel, reserved, max, throttle)
+            }
+
+            fn set_waiting(&self, message: &OutgoingMessage, is_waiting: bool) -> bool {
+                self.0.set_waiting(message, is_waiting)
             }
 
             fn may_send(&self) -> bool {

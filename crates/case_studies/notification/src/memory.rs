@@ -12,7 +12,7 @@ use crate::{
     idempotency::{Claim, IdempotencyKeys},
     notification::{Channel, Channels, Notification, RecipientId},
     provider::{BoxFuture, OutgoingMessage},
-    queue::{Counts, DeadLetter, Queue, Receipt, Recurring, Settings, Settled, Status},
+    queue::{Counts, DeadLetter, Queue, Receipt, Recurring, Settings, Settled, Status, Throttle},
     shared_queue::SharedQueue,
     zone::Zone,
 };
@@ -135,9 +135,29 @@ impl Queue for Memory {
     ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>> {
         Box::pin(async move {
             // Nothing is stored, so the changes are dropped.
-            let (batch, ()) = self.queue.take(channel, reserved, max, drop).await?;
+            let (batch, ()) = self.queue.take(channel, reserved, max, None, drop).await?;
             Ok(batch)
         })
+    }
+
+    fn take_throttled<'a>(
+        &'a self,
+        channel: Channel,
+        reserved: bool,
+        max: usize,
+        throttle: &'a dyn Throttle,
+    ) -> BoxFuture<'a, Result<Vec<OutgoingMessage>>> {
+        Box::pin(async move {
+            let (batch, ()) = self
+                .queue
+                .take(channel, reserved, max, Some(throttle), drop)
+                .await?;
+            Ok(batch)
+        })
+    }
+
+    fn set_waiting(&self, message: &OutgoingMessage, is_waiting: bool) -> bool {
+        self.queue.with(|queue, _| queue.set_waiting(message, is_waiting))
     }
 
     /// Always true, since no other process can take over this queue.

@@ -90,6 +90,17 @@ impl PriorityQueue {
         }
     }
 
+    /// Removes the messages for which `keep` returns `false`. The others keep their order.
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(QueuedMessage) -> bool) {
+        for Lane { tenants, turns, .. } in &mut self.lanes {
+            tenants.retain(|_, queue| {
+                queue.retain(|queued| keep(*queued));
+                !queue.is_empty()
+            });
+            turns.retain(|tenant| tenants.contains_key(tenant));
+        }
+    }
+
     /// The lane whose turn it is, and how many messages it may give.
     fn next_turn(
         &self,

@@ -2,9 +2,9 @@
 
 use std::{fmt, pin::Pin, sync::Arc, time::Duration};
 
-use circuit_breaker::CircuitBreaker;
+use circuit_breaker::{CircuitBreaker, State};
 use clock::{Clock, Time};
-use rate_limiter::Direct;
+use rate_limiter::{Direct, Part};
 
 use crate::{
     content::Content,
@@ -17,6 +17,9 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The reason of an [`Outcome::Later`] for a mail that has only waited for its turn, which is no attempt.
 pub(crate) const CONNECTIONS_BUSY: &str = "all connections that the mail server allows are busy";
+
+/// The longest that a worker waits for a guard with a message in hand. For a longer wait, it postpones the message.
+pub(crate) const MAX_WORKER_WAIT: Duration = Duration::from_secs(1);
 
 /// A message to one recipient over one channel, for one attempt.
 #[derive(Clone, Debug)]
@@ -154,6 +157,32 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
     ///
     /// A dropped call may or may not have sent the message.
     fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome>;
+
+    /// Like [`send`](Self::send), and reports to `wait` while the message waits for its turn, such as for a free
+    /// connection. Workers call this method, so a provider that wraps another should forward it. The default
+    /// calls `send`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `send`.
+    fn send_in_turn<'a>(
+        &'a self,
+        message: &'a OutgoingMessage,
+        _wait: &'a dyn Wait,
+    ) -> BoxFuture<'a, Outcome> {
+        self.send(message)
+    }
+}
+
+/// Lets a cancellation or an opt-out stop a message that [waits in a provider](Provider::send_in_turn).
+pub trait Wait: Sync {
+    /// Begins a wait. Nothing of the message may be sent until it ends.
+    fn begin(&self);
+
+    /// Ends the wait, and returns whether the message may still be sent. If not, the provider has to return
+    /// without sending it, and its outcome is ignored.
+    #[must_use]
+    fn end(&self) -> bool;
 }
 
 /// The workers of a channel, and the size of their batches.
@@ -195,6 +224,21 @@ pub trait Guard: fmt::Debug + Send + Sync + 'static {
     ///
     /// The time to wait before the next attempt.
     fn admit(&self) -> Result<Option<AttemptCallback>, Duration>;
+
+    /// Estimates how long it takes until `count` more messages are admitted, without admitting any. Messages stay
+    /// in the queue meanwhile, so that the most urgent one goes next. This is called under the lock of the queue,
+    /// and must not block.
+    ///
+    /// The default is zero. Workers then take messages at once, and compete for admission regardless of priority.
+    fn delay(&self, _count: u32) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Whether this guard holds messages back because the provider fails. Those that expire then become dead
+    /// letters. It must not block either. The default is `false`.
+    fn is_provider_down(&self) -> bool {
+        false
+    }
 }
 
 impl<C: Clock> Guard for Direct<C> {
@@ -205,6 +249,28 @@ impl<C: Clock> Guard for Direct<C> {
             Some(delay) => Err(delay),
             None => Ok(None),
         }
+    }
+
+    fn delay(&self, count: u32) -> Duration {
+        let quotas = self.limit().parts().map(Part::quota);
+        let Some(quota) = quotas.min_by_key(|quota| quota.burst()) else {
+            return Duration::ZERO;
+        };
+
+        // The limiter answers only for what fits into a burst. The rest follows at the steady rate.
+        let at_once = quota.burst().min(count.into()) as u32;
+        let interval = quota.period().div_f64(quota.tokens() as f64);
+        let wait = self
+            .peek(at_once)
+            .ok()
+            .and_then(|decision| decision.retry_after());
+        let wait = wait.unwrap_or_default();
+
+        // This request is denied. Unlike a peek, it lets the limiter recover if its clock was set back.
+        if count == 1 && wait >= Duration::from_millis(1) {
+            self.try_allow();
+        }
+        wait.saturating_add(interval.saturating_mul(count - at_once))
     }
 }
 
@@ -223,5 +289,23 @@ impl<C: Clock> Guard for CircuitBreaker<C> {
                 circuit_breaker::Outcome::Failure
             });
         })))
+    }
+
+    fn delay(&self, count: u32) -> Duration {
+        /// A guess, as the messages behind a probe depend on its outcome.
+        const PROBE_TIME: Duration = Duration::from_secs(1);
+
+        let wait = self
+            .check()
+            .err()
+            .map_or(Duration::ZERO, |rejection| rejection.retry_after);
+        if count > 1 && self.is_provider_down() {
+            return wait.max(PROBE_TIME);
+        }
+        wait
+    }
+
+    fn is_provider_down(&self) -> bool {
+        self.state() != State::Closed
     }
 }

@@ -89,6 +89,33 @@ pub trait Queue: fmt::Debug + Send + Sync + 'static {
         max: usize,
     ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>>;
 
+    /// Like [`take`](Self::take), but leaves messages in their lanes for as long as `throttle` delays them.
+    /// Meanwhile it gives out those that will not be sent anyway, such as expired ones, and these may be more than
+    /// `max`. The default calls `take`.
+    ///
+    /// # Errors
+    ///
+    /// Those of `take`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `take`.
+    fn take_throttled<'a>(
+        &'a self,
+        channel: Channel,
+        reserved: bool,
+        max: usize,
+        _throttle: &'a dyn Throttle,
+    ) -> BoxFuture<'a, Result<Vec<OutgoingMessage>>> {
+        self.take(channel, reserved, max)
+    }
+
+    /// Notes whether a message that was taken is only waiting for its turn, so that [`cancel`](Self::cancel) can
+    /// still stop it. Returns `false` if it was stopped. The default notes nothing, and returns `true`.
+    fn set_waiting(&self, _message: &OutgoingMessage, _is_waiting: bool) -> bool {
+        true
+    }
+
     /// Whether messages that were taken may still be sent. Workers check before each attempt.
     ///
     /// `false` while another process may own the queue, since that process sends them again.
@@ -203,6 +230,19 @@ pub trait Queue: fmt::Debug + Send + Sync + 'static {
 
     /// Stops accepting notifications and giving out messages. Messages that were taken can still be settled.
     fn close(&self);
+}
+
+/// Tells [a queue](Queue::take_throttled) when a worker can send. The queue calls it under its lock, so that two
+/// workers do not count on the same permit.
+pub trait Throttle: Sync {
+    /// How long it takes until `count` more messages may be taken. The answer may change sooner.
+    fn delay(&self, count: usize) -> Duration;
+
+    /// Notes that `count` messages were taken.
+    fn on_taken(&self, count: usize);
+
+    /// Whether messages of this category to this recipient are dropped, and so need not wait.
+    fn is_unwanted(&self, to: RecipientId, category: u8) -> bool;
 }
 
 /// Confirms that a notification was accepted.

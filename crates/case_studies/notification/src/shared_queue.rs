@@ -18,7 +18,7 @@ use crate::{
     delivery_queue::{Change, DeliveryQueue},
     notification::Channel,
     provider::OutgoingMessage,
-    queue::{Settings, closed},
+    queue::{Settings, Throttle, closed},
     telemetry,
 };
 
@@ -119,10 +119,13 @@ impl SharedQueue {
         channel: Channel,
         is_reserved: bool,
         max: usize,
+        throttle: Option<&dyn Throttle>,
         store: impl Fn(Vec<Change>) -> T,
     ) -> Result<(Vec<OutgoingMessage>, T)> {
         /// Under load more messages come soon, and yielding is cheaper than being woken for a few.
         const YIELDS_BEFORE_SLEEP: u32 = 3;
+        /// A delay may end early, as when a circuit is reset, and messages expire meanwhile.
+        const MAX_SLEEP: Duration = Duration::from_secs(1);
 
         let workers = if is_reserved {
             &self.reserved_workers
@@ -141,8 +144,15 @@ impl SharedQueue {
 
             let mut batch = Vec::new();
             let mut has_more = false;
+            let mut delay = Duration::ZERO;
             let stored = self.with(|queue, now| {
-                has_more = queue.take(now, channel, is_reserved, max, &mut batch);
+                match throttle {
+                    Some(throttle) => {
+                        delay = queue.take_throttled(now, channel, is_reserved, max, throttle, &mut batch);
+                    }
+                    None => queue.take(now, channel, is_reserved, max, &mut batch),
+                }
+                has_more = queue.available(channel, is_reserved) > 0;
                 if batch.is_empty() {
                     return None;
                 }
@@ -157,7 +167,9 @@ impl SharedQueue {
                 return Ok((batch, stored));
             }
 
-            if yields < YIELDS_BEFORE_SLEEP {
+            if !delay.is_zero() {
+                let _ = timeout(delay.min(MAX_SLEEP), workers.notified()).await;
+            } else if yields < YIELDS_BEFORE_SLEEP {
                 yields += 1;
                 yield_now().await;
             } else {

@@ -131,6 +131,17 @@ pub(super) fn message_lost(recipients: &Recipients, message: &OutgoingMessage, r
     let _ = (recipients, message, reason);
 }
 
+/// A message has no provider. That is routine if its notification has another channel that reaches the recipient.
+pub(super) fn provider_missing(id: u64, channel: Channel, has_other_channel: bool) {
+    #[cfg(feature = "tracing")]
+    if has_other_channel {
+        tracing::debug!(target: TARGET, id, %channel, "skipped a channel that has no provider");
+    } else {
+        tracing::error!(target: TARGET, id, %channel, "a notification was not sent because its channel has no provider");
+    }
+    let _ = (id, channel, has_other_channel);
+}
+
 /// A dead letter was dropped for newer ones.
 pub(super) fn dead_letter_evicted(id: u64, channel: Channel, attempt: u8) {
     #[cfg(feature = "metrics")]

@@ -149,6 +149,8 @@ impl Builder {
             clock: self.clock,
             providers,
             has_provider,
+            down_until: Default::default(),
+            throttles: Default::default(),
             backoff: self.backoff,
             timeout: self.timeout,
             recent: RecentEvents::default(),

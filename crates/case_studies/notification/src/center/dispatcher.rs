@@ -9,21 +9,26 @@
 use std::{
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
     time::Duration,
 };
 
 use clock::{Clock, Time};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::recent::RecentEvents;
+use super::{
+    recent::RecentEvents,
+    throttle::{BatchThrottle, ChannelThrottle},
+};
 use crate::{
     backoff::{Backoff, mix},
     notification::{Channel, Priority},
     preferences::{Gate, GateGuard},
-    provider::{BoxFuture, CONNECTIONS_BUSY, Guard, Outcome, OutgoingMessage, Provider},
-    queue::{DropReason, Queue, Verdict},
+    profile::Profile,
+    provider::{BoxFuture, CONNECTIONS_BUSY, Guard, Outcome, OutgoingMessage, Provider, Wait},
+    queue::{DropReason, Queue, State, Verdict},
     recipients::Recipients,
     telemetry,
 };
@@ -38,6 +43,9 @@ pub(super) struct Dispatcher {
     pub(super) providers: [Box<[GuardedProvider]>; 3],
     /// By channel, `false` if its only provider is the default one that reaches nobody.
     pub(super) has_provider: [bool; 3],
+    pub(super) throttles: [ChannelThrottle; 3],
+    /// By channel, the latest time until which messages were held back because its providers were down.
+    pub(super) down_until: [Mutex<Option<Time>>; 3],
     pub(super) backoff: Backoff,
     /// How long a provider may take.
     pub(super) timeout: Duration,
@@ -96,14 +104,59 @@ impl Dispatcher {
             .all(|guarded| guarded.provider.is_recording())
     }
 
+    /// Notes that guards hold back messages of `channel` until this time, if that is because of an outage.
+    pub(super) fn note_if_down(&self, channel: Channel, until: Time) {
+        let mut guards = self.providers[channel as usize]
+            .iter()
+            .flat_map(|guarded| &guarded.guards);
+        if guards.any(|guard| guard.is_provider_down()) {
+            let mut latest = self.down_until[channel as usize].lock();
+            *latest = (*latest).max(Some(until));
+        }
+    }
+
+    /// Whether an outage has delayed a message that could have been sent otherwise.
+    pub(super) fn was_held_by_outage(&self, message: &OutgoingMessage) -> bool {
+        let &OutgoingMessage {
+            to, channel, queued, ..
+        } = message;
+        let down_until = *self.down_until[channel as usize].lock();
+        let is_quiet = message.priority != Priority::Critical
+            && self
+                .recipients
+                .preferences()
+                .quiet_until(to, queued)
+                .is_some_and(|end| end >= message.expires);
+
+        down_until.is_some_and(|until| until >= queued)
+            && !is_quiet
+            && self
+                .recipients
+                .drop_reason(to, message.category, channel)
+                .is_none()
+            && self
+                .recipients
+                .profile(to)
+                .is_none_or(|profile| self.can_reach(channel, &profile))
+    }
+
+    /// Whether any provider of `channel` can reach a recipient with this profile.
+    pub(super) fn can_reach(&self, channel: Channel, profile: &Profile) -> bool {
+        let providers = &self.providers[channel as usize];
+        providers
+            .iter()
+            .any(|guarded| guarded.provider.can_reach(profile))
+    }
+
     /// Tries one provider. `now` is updated only if the call has waited, which saves reading the clock for
-    /// each message.
+    /// each message. A test message is in no queue, and has no `throttle`.
     pub(super) async fn attempt(
         &self,
         guarded: &GuardedProvider,
         message: &OutgoingMessage,
         now: &mut Time,
         gate: &Gate,
+        throttle: Option<&BatchThrottle<'_>>,
     ) -> Attempt {
         // Enter the gate before the opt-outs are checked. It is left when this function returns, or earlier
         // in `wait_for_outcome`.
@@ -118,15 +171,34 @@ impl Dispatcher {
             Ok(callbacks) => callbacks,
             Err(delay) => return Attempt::Deferred(delay),
         };
+        if let Some(throttle) = throttle {
+            throttle.on_admitted();
+        }
 
         // `try_send` is the fast path. It returns `None` if sending has to wait, and `send` is called then.
         let outcome = match catch_unwind(AssertUnwindSafe(|| guarded.provider.try_send(message))) {
             Ok(Some(outcome)) => outcome,
             Ok(None) => {
-                let outcome = self
-                    .wait_for_outcome(guarded.provider.send(message), inside_gate)
-                    .await;
+                let wait = ProviderWait {
+                    dispatcher: self,
+                    message,
+                    skipped: OnceLock::new(),
+                };
+                let sending = match throttle {
+                    Some(_) => guarded.provider.send_in_turn(message, &wait),
+                    None => guarded.provider.send(message),
+                };
+                let outcome = self.wait_for_outcome(sending, inside_gate).await;
                 *now = self.clock.now();
+
+                if let Some(verdict) = wait.skipped.into_inner() {
+                    // A circuit breaker would count a dropped callback as a failure.
+                    callbacks
+                        .into_iter()
+                        .flatten()
+                        .for_each(|callback| callback(true));
+                    return Attempt::Skipped(verdict);
+                }
                 outcome
             }
             Err(_) => outcome_of_panic(),
@@ -208,7 +280,7 @@ impl Dispatcher {
             Outcome::Sent => return Verdict::Sent,
             Outcome::Refused { why } => return self.give_up(message, &why),
             Outcome::NoAddress => {
-                self.log_if_provider_is_missing(message);
+                self.log_if_provider_is_missing(message).await;
                 return Verdict::Dropped(DropReason::Unreachable);
             }
             Outcome::Gone { why } => {
@@ -246,9 +318,9 @@ impl Dispatcher {
         }
     }
 
-    /// Logs a message whose recipient has an address only on channels without a provider, as after a restart
+    /// Logs a message whose recipient has an address on a channel without a provider, as after a restart
     /// without the mail server. Most notifications name all channels, so a missing provider alone is no loss.
-    fn log_if_provider_is_missing(&self, message: &OutgoingMessage) {
+    async fn log_if_provider_is_missing(&self, message: &OutgoingMessage) {
         if self.has_provider[message.channel as usize] {
             return;
         }
@@ -256,15 +328,23 @@ impl Dispatcher {
             return;
         };
 
-        let mut providers = self.providers.iter().flatten();
-        let is_reachable = providers.any(|guarded| guarded.provider.can_reach(&profile));
-        if !is_reachable && profile.channels().contains(message.channel) {
-            telemetry::message_lost(
-                &self.recipients,
-                message,
-                "no server is configured for its channel",
-            );
+        if !profile.channels().contains(message.channel) {
+            return;
         }
+
+        let channels = Channel::ALL.into_iter();
+        let mut reaching = channels
+            .filter(|channel| self.can_reach(*channel, &profile))
+            .peekable();
+        if reaching.peek().is_none() {
+            let reason = "no server is configured for its channel";
+            return telemetry::message_lost(&self.recipients, message, reason);
+        }
+
+        let status = self.queue.status(message.id).await.ok().flatten();
+        let has_other_channel = status
+            .is_some_and(|status| reaching.any(|channel| status.states[channel as usize] != State::Unasked));
+        telemetry::provider_missing(message.id, message.channel, has_other_channel);
     }
 
     async fn mark_unreachable(&self, message: &OutgoingMessage, reason: &str) {
@@ -284,12 +364,40 @@ impl Dispatcher {
         }
     }
 
-    fn give_up(&self, message: &OutgoingMessage, reason: &str) -> Verdict {
+    pub(super) fn give_up(&self, message: &OutgoingMessage, reason: &str) -> Verdict {
         /// Servers may give long reasons, and each dead letter keeps its own in memory.
         const MAX_REASON_BYTES: usize = 2_000;
 
         telemetry::message_dead(&self.recipients, message, reason);
         Verdict::Dead(crate::truncate(reason, MAX_REASON_BYTES).into())
+    }
+}
+
+/// Checks a message again after it has waited in its provider.
+struct ProviderWait<'a> {
+    dispatcher: &'a Dispatcher,
+    message: &'a OutgoingMessage,
+    /// The verdict, if the message must not be sent after all.
+    skipped: OnceLock<Verdict>,
+}
+
+impl Wait for ProviderWait<'_> {
+    fn begin(&self) {
+        self.dispatcher.queue.set_waiting(self.message, true);
+    }
+
+    fn end(&self) -> bool {
+        let now = self.dispatcher.clock.now();
+        let verdict = if self.dispatcher.queue.set_waiting(self.message, false) {
+            self.dispatcher.reason_to_skip(self.message, now)
+        } else {
+            // The queue does not retry a message that was stopped.
+            Some(Verdict::postponed(now))
+        };
+
+        let Some(verdict) = verdict else { return true };
+        self.skipped.get_or_init(|| verdict);
+        false
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use backends::ErrorKind;
+use backends::{ErrorKind, Result};
 use clock::Time;
 use tokio::{
     sync::watch,
@@ -18,10 +18,13 @@ use tokio::{
     time::sleep,
 };
 
-use super::dispatcher::{Attempt, Dispatcher, ReservedGate};
+use super::{
+    dispatcher::{Attempt, Dispatcher, ReservedGate},
+    throttle::BatchThrottle,
+};
 use crate::{
     notification::Channel,
-    provider::{Outcome, OutgoingMessage, WorkerConfig},
+    provider::{MAX_WORKER_WAIT, Outcome, OutgoingMessage, WorkerConfig},
     queue::{DropReason, Settled, Verdict},
     telemetry,
 };
@@ -87,8 +90,8 @@ impl Worker {
         let mut shutdown = self.shutdown.clone();
         let mut next = self.next_batch(&mut shutdown).await;
 
-        while let Some(batch) = next {
-            let verdicts = self.send_batch(&batch).await;
+        while let Some((batch, throttle)) = next {
+            let verdicts = self.send_batch(&batch, throttle).await;
 
             let mut settling = pin!(self.settle(verdicts));
             let first_poll = poll_fn(|context| Poll::Ready(settling.as_mut().poll(context))).await;
@@ -125,19 +128,26 @@ impl Worker {
     }
 
     /// Waits for messages, also while the backend of the queue fails. Returns `None` when the center ends.
-    async fn next_batch(&self, shutdown: &mut watch::Receiver<()>) -> Option<Vec<OutgoingMessage>> {
+    async fn next_batch(
+        &self,
+        shutdown: &mut watch::Receiver<()>,
+    ) -> Option<(Vec<OutgoingMessage>, BatchThrottle<'_>)> {
         const RETRY_DELAY: Duration = Duration::from_millis(100);
 
         let mut has_logged = false;
         loop {
+            let mut throttle = BatchThrottle::new(&self.dispatcher, self.channel);
             let taken = tokio::select! {
                 biased;
                 _ = shutdown.changed() => return None,
-                taken = self.dispatcher.queue.take(self.channel, self.is_reserved, self.batch_size) => taken,
+                taken = self.take(&throttle) => taken,
             };
 
             match taken {
-                Ok(batch) => return Some(batch),
+                Ok(batch) => {
+                    throttle.on_stored();
+                    return Some((batch, throttle));
+                }
                 Err(error) if error.kind() == ErrorKind::Closed => return None,
                 Err(error) if !has_logged => {
                     telemetry::storage_failed(
@@ -153,13 +163,25 @@ impl Worker {
         }
     }
 
-    async fn send_batch(&self, batch: &[OutgoingMessage]) -> Vec<Settled> {
+    async fn take(&self, throttle: &BatchThrottle<'_>) -> Result<Vec<OutgoingMessage>> {
+        let queue = &self.dispatcher.queue;
+        let providers = &self.dispatcher.providers[self.channel as usize];
+
+        if providers.iter().any(|provider| provider.guards.is_empty()) {
+            return queue.take(self.channel, self.is_reserved, self.batch_size).await;
+        }
+        queue
+            .take_throttled(self.channel, self.is_reserved, self.batch_size, throttle)
+            .await
+    }
+
+    async fn send_batch(&self, batch: &[OutgoingMessage], throttle: BatchThrottle<'_>) -> Vec<Settled> {
         let mut verdicts = CountedVerdicts(Vec::with_capacity(batch.len()));
         let mut now = self.dispatcher.clock.now();
 
         for message in batch {
             // The message gets a verdict whatever panics on the way.
-            let sending = self.send(message, &mut now);
+            let sending = self.send(message, &mut now, &throttle);
             let verdict = catch_panic(pin!(sending)).await;
             let verdict = verdict.unwrap_or_else(|| self.dispatcher.verdict_after_panic(message));
 
@@ -180,9 +202,7 @@ impl Worker {
 
     /// Tries the providers of the channel in their order. The *guard* of a provider may defer a message. If
     /// all of them defer it for a short time, this waits and starts over. `now` is updated after a wait.
-    async fn send(&self, message: &OutgoingMessage, now: &mut Time) -> Verdict {
-        /// For a longer wait, the message goes back to the queue.
-        const MAX_WAIT: Duration = Duration::from_secs(1);
+    async fn send(&self, message: &OutgoingMessage, now: &mut Time, throttle: &BatchThrottle<'_>) -> Verdict {
         const MIN_WAIT: Duration = Duration::from_millis(1);
 
         let dispatcher = &*self.dispatcher;
@@ -198,12 +218,12 @@ impl Worker {
             let mut shortest_wait = Duration::MAX;
             let mut last_failure = None;
             for provider in &dispatcher.providers[self.channel as usize] {
-                match dispatcher.attempt(provider, message, now, gate).await {
+                match dispatcher
+                    .attempt(provider, message, now, gate, Some(throttle))
+                    .await
+                {
                     // The message must not be sent now, by any provider.
-                    Attempt::Skipped(verdict) => {
-                        self.log_if_lost(message, &verdict);
-                        return verdict;
-                    }
+                    Attempt::Skipped(verdict) => return self.skip(message, verdict),
                     Attempt::Deferred(wait) => shortest_wait = shortest_wait.min(wait),
                     // The provider does not have the message, so another one may get it.
                     Attempt::Finished(outcome @ Outcome::Later { .. }) => last_failure = Some(outcome),
@@ -216,23 +236,34 @@ impl Worker {
             if let Some(outcome) = last_failure {
                 return dispatcher.verdict(message, outcome, *now).await;
             }
-            if shortest_wait > MAX_WAIT {
+            dispatcher.note_if_down(self.channel, *now + shortest_wait);
+            if shortest_wait > MAX_WORKER_WAIT {
                 return Verdict::postponed(*now + shortest_wait);
             }
 
+            dispatcher.queue.set_waiting(message, true);
             sleep(shortest_wait.max(MIN_WAIT)).await;
             *now = dispatcher.clock.now();
+            if !dispatcher.queue.set_waiting(message, false) {
+                return Verdict::postponed(*now);
+            }
         }
     }
 
-    /// Logs a message that is dropped although its recipient has not opted out.
-    fn log_if_lost(&self, message: &OutgoingMessage, verdict: &Verdict) {
+    /// Returns the final verdict on a skipped message, and logs it if it is lost although its recipient wants it.
+    fn skip(&self, message: &OutgoingMessage, verdict: Verdict) -> Verdict {
         let reason = match verdict {
+            Verdict::Dropped(DropReason::Expired) if self.dispatcher.was_held_by_outage(message) => {
+                return self
+                    .dispatcher
+                    .give_up(message, "it expired because its provider was down");
+            }
             Verdict::Dropped(DropReason::Expired) => "it has expired",
             Verdict::Dropped(DropReason::Unreachable) => "the address is gone until it is saved again",
-            _ => return,
+            _ => return verdict,
         };
         telemetry::message_lost(&self.dispatcher.recipients, message, reason);
+        verdict
     }
 }
 

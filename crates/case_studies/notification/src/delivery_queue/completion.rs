@@ -17,7 +17,6 @@ use super::{Change, Delivery, DeliveryQueue, Handle, Report, Timer, plans};
 use crate::{
     notification::{Channel, Channels},
     queue::{DropReason, Settled, State, Verdict},
-    schedule::Plan,
 };
 
 /// What the provider of a channel does with a message that it accepts.
@@ -41,6 +40,7 @@ impl DeliveryQueue {
             // A verdict on a message that is no longer being sent is ignored.
             if self.is_with_worker(handle, channel) {
                 self.counts.sending[channel as usize] -= 1;
+                self.waiting_with_worker.remove(&(handle.slot, channel));
                 self.apply_verdict(now, handle.slot, channel, verdict, provider);
                 self.continue_route(now, handle.slot, channel);
             }
@@ -48,7 +48,7 @@ impl DeliveryQueue {
     }
 
     /// Whether `handle` still names the entry in its slot, and that entry is being sent on `channel`.
-    fn is_with_worker(&self, handle: Handle, channel: Channel) -> bool {
+    pub(super) fn is_with_worker(&self, handle: Handle, channel: Channel) -> bool {
         self.entries.get(handle.slot as usize).is_some_and(|entry| {
             entry.generation == handle.generation
                 && entry.deliveries[channel as usize].state == State::Sending
@@ -114,13 +114,13 @@ impl DeliveryQueue {
 
         // An occurrence is one copy of a recurring notification. If the next one is due by `at`, an untried
         // one is dropped. Otherwise all occurrences within quiet hours would leave together at their end.
-        let is_superseded = matches!(entry.plan(), Some(Plan::Occurrence { next }) if next <= at);
+        let is_superseded = entry.is_superseded(channel, at);
 
         let delivery = &mut entry.deliveries[channel as usize];
         if entry.is_stopped {
             delivery.state = State::Cancelled;
             self.counts.stopped[channel as usize] += 1;
-        } else if is_superseded && delivery.is_untried() {
+        } else if is_superseded {
             *delivery = Delivery::new(State::Unneeded);
             self.counts.stopped[channel as usize] += 1;
         } else {
@@ -171,7 +171,7 @@ impl DeliveryQueue {
         stopped
     }
 
-    /// Puts all messages that wait into `final_state`, and returns their channels. Messages that a worker has
+    /// Puts all messages that wait into `final_state`, and returns their channels. Messages that are being sent
     /// are not tried again.
     pub(super) fn stop(&mut self, slot: u32, final_state: State) -> Channels {
         let entry = &mut self.entries[slot as usize];
@@ -195,7 +195,10 @@ impl DeliveryQueue {
                     self.counts.waiting[index] -= 1;
                     self.timers.remove(Timer::retry(delivery.retry_at, slot, channel));
                 }
-                // The message is with a worker, has ended, or was never requested.
+                State::Sending if self.waiting_with_worker.remove(&(slot, channel)) => {
+                    self.counts.sending[index] -= 1;
+                }
+                // The message is being sent, has ended, or was never requested.
                 _ => continue,
             }
 

@@ -176,10 +176,24 @@ impl Entry {
         self.deliveries = progress.deliveries;
     }
 
-    /// The next attempt on `channel`.
+    /// Whether `queued` still stands for this entry. Cancelled messages stay in their lane, and their slot may
+    /// belong to another entry by now.
     #[inline]
-    pub(super) fn to_message(&self, channel: Channel, queued: QueuedMessage) -> OutgoingMessage {
-        let delivery = &self.deliveries[channel as usize];
+    pub(super) fn is_queued_as(&self, channel: Channel, queued: QueuedMessage) -> bool {
+        self.generation == queued.generation && self.deliveries[channel as usize].state == State::Queued
+    }
+
+    /// Whether this is an untried copy of a recurring notification whose next copy is due by `at`.
+    pub(super) fn is_superseded(&self, channel: Channel, at: Time) -> bool {
+        matches!(self.plan(), Some(Plan::Occurrence { next }) if next <= at)
+            && self.deliveries[channel as usize].is_untried()
+    }
+
+    /// Marks the message on `channel` as being sent, and returns it.
+    #[inline]
+    pub(super) fn begin_attempt(&mut self, channel: Channel, queued: QueuedMessage) -> OutgoingMessage {
+        let delivery = &mut self.deliveries[channel as usize];
+        delivery.state = State::Sending;
         let handle = Handle {
             slot: queued.slot,
             generation: self.generation,

@@ -20,7 +20,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 use url::Url;
 
 use super::connection_limit::ConnectionLimit;
-use crate::{idn, notification::Priority, provider::CONNECTIONS_BUSY};
+use crate::{
+    idn,
+    notification::Priority,
+    provider::{CONNECTIONS_BUSY, Wait},
+};
 
 const NOT_A_URL: &str = "this is not a URL like smtp://127.0.0.1:25";
 const NO_TLS: &str = "TLS cannot be set up for the mail server";
@@ -160,13 +164,19 @@ impl Server {
         to: &Address,
         mail: &[u8],
         priority: Priority,
+        wait: Option<&dyn Wait>,
     ) -> Result<(), Failure> {
         /// Half of the default timeout of a center, after which the outcome would count as unknown.
         const MAX_WAIT: Duration = Duration::from_secs(15);
 
         let deadline = Instant::now() + MAX_WAIT;
         loop {
-            let Ok(Some(permit)) = timeout_at(deadline, self.limit.acquire(priority)).await else {
+            if let Some(wait) = wait {
+                wait.begin();
+            }
+            let acquired = timeout_at(deadline, self.limit.acquire(priority)).await;
+            let is_wanted = wait.is_none_or(Wait::end);
+            let (Ok(Some(permit)), true) = (acquired, is_wanted) else {
                 return Err(Failure::local(Stage::Connection, None, CONNECTIONS_BUSY));
             };
 

@@ -23,6 +23,7 @@ use crate::world::{ADA, LONG, SECOND, Scripted, later, look, noon, recipients, u
 #[cfg(feature = "tracing")]
 mod log;
 mod slots;
+mod waiting;
 
 fn only(channel: notification::Channel) -> Notification {
     Notification::new(ADA).route(Route::all(channel.into()))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use notification::{
     BoxFuture, Center,
     Channel::{Email, Sms},
-    Content, Outcome, OutgoingMessage, Profile, Provider, State,
+    Content, Notification, Outcome, OutgoingMessage, Profile, Provider, State,
 };
 
 use super::{Scripted, end, only, recipients, with};
@@ -120,8 +120,13 @@ async fn a_message_is_logged_as_lost_if_its_recipient_is_only_on_channels_withou
         };
         center.recipients().update(ada, profile).await.unwrap();
 
+        let on_all_channels = center.send(Notification::new(ada)).await.unwrap();
+        assert_eq!(end(&center, on_all_channels).await, State::Unreachable);
+        assert_eq!(log.text().contains(&format!("id={on_all_channels}")), is_lost);
+
         let id = center.send(only(Email)).await.unwrap();
         assert_eq!(end(&center, id).await, State::Unreachable);
+        assert!(log.text().contains(&format!("id={id}")), "{}", log.text());
         assert_eq!(
             log.text().contains("a message is lost"),
             is_lost,

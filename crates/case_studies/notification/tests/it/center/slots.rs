@@ -7,8 +7,11 @@ use std::{
 
 use backends::Result;
 use notification::{
-    BoxFuture, Center, Channel, Channel::Email, Channels, Counts, DeadLetter, Memory, Notification, Outcome,
-    OutgoingMessage, Provider, Queue, Receipt, Settings, Status, WorkerConfig, backend::Settled,
+    BoxFuture, Center, Channel,
+    Channel::Email,
+    Channels, Counts, DeadLetter, Memory, Notification, Outcome, OutgoingMessage, Provider, Queue, Receipt,
+    Settings, Status, WorkerConfig,
+    backend::{Settled, Throttle},
 };
 use tokio::{
     sync::Semaphore,
@@ -67,7 +70,7 @@ fn start(write_time: Duration) -> (Center, Arc<SlowProvider>) {
 }
 
 /// Lets `time` pass on the paused clock, as a server does that takes this long to reply.
-async fn latency(time: Duration) {
+pub(super) async fn latency(time: Duration) {
     if !time.is_zero() {
         timeout(time, std::future::pending::<()>()).await.unwrap_err();
     }
@@ -111,9 +114,9 @@ impl Provider for SlowProvider {
 /// Like a durable queue, it changes its state in memory and then waits for a write. Real I/O cannot run on a paused
 /// clock.
 #[derive(Debug)]
-struct SlowQueue {
-    memory: Memory,
-    write_time: Duration,
+pub(super) struct SlowQueue {
+    pub(super) memory: Memory,
+    pub(super) write_time: Duration,
 }
 
 impl SlowQueue {
@@ -134,6 +137,16 @@ impl Queue for SlowQueue {
         max: usize,
     ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>> {
         self.written(self.memory.take(channel, reserved, max))
+    }
+
+    fn take_throttled<'a>(
+        &'a self,
+        channel: Channel,
+        reserved: bool,
+        max: usize,
+        throttle: &'a dyn Throttle,
+    ) -> BoxFuture<'a, Result<Vec<OutgoingMessage>>> {
+        self.written(self.memory.take_throttled(channel, reserved, max, throttle))
     }
 
     fn settle(&self, settled: Vec<Settled>) -> BoxFuture<'_, Result<()>> {

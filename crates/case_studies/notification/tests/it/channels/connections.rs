@@ -7,7 +7,7 @@ use notification::{
 };
 
 use super::{end, header, mail_center, mail_center_for, smtp::Sink};
-use crate::world::until;
+use crate::world::{LONG, until};
 
 fn mail(to: RecipientId, subject: &str) -> Notification {
     Notification::new(to)
@@ -125,4 +125,37 @@ async fn waiting_long_for_a_connection_is_no_failed_attempt() {
     assert_eq!(end(&center, Email, mail(ada, "last")).await, State::Sent);
     until("all mails arrive", || sink.mails().len() == 6).await;
     assert_eq!(center.queue().counts().await.unwrap().failed, [0; 3]);
+}
+
+#[tokio::test]
+async fn a_cancellation_or_an_opt_out_stops_the_mails_that_wait_for_a_connection() {
+    for opts_out in [false, true] {
+        let sink = Sink::start(0).await;
+        let held = sink.hold().await;
+        let (center, ada) = occupy(&sink, 4).await;
+        let late = center.send(mail(ada, "late")).await.unwrap();
+        until_sending(&center, late).await;
+
+        assert!(center.queue().cancel(late).await.unwrap().contains(Email));
+        if opts_out {
+            center.recipients().opt_out(ada, 0, Email.into()).await.unwrap();
+        }
+        drop(held);
+        center.close(LONG).await;
+
+        let counts = center.queue().counts().await.unwrap();
+        assert_eq!(sink.mails().len(), if opts_out { 1 } else { 4 });
+        assert_eq!((counts.open, counts.sending, counts.failed), (0, [0; 3], [0; 3]));
+    }
+}
+
+#[tokio::test]
+async fn a_mail_in_transfer_cannot_be_cancelled() {
+    let sink = Sink::start(0).await;
+    let _held = sink.hold().await;
+    let (center, ada) = mail_center(&sink.url()).await;
+    let id = center.send(mail(ada, "news")).await.unwrap();
+
+    until("the server has the mail", || sink.mails().len() == 1).await;
+    assert!(center.queue().cancel(id).await.unwrap().is_empty());
 }
