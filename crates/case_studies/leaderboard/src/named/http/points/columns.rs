@@ -41,6 +41,12 @@ const OCCASION_LABELS: &[&str] = &[
 const TEAM_DETAIL_LABELS: &[&str] = &[
     "team", "team name", "group", "division", "conference", "league", "city", "country", "coach", "captain", "form",
 ];
+/// Labels of a column that refers to a group of participants.
+#[rustfmt::skip]
+const GROUP_ID_LABELS: &[&str] = &[
+    "team id", "club id", "clan id", "guild id", "group id", "division id", "league id", "class id", "school id",
+    "department id", "company id", "city id", "region id", "country id",
+];
 
 const MAX_COLUMNS: usize = 200;
 /// Each column that may compete for the id takes a pass over the file.
@@ -104,7 +110,8 @@ fn settle_id(table: &mut Table<'_>, choice: &ColumnChoice) -> Result<(), LineErr
     let has_clear_id = table.position("id").is_some() && !table.has_label(id, TEAM_LABELS);
     let may_number_rows = name.is_none() && table.has_label(id, &["id"]) && is_ascending(table, id);
     let may_be_person = |other: usize| {
-        table.has_label(other, PERSON_LABELS) || (may_number_rows && has_id_label(table, other))
+        table.has_label(other, PERSON_LABELS)
+            || (may_number_rows && may_refer_to_participant(table, id, other))
     };
 
     let others = name.filter(|_| !has_clear_id).into_iter().chain(table.unnamed());
@@ -159,6 +166,17 @@ fn competes(table: &Table<'_>, id: usize, other: usize, choice: &ColumnChoice) -
         // Numbers that tell all rows of a team apart may be those of its members.
         variety.is_gt() && distinct == rows
     }
+}
+
+/// Whether the `other` column may be a foreign key to the participants, in a table whose primary key is `id`.
+fn may_refer_to_participant(table: &Table<'_>, id: usize, other: usize) -> bool {
+    if !table.has_label(other, GROUP_ID_LABELS) {
+        return has_id_label(table, other);
+    }
+
+    // A group usually describes the participant. But `id,team_id,points` from row 1 may be the results of teams.
+    let starts_at_one = table.column(id).next().is_some_and(|first| first == "1");
+    starts_at_one && table.position("points").is_some_and(|points| other < points)
 }
 
 /// Whether a label is like `Employee ID` or `Start number`.

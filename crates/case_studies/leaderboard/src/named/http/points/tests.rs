@@ -218,6 +218,11 @@ fn a_league_table_is_read_by_team_whatever_describes_the_teams() {
 fn ids_are_read_unless_they_may_number_the_rows() {
     for (file, expected) in [
         ("id,driver_id,points\n1,7,30\n2,7,20", Err("id:driver_id")),
+        ("id,points,driver_id\n17,30,7\n52,20,7", Err("id:driver_id")),
+        ("id,team_id,points\n1,7,30\n2,7,20", Err("id:team_id")),
+        ("id,points,team_id\n1,30,7\n2,20,7", Ok("1=30 2=20")),
+        ("id,points,team_id\n17,30,7", Ok("17=30")),
+        ("id,club_id,points\n17,7,30\n52,7,20", Ok("17=30 52=20")),
         ("id,club_id,points\nann,7,30\nben,7,20", Ok("ann=30 ben=20")),
         ("id,club_id,points\n52,7,30\n17,7,20", Ok("52=30 17=20")),
         ("id,game_id,points\n1,7,30\n2,7,20", Ok("1=30 2=20")),
