@@ -16,7 +16,7 @@ import arguments
 import changes
 import plan
 import programs
-from prerequisites import BROWSER, Setup, provide_promtool
+from prerequisites import BROWSER, CURL, SQLITE, Setup, provide_promtool
 from programs import CARGO, ROOT, Outcome, Program, cancel_on_error
 from scheduler import Scheduler
 from servers import Servers, backends, fetch, reserve, runnable
@@ -40,6 +40,10 @@ def run(options: argparse.Namespace, setup: Setup) -> int:
     names = selected_packages(options, workspace)
     if wanted.extended and "case_studies" in names:
         provide_promtool(setup)
+    if "url_shortener" in names:
+        setup.provide(SQLITE)
+    if "notification-bin" in names:
+        setup.provide(CURL)
 
     # Tests on servers leave the CPUs idle at times, so the unit tests and the examples are compiled while those run. This needs Linux,
     # because cargo elsewhere replaces the binaries under the running tests, and all features, because `--test` demands those of each test.

@@ -40,6 +40,10 @@ OPENSSL = Prerequisite("OpenSSL with its headers", "the tests of TLS to Kafka an
                        {"apt-get": "pkg-config libssl-dev", "dnf": "pkgconf openssl-devel", "brew": "pkgconf openssl"})
 BROWSER = Prerequisite("Chromium", "the tests of pages", has_browser,
                        {"apt-get": "chromium", "dnf": "chromium", "brew": "--cask chromium"})
+SQLITE = Prerequisite("sqlite3", "the test of restored links", lambda: succeeds("sqlite3", "--version"),
+                      {"apt-get": "sqlite3", "dnf": "sqlite", "brew": "sqlite"})
+CURL = Prerequisite("curl", "the test of restored recipients", lambda: succeeds("curl", "--version"),
+                    {"apt-get": "curl", "dnf": "curl", "brew": "curl"})
 
 
 class Setup:

@@ -17,6 +17,7 @@
 //! | [`HttpClient`] | sends requests to a service that runs as a process |
 //! | [`FaultProxy`] | delays, losses, resets and refusals between a client and a server |
 //! | [`operations`] | seeded histories of appends, failures, stops, kills and outages, and a model that checks them |
+//! | [`manual`] | runs the commands that the manual gives |
 //! | [`Scratch`], [`unique`] | directories and names that no other test uses |
 //! | [`SplitMix64`] | random numbers that depend only on the seed |
 //! | [`check_mutations`] | gives a parser damaged samples, the same ones in every run |
@@ -33,6 +34,7 @@ mod functions;
 mod handler;
 mod http;
 mod kafka;
+pub mod manual;
 mod mutations;
 pub mod operations;
 #[cfg(feature = "pages")]

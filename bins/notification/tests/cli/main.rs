@@ -15,6 +15,7 @@ use testkit::{Backend, Binary, RedisServer, Scratch, Test, Trials, eventually, t
 mod categories;
 mod gateway;
 mod kills;
+mod restore;
 
 pub(crate) const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_notification"));
 
@@ -48,6 +49,7 @@ fn main() -> ExitCode {
     let mut trials = Trials::from(suite.and(on_servers).and(on_own_redis));
     trials.add("categories", categories::trials());
     trials.add("kills", kills::trials());
+    trials.add("restore", restore::trials());
     trials.main()
 }
 

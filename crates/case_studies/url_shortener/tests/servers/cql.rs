@@ -50,7 +50,7 @@ pub(crate) struct Keyspace {
 /// The open keyspaces: their servers, their names, and the number of users of each.
 static KEYSPACES: Mutex<Vec<(String, String, usize)>> = Mutex::const_new(Vec::new());
 
-async fn connect(url: &str) -> Cql {
+pub(crate) async fn connect(url: &str) -> Cql {
     // The first schema change on a cold node takes long.
     let config = Config::parse(url)
         .unwrap()

@@ -18,6 +18,8 @@ mod pages;
 mod races;
 #[cfg(feature = "kafka")]
 mod relay;
+#[cfg(all(feature = "disk", feature = "postgres", feature = "redis", feature = "scylla"))]
+mod restore;
 #[cfg(feature = "postgres")]
 mod standby;
 mod store;
@@ -34,6 +36,8 @@ fn main() -> ExitCode {
     trials.add("races", races::trials());
     #[cfg(feature = "kafka")]
     trials.add("relay", relay::trials());
+    #[cfg(all(feature = "disk", feature = "postgres", feature = "redis", feature = "scylla"))]
+    trials.add("restore", restore::trials());
     #[cfg(feature = "postgres")]
     trials.add("standby", standby::trials());
     trials.add("store", store::trials());
