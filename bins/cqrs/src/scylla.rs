@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ::scylla::{client::session::Session, statement::prepared::PreparedStatement};
-use backends::Cql;
+use backends::{Cql, scylla_1::kit};
 use bench::{Config, Label, Rng};
 use binkit::{Ceiling, Part, Target};
 use cqrs::CqlStore;
@@ -31,8 +31,7 @@ impl Part for Rows {
     }
 
     async fn op(&self, key: &i64) -> bool {
-        self.session
-            .execute_unpaged(&self.insert, (key, &[0_u8; 32][..]))
+        kit::execute_unpaged(&self.session, &self.insert, (key, &[0_u8; 32][..]))
             .await
             .is_ok()
     }
@@ -44,9 +43,8 @@ fn ceiling(target: &Target, cql: &Cql, config: &Config) -> anyhow::Result<Ceilin
             .table("ceiling", "bare", "(key bigint PRIMARY KEY, row blob)")
             .await?;
         let session = cql.session()?;
-        let insert = session
-            .prepare(format!("INSERT INTO {table} (key, row) VALUES (?, ?)"))
-            .await?;
+        let insert = format!("INSERT INTO {table} (key, row) VALUES (?, ?)");
+        let insert = kit::prepare(&session, insert.into()).await?;
 
         anyhow::Ok(Rows { session, insert })
     })?;

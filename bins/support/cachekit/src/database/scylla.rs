@@ -12,7 +12,7 @@ use std::{
 };
 
 use anyhow::Context;
-use backends::Cql;
+use backends::{Cql, scylla_1::kit};
 use bench::{Label, format::grouped};
 use binkit::{Ceiling, measuring_time};
 use bytes::Bytes;
@@ -155,9 +155,8 @@ impl CqlTable {
     /// Runs selects for `duration`, with `in_flight` at once; returns the selects per second.
     async fn measure_selects(&self, in_flight: usize, duration: Duration) -> anyhow::Result<f64> {
         let session = self.cql.session()?;
-        let select = session
-            .prepare(format!("SELECT value FROM {} WHERE key = ?", self.name))
-            .await?;
+        let select = format!("SELECT value FROM {} WHERE key = ?", self.name);
+        let select = kit::prepare(&session, select.into()).await?;
         let select_count = Arc::new(AtomicU64::new(0));
         let clock = PreciseClock::new();
         let began = clock.now();
@@ -174,9 +173,7 @@ impl CqlTable {
                 while clock.now().since(began) < duration {
                     let key = select_count.fetch_add(1, Ordering::Relaxed) % rows;
                     // The table stores a key as its decimal digits.
-                    session
-                        .execute_unpaged(&select, (key.to_string().into_bytes(),))
-                        .await?;
+                    kit::execute_unpaged(&session, &select, (key.to_string().into_bytes(),)).await?;
                 }
 
                 anyhow::Ok(())
