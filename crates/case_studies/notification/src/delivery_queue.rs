@@ -74,8 +74,9 @@ pub(crate) struct DeliveryQueue {
     slots: HashMap<u64, u32>,
     /// By channel.
     lanes: [PriorityQueue; 3],
-    /// By channel, when its lanes were last searched for messages that need not wait.
-    swept_at: [Time; 3],
+    /// By channel, when its lanes were last searched for messages that need not wait: during a short delay,
+    /// and during a long one, which also ends superseded messages.
+    swept_at: [[Time; 2]; 3],
     /// The slots and channels of messages that a worker has, but that only wait for their turn.
     waiting_with_worker: BTreeSet<(u32, Channel)>,
     timers: Timers,
@@ -114,7 +115,7 @@ impl DeliveryQueue {
             free_slots: Vec::new(),
             slots: HashMap::new(),
             lanes: Default::default(),
-            swept_at: [Time::ZERO; 3],
+            swept_at: [[Time::ZERO; 2]; 3],
             waiting_with_worker: BTreeSet::new(),
             timers: Timers::default(),
             dead_letters: BTreeMap::new(),

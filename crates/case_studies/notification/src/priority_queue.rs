@@ -38,6 +38,8 @@ pub(super) struct PriorityQueue {
     /// The critical messages that were taken while other lanes waited. It earns those lanes their share, and
     /// falls as they use it.
     critical_streak: usize,
+    /// Older messages count as due at this time.
+    aging_since: Time,
 }
 
 /// The messages of one priority. Tenants take turns, and each has a queue of its own.
@@ -90,6 +92,11 @@ impl PriorityQueue {
         }
     }
 
+    /// Forgets how long the messages have waited, so that the higher priority goes first again.
+    pub(super) const fn restart_aging(&mut self, now: Time) {
+        self.aging_since = now;
+    }
+
     /// Removes the messages for which `keep` returns `false`. The others keep their order.
     pub(super) fn retain(&mut self, mut keep: impl FnMut(QueuedMessage) -> bool) {
         for Lane { tenants, turns, .. } in &mut self.lanes {
@@ -133,7 +140,7 @@ impl PriorityQueue {
         let candidates = lanes.filter_map(|(steps_down, priority)| {
             let due_at = self.lanes[priority as usize].next_due_at()?;
             Some(Candidate {
-                weighted_due_at: due_at + aging.saturating_mul(steps_down),
+                weighted_due_at: due_at.max(self.aging_since) + aging.saturating_mul(steps_down),
                 due_at,
                 priority,
             })

@@ -41,10 +41,14 @@ impl DeliveryQueue {
         }
 
         let delay = throttle.delay(count);
+        if delay > MAX_WORKER_WAIT {
+            // Otherwise a backlog behind a slow limit would soon outrank everything that is not critical.
+            self.lanes[channel as usize].restart_aging(now);
+        }
         if delay.is_zero() {
             self.take(now, channel, is_reserved, count, batch);
             throttle.on_taken(batch.len());
-        } else if !is_reserved && self.is_sweep_due(now, channel) {
+        } else if !is_reserved && self.is_sweep_due(now, channel, delay) {
             self.sweep(now, channel, delay, throttle, batch);
         }
         delay
@@ -65,9 +69,9 @@ impl DeliveryQueue {
         !self.entries[handle.slot as usize].is_stopped
     }
 
-    fn is_sweep_due(&self, now: Time, channel: Channel) -> bool {
+    fn is_sweep_due(&self, now: Time, channel: Channel, delay: Duration) -> bool {
         let seconds = self.available(channel, false).div_ceil(SWEPT_PER_SECOND);
-        let last = self.swept_at[channel as usize];
+        let last = self.swept_at[channel as usize][usize::from(delay > MAX_WORKER_WAIT)];
         now < last || now.since(last).as_secs() >= seconds as u64
     }
 
@@ -101,7 +105,7 @@ impl DeliveryQueue {
         self.record_taken(channel, batch);
 
         if batch.len() < MAX_SWEPT_BATCH {
-            self.swept_at[channel as usize] = now;
+            self.swept_at[channel as usize][usize::from(delay > MAX_WORKER_WAIT)] = now;
         }
     }
 }

@@ -24,11 +24,11 @@ const WRITE_TIME: Duration = Duration::from_millis(30);
 
 #[tokio::test(start_paused = true)]
 async fn the_next_permit_goes_to_the_most_urgent_message() {
-    for quota in ["30/min burst 1", "1/s"] {
+    for (quota, seconds) in [("30/min burst 1", 2), ("30/min burst 1", 60), ("1/s", 2)] {
         let provider = working();
         let center = start(&provider, vec![limit(quota)]);
         send_newsletter(&center, 100).await;
-        pass(5 * SECOND / 2).await;
+        pass(seconds * SECOND + SECOND / 2).await;
 
         // No message was taken in vain, which would have cost a write.
         let counts = center.queue().counts().await.unwrap();
