@@ -34,9 +34,11 @@ use tokio::{
 
 use crate::{Decision, Direct, KeyedLimiter, Limit, Memory, RateLimiter, Request, Response, Store, Under};
 
-/// The maximum number of requests that the queue of one key has in flight. A store decides a key's requests one
-/// at a time, so a whole burst at once could make them time out.
-const MAX_IN_FLIGHT: usize = 32;
+/// How many requests the queue of one key may always have in flight. A store decides a key's requests one at a
+/// time, so a whole burst at once could make them time out.
+const MIN_IN_FLIGHT: usize = 32;
+/// A fast quota gets enough requests in flight to reach its rate with this round trip.
+const LONG_ROUND_TRIP: Duration = Duration::from_millis(100);
 
 impl<S: Store> RateLimiter<S> {
     /// Takes `cost` tokens from `key`, waiting for up to `max_wait`.
@@ -46,9 +48,11 @@ impl<S: Store> RateLimiter<S> {
     /// is denied immediately. Otherwise, it is denied if it is still queued after `max_wait`. With
     /// `leaky-bucket-queue`, the call also sleeps for the request's delay.
     ///
-    /// The order is not guaranteed while the key has plenty of tokens left. Up to 32 calls are then sent to
-    /// the store in parallel, and the store may serve them in any order. A call that reaches `max_wait` is
-    /// still sent, unless an earlier caller is waiting for tokens.
+    /// The order is not guaranteed while the key has plenty of tokens left. Calls are then sent to the store in
+    /// parallel, up to 32 or as many as the quota allows in 100 ms, and the store may serve them in any order.
+    ///
+    /// Every call that reaches `max_wait` still sends one request immediately. So give a large batch of calls
+    /// enough time to pass, or they can overload the store when they all give up.
     ///
     /// A [`KeyedLimiter`] whose keys are not bytes has [the same method](KeyedWait::wait).
     ///
@@ -88,7 +92,9 @@ impl<S: Store> Under<'_, S> {
             let ask = |request| async move { Ok(limiter.shadowed(self.decide(key, request).await?)) };
             let waiter = Waiter::new(cost, max_wait, ask);
 
-            let ticket = limiter.queues().ticket(limiter.queues().id(key, self.limit));
+            let ticket = limiter
+                .queues()
+                .ticket(limiter.queues().id(key, self.limit), max_in_flight(self.limit));
             let response = waiter.take_from_store(&ticket.turns).await?;
             wait_out_delay(response, waiter.deadline, |taken_at| {
                 self.refund(key, cost, taken_at)
@@ -197,7 +203,7 @@ impl<K, C: Clock> KeyedWaitUnder<Under<'_, Memory<K, Limit, C>>> {
     {
         let limiter = self.0.limiter;
         let (store, limit) = (limiter.store(), self.0.limit.in_memory());
-        let ticket = limiter.queues().ticket(limiter.queues().id(key, self.0.limit));
+        let ticket = limiter.queues().ticket(limiter.queues().id(key, self.0.limit), 1);
 
         let waiter = Waiter::new(cost, max_wait, |request| {
             let response = store.try_decide(key, limit, request);
@@ -347,6 +353,16 @@ where
     }
 }
 
+fn max_in_flight(limit: &Limit) -> usize {
+    let per_round_trip = limit.parts().map(|part| {
+        let quota = part.quota();
+        (quota.tokens() as f64 * LONG_ROUND_TRIP.div_duration_f64(quota.period())) as usize
+    });
+    per_round_trip
+        .fold(MIN_IN_FLIGHT, usize::max)
+        .min(Semaphore::MAX_PERMITS)
+}
+
 /// Waits for the delay that a leaky bucket as a queue has given a request. If that would pass the deadline, it
 /// calls `refund` with the time of the grant, and denies the request.
 async fn wait_out_delay<Refunded: Future<Output = Result<()>>>(
@@ -432,14 +448,15 @@ impl WaitQueues {
         self.hasher.hash_one(key) ^ limit.name()
     }
 
-    fn ticket(&self, key: u64) -> QueueTicket<'_> {
+    fn ticket(&self, key: u64, max_in_flight: usize) -> QueueTicket<'_> {
         let mut queues = self.queues.lock();
         let queue = queues.entry(key).or_insert_with(|| Queue {
             turns: Arc::new(Turns {
                 entrance: Semaphore::new(1),
-                in_flight: Semaphore::new(MAX_IN_FLIGHT),
+                in_flight: Semaphore::new(max_in_flight),
                 head: Semaphore::new(1),
-                spare: AtomicU64::new(0),
+                // Callers take turns only after a denial. Until then, `in_flight` alone protects the store.
+                spare: AtomicU64::new(u64::MAX),
             }),
             tickets: 0,
         });
@@ -470,8 +487,8 @@ impl Drop for QueueTicket<'_> {
 #[test]
 fn two_tickets_that_are_dropped_at_once_remove_their_queue() {
     let queues = WaitQueues::default();
-    let first = queues.ticket(7);
-    let second = queues.ticket(7);
+    let first = queues.ticket(7, 1);
+    let second = queues.ticket(7, 1);
 
     // The thread of the first ticket has unlocked the map, and still holds its reference.
     let reference = Arc::clone(&first.turns);

@@ -120,7 +120,7 @@ async fn a_caller_whose_tokens_were_taken_by_someone_else_keeps_its_place() {
 
 #[tokio::test(start_paused = true)]
 async fn a_batch_of_callers_does_not_flood_the_store() {
-    for (limit, max_requests) in [("10/s", 10), ("1000/min", 32)] {
+    for (limit, max_requests) in [("10/s", 32), ("1000/min", 32), ("1000/s", 100)] {
         let limiter = limiter_with_capacity(limit, max_requests);
         let callers = start_callers(&limiter, 200, LONG).await;
         assert_eq!(callers.join_all().await.into_iter().flatten().count(), 200);
@@ -140,7 +140,11 @@ async fn a_caller_at_its_deadline_does_not_overtake_one_that_waits_for_tokens() 
     let limiter = limiter("10/s");
     assert!(limiter.acquire("k", 5).await.unwrap().is_allowed());
 
-    let (large, small) = tokio::join!(limiter.wait("k", 10, LONG), limiter.wait("k", 1, 2 * ROUND_TRIP));
+    let after_the_denial = async {
+        sleep_until(Instant::now() + 2 * ROUND_TRIP).await;
+        limiter.wait("k", 1, 2 * ROUND_TRIP).await
+    };
+    let (large, small) = tokio::join!(limiter.wait("k", 10, LONG), after_the_denial);
     assert!(large.unwrap().is_allowed() && !small.unwrap().is_allowed());
 }
 
@@ -156,6 +160,23 @@ async fn callers_do_not_take_turns_if_there_is_nothing_to_wait_for() {
         let start = Instant::now();
         let wait = || limiter.wait("k", 1, LONG);
         let _ = tokio::join!(wait(), wait(), wait(), wait());
-        assert_eq!(start.elapsed(), 2 * ROUND_TRIP);
+        assert_eq!(start.elapsed(), ROUND_TRIP);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn traffic_within_its_quota_waits_only_for_its_own_round_trip() {
+    for (limit, per_millisecond) in [("2000/s burst 1", 1), ("20000/s", 10)] {
+        let (limiter, start) = (limiter(limit), Instant::now());
+        let mut groups = Vec::new();
+        for millis in 1..=50 {
+            sleep_until(start + Duration::from_millis(millis)).await;
+            groups.push(start_callers(&limiter, per_millisecond, LONG).await);
+        }
+
+        for callers in groups {
+            assert!(callers.join_all().await.iter().all(Option::is_some));
+        }
+        assert_eq!(start.elapsed(), Duration::from_millis(50) + ROUND_TRIP, "{limit}");
     }
 }
