@@ -3,7 +3,13 @@
 //! Links with an alias or an idempotency key are left out. So the only lock that batches compete for is that of
 //! an owner's URL, and they cannot deadlock, because all take these in the same order.
 
-use std::{hash::Hash, sync::Arc};
+use std::{
+    hash::Hash,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use backends::{
     Error, ErrorKind, Postgres, Result, Retry,
@@ -24,6 +30,8 @@ use crate::{Code, NewLink, system::seconds};
 const OP: &str = "create";
 /// The maximum number of links that wait for a batch.
 const QUEUE_CAPACITY: usize = 4_096;
+/// How long a batch waits for a lock. Each caller then waits alone, so it delays no others and can cancel.
+const LOCK_TIMEOUT: &str = "200ms";
 
 /// A handle to the queue of a store and its clones. Like a [`Postgres`], each clone is closed separately.
 pub(super) struct Batches(Mutex<Option<Arc<Writer>>>);
@@ -32,6 +40,8 @@ struct Writer {
     postgres: Postgres,
     store_id: i32,
     queue: BatchQueue<Job>,
+    /// Set once a batch has lacked a permission, because some databases forbid `set_config`.
+    is_forbidden: AtomicBool,
 }
 
 struct Job {
@@ -51,6 +61,7 @@ impl Batches {
             postgres,
             store_id,
             queue,
+            is_forbidden: AtomicBool::new(false),
         }))))
     }
 
@@ -73,7 +84,7 @@ impl Batches {
             reply,
         };
 
-        if writer.queue.push(&writer, job).is_err() {
+        if writer.is_forbidden.load(Ordering::Relaxed) || writer.queue.push(&writer, job).is_err() {
             return Ok(None);
         }
         receiver.await.map_err(|_| abandoned(BACKEND, OP))?
@@ -115,7 +126,11 @@ impl Executor for Writer {
         let started = Instant::now();
         let replies: Vec<_> = match self.send(&jobs).await {
             Ok(rows) => rows.into_iter().map(|row| Ok(Some(row))).collect(),
-            Err(error) if jobs.len() > 1 && may_succeed_alone(&error, started) => {
+            Err(error) if error.kind() == ErrorKind::Config => {
+                self.is_forbidden.store(true, Ordering::Relaxed);
+                jobs.iter().map(|_| Ok(None)).collect()
+            }
+            Err(error) if may_succeed_alone(&error, jobs.len(), started) => {
                 jobs.iter().map(|_| Ok(None)).collect()
             }
             Err(error) => {
@@ -158,6 +173,7 @@ impl Writer {
             "SELECT c.outcome, c.code, {WAIT_FOR_STANDBYS}
              FROM unnest((SELECT $2), $3, $4, $5, $6, $7) WITH ORDINALITY l (code, owner, url, expires, is_shared, now, place),
                 patterns.short_create1($1, l.code, false, l.owner, l.url, l.expires, l.is_shared, l.now, NULL, 0, 0) c
+             WHERE (SELECT set_config('lock_timeout', '{LOCK_TIMEOUT}', true)) IS NOT NULL
              ORDER BY l.place"
         );
         self.postgres.query_prepared(OP, &sql, &values).await
@@ -165,7 +181,7 @@ impl Writer {
 }
 
 /// Whether the batch was rolled back, perhaps because the server refused one link, or one waited for a lock.
-fn may_succeed_alone(error: &Error, started: Instant) -> bool {
+fn may_succeed_alone(error: &Error, links: usize, started: Instant) -> bool {
     let is_cancelled = error.kind() == ErrorKind::Timeout && error.retry() == Retry::Safe;
-    is_cancelled || may_be_caused_by_one_job(error, started.elapsed())
+    (is_cancelled && links > 1) || may_be_caused_by_one_job(error, started.elapsed())
 }

@@ -28,6 +28,17 @@ async fn links_share_a_commit_but_not_a_failure(url: &str) -> Result<(), Failed>
     let commits: i64 = postgres.query("count", count, &[]).await?[0].get(0);
     assert!(commits <= 8, "{commits}");
 
+    // This constraint stands for a lock that one owner's links have to wait for, and only a batch gives up on.
+    let lock =
+        "ALTER TABLE patterns.short_links1 ADD CHECK (CASE owner WHEN 'joe' THEN patterns.locked() END)";
+    let locked = "CREATE FUNCTION patterns.locked() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+        IF current_setting('lock_timeout') = '200ms' THEN RAISE lock_not_available; END IF; RETURN true; END $$";
+    postgres.query("lock", locked, &[]).await?;
+    postgres.query("lock", lock, &[]).await?;
+    assert!(create_all(&links, "joe", 20).await.is_empty());
+    let commits: i64 = postgres.query("count", &count.replace("bob", "joe"), &[]).await?[0].get(0);
+    assert_eq!(commits, 20);
+
     let refuse = "ALTER TABLE patterns.short_links1 ADD CHECK (url NOT LIKE '%/2') NOT VALID";
     postgres.query("refuse", refuse, &[]).await?;
     assert_eq!(create_all(&links, "eve", 4).await, [ErrorKind::Invalid]);
