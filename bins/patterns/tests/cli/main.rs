@@ -36,7 +36,7 @@ fn main() -> ExitCode {
         a_failed_write_leaves_the_previous_report,
         a_file_is_written_although_another_output_fails,
         equal_requests_in_other_batches_do_not_differ,
-        the_demonstration_shows_four_patterns_in_two_lines_each,
+        the_demonstration_shows_four_patterns_on_one_screen,
         ctrl_c_ends_the_demonstration_and_leaves_nothing,
         a_package_gets_completions_and_manual_pages,
         the_health_check_of_a_container_passes_only_if_the_service_says_ok,
@@ -361,7 +361,7 @@ fn leaderboard_is_a_name_of_realtime_dashboard() {
     );
 }
 
-fn the_demonstration_shows_four_patterns_in_two_lines_each() {
+fn the_demonstration_shows_four_patterns_on_one_screen() {
     let ended = PATTERNS.run("demo --short");
     assert_eq!(
         (ended.code, ended.stderr.as_str()),
@@ -370,12 +370,20 @@ fn the_demonstration_shows_four_patterns_in_two_lines_each() {
         ended.stdout
     );
 
-    let shown: Vec<&str> = ended
-        .stdout
-        .split("\n\nTry next:\n")
+    let lines: Vec<&str> = ended.stdout.lines().collect();
+    assert!(
+        lines.len() < 24 && lines.iter().all(|line| line.len() <= 80),
+        "{}",
+        ended.stdout
+    );
+
+    // The indented lines after a title are its wrapped result.
+    let shown: Vec<String> = lines
+        .split(|line| line.is_empty())
         .next()
         .unwrap()
-        .lines()
+        .chunk_by(|line, next| line.starts_with(' ') && next.starts_with(' '))
+        .map(|lines| lines.concat().replace("   ", " "))
         .collect();
 
     assert_eq!(shown.len(), 8, "{}", ended.stdout);
