@@ -26,9 +26,9 @@ jobs:
       # The job `test` has the servers in containers.
       BACKENDS_NATIVE: "1"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: ~/.cache/patterns-ci
           key: gate-${{ env.RUSTUP_TOOLCHAIN }}-${{ hashFiles('Cargo.lock', '.cargo/*', 'scripts/backends.d/**') }}
@@ -41,11 +41,11 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [packages, docs, archive, caller-size, examples, models, windows, fuzz, benches, oldest-rust, install, released, peer-benches, features, fresh, tests]
+        step: [packages, docs, archive, caller-size, examples, laptop, models, windows, fuzz, benches, oldest-rust, install, released, peer-benches, features, fresh, tests]
     env:
       BACKENDS_NATIVE: "1"
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
@@ -58,8 +58,8 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
         with:
           # The oldest that the scripts support: that of macOS, RHEL 9 and Amazon Linux 2023.
           python-version: "3.9"
@@ -69,12 +69,12 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           fetch-depth: 0
       - run: cargo install --locked cargo-semver-checks
-      # Version 0.1.0.
-      - run: scripts/check semver b49eeb1d
+      - name: Compare the public API with the last release
+        run: scripts/check semver "$(grep -m1 -E '^[0-9a-f]+$' .ci/released.txt)"
 
   # The two commands of the README, for each Compose file.
   compose:
@@ -93,7 +93,7 @@ jobs:
       # Tests fail if they do not find these servers, instead of being skipped.
       REQUIRE_SERVERS: ${{ matrix.servers }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       # The tests of pages find the browser of the runner. Ubuntu denies the user namespaces that its sandbox needs.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: docker compose -f docker-compose.${{ matrix.file }}.yml up -d --wait
@@ -105,7 +105,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       # Ubuntu denies the user namespaces that the sandbox of Chromium needs.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - run: scripts/test --all --down
@@ -115,7 +115,7 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: scripts/check scripts
       - run: cargo test --locked --workspace
 
@@ -123,6 +123,6 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - run: docker build --tag patterns .
       - run: docker run --rm --read-only patterns rate-limiter --requests 100k

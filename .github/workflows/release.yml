@@ -20,7 +20,7 @@ jobs:
     container: ${{ matrix.container }}
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
       - name: Install Rust in the container
         if: matrix.container
         run: |
@@ -31,7 +31,7 @@ jobs:
       - run: scripts/package --output out
       - name: Check that the archive has the version of the tag
         run: ls out/patterns-"${GITHUB_REF_NAME#v}"-*.tar.gz
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: ${{ matrix.runner }}
           path: out/
@@ -43,8 +43,8 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v5
+      - uses: actions/download-artifact@v7
         with:
           path: out
           merge-multiple: true
