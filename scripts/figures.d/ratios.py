@@ -5,11 +5,13 @@ If the output has several cases for a line, such as one thread and two, the rati
 from __future__ import annotations
 
 import csv
+import os
 import re
 import statistics
 from pathlib import Path
 from typing import NamedTuple
 
+CPU_LABEL = "CPU: "
 NUMBER = r"(\d+(?:\.\d+)?)"
 CELL = r"[^|\n]*\|"
 
@@ -122,14 +124,22 @@ def numbers(expression: str, output: str) -> list[float]:
     return [float(number) for number in re.findall(expression, output, re.MULTILINE)]
 
 
+def cpu_line() -> str:
+    """Describes this machine like `series.cpu_of`. It is kept with the output, which a later call may publish from another machine."""
+    cpuinfo = Path("/proc/cpuinfo")
+    models = re.findall(r"^model name\s*: (.*)", cpuinfo.read_text(), re.MULTILINE) if cpuinfo.exists() else []
+    return f"{CPU_LABEL}{os.cpu_count()} CPUs ({models[0] if models else 'unknown'})\n"
+
+
 def update(path: Path, benchmark: Benchmark, output: str, date: str) -> None:
-    """Replaces the ratios of one benchmark in the CSV file at `path`."""
+    """Replaces the ratios of one benchmark in the CSV file at `path`. `output` begins with the result of `cpu_line`."""
+    cpu = output.splitlines()[0].removeprefix(CPU_LABEL) if output.startswith(CPU_LABEL) else "unknown CPUs"
     with path.open(newline="") as file:
         rows = list(csv.DictReader(file))
 
     by_key = {(row["operation"], row["peer"]): row for row in rows}
     for ratio in benchmark.ratios:
-        by_key[ratio.operation, ratio.peer].update(ratio=f"{find(ratio, output):.3g}", command=benchmark.command, measured=date)
+        by_key[ratio.operation, ratio.peer].update(ratio=f"{find(ratio, output):.3g}", command=benchmark.command, measured=date, cpu=cpu)
 
     with path.open("w", newline="") as file:
         writer = csv.DictWriter(file, list(rows[0]), lineterminator="\n")

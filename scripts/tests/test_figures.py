@@ -104,6 +104,20 @@ class Ratios(unittest.TestCase):
         measured = {(ratio.operation, ratio.peer) for benchmark in script_module("ratios").BENCHMARKS for ratio in benchmark.ratios}
         self.assertEqual({peer for _, peer in published ^ measured}, {"pgmq", "chhoto-url 7.5"})
 
+    def test_a_ratio_is_published_with_the_cpu_that_measured_it(self) -> None:
+        ratios = script_module("ratios")
+        tables = runpy.run_path(str(ROOT / "scripts/tables"))
+        benchmark = ratios.Benchmark("saga", "scripts/peers saga", None, [ratios.Ratio("3 steps in memory", "steno 0.5", r"ratio (\d+)")])
+        self.assertRegex(ratios.cpu_line(), r"\ACPU: \d+ CPUs \(.+\)\n\Z")
+
+        with tempfile.TemporaryDirectory() as work:
+            path = Path(shutil.copy(ROOT / "docs/figures/peers.csv", work))
+            ratios.update(path, benchmark, "CPU: 8 CPUs (another)\nratio 7\n", "2027-01-01")
+            peers = tables["read_peers"](path)
+
+        self.assertEqual([(peer.name, peer.speed) for peer in peers if peer.cpu == "8 CPUs (another)"], [("steno 0.5", 7)])
+        self.assertIn("8 CPUs (another)", tables["peer_table"](peers, "library"))
+
 
 class Resuming(unittest.TestCase):
     def setUp(self) -> None:
