@@ -34,11 +34,8 @@ use tokio::{
 
 use crate::{Decision, Direct, KeyedLimiter, Limit, Memory, RateLimiter, Request, Response, Store, Under};
 
-/// How many requests the queue of one key may always have in flight. A store decides a key's requests one at a
-/// time, so a whole burst at once could make them time out.
-const MIN_IN_FLIGHT: usize = 32;
-/// A fast quota gets enough requests in flight to reach its rate with this round trip.
-const LONG_ROUND_TRIP: Duration = Duration::from_millis(100);
+/// How many callers of one key may always be active, however small its quota.
+const MIN_ACTIVE: usize = 32;
 
 impl<S: Store> RateLimiter<S> {
     /// Takes `cost` tokens from `key`, waiting for up to `max_wait`.
@@ -48,8 +45,8 @@ impl<S: Store> RateLimiter<S> {
     /// is denied immediately. Otherwise, it is denied if it is still queued after `max_wait`. With
     /// `leaky-bucket-queue`, the call also sleeps for the request's delay.
     ///
-    /// The order is not guaranteed while the key has plenty of tokens left. Calls are then sent to the store in
-    /// parallel, up to 32 or as many as the quota allows in 100 ms, and the store may serve them in any order.
+    /// The order is not guaranteed while the key has plenty of tokens left. Concurrent calls are then sent to
+    /// the store in parallel, up to 32 or as many as the quota has tokens, and it may serve them in any order.
     ///
     /// Every call that reaches `max_wait` still sends one request immediately. So give a large batch of calls
     /// enough time to pass, or they can overload the store when they all give up.
@@ -92,9 +89,8 @@ impl<S: Store> Under<'_, S> {
             let ask = |request| async move { Ok(limiter.shadowed(self.decide(key, request).await?)) };
             let waiter = Waiter::new(cost, max_wait, ask);
 
-            let ticket = limiter
-                .queues()
-                .ticket(limiter.queues().id(key, self.limit), max_in_flight(self.limit));
+            let queue = limiter.queues().id(key, self.limit);
+            let ticket = limiter.queues().ticket(queue, max_active(self.limit));
             let response = waiter.take_from_store(&ticket.turns).await?;
             wait_out_delay(response, waiter.deadline, |taken_at| {
                 self.refund(key, cost, taken_at)
@@ -239,7 +235,6 @@ impl<C: Clock> Direct<C> {
 /// One call of `wait`.
 struct Waiter<F> {
     cost: u32,
-    max_wait: Duration,
     /// `None` if the time is beyond the range of the clock.
     deadline: Option<Instant>,
     /// Sends a request to the store.
@@ -254,7 +249,6 @@ where
     fn new(cost: u32, max_wait: Duration, ask: F) -> Self {
         Self {
             cost,
-            max_wait,
             deadline: Instant::now().checked_add(max_wait),
             ask,
         }
@@ -263,37 +257,22 @@ where
     /// Takes the tokens from a store that may be slow to reply. If each caller held the turn during its round
     /// trip, a key would get only one grant per round trip, whatever its quota.
     async fn take_from_store(&self, turns: &Turns) -> Result<Response> {
-        // A caller continues without these permits at its deadline, because slow replies to others are no
-        // reason to deny it.
-        let entered = self.acquire(&turns.entrance).await;
-        let _in_flight = self.acquire(&turns.in_flight).await;
+        let Turns {
+            active,
+            entrance,
+            head,
+            spare,
+        } = turns;
 
-        if turns.claim_spare(self.cost) || entered.is_none() {
-            drop(entered);
-            return self.take_behind_head(turns).await;
-        }
-
-        // The next callers wait at the entrance until this reply shows how many of them may follow.
-        let result = self.take_behind_head(turns).await;
-        let spare = match result
-            .as_ref()
-            .map(|response| (response.decision, response.taken))
-        {
-            Ok((Decision::Allowed { remaining, .. }, 1..)) => remaining,
-            Ok((Decision::Denied { retry_after }, _)) if retry_after <= self.max_wait => 0,
-            // There is nothing to take turns for: the store is failing, no wait would be long enough, or
-            // shadow mode lets everyone pass.
-            _ => u64::MAX,
+        // A call within its quota must not wait for others, whose futures may not be polled for a while. At its
+        // deadline, a caller continues without a permit, because slow replies are no reason to deny it.
+        let _active = match active.try_acquire() {
+            Ok(permit) => Some(permit),
+            Err(_) => self.acquire(active).await,
         };
-        turns.spare.store(spare, Ordering::Relaxed);
-        result
-    }
 
-    /// Asks the store immediately, unless an earlier caller is waiting for tokens. If this caller has to wait,
-    /// it stays ahead of everyone who has not entered yet.
-    async fn take_behind_head(&self, turns: &Turns) -> Result<Response> {
         let mut retry_at = None;
-        if turns.head.available_permits() > 0 {
+        if entrance.available_permits() > 0 && head.available_permits() > 0 {
             let response = (self.ask)(Request::Take(self.cost)).await?;
             retry_at = self.retry_at(response.decision);
             if retry_at.is_none() {
@@ -301,8 +280,34 @@ where
             }
         }
 
-        turns.spare.store(0, Ordering::Relaxed);
-        self.take_in_turn(&turns.head, retry_at).await
+        let Some(entered) = self.acquire(entrance).await else {
+            return self.denial_after_timeout().await;
+        };
+
+        let claim = |tokens: u64| tokens.checked_sub(self.cost.into());
+        if spare
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim)
+            .is_err()
+        {
+            let response = self.take_in_turn(head, retry_at).await?;
+            let left = match response.decision {
+                Decision::Allowed { remaining, .. } => remaining,
+                Decision::Denied { .. } | Decision::NeverFits { .. } => 0,
+            };
+            spare.store(left, Ordering::Relaxed);
+            return Ok(response);
+        }
+
+        // An earlier caller has seen enough tokens for this one, so the next need not wait for the reply.
+        drop(entered);
+        let response = (self.ask)(Request::Take(self.cost)).await?;
+        let Some(retry_at) = self.retry_at(response.decision) else {
+            return Ok(response);
+        };
+
+        // Another process has taken them. This caller stays ahead of everyone who has not entered yet.
+        spare.store(0, Ordering::Relaxed);
+        self.take_in_turn(head, Some(retry_at)).await
     }
 
     /// Waits for the `turn`, and holds it until the tokens are granted or the deadline is too close. `retry_at`
@@ -353,14 +358,13 @@ where
     }
 }
 
-fn max_in_flight(limit: &Limit) -> usize {
-    let per_round_trip = limit.parts().map(|part| {
-        let quota = part.quota();
-        (quota.tokens() as f64 * LONG_ROUND_TRIP.div_duration_f64(quota.period())) as usize
-    });
-    per_round_trip
-        .fold(MIN_IN_FLIGHT, usize::max)
-        .min(Semaphore::MAX_PERMITS)
+/// A store decides a key's requests one at a time, so a batch far above the quota could make them time out.
+fn max_active(limit: &Limit) -> usize {
+    let quotas = limit.parts().map(|part| part.quota());
+    let tokens = quotas.map(|quota| quota.tokens().max(quota.burst())).min();
+    usize::try_from(tokens.unwrap_or(0))
+        .unwrap_or(usize::MAX)
+        .clamp(MIN_ACTIVE, Semaphore::MAX_PERMITS)
 }
 
 /// Waits for the delay that a leaky bucket as a queue has given a request. If that would pass the deadline, it
@@ -415,10 +419,10 @@ struct Queue {
 /// The order of the callers of one key.
 #[derive(Debug)]
 struct Turns {
-    /// Callers of a store wait here first, in the order of their arrival.
+    /// Limits the callers that ask a store or wait at the entrance.
+    active: Semaphore,
+    /// Callers of a store wait here after a denial, in the order of their arrival.
     entrance: Semaphore,
-    /// Limits the callers that have passed the entrance.
-    in_flight: Semaphore,
     /// Held by the caller that gets the next tokens.
     head: Semaphore,
     /// The tokens that the store had left after the last grant, minus those that callers have claimed since.
@@ -432,31 +436,20 @@ struct QueueTicket<'a> {
     turns: Arc<Turns>,
 }
 
-impl Turns {
-    /// Returns whether an earlier caller has seen enough tokens for this `cost`, and deducts it if so.
-    fn claim_spare(&self, cost: u32) -> bool {
-        let claim = |tokens: u64| tokens.checked_sub(cost.into());
-        self.spare
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, claim)
-            .is_ok()
-    }
-}
-
 impl WaitQueues {
     /// Identifies the queue of `key`. Plans that count different things have separate queues.
     fn id(&self, key: &(impl Hash + ?Sized), limit: &Limit) -> u64 {
         self.hasher.hash_one(key) ^ limit.name()
     }
 
-    fn ticket(&self, key: u64, max_in_flight: usize) -> QueueTicket<'_> {
+    fn ticket(&self, key: u64, max_active: usize) -> QueueTicket<'_> {
         let mut queues = self.queues.lock();
         let queue = queues.entry(key).or_insert_with(|| Queue {
             turns: Arc::new(Turns {
+                active: Semaphore::new(max_active),
                 entrance: Semaphore::new(1),
-                in_flight: Semaphore::new(max_in_flight),
                 head: Semaphore::new(1),
-                // Callers take turns only after a denial. Until then, `in_flight` alone protects the store.
-                spare: AtomicU64::new(u64::MAX),
+                spare: AtomicU64::new(0),
             }),
             tickets: 0,
         });

@@ -8,7 +8,7 @@ use rate_limiter::{
 use tokio::{
     sync::Semaphore,
     task::JoinSet,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout},
 };
 
 use super::LONG;
@@ -120,7 +120,7 @@ async fn a_caller_whose_tokens_were_taken_by_someone_else_keeps_its_place() {
 
 #[tokio::test(start_paused = true)]
 async fn a_batch_of_callers_does_not_flood_the_store() {
-    for (limit, max_requests) in [("10/s", 32), ("1000/min", 32), ("1000/s", 100)] {
+    for (limit, max_requests) in [("10/s", 32), ("100/min", 100), ("100/s and 5000/h", 100)] {
         let limiter = limiter_with_capacity(limit, max_requests);
         let callers = start_callers(&limiter, 200, LONG).await;
         assert_eq!(callers.join_all().await.into_iter().flatten().count(), 200);
@@ -162,6 +162,29 @@ async fn callers_do_not_take_turns_if_there_is_nothing_to_wait_for() {
         let _ = tokio::join!(wait(), wait(), wait(), wait());
         assert_eq!(start.elapsed(), ROUND_TRIP);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_within_the_quota_does_not_wait_for_futures_that_nobody_polls() {
+    let limiter = limiter("5000/h");
+    // This is the state of a `buffer_unordered` while the body of its loop runs.
+    let mut stalled: Vec<_> = (0..100).map(|_| Box::pin(limiter.wait("k", 1, LONG))).collect();
+    for call in &mut stalled {
+        timeout(Duration::ZERO, call).await.unwrap_err();
+    }
+
+    let start = Instant::now();
+    assert!(limiter.wait("k", 1, LONG).await.unwrap().is_allowed());
+    assert_eq!(start.elapsed(), ROUND_TRIP);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_on_an_empty_bucket_passes_at_the_rate_of_the_quota() {
+    let limiter = limiter("1000/s fixed-window");
+    assert!(limiter.acquire("k", 1_000).await.unwrap().is_allowed());
+
+    let callers = start_callers(&limiter, 500, Duration::from_millis(1_100)).await;
+    assert_eq!(callers.join_all().await.into_iter().flatten().count(), 500);
 }
 
 #[tokio::test(start_paused = true)]
