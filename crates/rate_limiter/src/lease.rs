@@ -342,9 +342,11 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
             Request::TakeUpTo(_) | Request::Peek(_) => false,
         };
         // So does a request to a queue. A batch has only one delay, so its requests would all go ahead at once.
+        // But if `try_acquire` has started a batch, going past it would take the tokens twice.
         let is_queue = limit
             .parts()
-            .any(|part| part.algorithm() == Algorithm::LeakyBucketQueue);
+            .any(|part| part.algorithm() == Algorithm::LeakyBucketQueue)
+            && !with_lease_key(key, limit, |lease_key| self.shared.leases.contains(lease_key));
 
         // Other requests may use up a new batch before this one sees it, so it waits several times. After
         // that, or after a miss, it goes to the source directly.

@@ -148,6 +148,10 @@ impl Leases {
         &self.shards[self.hasher.hash_one(key) as usize % SHARDS]
     }
 
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.shard(key).lock().contains_key(key)
+    }
+
     /// Decides from the lease of `key`. If it also returns a notifier, the caller has to run a fetch.
     pub(super) fn lookup(
         &self,

@@ -66,6 +66,16 @@ async fn allows(process: &Leased<Source, ManualClock>, limit: &Limit, cost: u32)
 }
 
 #[tokio::test]
+async fn a_request_to_a_queue_uses_the_batch_that_try_acquire_has_started() {
+    let limit: Limit = "10/s leaky-bucket-queue".parse().unwrap();
+    let (_, [process, _], _) = processes(|builder| builder);
+
+    assert_eq!(process.try_acquire(b"k", &limit, 1).unwrap(), None);
+    assert!(allows(&process, &limit, 1).await);
+    assert_eq!(process.stats().direct, 0);
+}
+
+#[tokio::test]
 async fn processes_admit_the_quota_together_and_no_more() {
     let limit = limit("10000/s burst 1000");
     let (source, processes, clock) = processes(|builder| builder);
