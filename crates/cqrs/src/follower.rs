@@ -221,17 +221,15 @@ impl Follower {
     pub async fn ready(&self, within: Duration) -> Result<()> {
         let shared = &*self.shared;
         let start = Instant::now();
-        let seen = shared.signals.callers.until(|| shared.poll_caught_up(usize::MAX));
+        let is_seen = || shared.poll_caught_up(shared.sink.max_unfinished());
+        let seen = shared.signals.callers.until(is_seen);
         let Ok(result) = timeout(within, seen).await else {
             return Err(shared.timeout_with_cause(format!("the reader has not caught up after {within:?}")));
         };
 
-        // A reactor is still in its backlog until a slot is free. After that, slow calls do not delay the start of a
-        // service. `status` counts them.
-        for (unfinished, limit) in [(shared.sink.concurrency() - 1, within), (0, LAST_CALLS)] {
-            let handled = shared.signals.callers.until(|| shared.poll_caught_up(unfinished));
-            let _ = timeout(limit.min(within.saturating_sub(start.elapsed())), handled).await;
-        }
+        // Calls that take longer do not delay the start of a service. `status` counts them.
+        let handled = shared.signals.callers.until(|| shared.poll_caught_up(0));
+        let _ = timeout(LAST_CALLS.min(within.saturating_sub(start.elapsed())), handled).await;
         result
     }
 

@@ -37,9 +37,9 @@ pub(crate) trait EventSink: Send + Sync + 'static {
         None
     }
 
-    /// Returns how many streams are handled at a time.
-    fn concurrency(&self) -> usize {
-        1
+    /// Returns how many streams may have unfinished events when the sink counts as caught up.
+    fn max_unfinished(&self) -> usize {
+        usize::MAX
     }
 
     /// Announces a batch that is known to continue the log of `shard`, even an empty one. The returned future

@@ -64,6 +64,8 @@ pub(super) struct Schedule {
     pub(super) waiting_since: Option<Instant>,
     /// The time and the result of the latest check for starving streams.
     last_check: Option<(Instant, bool)>,
+    /// Whether turns have moved events of the current backlog into lanes.
+    pub(super) has_taken_turns: bool,
 }
 
 /// The most important change since the last snapshot.
@@ -114,6 +116,7 @@ impl Schedule {
             is_turn_of_ready: false,
             waiting_since: None,
             last_check: None,
+            has_taken_turns: false,
         }
     }
 
@@ -303,6 +306,7 @@ impl Schedule {
     ) -> Option<OwnedEvent> {
         self.change = Change::Result;
         let takes_turns = may_continue && self.takes_turns(now);
+        self.has_taken_turns |= takes_turns && !self.new.events.is_empty();
         while takes_turns
             && self.turns.len() < MAX_WAITING_LANES
             && let Some(next) = self.take_new()
@@ -419,13 +423,16 @@ impl Schedule {
     pub(super) fn snapshot(&mut self) -> StoredProgress {
         self.change = Change::None;
         self.max_streams = self.stored.progress.max_streams();
+        if self.has_taken_turns && !self.has_work() && self.stored.progress.first_missed().is_empty() {
+            self.has_taken_turns = false;
+        }
 
         // A call that has timed out is already listed.
         let mut stored = self.stored.clone();
         for lane in self.lanes.iter().filter(|lane| !lane.has_timed_out()) {
             let (reason, until) = match lane.later.events.len() {
                 _ if lane.is_catching_up() => (CATCHING_UP, ParkedUntil::CatchUp),
-                LONG_LANE.. => (NO_ANSWER, ParkedUntil::Running),
+                LONG_LANE.. if !self.has_taken_turns => (NO_ANSWER, ParkedUntil::Running),
                 _ => (IN_PROGRESS, ParkedUntil::Running),
             };
             let event = &lane.current;

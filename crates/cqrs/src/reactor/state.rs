@@ -243,8 +243,13 @@ impl EventSink for ReactorState {
         Some(self.term.lock().as_ref()?.state.lock().read.clone())
     }
 
-    fn concurrency(&self) -> usize {
-        self.context.settings.concurrency
+    /// Turns move the checkpoint past the backlog, which then lasts until a slot is free.
+    fn max_unfinished(&self) -> usize {
+        let term = self.term.lock().clone();
+        if term.is_some_and(|term| term.state.lock().schedule.has_taken_turns) {
+            return self.context.settings.concurrency - 1;
+        }
+        usize::MAX
     }
 
     fn prepare<'a>(&'a self, shard: u32, batch: &'a Batch) -> Option<BoxFuture<'a, ()>> {

@@ -338,6 +338,34 @@ async fn busy_streams_take_turns_with_the_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_backlog_that_takes_turns_is_neither_ready_nor_trouble() {
+    let (link, service) = (Link::default(), Service::new());
+    *link.store.lock() = Memory::with_shards(1);
+    append(&link, "first", 300, 200).await;
+    append(&link, "second", 300, 200).await;
+
+    let reactor = service.start(&link, 1).await;
+    let error = reactor.ready(20 * SECOND).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Timeout);
+    assert_eq!(reactor.status().trouble, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_that_catch_up_after_a_deployment_do_not_delay_ready() {
+    let (link, service) = (Link::default(), Service::new());
+    *link.store.lock() = Memory::with_shards(1);
+    append(&link, "first", 200, 500).await;
+    append(&link, "second", 200, 500).await;
+    let old = service.start(&link, 2).await;
+    sleep(4 * SECOND).await;
+    old.close().await.unwrap();
+
+    let start = Instant::now();
+    service.start(&link, 2).await.ready(MINUTE).await.unwrap();
+    assert!(start.elapsed() < 5 * SECOND, "{:?}", start.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn calls_start_in_the_order_of_the_log_if_no_stream_starves() {
     // A short burst, a backlog of quiet streams, and busy streams that alternate anyway.
     for (streams, appends, per_append, millis) in [(2, 1, 90, 10), (20, 1, 10, 100), (3, 50, 2, 100)] {
@@ -372,7 +400,8 @@ async fn an_import_that_fills_all_slots_and_the_queue_starves_nobody_and_survive
     old.close().await.unwrap();
     assert_eq!(old.wait(busy, SOON).await.unwrap_err().kind(), ErrorKind::Closed);
 
-    service.start(&link, 1).await.ready(2 * MINUTE).await.unwrap();
+    let new = service.start(&link, 1).await;
+    new.wait(busy, 2 * MINUTE).await.unwrap();
     service.assert_handled_once("busy", 6_000);
 }
 
