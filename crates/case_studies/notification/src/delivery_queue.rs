@@ -77,6 +77,8 @@ pub(crate) struct DeliveryQueue {
     /// By channel, when its lanes were last searched for messages that need not wait: during a short delay,
     /// and during a long one, which also ends superseded messages.
     swept_at: [[Time; 2]; 3],
+    /// By channel, when a message was last sent.
+    sent_at: [Time; 3],
     /// The slots and channels of messages that a worker has, but that only wait for their turn.
     waiting_with_worker: BTreeSet<(u32, Channel)>,
     timers: Timers,
@@ -116,6 +118,7 @@ impl DeliveryQueue {
             slots: HashMap::new(),
             lanes: Default::default(),
             swept_at: [[Time::ZERO; 2]; 3],
+            sent_at: [Time::ZERO; 3],
             waiting_with_worker: BTreeSet::new(),
             timers: Timers::default(),
             dead_letters: BTreeMap::new(),

@@ -11,7 +11,7 @@ use crate::{
     delivery_queue::ProviderKind,
     idempotency::{Claim, IdempotencyKeys},
     notification::{Channel, Channels, Notification, RecipientId},
-    provider::{BoxFuture, OutgoingMessage},
+    provider::{BoxFuture, MAX_WORKER_WAIT, OutgoingMessage},
     queue::{Counts, DeadLetter, Queue, Receipt, Recurring, Settings, Settled, Status, Throttle},
     shared_queue::SharedQueue,
     zone::Zone,
@@ -148,11 +148,24 @@ impl Queue for Memory {
         throttle: &'a dyn Throttle,
     ) -> BoxFuture<'a, Result<Vec<OutgoingMessage>>> {
         Box::pin(async move {
-            let (batch, ()) = self
+            self.queue.check_open("take")?;
+            let error = match self
                 .queue
                 .take(channel, reserved, max, Some(throttle), drop)
-                .await?;
-            Ok(batch)
+                .await
+            {
+                Ok((batch, ())) => return Ok(batch),
+                Err(error) => error,
+            };
+
+            // What is left after `close` is lost, so a worker that has only waited for a permit sends one more batch.
+            let mut batch = Vec::new();
+            self.queue.with(|queue, now| {
+                if throttle.delay(1) <= MAX_WORKER_WAIT {
+                    queue.take(now, channel, reserved, max, &mut batch);
+                }
+            });
+            if batch.is_empty() { Err(error) } else { Ok(batch) }
         })
     }
 

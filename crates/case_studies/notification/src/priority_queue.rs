@@ -4,7 +4,7 @@
 //!
 //! 1. Critical messages go first. While they keep coming, the other lanes still get a small share.
 //! 2. Among the other lanes, the oldest message goes first, but each step down in priority makes a message
-//!    count as younger, by the duration `aging`. So no lane starves.
+//!    count as younger, by the duration `aging`. So no lane starves, unless `restart_aging` keeps being called.
 //! 3. Within a lane, tenants take turns, so that a large campaign does not hold up the others.
 
 use std::{collections::VecDeque, time::Duration};
@@ -40,6 +40,8 @@ pub(super) struct PriorityQueue {
     critical_streak: usize,
     /// Older messages count as due at this time.
     aging_since: Time,
+    /// While the providers are down, the index of the lane that gives the next probe.
+    next_probe: Option<usize>,
 }
 
 /// The messages of one priority. Tenants take turns, and each has a queue of its own.
@@ -87,6 +89,7 @@ impl PriorityQueue {
 
             // The lane may have had only cancelled messages.
             if taken > 0 {
+                self.next_probe = self.next_probe.and(Some(priority as usize + 1));
                 return taken;
             }
         }
@@ -95,6 +98,12 @@ impl PriorityQueue {
     /// Forgets how long the messages have waited, so that the higher priority goes first again.
     pub(super) const fn restart_aging(&mut self, now: Time) {
         self.aging_since = now;
+    }
+
+    /// While the providers are down, the lanes take turns, beginning with the most urgent. Otherwise a few urgent
+    /// messages that always fail would get every probe, and keep the circuit open.
+    pub(super) fn set_probing(&mut self, is_probing: bool) {
+        self.next_probe = is_probing.then(|| self.next_probe.unwrap_or(0));
     }
 
     /// Removes the messages for which `keep` returns `false`. The others keep their order.
@@ -116,6 +125,13 @@ impl PriorityQueue {
         only_critical: bool,
         max: usize,
     ) -> Option<(Priority, usize)> {
+        if let Some(first) = self.next_probe {
+            let mut priorities = Priority::ALL;
+            priorities.rotate_left(first);
+            let has_messages = |priority: &Priority| self.lanes[*priority as usize].next_due_at().is_some();
+            return Some((priorities.into_iter().find(has_messages)?, max));
+        }
+
         let has_critical = self.lanes[Priority::Critical as usize].next_due_at().is_some();
 
         if !only_critical && let Some(other) = self.next_non_critical(aging) {

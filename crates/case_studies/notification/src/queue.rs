@@ -238,6 +238,9 @@ pub trait Throttle: Sync {
     /// How long it takes until `count` more messages may be taken. The answer may change sooner.
     fn delay(&self, count: usize) -> Duration;
 
+    /// Whether all providers are down, so that the next message is a probe.
+    fn is_probing(&self) -> bool;
+
     /// Notes that `count` messages were taken.
     fn on_taken(&self, count: usize);
 

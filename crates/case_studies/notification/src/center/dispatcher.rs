@@ -27,7 +27,9 @@ use crate::{
     notification::{Channel, Priority},
     preferences::{Gate, GateGuard},
     profile::Profile,
-    provider::{BoxFuture, CONNECTIONS_BUSY, Guard, Outcome, OutgoingMessage, Provider, Wait},
+    provider::{
+        BoxFuture, CONNECTIONS_BUSY, Guard, MAX_WORKER_WAIT, Outcome, OutgoingMessage, Provider, Wait,
+    },
     queue::{DropReason, Queue, State, Verdict},
     recipients::Recipients,
     telemetry,
@@ -115,7 +117,7 @@ impl Dispatcher {
         }
     }
 
-    /// Whether an outage has delayed a message that could have been sent otherwise.
+    /// Whether an outage has outlasted a message that could have been sent otherwise.
     pub(super) fn was_held_by_outage(&self, message: &OutgoingMessage) -> bool {
         let &OutgoingMessage {
             to, channel, queued, ..
@@ -128,7 +130,7 @@ impl Dispatcher {
                 .quiet_until(to, queued)
                 .is_some_and(|end| end >= message.expires);
 
-        down_until.is_some_and(|until| until >= queued)
+        down_until.is_some_and(|until| until + MAX_WORKER_WAIT >= message.expires)
             && !is_quiet
             && self
                 .recipients

@@ -94,6 +94,13 @@ impl Throttle for BatchThrottle<'_> {
         delay.saturating_sub(*self.shared().head_start.lock())
     }
 
+    fn is_probing(&self) -> bool {
+        let mut providers = self.dispatcher.providers[self.channel as usize].iter();
+        let is_down =
+            |provider: &GuardedProvider| provider.guards.iter().any(|guard| guard.is_provider_down());
+        catch_unwind(AssertUnwindSafe(|| providers.all(is_down))).unwrap_or_default()
+    }
+
     fn on_taken(&self, count: usize) {
         self.pending.fetch_add(count, Ordering::Relaxed);
         self.shared().pending.fetch_add(count, Ordering::Release);

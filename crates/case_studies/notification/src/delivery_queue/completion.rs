@@ -74,6 +74,7 @@ impl DeliveryQueue {
                 delivery.state = State::Sent;
                 delivery.was_recorded = Some(provider == ProviderKind::Recording);
                 self.counts.sent[index] += 1;
+                self.sent_at[index] = now;
                 // An earlier attempt may have arrived too, so the recipient may have the message twice.
                 self.counts.repeated[index] += u64::from(delivery.may_have_arrived);
             }

@@ -46,6 +46,7 @@ impl DeliveryQueue {
             self.lanes[channel as usize].restart_aging(now);
         }
         if delay.is_zero() {
+            self.lanes[channel as usize].set_probing(throttle.is_probing());
             self.take(now, channel, is_reserved, count, batch);
             throttle.on_taken(batch.len());
         } else if !is_reserved && self.is_sweep_due(now, channel, delay) {
@@ -93,10 +94,12 @@ impl DeliveryQueue {
                 return false;
             }
 
-            // A superseded message ends when the worker postpones it, which it does only for a long delay.
+            // A superseded message ends when the worker postpones it, which it does only for a long delay. Behind
+            // a backlog that moves, it keeps its place, because its successor would start at the back again.
+            let is_stalled = delay > MAX_WORKER_WAIT && self.sent_at[channel as usize] <= queued.due_at;
             let will_end = now >= entry.expires
                 || throttle.is_unwanted(entry.to, entry.category)
-                || (delay > MAX_WORKER_WAIT && entry.is_superseded(channel, now + delay));
+                || (is_stalled && entry.is_superseded(channel, now + delay));
             if will_end {
                 batch.push(entry.begin_attempt(channel, queued));
             }

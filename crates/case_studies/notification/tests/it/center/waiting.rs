@@ -66,6 +66,36 @@ async fn an_open_circuit_uses_no_permits_and_probes_with_the_most_urgent_message
 }
 
 #[tokio::test(start_paused = true)]
+async fn urgent_messages_that_always_fail_do_not_get_every_probe() {
+    let provider = Scripted::with(WorkerConfig::default(), |message| match message.priority {
+        Priority::Low => Some(Outcome::Sent),
+        _ => Some(later()),
+    });
+    let center = start(&provider, vec![open_circuit(10 * SECOND)]);
+    let failing = vec![only(Email).priority(Priority::Critical); 30];
+    center.send_all(&failing).await.unwrap();
+    let good = center.send(only(Email).priority(Priority::Low)).await.unwrap();
+
+    pass(60 * SECOND).await;
+    assert_eq!(ids(&provider).get(1), Some(&good));
+}
+
+#[tokio::test(start_paused = true)]
+async fn close_sends_what_only_waits_for_the_next_permits_in_memory() {
+    for (quota, sent) in [("10/s burst 1", 10), ("1/min", 1)] {
+        let provider = working();
+        let builder = Center::builder(recipients()).clock(Arc::new(clock()));
+        let builder = builder.provider(Email, provider.clone(), vec![limit(quota)]);
+        let center = builder.start().unwrap();
+        send_newsletter(&center, 10).await;
+        pass(SECOND / 20).await;
+
+        center.close(30 * SECOND).await;
+        assert_eq!(provider.count(), sent, "{quota}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_limit_is_reached_despite_slow_writes_and_holds_when_shared_or_after_a_pause() {
     for center_count in [1, 2] {
         let provider = working();
@@ -163,6 +193,18 @@ async fn an_earlier_outage_makes_no_dead_letters() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn messages_that_expire_long_after_an_outage_are_no_dead_letters() {
+    let center = start(&working(), vec![limit("1/s"), open_circuit(5 * SECOND)]);
+    let mails = vec![only(Email).within(30 * SECOND); 60];
+    center.send_all(&mails).await.unwrap();
+
+    pass(40 * SECOND).await;
+    let counts = center.queue().counts().await.unwrap();
+    assert_eq!((counts.dead, counts.open), (0, 0));
+    assert!(counts.sent[0] < 30);
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_the_last_occurrence_behind_an_open_circuit_is_sent() {
     let provider = working();
     let center = start(&provider, vec![open_circuit(9_000 * SECOND)]);
@@ -171,6 +213,20 @@ async fn only_the_last_occurrence_behind_an_open_circuit_is_sent() {
 
     pass(9_010 * SECOND).await;
     assert_eq!(provider.count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn occurrences_behind_a_backlog_that_moves_are_all_sent() {
+    let provider = working();
+    let center = start(&provider, vec![limit("6/min burst 1")]);
+    send_newsletter(&center, 20).await;
+    let schedule = Schedule::recurring("every 1min".parse().unwrap(), Zone::default(), noon().now()).unwrap();
+    let recurring = only(Email).priority(Priority::Low).at(schedule);
+    center.send(recurring).await.unwrap();
+
+    // The newsletter takes over three minutes, and the first occurrence is due at once.
+    pass(235 * SECOND).await;
+    assert_eq!(provider.count(), 20 + 4);
 }
 
 fn start(provider: &Arc<Scripted>, guards: Vec<Arc<dyn Guard>>) -> Center {
