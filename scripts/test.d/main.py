@@ -20,7 +20,7 @@ from prerequisites import BROWSER, CURL, SQLITE, Setup, provide_promtool
 from programs import CARGO, ROOT, Outcome, Program, cancel_on_error
 from scheduler import Scheduler
 from servers import Servers, backends, fetch, reserve, runnable
-from workspace import Workspace, read_packages
+from workspace import Workspace, build_directory, read_packages
 
 BASIC_SERVERS = ["redis", "kafka", "scylla", "postgres"]
 TWIN_SERVERS = ["valkey", "redis-cluster", "kafka-cluster", "scylla-cluster"]
@@ -30,7 +30,7 @@ SLOWEST_SHOWN = 10
 
 def run(options: argparse.Namespace, setup: Setup) -> int:
     start = time.monotonic()
-    workspace = Workspace(read_packages(), setup.unavailable_features())
+    workspace = Workspace(read_packages(), setup.unavailable_features(build_directory()))
     wanted = plan.Filter(basic=not options.rest, extended=options.all or options.rest, twins=not options.no_twins,
                          backends=tuple(options.backend), name=options.name)
 

@@ -31,10 +31,16 @@ def has_browser() -> bool:
     return "CHROMIUM_BIN" in os.environ or any(map(shutil.which, ["chromium", "chromium-browser", "google-chrome"]))
 
 
+def has_cxx() -> bool:
+    """Tries the same compilers as the `configure` of librdkafka."""
+    return any(succeeds(*compiler.split(), "--version") for compiler in [os.environ.get("CXX") or "g++", "g++", "clang++", "c++"])
+
+
 PIP = Prerequisite("pip", "downloads from conda-forge", lambda: succeeds(sys.executable, "-m", "pip", "--version"),
                    {"apt-get": "python3-pip", "dnf": "python3-pip", "brew": "python"})
 MAKE = Prerequisite("make", "the tests of Kafka", lambda: succeeds("make", "--version"),
                     {"apt-get": "make", "dnf": "make", "brew": "make"})
+CXX = Prerequisite("a C++ compiler", "the tests of Kafka", has_cxx, {"apt-get": "g++", "dnf": "gcc-c++"})
 OPENSSL = Prerequisite("OpenSSL with its headers", "the tests of TLS to Kafka and CQL",
                        lambda: succeeds("pkg-config", "--exists", "openssl"),
                        {"apt-get": "pkg-config libssl-dev", "dnf": "pkgconf openssl-devel", "brew": "pkgconf openssl"})
@@ -77,7 +83,7 @@ class Setup:
         self.skip(f"{prerequisite.needed_by}, since {prerequisite.name} is missing: {sudo}{' '.join(command)}")
         return False
 
-    def unavailable_features(self) -> list[str]:
+    def unavailable_features(self, build_directory: Path) -> list[str]:
         """Installs what the build needs. Returns a pattern for each group of features that still cannot be compiled."""
         # Only Linux has downloads from conda-forge.
         if sys.platform == "linux":
@@ -85,7 +91,26 @@ class Setup:
             if not MAKE.is_present():
                 add_tool_to_path("make")
 
-        return [pattern for needed, pattern in [(MAKE, "kafka"), (OPENSSL, "(kafka|scylla)-tls")] if not self.provide(needed)]
+        needs = [(MAKE, "kafka"), (CXX, "kafka"), (OPENSSL, "(kafka|scylla)-tls")]
+        unavailable = [pattern for needed, pattern in needs if not self.provide(needed)]
+        if problem := space_in_path(ROOT, build_directory):
+            self.skip(f"the tests of Kafka, since librdkafka does not build {problem}")
+            unavailable.append("kafka")
+        return unavailable
+
+
+def space_in_path(checkout: Path, build_directory: Path) -> str | None:
+    """Returns the path that keeps librdkafka from building, with the remedy."""
+    # Its `configure` runs in the build directory. It splits both the resolved path and the one in its flags into words.
+    for path in (build_directory, build_directory.resolve()):
+        if len(str(path).split()) > 1:
+            return f"in '{path}', which has a space: set CARGO_TARGET_DIR to a path without one"
+
+    # make splits the path of .cargo/librdkafka.mk. It ignores a part that does not exist, but stops at a directory.
+    first, *rest = str(checkout).split()
+    if rest and Path(first).is_dir():
+        return f"from '{checkout}', which make takes for '{first}': move the checkout to a path without a space"
+    return None
 
 
 def add_tool_to_path(tool: str) -> None:

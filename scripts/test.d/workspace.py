@@ -23,14 +23,23 @@ class Package(NamedTuple):
     dev_dependencies: set[str]
 
 
-def read_packages() -> dict[str, Package]:
-    """Returns the packages that can have tests, by their names."""
+def read_metadata() -> Any:
     command = [CARGO, "metadata", "--no-deps", "--format-version=1"]
     cargo = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=False)
     if cargo.returncode:
         sys.exit(cargo.returncode)
+    return json.loads(cargo.stdout)
 
-    return {package["name"]: parse_package(package) for package in json.loads(cargo.stdout)["packages"] if package["name"] != HACK}
+
+def read_packages() -> dict[str, Package]:
+    """Returns the packages that can have tests, by their names."""
+    return {package["name"]: parse_package(package) for package in read_metadata()["packages"] if package["name"] != HACK}
+
+
+def build_directory() -> Path:
+    """Returns where build scripts run. Before Rust 1.91, that is always the target directory."""
+    metadata = read_metadata()
+    return Path(metadata.get("build_directory", metadata["target_directory"]))
 
 
 def parse_package(package: dict[str, Any], root: Path = ROOT) -> Package:

@@ -87,6 +87,7 @@ class Machine:
             (self.work / "bin" / real).symlink_to(shutil.which(real) or real)
 
         self.install("make")
+        self.install("c++")
         self.install("pkg-config")
         self.install_cargo()
         if has_docker:
@@ -106,14 +107,14 @@ class Machine:
     def uninstall(self, command: str) -> None:
         (self.work / "bin" / command).unlink()
 
-    def install_cargo(self) -> None:
+    def install_cargo(self, target: str = "target") -> None:
         artifact = {"reason": "compiler-artifact", "profile": {"test": True}, "executable": str(self.install("program", PROGRAM)),
                     "manifest_path": str(ROOT / "crates/saga/Cargo.toml"), "target": {"name": "conformance"}}
         # Cargo leaves this one out if it is asked for integration tests.
         unit_tests = {**artifact, "executable": str(self.install("unit-tests", PROGRAM)), "target": {"name": "saga"}}
         self.install("cargo", f'''
             case "$*" in
-                metadata*) echo '{json.dumps({"packages": PACKAGES})}' ;;
+                metadata*) echo '{json.dumps({"packages": PACKAGES, "target_directory": str(self.work / target)})}' ;;
                 *--no-run*) echo BUILDING >&2; echo '{json.dumps(artifact)}' ;;
             esac
             case "$UNIT_TESTS $*" in

@@ -83,6 +83,37 @@ class Test(Case):
                       mac.log())
         self.assertIn("brew install pkgconf openssl", output)
 
+    def test_without_a_cxx_compiler_kafka_is_skipped_before_the_build(self) -> None:
+        machine = self.machine("darwin", has_docker=False)
+        machine.uninstall("c++")
+        before_build, _, _ = self.succeeds(machine.test()).partition("BUILDING")
+
+        self.assertIn("skipping the tests of Kafka, since a C++ compiler is missing: sudo apt-get install g++", before_build)
+        self.assertNotRegex(machine.log(), "cargo test.*(kafka|--all-features)")
+
+        machine.install("own-compiler")
+        machine.variables["CXX"] = "own-compiler -pipe"
+        self.assertNotIn("C++", self.succeeds(machine.test()))
+
+    def test_with_a_space_in_the_target_directory_kafka_is_skipped_before_the_build(self) -> None:
+        machine = self.machine("darwin", has_docker=False)
+        machine.install_cargo(target="my target")
+        before_build, _, _ = self.succeeds(machine.test()).partition("BUILDING")
+
+        self.assertRegex(before_build, "skipping the tests of Kafka, .*/my target', which has a space: set CARGO_TARGET_DIR")
+        self.assertNotRegex(machine.log(), "cargo test.*(kafka|--all-features)")
+
+    def test_a_space_counts_only_where_it_breaks_the_build(self) -> None:
+        space_in_path = script_module("prerequisites").space_in_path
+        work = self.machine("darwin", has_docker=False).work
+        (work / "link").symlink_to(work / "my target")
+
+        self.assertIn("my target", space_in_path(work, work / "link"))
+        self.assertIsNone(space_in_path(work / "patterns copy", work / "target"))
+        (work / "patterns").mkdir()
+        self.assertIn("move the checkout", space_in_path(work / "patterns copy", work / "target"))
+        self.assertIsNone(space_in_path(work / "patterns", work / "target"))
+
     def test_few_tests_run_at_once_where_the_load_is_unknown(self) -> None:
         for has_cpu_times, expected in [(True, (12, 10)), (False, (3, 3))]:
             with mock.patch.object(os, "sched_getaffinity", return_value=range(10), create=True), \
