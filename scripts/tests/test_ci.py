@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import unittest
 
 from machine import ROOT, is_linux
@@ -118,6 +119,12 @@ class Full(Case):
     def test_the_workflow_runs_every_step(self) -> None:
         steps = subprocess.run([ROOT / ".ci/full", "--list"], capture_output=True, text=True, check=True).stdout.split()
         self.assertEqual(re.findall(r"step: \[(.*)\]", (ROOT / ".github/workflows/ci.yml").read_text()), [", ".join(steps)])
+
+
+class Laptop(Case):
+    def test_a_command_sees_16_cpus_and_its_status_is_passed_on(self) -> None:
+        status, _ = self.run_script(".ci/laptop", sys.executable, "-c", "import os; raise SystemExit(len(os.sched_getaffinity(0)))")
+        self.assertEqual(status, 16)
 
 
 class Fresh(Case):
