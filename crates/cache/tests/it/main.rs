@@ -6,6 +6,7 @@ mod engine;
 #[cfg(feature = "filters")]
 mod filter;
 mod keys;
+mod leaks;
 mod memory;
 mod nested;
 mod rows;
@@ -16,3 +17,4 @@ mod textbook;
 mod tiered;
 mod timeouts;
 mod unreliable;
+mod wakers;

@@ -5,6 +5,7 @@
 mod deprecated;
 #[cfg(feature = "fleet")]
 mod fleet;
+mod leaks;
 mod model;
 mod modes;
 mod registry;
@@ -20,6 +21,8 @@ mod threads;
 #[cfg(feature = "tower")]
 mod tower;
 mod unfinished;
+#[cfg(feature = "tower")]
+mod wakers;
 
 use std::time::Duration;
 

@@ -6,6 +6,7 @@ mod counting;
 mod deprecated;
 mod golden;
 mod kinds;
+mod leaks;
 mod local;
 mod merge;
 mod rates;

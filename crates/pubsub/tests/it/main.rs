@@ -6,6 +6,7 @@ mod batches;
 mod gaps;
 #[cfg(feature = "json")]
 mod json;
+mod leaks;
 #[cfg(feature = "tracing")]
 mod logs;
 mod matches;
@@ -18,3 +19,4 @@ mod services;
 mod sets;
 mod textbook;
 mod topics;
+mod wakers;

@@ -12,6 +12,7 @@ mod full_store;
 mod invalid;
 mod keyed;
 mod known_bugs;
+mod leaks;
 #[cfg(feature = "lease")]
 mod lease;
 mod model;
@@ -30,3 +31,5 @@ mod textbook;
 mod tower;
 #[cfg(feature = "wait")]
 mod waiting;
+#[cfg(feature = "tower")]
+mod wakers;

@@ -9,6 +9,7 @@ mod disk;
 mod handoff;
 mod health;
 mod inbox;
+mod leaks;
 mod letters;
 mod link;
 mod longest;
@@ -20,6 +21,7 @@ mod shaper;
 #[cfg(all(feature = "metrics", feature = "tracing"))]
 mod telemetry;
 mod textbook;
+mod wakers;
 
 /// A service was renamed, and the group of its old name was not removed.
 #[tokio::test]
