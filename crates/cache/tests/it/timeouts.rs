@@ -92,3 +92,19 @@ async fn a_hung_refresh_makes_room_for_the_next() {
         sleep(10 * SECOND).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_refresh_that_finds_no_room_is_counted() {
+    let clock = ManualClock::new();
+    let store = Memory::builder().clock(clock.clone()).build().unwrap();
+    let builder = Cache::builder(hangs_at(2), store).time_to_live(SECOND);
+    let cache = builder.stale_for(60 * SECOND).max_refreshes(1).build().unwrap();
+
+    for _ in 0..2 {
+        cache.get(&7).await.unwrap();
+        cache.get(&8).await.unwrap();
+        clock.advance(2 * SECOND);
+    }
+
+    assert_eq!(cache.stats().refreshes_skipped, 1);
+}

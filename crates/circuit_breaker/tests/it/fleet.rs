@@ -14,6 +14,8 @@ use circuit_breaker::{
 };
 use testkit::eventually;
 
+use crate::SECOND;
+
 const TIMEOUT: Duration = Duration::from_secs(30);
 const OPEN: Duration = Duration::from_millis(600);
 
@@ -119,6 +121,44 @@ async fn one_call_of_the_whole_fleet_is_the_probe() {
     assert_eq!(probes.load(Ordering::Relaxed), 1);
     permit.unwrap().record(circuit_breaker::Outcome::Success);
     eventually(TIMEOUT, "all call again", || open() == 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_circuit_stays_open_for_as_long_as_its_fleet_says_and_then_probes() {
+    let clock = clock::TokioClock::new();
+    let rule = CircuitBreaker::builder().consecutive_failures(1).open_for(SECOND);
+    let breaker = rule.clock(clock).build().unwrap();
+    let rules = FleetRules::new(1, 5 * SECOND);
+    let _member = FleetMember::join(&breaker, Memory::with_clock(clock), "payments", rules);
+    breaker.try_acquire().unwrap().failure();
+
+    let opened_at = tokio::time::Instant::now();
+    while breaker.try_acquire().is_err() && opened_at.elapsed() < TIMEOUT {
+        tokio::task::yield_now().await;
+        tokio::time::advance(SECOND / 20).await;
+    }
+
+    let open_for = opened_at.elapsed();
+    assert!((5_000..5_300).contains(&open_for.as_millis()), "{open_for:?}");
+}
+
+#[test]
+fn votes_count_for_one_outage() {
+    let clock = clock::ManualClock::new();
+    let store = Memory::with_clock(clock.clone());
+    let rules = FleetRules::new(2, SECOND).vote_ttl(TIMEOUT).probes(1, SECOND);
+    let ask = |process, request| store.sync_now("payments", &rules, process, request).unwrap();
+
+    ask(1, SyncRequest::Open { epoch: 0 });
+    assert_eq!(ask(2, SyncRequest::Open { epoch: 0 }).state, State::Open);
+    clock.advance(SECOND);
+
+    let epoch = ask(1, SyncRequest::Probe).epoch;
+    let outcome = circuit_breaker::Outcome::Success;
+    let epoch = ask(1, SyncRequest::Ended { epoch, outcome }).epoch;
+
+    assert_eq!(ask(1, SyncRequest::Open { epoch }).state, State::Closed);
+    assert_eq!(ask(2, SyncRequest::Open { epoch }).state, State::Open);
 }
 
 /// A store that never responds.

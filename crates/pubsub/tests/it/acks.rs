@@ -69,6 +69,26 @@ fn only_undelivered_messages_are_acknowledged_automatically() {
     }
 }
 
+#[test]
+fn the_oldest_messages_of_a_full_group_are_acknowledged_when_they_are_dropped() {
+    let hub = Hub::new("test");
+    let log = Arc::new(Log::default());
+    let options = Options::new()
+        .group("g")
+        .capacity(2)
+        .overflow(Overflow::DropOldest);
+    let _member = hub.subscribe(&"a".parse().unwrap(), &options, None).unwrap();
+
+    for place in 0..5 {
+        let log = Some(log.clone() as _);
+        let message = MessageBuilder::new("a".parse().unwrap(), Bytes::new(), Origin::default());
+        let message = message.receipt(Receipt { log, place }).build();
+        hub.try_deliver(message, &mut DeliveryBatch::default()).unwrap();
+    }
+
+    assert_eq!(*log.0.lock().unwrap(), [0, 1, 2]);
+}
+
 /// A copy on another bus does not acknowledge the original message.
 #[test]
 fn a_message_that_is_passed_on_is_not_acknowledged_there() {

@@ -368,6 +368,23 @@ fn a_publisher_that_gives_up_has_published_nothing() {
 }
 
 #[test]
+fn a_publisher_that_has_waited_takes_up_room() {
+    let bus = Memory::new();
+    let mut full = subscribe(&bus, "a", Overflow::Block, 1);
+    publish(&bus, "a", 0, 1);
+
+    let mut context = Context::from_waker(Waker::noop());
+    let mut waiting = pin!(bus.publish(Message::new(&"a".parse().unwrap(), "2")));
+    assert!(waiting.as_mut().poll(&mut context).is_pending());
+    assert_eq!(read(&mut full), "1");
+    assert!(waiting.poll(&mut context).is_ready());
+
+    assert_eq!(publish_until_full(&bus), 0);
+    assert_eq!(read(&mut full), "2");
+    assert_eq!(publish_until_full(&bus), 1);
+}
+
+#[test]
 fn a_publisher_that_waits_goes_on_when_the_subscriber_does_not() {
     block_on(async {
         let bus = Memory::new();
