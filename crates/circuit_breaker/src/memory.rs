@@ -30,12 +30,22 @@ pub struct Memory<C = PreciseClock> {
 
 struct Inner<C> {
     /// `None` once the store is closed.
-    circuits: Mutex<Option<HashMap<Box<str>, FleetCircuit>>>,
+    circuits: Mutex<Option<Circuits>>,
     clock: C,
+}
+
+#[derive(Default)]
+struct Circuits {
+    /// Each circuit has the rules of its latest request.
+    by_name: HashMap<Box<str>, (FleetCircuit, FleetRules)>,
+    /// When idle circuits were last deleted, in microseconds.
+    swept_at: u64,
 }
 
 /// Maximum number of stored circuits.
 const MAX_CIRCUITS: usize = 100_000;
+/// A sweep visits every circuit, so it runs at most once in this many microseconds.
+const SWEEP_INTERVAL: u64 = 1_000_000;
 
 impl Memory {
     /// Creates an empty store.
@@ -56,7 +66,7 @@ impl<C: Clock> Memory<C> {
     pub fn with_clock(clock: C) -> Self {
         Self {
             shared: Arc::new(Inner {
-                circuits: Mutex::new(Some(HashMap::new())),
+                circuits: Mutex::new(Some(Circuits::default())),
                 clock,
             }),
         }
@@ -76,15 +86,16 @@ impl<C: Clock> Memory<C> {
         request: SyncRequest,
     ) -> Result<SharedState> {
         let mut circuits = self.shared.circuits.lock();
-        let Some(circuits) = &mut *circuits else {
+        let Some(Circuits { by_name, swept_at }) = &mut *circuits else {
             return Err(closed_error("ask"));
         };
 
         let now = self.shared.clock.now().as_micros();
-        if let Some(stored) = circuits.get_mut(circuit) {
+        if let Some((stored, stored_rules)) = by_name.get_mut(circuit) {
+            *stored_rules = *rules;
             let response = stored.apply(now, rules, process, request);
             if stored.is_idle(now, rules) {
-                circuits.remove(circuit);
+                by_name.remove(circuit);
             }
             return Ok(response);
         }
@@ -97,11 +108,17 @@ impl<C: Clock> Memory<C> {
             return Ok(response);
         }
 
-        if circuits.len() >= MAX_CIRCUITS {
+        // A circuit that nobody asks for again becomes idle without a request.
+        if now.abs_diff(*swept_at) >= SWEEP_INTERVAL {
+            by_name.retain(|_, (stored, rules)| !stored.is_idle(now, rules));
+            *swept_at = now;
+        }
+
+        if by_name.len() >= MAX_CIRCUITS {
             let text = "the store is full: too many circuits have recent failures";
             return Err(Error::new(ErrorKind::Overloaded, "memory", "ask", text));
         }
-        circuits.insert(circuit.into(), new_circuit);
+        by_name.insert(circuit.into(), (new_circuit, *rules));
         Ok(response)
     }
 
@@ -153,7 +170,8 @@ impl<C> Clone for Memory<C> {
 
 impl<C> fmt::Debug for Memory<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let circuits = self.shared.circuits.lock().as_ref().map_or(0, HashMap::len);
+        let circuits = self.shared.circuits.lock();
+        let circuits = circuits.as_ref().map_or(0, |circuits| circuits.by_name.len());
         f.debug_struct("Memory")
             .field("circuits", &circuits)
             .finish_non_exhaustive()

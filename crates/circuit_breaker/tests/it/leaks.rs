@@ -9,6 +9,29 @@ use heap::assert_no_leak;
 use crate::{SECOND, build, end};
 
 #[tokio::test]
+async fn shared_circuits_that_nobody_asks_for_again() {
+    let clock = ManualClock::new();
+    let store = Memory::with_clock(clock.clone());
+    let vote = |circuit: &str, ttl, process| {
+        let rules = FleetRules::new(2, SECOND).vote_ttl(ttl);
+        store
+            .sync_now(circuit, &rules, process, SyncRequest::Open { epoch: 0 })
+            .unwrap()
+    };
+    let day = 86_400 * SECOND;
+    vote("recent", day, 1);
+
+    assert_no_leak(async |circuit| {
+        vote(&circuit.to_string(), SECOND, 1);
+        clock.advance(SECOND);
+    })
+    .await;
+
+    // A vote that is still valid under its own rules is kept.
+    assert_eq!(vote("recent", day, 2).state, circuit_breaker::State::Open);
+}
+
+#[tokio::test]
 async fn endpoints_whose_failures_have_expired() {
     let clock = ManualClock::new();
     let rule = CircuitBreaker::builder()
