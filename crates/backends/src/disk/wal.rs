@@ -53,6 +53,13 @@ impl Wal {
         let busy_timeout: i64 = connection.pragma_query_value(None, "busy_timeout", |row| row.get(0))?;
         connection.busy_timeout(Duration::ZERO)?;
         let oldest_reader = self.restart(connection);
+
+        // If the readers have outlasted a pause, they are long ones. Leave them alone until the log has doubled.
+        let earlier = self.last_attempt.and_then(|last| last.oldest_reader);
+        let was_in_vain = earlier
+            .zip(oldest_reader)
+            .is_some_and(|(earlier, now)| earlier != now);
+        let size = if was_in_vain { 2 * size } else { size };
         self.last_attempt = Some(Attempt { size, oldest_reader });
         connection.pragma_update(None, "busy_timeout", busy_timeout)
     }
@@ -81,4 +88,35 @@ fn try_restart(connection: &Connection) -> Option<i64> {
         Ok(is_blocked.then_some(row.get(2)?))
     });
     checkpoint.ok().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_succession_of_long_readers_pauses_the_writer_only_when_the_log_has_doubled() {
+        let scratch = testkit::Scratch::new().unwrap();
+        let open = || Connection::open(scratch.path().join("test.db")).unwrap();
+        let writer = open();
+        let setup = "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF; CREATE TABLE blobs (bytes BLOB)";
+        writer.execute_batch(setup).unwrap();
+
+        let mut wal = Wal::of(&writer);
+        let mut attempts = Vec::new();
+        for _ in 0..25 {
+            // Each reader outlasts a pause, and the next one is further on.
+            let reader = open();
+            reader.execute_batch("BEGIN; SELECT count(*) FROM blobs").unwrap();
+            writer
+                .execute("INSERT INTO blobs VALUES (zeroblob(4000000))", [])
+                .unwrap();
+            wal.limit(&writer).unwrap();
+            attempts.extend(wal.last_attempt.map(|attempt| attempt.size));
+        }
+
+        // The first attempt does not pause.
+        attempts.dedup();
+        assert_eq!(attempts.len(), 2, "{attempts:?}");
+    }
 }
