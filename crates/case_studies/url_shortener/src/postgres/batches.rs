@@ -1,7 +1,7 @@
 //! Lets concurrent calls create their links in one statement, with one commit.
 //!
 //! Links with an alias or an idempotency key are left out. So the only lock that batches compete for is that of
-//! an owner's URL, and they cannot deadlock, because all take these in the same order.
+//! an owner's URL. If two processes take these in opposite orders, the lock timeout ends their wait.
 
 use std::{
     hash::Hash,
@@ -118,7 +118,6 @@ impl Executor for Writer {
 
     async fn execute(self: Arc<Self>, mut jobs: Vec<Job>) -> Vec<Job> {
         jobs.retain(|job| !job.reply.is_closed());
-        jobs.sort_by(|a, b| (&a.owner, &a.url).cmp(&(&b.owner, &b.url)));
         if jobs.is_empty() {
             return jobs;
         }

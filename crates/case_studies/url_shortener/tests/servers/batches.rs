@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 use url_shortener::{CreateError, CreateRequest, PostgresStore, Shortener};
 
 pub(crate) fn trials() -> Trials {
-    tests![|test, url| block_on(test(url))?; links_share_a_commit_but_not_a_failure]
+    tests![|test, url| block_on(test(url))?; links_share_a_commit_but_not_a_failure, a_batch_keeps_the_order_of_its_calls]
         .on(Backend::Postgres, Test::setup())
         .into()
 }
@@ -46,6 +46,22 @@ async fn links_share_a_commit_but_not_a_failure(url: &str) -> Result<(), Failed>
     postgres
         .query("drop", &format!("DROP SCHEMA {schema} CASCADE"), &[])
         .await?;
+    Ok(())
+}
+
+async fn a_batch_keeps_the_order_of_its_calls(url: &str) -> Result<(), Failed> {
+    let postgres = Postgres::connect(&Config::parse(&format!("{url}?max_connections=1"))?).await?;
+    let links = Shortener::builder(PostgresStore::open(postgres, &unique("links")).await?).build();
+    // The first link fetches a block of codes, so that the others do not race for it.
+    assert!(create_all(&links, "ann", 1).await.is_empty());
+    assert!(create_all(&links, "bob", 12).await.is_empty());
+
+    let listed = links.list("bob", None, 20).await?;
+    let urls: Vec<_> = listed.iter().map(|link| link.url.to_string()).collect();
+    let newest_first = (0..12)
+        .rev()
+        .map(|number| format!("https://example.com/{number}"));
+    assert_eq!(urls, newest_first.collect::<Vec<_>>());
     Ok(())
 }
 
