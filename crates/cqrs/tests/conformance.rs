@@ -12,8 +12,7 @@ use testkit::{Backend, Failed, Setup, Suite};
 use backends::tokio_postgres_0_7::{postgres_error, tokio_postgres::IsolationLevel};
 
 #[cfg(feature = "scylla")]
-#[path = "servers/keyspace.rs"]
-mod keyspace;
+testkit::keyspace!("events", |cql| cqrs::CqlStore::open(cql, "first").await?);
 
 #[cfg(feature = "tokio-postgres-0_7")]
 #[path = "servers/postgres/in_transaction.rs"]
@@ -33,7 +32,7 @@ fn main() -> ExitCode {
         .main();
 
     #[cfg(feature = "scylla")]
-    keyspace::drop_all();
+    keyspace::remove_shared();
     ended
 }
 
@@ -149,7 +148,7 @@ fn cql() -> Setup<Case> {
 
     Setup::compiled(|case: &Case, url| {
         block_on(async {
-            let url = keyspace::on(url).await?;
+            let url = keyspace::shared(url).await?;
             let name = testkit::unique("cqrs");
             let cql = keyspace::connect(&url).await?;
             let open = async || CqlStore::open(cql.clone(), &name).await;

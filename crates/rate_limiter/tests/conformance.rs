@@ -9,6 +9,11 @@ use rate_limiter::{
 };
 use testkit::{Backend, Setup, Suite};
 
+#[cfg(feature = "scylla")]
+testkit::keyspace!("limits", |cql| {
+    rate_limiter::CqlStore::create(cql, "limits").await?
+});
+
 fn main() -> ExitCode {
     let outcome = Suite::new(conformance::cases(), |case| case.name)
         .on(Backend::Memory, memory())
@@ -21,9 +26,7 @@ fn main() -> ExitCode {
         .main();
 
     #[cfg(feature = "scylla")]
-    if scylla::drop_keyspaces().is_err() {
-        return ExitCode::FAILURE;
-    }
+    keyspace::remove_shared();
     outcome
 }
 
@@ -112,19 +115,12 @@ mod scylla {
 
 #[cfg(feature = "scylla")]
 mod scylla {
-    use std::{collections::BTreeMap, env};
+    use std::env;
 
-    use backends::{Config, Cql};
     use rate_limiter::{Capability, CqlStore};
-    use testkit::{Failed, unique};
-    use tokio::sync::Mutex;
+    use testkit::unique;
 
     use super::*;
-
-    const TABLE: &str = "limits";
-
-    /// The keyspace on each server. All cases share it, since a change of the schema takes seconds.
-    static KEYSPACES: Mutex<BTreeMap<String, String>> = Mutex::const_new(BTreeMap::new());
 
     /// The cases are brief, unless the variable `LIMITER_CQL_FULL` is set.
     pub(super) fn setup() -> Setup<Case> {
@@ -137,8 +133,8 @@ mod scylla {
         Setup::asynchronous(async |case: &Case, url| {
             let clock = ManualClock::at(clock::Time::ZERO + Duration::from_secs(1_700_000_000));
             let time = clock.clone();
-            let cql = connect(&format!("{url}/{}", keyspace(url).await?)).await?;
-            let store = CqlStore::create(cql, TABLE)
+            let cql = keyspace::connect(&keyspace::shared(url).await?).await?;
+            let store = CqlStore::create(cql, "limits")
                 .await?
                 .time(move || time.now().as_micros());
 
@@ -148,41 +144,6 @@ mod scylla {
             Ok(())
         })
         .gated_by(move |case| (case.needs)(&capability))
-    }
-
-    pub(super) fn drop_keyspaces() -> Result<(), Failed> {
-        block_on(async {
-            for (url, keyspace) in KEYSPACES.lock().await.iter() {
-                connect(url)
-                    .await?
-                    .session()?
-                    .query_unpaged(format!("DROP KEYSPACE {keyspace}"), ())
-                    .await?;
-            }
-
-            Ok(())
-        })?
-    }
-
-    async fn connect(url: &str) -> Result<Cql, Failed> {
-        // A node that has just started is slow with the first schema change.
-        let config = Config::parse(url)?.request_timeout(Duration::from_secs(30));
-        Ok(Cql::connect(&config).await?)
-    }
-
-    /// Returns the keyspace on this server. The first call creates it, with its table.
-    async fn keyspace(url: &str) -> Result<String, Failed> {
-        let mut keyspaces = KEYSPACES.lock().await;
-        if let Some(keyspace) = keyspaces.get(url) {
-            return Ok(keyspace.clone());
-        }
-
-        let keyspace = unique("limits");
-        connect(url).await?.create_keyspace(&keyspace).await?;
-        keyspaces.insert(url.to_owned(), keyspace.clone());
-
-        CqlStore::create(connect(&format!("{url}/{keyspace}")).await?, TABLE).await?;
-        Ok(keyspace)
     }
 }
 

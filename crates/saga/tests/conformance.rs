@@ -9,9 +9,9 @@ use saga::{
 use testkit::{Backend, Setup, Suite};
 
 #[cfg(feature = "scylla")]
-#[expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
-#[path = "servers/keyspace.rs"]
-mod keyspace;
+testkit::keyspace!("sagas", |cql| {
+    saga::SagaLog::health(&saga::CqlLog::open(cql, "first")?).await?
+});
 
 fn main() -> ExitCode {
     let code = Suite::new(conformance::cases(), |case| case.name)
@@ -28,7 +28,7 @@ fn main() -> ExitCode {
         .main();
 
     #[cfg(feature = "scylla")]
-    keyspace::tidy();
+    keyspace::remove_shared();
     code
 }
 

@@ -12,6 +12,8 @@
 //! | [`RedisCluster`] | private masters and replicas: kill one, cut its replicas, move a slot |
 //! | [`PostgresServer`], [`PostgresStandby`] | a private primary, and a standby that can lag and be promoted |
 //! | [`KafkaServer`], [`CassandraServer`] | a private broker or node, with settings of its own |
+//! | [`keyspace!`] | keyspaces on ScyllaDB and Cassandra, for one test or for a whole program |
+//! | `Log`, `Recorder` | capture the log and the metrics of one test; they need the feature `telemetry` |
 //! | [`Browser`] | opens pages in Chromium, clicks and types, and reads what they show |
 //! | [`Binary`] | runs a binary as a user does: exit code, output, report, Ctrl-C |
 //! | [`HttpClient`] | sends requests to a service that runs as a process |
@@ -34,6 +36,9 @@ mod functions;
 mod handler;
 mod http;
 mod kafka;
+mod keyspace;
+#[cfg(feature = "telemetry")]
+mod log;
 pub mod manual;
 mod mutations;
 pub mod operations;
@@ -41,6 +46,8 @@ pub mod operations;
 pub mod pages;
 mod postgres;
 mod random;
+#[cfg(feature = "telemetry")]
+mod recorder;
 mod runtime;
 mod storages;
 mod trials;
@@ -59,9 +66,15 @@ pub use launcher::{
     RedisBuilder, RedisCluster, RedisClusterBuilder, RedisServer, Reply, Role, Scratch, Server,
 };
 pub use libtest_mimic::Failed;
+#[cfg(feature = "telemetry")]
+pub use log::Log;
+#[cfg(feature = "telemetry")]
+pub use metrics_util::debugging::DebugValue;
 pub use mutations::check_mutations;
 pub use postgres::{Isolation, PostgresServer, PostgresStandby};
 pub use random::{SplitMix64, unique};
+#[cfg(feature = "telemetry")]
+pub use recorder::{Recorder, Series, Snapshot};
 pub use runtime::{block_on, block_on_cores, block_on_threads, fast_forward};
 pub use storages::on_storages;
 pub use trials::{Setup, Suite, Trials};

@@ -2,11 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
-use std::{
-    io::{self, Write},
-    net::SocketAddr,
-    sync::{Arc, Mutex},
-};
+use std::{net::SocketAddr, sync::Arc};
 
 use axum::{Extension, Router, http::StatusCode, routing::get};
 use backends::{Error, ErrorKind};
@@ -43,25 +39,9 @@ async fn request(address: SocketAddr, path: &str) -> (u16, String) {
     (response.split(' ').nth(1).unwrap().parse().unwrap(), response)
 }
 
-/// What was logged.
-static LOG: Mutex<String> = Mutex::new(String::new());
-
-struct Log;
-
-impl Write for Log {
-    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        LOG.lock().unwrap().push_str(&String::from_utf8_lossy(text));
-        Ok(text.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 #[tokio::test]
 async fn a_service_responds_while_it_waits_and_says_when_it_is_ready() {
-    tracing_subscriber::fmt().with_writer(|| Log).init();
+    let log = testkit::Log::start();
 
     let flags = [
         "boards",
@@ -137,7 +117,7 @@ async fn a_service_responds_while_it_waits_and_says_when_it_is_ready() {
         assert_eq!(request(address, "/full").await.0, 503);
     }
 
-    let log = LOG.lock().unwrap().clone();
+    let log = log.text();
     for line in [
         "not ready: ",
         "ready again",

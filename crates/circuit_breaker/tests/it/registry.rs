@@ -112,23 +112,14 @@ async fn a_registry_of_the_default_type_can_follow_paused_time() {
 #[cfg(feature = "tracing")]
 #[test]
 fn keys_are_logged_on_request() {
-    // With a single subscriber, `tracing` may cache that events are disabled because another test has none.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let scratch = testkit::Scratch::new().unwrap();
-    let path = scratch.path().join("log");
-    let subscriber = tracing_subscriber::fmt()
-        .with_ansi(false)
-        .with_writer(std::fs::File::create(&path).unwrap());
+    let log = testkit::Log::start();
+    let logged = registry(1).0.log_keys();
+    end(&logged.get("shop:443"), 2, Outcome::Failure);
+    // The registry is full, so it does not keep this circuit.
+    end(&logged.get("bank:443"), 2, Outcome::Failure);
+    end(&registry(1).0.get("secret"), 2, Outcome::Failure);
 
-    tracing::subscriber::with_default(subscriber.finish(), || {
-        let logged = registry(1).0.log_keys();
-        end(&logged.get("shop:443"), 2, Outcome::Failure);
-        // The registry is full, so it does not keep this circuit.
-        end(&logged.get("bank:443"), 2, Outcome::Failure);
-        end(&registry(1).0.get("secret"), 2, Outcome::Failure);
-    });
-
-    let log = std::fs::read_to_string(path).unwrap();
+    let log = log.text();
     let lines: Vec<_> = log.lines().collect();
     assert_eq!(lines.len(), 3, "{log}");
     assert!(lines[0].contains(r#"key="shop:443""#), "{log}");

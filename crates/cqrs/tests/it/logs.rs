@@ -2,65 +2,16 @@
 
 #![expect(deprecated, reason = "these tests also cover `Reaction`")]
 
-use std::{
-    fmt,
-    sync::{Arc, atomic::Ordering},
-};
+use std::sync::atomic::Ordering;
 
 use cqrs::{Aggregates, CommandIds, Error, ErrorKind, Memory, Reaction, Reactor, Recorded, Result, View};
 use parking_lot::Mutex;
-use tracing::{
-    Event, Metadata, Subscriber,
-    field::{Field, Visit},
-    span,
-};
+use testkit::Log;
 
 use crate::{
     bank::{Account, Balances, BankCommand, SOON},
     link::{Link, MINUTE, SECOND},
 };
-
-/// Writes each event as a line: its level and its fields. A span is a line with its name and its fields.
-#[derive(Clone, Default)]
-struct Lines {
-    events: Arc<Mutex<Vec<String>>>,
-    spans: Arc<Mutex<Vec<String>>>,
-}
-
-struct Line(String);
-
-impl Visit for Line {
-    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.0 += &format!(" {field}={value:?}");
-    }
-}
-
-impl Subscriber for Lines {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target().starts_with("cqrs")
-    }
-
-    fn new_span(&self, span: &span::Attributes<'_>) -> span::Id {
-        let mut line = Line(span.metadata().name().to_owned());
-        span.record(&mut line);
-        self.spans.lock().push(line.0);
-        span::Id::from_u64(1)
-    }
-
-    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-
-    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-
-    fn event(&self, event: &Event<'_>) {
-        let mut line = Line(event.metadata().level().to_string());
-        event.record(&mut line);
-        self.events.lock().push(line.0);
-    }
-
-    fn enter(&self, _: &span::Id) {}
-
-    fn exit(&self, _: &span::Id) {}
-}
 
 /// Fails temporarily twice, and then for good.
 #[derive(Default)]
@@ -82,12 +33,7 @@ impl Reaction for Mails {
 
 #[tokio::test(start_paused = true)]
 async fn failures_are_logged_with_the_stream_the_position_and_the_reason() {
-    // With a single subscriber, threads without one would decide for all whether an event is created.
-    let _second = tracing::Dispatch::new(Lines::default());
-    let lines = Lines::default();
-
-    // All tasks run on this thread.
-    let _guard = tracing::subscriber::set_default(lines.clone());
+    let log = Log::of("cqrs");
     let store = Memory::new();
     let reactor = Reactor::start("mails", &store, &store, Mails::default())
         .await
@@ -100,9 +46,8 @@ async fn failures_are_logged_with_the_stream_the_position_and_the_reason() {
         .position;
 
     reactor.wait(position, SOON).await.unwrap_err();
-    let lines = lines.events.lock();
-    let levels: Vec<_> = lines.iter().filter_map(|line| line.split(' ').next()).collect();
-    assert_eq!(levels, ["WARN", "WARN", "ERROR"], "{lines:#?}");
+    let lines = log.events();
+    assert_eq!(log.levels(""), ["WARN", "WARN", "ERROR"], "{lines:#?}");
 
     let position = position.to_string();
     for part in ["mails", "account-alice", &position, "no such mailbox"] {
@@ -113,9 +58,7 @@ async fn failures_are_logged_with_the_stream_the_position_and_the_reason() {
 
 #[tokio::test(start_paused = true)]
 async fn each_attempt_runs_in_a_span_with_the_traceparent_of_its_event() {
-    let _second = tracing::Dispatch::new(Lines::default());
-    let lines = Lines::default();
-    let _guard = tracing::subscriber::set_default(lines.clone());
+    let log = Log::of("cqrs");
 
     let store = Memory::new();
     let traceparent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
@@ -126,16 +69,14 @@ async fn each_attempt_runs_in_a_span_with_the_traceparent_of_its_event() {
     let reactor = Reactor::start("mails", &store, &store, Mails::default()).await;
     reactor.unwrap().wait(done.position, SOON).await.unwrap_err();
 
-    let spans = lines.spans.lock();
+    let spans = log.spans();
     let is_traced = |span: &String| span.starts_with("patterns.cqrs.react") && span.contains(traceparent);
     assert!(spans.len() == 3 && spans.iter().all(is_traced), "{spans:#?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn lost_events_are_an_error() {
-    let _second = tracing::Dispatch::new(Lines::default());
-    let lines = Lines::default();
-    let _guard = tracing::subscriber::set_default(lines.clone());
+    let log = Log::of("cqrs");
 
     let link = Link::default();
     let accounts = Aggregates::<Account, _>::new(&link);
@@ -147,7 +88,7 @@ async fn lost_events_are_an_error() {
     accounts.current("alice").await.unwrap();
     tokio::time::sleep(MINUTE).await;
 
-    let lines = lines.events.lock();
+    let lines = log.events();
     let errors: Vec<_> = lines.iter().filter(|line| line.starts_with("ERROR")).collect();
     assert_eq!(errors.len(), 2, "{lines:#?}");
     assert!(errors[0].contains("account-alice") && errors[1].contains("Balances"));
@@ -155,20 +96,13 @@ async fn lost_events_are_an_error() {
 
 #[tokio::test(start_paused = true)]
 async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
-    let _second = tracing::Dispatch::new(Lines::default());
-    let lines = Lines::default();
-    let _guard = tracing::subscriber::set_default(lines.clone());
-    let levels = |part: &str| {
-        let events = lines.events.lock();
-        let matching = events.iter().filter(|line| line.contains(part));
-        matching.map(|line| line[..4].to_owned()).collect::<Vec<_>>()
-    };
+    let log = Log::of("cqrs");
 
     let link = Link::default();
     let view = View::follow(&link, Balances::default());
     let reactor = Reactor::start("mails", &link, &link, Mails::default()).await;
     tokio::time::sleep(MINUTE).await;
-    assert!(lines.events.lock().is_empty());
+    assert!(log.events().is_empty());
 
     link.is_down.store(true, Ordering::Relaxed);
     let position = link.deposit("alice").await;
@@ -178,7 +112,7 @@ async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
     tokio::time::sleep(MINUTE).await;
 
     for part in ["Balances", "reactor-lease/mails"] {
-        assert_eq!(levels(part), ["WARN", "WARN", "WARN", "INFO"], "{part}");
+        assert_eq!(log.levels(part), ["WARN", "WARN", "WARN", "INFO"], "{part}");
     }
     drop(reactor);
 }

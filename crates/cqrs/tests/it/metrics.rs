@@ -6,7 +6,7 @@ use cqrs::{
     Aggregates, CommandId, CommandIds, EventHandler, HandlerError, HandlerResult, Memory, Reactor, Recorded,
     View,
 };
-use metrics_util::debugging::{DebugValue, DebuggingRecorder};
+use testkit::{Recorder, Snapshot};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -15,42 +15,22 @@ use crate::{
 };
 
 /// The metrics at the end of a scenario.
-struct Metrics(Vec<Metric>);
-
-struct Metric {
-    key: metrics::Key,
-    has_help: bool,
-    value: u64,
-}
+struct Metrics(Snapshot);
 
 impl Metrics {
     /// Runs `scenario` on a paused clock. What it returns is still alive when the metrics are read.
     fn after<T>(scenario: impl Future<Output = T>) -> Self {
-        let recorder = DebuggingRecorder::new();
+        let recorder = Recorder::start();
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_time().start_paused(true).build().unwrap();
-        let _alive = metrics::with_local_recorder(&recorder, || runtime.block_on(scenario));
-
-        let all = recorder.snapshotter().snapshot().into_vec().into_iter();
-        let metrics = all.map(|(key, _, help, value)| Metric {
-            key: key.key().clone(),
-            has_help: help.is_some(),
-            value: match value {
-                DebugValue::Counter(count) => count,
-                DebugValue::Gauge(value) => value.0 as u64,
-                DebugValue::Histogram(_) => panic!("{key:?} is a histogram"),
-            },
-        });
-        Self(metrics.collect())
+        let _alive = runtime.block_on(scenario);
+        Self(recorder.take())
     }
 
     /// The value of `patterns.cqrs.NAME` that has labels with these values.
     fn get(&self, name: &str, labels: &[&str]) -> Option<u64> {
-        let is_wanted = |Metric { key, .. }: &&Metric| {
-            let has_label = |value: &&str| key.labels().any(|label| label.value() == *value);
-            key.name() == format!("patterns.cqrs.{name}") && labels.iter().all(has_label)
-        };
-        self.0.iter().find(is_wanted).map(|metric| metric.value)
+        let series = self.0.find(&format!("patterns.cqrs.{name}"), labels)?;
+        Some(series.number() as u64)
     }
 }
 
@@ -121,7 +101,7 @@ fn failures_are_visible_before_the_first_one_and_every_metric_has_a_help_text() 
     assert_eq!(metrics.get("commands", &["link", "unavailable"]), Some(0));
     assert_eq!(metrics.get("discarded", &["link"]), Some(0));
     assert_eq!(metrics.get("upkeep_failed", &["lease"]), Some(0));
-    assert!(metrics.0.iter().all(|metric| metric.has_help));
+    assert!(metrics.0.is_described());
 }
 
 #[test]

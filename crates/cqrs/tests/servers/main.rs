@@ -15,14 +15,15 @@ mod count;
 mod cql;
 #[cfg(all(feature = "kafka", feature = "conformance"))]
 mod kafka;
-#[cfg(feature = "scylla")]
-mod keyspace;
 #[cfg(all(feature = "disk", feature = "redis"))]
 mod open;
 #[cfg(feature = "tokio-postgres-0_7")]
 mod postgres;
 #[cfg(feature = "redis")]
 mod redis;
+
+#[cfg(feature = "scylla")]
+testkit::keyspace!("events", |cql| cqrs::CqlStore::open(cql, "first").await?);
 
 fn main() -> ExitCode {
     let mut trials = Trials::default();
@@ -39,6 +40,6 @@ fn main() -> ExitCode {
 
     let code = trials.main();
     #[cfg(feature = "scylla")]
-    keyspace::drop_all();
+    keyspace::remove_shared();
     code
 }

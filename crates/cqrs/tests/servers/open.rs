@@ -30,7 +30,7 @@ pub(crate) fn trials() -> Trials {
     let suite = on_storages("events_are_where_the_text_says", &storages, async |text: &str| {
         #[cfg(feature = "scylla")]
         if text.starts_with("scylla") {
-            return records(&crate::keyspace::on(text).await?).await;
+            return records(&crate::keyspace::shared(text).await?).await;
         }
         records(text).await
     });

@@ -1,20 +1,13 @@
 //! What operators see of lost messages.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::time::Duration;
 
 use pubsub::{Bus, Memory, Message, Options, Overflow};
 use tokio::time::advance;
 
 /// Publishes three messages every 4 s, four times, and reads them in between. Returns the logged errors.
 async fn errors(options: Options) -> Vec<String> {
-    let folder = testkit::Scratch::new().unwrap();
-    let path = folder.path().join("log");
-    let file = Arc::new(fs::File::create(&path).unwrap());
-    let subscriber = || tracing_subscriber::fmt().with_ansi(false);
-
-    // With a single subscriber, threads without one would decide for all whether an event is created.
-    let _second = tracing::Dispatch::new(subscriber().with_writer(std::io::sink).finish());
-    let _guard = tracing::subscriber::set_default(subscriber().with_writer(file).finish());
+    let log = testkit::Log::start();
 
     let bus = Memory::new();
     let mut subscription = bus.subscribe(&"a".parse().unwrap(), options).await.unwrap();
@@ -26,7 +19,7 @@ async fn errors(options: Options) -> Vec<String> {
         advance(Duration::from_secs(4)).await;
     }
 
-    let log = fs::read_to_string(path).unwrap();
+    let log = log.text();
     let errors = log
         .lines()
         .filter_map(|line| line.split_once("ERROR patterns.pubsub: "));

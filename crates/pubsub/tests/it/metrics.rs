@@ -2,50 +2,36 @@
 
 use std::time::Duration;
 
-use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 use pubsub::{Bus, Memory, Message, Options, Overflow};
+use testkit::{DebugValue, Recorder};
 use tokio::time::timeout;
 
 #[test]
 fn messages_are_counted_by_how_they_ended() {
-    let recorder = DebuggingRecorder::new();
-    let snapshotter = recorder.snapshotter();
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let recorder = Recorder::start();
+    testkit::block_on(async {
+        let bus = Memory::new();
+        let mut subscription = bus
+            .subscribe(&"a".parse().unwrap(), Options::new().capacity(2))
+            .await
+            .unwrap();
 
-    metrics::with_local_recorder(&recorder, || {
-        runtime.block_on(async {
-            let bus = Memory::new();
-            let mut subscription = bus
-                .subscribe(&"a".parse().unwrap(), Options::new().capacity(2))
-                .await
-                .unwrap();
-
-            for _ in 0..5 {
-                bus.publish(Message::new(&"a".parse().unwrap(), ""))
-                    .await
-                    .unwrap();
-            }
-
-            bus.close().await.unwrap();
+        for _ in 0..5 {
             bus.publish(Message::new(&"a".parse().unwrap(), ""))
                 .await
-                .unwrap_err();
-            while subscription.next().await.is_some() {}
-        });
+                .unwrap();
+        }
+
+        bus.close().await.unwrap();
+        bus.publish(Message::new(&"a".parse().unwrap(), ""))
+            .await
+            .unwrap_err();
+        while subscription.next().await.is_some() {}
     });
 
-    let counters = snapshotter.snapshot().into_vec();
-    let counted = |name: &str, outcome: &str| {
-        let found = counters.iter().find(|(key, ..)| {
-            let has = |label, value| key.key().labels().any(|l| l.key() == label && l.value() == value);
-            key.key().name() == name && has("outcome", outcome) && has("backend", "memory")
-        });
-
-        match found {
-            Some((.., DebugValue::Counter(count))) => *count,
-            _ => 0,
-        }
-    };
+    let counters = recorder.take();
+    let counted =
+        |name, outcome: &str| counters.count(name, &[&format!("outcome={outcome}"), "backend=memory"]);
 
     let published = |outcome| counted("patterns.pubsub.published", outcome);
     let received = |outcome| counted("patterns.pubsub.received", outcome);
@@ -57,14 +43,12 @@ fn messages_are_counted_by_how_they_ended() {
 }
 
 /// The changes of the counters with these outcomes since the last call. Each must exist, and have a help text.
-fn counts<const N: usize>(recorder: &DebuggingRecorder, outcomes: [&str; N]) -> [u64; N] {
-    let counters = recorder.snapshotter().snapshot().into_vec();
+fn counts<const N: usize>(recorder: &Recorder, outcomes: [&str; N]) -> [u64; N] {
+    let counters = recorder.take();
     outcomes.map(|outcome| {
-        let found = counters
-            .iter()
-            .find(|(key, ..)| key.key().labels().any(|label| label.value() == outcome));
-        match found {
-            Some((_, _, Some(_help), DebugValue::Counter(count))) => *count,
+        let found = counters.0.iter().find(|series| series.has(outcome));
+        match found.map(|series| (series.has_help, &series.value)) {
+            Some((true, DebugValue::Counter(count))) => *count,
             other => panic!("{outcome}: {other:?}"),
         }
     })
@@ -72,8 +56,7 @@ fn counts<const N: usize>(recorder: &DebuggingRecorder, outcomes: [&str; N]) -> 
 
 #[tokio::test(start_paused = true)]
 async fn counters_begin_at_zero_and_include_calls_that_were_dropped() {
-    let recorder = DebuggingRecorder::new();
-    let _guard = metrics::set_default_local_recorder(&recorder);
+    let recorder = Recorder::start();
     let bus = Memory::new();
     assert_eq!(
         counts(&recorder, ["timeout", "unavailable", "cancelled", "lost", "gaps"]),

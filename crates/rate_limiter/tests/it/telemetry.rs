@@ -2,50 +2,43 @@
 
 use std::collections::BTreeMap;
 
-use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 use rate_limiter::{Limit, Memory, RateLimiter};
+use testkit::{DebugValue, Recorder, block_on};
 
 /// The increase of each counter since the last call, by name and labels.
-fn counts(snapshotter: &Snapshotter) -> BTreeMap<String, DebugValue> {
-    (snapshotter.snapshot().into_vec().into_iter())
-        .map(|(key, _, _, value)| {
-            let labels = key
-                .key()
+fn counts(recorder: &Recorder) -> BTreeMap<String, DebugValue> {
+    (recorder.take().0.into_iter())
+        .map(|series| {
+            let labels: Vec<_> = series
                 .labels()
-                .map(|label| format!("{}={}", label.key(), label.value()));
-            (
-                format!("{} {}", key.key().name(), labels.collect::<Vec<_>>().join(" ")),
-                value,
-            )
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect();
+            (format!("{} {}", series.name(), labels.join(" ")), series.value)
         })
         .collect()
 }
 
 #[test]
 fn decisions_are_counted_by_outcome() {
-    let recorder = DebuggingRecorder::new();
-    let snapshotter = recorder.snapshotter();
     let limiter = RateLimiter::new(
         Memory::<Vec<u8>>::default(),
         Limit::token_bucket("1/h burst 2".parse().unwrap()).unwrap(),
     );
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
 
-    metrics::with_local_recorder(&recorder, || {
-        runtime.block_on(async {
-            for _ in 0..5 {
-                limiter.allow("k").await.unwrap();
-            }
-            limiter.acquire("k", 3).await.unwrap();
-            limiter.acquire("k", 0).await.unwrap_err();
-        });
+    let recorder = Recorder::start();
+    block_on(async {
+        for _ in 0..5 {
+            limiter.allow("k").await.unwrap();
+        }
+        limiter.acquire("k", 3).await.unwrap();
+        limiter.acquire("k", 0).await.unwrap_err();
     });
 
     let of = |outcome| format!("patterns.rate_limiter.decisions backend=memory op=acquire outcome={outcome}");
     let expected = [("allowed", 2), ("denied", 3), ("invalid", 1), ("never_fits", 1)];
 
     assert_eq!(
-        counts(&snapshotter),
+        counts(&recorder),
         expected
             .map(|(outcome, count)| (of(outcome), DebugValue::Counter(count)))
             .into()
@@ -54,21 +47,18 @@ fn decisions_are_counted_by_outcome() {
 
 #[test]
 fn decisions_in_memory_are_counted_with_the_name_of_their_limit() {
-    let recorder = DebuggingRecorder::new();
-    let snapshotter = recorder.snapshotter();
     let limit = || Limit::token_bucket("1/h burst 2".parse().unwrap()).unwrap();
 
     let mut limiter = RateLimiter::<Memory<String>>::in_memory(limit().named("logins"));
-    metrics::with_local_recorder(&recorder, || {
-        for _ in 0..3 {
-            limiter.try_allow("k").unwrap();
-        }
-
-        limiter.try_acquire("k", 3).unwrap();
-        // A new quota keeps the name.
-        limiter.set_limit(limit());
+    let recorder = Recorder::start();
+    for _ in 0..3 {
         limiter.try_allow("k").unwrap();
-    });
+    }
+
+    limiter.try_acquire("k", 3).unwrap();
+    // A new quota keeps the name.
+    limiter.set_limit(limit());
+    limiter.try_allow("k").unwrap();
 
     let of = |outcome| {
         format!("patterns.rate_limiter.decisions backend=memory op=acquire outcome={outcome} name=logins")
@@ -76,7 +66,7 @@ fn decisions_in_memory_are_counted_with_the_name_of_their_limit() {
 
     let expected = [("allowed", 2), ("denied", 2), ("never_fits", 1)];
     assert_eq!(
-        counts(&snapshotter),
+        counts(&recorder),
         expected
             .map(|(outcome, count)| (of(outcome), DebugValue::Counter(count)))
             .into()
@@ -86,8 +76,6 @@ fn decisions_in_memory_are_counted_with_the_name_of_their_limit() {
 #[cfg(feature = "tower")]
 #[test]
 fn a_layer_logs_and_counts_what_passes_without_its_store() {
-    use std::sync::{Arc, Mutex};
-
     use rate_limiter::tower::{OverStore, RateLimitLayer};
     use tower_layer::Layer as _;
 
@@ -100,29 +88,16 @@ fn a_layer_logs_and_counts_what_passes_without_its_store() {
         .unwrap();
     let mut service = layer.layer(Mock::default());
 
-    let recorder = DebuggingRecorder::new();
-    let scratch = testkit::Scratch::new().unwrap();
-    let log = scratch.path().join("log");
-    let file = Mutex::new(std::fs::File::create(&log).unwrap());
-
-    tracing::subscriber::with_default(
-        Arc::new(tracing_subscriber::fmt().with_writer(file).finish()),
-        || {
-            metrics::with_local_recorder(&recorder, || {
-                for _ in 0..3 {
-                    assert_eq!(call(&mut service, request("ann")).status(), 201);
-                }
-            });
-        },
-    );
+    let recorder = Recorder::start();
+    let log = testkit::Log::start();
+    for _ in 0..3 {
+        assert_eq!(call(&mut service, request("ann")).status(), 201);
+    }
 
     let passed = "patterns.rate_limiter.decided_here backend=memory op=acquire policy=allow";
-    assert_eq!(
-        counts(&recorder.snapshotter()).get(passed),
-        Some(&DebugValue::Counter(3))
-    );
+    assert_eq!(counts(&recorder).get(passed), Some(&DebugValue::Counter(3)));
 
-    let log = std::fs::read_to_string(log).unwrap();
+    let log = log.text();
     assert_eq!(
         log.matches("requests go ahead without a limit").count(),
         1,
@@ -189,23 +164,17 @@ mod without_the_store {
     fn failures_are_described_and_at_zero_before_the_first_request() {
         use rate_limiter::tower::{OverStore, RateLimitLayer};
 
-        let recorder = DebuggingRecorder::new();
-        let snapshotter = recorder.snapshotter();
-        metrics::with_local_recorder(&recorder, || {
-            let store = Fallback::builder(OnStoreError::Deny).build(Fragile::default());
-            let limiter = RateLimiter::new(store.unwrap(), "1/h".parse().unwrap());
-            RateLimitLayer::over_store(OverStore::from(limiter), crate::tower::user)
-                .build()
-                .unwrap();
-        });
+        let recorder = Recorder::start();
+        let store = Fallback::builder(OnStoreError::Deny).build(Fragile::default());
+        let limiter = RateLimiter::new(store.unwrap(), "1/h".parse().unwrap());
+        RateLimitLayer::over_store(OverStore::from(limiter), crate::tower::user)
+            .build()
+            .unwrap();
 
-        let snapshot = snapshotter.snapshot().into_vec();
-        assert!(
-            snapshot.iter().all(|(_, _, help, _)| help.is_some()),
-            "{snapshot:?}"
-        );
+        let snapshot = recorder.take();
+        assert!(snapshot.is_described(), "{snapshot:?}");
 
-        let counts = counts(&snapshotter);
+        let counts = counts(&recorder);
         for counter in [
             "store_errors backend=fragile",
             "decided_here backend=fragile op=acquire policy=deny",
@@ -224,8 +193,6 @@ mod without_the_store {
             (OnStoreError::Deny, "deny", 0),
             (OnStoreError::Local { fraction: 0.5 }, "local", 3),
         ] {
-            let recorder = DebuggingRecorder::new();
-            let snapshotter = recorder.snapshotter();
             let store = Fallback::builder(policy).clock(clock::ManualClock::new());
             let store = store.build(Fragile::default()).unwrap();
             let limiter = RateLimiter::new(
@@ -233,21 +200,14 @@ mod without_the_store {
                 Limit::token_bucket("1/h burst 6".parse().unwrap()).unwrap(),
             );
 
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_time()
-                .build()
-                .unwrap();
-
+            let recorder = Recorder::start();
             let ask = |times| {
-                metrics::with_local_recorder(&recorder, || {
-                    runtime.block_on(async {
-                        for _ in 0..times {
-                            limiter.allow("k").await.unwrap();
-                        }
-                    });
+                block_on(async {
+                    for _ in 0..times {
+                        limiter.allow("k").await.unwrap();
+                    }
                 });
-
-                counts(&snapshotter)
+                counts(&recorder)
             };
 
             let here = format!("patterns.rate_limiter.decided_here backend=fragile op=acquire policy={name}");
@@ -297,21 +257,17 @@ mod without_the_store {
 
 #[test]
 fn only_requests_are_counted_and_no_peek_or_refund() {
-    let recorder = DebuggingRecorder::new();
-    let snapshotter = recorder.snapshotter();
     let limiter = RateLimiter::keyed("10/h").unwrap();
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
 
-    metrics::with_local_recorder(&recorder, || {
-        runtime.block_on(async {
-            let response = limiter.acquire_up_to("k", 5).await.unwrap();
-            limiter.refund("k", 1, response.at).await.unwrap();
-            limiter.peek("k", 1).await.unwrap();
-            limiter.remaining("k").await.unwrap();
-            limiter.try_remaining(&b"k"[..]).unwrap();
-        });
+    let recorder = Recorder::start();
+    block_on(async {
+        let response = limiter.acquire_up_to("k", 5).await.unwrap();
+        limiter.refund("k", 1, response.at).await.unwrap();
+        limiter.peek("k", 1).await.unwrap();
+        limiter.remaining("k").await.unwrap();
+        limiter.try_remaining(&b"k"[..]).unwrap();
     });
 
     let allowed = "patterns.rate_limiter.decisions backend=memory op=acquire outcome=allowed";
-    assert_eq!(counts(&snapshotter)[allowed], DebugValue::Counter(1));
+    assert_eq!(counts(&recorder)[allowed], DebugValue::Counter(1));
 }

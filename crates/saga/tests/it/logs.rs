@@ -1,70 +1,17 @@
 //! The log messages that explain why an order is not done.
 
-use std::{
-    fmt,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::atomic::Ordering, time::Duration};
 
-use parking_lot::Mutex;
 use saga::{
     Backoff, Call, Engine, HandlerError, HandlerResult, Memory, Saga, SagaLog as _, Step, TokioClock,
 };
+use testkit::Log;
 use tokio::time::timeout;
-use tracing::{
-    Event, Metadata, Subscriber,
-    field::{Field, Visit},
-    span,
-};
 
 use crate::{
     left::{Leaves, act},
     server::Server,
 };
-
-/// Writes each event as a line: its level and its fields.
-#[derive(Clone, Default)]
-struct Lines(Arc<Mutex<Vec<String>>>);
-
-struct Line(String);
-
-impl Visit for Line {
-    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.0 += &format!(" {field}={value:?}");
-    }
-}
-
-impl Subscriber for Lines {
-    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target().starts_with("saga") && metadata.is_event()
-    }
-
-    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
-        span::Id::from_u64(1)
-    }
-
-    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
-
-    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
-
-    fn event(&self, event: &Event<'_>) {
-        let mut line = Line(event.metadata().level().to_string());
-        event.record(&mut line);
-        self.0.lock().push(line.0);
-    }
-
-    fn enter(&self, _: &span::Id) {}
-
-    fn exit(&self, _: &span::Id) {}
-}
-
-/// Collects the events of this thread until the guards are dropped.
-fn collect() -> (Lines, impl Drop, tracing::Dispatch) {
-    let lines = Lines::default();
-    // While there is a single subscriber, threads without one decide for all whether an event is made.
-    let second = tracing::Dispatch::new(Lines::default());
-    (lines.clone(), tracing::subscriber::set_default(lines), second)
-}
 
 async fn reserve(_: &mut String, _: &Call) -> HandlerResult {
     Ok(())
@@ -82,13 +29,16 @@ async fn failures_are_logged_with_the_saga_the_step_and_the_reason() {
         Step::new("pay", fails),
     ]);
     let engine = Engine::new(saga, (), Memory::new()).unwrap();
-    let (lines, _guard, _second) = collect();
+    let logged = Log::of("saga");
     let ended = engine.execute("order-17", "secret".to_owned()).await;
 
     assert!(matches!(ended, Ok(saga::SagaOutcome::Parked { .. })), "{ended:?}");
-    let lines = lines.0.lock();
-    let levels: Vec<_> = lines.iter().filter_map(|line| line.split(' ').next()).collect();
-    assert_eq!(levels, ["WARN", "ERROR", "WARN", "WARN", "ERROR"], "{lines:#?}");
+    let lines = logged.events();
+    assert_eq!(
+        logged.levels(""),
+        ["WARN", "ERROR", "WARN", "WARN", "ERROR"],
+        "{lines:#?}"
+    );
 
     assert!(
         lines
@@ -107,11 +57,11 @@ async fn a_saga_that_this_release_cannot_finish_is_a_warning() {
     let old = Engine::new(saga("seat"), (), Leaves::new(log.clone(), 1)).unwrap();
     old.execute("order-17", 1).await.unwrap_err();
 
-    let (lines, _guard, _second) = collect();
+    let logged = Log::of("saga");
     let new = Engine::new(saga("pay"), (), log).unwrap();
     assert_eq!(new.take_over().await.unwrap().foreign, 1);
 
-    let lines = lines.0.lock();
+    let lines = logged.events();
     assert_eq!(lines.len(), 1, "{lines:#?}");
 
     assert!(
@@ -132,12 +82,12 @@ async fn a_log_that_cannot_be_searched_is_a_warning_with_the_name_of_the_engine(
         .unwrap();
 
     log.close().await.unwrap();
-    let (lines, _guard, _second) = collect();
+    let logged = Log::of("saga");
     timeout(Duration::from_secs(1), engine.watch(Duration::from_secs(60)))
         .await
         .unwrap_err();
 
-    let lines = lines.0.lock();
+    let lines = logged.events();
     assert!(!lines.is_empty());
 
     assert!(
@@ -154,16 +104,11 @@ async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
     let builder = Engine::builder(Saga::new([Step::new("seat", act)]), (), log.clone());
     let engine = builder.clock(TokioClock::new()).build().unwrap();
     let second = Duration::from_secs(1);
-    let (lines, _guard, _second) = collect();
-    let levels = |part: &str| {
-        let events = lines.0.lock();
-        let matching = events.iter().filter(|line| line.contains(part));
-        matching.map(|line| line[..4].to_owned()).collect::<Vec<_>>()
-    };
+    let logged = Log::of("saga");
 
     assert!(engine.execute("before", 1).await.unwrap().is_completed());
     timeout(5 * second, engine.watch(second)).await.unwrap_err();
-    assert!(lines.0.lock().is_empty());
+    assert!(logged.events().is_empty());
 
     log.is_down.store(true, Ordering::SeqCst);
     for id in 0..100_u64 {
@@ -171,20 +116,20 @@ async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
         tokio::spawn(async move { engine.execute(id, 1).await });
     }
     timeout(30 * second, engine.watch(second)).await.unwrap_err();
-    assert_eq!(levels("responding"), ["WARN"]);
+    assert_eq!(logged.levels("responding"), ["WARN"]);
 
     timeout(120 * second, engine.watch(second)).await.unwrap_err();
     log.is_down.store(false, Ordering::SeqCst);
     timeout(60 * second, engine.watch(second)).await.unwrap_err();
-    assert_eq!(levels("old sagas"), ["WARN", "WARN", "WARN", "INFO"]);
-    assert_eq!(levels("responding again"), ["INFO"]);
+    assert_eq!(logged.levels("old sagas"), ["WARN", "WARN", "WARN", "INFO"]);
+    assert_eq!(logged.levels("responding again"), ["INFO"]);
 }
 
 #[cfg(feature = "metrics")]
 #[test]
 fn sagas_are_counted_by_outcome_and_name() {
-    use metrics_util::debugging::{DebugValue, DebuggingRecorder};
-    use saga::{SagaOutcome, metrics::with_local_recorder};
+    use saga::SagaOutcome;
+    use testkit::{DebugValue, Recorder};
 
     let few = Backoff::times(1);
     let saga = Saga::new([Step::new("seat", reserve), Step::new("pay", fails).retry(few)]);
@@ -193,24 +138,21 @@ fn sagas_are_counted_by_outcome_and_name() {
         .build()
         .unwrap();
 
-    let recorder = DebuggingRecorder::new();
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()
-        .unwrap();
-
-    with_local_recorder(&recorder, || {
+    let recorder = Recorder::start();
+    testkit::block_on(async {
         for order in ["a", "b"] {
-            let ended = runtime.block_on(engine.execute(order, String::new()));
+            let ended = engine.execute(order, String::new()).await;
             assert!(matches!(ended, Ok(SagaOutcome::Undone { .. })), "{ended:?}");
         }
     });
 
-    let counted = recorder.snapshotter().snapshot().into_vec();
-    let mut counted: Vec<_> = (counted.into_iter())
-        .map(|(key, _, _, value)| {
-            let labels: Vec<_> = key.key().labels().map(|label| label.value().to_owned()).collect();
-            (key.key().name().to_owned(), labels.join(" "), value)
+    let mut counted: Vec<_> = (recorder.take().0.into_iter())
+        .map(|series| {
+            (
+                series.name().to_owned(),
+                series.label_values().join(" "),
+                series.value,
+            )
         })
         .filter(|(.., value)| *value != DebugValue::Counter(0))
         .collect();
@@ -226,22 +168,19 @@ fn sagas_are_counted_by_outcome_and_name() {
 #[cfg(feature = "metrics")]
 #[tokio::test(start_paused = true)]
 async fn a_saga_is_counted_once_whatever_its_callers_do() {
-    use metrics_util::debugging::{DebugValue, DebuggingRecorder};
-    use saga::{Operator, metrics::set_default_local_recorder};
+    use saga::Operator;
+    use testkit::Recorder;
 
-    let recorder = DebuggingRecorder::new();
-    let _guard = set_default_local_recorder(&recorder);
+    let recorder = Recorder::start();
     let metrics = || {
-        let snapshot = recorder.snapshotter().snapshot().into_vec();
-        let lines = snapshot.into_iter().map(|(key, _, help, value)| {
-            assert!(help.is_some(), "{key:?} has no help text");
-            let labels: Vec<_> = key.key().labels().map(|label| label.value().to_owned()).collect();
-            let value = match value {
-                DebugValue::Counter(count) => count.to_string(),
-                DebugValue::Gauge(value) => value.to_string(),
-                DebugValue::Histogram(_) => unreachable!("sagas have none"),
-            };
-            format!("{} {} {value}", key.key().name(), labels.join(" "))
+        let lines = recorder.take().0.into_iter().map(|series| {
+            assert!(series.has_help, "{series:?} has no help text");
+            format!(
+                "{} {} {}",
+                series.name(),
+                series.label_values().join(" "),
+                series.number()
+            )
         });
         lines.collect::<Vec<_>>()
     };
@@ -293,11 +232,10 @@ async fn a_saga_is_counted_once_whatever_its_callers_do() {
 #[cfg(feature = "metrics")]
 #[tokio::test(start_paused = true)]
 async fn one_watch_loads_each_parked_saga_once_and_lowers_the_gauge_when_one_is_resolved() {
-    use metrics_util::debugging::{DebugValue, DebuggingRecorder};
-    use saga::{Forward, Operator, metrics::set_default_local_recorder};
+    use saga::{Forward, Operator};
+    use testkit::{DebugValue, Recorder};
 
-    let recorder = DebuggingRecorder::new();
-    let _guard = set_default_local_recorder(&recorder);
+    let recorder = Recorder::start();
     let parked_now = || values_of(&recorder, "patterns.saga.parked_now", "server");
 
     // Only sagas that were taken over are loaded, because another version may have parked them.
@@ -328,8 +266,7 @@ async fn one_watch_loads_each_parked_saga_once_and_lowers_the_gauge_when_one_is_
 #[cfg(feature = "metrics")]
 #[tokio::test(start_paused = true)]
 async fn a_saga_that_cannot_start_is_a_loss_only_if_its_caller_has_left() {
-    use metrics_util::debugging::{DebugValue, DebuggingRecorder};
-    use saga::metrics::set_default_local_recorder;
+    use testkit::{DebugValue, Recorder};
 
     let minute = Duration::from_secs(60);
     for (can_start, patience, losses) in [
@@ -337,9 +274,8 @@ async fn a_saga_that_cannot_start_is_a_loss_only_if_its_caller_has_left() {
         (false, minute, 0),
         (true, minute / 60, 0),
     ] {
-        let recorder = DebuggingRecorder::new();
-        let _recording = set_default_local_recorder(&recorder);
-        let (lines, _guard, _second) = collect();
+        let recorder = Recorder::start();
+        let logged = Log::of("saga");
 
         let log = Server::default();
         log.refuses_sagas.store(!can_start, Ordering::SeqCst);
@@ -350,7 +286,7 @@ async fn a_saga_that_cannot_start_is_a_loss_only_if_its_caller_has_left() {
         assert_eq!(result.is_ok(), patience == minute);
         tokio::time::sleep(minute).await;
 
-        let lines = lines.0.lock();
+        let lines = logged.events();
         let is_loss = |line: &&String| {
             ["ERROR", "may not have started", "order-17"]
                 .iter()
@@ -366,15 +302,10 @@ async fn a_saga_that_cannot_start_is_a_loss_only_if_its_caller_has_left() {
 
 /// The values of the series of this metric that have a label with the value `label`.
 #[cfg(feature = "metrics")]
-fn values_of(
-    recorder: &metrics_util::debugging::DebuggingRecorder,
-    name: &str,
-    label: &str,
-) -> Vec<metrics_util::debugging::DebugValue> {
-    let series = recorder.snapshotter().snapshot().into_vec().into_iter();
-    series
-        .filter(|(key, ..)| key.key().name() == name && key.key().labels().any(|it| it.value() == label))
-        .map(|(.., value)| value)
+fn values_of(recorder: &testkit::Recorder, name: &str, label: &str) -> Vec<testkit::DebugValue> {
+    (recorder.take().0.into_iter())
+        .filter(|series| series.name() == name && series.has(label))
+        .map(|series| series.value)
         .collect()
 }
 
@@ -388,10 +319,8 @@ async fn a_saga_keeps_its_span_after_its_caller_has_left() {
         Ok(())
     }
 
-    let _others = collect();
     for (level, span) in [(Level::DEBUG, "patterns.saga.execute"), (Level::INFO, "request")] {
-        let _guard =
-            tracing::subscriber::set_default(tracing_subscriber::fmt().with_max_level(level).finish());
+        let _log = Log::at(level);
         let engine = Engine::new(Saga::new([Step::new("a", note_span)]), (), Memory::new()).unwrap();
 
         let request = timeout(Duration::from_secs(1), engine.execute("x", Vec::new()));

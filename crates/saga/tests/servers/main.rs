@@ -10,8 +10,6 @@ use testkit::Trials;
 mod cql;
 #[cfg(feature = "kafka")]
 mod kafka;
-#[cfg(feature = "scylla")]
-mod keyspace;
 #[cfg(any(feature = "redis", feature = "scylla", feature = "kafka"))]
 #[path = "../it/left.rs"]
 mod left;
@@ -25,6 +23,11 @@ mod redis;
 #[expect(dead_code, reason = "others use the rest")]
 #[path = "../it/world.rs"]
 mod world;
+
+#[cfg(feature = "scylla")]
+testkit::keyspace!("sagas", |cql| {
+    saga::SagaLog::health(&saga::CqlLog::open(cql, "first")?).await?
+});
 
 fn main() -> ExitCode {
     #[cfg(feature = "kafka")]
@@ -51,6 +54,6 @@ fn main() -> ExitCode {
 
     let code = trials.main();
     #[cfg(feature = "scylla")]
-    keyspace::tidy();
+    keyspace::remove_shared();
     code
 }

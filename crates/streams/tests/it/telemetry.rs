@@ -1,12 +1,12 @@
 //! What operators see of entries that cannot be handled.
 
-use std::{collections::BTreeMap, fs, future::pending, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 
-use metrics_util::debugging::{DebugValue, DebuggingRecorder};
 use streams::{
     Consumer, DeadLetters, Error, Handoff, Memory, Options, Record, Result, Shaper, Stream, handoff::Target,
-    metrics, shaper::LocalPermits,
+    shaper::LocalPermits,
 };
+use testkit::{DebugValue, Log, Recorder};
 use tokio::{sync::Notify, time::timeout};
 
 use crate::link::{Link, pass};
@@ -34,18 +34,10 @@ async fn fail_twice() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_attempts_are_warnings_and_dead_letters_are_errors() {
-    let folder = testkit::Scratch::new().unwrap();
-    let path = folder.path().join("log");
-    let file = Arc::new(fs::File::create(&path).unwrap());
-    let subscriber = || tracing_subscriber::fmt().with_ansi(false);
-
-    // With a single subscriber, threads without one would decide for all whether an event is created.
-    let _second = tracing::Dispatch::new(subscriber().with_writer(std::io::sink).finish());
-    // All tasks run on this thread.
-    let _guard = tracing::subscriber::set_default(subscriber().with_writer(file).finish());
+    let log = Log::start();
     fail_twice().await;
 
-    let log = fs::read_to_string(path).unwrap();
+    let log = log.text();
     let lines: Vec<_> = log
         .lines()
         .filter(|line| line.contains(" patterns.streams: "))
@@ -76,14 +68,7 @@ async fn failed_attempts_are_warnings_and_dead_letters_are_errors() {
 
 #[tokio::test(start_paused = true)]
 async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
-    let folder = testkit::Scratch::new().unwrap();
-    let path = folder.path().join("log");
-    let file = Arc::new(fs::File::create(&path).unwrap());
-    let subscriber = || tracing_subscriber::fmt().with_ansi(false);
-
-    // With a single subscriber, threads without one would decide for all whether an event is created.
-    let _second = tracing::Dispatch::new(subscriber().with_writer(std::io::sink).finish());
-    let _guard = tracing::subscriber::set_default(subscriber().with_writer(file).finish());
+    let log = Log::start();
 
     let orders = Link::to(&Memory::new("orders"));
     let billing = Consumer::join(&orders, "billing", Options::new()).await.unwrap();
@@ -93,7 +78,7 @@ async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
         pass(Duration::from_secs(seconds)).await;
     }
 
-    let log = fs::read_to_string(path).unwrap();
+    let log = log.text();
     for subject in ["a consumer", "the backlog"] {
         let lines = log.lines().filter(|line| line.contains(subject));
         let levels: Vec<_> = lines.filter_map(|line| line.split_whitespace().nth(1)).collect();
@@ -127,19 +112,7 @@ impl Target for Flaky {
 async fn handlers_run_in_a_span_with_the_trace_context_of_their_record() {
     const TRACEPARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
-    let folder = testkit::Scratch::new().unwrap();
-    let path = folder.path().join("log");
-    let file = Arc::new(fs::File::create(&path).unwrap());
-    let subscriber = || {
-        tracing_subscriber::fmt()
-            .with_ansi(false)
-            .with_max_level(tracing::Level::DEBUG)
-    };
-
-    // With a single subscriber, threads without one would decide for all whether a span is created.
-    let _second = tracing::Dispatch::new(subscriber().with_writer(std::io::sink).finish());
-    let dispatch = tracing::Dispatch::new(subscriber().with_writer(file).finish());
-    let _guard = tracing::dispatcher::set_default(&dispatch);
+    let log = Log::at(tracing::Level::DEBUG);
 
     let record = Record::new("paid").with_header("traceparent", TRACEPARENT);
     let join = async |records| {
@@ -175,6 +148,7 @@ async fn handlers_run_in_a_span_with_the_trace_context_of_their_record() {
     handoff.drained().await;
 
     // The first departure gives the subscriber to the thread of the shaper.
+    let dispatch = tracing::Dispatch::default();
     let departed = Arc::clone(&called);
     let mut guard = None;
     let sink = move |_: &streams::Delivery, _| {
@@ -191,7 +165,7 @@ async fn handlers_run_in_a_span_with_the_trace_context_of_their_record() {
     called.notified().await;
     shaper.stop().await.unwrap();
 
-    let log = fs::read_to_string(path).unwrap();
+    let log = log.text();
     for caller in ["process", "run", "replay", "shaper"] {
         let line = log
             .lines()
@@ -208,36 +182,24 @@ async fn handlers_run_in_a_span_with_the_trace_context_of_their_record() {
 
 #[test]
 fn entries_are_counted_by_stream_and_group() {
-    let recorder = DebuggingRecorder::new();
-    let snapshotter = recorder.snapshotter();
-
+    let recorder = Recorder::start();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .build()
         .unwrap();
 
-    metrics::with_local_recorder(&recorder, || runtime.block_on(fail_twice()));
-    let snapshot = snapshotter.snapshot().into_vec();
-    assert!(
-        snapshot.iter().all(|(_, _, help, _)| help.is_some()),
-        "{snapshot:?}"
-    );
-    let orders = snapshot
-        .iter()
-        .filter(|(key, ..)| key.key().labels().any(|label| label.value() == "orders"));
+    runtime.block_on(fail_twice());
+    let snapshot = recorder.take();
+    assert!(snapshot.is_described(), "{snapshot:?}");
+    let orders = snapshot.0.iter().filter(|series| series.has("orders"));
 
     let values: BTreeMap<String, &DebugValue> = orders
-        .map(|(key, _, _, value)| {
-            let labels = key.key().labels().skip(1).map(metrics::Label::value);
+        .map(|series| {
+            let labels = series.label_values().into_iter().skip(1);
             // The other metrics all have the same labels.
-            let suffix = key
-                .key()
-                .name()
-                .rsplit('.')
-                .next()
-                .filter(|name| *name != "entries");
-            (labels.chain(suffix).collect::<Vec<_>>().join(" "), value)
+            let suffix = series.name().rsplit('.').next().filter(|name| *name != "entries");
+            (labels.chain(suffix).collect::<Vec<_>>().join(" "), &series.value)
         })
         .collect();
 
@@ -272,33 +234,20 @@ fn entries_are_counted_by_stream_and_group() {
 }
 
 /// The changes of the metrics of the stream `orders` since the last call, by outcome or else by name.
-fn read(recorder: &DebuggingRecorder) -> BTreeMap<String, u64> {
+fn read(recorder: &Recorder) -> BTreeMap<String, u64> {
     let mut values = BTreeMap::new();
-    for (key, _, _, value) in recorder.snapshotter().snapshot().into_vec() {
-        let label = |name| {
-            key.key()
-                .labels()
-                .find(|label| label.key() == name)
-                .map(metrics::Label::value)
-        };
-        let value = match value {
-            DebugValue::Counter(count) => count,
-            DebugValue::Gauge(value) => value.0 as u64,
-            DebugValue::Histogram(_) => continue,
-        };
-
-        if label("name") == Some("orders") {
-            let name = key.key().name().trim_start_matches("patterns.streams.");
-            values.insert(label("outcome").unwrap_or(name).to_owned(), value);
-        }
+    let snapshot = recorder.take();
+    for series in snapshot.0.iter().filter(|series| series.has("name=orders")) {
+        let name = series.name().trim_start_matches("patterns.streams.");
+        let key = series.label("outcome").unwrap_or(name);
+        values.insert(key.to_owned(), series.number() as u64);
     }
     values
 }
 
 #[tokio::test]
 async fn a_record_that_was_refused_is_counted_as_failed() {
-    let recorder = DebuggingRecorder::new();
-    let _guard = metrics::set_default_local_recorder(&recorder);
+    let recorder = Recorder::start();
     let orders = Memory::with_capacity("orders", 1, 3);
 
     orders.try_append(Record::new("paid")).unwrap();
@@ -318,8 +267,7 @@ async fn a_record_that_was_refused_is_counted_as_failed() {
 
 #[tokio::test(start_paused = true)]
 async fn the_gauges_follow_waiting_and_dead_records() {
-    let recorder = DebuggingRecorder::new();
-    let _guard = metrics::set_default_local_recorder(&recorder);
+    let recorder = Recorder::start();
     let gauges_after = async |seconds| {
         let _ = timeout(Duration::from_secs(seconds), pending::<()>()).await;
         let values = read(&recorder);

@@ -1,6 +1,6 @@
 //! Streams and groups that other programs use, too.
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use backends::{Config, Kafka, Postgres, Redis};
 use rdkafka::{
@@ -11,11 +11,8 @@ use streams::{
     Consumer, Delivery, ErrorKind, KafkaStream, Options, PostgresStream, Record, RedisStream, Stream,
     backend::FetchRequest,
 };
-use testkit::{
-    Backend, Failed, RedisServer, Scratch, Test, Trials, block_on_cores, eventually, tests, unique,
-};
+use testkit::{Backend, Failed, Log, RedisServer, Test, Trials, block_on_cores, eventually, tests, unique};
 use tokio::{runtime::Handle, task::block_in_place, time::timeout};
-use tracing::instrument::WithSubscriber as _;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -63,24 +60,12 @@ async fn opening_the_key_of_another_stream_is_a_warning(program: &str) -> Result
     run(&server, "XADD legacy * data 7")?;
     run(&server, "SET counter 7")?;
 
-    let folder = Scratch::new()?;
-    let path = folder.path().join("log");
-    let subscriber = || tracing_subscriber::fmt().with_ansi(false);
-    // With a single subscriber, threads without one would decide for all whether an event is created.
-    let _second = tracing::Dispatch::new(subscriber().with_writer(std::io::sink).finish());
+    let log = Log::start();
+    for name in ["legacy", "counter", "orders", "orders"] {
+        open(&server, name).await?.append_one(Record::new("paid")).await?;
+    }
 
-    let open_all = async {
-        for name in ["legacy", "counter", "orders", "orders"] {
-            open(&server, name).await?.append_one(Record::new("paid")).await?;
-        }
-        Ok::<_, Failed>(())
-    };
-    let file = Arc::new(fs::File::create(&path)?);
-    open_all
-        .with_subscriber(subscriber().with_writer(file).finish())
-        .await?;
-
-    let log = fs::read_to_string(path)?;
+    let log = log.text();
     let warnings: Vec<_> = log
         .lines()
         .filter(|line| line.contains("WARN patterns.streams"))

@@ -4,9 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use backends::{Backend, Storage};
 use futures_util::FutureExt as _;
-use metrics_util::debugging::{DebugValue, DebuggingRecorder};
-use streams::{Consumer, KafkaStream, Options, PostgresStream, Record, RedisStream, Stream, metrics};
-use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
+use streams::{Consumer, KafkaStream, Options, PostgresStream, Record, RedisStream, Stream};
+use testkit::{Backend as Server, Failed, Recorder, Trials, on_storages, unique};
 use tokio::time::{Instant, timeout};
 
 pub(crate) fn trials() -> Trials {
@@ -27,24 +26,17 @@ pub(crate) fn trials() -> Trials {
 }
 
 /// The changes of the metrics since the last call, by outcome or else by name.
-fn read(recorder: &DebuggingRecorder) -> BTreeMap<String, f64> {
+fn read(recorder: &Recorder) -> BTreeMap<String, f64> {
     let mut values = BTreeMap::new();
-    for (key, _, _, value) in recorder.snapshotter().snapshot().into_vec() {
-        let outcome = key.key().labels().find(|label| label.key() == "outcome");
-        let name = outcome.map_or(key.key().name(), metrics::Label::value);
-        let value = match value {
-            DebugValue::Counter(count) => count as f64,
-            DebugValue::Gauge(value) => value.0,
-            DebugValue::Histogram(_) => continue,
-        };
-        values.insert(name.to_owned(), value);
+    for series in recorder.take().0 {
+        let name = series.label("outcome").unwrap_or(series.name());
+        values.insert(name.to_owned(), series.number());
     }
     values
 }
 
 async fn counts(text: &str) -> Result<(), Failed> {
-    let recorder = DebuggingRecorder::new();
-    let _guard = metrics::set_default_local_recorder(&recorder);
+    let recorder = Recorder::start();
     let appends = || {
         let values = read(&recorder);
         ["appended", "append_failed", "append_cancelled"].map(|outcome| values[outcome] as u64)

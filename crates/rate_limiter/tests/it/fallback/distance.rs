@@ -1,11 +1,7 @@
 //! A store that is healthy, but far away. Time is the paused clock of the runtime.
 
 use std::{
-    fs::{self, File},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::SeqCst},
-    },
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
     time::Duration,
 };
 
@@ -150,12 +146,7 @@ async fn an_outage_delays_few_decisions_and_none_beyond_half_a_second() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deadline_that_is_set_is_kept_and_its_effect_is_reported() {
-    // While there is only one subscriber, a thread without any can switch an event off for all threads.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let scratch = testkit::Scratch::new().unwrap();
-    let log = scratch.path().join("log");
-    let subscriber = tracing_subscriber::fmt().with_writer(Arc::new(File::create(&log).unwrap()));
-    let _guard = tracing::subscriber::set_default(subscriber.finish());
+    let log = testkit::Log::start();
 
     let service = Service::new(defaults().deadline(Duration::from_millis(30)));
     let seen = service.run(45, 15).await;
@@ -171,7 +162,7 @@ async fn a_deadline_that_is_set_is_kept_and_its_effect_is_reported() {
     service.fallback.health().await.unwrap();
     service.run(1, 1).await;
 
-    let text = fs::read_to_string(&log).unwrap();
+    let text = log.text();
     assert_eq!(text.matches("no response within 30ms").count(), 2, "{text}");
     assert_eq!(text.matches("decides again").count(), 1, "{text}");
 }

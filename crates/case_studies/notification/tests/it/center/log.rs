@@ -7,43 +7,9 @@ use notification::{
     Channel::{Email, Sms},
     Content, Notification, Outcome, OutgoingMessage, Profile, Provider, State,
 };
+use testkit::Log;
 
 use super::{Scripted, end, only, recipients, with};
-
-/// The log of this thread.
-#[derive(Clone, Default)]
-struct Log(Arc<std::sync::Mutex<Vec<u8>>>);
-
-impl Log {
-    /// Collects events until the second value is dropped.
-    fn start() -> (Self, impl Sized) {
-        let log = Self::default();
-        let writer = log.clone();
-        let subscriber = tracing_subscriber::fmt()
-            .with_writer(move || writer.clone())
-            .with_ansi(false)
-            .finish();
-
-        // With a single subscriber, threads without one would decide for all whether an event is created.
-        let second = tracing::Dispatch::new(tracing_subscriber::fmt().with_writer(std::io::sink).finish());
-        let logging = tracing_subscriber::util::SubscriberInitExt::set_default(subscriber);
-        (log, (second, logging))
-    }
-
-    fn text(&self) -> String {
-        String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
-    }
-}
-
-impl std::io::Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().unwrap().write(bytes)
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
 
 #[tokio::test]
 async fn operators_are_told_of_each_failure_without_addresses_and_texts() {
@@ -64,7 +30,7 @@ async fn operators_are_told_of_each_failure_without_addresses_and_texts() {
     };
 
     center.recipients().update(ada, profile).await.unwrap();
-    let (log, _logging) = Log::start();
+    let log = Log::start();
     let content = Content::message("", "Secret plans");
     let id = center.send(only(Email).content(content)).await.unwrap();
     assert_eq!(end(&center, id).await, State::Dead);
@@ -110,7 +76,7 @@ async fn a_message_is_logged_as_lost_if_its_recipient_is_only_on_channels_withou
     let builder = Center::builder(recipients()).provider(Sms, Arc::new(Texts), vec![]);
     let center = builder.start().unwrap();
     let ada = center.recipients().find_or_add("ada").await.unwrap();
-    let (log, _logging) = Log::start();
+    let log = Log::start();
 
     for (phone, is_lost) in [(Some("+493012345678"), false), (None, true)] {
         let profile = Profile {
