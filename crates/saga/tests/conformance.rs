@@ -10,7 +10,7 @@ use testkit::{Backend, Setup, Suite};
 
 #[cfg(feature = "scylla")]
 testkit::keyspace!("sagas", |cql| {
-    saga::SagaLog::health(&saga::CqlLog::open(cql, "first")?).await?
+    saga::SagaLog::health(&saga::CqlLog::open(cql, "first")?).await?;
 });
 
 fn main() -> ExitCode {

@@ -26,7 +26,7 @@ mod world;
 
 #[cfg(feature = "scylla")]
 testkit::keyspace!("sagas", |cql| {
-    saga::SagaLog::health(&saga::CqlLog::open(cql, "first")?).await?
+    saga::SagaLog::health(&saga::CqlLog::open(cql, "first")?).await?;
 });
 
 fn main() -> ExitCode {
