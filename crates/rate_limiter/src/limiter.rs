@@ -138,6 +138,11 @@ impl<S> RateLimiter<S> {
         &self.queues
     }
 
+    #[cfg(feature = "wait")]
+    pub(crate) const fn is_shadow(&self) -> bool {
+        self.shadow.is_some()
+    }
+
     /// Records a response from an in-memory store in the metrics.
     #[cfg(feature = "wait")]
     pub(crate) fn count_in_memory(&self, response: &Response) {

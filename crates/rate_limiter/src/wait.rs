@@ -90,7 +90,12 @@ impl<S: Store> Under<'_, S> {
             let waiter = Waiter::new(cost, max_wait, ask);
 
             let queue = limiter.queues().id(key, self.limit);
-            let ticket = limiter.queues().ticket(queue, max_active(self.limit));
+            let max_active = if limiter.is_shadow() {
+                Semaphore::MAX_PERMITS
+            } else {
+                max_active(self.limit)
+            };
+            let ticket = limiter.queues().ticket(queue, max_active);
             let response = waiter.take_from_store(&ticket.turns).await?;
             wait_out_delay(response, waiter.deadline, |taken_at| {
                 self.refund(key, cost, taken_at)
@@ -276,6 +281,10 @@ where
             let response = (self.ask)(Request::Take(self.cost)).await?;
             retry_at = self.retry_at(response.decision);
             if retry_at.is_none() {
+                // No wait is long enough, so the callers in the queue only need their denials.
+                if !response.decision.is_allowed() && active.available_permits() == 0 {
+                    active.add_permits(1);
+                }
                 return Ok(response);
             }
         }

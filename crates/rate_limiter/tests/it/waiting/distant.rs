@@ -165,6 +165,17 @@ async fn callers_do_not_take_turns_if_there_is_nothing_to_wait_for() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_large_batch_that_cannot_wait_does_not_crawl_through_the_queue() {
+    for (limiter, round_trips) in [(limiter("1/day").shadow(), 1), (limiter("1/day"), 6)] {
+        assert!(limiter.allow("k").await.unwrap());
+
+        let start = Instant::now();
+        start_callers(&limiter, 2_000, LONG).await.join_all().await;
+        assert_eq!(start.elapsed(), round_trips * ROUND_TRIP);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_call_within_the_quota_does_not_wait_for_futures_that_nobody_polls() {
     let limiter = limiter("5000/h");
     // This is the state of a `buffer_unordered` while the body of its loop runs.
