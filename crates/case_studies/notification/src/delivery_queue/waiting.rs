@@ -32,8 +32,10 @@ impl DeliveryQueue {
     ) -> Duration {
         let mut count = max.min(self.available(channel, is_reserved));
         if count == 0 {
-            // This only clears cancelled messages out of the lanes.
-            self.take(now, channel, is_reserved, max, batch);
+            if self.available(channel, false) == 0 {
+                // This only clears cancelled messages out of the lanes.
+                self.take(now, channel, is_reserved, max, batch);
+            }
             return Duration::ZERO;
         }
         while count > 1 && !throttle.delay(count).is_zero() {

@@ -81,6 +81,23 @@ async fn urgent_messages_that_always_fail_do_not_get_every_probe() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_critical_message_does_not_draw_the_backlog_out_of_the_queue_in_an_outage() {
+    let center = start(&Scripted::new(|_| Some(later())), vec![open_circuit(10 * SECOND)]);
+    send_newsletter(&center, 100).await;
+    pass(11 * SECOND).await;
+    center
+        .send(only(Email).priority(Priority::Critical))
+        .await
+        .unwrap();
+
+    for _ in 0..120 {
+        pass(SECOND).await;
+        let counts = center.queue().counts().await.unwrap();
+        assert!(counts.sending[0] + counts.waiting[0] <= 3, "{counts:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn close_sends_what_only_waits_for_the_next_permits_in_memory() {
     for (quota, sent) in [("10/s burst 1", 10), ("1/min", 1)] {
         let provider = working();
