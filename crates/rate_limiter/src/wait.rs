@@ -32,7 +32,9 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout_at},
 };
 
-use crate::{Decision, Direct, KeyedLimiter, Limit, Memory, RateLimiter, Request, Response, Store, Under};
+use crate::{
+    Decision, Direct, KeyedLimiter, Limit, Memory, Part, RateLimiter, Request, Response, Store, Under,
+};
 
 /// How many callers of one key may always be active, however small its quota.
 const MIN_ACTIVE: usize = 32;
@@ -369,7 +371,7 @@ where
 
 /// A store decides a key's requests one at a time, so a batch far above the quota could make them time out.
 fn max_active(limit: &Limit) -> usize {
-    let quotas = limit.parts().map(|part| part.quota());
+    let quotas = limit.parts().map(Part::quota);
     let tokens = quotas.map(|quota| quota.tokens().max(quota.burst())).min();
     usize::try_from(tokens.unwrap_or(0))
         .unwrap_or(usize::MAX)
