@@ -1,4 +1,8 @@
-"""Decides by the name of a test which tier it belongs to, which servers it needs, and whether it runs alone."""
+"""Reads from the list of tests which tier a test belongs to, which servers it needs, and whether it runs alone.
+
+A trial is listed as `[postgres] module::case [+kafka] [extended]`. The last two labels come from `Setup::also_needs` and `Suite::extended`
+of testkit. A plain test function is in the second tier if it is in a module named `extended`.
+"""
 from __future__ import annotations
 
 import re
@@ -15,30 +19,8 @@ FAMILIES = ["kafka", "postgres", "scylla", "redis", NO_SERVER, "kafka-cluster", 
 # The labels of trials that need no server.
 LOCAL_LABELS = ["memory", "disk"]
 
-# A trial gets the server that its label names. These need a second one. Patterns are searched in the name of the program, followed by the
-# name of the test.
-SECOND_SERVERS = [
-    (r"^streams/servers \[postgres\] faults::.*kafka", "kafka"),
-    (r"^streams/servers \[postgres\] faults::.*redis", "redis"),
-    (r"^case_studies/url_shortener/servers \[kafka\] relay::redis::", "redis"),
-    (r"^case_studies/url_shortener/servers \[kafka\] relay::postgres::", "postgres"),
-    (r"^case_studies/url_shortener/servers \[scylla\] relay::", "kafka"),
-    (r"^bins/url-shortener/cli \[kafka\] shared::", "redis"),
-    (r"^examples/tickets/kills \[scylla\]", "kafka"),
-]
-
-OTHER_ISOLATION = r"\b(repeatable_read|serializable)::"
-
-# The second tier. Its patterns are searched in the same way.
+# All trials with these labels are in the second tier.
 EXTENDED_LABELS = ["valkey", "redis-cluster", "kafka-cluster", "scylla-cluster", BROWSER]
-EXTENDED_NAMES = [
-    r"\[redis\] .*(cluster|failover)",  # private clusters
-    r"^pubsub/servers \[redis\] .*(slot|promoted_replica|master)",  # failovers of private clusters
-    OTHER_ISOLATION,
-    r"^case_studies/.* alerts::",  # needs promtool
-    r"\bkills\b|(after|survive)_kills|survive_killed",  # series of kills
-    r"whatever_a_dead_process|whichever_process_dies|may_die_between|dies_anywhere",  # a death at every step
-]
 
 # A *twin* repeats a test of a single server under one of these labels. Redis Cluster has none, since only a cluster refuses keys in two slots.
 TWIN_LABELS = {"kafka-cluster": "kafka", "scylla-cluster": "scylla"}
@@ -46,7 +28,7 @@ TWIN_LABELS = {"kafka-cluster": "kafka", "scylla-cluster": "scylla"}
 END_TO_END = re.compile(r"^(backends|bins)/")
 
 # These tests assert a tight bound on the real clock.
-ALONE = re.compile(r"_in_time$")
+ALONE = re.compile(r"_in_time( |$)")
 
 
 class Job(NamedTuple):
@@ -67,7 +49,7 @@ class Filter(NamedTuple):
     name: str = ""
 
     def selects(self, program: Program, test: str) -> bool:
-        is_in_tier = self.extended if is_extended(program, test) else self.basic
+        is_in_tier = self.extended if is_extended(test) else self.basic
         is_on_backend = not self.backends or label_of(test) in self.backends or family_of(test) in self.backends
         return is_in_tier and is_on_backend and self.name in test and (self.twins or not is_twin(program, test))
 
@@ -84,13 +66,13 @@ def family_of(test: str) -> str:
     return label if label in FAMILIES else NO_SERVER
 
 
-def servers_of(program: Program, test: str) -> set[str]:
+def servers_of(test: str) -> set[str]:
     own = {family_of(test)} - {NO_SERVER, BROWSER}
-    return own | {kind for pattern, kind in SECOND_SERVERS if re.search(pattern, f"{program.name} {test}")}
+    return own | {label[2:-1] for label in test.split() if label.startswith("[+")}
 
 
-def is_extended(program: Program, test: str) -> bool:
-    return family_of(test) in EXTENDED_LABELS or any(re.search(pattern, f"{program.name} {test}") for pattern in EXTENDED_NAMES)
+def is_extended(test: str) -> bool:
+    return family_of(test) in EXTENDED_LABELS or test.endswith(" [extended]") or "extended" in test.split("::")[:-1]
 
 
 def is_twin(program: Program, test: str) -> bool:
@@ -98,7 +80,7 @@ def is_twin(program: Program, test: str) -> bool:
     family = family_of(test)
     if family in TWIN_LABELS:
         return test.replace(family, TWIN_LABELS[family], 1) in program.tests and not END_TO_END.search(program.name)
-    return family == "valkey" or (program.name.endswith("/conformance") and bool(re.search(OTHER_ISOLATION, test)))
+    return family == "valkey" or (family == "postgres" and program.name.endswith("/conformance") and is_extended(test))
 
 
 def doctests(selection: list[str]) -> Job:
@@ -124,7 +106,7 @@ def jobs(programs: list[Program], wanted: Filter) -> list[Job]:
 
         for (family, is_alone), tests in groups.items():
             name = program.name + ("" if family == NO_SERVER else f" [{family}]") + (" alone" if is_alone else "")
-            servers = {kind for test in tests for kind in servers_of(program, test)}
+            servers = {kind for test in tests for kind in servers_of(test)}
             found.append(Job(name, family, servers, is_alone, partial(run_tests, program, tests, 1 if is_alone else THREADS)))
 
     return sorted(found, key=lambda job: (FAMILIES.index(job.family), job.is_alone))

@@ -11,8 +11,8 @@ from machine import ROOT
 from repository import Repository
 from test_systems import script_module
 
-TESTS = ["rule::retries", "[memory] retries", "[disk] order", "[redis] retries", "[redis] kills::retries", "[postgres] order",
-         "[kafka] order", "[valkey] order"]
+TESTS = ["rule::retries", "[memory] retries", "[disk] order", "[redis] retries", "[redis] retries_long [extended]",
+         "[postgres] order", "[kafka] order", "[valkey] order"]
 
 
 def jobs(program: str, tests: list[str], extended: bool = False, **filters: Any) -> list[Any]:
@@ -36,12 +36,21 @@ class Filters(unittest.TestCase):
 
     def test_a_name_is_searched_within_the_selected_backends_and_tiers(self) -> None:
         self.check(["rule::retries", "[memory] retries", "[redis] retries"], ["redis"], name="retries")
-        self.check(["[redis] retries", "[redis] kills::retries"], ["redis"], name="retries", backends=("redis",), extended=True)
+        self.check(["[redis] retries", "[redis] retries_long [extended]"], ["redis"], name="retries", backends=("redis",), extended=True)
 
     def test_a_second_server_starts_only_for_the_test_that_needs_it(self) -> None:
-        tests = ["[postgres] faults::an_outbox_reaches_kafka_although_a_relay_dies", "[postgres] postgres::order"]
+        tests = ["[postgres] relays [+kafka]", "[postgres] order_unlike_kafka"]
         self.assertEqual([job.servers for job in jobs("streams/servers", tests)], [{"postgres", "kafka"}])
         self.assertEqual([job.servers for job in jobs("streams/servers", tests, name="order")], [{"postgres"}])
+
+    def test_only_a_declaration_takes_a_test_out_of_the_gate(self) -> None:
+        gate = ["kills::a_lease_is_extended", "leases::extended", "[redis] cluster_failover"]
+        rest = ["extended::order", "disk::extended::order", "[postgres] relays [+kafka] [extended]"]
+        self.assertCountEqual([test for job in jobs("saga/it", gate + rest) for test in job.run.args[1]], gate)
+
+    def test_a_test_with_a_tight_bound_runs_alone_in_either_tier(self) -> None:
+        tests = ["[redis] ends_in_time", "[redis] moves_in_time [extended]"]
+        self.assertEqual([job.is_alone for job in jobs("saga/servers", tests, extended=True)], [True])
 
 
 class Command(test_systems.Case):

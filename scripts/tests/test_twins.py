@@ -33,6 +33,6 @@ class Test(unittest.TestCase):
         self.assertEqual(kept("bins/cqrs/servers", tests), tests)
 
     def test_only_conformance_suites_lose_the_other_isolation_levels(self) -> None:
-        tests = ["[postgres] order", "[postgres] serializable::order"]
+        tests = ["[postgres] order", "[postgres] serializable::order [extended]"]
         self.assertEqual(kept("cqrs/conformance", tests), tests[:1])
         self.assertEqual(kept("cqrs/servers", tests), tests)

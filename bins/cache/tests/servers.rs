@@ -10,7 +10,7 @@ const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_cache"));
 type Case = (&'static str, &'static str, Option<&'static str>);
 
 /// Cases on private servers that the binary starts.
-const OWN: [Case; 8] = [
+const OWN: [Case; 7] = [
     (
         "a_killed_store_leaves_nothing_stale",
         "--backend redis --kill-store 500ms",
@@ -42,32 +42,34 @@ const OWN: [Case; 8] = [
         None,
     ),
     (
-        "a_failover_brings_back_nothing_whose_invalidation_a_replica_acknowledged",
-        "--backend redis-cluster --fail-over 2s --fail-over-lag 500ms --ack replicas:1",
-        Some("fault: masters killed and replaced"),
-    ),
-    (
         "a_master_that_was_cut_off_and_comes_back_leaves_nothing_stale",
         "--backend redis-cluster --cut-off 1s --ack replicas:1",
         Some("fault: masters frozen and replaced"),
     ),
 ];
 
+const FAILOVER: Case = (
+    "a_failover_brings_back_nothing_whose_invalidation_a_replica_acknowledged",
+    "--backend redis-cluster --fail-over 2s --fail-over-lag 500ms --ack replicas:1",
+    Some("fault: masters killed and replaced"),
+);
+
 /// Cases on private servers with another result.
-const OTHER_ENDS: [Case; 4] = [
+const OTHER_ENDS: [Case; 3] = [
     ("a_full_server_fails_the_run", "", None),
     ("a_damaged_entry_breaks_an_invariant", "", None),
-    (
-        "a_failover_without_acknowledgements_names_the_guarantee_that_is_off",
-        "",
-        None,
-    ),
     (
         "a_server_that_answers_before_its_disk_is_refused_before_the_run",
         "",
         None,
     ),
 ];
+
+const UNSAFE_FAILOVER: Case = (
+    "a_failover_without_acknowledgements_names_the_guarantee_that_is_off",
+    "",
+    None,
+);
 
 /// Cases with rows in a CQL database.
 const CQL: [Case; 2] = [
@@ -102,12 +104,17 @@ fn main() -> ExitCode {
             Ok(())
         })
     };
+    let other_end = || Setup::compiled(|case: &Case, program: &str| end(case.0, program));
 
+    let failovers = Suite::new(vec![FAILOVER], |case| case.0)
+        .on_own_redis(own)
+        .and(Suite::new(vec![UNSAFE_FAILOVER], |case| case.0).on_own_redis(other_end))
+        .extended();
     let own = Suite::new(OWN.to_vec(), |case| case.0)
         .on_own_redis(own)
         .deadline(Duration::from_secs(120));
     let ends = Suite::new(OTHER_ENDS.to_vec(), |case| case.0)
-        .on_own_redis(|| Setup::compiled(|case: &Case, program: &str| end(case.0, program)))
+        .on_own_redis(other_end)
         .deadline(Duration::from_secs(120));
     let cql = Suite::new(CQL.to_vec(), |case| case.0)
         .on(Backend::Scylla, cql())
@@ -131,7 +138,12 @@ fn main() -> ExitCode {
         )
         .deadline(Duration::from_secs(120));
 
-    own.and(ends).and(cql).and(postgres).and(shared).main()
+    own.and(failovers)
+        .and(ends)
+        .and(cql)
+        .and(postgres)
+        .and(shared)
+        .main()
 }
 
 #[cfg(not(feature = "scylla"))]

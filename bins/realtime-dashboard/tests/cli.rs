@@ -137,41 +137,45 @@ fn answered(address: SocketAddr) -> u64 {
     line.and_then(|count| count.parse().ok()).unwrap_or(0)
 }
 
-/// Set `LEADERBOARD_KILLS=100` for the long test.
-#[test]
-fn acknowledged_points_survive_kills_and_count_once() {
-    let kills = env::var("LEADERBOARD_KILLS").map_or(20, |kills| kills.parse().unwrap());
-    let mut server = serve(None, is_ready).unwrap();
-    let mut random = SplitMix64(35);
-    let address = server.addr();
-    let flags = format!(
-        "bench --url http://{address} --batch 50 --participants 500 --concurrency 8 --duration 1h --details"
-    );
-    let running = BINARY.start(&flags).under_way();
+mod extended {
+    use super::{BINARY, Duration, SplitMix64, answered, env, eventually, is_ready, serve};
 
-    for _ in 0..kills {
-        let enough = 1 + random.below(200);
+    /// Set `LEADERBOARD_KILLS=100` for the long test.
+    #[test]
+    fn acknowledged_points_survive_kills_and_count_once() {
+        let kills = env::var("LEADERBOARD_KILLS").map_or(20, |kills| kills.parse().unwrap());
+        let mut server = serve(None, is_ready).unwrap();
+        let mut random = SplitMix64(35);
+        let address = server.addr();
+        let flags = format!(
+            "bench --url http://{address} --batch 50 --participants 500 --concurrency 8 --duration 1h --details"
+        );
+        let running = BINARY.start(&flags).under_way();
+
+        for _ in 0..kills {
+            let enough = 1 + random.below(200);
+            eventually(Duration::from_secs(60), "points are counted", || {
+                answered(address) >= enough
+            });
+            server.kill().unwrap();
+            server.restart().unwrap();
+        }
+
         eventually(Duration::from_secs(60), "points are counted", || {
-            answered(address) >= enough
+            answered(address) >= 10
         });
-        server.kill().unwrap();
-        server.restart().unwrap();
+
+        let ended = running.interrupt();
+        assert_eq!(ended.code, Some(130), "{ended:?}");
+
+        assert!(
+            ended
+                .stdout
+                .contains("held    each acknowledged point is on the board once"),
+            "{}",
+            ended.stdout
+        );
     }
-
-    eventually(Duration::from_secs(60), "points are counted", || {
-        answered(address) >= 10
-    });
-
-    let ended = running.interrupt();
-    assert_eq!(ended.code, Some(130), "{ended:?}");
-
-    assert!(
-        ended
-            .stdout
-            .contains("held    each acknowledged point is on the board once"),
-        "{}",
-        ended.stdout
-    );
 }
 
 #[test]

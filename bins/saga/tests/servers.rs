@@ -13,6 +13,7 @@ fn main() -> ExitCode {
         .on_servers(Backend::Kafka, cfg!(feature = "kafka"), sells)
         .on_servers(Backend::Scylla, cfg!(feature = "scylla"), sells)
         .on_servers(Backend::Postgres, cfg!(feature = "postgres"), sells)
+        .extended()
         .and(Suite::new(decided.clone(), |case| case).on_own_redis(|| {
             Setup::compiled(|_: &&str, program: &str| {
                 let server = RedisServer::builder(program).start()?;

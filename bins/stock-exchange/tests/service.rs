@@ -241,14 +241,18 @@ fn check_journal(address: SocketAddr, journal: &Path) -> Market {
     }
 }
 
-#[test]
-fn what_was_acknowledged_is_there_once_after_kills() {
-    // The checks need all orders, and an exchange keeps only the last 10,000 finished ones of a trader.
-    const KILLS_PER_EXCHANGE: usize = 10;
+mod extended {
+    use super::{SplitMix64, kill_a_new_exchange, kills};
 
-    let mut random = SplitMix64(35);
-    for _ in 0..kills().div_ceil(KILLS_PER_EXCHANGE) {
-        kill_a_new_exchange(kills().min(KILLS_PER_EXCHANGE), &mut random);
+    #[test]
+    fn what_was_acknowledged_is_there_once_after_kills() {
+        // The checks need all orders, and an exchange keeps only the last 10,000 finished ones of a trader.
+        const KILLS_PER_EXCHANGE: usize = 10;
+
+        let mut random = SplitMix64(35);
+        for _ in 0..kills().div_ceil(KILLS_PER_EXCHANGE) {
+            kill_a_new_exchange(kills().min(KILLS_PER_EXCHANGE), &mut random);
+        }
     }
 }
 

@@ -38,6 +38,9 @@ static RUNNING: RwLock<()> = RwLock::new(());
 /// looks as if it had passed. A trial whose name ends in `_in_time` runs alone. Filters work as in the
 /// standard harness: `-- '[redis]'`.
 ///
+/// [`Setup::also_needs`] and [`Suite::extended`] add labels after the name, from which `scripts/test` learns
+/// what to start and when: `[postgres] case [+kafka] [extended]`.
+///
 /// This is a complete `tests/conformance.rs` of a pattern, with `harness = false` in the manifest:
 ///
 /// ```no_run
@@ -90,6 +93,7 @@ pub struct Suite<C> {
     name: fn(&C) -> &'static str,
     backends: Vec<BackendTrials<C>>,
     deadline: Duration,
+    is_extended: bool,
 }
 
 /// The trials of one backend.
@@ -97,6 +101,7 @@ struct BackendTrials<C> {
     backend: Backend,
     /// A prefix for the names of the trials, which tells several setups of one backend apart. Usually empty.
     variant: String,
+    is_extended: bool,
     setup: Setup<C>,
     cases: Arc<Vec<C>>,
     name: fn(&C) -> &'static str,
@@ -105,6 +110,7 @@ struct BackendTrials<C> {
 /// How the cases of a [`Suite`] run on one backend, or the reason why they cannot.
 pub struct Setup<C> {
     target: Target,
+    second_server: Option<Backend>,
     gate: Box<Gate<C>>,
     run: Arc<Run<C>>,
 }
@@ -136,6 +142,7 @@ impl<C: 'static> Setup<C> {
     pub fn compiled(run: impl Fn(&C, &str) -> Result<(), Failed> + Send + Sync + 'static) -> Self {
         Self {
             target: Target::Shared,
+            second_server: None,
             gate: Box::new(|_| Ok(())),
             run: Arc::new(run),
         }
@@ -162,6 +169,14 @@ impl<C: 'static> Setup<C> {
         }
         self
     }
+
+    /// Declares that the cases also use the shared server of `backend`. `scripts/test` starts it for them,
+    /// and they are listed as ignored without it.
+    #[must_use]
+    pub fn also_needs(mut self, backend: Backend) -> Self {
+        self.second_server = Some(backend);
+        self
+    }
 }
 
 impl<C: Send + Sync + 'static> Suite<C> {
@@ -181,6 +196,7 @@ impl<C: Send + Sync + 'static> Suite<C> {
             name,
             backends: Vec::new(),
             deadline: DEADLINE,
+            is_extended: false,
         }
     }
 
@@ -191,6 +207,7 @@ impl<C: Send + Sync + 'static> Suite<C> {
         self.backends.push(BackendTrials {
             backend,
             variant: String::new(),
+            is_extended: self.is_extended,
             setup,
             cases,
             name: self.name,
@@ -200,7 +217,8 @@ impl<C: Send + Sync + 'static> Suite<C> {
     }
 
     /// Adds the trials of all cases on PostgreSQL, once with each isolation level as the default. Their names
-    /// begin with `prefix`, and with the level unless it is `READ COMMITTED`.
+    /// begin with `prefix`, and with the level unless it is `READ COMMITTED`. The other levels are
+    /// [`extended`](Self::extended).
     #[must_use]
     pub fn on_postgres(mut self, prefix: &str, setup: impl Fn() -> Setup<C>) -> Self {
         for level in Isolation::ALL {
@@ -224,6 +242,7 @@ impl<C: Send + Sync + 'static> Suite<C> {
             self.backends.push(BackendTrials {
                 backend: Backend::Postgres,
                 variant,
+                is_extended: self.is_extended || !matches!(level, Isolation::ReadCommitted),
                 setup,
                 cases,
                 name: self.name,
@@ -287,6 +306,17 @@ impl<C: Send + Sync + 'static> Suite<C> {
         self
     }
 
+    /// Moves the cases that the suite has so far out of the gate, so that `scripts/test` runs them only with
+    /// `--all`. This is for slow cases, and for those that need an unusual program.
+    #[must_use]
+    pub fn extended(mut self) -> Self {
+        self.is_extended = true;
+        for on_backend in &mut self.backends {
+            on_backend.is_extended = true;
+        }
+        self
+    }
+
     /// Sets the time limit of a trial; the default is three minutes. A trial that exceeds it fails instead of
     /// hanging.
     #[must_use]
@@ -306,7 +336,8 @@ impl<C: Send + Sync + 'static> Suite<C> {
     fn trials(self, prefix: &str, arguments: &Arguments, required: &Required) -> TrialList {
         let mut list = TrialList::default();
         for on_backend in self.backends {
-            let needs_only_shared = matches!(on_backend.setup.target, Target::Shared);
+            let setup = &on_backend.setup;
+            let needs_only_shared = matches!(setup.target, Target::Shared) && setup.second_server.is_none();
             let required_by = required.by(on_backend.backend, needs_only_shared);
             on_backend.add_to(&mut list, prefix, arguments, required_by, self.deadline);
         }
@@ -324,10 +355,19 @@ impl<C: Send + Sync + 'static> BackendTrials<C> {
         required_by: Option<&'static str>,
         deadline: Duration,
     ) {
-        let target = match &self.setup.target {
+        let mut target = match &self.setup.target {
             Target::Shared => self.backend.locate(),
             Target::Found(found) => found.clone(),
         };
+
+        let mut labels = String::new();
+        if let Some(second) = self.setup.second_server {
+            target = target.and_then(|target| second.locate().and(Ok(target)));
+            labels = format!(" [+{second}]");
+        }
+        if self.is_extended {
+            labels += " [extended]";
+        }
 
         let mut gated_cases = Vec::new();
         for (index, case) in self.cases.iter().enumerate() {
@@ -344,7 +384,7 @@ impl<C: Send + Sync + 'static> BackendTrials<C> {
 
             let trial_name = format!("{prefix}{}{case_name}", self.variant);
             list.trials
-                .push(plan.into_trial(self.backend, &trial_name, arguments, deadline));
+                .push(plan.into_trial(self.backend, &trial_name, &labels, arguments, deadline));
         }
 
         list.summary += &self.summary_line(&target, &gated_cases);
@@ -481,7 +521,14 @@ enum Plan {
 }
 
 impl Plan {
-    fn into_trial(self, backend: Backend, name: &str, arguments: &Arguments, deadline: Duration) -> Trial {
+    fn into_trial(
+        self,
+        backend: Backend,
+        name: &str,
+        labels: &str,
+        arguments: &Arguments,
+        deadline: Duration,
+    ) -> Trial {
         // With `--ignored` or `--include-ignored`, the trials of a missing backend fail; see below.
         let wants_ignored_trials = arguments.ignored || arguments.include_ignored;
         // Whether the trial neither runs its case nor fails in a normal run.
@@ -514,7 +561,7 @@ impl Plan {
             }
         };
 
-        Trial::ignorable_test(name, run_trial)
+        Trial::ignorable_test(format!("{name}{labels}"), run_trial)
             .with_kind(backend.name())
             .with_ignored_flag(has_ignored_flag)
     }

@@ -23,13 +23,13 @@ fn main() -> ExitCode {
         return victim(&program);
     }
 
-    let setup =
-        |backend| Setup::compiled(|case: &Case, program| (case.1)(program)).at(RedisServer::find(backend));
+    let setup = || Setup::compiled(|case: &Case, program| (case.1)(program));
+    let postgres = setup().at(PostgresServer::find());
+    let cluster = Suite::new(vec![CLUSTER], |case| case.0).extended();
 
-    let postgres = Setup::compiled(|case: &Case, program| (case.1)(program)).at(PostgresServer::find());
     Suite::new(CASES.to_vec(), |case| case.0)
-        .on(Backend::Redis, setup(Backend::Redis))
-        .on(Backend::Valkey, setup(Backend::Valkey))
+        .on_own_redis(setup)
+        .and(cluster.on_own_redis(setup))
         .and(Suite::new(PAGES.to_vec(), |page| page.0).on(
             Backend::Chromium,
             Setup::compiled(|page: &Case, program| (page.1)(program)),
@@ -98,6 +98,45 @@ const STANDBY: Case = Case(
         Ok(())
     },
 );
+
+const CLUSTER: Case = Case("a_cluster_moves_slots_and_replaces_a_master", |program| {
+    let cluster = RedisCluster::builder(program).replicas(1);
+    let mut cluster = cluster.arg("--appendonly").arg("no").start()?;
+    let slot = cluster.slot("k")?;
+    let from = cluster.first_master(slot);
+    let to = (cluster.first_master(slot) + 1) % 3;
+
+    for n in 0..10 {
+        cluster.node(from).command(&["SET", &format!("{{k}}{n}"), "v"])?;
+    }
+
+    cluster.move_slot(slot, from, to)?;
+    assert_eq!(cluster.node(to).command(&["GET", "{k}9"])?.text(), "v");
+
+    let moved = cluster
+        .node(from)
+        .command(&["GET", "{k}9"])
+        .map_err(|error| error.to_string());
+    assert!(moved.is_err_and(|error| error.starts_with("MOVED")) && cluster.errors("MOVED")? == 1);
+
+    let role = cluster.node(to).role()?;
+    let replica = cluster.replica_of(to);
+    eventually(LONG, "the replica has it all", || {
+        cluster
+            .node(replica)
+            .role()
+            .is_ok_and(|role_of| role_of.offset >= role.offset)
+    });
+
+    assert!(role.is_master && role.offset > 0 && !cluster.node(replica).role()?.is_master);
+    cluster.set_node_timeout(Duration::from_secs(1))?;
+    cluster.node_mut(to).kill()?;
+    eventually(LONG, "the replica is promoted", || {
+        cluster.node(replica).role().is_ok_and(|role| role.is_master)
+    });
+    assert_eq!(cluster.node(replica).command(&["GET", "{k}9"])?.text(), "v");
+    Ok(())
+});
 
 const CASES: &[Case] = &[
     Case(
@@ -197,44 +236,6 @@ const CASES: &[Case] = &[
             Ok(())
         },
     ),
-    Case("a_cluster_moves_slots_and_replaces_a_master", |program| {
-        let cluster = RedisCluster::builder(program).replicas(1);
-        let mut cluster = cluster.arg("--appendonly").arg("no").start()?;
-        let slot = cluster.slot("k")?;
-        let from = cluster.first_master(slot);
-        let to = (cluster.first_master(slot) + 1) % 3;
-
-        for n in 0..10 {
-            cluster.node(from).command(&["SET", &format!("{{k}}{n}"), "v"])?;
-        }
-
-        cluster.move_slot(slot, from, to)?;
-        assert_eq!(cluster.node(to).command(&["GET", "{k}9"])?.text(), "v");
-
-        let moved = cluster
-            .node(from)
-            .command(&["GET", "{k}9"])
-            .map_err(|error| error.to_string());
-        assert!(moved.is_err_and(|error| error.starts_with("MOVED")) && cluster.errors("MOVED")? == 1);
-
-        let role = cluster.node(to).role()?;
-        let replica = cluster.replica_of(to);
-        eventually(LONG, "the replica has it all", || {
-            cluster
-                .node(replica)
-                .role()
-                .is_ok_and(|role_of| role_of.offset >= role.offset)
-        });
-
-        assert!(role.is_master && role.offset > 0 && !cluster.node(replica).role()?.is_master);
-        cluster.set_node_timeout(Duration::from_secs(1))?;
-        cluster.node_mut(to).kill()?;
-        eventually(LONG, "the replica is promoted", || {
-            cluster.node(replica).role().is_ok_and(|role| role.is_master)
-        });
-        assert_eq!(cluster.node(replica).command(&["GET", "{k}9"])?.text(), "v");
-        Ok(())
-    }),
     Case("a_server_leaves_nothing_behind", |program| {
         let redis = RedisServer::builder(program).start()?;
         let addr = redis.addr();

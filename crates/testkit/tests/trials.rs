@@ -20,6 +20,7 @@ fn main() -> ExitCode {
         Ok("bad") => bad(&["panics", "errs"], Duration::from_secs(60)),
         Ok("hanging") => bad(&["hangs"], Duration::from_millis(50)),
         Ok("timed") => timed(),
+        Ok("declared") => declared(),
         Ok(_) => good(),
         Err(_) => Suite::new(CHECKS.to_vec(), |check| check.0)
             .on(Backend::Memory, Setup::compiled(|check: &Check, _| (check.1)()))
@@ -87,6 +88,21 @@ fn timed() -> ExitCode {
 
     Suite::new(vec!["first", "ends_in_time", "last"], |case| case)
         .on(Backend::Memory, Setup::compiled(run))
+        .extended()
+        .main()
+}
+
+/// Suites that declare a tier or a second server, beside one that does not.
+fn declared() -> ExitCode {
+    let suite = |name: &'static str| Suite::new(vec![name], |case| case);
+    let setup = || Setup::compiled(|_: &&str, _| Ok(()));
+
+    suite("slow")
+        .on(Backend::Memory, setup())
+        .extended()
+        .on(Backend::Disk, setup().also_needs(Backend::Redis))
+        .and(suite("relays").on(Backend::Memory, setup().also_needs(Backend::Redis)))
+        .and(suite("quick").on_postgres("", setup))
         .main()
 }
 
@@ -195,6 +211,19 @@ const CHECKS: &[Check] = &[
         let run = Run::of("good", &["--include-ignored"], &[])?;
         run.exits(101)?;
         run.prints("3 passed; 4 failed; 1 ignored")
+    }),
+    Check("the_list_shows_tiers_and_second_servers", || {
+        let run = Run::of("declared", &["--list"], &[("POSTGRES_TEST_URL", "none")])?;
+        run.prints("[memory] slow [extended]: test")?;
+        run.prints("[disk] slow [+redis] [extended]: test")?;
+        run.prints("[memory] relays [+redis]: test")?;
+        run.prints("[postgres] quick: test")?;
+        run.prints("[postgres] serializable::quick [extended]: test")
+    }),
+    Check("a_trial_is_ignored_without_its_second_server", || {
+        let variables = [("POSTGRES_TEST_URL", "none"), ("REQUIRE_SERVERS", "memory")];
+        let run = Run::of("declared", &["[memory] relays"], &variables)?;
+        run.prints("relays [+redis] ... ignored (turned off by REDIS_TEST_URL=none)")
     }),
     Check("a_panic_an_error_and_a_hang_are_failures", || {
         let run = Run::of("bad", &[], &[])?;

@@ -27,8 +27,9 @@ use bank::Bank;
 
 #[path = "bank/faulty.rs"]
 mod bank;
-#[path = "kills/keyspace.rs"]
-mod keyspace;
+
+#[cfg(feature = "scylla")]
+testkit::keyspace!();
 
 const ORDERS_PER_KILL: usize = 60;
 const CUSTOMERS: usize = 12;
@@ -68,7 +69,8 @@ fn main() -> ExitCode {
     .on(Backend::Disk, shop(1))
     .on(Backend::Redis, shop(2))
     .on(Backend::Postgres, postgres)
-    .on(Backend::Scylla, cql_and_kafka)
+    .on(Backend::Scylla, cql_and_kafka.also_needs(Backend::Kafka))
+    .extended()
     .deadline(Duration::from_secs(20) * kills as u32 + 2 * TIMEOUT)
     .main()
 }
@@ -95,9 +97,14 @@ async fn sell(at: &str, copies: usize, kills: usize) -> Result<(), Failed> {
     let scratch = Scratch::new()?;
     let name = unique("tickets");
 
+    #[cfg(feature = "scylla")]
+    let (server, others) = at.split_once(' ').unwrap_or((at, ""));
     let storage = match at {
         "disk:" => scratch.path().join("data").display().to_string(),
-        at if at.starts_with("scylla:") => keyspace::create(at, &name).await?,
+        #[cfg(feature = "scylla")]
+        at if at.starts_with("scylla:") => {
+            format!("{}?timeout=30s {others}", keyspace::create(server, &name).await?)
+        }
         at => at.to_owned(),
     };
 
@@ -188,11 +195,11 @@ async fn sell(at: &str, copies: usize, kills: usize) -> Result<(), Failed> {
         assert!(block_in_place(|| shop.terminate())?.success());
     }
 
+    #[cfg(feature = "scylla")]
     if at.starts_with("scylla:") {
-        keyspace::remove(&storage, &name).await
-    } else {
-        Ok(())
+        keyspace::remove(server, &name).await?;
     }
+    Ok(())
 }
 
 /// Ports below the range of outgoing connections, one of which could take the port of a copy while that is

@@ -48,6 +48,7 @@ pub(crate) fn trials() -> Trials {
         Backend::Postgres,
         Test::setup_if(cfg!(feature = "postgres"), "postgres"),
     ))
+    .extended()
     .into()
 }
 

@@ -20,7 +20,9 @@ use crate::{
 const CLIENTS: usize = 8;
 
 pub(crate) fn trials() -> Trials {
-    tests![nothing_acknowledged_is_lost_and_no_link_leads_elsewhere].into()
+    tests![nothing_acknowledged_is_lost_and_no_link_leads_elsewhere]
+        .extended()
+        .into()
 }
 
 /// Set `URL_SHORTENER_KILLS=100` for the long test.

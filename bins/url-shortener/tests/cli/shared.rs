@@ -23,7 +23,7 @@ pub(crate) fn trials() -> Trials {
     tests![|test, urls| test(urls);
         services_share_links_and_count_each_click_once_though_one_is_killed,
     ]
-    .on(Backend::Kafka, Test::setup().at(urls))
+    .on(Backend::Kafka, Test::setup().at(urls).also_needs(Backend::Redis))
     .into()
 }
 

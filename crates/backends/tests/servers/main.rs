@@ -54,16 +54,10 @@ fn on_own_redis() -> Suite<Test> {
         redis::a_wrong_password_is_a_configuration_error,
         redis::a_refused_connection_is_safe_to_repeat,
         redis::a_lost_answer_is_ambiguous,
-        redis::a_cut_write_to_a_cluster_is_not_repeated,
         redis::a_moved_slot_is_followed,
         redis::cluster::a_slot_moves_under_load_without_an_error,
         redis::cluster::a_promoted_replica_is_found,
-        redis::cluster::another_cluster_is_used_only_when_the_own_is_gone,
-        redis::cluster::another_cluster_is_not_used_while_the_own_is_broken,
         redis::cluster::an_empty_node_at_a_known_address_is_not_used,
-        redis::cluster::a_connected_node_does_not_lead_to_another_cluster,
-        redis::cluster::a_restored_cluster_is_used_while_old_replicas_run,
-        redis::cluster::a_subscription_leaves_a_node_that_has_lost_its_cluster,
         redis::durable::a_durable_write_counts_replicas,
         redis::durable::a_durable_write_does_not_delay_other_requests,
         redis::durable::a_dropped_durable_write_leaves_no_answer,
@@ -86,12 +80,10 @@ fn on_own_redis() -> Suite<Test> {
         redis::handles::a_master_that_became_a_replica_is_left,
         redis::ordinary::a_server_that_cannot_save_answers_reads,
         redis::ordinary::a_server_with_too_many_clients_is_tried_again,
-        redis::ordinary::a_node_of_a_cluster_says_how_to_connect,
         redis::ordinary::nodes_without_a_name_are_found,
         redis::ordinary::a_socket_serves_as_a_port_does,
         redis::ordinary::connections_have_a_name,
         redis::ordinary::a_login_is_renewed_while_connected,
-        redis::sentinel::a_planned_failover_is_followed,
         redis::sentinel::the_highest_epoch_is_believed,
         redis::sentinel::a_foreign_sentinel_does_not_overrule_the_others,
         redis::sentinel::a_sentinel_with_a_dead_master_does_not_overrule_the_others,
@@ -103,6 +95,18 @@ fn on_own_redis() -> Suite<Test> {
         redis::vanished::durable_writes_leave_a_vanished_host,
         redis::vanished::durable_writes_leave_a_demoted_master,
         redis::vanished::health_fails_while_writes_are_refused,
+    ];
+    let clusters = tests![
+        #[cfg(feature = "redis-1")]
+        |test, program| testkit::block_on(test(program))?;
+        redis::a_cut_write_to_a_cluster_is_not_repeated,
+        redis::cluster::another_cluster_is_used_only_when_the_own_is_gone,
+        redis::cluster::another_cluster_is_not_used_while_the_own_is_broken,
+        redis::cluster::a_connected_node_does_not_lead_to_another_cluster,
+        redis::cluster::a_restored_cluster_is_used_while_old_replicas_run,
+        redis::cluster::a_subscription_leaves_a_node_that_has_lost_its_cluster,
+        redis::ordinary::a_node_of_a_cluster_says_how_to_connect,
+        redis::sentinel::a_planned_failover_is_followed,
         redis::vanished::a_cluster_finds_the_successor_without_requests,
     ];
     let with_own_runtimes = tests![
@@ -114,15 +118,21 @@ fn on_own_redis() -> Suite<Test> {
         #[cfg(all(feature = "redis-1", feature = "redis-tls"))]
         |test, program| testkit::block_on(test(program))?;
         redis::tls::tls_connects_to_trusted_servers,
+        redis::tls::a_client_certificate_is_shown,
+    ];
+    let tls_clusters = tests![
+        #[cfg(all(feature = "redis-1", feature = "redis-tls"))]
+        |test, program| testkit::block_on(test(program))?;
         redis::tls::tls_is_spoken_to_a_cluster,
         redis::tls::a_cluster_with_certificates_for_names_may_announce_addresses,
-        redis::tls::a_client_certificate_is_shown,
     ];
 
     plain
         .on_own_redis(setup)
+        .and(clusters.on_own_redis(setup).extended())
         .and(with_own_runtimes.on_own_redis(setup))
         .and(tls.on_own_redis(tls_setup))
+        .and(tls_clusters.on_own_redis(tls_setup).extended())
 }
 
 fn on_kafka() -> Suite<Test> {

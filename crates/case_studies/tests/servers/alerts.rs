@@ -64,7 +64,7 @@ pub(crate) fn trials() -> Trials {
         incident.record().assert_fires(promtool, incident.alert);
         Ok(())
     });
-    let suite = Suite::new(incidents, |incident| incident.alert);
+    let suite = Suite::new(incidents, |incident| incident.alert).extended();
     suite.on(Backend::Memory, setup.at(find_promtool())).into()
 }
 

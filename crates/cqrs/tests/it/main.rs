@@ -4,10 +4,13 @@
 mod aggregates;
 mod bank;
 mod doubt;
+#[cfg(feature = "rusqlite-0_39")]
+mod extended {
+    mod kills;
+}
 #[cfg(feature = "json")]
 mod json;
-#[cfg(feature = "rusqlite-0_39")]
-mod kills;
+mod leaks;
 mod link;
 #[cfg(feature = "tracing")]
 mod logs;
@@ -22,3 +25,4 @@ mod tables;
 mod textbook;
 mod upcasts;
 mod views;
+mod wakers;

@@ -12,8 +12,15 @@ mod shared;
 mod single;
 
 pub(crate) fn trials() -> Trials {
-    tests![|test, server| testkit::block_on_cores(async { test(&keyspace::on(server).await?).await })?;
+    let deaths = tests![
+        |test, server| testkit::block_on_cores(async { test(&keyspace::shared(server).await?).await })?;
         single::a_writer_that_dies_anywhere_has_done_all_or_nothing,
+    ]
+    .on(Backend::Scylla, Test::setup())
+    .on(Backend::ScyllaCluster, Test::setup())
+    .extended();
+
+    tests![|test, server| testkit::block_on_cores(async { test(&keyspace::shared(server).await?).await })?;
         single::an_answer_that_is_lost_is_found_out,
         shared::processes_that_write_together_lose_nothing,
         shared::long_streams_and_large_events_are_found_again,
@@ -23,6 +30,7 @@ pub(crate) fn trials() -> Trials {
     ]
     .on(Backend::Scylla, Test::setup())
     .on(Backend::ScyllaCluster, Test::setup())
+    .and(deaths)
     .deadline(Duration::from_secs(120))
     .into()
 }

@@ -42,8 +42,11 @@ pub(crate) fn trials() -> Trials {
     let own_on_one_thread = tests![|test, program| testkit::block_on(test(program))?;
         reads::concurrent_reads_take_one_connection,
     ];
-    let own = tests![|test, program| testkit::block_on_cores(test(program))?;
+    let kills = tests![|test, program| testkit::block_on_cores(test(program))?;
         events_survive_killed_servers_and_clients_and_lost_answers,
+    ]
+    .extended();
+    let own = tests![|test, program| testkit::block_on_cores(test(program))?;
         operations::a_name_outside_the_encoding_fails_alone,
         operations::a_repeated_command_waits_for_the_standby,
         operations::readers_notice_lost_events_in_a_longer_log,
@@ -53,6 +56,7 @@ pub(crate) fn trials() -> Trials {
         .on(Backend::Postgres, Test::setup())
         .and(on_one_thread.on(Backend::Postgres, Test::setup()))
         .and(shared.on(Backend::Postgres, Test::setup()))
+        .and(kills.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .and(own.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .and(own_on_one_thread.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .into()

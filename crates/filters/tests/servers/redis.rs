@@ -29,7 +29,6 @@ pub(crate) fn trials() -> Trials {
         faults::a_frozen_replica_acknowledges_nothing,
         faults::a_user_with_the_rights_of_a_filter_needs_no_others,
         faults::rebuilds_that_fill_a_server_make_room_again,
-        faults::a_segment_that_a_failover_takes_back_half_built_is_not_served,
         cluster::a_slot_moves_and_no_key_is_lost,
         cluster::a_slot_between_two_masters_takes_announcements,
         cluster::a_rebuild_waits_for_a_slot_that_moves,
@@ -41,7 +40,6 @@ pub(crate) fn trials() -> Trials {
         handles::a_segment_without_a_head_is_unknown_alone,
         handles::a_table_that_is_lost_stays_lost,
         handles::a_table_lost_while_it_is_built_is_not_served,
-        handles::a_swap_that_a_failover_takes_back_denies_no_key,
         handles::a_rebuild_that_died_is_taken_over,
         handles::a_rebuild_that_was_taken_over_changes_nothing,
         handles::a_rebuild_that_is_dropped_leaves_nothing,
@@ -53,6 +51,16 @@ pub(crate) fn trials() -> Trials {
         handles::what_others_wrote_is_told_apart,
         handles::nothing_is_left_of_a_filter_that_was_removed,
     ];
+    let own_failover = tests![
+        #[cfg(feature = "redis")]
+        |test, program| testkit::block_on_cores(test(program))?;
+        faults::a_segment_that_a_failover_takes_back_half_built_is_not_served,
+    ];
+    let failover = tests![
+        #[cfg(feature = "redis")]
+        |test, url| testkit::block_on_cores(handles::on_new_filter(url, test))?;
+        handles::a_swap_that_a_failover_takes_back_denies_no_key,
+    ];
     let stress = tests![
         #[cfg(feature = "redis")]
         |test, url| testkit::block_on_cores(test(url))?;
@@ -61,6 +69,8 @@ pub(crate) fn trials() -> Trials {
 
     own.on_own_redis(setup)
         .and(on_shared(on_new_filter))
+        .and(own_failover.on_own_redis(setup).extended())
+        .and(on_shared(failover).extended())
         .and(on_shared(stress))
         .into()
 }

@@ -9,10 +9,13 @@ mod damage;
 mod deprecated;
 mod doubts;
 mod errors;
+#[cfg(feature = "rusqlite-0_39")]
+mod extended {
+    mod kills;
+}
 mod groups;
 mod health;
-#[cfg(feature = "rusqlite-0_39")]
-mod kills;
+mod leaks;
 mod left;
 #[cfg(feature = "tracing")]
 mod logs;
@@ -31,4 +34,5 @@ mod slots;
 mod textbook;
 mod troubles;
 mod values;
+mod wakers;
 mod world;

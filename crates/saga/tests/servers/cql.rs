@@ -14,16 +14,17 @@ mod tables;
 type Case = (&'static str, fn(String) -> BoxFuture<'static, Result<(), Failed>>);
 
 pub(crate) fn trials() -> Trials {
-    let everywhere: [Case; 2] = [
-        ("whatever_a_dead_process_left_another_one_finishes", |url| {
-            Box::pin(restarts::taken_over(url))
-        }),
-        ("all_that_was_left_is_finished_and_forgotten", |url| {
-            Box::pin(restarts::recovered(url))
-        }),
-    ];
+    let takeover: Case = ("whatever_a_dead_process_left_another_one_finishes", |url| {
+        Box::pin(restarts::taken_over(url))
+    });
+    let deaths: Case = ("a_process_may_die_between_any_two_requests", |url| {
+        Box::pin(restarts::died(url))
+    });
+    let everywhere: [Case; 1] = [("all_that_was_left_is_finished_and_forgotten", |url| {
+        Box::pin(restarts::recovered(url))
+    })];
 
-    let single: [Case; 9] = [
+    let single: [Case; 8] = [
         ("a_claim_stays_ambiguous_if_a_later_read_fails", |url| {
             Box::pin(restarts::cut_off_while_undecided(url))
         }),
@@ -35,9 +36,6 @@ pub(crate) fn trials() -> Trials {
         }),
         ("ids_may_be_taken_again_at_any_time", |url| {
             Box::pin(restarts::reused(url))
-        }),
-        ("a_process_may_die_between_any_two_requests", |url| {
-            Box::pin(restarts::died(url))
         }),
         (
             "tables_of_the_first_version_are_read_without_the_right_to_create",
@@ -54,11 +52,17 @@ pub(crate) fn trials() -> Trials {
 
     let setup = || Setup::asynchronous(async |case: &Case, at: &str| case.1(at.to_owned()).await);
     let single = Suite::new(single.to_vec(), |case| case.0).on(Backend::Scylla, setup());
+    let extended = Suite::new(vec![takeover], |case| case.0)
+        .on(Backend::Scylla, setup())
+        .on(Backend::ScyllaCluster, setup())
+        .and(Suite::new(vec![deaths], |case| case.0).on(Backend::Scylla, setup()))
+        .extended();
 
     Suite::new(everywhere.to_vec(), |case| case.0)
         .on(Backend::Scylla, setup())
         .on(Backend::ScyllaCluster, setup())
         .deadline(Duration::from_secs(120))
+        .and(extended)
         .and(single)
         .into()
 }

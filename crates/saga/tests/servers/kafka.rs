@@ -18,8 +18,8 @@ struct Trial {
 }
 
 pub(crate) fn trials() -> Trials {
+    let takeover = trial("whatever_a_dead_process_left_another_one_finishes", taken_over);
     let shared = [
-        trial("whatever_a_dead_process_left_another_one_finishes", taken_over),
         trial("sagas_of_a_process_that_is_killed_are_finished", kills::finished),
         trial(
             "a_process_that_starts_after_a_deletion_has_the_same_sagas",
@@ -40,10 +40,15 @@ pub(crate) fn trials() -> Trials {
     let shared = Suite::new(shared.into(), |trial| trial.name)
         .on(Backend::Kafka, setup())
         .on(Backend::KafkaCluster, setup());
+    let takeover = Suite::new(vec![takeover], |trial| trial.name)
+        .on(Backend::Kafka, setup())
+        .on(Backend::KafkaCluster, setup())
+        .extended();
 
     // The longest case begins first.
     Suite::new(own, |trial| trial.name)
         .on(Backend::Kafka, setup().at(KafkaServer::find()))
+        .and(takeover)
         .and(shared)
         // Brokers may start on a busy machine.
         .deadline(Duration::from_secs(180))

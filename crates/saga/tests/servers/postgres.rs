@@ -41,14 +41,18 @@ pub(crate) fn trials() -> Trials {
         batches::concurrent_writes_share_a_transaction,
         batches::a_refused_or_blocked_write_fails_no_other,
     ];
-    let own = tests![|test, program| testkit::block_on_cores(test(program))?;
+    let kills = tests![|test, program| testkit::block_on_cores(test(program))?;
         sagas_survive_kills_of_services_and_of_the_server,
+    ]
+    .extended();
+    let own = tests![|test, program| testkit::block_on_cores(test(program))?;
         a_repeated_write_waits_for_the_standby,
     ];
 
     shared
         .on(Backend::Postgres, Test::setup())
         .and(on_one_thread.on(Backend::Postgres, Test::setup()))
+        .and(kills.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .and(own.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .into()
 }

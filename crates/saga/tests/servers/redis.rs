@@ -37,22 +37,25 @@ pub(crate) fn trials() -> Trials {
         ),
     ];
 
-    let shared: [Case; 2] = [
-        ("whatever_a_dead_process_left_another_one_finishes", |url| {
-            Box::pin(taken_over(url))
-        }),
-        ("all_that_was_left_is_finished_and_forgotten", |url| {
-            Box::pin(recovered(url))
-        }),
-    ];
+    let takeover: Case = ("whatever_a_dead_process_left_another_one_finishes", |url| {
+        Box::pin(taken_over(url))
+    });
+    let shared: [Case; 1] = [("all_that_was_left_is_finished_and_forgotten", |url| {
+        Box::pin(recovered(url))
+    })];
 
     let setup = || Setup::asynchronous(async |case: &Case, at: &str| case.1(at.to_owned()).await);
     let own = Suite::new(own.to_vec(), |case| case.0).on_own_redis(setup);
+    let on_shared = |cases: Vec<Case>| {
+        Suite::new(cases, |case| case.0)
+            .on(Backend::Redis, setup())
+            .on(Backend::Valkey, setup())
+            .on(Backend::RedisCluster, setup())
+    };
 
-    Suite::new(shared.to_vec(), |case| case.0)
-        .on(Backend::Redis, setup())
-        .on(Backend::Valkey, setup())
-        .on(Backend::RedisCluster, setup())
+    on_shared(vec![takeover])
+        .extended()
+        .and(on_shared(shared.to_vec()))
         .deadline(Duration::from_secs(60 + left::unfinished() / 200))
         .and(own)
         .into()

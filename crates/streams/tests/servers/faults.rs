@@ -21,14 +21,9 @@ pub(crate) fn trials() -> Trials {
         .on(Backend::Kafka, setup().at(KafkaServer::find()))
         .and(suite(&kafka::CASES).on(Backend::Kafka, setup()))
         .and(suite(&redis::CASES).on_own_redis(setup))
-        .and(suite(&relay::TO_KAFKA).on(Backend::Postgres, setup().at(beside(Backend::Kafka))))
-        .and(suite(&relay::TO_REDIS).on(Backend::Postgres, setup().at(beside(Backend::Redis))))
+        .and(suite(&relay::TO_KAFKA).on(Backend::Postgres, setup().also_needs(Backend::Kafka)))
+        .and(suite(&relay::TO_REDIS).on(Backend::Postgres, setup().also_needs(Backend::Redis)))
         // Brokers may start slowly on a busy machine.
         .deadline(Duration::from_secs(180))
         .into()
-}
-
-/// The URL of PostgreSQL for cases that need `other`, too.
-fn beside(other: Backend) -> Result<String, String> {
-    other.locate().and_then(|_| Backend::Postgres.locate())
 }

@@ -62,6 +62,7 @@ pub(crate) fn trials() -> Trials {
         Backend::Postgres,
         setup(Backend::Postgres, cfg!(feature = "postgres"), "postgres"),
     )
+    .extended()
     .deadline(Duration::from_secs(60 + 15 * kills as u64) + TIMEOUT)
     .into()
 }

@@ -39,8 +39,11 @@ pub(crate) fn trials() -> Trials {
         the_room_of_handled_records_is_used_again,
         transactions::places_are_final_without_other_writers,
     ];
-    let own = tests![|test, program| testkit::block_on_cores(test(program))?;
+    let kills = tests![|test, program| testkit::block_on_cores(test(program))?;
         records_survive_kills_of_the_server,
+    ]
+    .extended();
+    let own = tests![|test, program| testkit::block_on_cores(test(program))?;
         operations::records_of_a_new_primary_are_delivered,
         operations::records_after_a_restore_are_delivered,
         operations::a_member_that_was_missed_begins_anew_though_a_reply_is_lost,
@@ -51,6 +54,7 @@ pub(crate) fn trials() -> Trials {
     with_stream
         .on(Backend::Postgres, Test::setup())
         .and(shared.on(Backend::Postgres, Test::setup()))
+        .and(kills.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .and(own.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .into()
 }

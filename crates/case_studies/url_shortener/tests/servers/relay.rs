@@ -57,6 +57,11 @@ pub(crate) fn trials() -> Trials {
             .locate()
             .and_then(|kafka| Ok(format!("{kafka} {}", store.locate()?)));
         let setup = Test::setup_if(is_compiled, store.name()).at(urls);
+        let setup = match store {
+            Backend::Disk => setup,
+            Backend::Scylla => setup.also_needs(Backend::Kafka),
+            _ => setup.also_needs(store),
+        };
 
         trials.add(
             store.name(),

@@ -123,7 +123,7 @@ fn serve(folder: &Path, told: &mut [u64], lines: u64) {
     let mut child = Command::new(env::current_exe().unwrap())
         .args([
             "--exact",
-            "kills::nothing_is_lost_skipped_or_done_twice_by_a_service_that_is_killed",
+            "extended::kills::nothing_is_lost_skipped_or_done_twice_by_a_service_that_is_killed",
             "--nocapture",
         ])
         .env(FOLDER, folder)

@@ -169,7 +169,7 @@ fn child(folder: &Scratch, task: &str) -> Child {
     Command::new(env::current_exe().unwrap())
         .args([
             "--exact",
-            "kills::whenever_a_process_is_killed_the_next_one_finishes_what_it_left",
+            "extended::kills::whenever_a_process_is_killed_the_next_one_finishes_what_it_left",
             "--nocapture",
         ])
         .env(FOLDER, folder.path())
