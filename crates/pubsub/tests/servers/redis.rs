@@ -19,7 +19,7 @@ pub(crate) fn trials() -> Trials {
         outages::a_killed_server_leaves_one_gap_in_time,
         outages::a_frozen_server_leaves_one_gap_in_time,
         outages::a_cut_connection_leaves_a_gap_in_time,
-        outages::a_stalled_subscriber_holds_up_no_other,
+        outages::a_stalled_subscriber_holds_up_no_other_in_time,
         outages::few_unwanted_messages_come,
         outages::what_is_no_message_leaves_a_gap,
         outages::streams_and_caches_of_the_same_name_leave_no_gap,

@@ -84,8 +84,9 @@ pub(crate) async fn a_cut_connection_leaves_a_gap_in_time(program: &str) -> Resu
     Ok(())
 }
 
-/// Publishes half a gigabyte to a subscriber that does not read.
-pub(crate) async fn a_stalled_subscriber_holds_up_no_other(program: &str) -> Result<(), Failed> {
+/// Publishes half a gigabyte to a subscriber that does not read. It runs alone, because it measures the
+/// memory of the whole process.
+pub(crate) async fn a_stalled_subscriber_holds_up_no_other_in_time(program: &str) -> Result<(), Failed> {
     const COUNT: u64 = 5_000;
 
     let server = RedisServer::builder(program).start()?;
