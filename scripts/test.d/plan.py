@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
-from programs import THREADS, Outcome, Program, build_in_spare_time, run_doctests, run_tests
+from programs import THREADS, THREADS_ON_SERVERS, Outcome, Program, build_in_spare_time, run_doctests, run_tests
 
 # The labels of trials, such as `[redis]`, in the order in which they run. All other tests belong to the family NO_SERVER.
 NO_SERVER = "none"
@@ -107,7 +107,8 @@ def jobs(programs: list[Program], wanted: Filter) -> list[Job]:
         for (family, is_alone), tests in groups.items():
             name = program.name + ("" if family == NO_SERVER else f" [{family}]") + (" alone" if is_alone else "")
             servers = {kind for test in tests for kind in servers_of(test)}
-            found.append(Job(name, family, servers, is_alone, partial(run_tests, program, tests, 1 if is_alone else THREADS)))
+            threads = THREADS_ON_SERVERS if servers else THREADS
+            found.append(Job(name, family, servers, is_alone, partial(run_tests, program, tests, 1 if is_alone else threads)))
 
     return sorted(found, key=lambda job: (FAMILIES.index(job.family), job.is_alone))
 

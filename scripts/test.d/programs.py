@@ -23,7 +23,9 @@ CPUS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.
 # The scheduler reads the load from this file. Where it is missing, as on macOS, nothing holds tests back while the servers are busy, so
 # few tests run at once.
 CPU_TIMES = Path("/proc/stat")
-PROGRAMS, THREADS = (CPUS + 2, CPUS) if CPU_TIMES.exists() else (3, min(CPUS, 3))
+PROGRAMS, THREADS = (4, CPUS) if CPU_TIMES.exists() else (3, min(CPUS, 3))
+# Idle CPUs do not mean that a server has time: Redis has one thread, and Cassandra changes its schema one statement at a time.
+THREADS_ON_SERVERS = min(THREADS, 4)
 
 # A program that takes longer is considered to hang, and is killed.
 TIMEOUT_S = 1200

@@ -5,6 +5,7 @@ import subprocess
 import unittest
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import test_systems
 from machine import ROOT
@@ -51,6 +52,13 @@ class Filters(unittest.TestCase):
     def test_a_test_with_a_tight_bound_runs_alone_in_either_tier(self) -> None:
         tests = ["[redis] ends_in_time", "[redis] moves_in_time [extended]"]
         self.assertEqual([job.is_alone for job in jobs("saga/servers", tests, extended=True)], [True])
+
+    def test_only_tests_without_a_server_get_a_thread_for_each_cpu(self) -> None:
+        plan = script_module("plan")
+        program = script_module("programs").Program("saga/conformance", "", Path(), ["[memory] order", "[redis] order"])
+        with mock.patch.multiple(plan, THREADS=16, THREADS_ON_SERVERS=4):
+            selected = plan.jobs([program], plan.Filter(basic=True, extended=False, twins=True))
+        self.assertEqual({job.family: job.run.args[2] for job in selected}, {"none": 16, "redis": 4})
 
 
 class Command(test_systems.Case):

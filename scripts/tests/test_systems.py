@@ -114,12 +114,12 @@ class Test(Case):
         self.assertIn("move the checkout", space_in_path(work / "patterns copy", work / "target"))
         self.assertIsNone(space_in_path(work / "patterns", work / "target"))
 
-    def test_few_tests_run_at_once_where_the_load_is_unknown(self) -> None:
-        for has_cpu_times, expected in [(True, (12, 10)), (False, (3, 3))]:
+    def test_few_tests_run_at_once_on_servers_and_where_the_load_is_unknown(self) -> None:
+        for has_cpu_times, expected in [(True, (4, 10, 4)), (False, (3, 3, 3))]:
             with mock.patch.object(os, "sched_getaffinity", return_value=range(10), create=True), \
                     mock.patch.object(Path, "exists", return_value=has_cpu_times):
                 settings = runpy.run_path(str(ROOT / "scripts/test.d/programs.py"))
-            self.assertEqual((settings["PROGRAMS"], settings["THREADS"]), expected)
+            self.assertEqual((settings["PROGRAMS"], settings["THREADS"], settings["THREADS_ON_SERVERS"]), expected)
 
     def test_only_root_installs_packages(self) -> None:
         for is_root in (False, True):
