@@ -65,16 +65,17 @@ fn a_server_that_is_not_there_is_said_in_a_line() {
 
 #[test]
 fn every_message_is_accounted_for_whatever_happens_to_a_slow_subscriber() {
-    for (overflow, more) in [
-        ("block", ""),
-        ("drop-oldest", ""),
-        ("drop-newest", "--batch 16 --patterns 20"),
-        ("conflate", "--subscribers 10"),
-        ("disconnect", ""),
-        ("drop-oldest", "--queue-group --subscribers 8"),
+    // A stall of 1h ends with the run. Only that certainly loses messages, however slow the publishers are.
+    for (overflow, stall, more) in [
+        ("block", "50ms", ""),
+        ("drop-oldest", "1h", ""),
+        ("drop-newest", "1h", "--batch 16 --patterns 20"),
+        ("conflate", "1h", "--subscribers 10"),
+        ("disconnect", "1h", ""),
+        ("drop-oldest", "50ms", "--queue-group --subscribers 8"),
     ] {
         let args =
-            format!("--requests 20k --overflow {overflow} --stall-subscriber 50ms --capacity 100 {more}");
+            format!("--requests 20k --overflow {overflow} --stall-subscriber {stall} --capacity 100 {more}");
         let (code, report, _) = BINARY.report(&args);
         assert_eq!(code, 0, "{args}: {report:#}");
 
