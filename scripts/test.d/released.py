@@ -17,7 +17,7 @@ import plan
 import release_tree
 from main import exit_on_signals, prepare_jobs
 from prerequisites import Setup
-from programs import CARGO, ROOT, Outcome, Program, list_tests
+from programs import CARGO, PROGRAMS, ROOT, Outcome, Program, list_tests
 from scheduler import Scheduler
 from servers import reserve
 from workspace import Workspace, parse_package
@@ -28,7 +28,6 @@ FAILED = re.compile(r"^test (.*?)(?: - should panic)? +\.\.\. FAILED", re.MULTIL
 
 # The features that only the tests on other servers need.
 LEFT_OUT = ["kafka|scylla|postgres"]
-PROGRAMS_AT_ONCE = 4
 
 
 class Release(NamedTuple):
@@ -128,7 +127,7 @@ def main() -> int:
     reserve(exclusive=True)
     jobs = plan.jobs(programs, plan.Filter(basic=True, extended=False, twins=False, backends=(plan.NO_SERVER, "redis")))
     servers = prepare_jobs(jobs, workspace, Setup())
-    scheduler = Scheduler(servers, PROGRAMS_AT_ONCE)
+    scheduler = Scheduler(servers, PROGRAMS)
     try:
         scheduler.run(jobs, [])
     finally:
