@@ -7,7 +7,7 @@ use bench::{
     format::{parse_count, parse_duration},
 };
 use binkit::{GivenFlags, Report, TextArgs, count_in};
-use circuit_breaker::{Builder, CircuitBreaker, Mode};
+use circuit_breaker::{Builder, CircuitBreaker, Dropped, Mode};
 use clap::{Parser, ValueEnum};
 
 use crate::{NAME, fleet::FleetArgs};
@@ -123,7 +123,9 @@ impl RuleArgs {
             .open_at_most(self.open_at_most.max(self.open_for))
             .probes(self.probes)
             .probe_lease(self.probe_lease)
-            .ramp_up(self.ramp_up);
+            .ramp_up(self.ramp_up)
+            // Permits are only dropped with the calls that are still running when the script ends.
+            .on_drop(Dropped::Ignored);
 
         match self.window {
             Window::Time(window) => builder.over_time(window),

@@ -1,9 +1,12 @@
 //! The simulated time of the script, the 100 seconds of outages that a run plays. It is the clock of the
 //! circuit.
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    cell::Cell,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use bench::{Amount, Config};
@@ -43,6 +46,19 @@ pub(crate) const FIRST_WARMUP_INDEX: u64 = 1 << 62;
 /// Whether call number `index` belongs to a warm-up.
 pub(crate) const fn is_warmup(index: u64) -> bool {
     index >= FIRST_WARMUP_INDEX
+}
+
+thread_local! {
+    /// The time that [`as_of`] has set for this thread.
+    static AS_OF: Cell<Option<Time>> = const { Cell::new(None) };
+}
+
+/// Runs `action` with the clock of this thread set to `micros` of the script.
+#[inline]
+pub(crate) fn as_of(micros: u64, action: impl FnOnce()) {
+    AS_OF.set(Some(Time::from_nanos(micros * 1_000)));
+    action();
+    AS_OF.set(None);
 }
 
 impl Timeline {
@@ -99,6 +115,8 @@ impl Timeline {
 impl Clock for Timeline {
     #[inline]
     fn now(&self) -> Time {
-        Time::from_nanos(self.0.nanos.load(Ordering::Acquire))
+        AS_OF
+            .get()
+            .unwrap_or_else(|| Time::from_nanos(self.0.nanos.load(Ordering::Acquire)))
     }
 }

@@ -16,7 +16,7 @@ use clock::Clock;
 use crate::{
     check::{CallOutcome, CallStats},
     script,
-    timeline::{Timeline, is_warmup},
+    timeline::{Timeline, as_of, is_warmup},
 };
 
 /// Simulates calls that take as long as the script says, without waiting for them.
@@ -240,21 +240,14 @@ impl Caller {
     /// Reports the outcomes of the calls in `ended` to the circuit.
     #[inline]
     fn report_ended_calls(&mut self) {
-        for RunningCall { outcome, permit, .. } in self.ended.drain(..) {
-            if permit.is_probe() {
-                self.call_stats.probes.leave(permit.epoch());
+        for call in self.ended.drain(..) {
+            if call.permit.is_probe() {
+                self.call_stats.probes.leave(call.permit.epoch());
             }
-            permit.record(outcome);
-        }
-    }
-}
 
-/// The permits of calls in progress are dropped with the caller. The circuit counts them as ended, so they
-/// must count as reported here.
-impl Drop for Caller {
-    fn drop(&mut self) {
-        self.call_stats
-            .add_reported(self.id, self.reported + self.in_flight.len());
+            // Other callers advance the time while this one waits for a CPU, which must not make the call slow.
+            as_of(call.ends_at, || call.permit.record(call.outcome));
+        }
     }
 }
 
@@ -286,20 +279,48 @@ mod tests {
     use super::*;
     use crate::{Args, timeline::FIRST_WARMUP_INDEX};
 
-    #[tokio::test]
-    async fn the_calls_of_a_warm_up_do_not_pile_up_for_the_measurement() {
-        let args = Args::parse_from(["circuit-breaker"]);
+    fn workload(flags: &[&str]) -> CallWorkload {
+        let args = Args::parse_from(["circuit-breaker"].iter().chain(flags));
         let timeline = Timeline::new(&args.run.config(None));
         let breaker = args.rules.build(timeline.clone()).unwrap();
         let call_stats = Arc::new(CallStats::new(1, &args.rules).unwrap());
-        let workload = CallWorkload::new(breaker, timeline, call_stats);
+        CallWorkload::new(breaker, timeline, call_stats)
+    }
 
+    async fn caller_after(workload: &CallWorkload, indexes: impl IntoIterator<Item = u64>) -> Caller {
         let mut caller = workload.worker(0).await.unwrap();
         let mut rng = Rng::new(1, 0);
-        for index in FIRST_WARMUP_INDEX..FIRST_WARMUP_INDEX + 100 {
+        for index in indexes {
             workload.op(&mut caller, &workload.input(index, &mut rng)).await;
         }
 
+        caller
+    }
+
+    #[tokio::test]
+    async fn the_calls_of_a_warm_up_do_not_pile_up_for_the_measurement() {
+        let caller = caller_after(&workload(&[]), FIRST_WARMUP_INDEX..FIRST_WARMUP_INDEX + 100).await;
+
         assert_eq!(caller.in_flight.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_call_is_slow_by_its_duration_and_not_by_a_pause_of_its_caller() {
+        // Each index is a second of the script. The service is slow from 12 s on.
+        for (indexes, slow) in [([0, 10], 0), ([12, 20], 1)] {
+            let workload = workload(&["--requests", "100"]);
+            let _caller = caller_after(&workload, indexes).await;
+
+            let stats = workload.breaker.stats();
+            assert_eq!((stats.successes, stats.slow), (1, slow), "{indexes:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn calls_that_outlast_the_run_do_not_open_the_circuit() {
+        let workload = workload(&[]);
+        drop(caller_after(&workload, 0..100).await);
+
+        assert_eq!(workload.breaker.stats().opened, 0);
     }
 }

@@ -96,8 +96,7 @@ fn without_a_circuit_nothing_is_saved() {
 
 fn other_rules_and_real_time_hold_their_invariants() {
     for flags in [
-        // With more workers than free CPUs, the one that holds the only probe may not run until the script ends.
-        "--requests 100k --window 100 --min-calls 100 --consecutive 1M --probes 1 --ramp-up 0s --concurrency 2",
+        "--requests 100k --window 100 --min-calls 100 --consecutive 1M --probes 1 --ramp-up 0s",
         "--requests 100k --consecutive 5 --open-for 30s",
         "--requests 300k",
         // The script of 100 s is played in this time. In 1 s, a pause of the scheduler would be an outage.

@@ -73,9 +73,9 @@ fn leaky_bucket_shows_no_peak_above_a_low_rate() {
 }
 
 fn circuit_breaker_agrees_with_the_outcomes_of_its_calls() {
-    // With one worker, the run does not depend on the number of CPUs.
-    let run = "--requests 1k --virtual-time --rate 1k --warmup 200ms --concurrency 1";
-    let report = ShortReport::of(&format!("circuit-breaker {run} --min-calls 5 --probes 1"));
+    let report = ShortReport::of(
+        "circuit-breaker --requests 1k --min-calls 5 --probes 1 --virtual-time --rate 1k --warmup 200ms",
+    );
     let [answered, late, failed, bad_rejected, good_rejected] =
         ["answered", "late", "failed", "saved", "in vain"].map(|class| report.calls(class));
     assert!(bad_rejected > 0 && good_rejected > 0, "{report}");
