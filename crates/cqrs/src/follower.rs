@@ -177,7 +177,7 @@ impl Follower {
     /// - [`Timeout`](crate::ErrorKind::Timeout) if the reader has not seen `goal` in time.
     /// - [`Corrupt`](crate::ErrorKind::Corrupt) if `goal` depends on an event in a [parked](Self::parked) stream, or
     ///   if the store has lost events that the reader has seen.
-    /// - [`Closed`](crate::ErrorKind::Closed) if the store was closed.
+    /// - [`Closed`](crate::ErrorKind::Closed) if the reader or the store was closed.
     pub async fn wait(&self, goal: impl Into<Checkpoint>, within: Duration) -> Result<()> {
         let goal = goal.into();
         let shared = &*self.shared;
@@ -210,7 +210,8 @@ impl Follower {
 
     /// Waits until this reader has caught up with the store for the first time. Call it before you serve reads from a
     /// new [`View`](crate::View), which starts out empty. A reactor on standby is ready once it has seen that the
-    /// owner is active.
+    /// owner is active. A reactor does not wait for busy streams that have given up their slot to others, so use
+    /// [`wait`](Self::wait) if you depend on particular events.
     ///
     /// Cancel safe.
     ///
