@@ -4,10 +4,7 @@
 //! outage. It is divided into [`INTERVALS`] of equal length. An *epoch* of the circuit lasts from one change
 //! of its state to the next; a *probe* is a call that tests whether an outage is over.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use bench::{BoxError, Check, Label, RunFacts, Stage, format::grouped};
 use binkit::part_of;
@@ -17,6 +14,7 @@ use parking_lot::Mutex;
 
 use crate::{
     args::RuleArgs,
+    probes::Probes,
     script::{Health, PHASES, Phase, Response, SCRIPT_MICROS},
     timeline::Timeline,
 };
@@ -386,40 +384,5 @@ pub(crate) fn add_histogram(sum: &mut Option<Histogram<u64>>, other: Option<&His
         (Some(sum), Some(other)) => _ = sum.add(other),
         (sum @ None, Some(other)) => *sum = Some(other.clone()),
         (_, None) => {}
-    }
-}
-
-/// Counts the probes in flight. They are counted by epoch, since the circuit begins a new epoch and admits
-/// new probes when earlier ones have not returned within their lease.
-#[derive(Debug, Default)]
-pub(crate) struct Probes(Mutex<ProbeCounts>);
-
-#[derive(Debug, Default)]
-struct ProbeCounts {
-    by_epoch: BTreeMap<u64, u32>,
-    max_in_flight: u32,
-}
-
-impl Probes {
-    /// Called after the probe was admitted.
-    pub(crate) fn enter(&self, epoch: u64) {
-        let ProbeCounts {
-            by_epoch,
-            max_in_flight,
-        } = &mut *self.0.lock();
-        let count = by_epoch.entry(epoch).or_default();
-        *count += 1;
-        *max_in_flight = (*max_in_flight).max(*count);
-    }
-
-    /// Called before the outcome of the probe is reported.
-    pub(crate) fn leave(&self, epoch: u64) {
-        if let Some(count) = self.0.lock().by_epoch.get_mut(&epoch) {
-            *count -= 1;
-        }
-    }
-
-    fn max_in_flight(&self) -> u32 {
-        self.0.lock().max_in_flight
     }
 }

@@ -6,6 +6,7 @@ mod ceilings;
 mod check;
 mod drive;
 mod fleet;
+mod probes;
 mod report;
 mod script;
 mod timeline;

@@ -66,11 +66,11 @@ pub(crate) struct Caller {
 }
 
 #[derive(Debug)]
-struct RunningCall {
+pub(crate) struct RunningCall {
     /// When the dependency responds, in microseconds of the script.
-    ends_at: u64,
+    pub(crate) ends_at: u64,
     outcome: Outcome,
-    permit: Permit<'static, Timeline>,
+    pub(crate) permit: Permit<'static, Timeline>,
 }
 
 /// The input of an operation: its number in the run, and the random number that decides its response.
@@ -150,7 +150,11 @@ impl Workload for CallWorkload {
     async fn op(&self, caller: &mut Caller, call: &Call) -> CallRecord {
         self.timeline.advance_to(call.index);
         let at = self.timeline.now().as_micros();
-        caller.collect_ended_calls(at);
+        // A caller that resumes after the script could open the circuit with old failures, and leave it no time
+        // to close. The time is rounded down, so it may stop a millisecond short of the end.
+        if at < script::SCRIPT_MICROS - 1_000 {
+            caller.collect_ended_calls(at);
+        }
 
         // Measure the time that the circuit takes to record these outcomes and to admit the new call.
         let began = self.call_stats.circuit_time.begin();
@@ -165,17 +169,6 @@ impl Workload for CallWorkload {
             };
         };
 
-        // These records serve the final checks: how many probes ran at once, and whether a call went through
-        // in an epoch in which the circuit was open.
-        if permit.is_probe() {
-            self.call_stats.probes.enter(permit.epoch());
-        }
-
-        if caller.epoch != Some(permit.epoch()) {
-            caller.epoch = Some(permit.epoch());
-            self.call_stats.record_epoch(permit.epoch(), self.breaker);
-        }
-
         let response = script::response_at(at, call.random);
         let outcome = if response.fails {
             Outcome::Failure
@@ -189,11 +182,18 @@ impl Workload for CallWorkload {
         } else {
             response.duration
         };
-        caller.in_flight.push(RunningCall {
+        let epoch = permit.epoch();
+        caller.start(RunningCall {
             ends_at: at + duration,
             outcome,
             permit,
         });
+
+        // For the final check that no call went through in an epoch in which the circuit was open.
+        if caller.epoch != Some(epoch) {
+            caller.epoch = Some(epoch);
+            self.call_stats.record_epoch(epoch, self.breaker);
+        }
 
         CallRecord {
             at,
@@ -228,11 +228,23 @@ impl Workload for CallWorkload {
 }
 
 impl Caller {
-    /// Moves the calls that have ended by `now` from `in_flight` to `ended`.
+    fn start(&mut self, call: RunningCall) {
+        if call.permit.is_probe() {
+            self.call_stats.probes.add(call);
+        } else {
+            self.in_flight.push(call);
+        }
+    }
+
+    /// Moves the calls that have ended by `now` to `ended`: its own, and the probes of all callers.
     fn collect_ended_calls(&mut self, now: u64) {
         while self.in_flight.peek().is_some_and(|call| call.ends_at <= now) {
             self.ended.extend(self.in_flight.pop());
         }
+        while let Some(probe) = self.call_stats.probes.take_ended(now) {
+            self.ended.push(probe);
+        }
+
         // They are counted here already, to keep that out of the time measured for the circuit.
         self.reported += self.ended.len();
     }
@@ -241,10 +253,6 @@ impl Caller {
     #[inline]
     fn report_ended_calls(&mut self) {
         for call in self.ended.drain(..) {
-            if call.permit.is_probe() {
-                self.call_stats.probes.leave(call.permit.epoch());
-            }
-
             // Other callers advance the time while this one waits for a CPU, which must not make the call slow.
             as_of(call.ends_at, || call.permit.record(call.outcome));
         }
@@ -274,6 +282,7 @@ impl Eq for RunningCall {}
 
 #[cfg(test)]
 mod tests {
+    use circuit_breaker::State;
     use clap::Parser;
 
     use super::*;
@@ -317,10 +326,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_that_outlast_the_run_do_not_open_the_circuit() {
-        let workload = workload(&[]);
-        drop(caller_after(&workload, 0..100).await);
+    async fn a_probe_closes_the_circuit_while_its_caller_pauses() {
+        // Each index is a second of the script. The service is slow until 24 s.
+        let workload = workload(&["--requests", "100", "--min-calls", "1", "--probes", "1"]);
+        let _paused = caller_after(&workload, [20, 21, 25]).await;
+        assert_eq!(workload.breaker.state(), State::HalfOpen);
 
-        assert_eq!(workload.breaker.stats().opened, 0);
+        let _other = caller_after(&workload, [26]).await;
+        assert_eq!(workload.breaker.state(), State::Closed);
+    }
+
+    #[tokio::test]
+    async fn calls_that_outlast_the_run_do_not_open_the_circuit() {
+        // Each index is a second of the script. The service fails at 40 s.
+        for (indexes, opened) in [([40, 98], 1), ([40, 99], 0)] {
+            let workload = workload(&["--requests", "100", "--min-calls", "1", "--window", "1"]);
+            drop(caller_after(&workload, indexes).await);
+
+            assert_eq!(workload.breaker.stats().opened, opened, "{indexes:?}");
+        }
     }
 }
