@@ -7,7 +7,7 @@ use cache::{
     conformance::{self, Case, Fixture, Time},
 };
 use clock::ManualClock;
-use testkit::{Backend, Setup, Suite};
+use testkit::{Backend, Setup, Suite, block_on_cores};
 
 fn main() -> ExitCode {
     Suite::new(conformance::cases(), |case| case.name)
@@ -34,7 +34,7 @@ fn memory() -> Setup<Case> {
                 .policy(policy)
                 .clock(clock.clone())
                 .build::<String, String>()?;
-            block_on(case.run(Fixture::new(Arc::new(store), Arc::new(Manual(clock)), "")))?;
+            block_on_cores(case.run(Fixture::new(Arc::new(store), Arc::new(Manual(clock)), "")));
         }
 
         Ok(())
@@ -59,7 +59,7 @@ fn redis() -> Setup<Case> {
         let config = backends::Config::parse(url)?;
         let time = clock.clone();
 
-        block_on(async {
+        block_on_cores(async {
             let redis = backends::Redis::connect(&config).await?;
             let builder = cache::RedisStore::<String, String>::builder().prefix(testkit::unique("cache"));
             let now = move || clock::Clock::now(&time).as_micros() / 1_000;
@@ -67,18 +67,11 @@ fn redis() -> Setup<Case> {
             case.run(Fixture::new(Arc::new(store), Arc::new(Manual(clock)), ""))
                 .await;
             Ok::<(), backends::Error>(())
-        })??;
+        })?;
 
         Ok(())
     })
     .gated_by(move |case| (case.needs)(&capability))
-}
-
-fn block_on<T>(case: impl Future<Output = T>) -> Result<T, testkit::Failed> {
-    Ok(tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?
-        .block_on(case))
 }
 
 struct Manual(ManualClock);

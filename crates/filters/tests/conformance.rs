@@ -8,7 +8,7 @@ use filters::{
     Capability, Local,
     conformance::{self, Case, Fixture},
 };
-use testkit::{Backend, Setup, Suite};
+use testkit::{Backend, Setup, Suite, block_on_cores};
 
 fn main() -> ExitCode {
     Suite::new(conformance::cases(), |case| case.name)
@@ -22,7 +22,8 @@ fn main() -> ExitCode {
 fn memory() -> Setup<Case> {
     Setup::compiled(|case: &Case, _url| {
         let filter = Local::builder().build()?;
-        block_on(case.run(Fixture::new(Arc::new(filter.clone()), Arc::new(filter))))
+        block_on_cores(case.run(Fixture::new(Arc::new(filter.clone()), Arc::new(filter))));
+        Ok(())
     })
     .gated_by(|case| (case.needs)(&Capability::new("memory")))
 }
@@ -40,22 +41,15 @@ fn redis() -> Setup<Case> {
         let config = backends::Config::parse(url)?.request_timeout(Duration::from_secs(30));
         let builder = HostedBloom::builder().prefix(testkit::unique("filter"));
 
-        block_on(async {
+        block_on_cores(async {
             let connect = || async { builder.clone().build(backends::Redis::connect(&config).await?) };
             let filter = connect().await?;
             let other = connect().await?;
             case.run(Fixture::new(Arc::new(filter), Arc::new(other))).await;
             connect().await?.remove().await
-        })??;
+        })?;
 
         Ok(())
     })
     .gated_by(move |case| (case.needs)(&Capability::new("redis").shared(true)))
-}
-
-fn block_on<T>(case: impl Future<Output = T>) -> Result<T, testkit::Failed> {
-    Ok(tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?
-        .block_on(case))
 }

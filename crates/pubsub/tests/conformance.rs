@@ -6,7 +6,7 @@ use pubsub::{
     Bus, Memory,
     conformance::{self, Case, Fixture},
 };
-use testkit::{Backend, Setup, Suite};
+use testkit::{Backend, Setup, Suite, block_on_cores};
 
 #[cfg(feature = "kafka")]
 #[path = "servers/kafka/clean.rs"]
@@ -27,7 +27,8 @@ fn memory() -> Setup<Case> {
     Setup::compiled(|case: &Case, _url| {
         let bus = Memory::new();
         let other = bus.clone();
-        block_on(case.run(Fixture::new(Arc::new(bus), Arc::new(other))))
+        block_on_cores(case.run(Fixture::new(Arc::new(bus), Arc::new(other))));
+        Ok(())
     })
     .gated_by(|case| (case.needs)(&Memory::new().capability()))
 }
@@ -50,12 +51,12 @@ fn redis() -> Setup<Case> {
             pubsub::RedisBus::with_prefix(redis, &prefix)
         };
 
-        block_on(async {
+        block_on_cores(async {
             let bus = connect().await?;
             let other = connect().await?;
             case.run(Fixture::new(Arc::new(bus), Arc::new(other))).await;
             Ok::<(), backends::Error>(())
-        })??;
+        })?;
 
         Ok(())
     })
@@ -68,7 +69,7 @@ fn kafka() -> Setup<Case> {
 
     Setup::compiled(|case: &Case, url| {
         let config = backends::Config::parse(url)?.request_timeout(std::time::Duration::from_secs(20));
-        block_on(async {
+        block_on_cores(async {
             let prefix = format!("{}.", testkit::unique("pubsub"));
             let connect = async || {
                 let kafka = backends::Kafka::connect(&config).await?;
@@ -82,7 +83,7 @@ fn kafka() -> Setup<Case> {
             .await;
 
             clean::clean(url, &prefix).await
-        })?
+        })
     })
     .gated_by(|case| (case.needs)(&KafkaBus::CAPABILITY))
 }
@@ -90,11 +91,4 @@ fn kafka() -> Setup<Case> {
 #[cfg(not(feature = "kafka"))]
 fn kafka() -> Setup<Case> {
     Setup::not_compiled("kafka")
-}
-
-fn block_on<T>(case: impl Future<Output = T>) -> Result<T, testkit::Failed> {
-    Ok(tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?
-        .block_on(case))
 }

@@ -7,7 +7,7 @@ use rate_limiter::{
     BoxFuture, Memory, Result, Store,
     conformance::{self, Case, Fixture, Time},
 };
-use testkit::{Backend, Setup, Suite};
+use testkit::{Backend, Setup, Suite, block_on_cores};
 
 #[cfg(feature = "scylla")]
 testkit::keyspace!("limits", |cql| {
@@ -35,7 +35,8 @@ fn memory() -> Setup<Case> {
     Setup::compiled(|case: &Case, _url| {
         let clock = ManualClock::new();
         let store = Memory::builder().clock(clock.clone()).build()?;
-        block_on(case.run(Fixture::new(Arc::new(store), Arc::new(Manual(clock)), "")))
+        block_on_cores(case.run(Fixture::new(Arc::new(store), Arc::new(Manual(clock)), "")));
+        Ok(())
     })
     .gated_by(move |case| (case.needs)(&capability))
 }
@@ -59,7 +60,7 @@ fn redis() -> Setup<Case> {
         let config = backends::Config::parse(url)?;
         let time = clock.clone();
 
-        block_on(async {
+        block_on_cores(async {
             let redis = backends::Redis::connect(&config).await?;
             let store = RedisStore::builder()
                 .time(move || time.now().as_micros())
@@ -67,7 +68,7 @@ fn redis() -> Setup<Case> {
             let fixture = Fixture::new(Arc::new(store), Arc::new(Manual(clock)), testkit::unique("limit"));
             case.run(fixture).await;
             Ok::<(), backends::Error>(())
-        })??;
+        })?;
 
         Ok(())
     })
@@ -92,14 +93,14 @@ fn postgres() -> Setup<Case> {
         let config = backends::Config::parse(url)?;
         let time = clock.clone();
 
-        block_on(async {
+        block_on_cores(async {
             let postgres = backends::Postgres::connect(&config).await?;
             let store = PostgresStore::open(postgres, &testkit::unique("limits")).await?;
             let store = store.time(move || time.now().as_micros());
             case.run(Fixture::new(Arc::new(store), Arc::new(Manual(clock)), ""))
                 .await;
             Ok::<(), backends::Error>(())
-        })??;
+        })?;
 
         Ok(())
     })
@@ -145,13 +146,6 @@ mod scylla {
         })
         .gated_by(move |case| (case.needs)(&capability))
     }
-}
-
-fn block_on<T>(case: impl Future<Output = T>) -> Result<T, testkit::Failed> {
-    Ok(tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?
-        .block_on(case))
 }
 
 struct Manual(ManualClock);

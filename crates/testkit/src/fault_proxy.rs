@@ -178,12 +178,6 @@ impl FaultProxy {
             .change(|state| state.flow[direction as usize] = Flow::Delay(delay));
     }
 
-    /// Delays each direction by half of `round_trip`, like a server at that distance.
-    pub fn distance(&self, round_trip: Duration) {
-        self.shared
-            .change(|state| state.flow = [Flow::Delay(round_trip / 2); 2]);
-    }
-
     /// Drops the bytes of one direction. With [`Direction::ToClient`], the server executes requests, and
     /// their responses are lost.
     pub fn drop_bytes(&self, direction: Direction) {
