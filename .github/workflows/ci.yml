@@ -41,7 +41,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [packages, docs, archive, caller-size, examples, laptop, models, windows, fuzz, benches, oldest-rust, install, released, peer-benches, features, fresh, tests]
+        step: [packages, docs, archive, caller-size, examples, laptop, models, windows, fuzz, benches, allocations, oldest-rust, install, released, peer-benches, features, semver, fresh, tests]
     env:
       BACKENDS_NATIVE: "1"
     steps:
@@ -64,17 +64,6 @@ jobs:
           # The oldest that the scripts support: that of macOS, RHEL 9 and Amazon Linux 2023.
           python-version: "3.9"
       - run: scripts/check scripts
-
-  semver:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          fetch-depth: 0
-      - run: cargo install --locked cargo-semver-checks
-      - name: Compare the public API with the last release
-        run: scripts/check semver "$(grep -m1 -E '^[0-9a-f]+$' .ci/released.txt)"
 
   # The two commands of the README, for each Compose file.
   compose:
