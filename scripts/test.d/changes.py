@@ -16,6 +16,8 @@ SHARED_FILES = re.compile(r"Cargo\.(toml|lock)$|\.cargo/|scripts/backends")
 PRIVATE_DIRECTORIES = ["tests", "examples"]
 # A string in Rust code that leads to a parent directory, as in `include_str!("../../README.md")`.
 PARENT_PATH = r'"/?\.\./[^"]+"'
+# A string that names a page in `docs`, as in `manual::command("services.md", ..)`.
+PAGE_NAME = r'"(docs/)?[a-z0-9_-]+\.md"'
 
 
 def git(*arguments: str, root: Path, no_match: int | None = None) -> str:
@@ -64,8 +66,8 @@ def owner_of(file: Path, packages: dict[str, Package]) -> str | None:
 
 def readers_of(files: list[Path], packages: dict[str, Package], root: Path) -> list[Path]:
     """Returns the Rust files that name one of the files. For example, some tests compare the documentation with the code."""
-    matches = git("grep", "--untracked", "--null", "--only-matching", "--no-line-number", "--no-column", "--no-color", "-E", PARENT_PATH,
-                  "--", "*.rs", root=root, no_match=1)
+    matches = git("grep", "--untracked", "--null", "--only-matching", "--no-line-number", "--no-column", "--no-color", "-E",
+                  f"{PARENT_PATH}|{PAGE_NAME}", "--", "*.rs", root=root, no_match=1)
 
     readers = []
     for line in matches.splitlines():
@@ -75,6 +77,7 @@ def readers_of(files: list[Path], packages: dict[str, Package], root: Path) -> l
         # A path with a leading slash is appended to `CARGO_MANIFEST_DIR`.
         owner = owner_of(reader, packages)
         start = packages[owner].directory if owner and path.startswith("/") else reader.parent
-        if Path(os.path.normpath(start / path.lstrip("/"))) in files:
+        named = Path("docs", Path(path).name) if re.fullmatch(PAGE_NAME, literal) else start / path.lstrip("/")
+        if Path(os.path.normpath(named)) in files:
             readers.append(reader)
     return readers

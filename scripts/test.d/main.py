@@ -64,7 +64,7 @@ def run(options: argparse.Namespace, setup: Setup) -> int:
 
     scheduler = Scheduler(servers, max(options.programs, 1))
     try:
-        scheduler.run(plan.jobs(built, wanted), background)
+        scheduler.run(plan.jobs(built, wanted), background, more_follow=builds_in_two_parts)
         scheduler.run(plan.jobs([program for program in built_later if program not in built], wanted), [])
     finally:
         servers.stop_all_but(set())

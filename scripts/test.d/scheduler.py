@@ -21,9 +21,12 @@ class Scheduler:
         self.max_programs = max_programs
         self.running: dict[Future[Outcome], Job] = {}
         self.outcomes: list[tuple[str, Outcome]] = []
+        # The number of jobs as it is printed, with a plus sign while more may follow.
+        self.total = ""
 
-    def run(self, jobs: list[Job], background_jobs: list[Job]) -> None:
+    def run(self, jobs: list[Job], background_jobs: list[Job], more_follow: bool = False) -> None:
         """The background jobs need no server and run one by one at a low priority, so no other job waits for them."""
+        self.total = str(len(self.outcomes) + len(jobs) + len(background_jobs)) + ("+" if more_follow else "")
         with ThreadPoolExecutor(self.max_programs + 1) as pool, cancel_on_error():
             background = pool.submit(self.run_in_background, background_jobs)
             self.run_in_order(jobs, pool)
@@ -65,10 +68,11 @@ class Scheduler:
 
     def report(self, name: str, outcome: Outcome) -> None:
         self.outcomes.append((name, outcome))
+        count = f"{len(self.outcomes):>3}/{self.total:<4}"
         if outcome.failed:
             print(outcome.output)
         verdict = f"{outcome.failed} FAILED" if outcome.failed else "ok"
-        print(f"{name:<56} {outcome.passed:>5} passed {outcome.seconds:>7.1f} s  {verdict}", flush=True)
+        print(f"{count} {name:<56} {outcome.passed:>5} passed {outcome.seconds:>7.1f} s  {verdict}", flush=True)
 
 
 def cpu_times() -> tuple[int, int]:

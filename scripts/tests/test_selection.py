@@ -1,6 +1,7 @@
 """What a partial run of scripts/test builds, starts and runs: scripts/check scripts"""
 from __future__ import annotations
 
+import re
 import subprocess
 import unittest
 from pathlib import Path
@@ -64,8 +65,9 @@ class Filters(unittest.TestCase):
 class Command(test_systems.Case):
     def test_only_the_selected_package_is_built_and_only_its_server_started(self) -> None:
         mac = self.machine("darwin", has_docker=True)
-        self.succeeds(mac.test("--only", "saga"))
+        output = self.succeeds(mac.test("--only", "saga"))
 
+        self.assertCountEqual(re.findall(r"(?m)^ *(\d+/\S+) ", output), ["1/2", "2/2"])
         self.assertRegex(mac.log(), "cargo test --package=saga --package=workspace-hack --all-features --features backends/.* --no-run")
         self.assertIn("trial servers=redis ", mac.log())
         self.assertNotRegex(mac.log(), "--workspace|docker-compose.(kafka|scylladb|postgres)")
@@ -143,6 +145,8 @@ class Changed(unittest.TestCase):
         self.repository.write("crates/saga/src/lib.rs", 'include_str!("../README.md")')
         self.repository.write("crates/studies/tests/docs.rs", 'include_str!("../../../docs/studies.md")')
         self.repository.write("bins/saga/tests/cli/docs.rs", 'concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/running.md")')
+        self.repository.write("bins/saga/tests/cli/restore.rs", 'manual::command("services.md", "curl")')
+        self.repository.write("crates/backends/tests/restore.rs", 'const PAGE: &str = "services.md"; const OTHER: &str = "docs/a-b.md";')
         self.repository.commit()
 
     def affected(self, base: str = "HEAD") -> list[str]:
@@ -159,6 +163,10 @@ class Changed(unittest.TestCase):
             "Cargo.lock": sorted(self.packages),
             "docs/studies.md": ["studies"],
             "docs/running.md": ["saga-bin"],
+            "docs/services.md": ["backends", "saga-bin"],
+            "docs/a-b.md": ["backends"],
+            "docs/unread.md": [],
+            "services.md": [],
             "README.md": [],
             "crates/saga/target/ignored": [],
         }

@@ -144,6 +144,7 @@ class SecondBuild(Case):
         self.assertRegex(linux.log(), r"(?s)--all-features --test=\* --no-run.*--all-features --no-run")
         self.assertEqual(re.findall(r"(?m)^(\S+) --test-threads", linux.log()), ["program", "unit-tests"])
         self.assertIn("2 passed, 0 failed", output)
+        self.assertCountEqual(re.findall(r"(?m)^ *(\d+/\S+) ", output), ["1/3+", "2/3+", "3/3+", "4/4"])
 
     def test_a_compile_error_in_a_unit_test_is_shown_and_fails_the_run(self) -> None:
         linux = self.machine("linux", has_docker=False)
