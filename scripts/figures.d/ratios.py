@@ -8,10 +8,10 @@ import csv
 import os
 import re
 import statistics
+import subprocess
 from pathlib import Path
 from typing import NamedTuple
 
-CPU_LABEL = "CPU: "
 NUMBER = r"(\d+(?:\.\d+)?)"
 CELL = r"[^|\n]*\|"
 
@@ -124,22 +124,24 @@ def numbers(expression: str, output: str) -> list[float]:
     return [float(number) for number in re.findall(expression, output, re.MULTILINE)]
 
 
-def cpu_line() -> str:
-    """Describes this machine like `series.cpu_of`. It is kept with the output, which a later call may publish from another machine."""
+def origin_lines(checkout: Path) -> str:
+    """Names the CPU, like `series.cpu_of`, and the commit. They are kept with the output, because a later call may publish it."""
+    git = subprocess.run(["git", "rev-parse", "--short=12", "HEAD"], cwd=checkout, capture_output=True, text=True, check=False)
     cpuinfo = Path("/proc/cpuinfo")
     models = re.findall(r"^model name\s*: (.*)", cpuinfo.read_text(), re.MULTILINE) if cpuinfo.exists() else []
-    return f"{CPU_LABEL}{os.cpu_count()} CPUs ({models[0] if models else 'unknown'})\n"
+    return f"CPU: {os.cpu_count()} CPUs ({models[0] if models else 'unknown'})\ncommit: {git.stdout.strip()}\n"
 
 
 def update(path: Path, benchmark: Benchmark, output: str, date: str) -> None:
-    """Replaces the ratios of one benchmark in the CSV file at `path`. `output` begins with the result of `cpu_line`."""
-    cpu = output.splitlines()[0].removeprefix(CPU_LABEL) if output.startswith(CPU_LABEL) else "unknown CPUs"
+    """Replaces the ratios of one benchmark in the CSV file at `path`. `output` begins with the result of `origin_lines`."""
+    header = dict(line.split(": ", 1) for line in output.splitlines()[:2] if ": " in line)
+    origin = {"measured": date, "cpu": header.get("CPU", "unknown CPUs"), "commit": header.get("commit", "")}
     with path.open(newline="") as file:
         rows = list(csv.DictReader(file))
 
     by_key = {(row["operation"], row["peer"]): row for row in rows}
     for ratio in benchmark.ratios:
-        by_key[ratio.operation, ratio.peer].update(ratio=f"{find(ratio, output):.3g}", command=benchmark.command, measured=date, cpu=cpu)
+        by_key[ratio.operation, ratio.peer].update(ratio=f"{find(ratio, output):.3g}", command=benchmark.command, **origin)
 
     with path.open("w", newline="") as file:
         writer = csv.DictWriter(file, list(rows[0]), lineterminator="\n")

@@ -50,7 +50,7 @@ SERIES = [
     Series("exchange", "stock-exchange", "orders answered (batched on the backend)", BROKERS),
     Series("bucket", "leaky-bucket", "records consumed through a leaky bucket", (*BROKERS, "postgres"), stores=True, requests_per_unit=4),
     Series("hints", "hinted-handoff", "hints stored and replayed", ("disk", *REDIS, "kafka", "postgres"), stores=True),
-    # The default number of customers runs out of money before 4M orders.
+    # A fixed number of customers gives each backend the same workload. Their money lasts for 20M orders.
     Series("saga", "saga", "sagas finished or compensated", (*STORES, "kafka"), flags="--customers 100k", stores=True),
     Series("cqrs", "cqrs", "CQRS commands stored and projected, or rejected", STORES, stores=True),
     Series("links", "url-shortener", "short links created", STORES, stores=True),

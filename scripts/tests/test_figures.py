@@ -11,6 +11,7 @@ import unittest
 from pathlib import Path
 
 from machine import ROOT
+from repository import Repository
 from test_systems import script_module
 
 # Stands in for `patterns compare`. It logs its arguments, and fails on Redis while the file `broken` exists.
@@ -76,6 +77,10 @@ class Cells(unittest.TestCase):
         self.tables["check_rows"]([self.sample, other_cpu._replace(series=self.tables["SERIES"][1])])
         self.assertRaisesRegex(SystemExit, "would mix", self.tables["check_rows"], [self.sample, other_cpu])
 
+    def test_the_table_of_the_readme_names_the_commits_of_its_own_cells(self) -> None:
+        table = self.tables["headline_table"]([self.sample, self.sample._replace(backend="scylla", commit="other")])
+        self.assertIn("Measured on 2026-01-01 with commit abc, on first.", table)
+
     def test_unsteady_rounds_are_shown_as_their_range(self) -> None:
         self.assertEqual(self.cell(), "120 (30 s)")
         self.assertEqual(self.cell(max_per_s=151), "100 to 151 (30 s)")
@@ -104,19 +109,21 @@ class Ratios(unittest.TestCase):
         measured = {(ratio.operation, ratio.peer) for benchmark in script_module("ratios").BENCHMARKS for ratio in benchmark.ratios}
         self.assertEqual({peer for _, peer in published ^ measured}, {"pgmq", "chhoto-url 7.5"})
 
-    def test_a_ratio_is_published_with_the_cpu_that_measured_it(self) -> None:
+    def test_a_ratio_is_published_with_the_cpu_and_the_commit_that_measured_it(self) -> None:
         ratios = script_module("ratios")
         tables = runpy.run_path(str(ROOT / "scripts/tables"))
         benchmark = ratios.Benchmark("saga", "scripts/peers saga", None, [ratios.Ratio("3 steps in memory", "steno 0.5", r"ratio (\d+)")])
-        self.assertRegex(ratios.cpu_line(), r"\ACPU: \d+ CPUs \(.+\)\n\Z")
+        self.assertRegex(ratios.origin_lines(Repository(self).root), r"\ACPU: \d+ CPUs \(.+\)\ncommit: [0-9a-f]{12}\n\Z")
 
         with tempfile.TemporaryDirectory() as work:
             path = Path(shutil.copy(ROOT / "docs/figures/peers.csv", work))
-            ratios.update(path, benchmark, "CPU: 8 CPUs (another)\nratio 7\n", "2027-01-01")
+            ratios.update(path, benchmark, "CPU: 8 CPUs (another)\ncommit: 0123abcd\nratio 7\n", "2027-01-01")
             peers = tables["read_peers"](path)
 
-        self.assertEqual([(peer.name, peer.speed) for peer in peers if peer.cpu == "8 CPUs (another)"], [("steno 0.5", 7)])
-        self.assertIn("8 CPUs (another)", tables["peer_table"](peers, "library"))
+        measured = [peer for peer in peers if peer.cpu == "8 CPUs (another)"]
+        self.assertEqual([(peer.name, peer.speed, peer.commit) for peer in measured], [("steno 0.5", 7, "0123abcd")])
+        self.assertIn("with commit 0123abcd, on 8 CPUs (another)", tables["peer_table"](measured, "library"))
+        self.assertIn("with unrecorded commits, on", tables["peer_table"]([measured[0]._replace(commit="")], "library"))
 
 
 class Resuming(unittest.TestCase):
