@@ -98,6 +98,46 @@ use node::Node;
 /// 4. If the reply is a redirect, the command is sent to the other node. Any other failure becomes an
 ///    [`Error`], which tells you whether you can retry (`redis/error.rs`).
 ///
+/// # When a connection fails
+///
+/// - When a connection breaks, requests wait for one attempt to reconnect. After that they fail immediately,
+///   while the client retries with a backoff of 50 ms to 0.8 s.
+/// - If the server owes a reply and stays silent for the request timeout (at least 250 ms), the client replaces
+///   the connection, even if the callers have given up. All waiting requests fail. On a cluster, the client
+///   also looks for a new master.
+/// - Idle connections send a TCP keep-alive every 4 s. On Linux, the client gives up on a host that
+///   acknowledges nothing for 8 s, or for the request timeout if that is longer. If a firewall drops the
+///   connection anyway, requests time out until the probes fail.
+/// - If a host has several addresses, the client tries the next one in parallel after 250 ms.
+/// - After a `READONLY` error from a single server, the client reconnects (at most every 0.8 s), because the
+///   host name may now point to a new master.
+/// - While a connection has 131,072 outstanding replies, further requests fail with `Overloaded`.
+///
+/// # On a cluster
+///
+/// - The client rejects a foreign or empty server at a node's address. It recognizes its cluster by a known node
+///   id, or by finding nodes at the addresses of all known masters (at least two), as after a restore from
+///   snapshots. If no known node replies for 3 s, it accepts any cluster at a known address.
+/// - A transaction fails with `Retry::Safe` while its slot moves.
+/// - An unsharded subscription moves to a healthy node if its own node reports a broken cluster for 2 s. It is
+///   not told about messages lost between nodes.
+///
+/// # With Sentinel
+///
+/// The client keeps two connections to each sentinel in the URL. It asks for the master every second, and after
+/// each failover event.
+///
+/// - If the sentinels disagree, it trusts the highest epoch. At startup, it waits up to a second for a majority
+///   to agree.
+/// - If they monitor unrelated servers, for example after an address was reused, it follows the larger group,
+///   whatever the epochs. In a tie, it keeps its current servers.
+/// - It ignores a sentinel that reports its master as down, if a majority names a live master.
+/// - If the named server is not a master yet, it disconnects and tries again.
+/// - If no majority replies, it also counts what the silent sentinels said in the last 60 s. If none replies, it
+///   keeps its connections.
+/// - If a sentinel rejects its login or requests, it logs a warning. If no other sentinel replies, requests
+///   continue, but `health` fails with `Config` because the client would miss a failover.
+///
 /// # Example
 ///
 /// ```no_run

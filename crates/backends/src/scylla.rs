@@ -41,6 +41,10 @@ const BACKEND: &str = Scheme::Scylla.as_str();
 ///
 /// The driver retries a statement only if a node rejected it, or if it was declared idempotent.
 ///
+/// Each connection sends a heartbeat every 2 s, and is replaced if no reply comes within 6 s (or `timeout`, if
+/// longer). The reconnect backoff grows to 10 s, so after a long outage a node may stay unused for that long,
+/// unless another node announces its return.
+///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
 /// let config = backends::Config::parse("scylla://10.0.0.1,10.0.0.2/shop")?;

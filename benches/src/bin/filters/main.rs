@@ -1,4 +1,10 @@
 //! Membership filters side by side with their peers.
+//!
+//! A filter of 10M keys takes 12 MB, which fits in the CPU's cache unless other virtual machines fill it.
+//! Batches help only if it does not fit.
+//!
+//! `Split` has blocks of 64 bytes, and sbbf-rs-safe of 32. At 10 bits per key, they have 1.05 % and 1.25 %
+//! false positives.
 
 use std::process::ExitCode;
 

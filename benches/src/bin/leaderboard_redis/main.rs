@@ -1,4 +1,7 @@
 //! Compares score updates on a Redis server with redis-benchmark.
+//!
+//! Both have 512 updates in flight, and redis-benchmark sends a command for each. Each round gets its own
+//! `--seed`, because a repeated seed would raise no score.
 
 use std::{process::ExitCode, sync::Arc};
 

@@ -1,4 +1,7 @@
 //! Compares the in-memory bus with a broadcast channel of tokio.
+//!
+//! There is one topic, and 1,000 patterns that do not match it. Runs of one binary differ by up to a factor of
+//! 2.
 
 use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 

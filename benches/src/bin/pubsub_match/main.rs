@@ -1,4 +1,6 @@
 //! Compares the matching of topics with patterns with nats-server.
+//!
+//! Both start from the text of a topic.
 
 use std::{fs, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 

@@ -1,4 +1,8 @@
 //! Compares the rate limiter with other implementations.
+//!
+//! governor runs with the faster of its stores. A published ratio with keys is a median over threads,
+//! distributions and outcomes. Without a key, both limiters spend most of their time reading the clock and
+//! contending for one cache line.
 
 use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 

@@ -1,4 +1,7 @@
 //! Compares the redirects of two URL shorteners.
+//!
+//! For the published ratio, both services use the disk. chhoto-url has its write-ahead log on, as its manual
+//! advises, and its request log off.
 
 use std::{fs, path::PathBuf, process::ExitCode, sync::Arc};
 
