@@ -13,10 +13,13 @@ use std::sync::Arc;
 
 use crate::{Append, Capability, DynSagaLog, Head, Lease, ListFilter, Phase, SagaId, Stored};
 
+mod interrupts;
 mod lists;
 mod owners;
 mod records;
 mod releases;
+mod scenario;
+mod starts;
 
 /// The saga logs that a test case runs against.
 #[derive(Clone, Debug)]
@@ -38,6 +41,8 @@ pub fn cases() -> Vec<Case> {
         owners::cases(),
         lists::cases(),
         releases::cases(),
+        starts::cases(),
+        interrupts::cases(),
     ]
     .into_iter()
     .flatten()

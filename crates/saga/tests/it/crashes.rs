@@ -57,10 +57,10 @@ async fn run(shape: usize, trip: &Trip, end: Option<u64>, next_end: Option<u64>)
     let points = fate.points();
     if fate.is_over() {
         let (process, fate) = machine.process(next_end, false);
-        process.take_over().await.unwrap();
+        _ = process.take_over().await.unwrap();
         ends += u64::from(fate.is_over());
         let (process, _) = machine.process(None, false);
-        process.take_over().await.unwrap();
+        _ = process.take_over().await.unwrap();
     }
 
     let operator = Operator::new(machine.log.clone());

@@ -15,6 +15,7 @@ mod extended {
 }
 mod groups;
 mod health;
+mod interrupts;
 mod leaks;
 mod left;
 #[cfg(feature = "tracing")]
@@ -31,6 +32,7 @@ mod releases;
 mod server;
 mod services;
 mod slots;
+mod starts;
 mod textbook;
 mod troubles;
 mod values;

@@ -22,7 +22,7 @@ async fn order(orders: Orders) -> bool {
     let ended = orders.execute("order", 1).await.unwrap();
     assert!(orders.status("order").await.unwrap().is_some());
     assert!(!orders.cancel("order").await.unwrap());
-    orders.recover().await.unwrap();
+    _ = orders.recover().await.unwrap();
 
     let operator = Operator::new(Arc::clone(orders.log()));
     assert!(operator.show(&"order".into()).await.unwrap().is_some());

@@ -6,8 +6,9 @@ use backends::{Config, Kafka};
 use saga::{BoxFuture, KafkaLog};
 use testkit::{Backend, Failed, KafkaServer, Setup, Suite, Trials};
 
+use crate::processes;
+
 pub(crate) mod kills;
-mod processes;
 mod servers;
 mod topics;
 

@@ -17,6 +17,8 @@ mod left;
 mod open;
 #[cfg(feature = "tokio-postgres-0_7")]
 mod postgres;
+#[cfg(any(feature = "redis", feature = "kafka"))]
+mod processes;
 #[cfg(feature = "redis")]
 mod redis;
 #[cfg(any(feature = "redis", feature = "scylla", feature = "kafka"))]

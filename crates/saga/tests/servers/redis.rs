@@ -1,16 +1,11 @@
 //! Tests of the Redis log alone: its requests, and what it stores.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use crate::{
-    left,
-    world::{Fate, InMemory, Mortal, SHAPES, Trip, World, check, saga, steps, trips},
-};
+use crate::{left, processes};
 use backends::{Config, Redis, Retry};
-use saga::{
-    Append, BoxFuture, Engine, ErrorKind, Lease, ListFilter, Operator, Phase, RedisLog, SagaId, SagaLog,
-};
-use testkit::{Backend, Failed, RedisServer, Setup, SplitMix64, Suite, Trials};
+use saga::{Append, BoxFuture, ErrorKind, Lease, ListFilter, Phase, RedisLog, SagaId, SagaLog};
+use testkit::{Backend, Failed, RedisServer, Setup, Suite, Trials};
 use tokio::{
     sync::mpsc,
     task::{JoinSet, yield_now},
@@ -222,83 +217,19 @@ async fn killed(program: String) -> Result<(), Failed> {
 async fn taken_over(url: String) -> Result<(), Failed> {
     let config = Config::parse(&url)?;
     let name = testkit::unique("saga");
-    let mut random = SplitMix64(1);
-    let mut ends = 0;
     let open = async || RedisLog::open(Redis::connect(&config).await?, &name);
     let first = open().await?;
     let other = open().await?;
 
-    let process = |shape, participants: &Arc<InMemory>, end: Option<u64>, is_mended| {
-        let log = if end.is_some() {
-            first.clone()
-        } else {
-            other.clone()
-        };
-
-        let fate = Fate::after(end, false);
-        let participants = Arc::clone(participants);
-
-        let world = World {
-            participants,
-            fate: Arc::clone(&fate),
-            log: Arc::new(log.clone()),
-            is_mended,
-        };
-
-        Ok::<_, Failed>((
-            Engine::new(saga(shape), world, Mortal(log, Arc::clone(&fate)))?,
-            fate,
-        ))
-    };
-
-    let operator = Operator::new(other.clone());
-    for shape in 0..SHAPES {
-        for (n, trip) in trips(shape).into_iter().enumerate() {
-            let id = format!("{shape}-{n}");
-            let participants = Arc::<InMemory>::default();
-            let end = random.below(4 * steps(shape) as u64 + 4);
-            let about = format!("shape {shape}, {trip:?}, ended after {end}");
-            let (dying, fate) = process(shape, &participants, Some(end), false)?;
-            let ended = dying.execute(&*id, Trip::clone(&trip)).await;
-            assert!(fate.is_over() || ended.is_ok(), "{about}: {ended:?}");
-            ends += u32::from(fate.is_over());
-            process(shape, &participants, None, false)?.0.take_over().await?;
-
-            let mut history = operator.show(&id.as_str().into()).await?;
-            if history
-                .as_ref()
-                .is_some_and(|history| history.head.phase == Phase::Parked)
-            {
-                operator.retry(&id.as_str().into()).await?;
-                process(shape, &participants, None, true)?.0.take_over().await?;
-                history = operator.show(&id.as_str().into()).await?;
-            }
-
-            // The process may have ended before the saga began.
-            let outcome = history.map_or("undone", |history| history.outcome());
-            check(&id, outcome, shape, &participants.effects.lock(), &about);
-        }
-    }
-
-    assert!(ends > 100, "only {ends} processes ended");
+    processes::taken_over(first, other.clone()).await?;
     other.remove().await?;
     Ok(())
 }
 
-/// Prints how long the recovery took. `SAGA_UNFINISHED` sets the number of sagas.
-#[expect(clippy::print_stdout, reason = "prints a figure")]
 async fn recovered(url: String) -> Result<(), Failed> {
     let redis = Redis::connect(&Config::parse(&url)?).await?;
     let log = RedisLog::open(redis, &testkit::unique("saga"))?;
-    let took = left::leave_and_recover(log.clone(), left::unfinished()).await;
-    println!("{} sagas on {url} were recovered in {took:?}", left::unfinished());
-
-    let parked = log.list(ListFilter::Parked, None, usize::MAX).await?.len();
-    assert_eq!(
-        log.forget(1 << 53, usize::MAX).await? + parked,
-        left::unfinished() as usize
-    );
-    assert_eq!(log.list(ListFilter::All, None, usize::MAX).await?.len(), parked);
+    processes::recovered(log.clone()).await?;
     log.remove().await?;
     Ok(())
 }

@@ -131,7 +131,7 @@ async fn lives_until_it_is_killed(folder: &str, task: &str) {
             let fate = Fate::after(Some(end.parse().unwrap()), true);
 
             for shape in 0..SHAPES {
-                process(&disk, shape, &fate, false)
+                _ = process(&disk, shape, &fate, false)
                     .await
                     .take_over()
                     .await

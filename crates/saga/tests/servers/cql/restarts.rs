@@ -80,7 +80,7 @@ async fn ends_at(
     assert!(fate.is_over() || ended.is_ok(), "{about}: {ended:?}");
 
     let operator = Operator::new(other.clone());
-    process(other, None, false)?.0.take_over().await?;
+    _ = process(other, None, false)?.0.take_over().await?;
 
     if other
         .load(&id)
@@ -88,7 +88,7 @@ async fn ends_at(
         .is_some_and(|stored| stored.head.phase == Phase::Parked)
     {
         operator.retry(&id).await?;
-        process(other, None, true)?.0.take_over().await?;
+        _ = process(other, None, true)?.0.take_over().await?;
     }
 
     // The process may have ended before the saga began.

@@ -1,4 +1,4 @@
-//! Processes that end at any point, and others that finish their sagas. Nothing here depends on Kafka.
+//! Processes that end at any point, and others that finish their sagas.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(crate) async fn taken_over(
             let ended = dying.execute(&*id, Trip::clone(&trip)).await;
             assert!(fate.is_over() || ended.is_ok(), "{about}: {ended:?}");
             ends += u32::from(fate.is_over());
-            process(&other, shape, &participants, None, false)?
+            _ = process(&other, shape, &participants, None, false)?
                 .0
                 .take_over()
                 .await?;
@@ -40,7 +40,7 @@ pub(crate) async fn taken_over(
                 .is_some_and(|history| history.head.phase == Phase::Parked)
             {
                 operator.retry(&id.as_str().into()).await?;
-                process(&other, shape, &participants, None, true)?
+                _ = process(&other, shape, &participants, None, true)?
                     .0
                     .take_over()
                     .await?;
