@@ -1,6 +1,6 @@
 //! The flags, and the rules for their combinations.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use bench::{
     ExitStatus, RunArgs,
@@ -10,6 +10,8 @@ use binkit::{Backend, Report, TextArgs, count_in};
 use clap::Parser;
 
 use crate::operator_commands::Command;
+
+const MAX_CUSTOMERS: u64 = 100_000_000;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -44,7 +46,8 @@ pub struct Args {
     /// server does
     #[arg(long)]
     pub(crate) shop_in_memory: bool,
-    /// Where the saga log is stored during the run; balances and stock are in memory
+    /// Where the saga log is stored during the run; balances and stock are in memory. With disk, all are in a
+    /// temporary directory
     #[arg(long, default_value = "memory", value_enum)]
     pub(crate) backend: Backend,
     /// URL of the server; without a keyspace, the run creates one [default: the one that scripts/backends
@@ -56,6 +59,8 @@ pub struct Args {
     #[command(flatten)]
     pub(crate) faults: FaultArgs,
     #[command(flatten)]
+    pub(crate) disk: bench::DiskArgs,
+    #[command(flatten)]
     pub(crate) run: RunArgs,
     #[command(flatten)]
     pub(crate) text: TextArgs,
@@ -64,9 +69,12 @@ pub struct Args {
 #[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Shop")]
 pub(crate) struct ShopArgs {
-    /// Number of customers, each with a balance of 10,000.00
-    #[arg(long, default_value = "10k", value_name = "N", value_parser = count_in::<u64>(1..=100_000_000))]
-    pub(crate) customers: u64,
+    /// Number of customers, each with a balance of 10,000.00 [default: 10k, or more if they would run out of money]
+    #[arg(long, value_name = "N", value_parser = count_in::<u64>(1..=MAX_CUSTOMERS))]
+    customers: Option<u64>,
+    /// The number of customers in this run, which `Args::choose_customers` sets.
+    #[arg(skip)]
+    pub(crate) accounts: u64,
     /// Number of products
     #[arg(long, default_value = "1k", value_name = "N", value_parser = count_in::<u64>(1..=100_000_000))]
     pub(crate) items: u64,
@@ -120,6 +128,24 @@ impl Args {
         Ok(())
     }
 
+    /// Without `--customers`, chooses enough customers to pay for all orders of the run.
+    pub(crate) fn choose_customers(mut self) -> Self {
+        /// A balance pays for about 370 orders, and some customers order more than others.
+        const ORDERS_PER_CUSTOMER: u64 = 300;
+
+        // The speed is not known yet, so assume a fast machine.
+        let is_in_memory = self.backend.is_memory() && self.folder.is_none();
+        let rate = self.run.rate.unwrap_or(if is_in_memory { 1e6 } else { 1e5 });
+        let orders_in = |time: Duration| (time.as_secs_f64() * rate) as u64;
+        let measured = self.run.duration.map_or(self.run.requests, orders_in);
+        let orders = measured.saturating_add(self.run.warmup.map_or(0, orders_in));
+
+        let stock = self.shop.items.saturating_mul(self.shop.pieces);
+        let enough = (orders.min(stock) / ORDERS_PER_CUSTOMER).clamp(10_000, MAX_CUSTOMERS);
+        self.shop.accounts = self.shop.customers.unwrap_or(enough);
+        self
+    }
+
     /// Adds the flags that decide what is measured to the report.
     pub(crate) fn describe(&self, report: &mut Report) {
         let log = if self.folder.is_some() {
@@ -132,7 +158,7 @@ impl Args {
         report.add_switch("shop-in-memory", self.shop_in_memory && self.folder.is_some());
         let shop = &self.shop;
         let faults = &self.faults;
-        report.add_flag("customers", shop.customers);
+        report.add_flag("customers", shop.accounts);
         report.add_flag("items", shop.items);
         report.add_flag("pieces", shop.pieces);
         report.add_flag("refused", percentage(faults.refused));
@@ -140,5 +166,25 @@ impl Args {
         report.add_flag("cancelled", percentage(faults.cancelled));
         report.add_flag("stuck", percentage(faults.stuck));
         report.add_optional_flag("crash-every", faults.crash_every);
+    }
+}
+
+#[test]
+fn only_long_runs_get_more_customers() {
+    for (flags, customers) in [
+        ("", 33_333),
+        ("--customers 10k", 10_000),
+        ("--requests 3M", 10_000),
+        ("--requests 3M --warmup 3s", 20_000),
+        ("--duration 2s", 10_000),
+        ("--duration 15s", 50_000),
+        ("--duration 15s --rate 1k", 10_000),
+        ("--duration 30s --backend redis", 10_000),
+        ("--duration 60s --folder shop", 20_000),
+        // These customers can buy the whole stock.
+        ("--duration 3600s", 66_666),
+    ] {
+        let args = Args::parse_from(format!("saga {flags}").split_whitespace());
+        assert_eq!(args.choose_customers().shop.accounts, customers, "{flags}");
     }
 }

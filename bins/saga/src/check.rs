@@ -41,7 +41,7 @@ pub(crate) fn invariants<L>(
 ) -> Vec<Check> {
     let FinalState { totals, unfinished } = final_state;
 
-    let initial_money = (state.shop.customers * INITIAL_BALANCE).cast_signed();
+    let initial_money = (state.shop.accounts * INITIAL_BALANCE).cast_signed();
     let balance = match totals.balances + totals.revenue - initial_money {
         0 => "no money was lost or created".to_owned(),
         difference => format!("the total is off by {}", money(difference)),

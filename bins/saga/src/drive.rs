@@ -33,16 +33,19 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     if let Some(command) = &args.command {
         return operator_commands::run(command);
     }
+    let mut args = args.clone();
+    let _directory = args.disk.create_directory(&mut args.folder)?;
     args.check().map_err(Usage)?;
 
     let run = match args.folder {
         Some(_) => defaults::concurrency_on_disk("saga", &args.run),
         None => defaults::concurrency("saga", args.backend, &args.run),
     };
-    let args = &Args { run, ..args.clone() };
+    let args = &Args { run, ..args.clone() }.choose_customers();
 
     let _lock = args.folder.as_deref().map(binkit::folder::take).transpose()?;
     Target::builder("saga", args.backend, args.url.as_deref())
+        .progress(args.run.progress())
         .directory(args.folder.as_deref())
         .keyspace(Keyspace::ExistingOrTemporary)
         .run(|target| match target.storage() {

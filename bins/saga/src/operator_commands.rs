@@ -85,6 +85,16 @@ pub(crate) enum Command {
         #[command(flatten)]
         log: LogArgs,
     },
+    /// Park a saga even if a process is running it, for example to stop endless retries
+    Interrupt {
+        /// Id of the saga
+        id: String,
+        /// The reason; it is kept in the log
+        #[arg(long)]
+        why: String,
+        #[command(flatten)]
+        log: LogArgs,
+    },
     /// Mark a saga's parked step as completed manually
     Resolve {
         /// Id of the saga
@@ -191,6 +201,12 @@ async fn execute(command: &Command, runtime: &Runtime) -> anyhow::Result<String>
         Command::Park { id, why, log } => {
             log.open(runtime)?.park(&id.as_str().into(), why).await?;
             Ok(format!("{id} waits for an operator\n"))
+        }
+        Command::Interrupt { id, why, log } => {
+            log.open(runtime)?.interrupt(&id.as_str().into(), why).await?;
+            Ok(format!(
+                "{id} is interrupted; its step may run until its lease expires (10 s by default)\n"
+            ))
         }
         Command::Resolve { id, step, why, log } => {
             log.open(runtime)?.resolve(&id.as_str().into(), step, why).await?;

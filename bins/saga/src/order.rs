@@ -73,7 +73,7 @@ impl Order {
         let scenario = Scenario::draw(rng, faults);
 
         Self {
-            customer: rng.below(shop.customers),
+            customer: rng.below(shop.accounts),
             item,
             cents: price(item),
             scenario,
@@ -153,4 +153,21 @@ fn lose_first_response<S>(order: &Order, scenario: Scenario, call: &Call<S>) -> 
         return Err(HandlerError::transient("connection lost"));
     }
     Ok(())
+}
+
+#[test]
+fn the_default_customers_can_pay_for_a_long_run() {
+    use clap::Parser;
+
+    let args = crate::Args::parse_from(["saga", "--requests", "4M"]).choose_customers();
+    let mut spent = vec![0; args.shop.accounts as usize];
+    let mut rng = Rng::new(1, 0);
+    let mut unpaid = 0;
+
+    for _ in 0..args.run.requests {
+        let order = Order::draw(&mut rng, &args.shop, &args.faults);
+        spent[order.customer as usize] += order.cents;
+        unpaid += u32::from(spent[order.customer as usize] > crate::shop::INITIAL_BALANCE);
+    }
+    assert!(unpaid < 100, "{unpaid} orders");
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use bench::format::nanos;
+use bench::{format::nanos, html::escape};
 use saga::{Entry, History};
 
 /// The history as text, for a terminal.
@@ -60,7 +60,7 @@ pub(crate) fn html(history: &History) -> String {
             "<tr><th scope=\"row\">{}</th><td>{}</td><td class=\"bar\"><svg viewBox=\"0 0 100 8\" \
              preserveAspectRatio=\"none\" aria-hidden=\"true\"><path class=\"track\" d=\"M0 0H100V8H0z\"/>\
              <path class=\"own area\" d=\"M{from:.2} 0H{to:.2}V8H{from:.2}z\"/></svg></td></tr>",
-            escape_html(&describe(entry)),
+            escape(&describe(entry)),
             format_micros(micros)
         );
     }
@@ -70,9 +70,9 @@ pub(crate) fn html(history: &History) -> String {
          the one before.</p>\n<div class=\"scroll\" role=\"region\" aria-label=\"One saga\" tabindex=\"0\">\n\
          <table class=\"ceilings\">\n<thead><tr><th scope=\"col\">what</th><th scope=\"col\">after</th>\
          <td class=\"bar\"></td></tr></thead>\n<tbody>\n{rows}</tbody>\n</table>\n</div>\n</section>\n",
-        escape_html(history.head.saga.as_str()),
+        escape(history.head.saga.as_str()),
         history.outcome(),
-        escape_html(&cause_suffix(history))
+        escape(&cause_suffix(history))
     )
 }
 
@@ -137,11 +137,4 @@ pub(crate) fn without_control_chars(text: &str) -> String {
     text.chars()
         .map(|c| if c.is_control() { '\u{fffd}' } else { c })
         .collect()
-}
-
-fn escape_html(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('"', "&quot;")
 }

@@ -1,7 +1,8 @@
 //! The binary as a user runs it: its exit codes, its messages, its reports.
 
-use std::thread;
+use std::{thread, time::Duration};
 
+use saga::{Backend, Call, Engine, HandlerResult, Saga, Step};
 use testkit::{Binary, Scratch};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_saga"));
@@ -114,6 +115,43 @@ fn a_stock_below_the_sales_of_the_directory_is_refused() {
 }
 
 #[test]
+fn a_directory_passes_its_checks_with_another_number_of_customers() {
+    let scratch = Scratch::new().unwrap();
+    let folder = scratch.path().display();
+
+    for customers in ["", "--customers 33333", ""] {
+        let (code, report, said) = BINARY.report(&format!("--folder {folder} --requests 30 {customers}"));
+        assert_eq!(code, 0, "{said}{report:#}");
+    }
+}
+
+#[test]
+fn interrupt_parks_a_saga_that_another_process_is_running() {
+    async fn hang(_: &mut u32, _: &Call) -> HandlerResult {
+        std::future::pending().await
+    }
+
+    let scratch = Scratch::new().unwrap();
+    let folder = scratch.path().display().to_string();
+    let service = tokio::runtime::Runtime::new().unwrap();
+    let start = async {
+        let log = saga::open(&Backend::open(&folder).await?, "orders").await?;
+        let builder = Engine::builder(Saga::new([Step::new("ship", hang)]), (), log);
+        let engine = builder.lease(Duration::from_secs(3_600)).build()?;
+        engine.start("a", 0).await
+    };
+    assert!(service.block_on(start).unwrap());
+
+    let flags = format!("a --why 'no courier' --folder {folder}");
+    BINARY.refuses(&format!("park {flags}"), 1, "use `interrupt`");
+    assert_eq!(BINARY.run(&format!("interrupt {flags}")).code, Some(0));
+
+    let shown = BINARY.run(&format!("show a --folder {folder}")).stdout;
+    assert!(shown.contains("ship parked: no courier"), "{shown}");
+    BINARY.refuses(&format!("interrupt {flags}"), 1, "already parked");
+}
+
+#[test]
 fn a_killed_run_is_finished_by_the_next_and_an_operator_decides_about_the_rest() {
     let scratch = Scratch::new().unwrap();
     let folder = format!("--folder {}", scratch.path().display());
@@ -123,7 +161,7 @@ fn a_killed_run_is_finished_by_the_next_and_an_operator_decides_about_the_rest()
         .unwrap();
     let listed = || BINARY.run(&format!("list {folder} --most 1000"));
 
-    testkit::eventually(std::time::Duration::from_secs(30), "some sagas", || {
+    testkit::eventually(Duration::from_secs(30), "some sagas", || {
         listed().stdout.lines().count() > 100
     });
     child.kill().unwrap();

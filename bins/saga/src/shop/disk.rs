@@ -38,7 +38,7 @@ impl OnDisk {
             disk: disk.clone(),
             stock: DiskBarrier::open(disk.clone(), "stock").await?,
             bank: DiskBarrier::open(disk.clone(), "bank").await?,
-            customers: args.customers.cast_signed(),
+            customers: args.accounts.cast_signed(),
             initial_stock: args.pieces.cast_signed(),
         })
     }
