@@ -65,6 +65,7 @@ impl OutgoingMessage {
 
 /// The outcome of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "the message may not have been sent"]
 pub enum Outcome {
     /// The provider has accepted the message.
     Sent,
@@ -129,6 +130,9 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
 
     /// Whether a message to a recipient with this profile can arrive. The HTTP service refuses a notification
     /// that no provider can deliver. The default suits a provider that has addresses of its own.
+    ///
+    /// If no provider of a channel can reach a recipient, the message ends without taking a permit from a
+    /// [`Guard`]. This may be called under the lock of the queue, and must not block.
     fn can_reach(&self, _profile: &Profile) -> bool {
         true
     }

@@ -256,7 +256,7 @@ fn start(provider: &Arc<Scripted>, guards: Vec<Arc<dyn Guard>>) -> Center {
     builder.provider(Email, provider.clone(), guards).start().unwrap()
 }
 
-fn clock() -> TokioClock {
+pub(super) fn clock() -> TokioClock {
     TokioClock::starting_at(noon().now())
 }
 
@@ -264,12 +264,12 @@ fn working() -> Arc<Scripted> {
     Scripted::with(WorkerConfig::default(), |_| Some(Outcome::Sent))
 }
 
-fn limit(quota: &str) -> Arc<dyn Guard> {
+pub(super) fn limit(quota: &str) -> Arc<dyn Guard> {
     let limit = Limit::token_bucket(quota.parse().unwrap()).unwrap();
     Arc::new(Direct::with_clock(limit, clock()))
 }
 
-fn open_circuit(open_for: Duration) -> Arc<CircuitBreaker> {
+pub(super) fn open_circuit(open_for: Duration) -> Arc<CircuitBreaker> {
     let builder = CircuitBreaker::builder()
         .consecutive_failures(1)
         .open_for(open_for);
