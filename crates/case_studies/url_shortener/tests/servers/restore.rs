@@ -1,6 +1,6 @@
 //! The manual's steps for a restore. On a server, a copy of the store under another name stands for the backup.
 
-use std::fs;
+use std::{fs, path::Path};
 
 use backends::{Config, Disk, Postgres, Redis};
 use testkit::{Backend, Scratch, Test, Trials, block_on, manual, tests, unique};
@@ -11,8 +11,12 @@ use crate::cql;
 const PAGE: &str = "services.md";
 
 pub(crate) fn trials() -> Trials {
-    let disk = tests![|test, _program| block_on(test()); a_directory_is_restored_after_a_crash]
-        .on(Backend::Disk, Test::setup().at(manual::find("sqlite3")));
+    let disk = tests![|test, _program| block_on(test());
+        a_directory_is_restored_after_a_crash,
+        the_last_successful_backup_is_restored_into_an_empty_directory,
+        a_restore_from_a_missing_or_damaged_copy_destroys_nothing,
+    ]
+    .on(Backend::Disk, Test::setup().at(manual::find("sqlite3")));
     let redis =
         tests![|test, url| block_on(test(url)); redis_reuses_no_code].on(Backend::Redis, Test::setup());
     let postgres =
@@ -25,13 +29,8 @@ pub(crate) fn trials() -> Trials {
 async fn a_directory_is_restored_after_a_crash() {
     let scratch = Scratch::new().unwrap();
     let root = scratch.path();
-    let run =
-        |text, directory| manual::run(root, &manual::command(PAGE, text).replace("DIRECTORY", directory));
-    let open = async |directory| {
-        DiskStore::open(Disk::open(root.join(directory)).await.unwrap())
-            .await
-            .unwrap()
-    };
+    let run = |text, directory| manual::run(root, &step(text, directory));
+    let open = async |directory| open_directory(&root.join(directory)).await;
 
     let live = open("live").await;
     let kept = shorten(live.clone(), "kept").await;
@@ -49,6 +48,46 @@ async fn a_directory_is_restored_after_a_crash() {
     let restored = Shortener::builder(restored).build();
     assert!(restored.find(&kept).await.unwrap().is_some());
     assert!(restored.find(&lost).await.unwrap().is_none());
+}
+
+async fn the_last_successful_backup_is_restored_into_an_empty_directory() {
+    let scratch = Scratch::new().unwrap();
+    let root = scratch.path();
+    let live = open_directory(&root.join("live")).await;
+    manual::run(root, "mkdir empty && echo 'an interrupted backup' > new.db");
+
+    let mut codes = Vec::new();
+    for day in ["monday", "tuesday"] {
+        codes.push(shorten(live.clone(), day).await);
+        manual::run(root, &step("VACUUM INTO", "live"));
+    }
+    assert_fails(root, &step("VACUUM INTO", "empty"));
+
+    manual::run(root, &step("integrity_check", "empty"));
+    manual::run(root, &step("cp copy.db", "empty"));
+    for code in &codes {
+        assert!(has_link(&root.join("empty"), code).await);
+    }
+}
+
+async fn a_restore_from_a_missing_or_damaged_copy_destroys_nothing() {
+    let scratch = Scratch::new().unwrap();
+    let root = scratch.path();
+    let live = open_directory(&root.join("live")).await;
+    let code = shorten(live.clone(), "only-in-the-log").await;
+    manual::run(root, "cp -R live missing && cp -R live damaged");
+
+    assert_fails(root, &step("cp copy.db", "missing"));
+    assert!(has_link(&root.join("missing"), &code).await);
+
+    // The operator ignores the check, and restores twice.
+    for content in ["", "not a database"] {
+        fs::write(root.join("copy.db"), content).unwrap();
+        assert_fails(root, &step("integrity_check", "damaged"));
+        manual::run(root, &step("cp copy.db", "damaged"));
+    }
+    manual::run(root, r#"mv "$(dirname damaged/old.*/patterns.db-wal)" original"#);
+    assert!(has_link(&root.join("original"), &code).await);
 }
 
 async fn redis_reuses_no_code(url: &str) {
@@ -120,4 +159,24 @@ async fn shorten(store: impl DynStore, path: &str) -> Code {
     };
     let shortener = Shortener::builder(store).build();
     shortener.create(request).await.unwrap().code().unwrap()
+}
+
+/// The manual's command that contains `text`, for the data in `directory`.
+fn step(text: &str, directory: &str) -> String {
+    manual::command(PAGE, text).replace("DIRECTORY", directory)
+}
+
+fn assert_fails(root: &Path, command: &str) {
+    manual::run(root, &format!("! ({command})"));
+}
+
+async fn open_directory(directory: &Path) -> DiskStore {
+    DiskStore::open(Disk::open(directory).await.unwrap())
+        .await
+        .unwrap()
+}
+
+async fn has_link(directory: &Path, code: &Code) -> bool {
+    let shortener = Shortener::builder(open_directory(directory).await).build();
+    shortener.find(code).await.unwrap().is_some()
 }
