@@ -47,6 +47,7 @@ pub enum Action {
 
 /// The response to a command: one for each number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[must_use = "the command may have been refused"]
 pub struct Response {
     /// The trader.
     pub trader: u32,
@@ -89,6 +90,7 @@ pub struct Trade {
 
 /// A response, and whether its command was executed just now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use = "the command may have been refused, or not executed"]
 pub enum Reply {
     /// The command was executed: it belongs in the journal.
     New(Response),

@@ -2,6 +2,9 @@
 //!
 //! The [README](crate) lists its routes, and `/openapi.json` describes them.
 //!
+//! A trader with 10,000 open and 10,000 finished orders takes about 10 MB of memory, or up to 25 MB if the open
+//! orders' prices are far apart. A symbol without orders takes about 2 KB.
+//!
 //! # The way of an order
 //!
 //! 1. A handler, or the task of a WebSocket, checks the token and the JSON of the order.

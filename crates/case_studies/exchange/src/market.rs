@@ -292,7 +292,7 @@ impl Market {
 
                 // `execute` stores the outcome in the order, where it is read below. A refused
                 // command goes into the journal too, because it has used up its number.
-                self.execute(Some(id), &command, &mut |_| {});
+                let _ = self.execute(Some(id), &command, &mut |_| {});
                 Entry::Order(id, command).write(journal);
                 true
             }

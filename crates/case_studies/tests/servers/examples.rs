@@ -264,7 +264,7 @@ async fn leaderboard(backend: &Backend) -> Outcome {
         points: 300,
         name: Some("Ann"),
     })?;
-    boards
+    let _ = boards
         .report("sprint", &points, Some("heat-1"), WallClock.now())
         .await?;
 

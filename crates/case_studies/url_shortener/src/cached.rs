@@ -63,6 +63,12 @@ impl<S: Store> Cached<S> {
         })
     }
 
+    /// Returns the counters of the cache of links, such as its hits and misses.
+    #[must_use]
+    pub fn stats(&self) -> cache::Stats {
+        self.cache.stats()
+    }
+
     fn store(&self) -> &S {
         &self.cache.source().0
     }

@@ -4,6 +4,9 @@
 //! every write is one statement. Several stores share the tables, so the first argument of each statement is
 //! the number of the store. The column `place` is the position of a link in the order of creation. A link
 //! `is_shared` if every request of its owner for its URL gets it.
+//!
+//! Where several indexes fit, statements say `store = (SELECT $1)`. The planner expects no rows for a store that
+//! is newer than its statistics, and might otherwise take an index that makes it read all links.
 
 use std::{ops::Range, sync::Arc};
 
@@ -225,7 +228,7 @@ impl PostgresStore {
     async fn page(&self, owner: &str, before: i64, limit: usize) -> Result<Vec<(i64, Arc<DetailedLink>)>> {
         let sql = format!(
             "{SELECT_LINK}, place FROM patterns.short_links1
-             WHERE store = $1 AND owner = $2 AND place < $3 AND NOT is_removed ORDER BY place DESC LIMIT $4"
+             WHERE store = (SELECT $1) AND owner = $2 AND place < $3 AND NOT is_removed ORDER BY place DESC LIMIT $4"
         );
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         let values: [Value<'_>; 3] = [(&owner, Type::TEXT), (&before, Type::INT8), (&limit, Type::INT8)];
@@ -243,7 +246,8 @@ impl PostgresStore {
             return Ok(Some(i64::MAX));
         };
 
-        let sql = "SELECT place FROM patterns.short_links1 WHERE store = $1 AND code = $2 AND owner = $3";
+        let sql =
+            "SELECT place FROM patterns.short_links1 WHERE store = (SELECT $1) AND code = $2 AND owner = $3";
         let values: [Value<'_>; 2] = [(&code.as_str(), Type::TEXT), (&owner, Type::TEXT)];
         let rows = self.select("list", sql, &values).await?;
         rows.first().map(|row| column("list", row, 0)).transpose()
@@ -326,7 +330,7 @@ impl Store for PostgresStore {
     async fn remove(&self, code: &Code, owner: &str) -> Result<bool> {
         let with = "WITH changed AS (
                 UPDATE patterns.short_links1 SET url = '', title = '', is_shared = false, is_removed = true
-                WHERE store = $1 AND code = $2 AND owner = $3 AND NOT is_removed RETURNING code
+                WHERE store = (SELECT $1) AND code = $2 AND owner = $3 AND NOT is_removed RETURNING code
             ), clicks AS (DELETE FROM patterns.short_clicks1 WHERE store = $1 AND code = $2 AND EXISTS (SELECT FROM changed))";
 
         let values: [Value<'_>; 2] = [(&code.as_str(), Type::TEXT), (&owner, Type::TEXT)];
@@ -358,7 +362,7 @@ impl Store for PostgresStore {
         // A null argument keeps the stored value. A link that gets another URL is no longer shared.
         let sql = "UPDATE patterns.short_links1 SET is_shared = is_shared AND url = coalesce($4, url), url = coalesce($4, url),
                 title = coalesce($5, title), passes_query = coalesce($6, passes_query)
-             WHERE store = $1 AND code = $2 AND owner = $3 AND NOT is_removed RETURNING 1";
+             WHERE store = (SELECT $1) AND code = $2 AND owner = $3 AND NOT is_removed RETURNING 1";
 
         let values: [Value<'_>; 5] = [
             (&code.as_str(), Type::TEXT),

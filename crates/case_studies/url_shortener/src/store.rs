@@ -103,6 +103,7 @@ impl IdempotencyKey<'_> {
 
 /// The result of a request to create a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use = "this has the code of the link, or says why none was created"]
 pub enum Created {
     /// The link was created, with a code that was never used before.
     New(Code),

@@ -36,7 +36,7 @@ pub(crate) mod snapshot;
 /// ```
 /// # let directory = testkit::Scratch::new().unwrap();
 /// # let path = directory.path().join("x.journal");
-/// use exchange::{Action, Command, Kind, Order, Setup, Side, journal::JournalFile, journal::append_command};
+/// use exchange::{Action, Command, Kind, Order, Reply, Setup, Side, journal::JournalFile, journal::append_command};
 ///
 /// let setup = Setup { traders: 2, symbols: vec!["ACME".into()], highest: 1_000, cash: 10_000, shares: 100 };
 /// let (mut journal, market) = JournalFile::open(&path, &setup, |_| {})?;
@@ -44,8 +44,9 @@ pub(crate) mod snapshot;
 /// let order = Order { side: Side::Buy, kind: Kind::Limit, price: 99, quantity: 5 };
 /// let command = Command { trader: 1, number: 1, symbol: 0, action: Action::Place(order) };
 /// let mut batch = Vec::new();
-/// exchange.apply(&command, |_| {});
-/// append_command(&command, &mut batch);
+/// if let Reply::New(_) = exchange.apply(&command, |_| {}) {
+///     append_command(&command, &mut batch);
+/// }
 /// journal.write(&batch)?;
 /// journal.sync()?; // before the trader gets the response
 /// drop(journal);

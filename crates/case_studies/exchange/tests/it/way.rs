@@ -176,7 +176,7 @@ async fn a_slow_reader_of_prices_gets_the_newest() {
                 price,
                 quantity: 1,
             };
-            trader.send(1, Action::Place(order)).await.unwrap();
+            let _ = trader.send(1, Action::Place(order)).await.unwrap();
         }
     });
 

@@ -55,7 +55,7 @@ fn exchange(browser: &mut Browser, width: u32) -> Result<(), Failed> {
                 symbol,
                 action: Action::Place(order),
             };
-            exchange.apply(&command, |trade| trades.push(trade));
+            let _ = exchange.apply(&command, |trade| trades.push(trade));
         }
 
         for trade in &trades {

@@ -366,7 +366,7 @@ mod tests {
         }
         // The first season ends at the time 2, so both seasons get the batch.
         for now in [1, 2] {
-            boards
+            let _ = boards
                 .report("race", &batch, None, Time::from_nanos(now))
                 .await
                 .unwrap();

@@ -15,6 +15,24 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Tables of points
+//!
+//! A table may have any common encoding, separator and number format, and titles above its header. The columns
+//! `id`, `points` and `name` are found by their labels, including synonyms such as `Player` and `Score`. Without
+//! a header, they must be in that order. The response lists the used and ignored columns, or all invalid lines.
+//! The limits are 200 columns and 64 KiB per line. Plain lines like `ann,300` are the fastest format.
+//!
+//! The wrong id column would give a plausible but wrong board, so an ambiguous table is rejected with a list of
+//! the choices:
+//!
+//! | table | is read |
+//! |---|---|
+//! | `Name,Points`, `Name,Team,Points` | with the names as ids |
+//! | `id,player,score` | with `player` as the name, because two participants may share a name. If `id` only numbers the rows, add `?columns=id:player` |
+//! | `Group,Team,Played,Points`, `Team ID,Name,Points`, `Team,Points,Top scorer` | by team. If an unknown label follows `Team` and each team has one row, that is so even if the column holds members |
+//! | `Driver,Team,Points`, `id,driver_id,points`, `Team,Name,Points`, `Player,Score,Total` | only if you choose a column: `?columns=id:Driver`, `?columns=points:Total` |
+//! | `ann,"58,214"` on a board with three or more decimals, `ann,12.000` on one with fewer | only if another cell in the column shows the decimal mark |
 
 use std::{collections::HashMap, sync::Arc};
 

@@ -19,7 +19,7 @@ use crate::{DynStore, MemoryStore, Store};
 /// process.
 ///
 /// ```
-/// use leaderboard::{Batch, Entry, Settings};
+/// use leaderboard::{Batch, Entry, Reported, Settings};
 /// use clock::{Clock, WallClock};
 ///
 /// # #[tokio::main(flavor = "current_thread")]
@@ -32,7 +32,8 @@ use crate::{DynStore, MemoryStore, Store};
 /// let mut points = Batch::default();
 /// points.push(Entry { id: "ann", points: 300, name: Some("Ann") })?;
 /// points.push(Entry { id: "ben", points: 500, name: None })?;
-/// boards.report("high-scores", &points, Some("round-7"), WallClock.now()).await?;
+/// let reported = boards.report("high-scores", &points, Some("round-7"), WallClock.now()).await?;
+/// assert_eq!(reported, Reported::Counted(1));
 ///
 /// let leaders = boards.rows("high-scores", 1, 0, 10).await?;
 /// assert_eq!(&*leaders[0].id, "ben");

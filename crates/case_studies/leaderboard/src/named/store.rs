@@ -63,6 +63,7 @@ pub struct Row {
 /// The result of a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[must_use = "the points may not have been counted"]
 pub enum Reported {
     /// The points count, in the season with this number.
     Counted(u32),

@@ -101,7 +101,7 @@ pub(crate) async fn orders(boards: &Boards) -> Result<()> {
                 })?;
                 model.report(&id, new);
             }
-            boards.report(name, &points, None, at(1)).await?;
+            let _ = boards.report(name, &points, None, at(1)).await?;
 
             let removed = format!("p{}", random.below(300));
             let existed = boards.remove_participant(name, &removed, at(1)).await?;
@@ -212,7 +212,7 @@ pub(crate) async fn calendar_and_removals(boards: &Boards) -> Result<()> {
     );
 
     // The name is gone, too.
-    boards.report("game", &batch(&[("ann", 9)]), None, now).await?;
+    let _ = boards.report("game", &batch(&[("ann", 9)]), None, now).await?;
     assert_eq!(boards.rows("game", 3, 0, 1).await?[0].name, None);
     Ok(())
 }
@@ -228,7 +228,7 @@ pub(crate) async fn searched(boards: &Boards) -> Result<()> {
             name,
         })?;
     }
-    boards.report("game", &points, None, at(1)).await?;
+    let _ = boards.report("game", &points, None, at(1)).await?;
 
     for (text, after, max, places, next) in [
         (" JÜRGEN gross", 0, 9, &[1, 1_001, 2_001][..], None),

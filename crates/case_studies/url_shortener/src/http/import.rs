@@ -131,6 +131,42 @@ impl Service {
     ///
     /// Not cancel safe, but safe to repeat: the next import of the file adds what is missing.
     ///
+    /// # Files and columns
+    ///
+    /// The file may be UTF-8, UTF-16 or Windows-1252, with any common separator, and with titles above its header.
+    /// Without a header, the import recognizes `url,keyword,title`, `keyword,url,title` and the YOURLS table.
+    /// Otherwise it finds columns by their labels, and ignores unknown labels.
+    ///
+    /// A file is ambiguous, and is refused until you choose its [`columns`](ImportOptions::columns), if:
+    ///
+    /// - two columns could have the same role, such as `keyword` and `alias`.
+    /// - a column only might hold the codes, as in `Team,Website`.
+    /// - there is no column of codes, but an unused one has paths like `/spring`, short URLs, or words below a
+    ///   label like `short`, `id` or `Promo code`. Choose `code:` to make new codes.
+    ///
+    /// # Lines
+    ///
+    /// A line is invalid if:
+    ///
+    /// - its name is taken, malformed, or reserved (`api`, `health`, `healthz`, `login`, `logout`, `metrics`,
+    ///   `readyz`, `remove`).
+    /// - its link is banned, disabled, password-protected, limited in clicks or not active yet, because anyone
+    ///   could follow it here.
+    /// - its URL may have been split at a comma. That is so if the line has extra cells that could be the rest of
+    ///   the URL, or an unlabelled cell after it that is neither a code nor a title. Quote such URLs, or label
+    ///   all columns.
+    ///
+    /// Times without a zone are UTC. An unreadable creation time causes a warning, and the link is dated today.
+    ///
+    /// # Limitations
+    ///
+    /// - If two processes import the same file at once, its clicks may be added twice.
+    /// - An import cannot tell an alias of seven letters and digits from a generated code. A line without a name
+    ///   but with the same owner, URL and expiry time therefore gets no new code, and its title and clicks go to
+    ///   the alias.
+    /// - Importing an export restores the same links in the same order, so on a server it writes them one at a
+    ///   time.
+    ///
     /// # Errors
     ///
     /// 413 for more than [`max_links`](ImportOptions::max_links). 409 if a name is taken while the import

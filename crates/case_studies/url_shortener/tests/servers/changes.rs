@@ -199,7 +199,7 @@ async fn a_name_is_available_again_when_its_owner_asks_and_a_code_never(store: A
     };
 
     assert!(!store.free(&sale, "ann").await.unwrap(), "there is none");
-    make(&store, &named("ann", &target)).await;
+    let _ = make(&store, &named("ann", &target)).await;
 
     assert!(
         store
@@ -266,7 +266,7 @@ async fn links_are_found_by_any_part_page_by_page(store: Arc<dyn DynStore>) {
         .code()
         .unwrap();
 
-        make(&store, &new("ben", &target)).await;
+        let _ = make(&store, &new("ben", &target)).await;
         codes.insert(0, code);
     }
 

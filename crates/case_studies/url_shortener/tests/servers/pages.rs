@@ -121,7 +121,7 @@ fn operator(browser: &mut Browser, width: u32) -> Result<(), Failed> {
             url: "https://example.com/",
             ..CreateRequest::default()
         };
-        settled(shortener.create(request))?;
+        let _ = settled(shortener.create(request))?;
     }
 
     let owners = Owners::parse(&format!("ann {TOKEN}"))?;

@@ -34,7 +34,7 @@ async fn a_repeated_write_waits_for_the_standby(program: &str) -> Result<(), Fai
     let batched = CreateRequest { alias: None, ..plain };
 
     for request in [plain, with_key, batched] {
-        first.create(request).await.unwrap();
+        let _ = first.create(request).await.unwrap();
         let repeated = server.cancelling_waits(second.create(request)).await?;
         let Err(CreateError::Store(error)) = repeated else {
             panic!("{repeated:?}");

@@ -352,7 +352,7 @@ async fn links_are_listed_by_owner_the_newest_first_page_by_page(store: Arc<dyn 
         };
 
         codes.insert(0, make(&store, &new).await.code().unwrap());
-        make(&store, &self::new("ben", &target)).await;
+        let _ = make(&store, &self::new("ben", &target)).await;
     }
 
     store.remove(&codes.remove(2), "ann").await.unwrap();

@@ -22,6 +22,7 @@ pub struct Imported {
 /// What an import has done or, in a dry run, would do. It displays as some lines of text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
+#[must_use = "the file may have been refused"]
 pub struct ImportReport {
     /// Whether nothing is imported because of `errors`.
     pub refused: bool,

@@ -152,7 +152,7 @@ async fn site_with_roles() -> Site {
             alias: Some(alias),
             ..CreateRequest::default()
         };
-        site.shortener.create(request).await.unwrap();
+        let _ = site.shortener.create(request).await.unwrap();
     }
     site
 }

@@ -453,7 +453,8 @@ async fn the_next_import_completes_an_interrupted_one_and_adds_nothing_twice() {
 
     // The first import has created these links, and neither their titles nor their clicks.
     for (alias, url) in [(Some("a"), "https://x.example/a"), (None, "https://x.example/b")] {
-        site.shortener
+        let _ = site
+            .shortener
             .create(CreateRequest {
                 url,
                 alias,
