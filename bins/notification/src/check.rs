@@ -7,14 +7,21 @@ use binkit::count_or_no;
 use notification::Counts;
 
 use crate::{
+    ledger::Ledger,
     probes,
     remote_queue::Remote,
-    workload::{CHANNELS, FinalState, Messages, RunState},
+    totals::{CHANNELS, FinalState, Messages},
 };
 
-pub(crate) fn all(state: &RunState, end: &FinalState, run: &RunFacts) -> Vec<Check> {
-    let after_opt_out = state.ledger.after_opt_out.load(Ordering::Relaxed);
-    let unmarked_repeats = state.ledger.unmarked_repeats.load(Ordering::Relaxed);
+pub(crate) fn all(
+    ledger: &Ledger,
+    remote: Option<&Remote>,
+    opt_outs: u64,
+    end: &FinalState,
+    run: &RunFacts,
+) -> Vec<Check> {
+    let after_opt_out = ledger.after_opt_out.load(Ordering::Relaxed);
+    let unmarked_repeats = ledger.unmarked_repeats.load(Ordering::Relaxed);
 
     let mut invariants = vec![
         Check::new(
@@ -23,7 +30,7 @@ pub(crate) fn all(state: &RunState, end: &FinalState, run: &RunFacts) -> Vec<Che
             format!(
                 "{} messages were sent despite an opt-out ({} opt-outs during the run)",
                 count_or_no(after_opt_out),
-                grouped(state.opt_outs.load(Ordering::Relaxed))
+                grouped(opt_outs)
             ),
         ),
         Check::new(
@@ -34,10 +41,10 @@ pub(crate) fn all(state: &RunState, end: &FinalState, run: &RunFacts) -> Vec<Che
     ];
 
     if !run.interrupted {
-        invariants.push(counts_add_up(end, state.ledger.arrived()));
+        invariants.push(counts_add_up(end, ledger.arrived()));
     }
 
-    if let Some(Remote { server, queue }) = &state.remote {
+    if let Some(Remote { server, queue }) = remote {
         let waiting = (!run.interrupted).then_some(end.counts.open);
         invariants.push(binkit::wait(probes::check(server, queue, waiting)));
     }

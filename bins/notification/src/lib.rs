@@ -11,6 +11,7 @@ mod probes;
 mod remote_queue;
 mod report;
 mod serve;
+mod totals;
 mod workload;
 
 pub use args::Args;

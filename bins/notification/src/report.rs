@@ -8,7 +8,7 @@ use bench::{
 };
 use binkit::{Fact, Report, count_or_no};
 
-use crate::workload::{FinalState, RunState};
+use crate::{totals::FinalState, workload::RunState};
 
 /// Adds the final counts of the queue, and how long messages have waited.
 pub(crate) fn add_facts(state: &RunState, end: &FinalState, report: &mut Report) {

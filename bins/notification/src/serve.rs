@@ -53,6 +53,10 @@ pub(crate) struct ServeArgs {
     /// is silent for this long
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration, requires = "backend")]
     lease: Duration,
+    /// Head start of each priority over the next lower one. Set it longer than a campaign takes to send.
+    /// Critical messages go first in any case
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse_duration)]
+    aging: Duration,
     /// Store recipients in this database, like scylla://127.0.0.1/shop, under the same name; @FILE reads the
     /// URL from a file
     #[arg(long, value_name = "URL", conflicts_with = "memory")]
@@ -229,6 +233,13 @@ impl ServeArgs {
         Ok(())
     }
 
+    fn settings(&self) -> Settings {
+        Settings {
+            aging: self.aging,
+            ..Settings::default()
+        }
+    }
+
     /// Opens the queue. Waits while another process owns it.
     async fn open_queue(&self, backend: &Backend, server: &Server) -> anyhow::Result<OpenQueue> {
         let storage = backend
@@ -238,9 +249,8 @@ impl ServeArgs {
         match storage {
             Storage::Memory => Ok(OpenQueue::Memory),
             Storage::Disk(directory) => {
-                let open = async || {
-                    Ok(Disk::open(directory.clone(), Settings::default(), Arc::new(WallClock)).await?)
-                };
+                let open =
+                    async || Ok(Disk::open(directory.clone(), self.settings(), Arc::new(WallClock)).await?);
                 Ok(OpenQueue::Disk(server.stand_by(open).await?, directory.clone()))
             }
             remote => Ok(OpenQueue::Server(self.open_remote_queue(remote, server).await?)),
@@ -251,12 +261,12 @@ impl ServeArgs {
         let options = || remote_queue::options(storage, self.service.name(&SERVICE), self.lease);
 
         // The first attempt does not wait, so that its error can say why this process stands by.
-        match options()?.open().await {
+        match options()?.settings(self.settings()).open().await {
             Ok(queue) => Ok(queue),
             Err(error) if error.retry() == Retry::Never => Err(error.into()),
             Err(error) => {
                 server.wait_for(format!("standing by: {error}"));
-                Ok(options()?.stand_by().await?)
+                Ok(options()?.settings(self.settings()).stand_by().await?)
             }
         }
     }
@@ -289,7 +299,7 @@ impl ServeArgs {
         match open_queue {
             OpenQueue::Memory => {
                 return Ok(ServiceData {
-                    queue: Arc::new(Memory::with(Settings::default(), Arc::clone(clock))),
+                    queue: Arc::new(Memory::with(self.settings(), Arc::clone(clock))),
                     recipients: Arc::new(Recipients::new(categories)?),
                     link_secret: new_secret,
                 });

@@ -32,13 +32,11 @@ use crate::{
     ledger::{LIFETIME, Ledger, TOGGLING_RECIPIENTS},
     probes,
     remote_queue::Remote,
+    totals::{CHANNELS, FinalState, Messages},
 };
 
 /// A backlog is filled in small batches, since no other task can use the queue while it is changed.
 pub(crate) const BACKLOG_BATCH: u64 = 128;
-
-/// The number of messages of a notification.
-pub(crate) const CHANNELS: u64 = Channel::ALL.len() as u64;
 
 /// The index of the only category of notifications.
 const CATEGORY: u8 = 0;
@@ -61,7 +59,7 @@ pub(crate) struct RunState {
     pub(crate) ledger: Arc<Ledger>,
     queue: Arc<dyn Queue>,
     /// The same queue, if it is on a server.
-    pub(crate) remote: Option<Remote>,
+    remote: Option<Remote>,
     recipients: Arc<Recipients>,
     /// Started by the first worker.
     center: OnceLock<Center>,
@@ -70,7 +68,7 @@ pub(crate) struct RunState {
     /// Held while a batch is added to the backlog, so that `finish` can wait for that batch.
     backlog_lock: tokio::sync::Mutex<()>,
     /// The number of opt-outs that `toggle_opt_outs` has completed.
-    pub(crate) opt_outs: AtomicU64,
+    opt_outs: AtomicU64,
     /// When the measurement began.
     started_at: OnceLock<Time>,
     /// When the first reminder of the current phase is due.
@@ -95,39 +93,6 @@ pub(crate) struct Load {
     pub(crate) backlog: Option<u64>,
     /// Whether all notifications are scheduled for the same second.
     pub(crate) reminders: bool,
-}
-
-/// The state at the end of the run.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct FinalState {
-    pub(crate) counts: Counts,
-    /// The messages without those of the warm-up.
-    pub(crate) measured: Messages,
-    /// From the start of the measurement to the last message.
-    pub(crate) elapsed: Duration,
-}
-
-/// What has become of messages, over all channels.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Messages {
-    pub(crate) sent: u64,
-    /// Not sent though nothing failed, as after an opt-out.
-    pub(crate) dropped: u64,
-    /// Given up, including those that the queue no longer stores.
-    pub(crate) dead: u64,
-    pub(crate) failed_attempts: u64,
-}
-
-impl Messages {
-    pub(crate) fn between(before: &Counts, after: &Counts) -> Self {
-        let growth = |count: fn(&Counts) -> u64| count(after).saturating_sub(count(before));
-        Self {
-            sent: growth(|counts| counts.sent.iter().sum()),
-            dropped: growth(|counts| counts.dropped.iter().flatten().sum()),
-            dead: growth(|counts| counts.dead + counts.forgotten),
-            failed_attempts: growth(|counts| counts.failed.iter().sum()),
-        }
-    }
 }
 
 impl Load {
@@ -488,6 +453,7 @@ impl Workload for NotifyWorkload {
         let end = binkit::wait(state.finish(run.interrupted));
         let end = state.end.get_or_init(|| end);
 
-        check::all(state, end, run)
+        let opt_outs = state.opt_outs.load(Ordering::Relaxed);
+        check::all(&state.ledger, state.remote.as_ref(), opt_outs, end, run)
     }
 }

@@ -55,7 +55,7 @@ fn answer(stream: TcpStream, seen: &Mutex<Vec<Value>>) -> io::Result<()> {
 }
 
 /// Reads a request, and returns its body.
-fn read_body(stream: &mut impl BufRead) -> io::Result<Vec<u8>> {
+pub(crate) fn read_body(stream: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut length = 0;
     loop {
         let mut line = String::new();

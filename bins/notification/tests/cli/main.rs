@@ -16,6 +16,7 @@ mod categories;
 mod gateway;
 mod kills;
 mod restore;
+mod waiting;
 
 pub(crate) const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_notification"));
 
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
     trials.add("categories", categories::trials());
     trials.add("kills", kills::trials());
     trials.add("restore", restore::trials());
+    trials.add("waiting", waiting::trials());
     trials.main()
 }
 
@@ -68,6 +70,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             "--public-url",
         ),
         ("serve --memory --listen 127.0.0.1:0 --categories ''", "category"),
+        ("serve --memory --aging soon", "not a duration"),
         ("serve --sms-authorization x", "--sms"),
     ] {
         let ended = BINARY.run(args);
