@@ -61,6 +61,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     Target::builder("realtime-dashboard", args.backend, args.url.as_deref())
         .name(servers::run_name("dashboard"))
         .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
+        .progress(args.run.progress())
         .run(|target| {
             let test = LoadTest {
                 args,

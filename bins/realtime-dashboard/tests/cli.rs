@@ -193,3 +193,25 @@ fn a_second_service_stands_by_and_takes_over() {
         is_ready(second.addr()).is_ok()
     });
 }
+
+#[test]
+fn a_load_test_leaves_the_boards_in_a_directory() {
+    let mut service = serve(None, is_ready).unwrap();
+    let address = service.addr();
+    let mut client = HttpClient::connect(address).unwrap();
+    client.request("PUT /boards/game", "{}").unwrap();
+    client
+        .request("POST /boards/game/points", r#"{"id": "ann", "points": 3}"#)
+        .unwrap();
+
+    let read = || ["/boards", "/boards/game"].map(|path| get(address, path).unwrap().body);
+    let before = read();
+    assert!(before[1].contains("ann"), "{before:?}");
+
+    let ended = BINARY.run(&format!(
+        "bench --url http://{address} --participants 100 --batch 10 --requests 100"
+    ));
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    service.restart().unwrap();
+    assert_eq!(read(), before);
+}

@@ -1,8 +1,8 @@
 //! The binary on running servers, and on one that is killed during the run.
 
-use std::{process::ExitCode, time::Duration};
+use std::{io, net::SocketAddr, path::Path, process::ExitCode, time::Duration};
 
-use testkit::{Backend, Binary, Failed, RedisServer, Setup, Suite, eventually};
+use testkit::{Backend, Binary, Failed, HttpClient, RedisServer, Server, Setup, Suite, eventually};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_realtime-dashboard"));
 
@@ -17,6 +17,10 @@ fn main() -> ExitCode {
                 case
             })
             .on_own_redis(|| Setup::compiled(|_: &&str, program: &str| loses_points(program))),
+        )
+        .and(
+            Suite::new(vec!["load_tests_leave_the_boards_of_a_service"], |case| case)
+                .on_own_redis(|| Setup::compiled(|_: &&str, program: &str| leaves_boards(program))),
         )
         .deadline(Duration::from_secs(120))
         .main()
@@ -85,4 +89,45 @@ fn loses_points(program: &str) -> Result<(), Failed> {
     assert_eq!(ended.code, Some(6), "{ended:?}");
     assert!(ended.stdout.contains("BROKEN  the final ranks"), "{ended:?}");
     Ok(())
+}
+
+/// The server is private so that the service can have its default name.
+fn leaves_boards(program: &str) -> Result<(), Failed> {
+    let redis = RedisServer::builder(program).start()?;
+    let arguments = |port: u16, _: &Path| {
+        let flags = format!("serve --listen 127.0.0.1:{port} --backend {}", redis.url());
+        flags.split(' ').map(str::to_owned).collect()
+    };
+    let is_ready = |address| request(address, "GET /readyz", "").map(drop);
+    let service = Server::start(env!("CARGO_BIN_EXE_realtime-dashboard"), arguments, is_ready)?;
+
+    let address = service.addr();
+    request(address, "PUT /boards/game", "{}")?;
+    request(
+        address,
+        "POST /boards/game/points",
+        r#"{"id": "ann", "points": 3}"#,
+    )?;
+    let boards = request(address, "GET /boards", "")?;
+    let leaders = request(address, "GET /boards/game", "")?;
+
+    for target in [
+        format!("--backend {}", redis.url()),
+        format!("bench --url http://{address}"),
+    ] {
+        let ended = BINARY.run(&format!("{target} --participants 100 --batch 10 --requests 100"));
+        assert_eq!(ended.code, Some(0), "{ended:?}");
+        assert_eq!(request(address, "GET /boards", "")?, boards, "{target}");
+        assert_eq!(request(address, "GET /boards/game", "")?, leaders, "{target}");
+    }
+    Ok(())
+}
+
+/// Returns the body of a successful response.
+fn request(address: SocketAddr, what: &str, body: &str) -> io::Result<String> {
+    let response = HttpClient::connect(address)?.request(what, body)?;
+    match response.status {
+        200..300 => Ok(response.body),
+        _ => Err(io::Error::other(response.body)),
+    }
 }

@@ -26,7 +26,7 @@ use crate::client::{NewOrder, Response, SocketClient, symbols};
 #[command(mut_arg("concurrency", |arg| arg.help("Number of orders in flight [default: 1024]")))]
 #[command(mut_args(bench::in_summary(&["url", "rate"])))]
 pub(crate) struct Args {
-    /// URL of the service
+    /// URL of a test service, since the orders really trade
     #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8090")]
     url: Url,
     /// File with the names and tokens of the traders, as the service has it [default: 8 traders without

@@ -27,7 +27,7 @@ pub(crate) fn engine(setup: &Setup) -> anyhow::Result<Ceiling> {
     while clock.now().since(start) < CEILING_TIME {
         for _ in 0..ORDERS_PER_CLOCK_READ {
             // Only the time counts, so the trades and the reply are discarded.
-            exchange.apply(&random_order(setup, orders), |_| {});
+            let _ = exchange.apply(&random_order(setup, orders), |_| {});
             orders += 1;
         }
     }

@@ -55,6 +55,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     Target::builder("stock-exchange", args.backend, args.url.as_deref())
         .name(servers::run_name("exchange"))
         .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
+        .progress(args.run.progress())
         .run(|target| match target.storage() {
             Storage::Memory => run_on_bus(args, target, &Memory::new(), None),
             Storage::Redis(redis) => {

@@ -3,7 +3,7 @@
 
 use std::{
     env,
-    fs::remove_file,
+    fs::{self, remove_file},
     path::{Path, PathBuf},
     process,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -57,7 +57,7 @@ impl Journal {
         let is_durable = path.is_some();
         let path = path.map_or_else(temporary_path, Path::to_owned);
         let mut events = Digest::default();
-        let (file, market) =
+        let (mut file, market) =
             JournalFile::open(&path, setup, |event| events.add(&[event])).context("--journal")?;
 
         if !is_durable {
@@ -66,6 +66,8 @@ impl Journal {
             remove_file(&path)?;
         }
 
+        // Only the traders of a service have names.
+        let belongs_to_service = market.traders() > 0;
         let exchange = market.into_exchange();
         let stored = exchange.setup();
         if stored != setup {
@@ -76,6 +78,15 @@ impl Journal {
                 "--journal: {path} belongs to another exchange; continue it with --traders {traders} --symbols {symbols}"
             ))
             .into());
+        }
+
+        // The run would spend the cash and shares of these traders.
+        if belongs_to_service {
+            bench::print_error("the journal belongs to a service, so the run continues a temporary copy");
+            let copy = path.with_extension(format!("load-test-{}", process::id()));
+            fs::copy(&path, &copy).with_context(|| format!("--journal: {}", copy.display()))?;
+            (file, _) = JournalFile::open(&copy, setup, |_| {}).context("--journal")?;
+            remove_file(&copy)?;
         }
 
         Ok((

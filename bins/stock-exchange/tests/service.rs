@@ -378,6 +378,27 @@ fn the_load_over_websockets_checks_a_service() {
     server.terminate().unwrap();
 }
 
+#[test]
+fn a_load_test_leaves_the_journal_of_a_service() {
+    let (mut server, journal) = start();
+    let order = r#"{"id": "a1", "symbol": "OAK", "side": "sell", "price": 1005, "quantity": 10}"#;
+    Http::connect(server.addr())
+        .unwrap()
+        .request("POST /orders?trader=ann", order)
+        .unwrap();
+    server.terminate().unwrap();
+    let before = fs::read(&journal).unwrap();
+
+    let flags = format!(
+        "--journal {} --traders 1 --symbols OAK,ELM --requests 20",
+        journal.display()
+    );
+    let ended = Binary::new(PROGRAM).run(&flags);
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+    assert_eq!(fs::read(&journal).unwrap(), before);
+    assert_eq!(fs::read_dir(journal.parent().unwrap()).unwrap().count(), 1);
+}
+
 /// The books of this exchange would take 256 GB if they had a level for every price.
 #[cfg(target_os = "linux")]
 #[test]

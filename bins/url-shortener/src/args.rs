@@ -6,13 +6,7 @@ use bench::{ExitStatus, KeyDistribution, RunArgs, format::parse_count};
 use binkit::TextArgs;
 use clap::{Parser, Subcommand, ValueEnum};
 
-use crate::{
-    check::Links,
-    ledger::Ledger,
-    serve,
-    store_access::{StoreAccess, now},
-    transfer,
-};
+use crate::{serve, transfer};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -75,7 +69,8 @@ pub(crate) struct BenchArgs {
     /// all does the first two
     #[arg(long, default_value = "all")]
     pub(crate) work: Phases,
-    /// Store links in this directory, which must be new or empty [default: in memory]
+    /// Store links in this directory, which must be new or empty; --backend disk uses a temporary one
+    /// [default: in memory]
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) data: Option<PathBuf>,
     /// Store links on this Redis, Valkey, PostgreSQL, ScyllaDB or Cassandra, like redis://127.0.0.1 or
@@ -104,6 +99,8 @@ pub(crate) struct BenchArgs {
     /// Count a click for each request
     #[arg(long)]
     pub(crate) clicks: bool,
+    #[command(flatten)]
+    pub(crate) disk: bench::DiskArgs,
     #[command(flatten)]
     pub(crate) run: RunArgs,
     #[command(flatten)]
@@ -176,16 +173,6 @@ impl BenchArgs {
     /// Whether the links are neither on a disk nor on a server.
     pub(crate) fn is_in_memory(&self) -> bool {
         self.data.is_none() && self.url.is_none()
-    }
-
-    /// The links that a phase creates or follows.
-    pub(crate) fn links_in(&self, store: StoreAccess, ledger: Ledger) -> Links {
-        Links {
-            store,
-            ledger,
-            seed: self.run.seed,
-            now: now(),
-        }
     }
 
     /// Returns these flags with a higher default concurrency if the links are on a disk or a server.

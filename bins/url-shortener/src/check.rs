@@ -8,7 +8,7 @@ use clock::Time;
 
 use crate::{
     ledger::{Ledger, url},
-    store_access::StoreAccess,
+    store_access::{StoreAccess, now},
 };
 
 /// The number of look-ups in flight on a disk or a server.
@@ -34,6 +34,15 @@ struct Tally {
 }
 
 impl Links {
+    pub(crate) fn new(store: StoreAccess, ledger: Ledger, seed: u64) -> Self {
+        Self {
+            store,
+            ledger,
+            seed,
+            now: now(),
+        }
+    }
+
     /// Looks up each link. `wrong_visits` is the number of redirects that went wrong during the run.
     pub(crate) fn check(&self, wrong_visits: u64, was_interrupted: bool) -> Check {
         let name = Label::new("codes_resolve", "every code leads to its URL");

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backends::{Result, Storage};
+use backends::{Disk, Result, Storage};
 use bench::{Durability, Survives};
 use clock::{Clock, Time, WallClock};
 use url_shortener::{
@@ -21,6 +21,7 @@ pub(crate) enum StoreAccess {
         /// What the workloads call: `backend`, usually behind a cache.
         store: Arc<dyn DynStore>,
         backend: Arc<dyn DynStore>,
+        cache: Option<Arc<Cached<Arc<dyn DynStore>>>>,
         durability: Durability,
     },
 }
@@ -42,9 +43,15 @@ impl StoreAccess {
             return Ok(Self::memory(args.run.seed));
         }
 
-        let backend: Arc<dyn DynStore> = match target.storage() {
+        let kinds = ["memory", "disk", "redis", "scylla", "postgres"];
+        let backend: Arc<dyn DynStore> = match target.backend().choose("links", &kinds)? {
             Storage::Disk(disk) if args.data.is_some() => {
                 Arc::new(target.block_on(DiskStore::open(disk.clone()))?)
+            }
+            // Unlike `--data`, `--url` may name the directory of a service, which has only one set of links.
+            Storage::Disk(disk) => {
+                let disk = target.block_on(Disk::open(disk.directory().join("load-test")))?;
+                Arc::new(target.block_on(DiskStore::open(disk))?)
             }
             _ => target.block_on(url_shortener::open(target.backend(), target.name()))?,
         };
@@ -54,16 +61,27 @@ impl StoreAccess {
             _ => target.durability(),
         };
 
-        let store: Arc<dyn DynStore> = if args.no_cache {
-            Arc::clone(&backend)
+        let (store, cache): (Arc<dyn DynStore>, _) = if args.no_cache {
+            (Arc::clone(&backend), None)
         } else {
-            Arc::new(Cached::new(Arc::clone(&backend), CACHED_LINKS)?)
+            let cache = Arc::new(Cached::new(Arc::clone(&backend), CACHED_LINKS)?);
+            (cache.clone(), Some(cache))
         };
         Ok(Self::Stored {
             store,
             backend,
+            cache,
             durability,
         })
+    }
+
+    /// The hits of the cache so far, and all its reads. `None` without a cache.
+    pub(crate) fn cache_counts(&self) -> Option<(u64, u64)> {
+        let Self::Stored { cache, .. } = self else {
+            return None;
+        };
+        let stats = cache.as_ref()?.stats();
+        Some((stats.hits, stats.hits + stats.misses))
     }
 
     /// The same links, with every look-up going to the backend.

@@ -3,14 +3,17 @@
 
 use std::{
     pin::pin,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
     task::{Context, Poll, Waker},
     time::Duration,
 };
 
 use bench::{
-    BoxError, Check, Class, ClassKind, Durability, Keys, Label, Outcome, Rng, RunFacts, Workload,
-    format::grouped,
+    BoxError, Check, Class, ClassKind, Durability, Keys, Label, Measurement, Outcome, Rng, RunFacts,
+    Workload, format::grouped,
 };
 use url_shortener::{ClickTotals, Code, Shortener};
 
@@ -29,6 +32,8 @@ pub(crate) struct ResolveWorkload {
     pub(crate) wrong_visits: AtomicU64,
     /// A shortener in memory that only counts the clicks, if that was requested.
     pub(crate) clicks: Option<Shortener>,
+    /// The hits and reads of the cache at the end of the warm-up.
+    pub(crate) cache_counts_before: OnceLock<(u64, u64)>,
 }
 
 /// Codes, and the last bytes of the URLs that they must lead to.
@@ -141,6 +146,22 @@ impl Workload for ResolveWorkload {
         let mut invariants = vec![self.links.check(wrong_visits, run.interrupted)];
         invariants.extend(self.check_clicks(run));
         invariants
+    }
+
+    fn begin_measurement(&self) {
+        let counts = self.links.store.cache_counts().unwrap_or_default();
+        self.cache_counts_before.get_or_init(|| counts);
+    }
+
+    fn measures(&self) -> Vec<Measurement> {
+        let counts = self
+            .links
+            .store
+            .cache_counts()
+            .zip(self.cache_counts_before.get());
+        Vec::from_iter(counts.map(|((hits, reads), (hits_before, reads_before))| {
+            Measurement::share("hit_rate", "hit rate", hits - hits_before, reads - reads_before)
+        }))
     }
 
     fn durability(&self) -> Option<Durability> {

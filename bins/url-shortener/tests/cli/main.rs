@@ -10,6 +10,7 @@ mod client;
 mod kills;
 mod on_servers;
 mod serve;
+mod service_data;
 #[cfg(feature = "kafka")]
 mod shared;
 
@@ -22,12 +23,14 @@ fn main() -> ExitCode {
         links_are_exported_and_imported_elsewhere,
         an_import_lists_the_flag_for_each_choice,
         links_on_disk_are_made_in_a_folder_of_their_own,
+        the_report_names_the_cache_and_its_hit_rate,
     ];
 
     let mut trials = Trials::from(suite);
     trials.add("kills", kills::trials());
     trials.add("on_servers", on_servers::trials());
     trials.add("serve", serve::trials());
+    trials.add("service_data", service_data::trials());
     #[cfg(feature = "kafka")]
     trials.add("shared", shared::trials());
     trials.main()
@@ -209,4 +212,29 @@ fn links_on_disk_are_made_in_a_folder_of_their_own() {
     let first = BINARY.run(&format!("{args} --quiet"));
     assert_eq!(first.code, Some(0), "{}", first.stderr);
     BINARY.refuses(&args, 2, "has links already");
+}
+
+fn the_report_names_the_cache_and_its_hit_rate() {
+    // One link is visited four times, and only the first visit misses.
+    let bench = "bench --work resolve --requests 1 --batch 4 --concurrency 1 --backend disk";
+    let hit_rate = |flags| BINARY.report(&format!("{bench} {flags}")).1.measure("hit_rate");
+    assert_eq!(hit_rate(""), Some(0.75));
+
+    // Counting the warm-up would give a rate between these two. On a busy machine, it may make no visit.
+    let after_warm_up = hit_rate("--warmup 50ms");
+    assert!(matches!(after_warm_up, Some(1.0 | 0.75)), "{after_warm_up:?}");
+
+    for (flags, has_cache) in [
+        ("--backend disk", true),
+        ("--backend disk --no-cache", false),
+        ("", false),
+    ] {
+        let ended = BINARY.run(&format!("bench --work resolve --requests 10 {flags}"));
+        assert_eq!(ended.code, Some(0), "{ended:?}");
+        assert_eq!(
+            ended.stdout.contains("the cache of this process"),
+            has_cache,
+            "{ended:?}"
+        );
+    }
 }
