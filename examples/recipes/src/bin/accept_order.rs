@@ -1,0 +1,78 @@
+//! Responds with `202 Accepted` as soon as an order is stored, and lets the client poll it. Here the warehouse
+//! stalls, the client sends its order twice, and another order arrives during shutdown.
+//!
+//! Needs `saga` (features `http`, and `disk` or a server), `axum`, `reqwest`, `anyhow` and `tokio` (`full`).
+
+#![expect(clippy::print_stdout, reason = "an example")]
+
+use std::{sync::Arc, time::Duration};
+
+use axum::{
+    Router,
+    extract::{Path, State},
+    http::{Method, StatusCode},
+    response::Result,
+    routing::put,
+};
+use saga::{Backend, Backoff, Call, DynSagaLog, Engine, Forward, HandlerResult, Saga};
+use tokio::{net::TcpListener, sync::Semaphore};
+
+/// Stands in for a service, which responds once it has a permit.
+type Warehouse = Semaphore;
+type Orders = Engine<String, Warehouse, Arc<dyn DynSagaLog>>;
+
+/// The client chooses the id, so that it can retry. In production, prefix it with the authenticated user.
+async fn accept(State(orders): State<Orders>, Path(id): Path<String>, item: String) -> Result<StatusCode> {
+    // This returns `false` for a retry, which gets the same response.
+    orders.start(id, item).await?;
+    Ok(StatusCode::ACCEPTED)
+}
+
+/// Responds with `running`, `undoing`, `parked`, `completed` or `undone`.
+async fn poll(State(orders): State<Orders>, Path(id): Path<String>) -> Result<&'static str> {
+    Ok(orders.status(id).await?.ok_or(StatusCode::NOT_FOUND)?.outcome())
+}
+
+async fn ship(item: &mut String, warehouse: &Call<Warehouse>) -> HandlerResult {
+    let _response = warehouse.acquire().await?;
+    // Send the key with your request, because a step may be repeated.
+    println!("shipped {item} for {}", warehouse.key());
+    Ok(())
+}
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    // Shipping cannot be undone, so it is retried for some hours, and then parked.
+    let shipping = Forward::new("ship", ship).timeout(Duration::from_secs(10));
+    let saga = Saga::new([]).pivot([shipping.retry(Backoff::times(1_500))]);
+
+    // In production, open a directory or a server, so that `watch` can finish orders after a crash.
+    let log = saga::open(&Backend::open("memory:").await?, "orders").await?;
+    let orders = Engine::new(saga, Warehouse::new(0), log)?;
+    let watcher = orders.clone();
+    tokio::spawn(async move { watcher.watch(Duration::from_secs(5)).await });
+
+    let app = Router::new().route("/orders/{id}", put(accept).get(poll));
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("http://{}/orders", listener.local_addr()?);
+    tokio::spawn(axum::serve(listener, app.with_state(orders.clone())).into_future());
+
+    send(Method::PUT, &url, 17, "a book").await?;
+    send(Method::PUT, &url, 17, "a book").await?;
+    send(Method::GET, &url, 17, "").await?;
+    orders.services().add_permits(1);
+
+    // Call this on `SIGTERM`. It waits for running orders, and rejects new ones.
+    orders.close().await?;
+    send(Method::GET, &url, 17, "").await?;
+    send(Method::PUT, &url, 18, "a pen").await?;
+    send(Method::GET, &url, 18, "").await
+}
+
+async fn send(method: Method, url: &str, id: u32, body: &'static str) -> anyhow::Result<()> {
+    let client = reqwest::Client::builder().no_proxy().build()?;
+    let request = client.request(method.clone(), format!("{url}/{id}"));
+    let response = request.body(body).send().await?;
+    println!("{method} {id}: {} {}", response.status(), response.text().await?);
+    Ok(())
+}

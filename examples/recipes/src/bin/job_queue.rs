@@ -1,0 +1,73 @@
+//! A queue of typed jobs, with retries, dead letters and a graceful shutdown: `job_queue [STORAGE]`.
+//! It runs until Ctrl-C or `SIGTERM`.
+//!
+//! Needs `streams` (features `json`, and `disk` or a server), `anyhow`, `serde` (`derive`) and `tokio` (`full`).
+
+#![expect(clippy::print_stdout, reason = "an example")]
+
+use std::{env, time::Duration};
+
+use serde::{Deserialize, Serialize};
+use streams::{
+    Backend, Consumer, DeadLetters, Delivery, HandlerError, HandlerResult, Options, Record, Stream,
+};
+use tokio::signal::{ctrl_c, unix};
+
+#[derive(Debug, Serialize, Deserialize)]
+struct SendInvoice {
+    order: u64,
+    email: String,
+}
+
+#[tokio::main]
+async fn main() -> anyhow::Result<()> {
+    // Docker, Kubernetes and systemd send `SIGTERM`, which `ctrl_c` does not catch.
+    let mut terminate = unix::signal(unix::SignalKind::terminate())?;
+    let stop = async {
+        tokio::select! { _ = terminate.recv() => {}, _ = ctrl_c() => {} }
+    };
+
+    let storage = env::args().nth(1).unwrap_or("memory:".into());
+    let backend = Backend::open(&storage).await?;
+    let jobs = streams::open(&backend, "invoices").await?;
+    let dead = streams::open(&backend, "invoices.dead").await?;
+
+    // Stands in for your request handlers. Jobs with the same key run in order.
+    for (order, email) in [(1, "nowhere".into()), (2, "ann@example.org".into())] {
+        let record = Record::from_json(&SendInvoice { order, email })?;
+        jobs.append_one(record.with_key("customer-7")).await?;
+    }
+
+    let options = Options::new()
+        .parallel(16)
+        // Retries for about an hour. The defaults give up within two seconds.
+        .attempts(20)
+        .retry_backoff(Duration::from_secs(1), Duration::from_secs(300))
+        // Without dead letters, a bad job blocks its key for ever.
+        .dead_letters(dead.clone())
+        // Other jobs wait while a worker drains, so give longer jobs their own stream. Those also need an
+        // `ack_timeout` above the default of 30 s.
+        .drain(Duration::from_secs(20));
+    let worker = Consumer::join(&jobs, "mailers", options).await?;
+    worker.process_until(stop, send_invoice).await?;
+
+    // Once you have fixed the cause, `redrive` sends these back. One may be here because it cannot be parsed.
+    for letter in DeadLetters::new(&dead, &jobs).list(100, |_| true).await? {
+        let job = letter.record.json::<SendInvoice>();
+        println!("dead letter {job:?}: {}", letter.origin.reason);
+    }
+    Ok(backend.close().await?)
+}
+
+async fn send_invoice(delivery: Delivery) -> HandlerResult {
+    let SendInvoice { order, email } = delivery.json()?;
+    if !email.contains('@') {
+        return Err(HandlerError::permanent("not an email address"));
+    }
+
+    // Stands in for your mail provider. A crash repeats the job, so pass `order` as an idempotency key.
+    println!("sending invoice {order}");
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    println!("sent invoice {order}");
+    Ok(())
+}
