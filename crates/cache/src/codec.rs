@@ -85,6 +85,10 @@ impl_raw_codec! {
 /// numbers and `Some(None)`. It also applies to a struct that is serialized without a required field, for example
 /// one that has `skip_serializing_if` but no `default`. A field with `#[serde(skip)]` comes back as its default.
 ///
+/// Two programs share entries only if their value types have the same Rust path, or if they use the same
+/// [name](Self::named). If you add a `skip_serializing_if` field, raise the version there, or old entries return
+/// the field's default.
+///
 /// ```
 /// use cache::{Backend, Json, SimpleCache};
 ///

@@ -82,6 +82,10 @@ pub use stats::HostedStats;
 /// A blocked Bloom filter that all processes share, stored on Redis 7.2 or later, or on Valkey. It works with a
 /// single server or a cluster. See the [module documentation](self) for how it behaves during failures.
 ///
+/// While a cluster slot is migrating, commands that create keys must wait. A rebuild waits up to a minute, and the
+/// first announcement after a quiet period (three times [`in_doubt`](HostedBuilder::in_doubt)) waits up to the
+/// request timeout. Both are safe to retry, and the old filter stays in use.
+///
 /// ```no_run
 /// # async fn f() -> backends::Result<()> {
 /// use filters::{Answer, KeyHasher as _, Membership as _, Plan, Xxh3, redis::HostedBloom};

@@ -81,6 +81,9 @@ impl OnStoreError {
 /// **Refunds** go to where the tokens were taken. The process remembers its latest 250,000 local grants, and
 /// refunds those locally. Any other refund goes to the store, and fails during an outage.
 ///
+/// A request that times out but still reaches the store counts both there and locally. If it was a reservation, the
+/// store keeps the whole reserved amount, however little you commit.
+///
 /// Only timeouts and an unavailable or overloaded store count as an outage. Other errors are returned to you,
 /// for example [`Config`](crate::ErrorKind::Config) for a missing permission.
 ///

@@ -22,6 +22,10 @@ pub(crate) const MAX_NAME_LEN: usize = 64;
 /// give to the tower layer's `plan_by`. Cloning is cheap, so create a plan when you load it, and keep it with
 /// the customer's record.
 ///
+/// In memory, a decision under a plan takes a lock, and adding or removing a quota does not reset the key. On a
+/// server, but not in memory, a plan shares its usage with a limit that is [named](crate::Limit::named) after what
+/// the plan counts.
+///
 /// ```
 /// use rate_limiter::{Plan, RateLimiter};
 ///

@@ -12,6 +12,9 @@ use backends::{
 /// The burst defaults to `tokens`. You can parse a quota from a string such as `100/s`, `5/30s`, `1/day` or
 /// `100/s burst 20`.
 ///
+/// Rates range from one token per 365 days to a billion per second. See [`QuotaError::Uncountable`] for the limits
+/// of precision.
+///
 /// ```
 /// use rate_limiter::Quota;
 /// use std::time::Duration;

@@ -100,6 +100,9 @@ fn shared_clock() -> Result<CoarseClock> {
 
 impl<C: Clock> MemoryBuilder<C> {
     /// Sets the maximum number of entries.
+    ///
+    /// For a [`Cache`](crate::Cache), make this more than ten times the number of concurrent loads. In a full
+    /// store, their leases get about 10% of the capacity, and a load whose lease is evicted is not cached.
     #[must_use]
     pub fn max_capacity(self, entries: usize) -> Self {
         Self {
