@@ -5,6 +5,7 @@
 //! lists in this directory name the exceptions, each with its reason.
 
 mod compose;
+mod excerpts;
 mod layers;
 mod layout;
 mod lists;
