@@ -201,12 +201,12 @@ impl Args {
         let backend = self.backend;
         let db = self.db;
         let entries = &self.cache.entries;
-        let server_advice = "use --backend redis or redis-cluster, or --filter hosted";
+        let url_advice = "use --backend URL, or --filter hosted";
         let capacity_advice = "the server decides how much it holds";
 
         // Each tuple has a flag, whether it conflicts, and the advice for the user.
         let flags = [
-            ("--url", self.url.is_some() && !self.uses_redis(), server_advice),
+            ("--url", self.url.is_some() && !self.uses_redis(), url_advice),
             (
                 "--capacity",
                 entries.capacity.is_some() && !backend.is_memory(),

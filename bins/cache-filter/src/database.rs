@@ -5,18 +5,15 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use backends::Storage;
 use bench::{Config, Keys, Label};
 use binkit::{Ceiling, Target, alone};
 use bytes::Bytes;
 use cache::{Floor, Reads, Result, Row, Source, SourceError};
-use cachekit::{TimedSource, database::IN_FLIGHT, timed_every};
-use filters::{BoxFuture, Scan};
-use parking_lot::Mutex;
-use tokio::task::JoinSet;
+use cachekit::{TimedSource, timed_every};
 
-use crate::{Args, NAME, ceilings, hasher::AnyHasher, row::FIRST_ABSENT_KEY, table::Table};
+use crate::{Args, NAME, ceilings, row::FIRST_ABSENT_KEY, rows::Rows, table::Table};
 
 /// The source from which the cache loads rows, with its calls timed.
 pub(crate) type Database = TimedSource<CountedRows>;
@@ -26,19 +23,6 @@ pub(crate) type Database = TimedSource<CountedRows>;
 pub(crate) struct CountedRows {
     pub(crate) rows: Rows,
     absent_loads: AtomicU64,
-}
-
-/// Where the rows are stored.
-#[derive(Debug)]
-pub(crate) enum Rows {
-    Memory(Arc<Table>),
-    #[allow(dead_code, reason = "without features, there is no database server")]
-    Server(Arc<dyn ServerRows>),
-}
-
-/// A table on a server.
-pub(crate) trait ServerRows: cache::DynSource<u64, Bytes> {
-    fn scan_keys(&self, hasher: AnyHasher) -> BoxFuture<'_, Result<Box<dyn Scan>>>;
 }
 
 /// Opens the database with room for this many `inserts`, and measures it alone.
@@ -75,27 +59,6 @@ pub(crate) fn open(
     let responds_at_once = args.db.is_memory() && latency.is_zero();
     let database = Database::new(CountedRows::new(rows), timed_every(responds_at_once));
     Ok((database.map_err(anyhow::Error::from_boxed)?, ceiling))
-}
-
-impl Rows {
-    /// Scans the keys of all rows.
-    pub(crate) async fn scan(&self, hasher: AnyHasher) -> Result<Box<dyn Scan>> {
-        match self {
-            Self::Memory(table) => Ok(Box::new(table.scan(hasher))),
-            Self::Server(rows) => rows.scan_keys(hasher).await,
-        }
-    }
-
-    /// Deletes the rows that the run inserted, if the database is persistent.
-    pub(crate) async fn delete_inserted(
-        &self,
-        keys: impl Iterator<Item = u64> + Send + 'static,
-    ) -> anyhow::Result<()> {
-        match self {
-            Self::Memory(_) => Ok(()),
-            Self::Server(rows) => delete(rows, keys).await,
-        }
-    }
 }
 
 impl CountedRows {
@@ -142,34 +105,4 @@ impl Source<u64, Bytes> for CountedRows {
             Rows::Server(rows) => rows.store(key, value).await,
         }
     }
-}
-
-/// Deletes the rows that the run inserted.
-async fn delete(
-    rows: &Arc<dyn ServerRows>,
-    keys: impl Iterator<Item = u64> + Send + 'static,
-) -> anyhow::Result<()> {
-    // `IN_FLIGHT` tasks take keys from one iterator. It is fused, because each of them reads past its
-    // end.
-    let keys = Arc::new(Mutex::new(keys.fuse()));
-    let mut writers = JoinSet::new();
-    for _ in 0..IN_FLIGHT {
-        let rows = Arc::clone(rows);
-        let keys = Arc::clone(&keys);
-
-        writers.spawn(async move {
-            loop {
-                let Some(key) = keys.lock().next() else {
-                    return anyhow::Ok(());
-                };
-                // Storing `None` deletes the row.
-                Source::store(&rows, &key, None).await?;
-            }
-        });
-    }
-
-    while let Some(writer) = writers.join_next().await {
-        writer?.context("cannot delete the rows that were inserted")?;
-    }
-    Ok(())
 }

@@ -69,12 +69,14 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
     let runtime = Runtime::with_threads(2)?;
     let (database, ceiling) = Target::builder(NAME, args.db, args.db_url.as_deref())
+        .progress(args.run.progress())
         .url_flag("--db-url")
         .keyspace(Keyspace::Permanent("cache_filter_bench"))
         .runtime(&runtime)
         .run(|db| database::open(args, db, &config, &keys, insert_capacity(args)))?;
 
     let store = Target::builder(NAME, args.server(), args.url.as_deref())
+        .progress(args.run.progress())
         .name(binkit::servers::run_name("cache-filter-bench"))
         .runtime(&runtime);
     store.run(|target| {

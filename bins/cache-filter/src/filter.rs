@@ -22,7 +22,7 @@ use filters::{
     State, fingerprint,
 };
 
-use crate::{Args, database::Rows, filter_name::FilterName, trace::Trace};
+use crate::{Args, filter_name::FilterName, rows::Rows, trace::Trace};
 
 /// A filter whose calls are timed.
 #[derive(Debug)]

@@ -15,6 +15,7 @@ mod rebuild;
 mod replay;
 mod report;
 mod row;
+mod rows;
 #[cfg(feature = "scylla")]
 mod scylla;
 mod size;

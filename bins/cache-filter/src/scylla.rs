@@ -10,9 +10,9 @@ use filters::{BoxFuture, Scan};
 
 use crate::{
     Args, NAME,
-    database::{Rows, ServerRows},
     hasher::AnyHasher,
     row::{is_value_of, value},
+    rows::{Rows, ServerRows},
 };
 
 /// Creates the table if necessary, writes missing rows, and measures bare selects.

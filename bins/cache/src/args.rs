@@ -302,7 +302,7 @@ impl Args {
                 chosen: &chosen,
                 advice: "use --backend redis, redis-cluster or tiered",
             };
-            conflict.refuse_if_given("--url", self.url.is_some())?;
+            Backend::Memory.check_flags("cache", self.url.as_deref())?;
             conflict.refuse_if_given("--spawn-store", faults.spawn_store)?;
             conflict.refuse_if_given("--spawn-replica", faults.spawn_replica)?;
             conflict.refuse_if_given("--redis-server", faults.redis_server.is_some())?;

@@ -2,13 +2,18 @@
 
 use std::sync::Arc;
 
-use backends::{BoxFuture, Storage};
+use backends::Storage;
 use bench::{Config, Keys};
 use binkit::{Ceiling, Target};
 use cache::{Floor, Reads, Result, Row, Source, SourceError};
 use cachekit::{TimedSource, timed_every};
 
-use crate::{Args, row::Value, table::Table};
+use crate::{
+    Args,
+    row::Value,
+    server_rows::{Opened, ServerRows},
+    table::Table,
+};
 
 /// The rows, with a measurement of the time of each call.
 pub(crate) type Database = TimedSource<Rows>;
@@ -18,20 +23,6 @@ pub(crate) enum Rows {
     Memory(Table),
     Server(Arc<dyn ServerRows>),
 }
-
-/// A table on a server.
-pub(crate) trait ServerRows: cache::DynSource<u64, Value> {
-    /// Whether other runs use the table too.
-    fn is_shared(&self) -> bool {
-        false
-    }
-
-    /// The current row of each key, in the order of `keys`.
-    fn latest_rows<'a>(&'a self, keys: &'a [u64]) -> BoxFuture<'a, Result<Vec<Row<Value>>>>;
-}
-
-/// A table on a server, and the throughput of bare selects from it.
-pub(crate) type Opened = (Arc<dyn ServerRows>, Ceiling);
 
 /// Opens the database, and measures the ceiling of a server.
 #[allow(unused_variables, reason = "without features, there is no database server")]

@@ -61,6 +61,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let keys = binkit::keys(args.workload.rows, args.workload.distribution)?;
 
     let db = Target::builder("cache", args.db, args.db_url.as_deref())
+        .progress(args.run.progress())
         .url_flag("--db-url")
         .keyspace(Keyspace::Permanent("cache_bench"))
         .timeout(Scheme::Postgres, POSTGRES_TIMEOUT);
@@ -77,10 +78,12 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         };
 
         let store = servers::target(args, url.as_deref()).runtime(db.runtime());
-        store.run(|target| match target.storage() {
-            Storage::Redis(redis) => run_on_redis(args, target, redis, parts),
-            _ => run_in_memory(args, target, parts),
-        })
+        store
+            .progress(args.run.progress())
+            .run(|target| match target.storage() {
+                Storage::Redis(redis) => run_on_redis(args, target, redis, parts),
+                _ => run_in_memory(args, target, parts),
+            })
     })
 }
 

@@ -15,6 +15,7 @@ mod report;
 mod row;
 #[cfg(feature = "scylla")]
 mod scylla;
+mod server_rows;
 mod servers;
 mod table;
 mod version_tracker;

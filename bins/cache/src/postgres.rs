@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Args,
-    database::{Opened, ServerRows},
     row::{MIN_PAYLOAD, Value},
+    server_rows::{Opened, ServerRows},
 };
 
 /// A table that belongs to the run.

@@ -15,8 +15,8 @@ use tokio::task::JoinSet;
 use crate::{
     Args,
     args::Level,
-    database::{Opened, ServerRows},
     row::Value,
+    server_rows::{Opened, ServerRows},
 };
 
 /// A table of rows.

@@ -6,11 +6,11 @@ use bench::{
     ExitStatus, RunArgs, Usage,
     format::{parse_count, parse_duration},
 };
-use binkit::{GivenFlags, Report, TextArgs, count_in};
+use binkit::{Backend, GivenFlags, Report, TextArgs, count_in};
 use circuit_breaker::{Builder, CircuitBreaker, Dropped, Mode};
 use clap::{Parser, ValueEnum};
 
-use crate::{NAME, fleet::FleetArgs};
+use crate::NAME;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -46,6 +46,43 @@ pub struct Args {
     pub(crate) run: RunArgs,
     #[command(flatten)]
     pub(crate) text: TextArgs,
+}
+
+#[derive(clap::Args, Clone, Debug)]
+#[command(next_help_heading = "Fleet")]
+pub(crate) struct FleetArgs {
+    /// Share the circuit among this many processes, and measure how soon all of them know of an outage; the
+    /// flags under Circuit and Run have no effect, except for --fail-on, and a note names those that were given
+    #[arg(long, value_name = "N", value_parser = count_in::<u32>(1..=MAX_COUNT))]
+    pub(crate) fleet: Option<u32>,
+    /// Number of processes that must see the outage before the circuit opens for all
+    #[arg(long, default_value = "2", value_name = "N", value_parser = count_in::<u32>(1..=MAX_COUNT), requires = "fleet")]
+    pub(crate) agree: u32,
+    /// Number of outages
+    #[arg(long, default_value = "10", value_name = "N", value_parser = count_in::<u32>(1..=MAX_COUNT), requires = "fleet")]
+    pub(crate) outages: u32,
+    /// Where the processes share their state
+    #[arg(long, default_value = "memory", requires = "fleet", value_parser = Backend::among(["memory", "redis", "redis-cluster"]))]
+    pub(crate) backend: Backend,
+    /// URL of the server [default: the one that scripts/backends starts]
+    #[arg(long, requires = "fleet")]
+    pub(crate) url: Option<String>,
+}
+
+const MAX_COUNT: u64 = 1_000;
+
+impl FleetArgs {
+    pub(crate) fn check(&self, processes: u32) -> Result<(), String> {
+        self.backend.check_flags(NAME, self.url.as_deref())?;
+
+        if self.agree >= processes {
+            return Err(
+                "--agree must be less than --fleet, so that other processes can be notified".to_owned(),
+            );
+        }
+
+        Ok(())
+    }
 }
 
 #[derive(clap::Args, Clone, Debug)]

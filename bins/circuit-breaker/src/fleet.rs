@@ -20,7 +20,7 @@ use std::{
 
 use backends::{Redis, Storage};
 use bench::{ExitStatus, RunArgs, Usage};
-use binkit::{Backend, GivenFlags, Runtime, Target, TextArgs, count_in, servers};
+use binkit::{GivenFlags, Runtime, Target, TextArgs, servers};
 use circuit_breaker::{Cause, CircuitBreaker, Event, FleetMember, FleetRules, State};
 use clap::{Args, Command};
 use clock::{Clock as _, PreciseClock, Time};
@@ -28,32 +28,13 @@ use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::sleep};
 
 use self::outages::{Findings, Outages};
-use crate::{NAME, args::RuleArgs};
+use crate::{
+    NAME,
+    args::{FleetArgs, RuleArgs},
+};
 
 mod outages;
 
-#[derive(Args, Clone, Debug)]
-#[command(next_help_heading = "Fleet")]
-pub(crate) struct FleetArgs {
-    /// Share the circuit among this many processes, and measure how soon all of them know of an outage; the
-    /// flags under Circuit and Run have no effect, except for --fail-on, and a note names those that were given
-    #[arg(long, value_name = "N", value_parser = count_in::<u32>(1..=MAX_COUNT))]
-    pub(crate) fleet: Option<u32>,
-    /// Number of processes that must see the outage before the circuit opens for all
-    #[arg(long, default_value = "2", value_name = "N", value_parser = count_in::<u32>(1..=MAX_COUNT), requires = "fleet")]
-    agree: u32,
-    /// Number of outages
-    #[arg(long, default_value = "10", value_name = "N", value_parser = count_in::<u32>(1..=MAX_COUNT), requires = "fleet")]
-    outages: u32,
-    /// Where the processes share their state
-    #[arg(long, default_value = "memory", requires = "fleet", value_parser = Backend::among(["memory", "redis", "redis-cluster"]))]
-    backend: Backend,
-    /// URL of the server [default: the one that scripts/backends starts]
-    #[arg(long, requires = "fleet")]
-    url: Option<String>,
-}
-
-const MAX_COUNT: u64 = 1_000;
 /// Pause between two calls of a process, and duration of a call.
 const CALL_TIME: Duration = Duration::from_millis(2);
 const OPEN_FOR: Duration = Duration::from_millis(500);
@@ -74,20 +55,6 @@ struct Process {
     _member: FleetMember,
     /// The number of the last event that was processed.
     last_event: u64,
-}
-
-impl FleetArgs {
-    fn check(&self, processes: u32) -> Result<(), String> {
-        self.backend.check_flags(NAME, self.url.as_deref())?;
-
-        if self.agree >= processes {
-            return Err(
-                "--agree must be less than --fleet, so that other processes can be notified".to_owned(),
-            );
-        }
-
-        Ok(())
-    }
 }
 
 impl Dependency {
@@ -113,7 +80,6 @@ pub(crate) fn drive(
     text: TextArgs,
     given: &GivenFlags,
 ) -> anyhow::Result<ExitStatus> {
-    // A fleet shows no progress, which is what `--quiet` asks for.
     const EFFECTIVE: [&str; 5] = ["quiet", "fail_on", "json", "report", "hgrm"];
 
     args.check(count).map_err(Usage)?;
@@ -123,6 +89,7 @@ pub(crate) fn drive(
         .filter(|flag| !EFFECTIVE.contains(&flag.get_id().as_str()));
     given.note_ignored("--fleet", ignored);
 
+    run.progress().only_in_terminal().announce("running the outages");
     let runtime = Runtime::new()?;
     let dependency = Arc::<Dependency>::default();
     // The processes keep calling for as long as `_callers` lives.

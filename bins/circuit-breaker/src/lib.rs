@@ -8,6 +8,7 @@ mod drive;
 mod fleet;
 mod probes;
 mod report;
+mod running_call;
 mod script;
 mod timeline;
 mod workload;

@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::workload::RunningCall;
+use crate::running_call::RunningCall;
 
 #[derive(Debug, Default)]
 pub(crate) struct Probes {

@@ -7,14 +7,15 @@
 //! An *epoch* of the circuit lasts from one change of its state to the next. A *probe* is a call that tests
 //! whether an outage is over.
 
-use std::{cmp::Ordering, collections::BinaryHeap, mem, sync::Arc};
+use std::{collections::BinaryHeap, mem, sync::Arc};
 
 use bench::{BoxError, Check, Class, ClassKind, Label, Measurement, Rng, RunFacts, Unit, Workload};
-use circuit_breaker::{CircuitBreaker, Outcome, Permit};
+use circuit_breaker::{CircuitBreaker, Outcome};
 use clock::Clock;
 
 use crate::{
     check::{CallOutcome, CallStats},
+    running_call::RunningCall,
     script,
     timeline::{Timeline, as_of, is_warmup},
 };
@@ -63,14 +64,6 @@ pub(crate) struct Caller {
     /// The epoch of the last call that went through.
     epoch: Option<u64>,
     call_stats: Arc<CallStats>,
-}
-
-#[derive(Debug)]
-pub(crate) struct RunningCall {
-    /// When the dependency responds, in microseconds of the script.
-    pub(crate) ends_at: u64,
-    outcome: Outcome,
-    pub(crate) permit: Permit<'static, Timeline>,
 }
 
 /// The input of an operation: its number in the run, and the random number that decides its response.
@@ -258,27 +251,6 @@ impl Caller {
         }
     }
 }
-
-/// Reversed, so that a `BinaryHeap` has the call that ends first on top.
-impl Ord for RunningCall {
-    fn cmp(&self, other: &Self) -> Ordering {
-        other.ends_at.cmp(&self.ends_at)
-    }
-}
-
-impl PartialOrd for RunningCall {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for RunningCall {
-    fn eq(&self, other: &Self) -> bool {
-        self.ends_at == other.ends_at
-    }
-}
-
-impl Eq for RunningCall {}
 
 #[cfg(test)]
 mod tests {

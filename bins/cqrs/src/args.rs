@@ -25,12 +25,14 @@ Examples:
   cqrs --report out/cqrs.html            a report as one HTML page with plots";
 
 /// Load test event sourcing and CQRS with an event store and read models
-#[derive(Debug, Parser)]
+#[derive(Clone, Debug, Parser)]
 #[command(name = "cqrs", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 #[command(mut_args(bench::in_summary(&["folder", "accounts", "shards", "rate"])))]
 pub struct Args {
     #[command(flatten)]
     pub(crate) shop: ShopArgs,
+    #[command(flatten)]
+    pub(crate) disk: bench::DiskArgs,
     #[command(flatten)]
     pub(crate) run: RunArgs,
     #[command(flatten)]
@@ -46,10 +48,10 @@ const BACKENDS: [&str; 6] = [
     "postgres",
 ];
 
-#[derive(clap::Args, Debug)]
+#[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Shop")]
 pub(crate) struct ShopArgs {
-    /// Where events are stored
+    /// Where events are stored; disk is a temporary directory
     #[arg(long, default_value = "memory", value_parser = Backend::among(BACKENDS))]
     pub(crate) backend: Backend,
     /// URL of the server [default: the one that scripts/backends starts]
@@ -68,7 +70,7 @@ pub(crate) struct ShopArgs {
     #[arg(long, value_name = "DISTRIBUTION", default_value = "uniform")]
     pub(crate) distribution: KeyDistribution,
     /// Number of event logs, in memory and on a server; with one, all events have one order
-    #[arg(long, value_name = "N", default_value_t = Memory::SHARDS, value_parser = clap::value_parser!(u32).range(1..=i64::from(Checkpoint::MAX_SHARDS)), conflicts_with = "folder")]
+    #[arg(long, value_name = "N", default_value_t = Memory::SHARDS, value_parser = clap::value_parser!(u32).range(1..=i64::from(Checkpoint::MAX_SHARDS)), conflicts_with_all = ["folder", "backend_disk"])]
     pub(crate) shards: u32,
     /// Rebuild the read models at this interval, while commands continue
     #[arg(long, value_name = "TIME", value_parser = interval)]

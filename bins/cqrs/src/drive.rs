@@ -11,7 +11,7 @@ use anyhow::bail;
 use backends::{Scheme, Storage};
 use bench::{Config, Durability, ExitStatus, Keys, Label, RunArgs, Stage, Usage};
 use binkit::{Backend, Ceiling, KAFKA_TIMEOUT, Keyspace, Report, Runtime, Target, defaults};
-use cqrs::{Aggregates, DynStore, EventStore, Feed, Memory, View};
+use cqrs::{Aggregates, EventStore, Feed, Memory, View};
 use parking_lot::Mutex;
 
 use crate::{
@@ -30,9 +30,6 @@ const POSTGRES_TIMEOUT: Duration = Duration::from_secs(300);
 /// Creating a table is slow on a busy server.
 const CQL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An event store in a directory or on a server, and the ceiling of that storage.
-pub(crate) type Opened = (Arc<dyn DynStore>, Ceiling);
-
 /// Runs the benchmark that the flags describe.
 ///
 /// # Errors
@@ -40,6 +37,8 @@ pub(crate) type Opened = (Arc<dyn DynStore>, Ceiling);
 /// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot
 /// be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    let mut args = args.clone();
+    let _directory = args.disk.create_directory(&mut args.shop.folder)?;
     args.check().map_err(Usage)?;
     let shop = &args.shop;
     let keys = binkit::keys(shop.accounts, shop.distribution)?;
@@ -51,6 +50,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
     let _lock = shop.folder.as_deref().map(binkit::folder::take).transpose()?;
     Target::builder("cqrs", shop.backend, shop.url.as_deref())
+        .progress(args.run.progress())
         .directory(shop.folder.as_deref())
         .keyspace(Keyspace::Temporary)
         .timeout(Scheme::Postgres, POSTGRES_TIMEOUT)
@@ -59,7 +59,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         .runtime(&Runtime::with_threads(2)?)
         .run(|target| {
             let test = LoadTest {
-                args,
+                args: &args,
                 target,
                 run,
                 config,

@@ -10,6 +10,7 @@ mod disk;
 mod drive;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod opened;
 mod order;
 #[cfg(feature = "postgres")]
 mod postgres;

@@ -11,7 +11,7 @@ use bench::{Config, Label, Rng};
 use binkit::{Ceiling, Part, Target};
 use cqrs::PostgresStore;
 
-use crate::drive::Opened;
+use crate::opened::Opened;
 
 pub(crate) fn open(
     target: &Target,

@@ -11,7 +11,7 @@ use bench::{Config, Label, Rng};
 use binkit::{Ceiling, Part, Target};
 use cqrs::RedisStore;
 
-use crate::drive::Opened;
+use crate::opened::Opened;
 
 pub(crate) fn open(target: &Target, redis: &Redis, config: &Config, shards: u32) -> anyhow::Result<Opened> {
     let ceiling = ceiling(target, redis, config, shards)?;

@@ -9,7 +9,7 @@ use bench::{Config, Label, Rng};
 use binkit::{Ceiling, Part, Target};
 use cqrs::CqlStore;
 
-use crate::drive::Opened;
+use crate::opened::Opened;
 
 pub(crate) fn open(target: &Target, cql: &Cql, config: &Config, shards: u32) -> anyhow::Result<Opened> {
     let ceiling = ceiling(target, cql, config)?;

@@ -49,7 +49,7 @@ const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
 )]
 #[command(mut_args(bench::in_summary(&["targets", "outages", "outage", "kill", "rate"])))]
 pub struct Args {
-    /// Where hints are stored; memory means a directory on this machine
+    /// Where hints are stored; memory and disk mean a directory on this machine
     #[arg(long, default_value = "memory", value_parser = Backend::among(BACKENDS))]
     pub(crate) backend: Backend,
     /// URL of the server [default: the one that scripts/backends starts]
@@ -95,6 +95,8 @@ pub struct Args {
     /// With `--resume`, the name under which the streams are on a server.
     #[arg(long, hide = true)]
     pub(crate) name: Option<String>,
+    #[command(flatten)]
+    pub(crate) disk: bench::DiskArgs,
     #[command(flatten)]
     pub(crate) run: RunArgs,
     #[command(flatten)]

@@ -12,15 +12,13 @@ use std::{
 };
 
 use backends::{Disk, Storage};
-use bench::{ExitStatus, Label, RunArgs, Stage, Usage};
+use bench::{ExitStatus, Label, RunArgs, Stage, StateDirectory, Usage};
 use binkit::{Target, servers};
 use filters::Plan;
 use streams::{DiskLedger, Handoff, SharedStream, inbox::Sequences};
 
 use crate::{
-    Args, ceilings,
-    directory::StateDirectory,
-    hints, kill,
+    Args, ceilings, hints, kill,
     messages::Messages,
     outages::Outages,
     receiver::{HandledLog, HandledRequests, Receiver},
@@ -41,17 +39,22 @@ const UNLIMITED_REQUESTS: u64 = u64::MAX / 2;
 /// If the flags are invalid, or the server or the directory cannot be used.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.check().map_err(Usage)?;
+
+    let mut path = args.resume.clone().or_else(|| args.state.clone());
+    let _temporary = args.disk.create_directory(&mut path)?;
+    let directory = StateDirectory::new(path.as_deref())?;
     if args.kill && args.resume.is_none() {
-        return kill::drive(args);
+        return kill::drive(args, &directory);
     }
 
-    let directory = StateDirectory::new(args.resume.as_deref().or(args.state.as_deref()))?;
     let run_name = match &args.name {
         Some(name) => name.clone(),
         None => servers::run_name("hinted-handoff"),
     };
 
-    hints::storage(args, directory.path(), run_name).run(|storage| measure(args, storage, directory.path()))
+    hints::storage(args, directory.path(), run_name)
+        .progress(args.run.progress())
+        .run(|storage| measure(args, storage, directory.path()))
 }
 
 fn measure(args: &Args, storage: &Target, directory: &Path) -> anyhow::Result<ExitStatus> {

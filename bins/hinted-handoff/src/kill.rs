@@ -12,20 +12,19 @@ use std::{
 
 use anyhow::Context;
 use backends::Disk;
-use bench::ExitStatus;
+use bench::{ExitStatus, StateDirectory};
 use binkit::{Runtime, servers};
 use streams::DiskLedger;
 use tokio::time::sleep;
 
-use crate::{Args, directory::StateDirectory};
+use crate::Args;
 
 /// The name of the ledger, under which the workers write it and the supervisor reads it.
 pub(crate) const INBOX: &str = "targets";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Starts a worker, kills it when half of the requests are handled, and starts another one that continues.
-pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    let directory = StateDirectory::new(args.state.as_deref())?;
+pub(crate) fn drive(args: &Args, directory: &StateDirectory) -> anyhow::Result<ExitStatus> {
     let run_name = servers::run_name("hinted-handoff");
     let runtime = Runtime::with_threads(1)?;
 

@@ -3,7 +3,6 @@
 mod args;
 mod ceilings;
 mod check;
-mod directory;
 mod drive;
 mod hints;
 mod kill;

@@ -11,11 +11,9 @@ use parking_lot::Mutex;
 use streams::{Consumer, Memory, Options, Record, Stream};
 
 use crate::{
-    Args,
-    drive::PARTITIONS,
-    payload,
+    Args, payload,
     rounds::{self, Contender, Round},
-    workload::APPEND_BATCH,
+    workload::{APPEND_BATCH, PARTITIONS},
 };
 
 /// Entries per call of `take`.

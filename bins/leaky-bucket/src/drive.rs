@@ -29,13 +29,11 @@ use crate::{
     Args, bare, ceilings,
     check::{DepartureStats, MIN_PUBLISHERS_FOR_FAIRNESS, ShaperState},
     report, warm_up,
-    workload::Publishers,
+    workload::{PARTITIONS, Publishers},
 };
 
 /// The number of unhandled entries that the stream in memory holds.
 const MEMORY_CAPACITY: usize = 1 << 20;
-/// The number of partitions of the stream, on each backend.
-pub(crate) const PARTITIONS: u32 = 16;
 /// The least number of entries that a consumer fetches ahead. Only publishers with a fetched entry can get
 /// a turn.
 const MIN_PREFETCH: usize = 8_192;
@@ -55,6 +53,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 
     Target::builder("leaky-bucket", args.backend, args.url.as_deref())
+        .progress(args.run_args().progress())
         .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
         .run(|target| match target.storage() {
             Storage::Memory if args.compare => bare::compare_memory(args, target.runtime()),
@@ -63,7 +62,13 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
                 measure(args, target, stream, LocalPermits::default(), None)
             }
             #[cfg(feature = "redis")]
-            Storage::Redis(redis) => crate::redis::drive(args, target, redis),
+            Storage::Redis(redis) if args.compare => crate::redis::compare(args, target, redis),
+            #[cfg(feature = "redis")]
+            Storage::Redis(redis) => {
+                // The consumers share the rate through these permits on the server.
+                let permits = streams::redis::RedisPermits::new(redis.clone(), target.name())?;
+                measure_on_server(args, target, permits)
+            }
             #[cfg(feature = "kafka")]
             Storage::Kafka(kafka) if args.compare => crate::kafka::compare(args, target, kafka),
             other if args.compare || matches!(other, Storage::Redis(_)) => Err(target.not_built_in()),
@@ -72,11 +77,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         })
 }
 
-pub(crate) fn measure_on_server(
-    args: &Args,
-    target: &Target,
-    permits: impl Permits,
-) -> anyhow::Result<ExitStatus> {
+fn measure_on_server(args: &Args, target: &Target, permits: impl Permits) -> anyhow::Result<ExitStatus> {
     // The measurement leaves its entries behind, so it gets a stream of its own.
     let ceiling = ceilings::measure(args, target.open_stream(".ceiling", PARTITIONS as u16)?)?;
     target.clean_up()?;

@@ -13,8 +13,8 @@ use streams::KafkaStream;
 use crate::{
     Args,
     bare::{self, Stopwatch, TimingStart},
-    drive::PARTITIONS,
     rounds::{self, Contender, Round},
+    workload::PARTITIONS,
 };
 
 /// The bare loop commits this often, as a consumer of `streams` does.

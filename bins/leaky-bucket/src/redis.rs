@@ -1,16 +1,16 @@
-//! A run on Redis, and the *bare* loop of `--compare`, which sends the commands itself.
+//! `--compare` on Redis, whose *bare* loop sends the commands itself.
 
 use backends::{Redis, redis_1::Batch};
 use bench::ExitStatus;
 use binkit::Target;
 use redis::{Cmd, Value, cmd};
-use streams::{RedisStream, redis::RedisPermits};
+use streams::RedisStream;
 
 use crate::{
     Args,
     bare::{self, Stopwatch, TimingStart},
-    drive::{PARTITIONS, measure_on_server},
     rounds::{self, Contender, Round},
+    workload::PARTITIONS,
 };
 
 /// The consumer group of the bare loop.
@@ -18,13 +18,9 @@ const GROUP: &str = "bare";
 /// Number of entries that the bare loop reads from a partition at once.
 const READ_COUNT: usize = 256;
 
-pub(crate) fn drive(args: &Args, target: &Target, redis: &Redis) -> anyhow::Result<ExitStatus> {
+pub(crate) fn compare(args: &Args, target: &Target, redis: &Redis) -> anyhow::Result<ExitStatus> {
     let redis = redis.clone();
     let name = target.name().to_owned();
-    if !args.compare {
-        // The consumers share the rate through these permits on the server.
-        return measure_on_server(args, target, RedisPermits::new(redis, &name)?);
-    }
 
     let bare_loop_name = "XREADGROUP and XACK alone, pipelined";
     rounds::compare(args, target.runtime(), bare_loop_name, move |args, number| {

@@ -82,6 +82,8 @@ pub(crate) fn compare(
         ..args.run_args()
     };
     let config = run_args.config(None);
+    let progress = args.run_args().progress().only_in_terminal();
+    progress.announce("running the rounds");
     let (report, run, status) = binkit::measure("leaky-bucket", &run_args, &config, comparison, |report| {
         args.describe(report);
 

@@ -12,7 +12,10 @@ use clock::{Clock, PreciseClock};
 use pubsub::Bus;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{check::FinalState, state::RunState};
+use crate::{
+    check::FinalState,
+    state::{Drained, RunState},
+};
 
 /// If nothing arrives for this long, nothing is in flight.
 const IDLE_INTERVAL: Duration = Duration::from_millis(200);
@@ -22,16 +25,6 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const SERVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// If nothing is read for this long, the wait for the subscribers is given up.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How the wait for the last measured messages went.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Drained {
-    /// The time from the last publishing until the last delivery.
-    pub(crate) busy: Duration,
-    /// The rest of the wait.
-    pub(crate) idle: Duration,
-    pub(crate) is_server_lost: bool,
-}
 
 /// The server neither delivers messages nor accepts any.
 #[derive(Debug)]

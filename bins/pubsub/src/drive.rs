@@ -56,6 +56,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 
     Target::builder("pubsub", args.backend, args.url.as_deref())
+        .progress(args.run.progress())
         .name(servers::run_name("pubsub-bench"))
         .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
         .run(|target| {

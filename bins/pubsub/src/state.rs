@@ -3,7 +3,7 @@
 //! Publishers and topics are named by their indexes. The *ledger* counts and numbers the messages of each
 //! publisher on each topic, so that a [`DeliveryCheck`] can tell which ones a subscriber lacks.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use pubsub::{Bus, Message, Result};
@@ -12,7 +12,6 @@ use tokio::task::JoinSet;
 use crate::{
     check::{FinalState, Totals},
     delivery_check::{DeliveryCheck, Published},
-    drain::Drained,
     payload::{SendTimes, Stamp},
     subscriber::{ReaderState, Subscriber},
 };
@@ -40,6 +39,16 @@ pub(crate) struct RunState<B> {
     pub(crate) drained: Mutex<Option<Drained>>,
     /// Empty until the run has ended.
     pub(crate) final_state: Mutex<FinalState>,
+}
+
+/// How the wait for the last measured messages went.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Drained {
+    /// The time from the last publishing until the last delivery.
+    pub(crate) busy: Duration,
+    /// The rest of the wait.
+    pub(crate) idle: Duration,
+    pub(crate) is_server_lost: bool,
 }
 
 impl<B: Bus> RunState<B> {

@@ -9,7 +9,7 @@ use clock::PreciseClock;
 use rate_limiter::{Algorithm, Limit, Memory, RateLimiter};
 
 use crate::{
-    Args, all_algorithms, ceilings::BareCounters, quota, quota_flag::QuotaFlag, replay, report::highlights,
+    Args, all_algorithms, ceilings::BareCounters, quota, quota_flag::QuotaFlag, replay, report,
     run_clock::RunClock, server, workload::memory::MemoryWorkload,
 };
 
@@ -34,11 +34,20 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     match args.algorithm.as_slice() {
         [algorithm] => {
             let measured = measure(args, &keys, *algorithm)?;
-            args.text.write(&args.run.output, measured, highlights)
+            args.text
+                .write(&args.run.output, measured, |run| report::highlights(args, run))
         }
-        several => all_algorithms::print_comparison(several, args.text.details, |algorithm| {
-            measure(args, &keys, algorithm)
-        }),
+        several => {
+            let status = all_algorithms::print_comparison(several, args.text.details, |algorithm| {
+                measure(args, &keys, algorithm)
+            })?;
+            if !args.backend.is_memory() {
+                args.run
+                    .output
+                    .print(&format!("worst burst: {}\n", report::BLURRED))?;
+            }
+            Ok(status)
+        }
     }
 }
 
@@ -70,6 +79,7 @@ fn measure(args: &Args, keys: &Keys, algorithm: Algorithm) -> anyhow::Result<Mea
         }
 
         return Target::builder("rate-limiter", args.backend, args.server.url.as_deref())
+            .progress(args.run.progress())
             .name(server::name_of_quotas(args))
             .keyspace(Keyspace::Permanent("rate_limiter"))
             .run(|target| server::measure(args, target, &config, keys, &limit));

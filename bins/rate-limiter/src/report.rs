@@ -5,7 +5,12 @@ use bench::{
     format::{grouped, percent},
 };
 
-pub(crate) fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
+use crate::Args;
+
+/// On a server, a grant is timed when its reply arrives, so the worst burst can exceed an exact quota.
+pub(crate) const BLURRED: &str = "the client's latency blurs this figure";
+
+pub(crate) fn highlights(args: &Args, report: &ExtendedReport) -> Vec<Highlight> {
     let decisions = report.completed().count;
     let allowed = (report.measure("admitted").unwrap_or_default() * decisions as f64).round() as u64;
     let quota = report.config.get("quota").map_or("", String::as_str);
@@ -14,8 +19,15 @@ pub(crate) fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
         let share = percent(count as f64 / decisions.max(1) as f64);
         Highlight::new(name, share, format!("{} {remark}", grouped(count)))
     };
-    vec![
+    let mut highlights = vec![
         outcome("allowed", allowed, &format!("within {quota} per key")),
         outcome("denied", decisions - allowed, "requests were turned away"),
-    ]
+    ];
+
+    let shows_burst = args.text.details || args.run.output.report.is_some();
+    if shows_burst && !args.backend.is_memory() {
+        let burst = report.measure("worst_burst").unwrap_or_default();
+        highlights.push(Highlight::new("worst burst", grouped(burst as u64), BLURRED));
+    }
+    highlights
 }

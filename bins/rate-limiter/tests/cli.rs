@@ -36,7 +36,7 @@ fn main() -> ExitCode {
 
     let on_postgres = tests![|test, url| test(url); limits_in_postgres_are_checked_too];
     let on_cql = tests![|test, url| test(url); a_missing_keyspace_is_created_and_each_run_has_its_own_quotas];
-    let on_redis = tests![|test, url| test(url); batches_on_redis_are_counted_as_decisions];
+    let on_redis = tests![|test, url| test(url); batches_on_redis_are_counted_as_decisions, the_worst_burst_has_a_caveat_only_on_a_server];
     let on_own_redis = tests![|test, program| test(program); a_full_server_fails_the_run, a_server_that_forgets_breaks_an_invariant];
     suite
         .and(on_own_redis.on_own_redis(Test::setup))
@@ -274,6 +274,16 @@ fn batches_on_redis_are_counted_as_decisions(url: &str) {
     assert!(has_server_ceiling(&report), "{report:#}");
     assert!(report.measure("server_memory").unwrap() > 100_000.0);
     assert!(report.measure("server_memory_added") < report.measure("server_memory"));
+}
+
+fn the_worst_burst_has_a_caveat_only_on_a_server(url: &str) {
+    for (backend, has_caveat) in [(url, true), ("memory", false)] {
+        for form in ["--details", "--algorithm gcra,fixed-window"] {
+            let ended = BINARY.run(&format!("--backend {backend} --requests 100 --keys 5 {form}"));
+            assert!(ended.stdout.contains("worst burst"), "{ended:?}");
+            assert_eq!(ended.stdout.contains("latency blurs"), has_caveat, "{ended:?}");
+        }
+    }
 }
 
 fn virtual_time_gives_the_same_outcome_at_any_concurrency() {

@@ -4,11 +4,12 @@
 //! overhead of the runner, runs the workload, builds the report, checks the thresholds, and writes the
 //! report.
 
-use std::{ffi::OsString, time::Duration};
+use std::{ffi::OsString, sync::atomic::Ordering, time::Duration};
 
 use clap::{
     ArgMatches, Args, Command, Parser,
     error::{ContextKind, ContextValue, ErrorKind},
+    parser::ValueSource,
 };
 use clock::{ManualClock, PreciseClock};
 
@@ -19,7 +20,7 @@ use crate::{
     format::{describe_ambiguity, parse_count, parse_duration, quantity, seconds, without_credentials},
     go_flags, help, interrupt,
     process::Machine,
-    run,
+    run, runner, short_flags,
 };
 
 /// How to run: flags that every binary has.
@@ -93,6 +94,16 @@ impl RunArgs {
         self.virtual_time.then(ManualClock::new)
     }
 
+    /// What to show on standard error: nothing with `--quiet`, and otherwise the style that suits it.
+    #[must_use]
+    pub fn progress(&self) -> Progress {
+        if self.quiet {
+            Progress::Quiet
+        } else {
+            Progress::for_stderr()
+        }
+    }
+
     /// Checks that the flags do not conflict.
     ///
     /// # Errors
@@ -162,12 +173,6 @@ impl RunArgs {
             (None, None) => Pacing::Closed,
         };
 
-        let progress = if self.quiet {
-            Progress::Quiet
-        } else {
-            Progress::for_stderr()
-        };
-
         Config {
             pacing,
             amount: self
@@ -179,7 +184,7 @@ impl RunArgs {
             sample_every: self.sample_every,
             // Only a run in virtual time reports a hash of all its inputs.
             digest: self.virtual_time,
-            progress,
+            progress: self.progress(),
             clock: PreciseClock::new(),
         }
     }
@@ -315,6 +320,9 @@ pub(crate) fn parse<A: Parser>(arguments: impl IntoIterator<Item = OsString>) ->
 /// Parses the flags of a `command` that is built at run time, in the same way as [`main`](crate::main) parses
 /// those of a binary.
 ///
+/// `-n`, `-c` and `-z` stand for `--requests`, `--concurrency` and `--duration`, unless the program has its own
+/// flag with that letter.
+///
 /// # Errors
 ///
 /// The exit status of the program: [`ExitStatus::Ok`] after `--help` and `--version`, and
@@ -326,7 +334,7 @@ pub fn matches(
     backends::warning::set_fallback(crate::output::print_warning_once);
 
     let arguments: Vec<_> = arguments.into_iter().collect();
-    let command = help::with_leading_example(ignore_case_of_values(command));
+    let command = help::with_leading_example(ignore_case_of_values(short_flags::add(command)));
     let command = if arguments.iter().any(|argument| argument == "-h") {
         help::as_summary(backend_flag::extend_summary(command))
     } else {
@@ -349,7 +357,20 @@ pub fn matches(
         crate::print_error(note);
     }
 
+    runner::MAY_ADVISE_DURATION.store(has_default_requests(&matches), Ordering::Relaxed);
     Ok(matches)
+}
+
+/// Whether the chosen subcommand has the flags of [`RunArgs`], and `--requests` was not given.
+fn has_default_requests(matches: &ArgMatches) -> bool {
+    if let Some((_, matches)) = matches.subcommand() {
+        return has_default_requests(matches);
+    }
+
+    let has_run_args = ["requests", "sample_every"]
+        .iter()
+        .all(|name| matches.ids().any(|id| id == name));
+    has_run_args && matches.value_source("requests") == Some(ValueSource::DefaultValue)
 }
 
 /// Makes flags with a list of values accept them in any letter case.

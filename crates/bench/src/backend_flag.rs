@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use backends::Config;
 use clap::Command;
 
-use crate::{parse_backend, secret::is_keyword_string};
+use crate::{disk, parse_backend, secret::is_keyword_string};
 
 /// The flags whose values may have a password.
 const URL_FLAGS: [&str; 3] = ["--backend", "--url", "--db-url"];
@@ -107,8 +107,8 @@ fn expand_flag(command: &Command, flag: &str, value: OsString) -> Result<Vec<OsS
     Ok(flags.into_iter().map(OsString::from).collect())
 }
 
-/// The arguments that replace `--backend VALUE` if `value` is a URL, a directory or `memory:`. `None` if it
-/// is something else, or if `command` has no flag for it.
+/// The arguments that replace `--backend VALUE` if `value` is a URL, a directory, `disk` or `memory:`. `None`
+/// if it is something else, or if `command` has no flag for it.
 fn replacement_flags<'a>(command: &Command, value: &'a str) -> Result<Option<Vec<&'a str>>, String> {
     if value.contains("://") && has_flag(command, "url") {
         let config = Config::parse(value).map_err(|error| format!("error: --backend: {error}"))?;
@@ -118,6 +118,10 @@ fn replacement_flags<'a>(command: &Command, value: &'a str) -> Result<Option<Vec
     let is_path = value.starts_with('.') || value.contains('/');
     if is_path && has_flag(command, "folder") {
         return Ok(Some(vec!["--folder", value]));
+    }
+
+    if value.eq_ignore_ascii_case("disk") && has_flag(command, disk::SWITCH.trim_start_matches('-')) {
+        return Ok(Some(vec![disk::SWITCH]));
     }
 
     if value == "memory:" {

@@ -8,7 +8,7 @@ use std::{ffi::OsString, ops::Range};
 
 use clap::{Arg, Command};
 
-use crate::format::parse_count;
+use crate::{format::parse_count, short_flags};
 
 /// `-semaphore` becomes the number of workers. A size above this means "no limit" in Go, and is ignored: so
 /// many workers would only wait for each other.
@@ -125,6 +125,10 @@ fn parse_go_flag<'a>(command: &Command, text: &'a str) -> Option<(&'a str, Optio
     };
 
     let is_declared = find_flag(command, name).is_some();
+    if !is_declared && let Some(short_flag) = short_flags::parse(command, &text[1..]) {
+        return Some(short_flag);
+    }
+
     let is_go_flag = if has_two_dashes {
         !is_declared && GO_ONLY_FLAGS.contains(&name)
     } else {

@@ -3,7 +3,8 @@
 #[cfg(unix)]
 use std::time::Duration;
 use std::{
-    io,
+    fs, io,
+    path::PathBuf,
     sync::{
         OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -12,6 +13,7 @@ use std::{
     thread,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 #[cfg(unix)]
 use tokio::{
@@ -23,6 +25,8 @@ use crate::ExitStatus;
 
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 static WAITERS: Notify = Notify::const_new();
+/// The temporary directories, which the second Ctrl-C has to remove because no destructor runs then.
+pub(crate) static REMOVE_AT_EXIT: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
 
 /// Starts to listen. The first Ctrl-C ends runs with a partial report, and the second ends the process.
 pub(crate) fn listen() {
@@ -133,5 +137,8 @@ pub(crate) async fn wait() {
     reason = "the second Ctrl-C: the user no longer wants the report"
 )]
 fn exit_at_once() -> ! {
+    for directory in REMOVE_AT_EXIT.lock().iter() {
+        let _ = fs::remove_dir_all(directory);
+    }
     std::process::exit(i32::from(ExitStatus::Interrupted.code()))
 }

@@ -8,6 +8,7 @@ pub mod compare;
 mod completed;
 mod config;
 mod deprecated;
+mod disk;
 mod durability;
 mod exit;
 mod extended;
@@ -32,8 +33,10 @@ mod runner;
 mod sampler;
 mod screen;
 mod secret;
+mod short_flags;
 pub mod significance;
 mod stage;
+mod step;
 mod threshold;
 mod unit;
 mod workload;
@@ -45,6 +48,7 @@ pub use config::{Amount, Config, Late, Pacing, Progress};
 #[doc(hidden)]
 #[expect(deprecated, reason = "the names of 0.1.0 keep their paths")]
 pub use deprecated::complain;
+pub use disk::{DiskArgs, StateDirectory};
 pub use durability::{Durability, Survives};
 pub use exit::{ExitStatus, Usage, ended, main};
 pub use extended::ExtendedReport;

@@ -39,6 +39,8 @@ mod progress;
 mod virtual_time;
 mod worker;
 
+pub(crate) use progress::MAY_ADVISE_DURATION;
+
 /// The workers of a run. Each task of a phase returns those that it has used, for the next phase.
 type Workers = Vec<Box<dyn DynWorker>>;
 
@@ -105,6 +107,7 @@ fn run_dyn(workload: Arc<dyn DynWorkload>, config: &Config) -> Result<Run, BoxEr
         .enable_all()
         .build()?;
     let result = runtime.block_on(run_in_runtime(workload, config));
+    config.progress.end_step();
 
     // A task of a driver that hangs must not delay the report.
     runtime.shutdown_timeout(Duration::from_secs(1));
@@ -112,6 +115,10 @@ fn run_dyn(workload: Arc<dyn DynWorkload>, config: &Config) -> Result<Run, BoxEr
 }
 
 async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Result<Run, BoxError> {
+    config
+        .progress
+        .only_in_terminal()
+        .announce("starting the workers");
     let mut workers = Vec::with_capacity(config.concurrency);
     for id in 0..config.concurrency {
         if interrupt::is_interrupted() {
@@ -126,6 +133,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
     let mut interrupted = false;
 
     if let Some(amount) = config.warmup {
+        config.progress.announce("warming up");
         let warmup = Phase::new(&*workload, config, amount, FIRST_WARMUP_INDEX);
         let (warmup_run, warm_workers) = warmup.run(&*workload, workers, config, Progress::Quiet).await?;
         interrupted = warmup_run.interrupted;
@@ -142,6 +150,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
         config.amount
     };
 
+    config.progress.end_step();
     workload.begin_measurement();
     let phase = Phase::new(&*workload, config, amount, 0);
     // The workers stay alive until the invariants are checked.
@@ -151,6 +160,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
     operations += run.totals.operations;
 
     let elapsed = config.clock.now().since(start).saturating_sub(run.drain);
+    config.progress.announce("checking the results");
     (run.invariants, run.checks) = workload.verify(&RunFacts {
         operations,
         elapsed,
@@ -392,13 +402,20 @@ impl SamplerThread {
 
             // Each timeout is one step. The loop ends with the message from `stop`, or when a failed run
             // drops the sender.
-            while finish_receiver.recv_timeout(STEP) == Err(mpsc::RecvTimeoutError::Timeout) {
-                sampler.step(&phase.recorder);
+            let is_stopped = loop {
+                match finish_receiver.recv_timeout(STEP) {
+                    Err(mpsc::RecvTimeoutError::Timeout) => sampler.step(&phase.recorder),
+                    message => break message.is_ok(),
+                }
                 display.refresh(&mut sampler, &phase.class_texts);
-            }
+            };
 
             sampler.finish(&phase.recorder);
             display.finish();
+            // This thread announces the drain, because the runner is timing it.
+            if is_stopped {
+                progress.announce("all requests are sent, waiting for the backlog to drain");
+            }
             sampler
         });
 

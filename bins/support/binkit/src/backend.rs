@@ -82,7 +82,7 @@ impl Backend {
     /// Returns one line for the user.
     pub fn check_flags(self, binary: &str, url: Option<&str>) -> Result<(), String> {
         if self.is_memory() && url.is_some() {
-            return Err("--url does not go with --backend memory".to_owned());
+            return Err("--url does not go with --backend memory: use --backend URL".to_owned());
         }
         self.require(binary, &format!("--backend {self}"))
     }

@@ -28,7 +28,9 @@ pub fn measure(
     let (report, run, status) = measured.map_err(anyhow::Error::from_boxed)?;
 
     let mut report = Report::new(report.with_labels(&class_labels));
+    config.progress.announce("collecting the figures for the report");
     complete(&mut report);
+    config.progress.end_step();
     Ok((report.finish(), run, status))
 }
 

@@ -7,6 +7,7 @@
 use std::{
     io::{self, Write},
     mem,
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -18,6 +19,12 @@ use crate::{
     label,
     sampler::Sampler,
 };
+
+/// Set if the command line leaves `--requests` at its default, until the advice has been given. `Config` cannot
+/// carry this, because programs construct it.
+pub(crate) static MAY_ADVISE_DURATION: AtomicBool = AtomicBool::new(false);
+
+const ADVICE: &str = "note: this is a long run; --duration 30s is shorter, and Ctrl-C prints a report";
 
 /// How long the run is: until the duration is over if it has one, and otherwise this many operations.
 #[derive(Clone, Copy, Debug)]
@@ -79,6 +86,13 @@ impl ProgressDisplay {
 
         self.shown_at = now;
         let snapshot = self.snapshot(sampler, class_texts, now.since(self.start));
+
+        let is_long = self.length.duration.is_none() && snapshot.is_long_run();
+        if is_long && MAY_ADVISE_DURATION.swap(false, Ordering::Relaxed) {
+            // The advice goes above the block, where the next redraw does not erase it.
+            self.finish();
+            crate::print_error(ADVICE);
+        }
 
         // A closed standard error must not end the run.
         let _ = match self.style {
@@ -178,9 +192,29 @@ impl ProgressDisplay {
 }
 
 impl Snapshot {
+    /// The length of the whole run at the average pace so far; `None` until an operation has ended.
+    fn total_time(&self) -> Option<Duration> {
+        Duration::try_from_secs_f64(self.elapsed.as_secs_f64() / self.share).ok()
+    }
+
+    /// Whether the run takes over five minutes. The first seconds are often too slow to tell.
+    fn is_long_run(&self) -> bool {
+        self.elapsed >= Duration::from_secs(3) && self.total_time() > Some(Duration::from_secs(300))
+    }
+
+    fn time_left_text(&self) -> String {
+        let left = self.total_time().map(|total| total.saturating_sub(self.elapsed));
+        match left.map(|left| left.as_secs_f64()) {
+            None => "time left unknown".to_owned(),
+            Some(seconds @ ..120.0) => format!("{seconds:.0} s left"),
+            Some(seconds @ ..7_200.0) => format!("{:.0} min left", seconds / 60.0),
+            Some(seconds) => format!("{:.1} h left", seconds / 3_600.0),
+        }
+    }
+
     fn line(&self) -> String {
         format!(
-            "{:>6.1} s  {:>5.1} %  {:>14} {} done  {:>9}/s  {}  {}",
+            "{:>6.1} s  {:>5.1} %  {:>14} {} done  {:>9}/s  {}  {}  {}",
             self.elapsed.as_secs_f64(),
             100.0 * self.share,
             grouped(self.completed),
@@ -188,6 +222,7 @@ impl Snapshot {
             quantity(self.recent_per_s),
             self.latency_text(),
             self.classes_text(),
+            self.time_left_text(),
         )
     }
 
@@ -196,11 +231,12 @@ impl Snapshot {
 
         let filled = (self.share * WIDTH as f64) as usize;
         format!(
-            "  [{}{}] {:.1} %  {:.0} s\n  {} {} done, {}/s now, {}/s on average\n  last second: {}\n  {}\n",
+            "  [{}{}] {:.1} %  {:.0} s, {}\n  {} {} done, {}/s now, {}/s on average\n  last second: {}\n  {}\n",
             "#".repeat(filled),
             "-".repeat(WIDTH - filled),
             100.0 * self.share,
             self.elapsed.as_secs_f64(),
+            self.time_left_text(),
             grouped(self.completed),
             self.unit.name(),
             quantity(self.recent_per_s),
@@ -273,6 +309,35 @@ mod tests {
         let mut snapshot = display.snapshot(&mut sampler, &["done", "failed"], Duration::ZERO);
         snapshot.classes.push(("denied", 0));
         assert_eq!(snapshot.classes_text(), "done 20, failed 10");
+    }
+
+    #[test]
+    fn both_forms_show_the_time_left_and_a_run_is_long_above_five_minutes() {
+        for (seconds, share, left, is_long) in [
+            (5, 0.0, "time left unknown", false),
+            (10, 0.25, "30 s left", false),
+            (10, 1.0, "0 s left", false),
+            (75, 0.25, "4 min left", false),
+            (76, 0.25, "4 min left", true),
+            (1, 0.001, "17 min left", false),
+            (36, 0.001, "10.0 h left", true),
+        ] {
+            let snapshot = Snapshot {
+                elapsed: Duration::from_secs(seconds),
+                unit: Unit::OPERATIONS,
+                completed: 0,
+                share,
+                recent_per_s: 0.0,
+                mean_per_s: 0.0,
+                latency: None,
+                classes: Vec::new(),
+            };
+
+            for text in [snapshot.line(), snapshot.block()] {
+                assert!(text.contains(&format!(" {left}")), "{text}");
+            }
+            assert_eq!(snapshot.is_long_run(), is_long, "{share} after {seconds} s");
+        }
     }
 
     #[test]

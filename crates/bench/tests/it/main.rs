@@ -5,6 +5,7 @@
 mod compare;
 mod compare_power;
 mod completed;
+mod flags;
 mod hgrm;
 mod html;
 mod runner;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use backends::{Scheme, Storage};
-use bench::Usage;
+use bench::{Progress, Usage};
 
 use crate::{Backend, Runtime, Target, driver, servers};
 
@@ -25,6 +25,7 @@ pub struct TargetBuilder<'a> {
     pub(crate) keyspace: Keyspace,
     timeouts: Vec<(Scheme, Duration)>,
     runtime: Option<Runtime>,
+    progress: Progress,
 }
 
 /// The keyspace of a run on ScyllaDB or Cassandra.
@@ -54,6 +55,7 @@ impl Target {
             keyspace: Keyspace::Existing,
             timeouts: Vec::new(),
             runtime: None,
+            progress: Progress::Quiet,
         }
     }
 
@@ -97,6 +99,11 @@ impl<'a> TargetBuilder<'a> {
         self
     }
 
+    /// Announces slow steps before and after the run in this style. The default is [`Progress::Quiet`].
+    pub fn progress(self, progress: Progress) -> Self {
+        Self { progress, ..self }
+    }
+
     /// Connects, calls `body`, and cleans up.
     ///
     /// # Errors
@@ -123,8 +130,18 @@ impl<'a> TargetBuilder<'a> {
         let handle = target.runtime.handle().clone();
         let _context = handle.enter();
 
-        let result = self.open(&mut target).and_then(|()| body(&target));
+        let terminal = self.progress.only_in_terminal();
+        terminal.announce("connecting to the backend");
+        let result = self.open(&mut target).and_then(|()| {
+            terminal.announce("preparing the data and measuring the ceilings");
+            body(&target)
+        });
+
+        // In a log, an error stays the only line.
+        let progress = if result.is_ok() { self.progress } else { terminal };
+        progress.announce("cleaning up");
         let cleaned_up = target.clean_up();
+        progress.end_step();
         result.and_then(|value| cleaned_up.map(|()| value))
     }
 
