@@ -7,6 +7,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    thread,
     time::Duration,
 };
 
@@ -14,7 +15,8 @@ use bench::{
     Amount, Arrivals, BoxError, Class, ClassKind, Config, ExitStatus, Invariant, Late, Machine, Outcome,
     Pacing, Plan, Progress, Report, Rng, RunFacts, Shape, Threshold, Workload, run,
 };
-use clock::{Clock, ManualClock, PreciseClock};
+use clock::{Clock, ManualClock, PreciseClock, Time};
+use parking_lot::Mutex;
 
 const CLASSES: &[Class] = &[
     Class {
@@ -41,6 +43,14 @@ struct Draw {
     broken: AtomicBool,
     /// The id of the worker that settled the latest operation.
     last_worker: Arc<AtomicU64>,
+    /// When each operation was due and when it was settled, if a test with one worker asks for that.
+    times: Option<Arc<Mutex<Times>>>,
+}
+
+#[derive(Default)]
+struct Times {
+    due: Vec<Time>,
+    settled: Vec<Time>,
 }
 
 impl Draw {
@@ -52,6 +62,7 @@ impl Draw {
             settled: AtomicU64::new(0),
             broken: AtomicBool::new(false),
             last_worker: Arc::default(),
+            times: None,
         }
     }
 }
@@ -77,6 +88,12 @@ impl Workload for Draw {
         (index, rng.below(1_000))
     }
 
+    fn due(&self, _worker: &mut usize, due: Time) {
+        if let Some(times) = &self.times {
+            times.lock().due.push(due);
+        }
+    }
+
     async fn op(&self, _worker: &mut usize, (index, _): &(u64, u64)) {
         let due = self.stall.is_some_and(|stall| *index >= stall);
         if due && !self.stalled.swap(true, Ordering::Relaxed) {
@@ -85,6 +102,9 @@ impl Workload for Draw {
     }
 
     fn settle(&self, worker: &mut usize, (index, number): (u64, u64), (): ()) -> Outcome {
+        if let Some(times) = &self.times {
+            times.lock().settled.push(PreciseClock::new().now());
+        }
         self.last_worker.store(*worker as u64, Ordering::Relaxed);
         self.settled.fetch_add(1, Ordering::Relaxed);
         if index % self.fail_every == self.fail_every - 1 {
@@ -250,10 +270,14 @@ fn a_sample_sees_each_step_of_a_workload_that_repeats() {
 
 /// A run of ten seconds at 1,000/s with a stall of one second. The operations that were due during the stall
 /// wait between one second and zero, so the slowest 1 % of all operations wait at least 0.9 s.
+///
+/// A busy machine adds its own stalls, so the upper bounds come from the waits that the workload saw.
 #[test]
 fn a_stall_shows_in_every_operation_that_it_held_up() {
+    let times = Arc::<Mutex<Times>>::default();
     let workload = Draw {
         stall: Some(5_000),
+        times: Some(Arc::clone(&times)),
         ..Draw::new()
     };
 
@@ -265,9 +289,31 @@ fn a_stall_shows_in_every_operation_that_it_held_up() {
         ..config()
     };
 
-    let mut report = report(workload, &config);
+    let runner = thread::spawn(move || report(workload, &config));
+    let was_busy = is_machine_busy_during(&runner);
+    let mut report = runner.join().unwrap();
+
+    // The stall does not shift the schedule.
+    let Times { due, settled } = &*times.lock();
+    let length = due[9_999].since(due[0]);
+    assert!(
+        length.abs_diff(Duration::from_millis(9_999)) < Duration::from_micros(1),
+        "{length:?}"
+    );
+
+    let mut waits: Vec<_> = settled
+        .iter()
+        .zip(due)
+        .map(|(end, due)| end.since(*due))
+        .collect();
+    waits.sort_unstable();
+    // The histogram has three significant digits.
+    let max_p99 = waits[9_900].mul_f64(1.002).as_nanos() as u64;
     let p99 = report.response.as_ref().unwrap().at(0.99).unwrap();
-    assert!((855_000_000..945_000_000).contains(&p99), "response p99 {p99} ns");
+    assert!(
+        (855_000_000..=max_p99).contains(&p99),
+        "response p99 {p99} ns, at most {max_p99}"
+    );
 
     let service = report.service.as_ref().unwrap().at(0.99).unwrap();
     assert!(service < 5_000_000, "service p99 {service} ns");
@@ -276,7 +322,25 @@ fn a_stall_shows_in_every_operation_that_it_held_up() {
         (10_000, Some(10_000))
     );
     assert_eq!(report.judge(&[Threshold::rate_held(0.99)]), ExitStatus::Rate);
-    assert_eq!(report.judge(&[Threshold::rate_held(0.5)]), ExitStatus::Ok);
+
+    let on_time = waits.partition_point(|wait| *wait <= Duration::from_millis(10)) as f64 / 10_000.0;
+    assert_eq!(report.judge(&[Threshold::rate_held(on_time)]), ExitStatus::Ok);
+    assert!(on_time >= 0.5 || was_busy, "{on_time} on time on an idle machine");
+}
+
+/// Sleeps and yields as the pacer does until `runner` ends. Returns whether waiting for a CPU took over a second.
+fn is_machine_busy_during(runner: &thread::JoinHandle<Report>) -> bool {
+    const TICK: Duration = Duration::from_millis(1);
+
+    let clock = PreciseClock::new();
+    let mut waited = Duration::ZERO;
+    while !runner.is_finished() {
+        let start = clock.now();
+        thread::sleep(TICK);
+        thread::yield_now();
+        waited += clock.now().since(start).saturating_sub(2 * TICK);
+    }
+    waited > Duration::from_secs(1)
 }
 
 /// A closed loop times each operation separately, so a stall is a single slow operation.
