@@ -1,6 +1,9 @@
 //! CSV, and tables with other separators.
 //!
 //! Each line is split by itself, so a stray quote costs one line that can be named, and not the rest of the file.
+//!
+//! If a table does not start with a header, one of its first 20 rows becomes the header if it has no numbers and a
+//! common name such as `user`. The report counts the lines skipped above it.
 
 use std::{
     borrow::Cow,
