@@ -231,3 +231,35 @@ async fn a_shaper_that_is_late_for_its_window_does_not_wait_for_an_interval() {
     eventually("the record departs", || shaper.departed() == 1);
     shaper.stop().await.unwrap();
 }
+
+/// Permits whose replies take 50 ms.
+#[derive(Clone, Debug, Default)]
+struct DistantPermits(LocalPermits);
+
+impl Permits for DistantPermits {
+    async fn lease(&self, length: Duration) -> streams::Result<(Time, Time)> {
+        let window = self.0.lease(length).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        window
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn distant_permits_release_the_last_records_without_exceeding_the_rate() {
+    let (stream, permits) = (Memory::new("s"), DistantPermits::default());
+    let interval = Duration::from_millis(5);
+    let (_first, departures) = start(&stream, permits.clone(), interval).await;
+    let (_second, other_departures) = start(&stream, permits, interval).await;
+    for key in 0..10 {
+        append(&stream, &key.to_string(), 1).await;
+    }
+
+    let mut all = Vec::new();
+    eventually("all records have departed", || {
+        all.append(&mut departures.lock().unwrap());
+        all.append(&mut other_departures.lock().unwrap());
+        all.len() >= 10
+    });
+    all.sort();
+    assert!(all.windows(2).all(|pair| pair[1].0.since(pair[0].0) >= interval));
+}
