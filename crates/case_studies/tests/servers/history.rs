@@ -1,4 +1,5 @@
-//! On SQLite and PostgreSQL, requests and periodic tasks read no more after 100 times as much history.
+//! On SQLite and PostgreSQL, requests and periodic tasks read no more after 100 times as much history. Nor
+//! do those of a new store beside that history.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,12 +8,17 @@ use testkit::{Backend, Failed, PostgresServer, Scratch, Test, Trials, block_on, 
 use tokio::task::yield_now;
 
 use self::meter::Meter;
-use crate::{
-    examples::{Account, LONG, Outcome},
-    rights::NAME,
-};
+use crate::examples::{Account, LONG, Outcome};
 
 mod meter;
+
+/// Adds 20,000 events to the old store. The index of streams is then a level deeper than the primary key, so a
+/// planner that expects no rows for the new store prefers the primary key.
+const MORE_EVENTS: &str = "
+    INSERT INTO patterns.events1 (store, shard, number, stream, version, kind, kind_version, payload)
+    SELECT store, shard, 100000 + n, 'account-' || md5(shard || '-' || n), 1, 'deposited', 1, '1'
+    FROM patterns.event_shards1, generate_series(1, (SELECT 20000 / count(*) FROM patterns.event_shards1)) n;
+    ANALYZE patterns.events1";
 
 pub(crate) fn trials() -> Trials {
     let disk = tests![|test, _url| block_on(test())?; sqlite_reads_no_history];
@@ -43,22 +49,37 @@ async fn check_stores(meter: &Meter, others: &[&str]) -> Outcome {
         .iter()
         .chain(others)
     {
-        let outcome = match store {
-            "saga" => Box::pin(saga(meter)).await,
-            "events" => Box::pin(events(meter)).await,
-            "stream" => Box::pin(stream(meter)).await,
-            "inbox" => Box::pin(inbox(meter)).await,
-            "links" => Box::pin(links(meter)).await,
-            "notifications" => Box::pin(notifications(meter)).await,
-            "leaderboard" => Box::pin(leaderboard(meter)).await,
-            "limiter" => Box::pin(limiter(meter)).await,
-            _ => Box::pin(cache(meter)).await,
-        };
+        let outcome = check_store(meter, store).await;
+        failures.extend(outcome.err().map(|error| (store, error)));
+
+        // A cache reads the user's own table, and a directory has only one queue of notifications.
+        if store == "cache" || (store == "notifications" && meter.postgres().is_none()) {
+            continue;
+        }
+        if let ("events", Some(postgres)) = (store, meter.postgres()) {
+            postgres.connection().await?.batch_execute(MORE_EVENTS).await?;
+        }
+
+        let outcome = check_store(&meter.for_new_name().await?, store).await;
         failures.extend(outcome.err().map(|error| (store, error)));
     }
 
     assert!(failures.is_empty(), "{failures:?}");
     Ok(())
+}
+
+async fn check_store(meter: &Meter, store: &str) -> Outcome {
+    match store {
+        "saga" => Box::pin(saga(meter)).await,
+        "events" => Box::pin(events(meter)).await,
+        "stream" => Box::pin(stream(meter)).await,
+        "inbox" => Box::pin(inbox(meter)).await,
+        "links" => Box::pin(links(meter)).await,
+        "notifications" => Box::pin(notifications(meter)).await,
+        "leaderboard" => Box::pin(leaderboard(meter)).await,
+        "limiter" => Box::pin(limiter(meter)).await,
+        _ => Box::pin(cache(meter)).await,
+    }
 }
 
 async fn saga(meter: &Meter) -> Outcome {
@@ -68,14 +89,14 @@ async fn saga(meter: &Meter) -> Outcome {
         Ok(())
     }
 
-    let log = saga::open(&meter.backend, NAME).await?;
+    let log = saga::open(&meter.backend, meter.name).await?;
     let orders = Engine::new(Saga::new([Step::new("reserve", reserve)]), (), log)?;
 
     let execute = async |n: u64| Ok(orders.execute(n.to_string(), 0).await.map(drop)?);
     let others = async |n: u64| {
         orders.status(n.to_string()).await?;
         orders.cancel(n.to_string()).await?;
-        orders.recover().await?;
+        _ = orders.recover().await?;
         orders.log().forget(1, 100).await?;
         Ok(orders.health().await?)
     };
@@ -85,7 +106,7 @@ async fn saga(meter: &Meter) -> Outcome {
 async fn events(meter: &Meter) -> Outcome {
     use cqrs::{Aggregates, CommandId};
 
-    let store = cqrs::open(&meter.backend, NAME).await?;
+    let store = cqrs::open(&meter.backend, meter.name).await?;
     let accounts = Aggregates::<Account, _>::new(&store);
     let registers = store.registers().unwrap();
 
@@ -96,7 +117,7 @@ async fn events(meter: &Meter) -> Outcome {
         Ok(registers.save(&n.to_string(), 0, vec![1]).await.map(drop)?)
     };
     let others = async |n: u64| {
-        let restarted = Aggregates::<Account, _>::new(&cqrs::open(&meter.backend, NAME).await?);
+        let restarted = Aggregates::<Account, _>::new(&cqrs::open(&meter.backend, meter.name).await?);
         restarted
             .execute_once(CommandId(n.into()), &n.to_string(), 1)
             .await?;
@@ -111,7 +132,7 @@ async fn events(meter: &Meter) -> Outcome {
 async fn stream(meter: &Meter) -> Outcome {
     use streams::{Consumer, Options, Record, Stream as _};
 
-    let orders = streams::open(&meter.backend, NAME).await?;
+    let orders = streams::open(&meter.backend, meter.name).await?;
     // This group keeps the handled records from being deleted.
     orders.create_group_at_end("audit").await?;
 
@@ -139,7 +160,7 @@ async fn stream(meter: &Meter) -> Outcome {
 async fn inbox(meter: &Meter) -> Outcome {
     use streams::inbox::{Id, InboxStore as _, SharedInboxStore};
 
-    let inbox = SharedInboxStore::open(&meter.backend, NAME, LONG).await?;
+    let inbox = SharedInboxStore::open(&meter.backend, meter.name, LONG).await?;
     let id = |sequence| Id {
         publisher: 7,
         sequence,
@@ -148,7 +169,7 @@ async fn inbox(meter: &Meter) -> Outcome {
     let insert = async |n| Ok(inbox.insert(id(n)).await?);
     let others = async |n| {
         inbox.contains(id(n)).await?;
-        inbox.claim(id(n), 1, LONG).await?;
+        let _ = inbox.claim(id(n), 1, LONG).await?;
         inbox.release(id(n), 1).await?;
         Ok(inbox.health().await?)
     };
@@ -158,7 +179,7 @@ async fn inbox(meter: &Meter) -> Outcome {
 async fn links(meter: &Meter) -> Outcome {
     use url_shortener::{CreateRequest, IdempotencyKey, Shortener};
 
-    let links = Shortener::builder(url_shortener::open(&meter.backend, NAME).await?).build();
+    let links = Shortener::builder(url_shortener::open(&meter.backend, meter.name).await?).build();
 
     let create = async |n: u64, has_key: bool| {
         let url = &format!("https://example.com/{n}");
@@ -190,7 +211,7 @@ async fn links(meter: &Meter) -> Outcome {
 async fn notifications(meter: &Meter) -> Outcome {
     use notification::{Category, Center, Channel, Content, Notification, Recipients, Recording};
 
-    let (queue, store) = notification::open(&meter.backend, NAME).await?;
+    let (queue, store) = notification::open(&meter.backend, meter.name).await?;
     let people = Arc::new(Recipients::open_by_name([Category::mandatory("news")], &[], store).await?);
     let news = Notification::new(people.find_or_add("ada").await?)
         .category(people.category("news")?)
@@ -216,7 +237,7 @@ async fn notifications(meter: &Meter) -> Outcome {
 async fn leaderboard(meter: &Meter) -> Outcome {
     use leaderboard::{Batch, Entry, Settings};
 
-    let boards = leaderboard::open(&meter.backend, NAME).await?;
+    let boards = leaderboard::open(&meter.backend, meter.name).await?;
     boards
         .save("sprint", &Settings::default(), WallClock.now())
         .await?;
@@ -229,7 +250,7 @@ async fn leaderboard(meter: &Meter) -> Outcome {
             points: 1,
             name: None,
         })?;
-        boards
+        let _ = boards
             .report("sprint", &points, Some(id), WallClock.now())
             .await?;
         Ok(())
@@ -239,7 +260,7 @@ async fn leaderboard(meter: &Meter) -> Outcome {
 }
 
 async fn limiter(meter: &Meter) -> Outcome {
-    let limiter = rate_limiter::RateLimiter::open(&meter.backend, NAME, "10/h").await?;
+    let limiter = rate_limiter::RateLimiter::open(&meter.backend, meter.name, "10/h").await?;
 
     let allow = async |n: u64| Ok(limiter.allow(&n.to_string()).await.map(drop)?);
     let others = async |n: u64| {

@@ -73,7 +73,8 @@ impl Inner {
 
     /// The version of a stream on the server; 0 if it has no events.
     async fn stream_version(&self, stream: &StreamId) -> Result<u64> {
-        let sql = "SELECT coalesce(max(version), 0) FROM patterns.events1 WHERE store = $1 AND stream = $2";
+        // The subquery hides the store from the planner, as in `ReadQuery`.
+        let sql = "SELECT coalesce(max(version), 0) FROM patterns.events1 WHERE store = (SELECT $1) AND stream = $2";
         let values: [Value<'_>; 2] = [(&self.store, Type::INT4), (&stream.as_str(), Type::TEXT)];
         let rows = self
             .postgres

@@ -17,29 +17,56 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use testkit::Failed;
 
 use super::Outcome;
+use crate::rights::NAME;
 
 /// The number of requests in the long history. The short one has ten.
 const LONG_HISTORY: u64 = 1_000;
+/// A round that scans the history exceeds its earlier cost by more than this.
+const TOLERANCE: i64 = LONG_HISTORY.cast_signed() / 2;
 
 /// The instructions that SQLite has executed in this process. A row takes several.
 static SQLITE_STEPS: AtomicI64 = AtomicI64::new(0);
 
 pub(super) struct Meter {
     pub(super) backend: Backend,
+    /// The name under which the stores are opened.
+    pub(super) name: &'static str,
+    url: String,
+    /// What a round has cost in the last [`check`](Self::check), while the tables were almost empty.
+    short_cost: AtomicI64,
 }
 
 impl Meter {
     pub(super) async fn on_disk(directory: &str) -> Result<Self, Failed> {
         // SAFETY: `count_steps` has the signature of an extension's entry point.
         unsafe { ffi::sqlite3_auto_extension(Some(count_steps)) };
-        let backend = Backend::open(directory).await?;
-        Ok(Self { backend })
+        Self::open(directory).await
     }
 
     /// Uses one connection, because both plans and recent counts belong to a session.
     pub(super) async fn on_postgres(url: &str) -> Result<Self, Failed> {
-        let backend = Backend::open(&format!("{url}?max_connections=1&timeout=60s")).await?;
-        Ok(Self { backend })
+        Self::open(&format!("{url}?max_connections=1&timeout=60s")).await
+    }
+
+    async fn open(url: &str) -> Result<Self, Failed> {
+        Ok(Self {
+            backend: Backend::open(url).await?,
+            name: NAME,
+            url: url.to_owned(),
+            short_cost: AtomicI64::new(0),
+        })
+    }
+
+    /// Returns a meter for a second store beside the one that was checked last. It has its own session, and
+    /// PostgreSQL's statistics never learn of its name.
+    pub(super) async fn for_new_name(&self) -> Result<Self, Failed> {
+        // A session that reported its counts later would add them to those of the new one.
+        self.count().await?;
+        Ok(Self {
+            name: "second",
+            short_cost: self.short_cost.load(Relaxed).into(),
+            ..Self::open(&self.url).await?
+        })
     }
 
     pub(super) fn postgres(&self) -> Option<&Postgres> {
@@ -61,9 +88,23 @@ impl Meter {
             Box::pin(other_calls(number)).await
         };
 
+        if self.name != NAME {
+            burst(30..LONG_HISTORY, &request).await?;
+            let (short, cost) = (
+                self.short_cost.load(Relaxed),
+                self.least_cost(0..4, &round).await?,
+            );
+            // Tiny tables with a few rows for each name are scanned, and now have two names.
+            if cost > 2 * short + TOLERANCE {
+                return Err(format!("{short} at first, {cost} under a new name").into());
+            }
+            return Ok(());
+        }
+
         // The first rounds find the store empty.
         self.least_cost(0..6, &round).await?;
         let short = self.least_cost(6..10, &round).await?;
+        self.short_cost.store(short, Relaxed);
 
         // Autovacuum analyzes a table after 50 changes, and PostgreSQL keeps a plan from the sixth call on.
         burst(30..70, &request).await?;
@@ -75,7 +116,7 @@ impl Meter {
         self.analyze().await?;
         let long = self.least_cost(21..25, &round).await?;
 
-        if short == 0 || after_burst.max(long) > short + LONG_HISTORY.cast_signed() / 2 {
+        if short == 0 || after_burst.max(long) > short + TOLERANCE {
             return Err(
                 format!("{short} at first, {after_burst} after a burst, {long} with new statistics").into(),
             );
