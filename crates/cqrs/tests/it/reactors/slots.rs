@@ -468,6 +468,33 @@ async fn many_postponed_streams_are_healthy_and_are_saved_less_often_unless_a_ca
 }
 
 #[tokio::test(start_paused = true)]
+async fn light_traffic_shares_writes_only_if_many_streams_wait_and_a_deployment_repeats_nothing() {
+    for (postponed, expected_saves) in [(100, 50..60), (1_000, 10..25)] {
+        let (link, service) = (Link::default(), Service::new());
+        for job in 0..postponed {
+            append(&link, &job.to_string(), 1, IS_NOT_DUE).await;
+        }
+        let reactor = service.start(&link, 1_000).await;
+        sleep(5 * SECOND).await;
+
+        link.saves.store(0, Ordering::Relaxed);
+        for version in 0..50 {
+            append_at(&link, "light", version, 1, 1).await;
+            sleep(20 * MILLISECOND).await;
+        }
+        let saves = link.saves.load(Ordering::Relaxed);
+        assert!(expected_saves.contains(&saves), "{saves} writes in a second");
+
+        reactor.close().await.unwrap();
+        let successor = service.start(&link, 16).await;
+        sleep(5 * SECOND).await;
+        let written = append_at(&link, "light", 50, 1, 1).await;
+        successor.wait(written, 5 * MILLISECOND).await.unwrap();
+        service.assert_handled_once("light", 51);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn max_calls_includes_retries_and_slow_calls() {
     for millis in [IS_DOWN, 8_000] {
         let (link, service) = (Link::default(), Service::new());
