@@ -156,11 +156,20 @@ async fn callers_do_not_take_turns_if_there_is_nothing_to_wait_for() {
     }
     closed.close().await.unwrap();
 
-    for limiter in [exhausted, shadowed, closed] {
+    for (limiter, round_trips) in [(exhausted, 2), (shadowed, 1), (closed, 3)] {
         let start = Instant::now();
         let wait = || limiter.wait("k", 1, LONG);
         let _ = tokio::join!(wait(), wait(), wait(), wait());
         assert_eq!(start.elapsed(), ROUND_TRIP);
+
+        // Only 32 callers may ask at once. Each final denial admits one more, and shadow mode admits all. An
+        // error does not, because the store may be overloaded.
+        let (start, mut callers) = (Instant::now(), JoinSet::new());
+        for limiter in vec![limiter; 96] {
+            callers.spawn(async move { limiter.wait("k", 1, LONG).await });
+        }
+        callers.join_all().await;
+        assert_eq!(start.elapsed(), round_trips * ROUND_TRIP);
     }
 }
 
