@@ -420,6 +420,11 @@ impl<C: Clock> AtomicCircuit<C> {
         let outcome = if std::thread::panicking() {
             self.settings.on_panic
         } else {
+            if ticket.is_probe() && ticket.epoch == self.epoch() {
+                self.telemetry
+                    .probe_dropped(self.now(), self.settings.key.as_deref());
+            }
+
             let is_slow = || self.settings.is_slow(ticket.started_at, self.now());
             match self.settings.on_drop.unwrap_or(default) {
                 Dropped::Failure => Outcome::Failure,

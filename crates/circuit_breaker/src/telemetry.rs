@@ -5,7 +5,14 @@
 //! `patterns.circuit_breaker.circuits` is the number of circuits in each state. Without the features, this
 //! module compiles to nothing; `let _ = ..` then keeps the arguments from being reported as unused.
 
+#[cfg(feature = "tracing")]
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use crate::Event;
+
+/// Any caller may be cancelled now and then, so this many dropped probes are no reason for a warning.
+#[cfg(feature = "tracing")]
+const TOLERATED_DROPS: u64 = 2;
 
 /// The metrics of a circuit.
 #[derive(Debug)]
@@ -15,6 +22,11 @@ pub(crate) struct Telemetry {
     /// A counter for each variant of `CallEnd`, in the same order.
     #[cfg(feature = "metrics")]
     calls: [backends::telemetry::kit::Counter; 5],
+    /// The probes that were dropped since the circuit was last closed.
+    #[cfg(feature = "tracing")]
+    dropped_probes: AtomicU64,
+    #[cfg(feature = "tracing")]
+    warnings: backends::outage::Throttle,
 }
 
 /// How a call ended.
@@ -46,6 +58,10 @@ impl Telemetry {
             #[cfg(feature = "metrics")]
             calls: ["success", "failure", "ignored", "late", "rejected"]
                 .map(|outcome| call_counter(name, outcome)),
+            #[cfg(feature = "tracing")]
+            dropped_probes: AtomicU64::new(0),
+            #[cfg(feature = "tracing")]
+            warnings: backends::outage::Throttle::default(),
         }
     }
 
@@ -65,6 +81,22 @@ impl Telemetry {
         #[cfg(feature = "tracing")]
         self.log_change(event, key);
         let _ = (event, key);
+    }
+
+    /// Warns if probes keep being dropped, because the circuit then cannot close even if the service is back.
+    pub(crate) fn probe_dropped(&self, now: clock::Time, key: Option<&str>) {
+        #[cfg(feature = "tracing")]
+        if self.dropped_probes.fetch_add(1, Ordering::Relaxed) >= TOLERATED_DROPS
+            && self.warnings.is_due(now.since(clock::Time::ZERO))
+        {
+            tracing::warn!(
+                name: "patterns.circuit_breaker.probes_dropped",
+                circuit = &*self.name,
+                key = key.map(tracing::field::display),
+                "a circuit cannot close while its probes are dropped: put `try_join!` and timeouts inside one call"
+            );
+        }
+        let _ = (now, key);
     }
 
     #[cfg(feature = "metrics")]
@@ -91,6 +123,10 @@ impl Telemetry {
                     $message
                 )
             };
+        }
+
+        if event.to == crate::State::Closed {
+            self.dropped_probes.store(0, Ordering::Relaxed);
         }
 
         if event.to == crate::State::Open {

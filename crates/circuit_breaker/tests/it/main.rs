@@ -3,6 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "a test panics when something is wrong")]
 
 mod deprecated;
+#[cfg(feature = "tracing")]
+mod dropped_probes;
 #[cfg(feature = "fleet")]
 mod fleet;
 mod leaks;
