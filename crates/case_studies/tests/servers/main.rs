@@ -7,6 +7,8 @@ use std::process::ExitCode;
 use testkit::Trials;
 
 mod alerts;
+#[cfg(feature = "kafka")]
+mod coordinator;
 mod examples;
 #[cfg(all(feature = "disk", feature = "postgres"))]
 mod history;
@@ -18,5 +20,7 @@ fn main() -> ExitCode {
     trials.add("alerts", alerts::trials());
     #[cfg(all(feature = "disk", feature = "postgres"))]
     trials.add("history", history::trials());
+    #[cfg(feature = "kafka")]
+    trials.add("coordinator", coordinator::trials());
     trials.main()
 }

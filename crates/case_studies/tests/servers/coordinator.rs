@@ -1,0 +1,64 @@
+//! On a single Kafka broker with default settings, no group gets a coordinator. Every kind of consumer says so.
+
+use std::{sync::Mutex, time::Duration};
+
+use backends::Backend;
+use pubsub::{Bus as _, Message};
+use streams::Consumer;
+use testkit::{KafkaServer, Test, Trials, block_on_threads, eventually, tests};
+
+use crate::examples::Outcome;
+
+static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+pub(crate) fn trials() -> Trials {
+    tests![|test, jars| block_on_threads(2, test(jars))?; consumers_warn_only_if_they_have_no_coordinator]
+        .on(testkit::Backend::Kafka, Test::setup().at(KafkaServer::find()))
+        .deadline(Duration::from_secs(600))
+        .extended()
+        .into()
+}
+
+async fn consumers_warn_only_if_they_have_no_coordinator(jars: &str) -> Outcome {
+    backends::warning::set_fallback(|text| WARNINGS.lock().unwrap().push(text.to_owned()));
+    let healthy_broker = KafkaServer::start(jars, "", &[])?;
+    let broken_broker = KafkaServer::start(jars, "offsets.topic.replication.factor=3\n", &[])?;
+    let open =
+        async |broker: &KafkaServer| Backend::open(&format!("kafka://{}?timeout=20s", broker.addr())).await;
+    let member_of = |group| pubsub::Options::new().group(group);
+    let (pattern, topic) = ("orders.*".parse()?, "orders.paid".parse()?);
+
+    // These start first, so their warnings would come first. A stream has 16 partitions, so one consumer gets none.
+    let healthy = open(&healthy_broker).await?;
+    let jobs = streams::open(&healthy, "jobs").await?;
+    let mut consumers = Vec::new();
+    for _ in 0..17 {
+        consumers.push(Consumer::join(&jobs, "healthy", streams::Options::new()).await?);
+    }
+    let bus = pubsub::open(&healthy, "shop").await?;
+    let _without_topic = bus
+        .subscribe(&"*.refunded".parse()?, member_of("healthy"))
+        .await?;
+
+    let broken = open(&broken_broker).await?;
+    let jobs = streams::open(&broken, "jobs").await?;
+    consumers.push(Consumer::join(&jobs, "workers", streams::Options::new()).await?);
+    let bus = pubsub::open(&broken, "shop").await?;
+    let _early = bus.subscribe(&"*.paid".parse()?, member_of("early")).await?;
+    bus.publish(Message::new(&topic, "7")).await?;
+    assert!(bus.subscribe(&pattern, member_of("late")).await.is_err());
+
+    eventually(
+        Duration::from_secs(120),
+        "each group is warned about once",
+        || ["workers", "early", "late"].map(warnings_about) == [1; 3],
+    );
+    assert_eq!(warnings_about("healthy"), 0);
+    Ok(())
+}
+
+fn warnings_about(group: &str) -> usize {
+    let start = format!("kafka group {group}: no coordinator");
+    let warnings = WARNINGS.lock().unwrap();
+    warnings.iter().filter(|text| text.starts_with(&start)).count()
+}
