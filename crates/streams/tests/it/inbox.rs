@@ -279,3 +279,16 @@ async fn a_publisher_that_counts_from_1_leaves_no_gap() {
     store.insert(zero).await.unwrap();
     assert!(store.contains(zero).await.unwrap());
 }
+
+/// Stores keep these ids, so they must never change. The values come from the reference implementation of XXH3.
+#[test]
+fn the_id_of_a_text_is_the_same_in_every_release() {
+    for (text, publisher, sequence) in [
+        ("", 0x99aa_06d3_0147_98d8, 0x6001_c324_468d_497f),
+        ("evt_1Nq", 0x855d_cc0c_f773_99c4, 0x2c0f_ad3d_60c7_7a51),
+        ("größe", 0x55e8_ea76_fb17_50ca, 0x7085_c8c7_bee0_fc31),
+        (&"x".repeat(300), 0x1252_37ea_2ad7_bc7a, 0xa5d1_b460_7dc8_3554),
+    ] {
+        assert_eq!(Id::from_text(text), Id { publisher, sequence });
+    }
+}

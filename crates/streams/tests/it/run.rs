@@ -542,6 +542,14 @@ async fn a_handover_that_is_called_off_skips_no_record() {
 }
 
 #[cfg(feature = "json")]
+#[test]
+fn a_record_parses_its_own_json() {
+    let record = Record::from_json(&("ann", 7)).unwrap();
+    assert_eq!(record.json::<(&str, u32)>().unwrap(), ("ann", 7));
+    assert_eq!(record.json::<u32>().unwrap_err().kind(), ErrorKind::Invalid);
+}
+
+#[cfg(feature = "json")]
 #[tokio::test(start_paused = true)]
 async fn values_travel_as_json_and_other_payloads_are_dead_letters_at_once() {
     let orders = Memory::new("orders");
