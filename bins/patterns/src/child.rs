@@ -142,7 +142,7 @@ impl Runner {
     }
 
     /// Waits for the child. The first signal interrupts it, and a second one kills it.
-    fn wait(&self, child: &mut Child, mut on_poll: impl FnMut()) -> anyhow::Result<ExitStatus> {
+    pub(crate) fn wait(&self, child: &mut Child, mut on_poll: impl FnMut()) -> anyhow::Result<ExitStatus> {
         let group = Pid::from_child(child);
         let mut polls_since_signal = 0;
 

@@ -7,17 +7,21 @@
 //! |---|---|
 //! | what each pattern compares, as data | [`catalog`], with the types of [`pattern`] |
 //! | which cases can run on this machine, and their command lines | [`plan`], [`backend`], [`servers`] |
+//! | a case for each value of a flag | [`vary`] |
 //! | running the rounds, each run in a child process | [`rounds`], [`case`], [`progress`] |
 //! | what the writes of a case survive | [`durability`] |
 //! | the highest rate within a goal for the latency | [`slo`] |
 //! | the medians of the reports, which `--json` writes | [`results`] |
-//! | showing them | [`columns`], [`findings`], [`text`], [`page`] |
+//! | showing them | [`columns`], [`findings`], [`text`], [`page`], [`export`] |
 //! | replaying the user's requests, in place of all that | [`trace`] |
 
-use std::path::Path;
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+};
 
-use anyhow::{Context, anyhow, bail};
-use bench::ExitStatus;
+use anyhow::{anyhow, bail};
+use bench::{ExitStatus, Usage};
 use clap::{ArgMatches, Args as _, Command, FromArgMatches};
 
 use crate::child::Runner;
@@ -28,6 +32,7 @@ mod case;
 mod catalog;
 mod columns;
 mod durability;
+mod export;
 mod findings;
 mod page;
 mod pattern;
@@ -39,6 +44,7 @@ mod servers;
 mod slo;
 mod text;
 mod trace;
+mod vary;
 
 use args::Args;
 use case::Shared;
@@ -57,9 +63,10 @@ pub(crate) fn command(name: &'static str) -> Command {
 }
 
 pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
-    let args = Args::from_arg_matches(matches)?;
-    if args.trace.is_given() {
-        return trace::replay(&args);
+    let mut args = Args::from_arg_matches(matches)?;
+    args.normalize_flags().map_err(Usage)?;
+    if let Some(path) = matches.get_one::<PathBuf>("trace") {
+        return trace::replay(&args, path);
     }
 
     let plans = Plan::for_all_patterns(&args)?;
@@ -70,10 +77,17 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
         bail!("nothing to compare: {}", reasons.join("; "));
     }
 
-    // Find out now, and not after the runs, if a file cannot be written.
-    for path in [&args.json, &args.report].into_iter().flatten() {
-        bench::check_writable(path).with_context(|| path.display().to_string())?;
+    // A wrong value must not come to light only after the values before it have run.
+    for plan in plans.iter().filter(|plan| plan.vary.is_some()) {
+        for case in &plan.cases {
+            let words = plan.standalone_command(case).into_iter().map(OsString::from);
+            // The parser prints the reason.
+            if let Err(status) = bench::matches(crate::command(), words) {
+                return Ok(status);
+            }
+        }
     }
+    args.check_writable()?;
 
     let output = args.output();
     let screen = output.screen();
@@ -123,13 +137,19 @@ fn can_be_overwritten(path: &Path) -> bool {
     path.is_file() && !bench::is_stdout(path) && !bench::is_stderr(path)
 }
 
-/// Writes the results to those paths of `--json` and `--report` that `is_selected` accepts.
+/// Writes the results to those of the requested files that `is_selected` accepts.
 fn save(results: &Results, args: &Args, is_selected: fn(&Path) -> bool) -> anyhow::Result<()> {
     if let Some(path) = args.json.as_deref().filter(|path| is_selected(path)) {
         write(path, &serde_json::to_string_pretty(results)?)?;
     }
     if let Some(path) = args.report.as_deref().filter(|path| is_selected(path)) {
         write(path, &page::render(results))?;
+    }
+    if let Some(path) = args.csv.as_deref().filter(|path| is_selected(path)) {
+        write(path, &export::csv(results))?;
+    }
+    if let Some(path) = args.markdown.as_deref().filter(|path| is_selected(path)) {
+        write(path, &export::markdown(results))?;
     }
 
     Ok(())

@@ -1,7 +1,14 @@
 //! The flags and the help of `patterns compare`.
+//!
+//! `bench::matches` adds `-n`, `-c` and `-z`. Declaring them here would take them away from the other subcommands.
 
-use std::{fmt::Write as _, path::PathBuf, time::Duration};
+use std::{
+    fmt::Write as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
+use anyhow::Context;
 use bench::{
     ExitStatus, Output, Survives,
     format::{parse_count, parse_duration},
@@ -9,7 +16,7 @@ use bench::{
 use clap::value_parser;
 use tracekit::TraceArgs;
 
-use super::{backend::BackendList, catalog::PATTERNS, durability, slo::Goal};
+use super::{backend::BackendList, catalog::PATTERNS, durability, slo::Goal, vary::long_name};
 
 /// The seed that every command uses without `--seed`.
 pub(super) const DEFAULT_SEED: u64 = 1;
@@ -22,6 +29,8 @@ Examples:
       what Redis and Redis Cluster cost; private servers are started for the runs
   patterns compare saga --backend redis,postgres --slo 'p99<50ms' --report out/saga.html
       how much each can take within a goal for the latency; a few minutes
+  patterns compare cqrs --backend redis,postgres --vary concurrency=1,16,256 --csv out/cqrs.csv
+      how throughput and latency change with the number of workers
   patterns compare cache --report out/cache.html
       the result as one HTML page with plots, too
   patterns compare saga --backend disk,postgres://127.0.0.1/test
@@ -36,7 +45,7 @@ Examples:
 ";
 
 #[derive(Debug, clap::Args)]
-#[command(mut_args(bench::in_summary(&["only", "slo", "trace"])))]
+#[command(mut_args(bench::in_summary(&["only", "vary", "slo", "trace"])))]
 pub(super) struct Args {
     /// Patterns to compare, or all
     #[arg(value_name = "PATTERN", required = true)]
@@ -52,6 +61,10 @@ pub(super) struct Args {
     #[arg(long, value_name = "VARIANTS", value_delimiter = ',')]
     pub(super) only: Vec<String>,
 
+    /// Run each row with up to 20 values of a flag, like keys=1k,100k,10M
+    #[arg(long, value_name = "FLAG=LIST", allow_hyphen_values = true, conflicts_with_all = ["slo", "trace"])]
+    pub(super) vary: Option<String>,
+
     /// Find the highest rate at which each row meets this goal for its latency, like 'p99<5ms'
     #[arg(long, value_name = "GOAL", conflicts_with = "requests")]
     pub(super) slo: Option<Goal>,
@@ -64,6 +77,10 @@ pub(super) struct Args {
     /// with --slo]
     #[arg(long, value_name = "TIME", value_parser = positive_duration, conflicts_with = "requests")]
     pub(super) duration: Option<Duration>,
+
+    /// Number of workers in each run [default: depends on the backend]
+    #[arg(long, value_name = "N", value_parser = positive_count, conflicts_with = "trace")]
+    concurrency: Option<u64>,
 
     /// Time that each run works before it measures; 0s for none [default: a third of the run, up to 10s]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
@@ -95,6 +112,14 @@ pub(super) struct Args {
     #[arg(long, value_name = "FILE")]
     pub(super) json: Option<PathBuf>,
 
+    /// Write the table as CSV, with plain numbers
+    #[arg(long, value_name = "FILE")]
+    pub(super) csv: Option<PathBuf>,
+
+    /// Write the table as Markdown
+    #[arg(long, value_name = "FILE")]
+    pub(super) markdown: Option<PathBuf>,
+
     /// Print all columns, a legend, and advice on the variants
     #[arg(long)]
     pub(super) details: bool,
@@ -116,6 +141,25 @@ pub(super) struct Args {
 }
 
 impl Args {
+    /// Gives short flags after `--` their long names, by which flags override each other, and adds
+    /// `--concurrency` to them.
+    pub(super) fn normalize_flags(&mut self) -> Result<(), String> {
+        for word in &mut self.flags {
+            if let Some(long) = as_long_flag(word) {
+                *word = long;
+            }
+        }
+
+        if let Some(workers) = self.concurrency {
+            if self.flag_names().any(|name| name == "concurrency") {
+                return Err("--concurrency is given both before and after `--`".to_owned());
+            }
+            self.flags
+                .extend(["--concurrency".to_owned(), workers.to_string()]);
+        }
+        Ok(())
+    }
+
     /// Parses `--backend`. The argument parser does not, because its errors would quote the password of a
     /// URL.
     pub(super) fn backends(&self) -> Result<Option<BackendList>, String> {
@@ -129,13 +173,44 @@ impl Args {
         flags.filter_map(|flag| flag.trim_start_matches('-').split('=').next())
     }
 
-    /// The files of `--json` and `--report`.
+    /// The files to write, each with its flag.
+    pub(super) fn files(&self) -> impl Iterator<Item = (&'static str, &Path)> {
+        let flags = ["--json", "--report", "--csv", "--markdown"].into_iter();
+        let paths = [&self.json, &self.report, &self.csv, &self.markdown];
+        flags
+            .zip(paths)
+            .filter_map(|(flag, path)| Some((flag, path.as_deref()?)))
+    }
+
+    /// Prints the text for people, which goes to standard error if one of the files is standard output.
     pub(super) fn output(&self) -> Output {
+        let on_stdout = self.files().find(|(_, path)| bench::is_stdout(path));
         Output {
-            json: self.json.clone(),
-            report: self.report.clone(),
-            hgrm: None,
+            json: on_stdout.map(|(_, path)| path.to_owned()),
+            ..Output::default()
         }
+    }
+
+    /// Refuses two flags that name the same file.
+    pub(super) fn check_files(&self) -> Result<(), String> {
+        for (index, (flag, path)) in self.files().enumerate() {
+            let mut earlier = self.files().take(index);
+            if let Some((other, _)) = earlier.find(|(_, other)| is_same_file(other, path)) {
+                let path = path.display();
+                return Err(format!(
+                    "{other} and {flag}: two reports cannot both go to {path}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the files, so that you learn before the runs if one cannot be written.
+    pub(super) fn check_writable(&self) -> anyhow::Result<()> {
+        for (_, path) in self.files() {
+            bench::check_writable(path).with_context(|| path.display().to_string())?;
+        }
+        Ok(())
     }
 
     /// Refuses a flag after `--` that the comparison sets itself. With it, a row could name one backend, and
@@ -175,6 +250,27 @@ pub(super) fn help() -> String {
     }
 
     format!("{help}\n{EXAMPLES}\n{}", ExitStatus::HELP)
+}
+
+/// Whether both paths lead to one file, by the rule that every load test applies to its reports.
+pub(super) fn is_same_file(a: &Path, b: &Path) -> bool {
+    let both = Output {
+        json: Some(a.to_owned()),
+        report: Some(b.to_owned()),
+        hgrm: None,
+    };
+    both.check().is_err()
+}
+
+/// Expands `-c`, `-c8` and `-c=8`, but not a flag in the style of Go, such as `-capacity`.
+fn as_long_flag(word: &str) -> Option<String> {
+    let (letter, value) = word.strip_prefix('-')?.split_at_checked(1)?;
+    let name = long_name(letter)?;
+    match value.chars().next() {
+        None | Some('=') => Some(format!("--{name}{value}")),
+        Some('0'..='9') => Some(format!("--{name}={value}")),
+        Some(_) => None,
+    }
 }
 
 fn positive_count(text: &str) -> Result<u64, String> {

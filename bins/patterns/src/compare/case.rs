@@ -76,7 +76,13 @@ impl<'a> RunningCase<'a> {
         }
 
         let case = self.case;
-        let name = [self.plan.pattern.name, case.variant.name, &case.backend.label];
+        let setting = case.value.as_ref().map_or("", |value| &value.setting);
+        let name = [
+            self.plan.pattern.name,
+            case.variant.name,
+            &case.backend.label,
+            setting,
+        ];
         shared.progress.begin_run(&name, load);
         let result = self.run_command(load, shared);
         shared.progress.end_run();

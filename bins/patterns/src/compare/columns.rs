@@ -21,7 +21,7 @@ pub(super) struct Column {
     /// What the figure means, for the legend.
     pub(super) about: String,
     pub(super) figure: Figure,
-    unit: Unit,
+    pub(super) unit: Unit,
 }
 
 /// Which figure of a row a column shows.
@@ -101,6 +101,11 @@ impl Column {
                 Figure::EqualRateP99,
                 format!("while each row is offered {}/s", quantity(rate)),
             ),
+            None if comparison.vary.is_some() => (
+                Figure::FullLoadP50,
+                Figure::FullLoadP99,
+                "in the same runs as the throughput".to_owned(),
+            ),
             None => (
                 Figure::FullLoadP50,
                 Figure::FullLoadP99,
@@ -136,9 +141,12 @@ impl Column {
             Self::new("p99", p99, Unit::Nanoseconds, "99 of 100 took no longer"),
         ];
 
-        // At full load, the latency of a server is the length of a queue. Beside another row it would mislead.
         let rows = &comparison.rows;
-        if rows.len() > 1 && rows.iter().any(|row| row.kind != Kind::Memory) {
+        if let Some(vary) = &comparison.vary {
+            // The values of `--vary batch` have a column already.
+            columns.retain(|column| column.heading != vary.flag);
+        } else if rows.len() > 1 && rows.iter().any(|row| row.kind != Kind::Memory) {
+            // At full load, the latency of a server is the length of a queue. Beside another row it would mislead.
             columns.retain(|column| !matches!(column.figure, Figure::FullLoadP50 | Figure::FullLoadP99));
         }
         columns
@@ -229,7 +237,7 @@ fn noise(figures: &Figures) -> Option<f64> {
 }
 
 /// A share in percent. One below 1 % keeps two significant digits, so that a rare event does not show as 0.
-fn percent(share: f64) -> String {
+pub(super) fn percent(share: f64) -> String {
     let percent = 100.0 * share;
     let decimals = match percent {
         ..=0.0 => 0,

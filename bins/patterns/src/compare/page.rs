@@ -13,6 +13,7 @@ use bench::{
 use super::{
     columns::{Column, Figure},
     findings::{self, Section},
+    pattern::Unit,
     results::{Comparison, Outcome, Results, Row},
     slo::Goal,
 };
@@ -140,8 +141,16 @@ fn table(comparison: &Comparison, columns: &[Column]) -> String {
     html + "</tbody>\n</table>\n</div>\n"
 }
 
-/// The variant, and the backend in its colour. The backend is omitted if all rows have the same.
 fn row_label(comparison: &Comparison, row: &Row) -> String {
+    let series = series_label(comparison, row);
+    match &row.value {
+        Some(value) => format!("{series} {}", escape(&value.setting)),
+        None => series,
+    }
+}
+
+/// The variant, and the backend in its colour. The backend is omitted if all rows have the same.
+fn series_label(comparison: &Comparison, row: &Row) -> String {
     if !row.variant.is_empty() && comparison.first_row_per_backend().len() == 1 {
         return row.variant.to_owned();
     }
@@ -164,11 +173,7 @@ fn latency_plot(comparison: &Comparison, goal: &Goal) -> String {
             .iter()
             .map(|step| (step.completed_per_s, step.latency_ns.unwrap_or(f64::NAN)));
 
-        let mut line = Line::new(&row.name(), points).hollow_where(|index| steps[index].miss.is_some());
-        // Each backend has its colour throughout the page, which cannot tell variants apart.
-        if row.variant.is_empty() {
-            line = line.coloured_by(row.kind.name());
-        }
+        let line = line_of(row, points).hollow_where(|index| steps[index].miss.is_some());
         if !steps.is_empty() {
             lines.push(line);
         }
@@ -186,6 +191,54 @@ fn latency_plot(comparison: &Comparison, goal: &Goal) -> String {
         )
         .goal(&goal.text, goal.bound_ns);
     lines.into_iter().fold(plot, LinePlot::line).render()
+}
+
+/// A column against the values of `--vary`, with a line for each variant on each backend. `None` unless the
+/// values are numbers.
+fn curves(comparison: &Comparison, column: &Column) -> Option<String> {
+    let vary = comparison.vary.as_ref()?;
+    let numbers = vary.values.iter().filter_map(|value| value.number);
+    let figures = comparison.rows.iter().filter_map(|row| column.value(row));
+    let (x_axis, x_factor) = line_axis(&vary.flag, vary.unit?, numbers);
+    let (y_axis, y_factor) = line_axis(&column.heading, column.unit, figures);
+
+    let mut plot = LinePlot::new(&column.heading, x_axis, y_axis).about(&column.about);
+    for rows in comparison.rows.chunks(vary.values.len()) {
+        let points = rows.iter().filter_map(|row| {
+            let number = row.value.as_ref()?.number?;
+            Some((x_factor * number, y_factor * column.value(row)?))
+        });
+        let mut points: Vec<_> = points.collect();
+        points.sort_by(|a, b| a.0.total_cmp(&b.0));
+        // A line without points is added too, so that a variant has the same colour in every plot.
+        plot = plot.line(line_of(&rows[0], points));
+    }
+    Some(plot.render())
+}
+
+/// An axis for `values`, and the factor that converts them to its unit.
+fn line_axis(title: &str, unit: Unit, values: impl Iterator<Item = f64>) -> (html::Axis, f64) {
+    let (axis, factor) = match unit {
+        Unit::Count | Unit::PerSecond => (html::Axis::count(title), 1.0),
+        Unit::Share => (html::Axis::share(title), 1.0),
+        Unit::Bytes => (html::Axis::bytes(title), 1.0),
+        Unit::Nanoseconds => (html::Axis::nanoseconds(title), 1.0),
+        Unit::Seconds => (html::Axis::nanoseconds(title), 1e9),
+    };
+
+    match Axis::spanning(&Vec::from_iter(values)) {
+        Axis::Linear { .. } => (axis, factor),
+        Axis::Logarithmic { .. } => (axis.logarithmic(), factor),
+    }
+}
+
+fn line_of(row: &Row, points: impl IntoIterator<Item = (f64, f64)>) -> Line {
+    let line = Line::new(&row.series(), points);
+    // Each backend has its colour throughout the page, which cannot tell variants apart.
+    match row.variant {
+        "" => line.coloured_by(row.kind.name()),
+        _ => line,
+    }
 }
 
 /// The marks of the [`latency_plot`] in words, for readers who cannot point at them.
@@ -221,6 +274,9 @@ fn plot(comparison: &Comparison, column: &Column) -> String {
     let values: Vec<_> = points.iter().map(|(_, value)| *value).collect();
     if values.len() < 2 || values.iter().all(|value| *value == 0.0) {
         return String::new();
+    }
+    if let Some(html) = curves(comparison, column) {
+        return html;
     }
 
     let axis = Axis::spanning(&values);

@@ -20,6 +20,7 @@ use super::{
     results::LeftOut,
     servers::{Source, Storage, script_url},
     slo::{Goal, search::USUAL_STEPS},
+    vary::{Value, Variation},
 };
 use crate::programs;
 
@@ -53,6 +54,8 @@ pub(super) struct Plan {
     warmup: Option<Duration>,
     /// The value of `--slo`.
     pub(super) goal: Option<Goal>,
+    /// The value of `--vary`.
+    pub(super) vary: Option<Variation>,
     /// The value of `--durability`.
     pub(super) durability: Option<Survives>,
     seed: u64,
@@ -62,11 +65,13 @@ pub(super) struct Plan {
     user_flags: Vec<String>,
 }
 
-/// A variant on a backend.
+/// A variant on a backend, with one value of `--vary` if that is given.
+#[derive(Clone)]
 pub(super) struct Case {
     pub(super) variant: &'static Variant,
     pub(super) backend: Backend,
     pub(super) source: Source,
+    pub(super) value: Option<Value>,
     /// The Redis that is the cache, if the backend is the database behind a cache.
     pub(super) cache: Option<(Kind, Source)>,
 }
@@ -107,7 +112,14 @@ impl Addresses {
 impl Plan {
     /// The plans of the patterns that `args` names.
     pub(super) fn for_all_patterns(args: &Args) -> Result<Vec<Self>, Usage> {
-        args.output().check().map_err(Usage)?;
+        args.check_files().map_err(Usage)?;
+
+        // The shell splits `keys=1k, 10k`, and the second value would be reported as an unknown pattern.
+        if args.vary.as_ref().is_some_and(|text| text.ends_with(',')) {
+            return Err(Usage(
+                "--vary ends with a comma; put a list with spaces in quotes".to_owned(),
+            ));
+        }
 
         let is_overview = args.patterns == ["all"];
         let patterns: Vec<_> = if is_overview {
@@ -133,7 +145,8 @@ impl Plan {
         let plans: Vec<_> = patterns
             .into_iter()
             .map(|pattern| Self::new(pattern, args, backends.as_ref(), is_overview))
-            .collect();
+            .collect::<Result<_, _>>()
+            .map_err(|error| Usage(format!("--vary: {error}")))?;
 
         for name in args.flag_names() {
             if plans.iter().any(|plan| plan.every_variant_sets(name)) {
@@ -148,19 +161,16 @@ impl Plan {
 
     /// Whether the user's flag of this name would have no effect on any case.
     fn every_variant_sets(&self, name: &str) -> bool {
-        let sets_it = |case: &Case| {
-            let mut words = case.variant.flags.split_whitespace();
-            words.any(|word| flag_name(word) == Some(name))
-        };
-        !self.cases.is_empty() && self.cases.iter().all(sets_it)
+        !self.cases.is_empty() && self.cases.iter().all(|case| sets_flag(case.variant, name))
     }
 
+    /// Fails only if `--vary` does not suit the pattern.
     fn new(
         pattern: &'static Pattern,
         args: &Args,
         backends: Option<&BackendList>,
         is_overview: bool,
-    ) -> Self {
+    ) -> Result<Self, String> {
         let variants = select_variants(pattern, &args.only, is_overview);
         let backends = select_backends(pattern, backends, is_overview);
 
@@ -180,6 +190,12 @@ impl Plan {
             left_out.extend(missing_backend(pattern, variant, &backends));
         }
 
+        let vary = args.vary.as_ref().map(|text| Variation::parse(text, pattern));
+        let vary = vary.transpose()?;
+        if let Some(vary) = &vary {
+            cases = with_each_value(&cases, vary, args)?;
+        }
+
         let rounds = match args.rounds {
             Some(rounds) => rounds,
             None if is_overview || args.slo.is_some() => 1,
@@ -193,8 +209,9 @@ impl Plan {
             (None, None) => default_duration(cases.len(), rounds),
         };
 
-        Self {
+        Ok(Self {
             pattern,
+            vary,
             duration,
             warmup: args.warmup,
             goal: args.slo.clone(),
@@ -206,7 +223,7 @@ impl Plan {
             seed: args.seed,
             is_overview,
             user_flags: args.flags.clone(),
-        }
+        })
     }
 
     /// The number of runs that the plan is expected to take.
@@ -219,11 +236,16 @@ impl Plan {
     }
 
     /// Whether latencies need runs of their own. In memory they do not: all cases have the same number of
-    /// calls in flight, and an open loop would measure its own timer.
+    /// calls in flight, and an open loop would measure its own timer. With `--vary`, the question is how
+    /// the value changes the latency under load, so it comes from the same run as the throughput.
     pub(super) fn has_equal_rate_runs(&self) -> bool {
         let leaves_memory = self.cases.iter().any(|case| case.backend.kind != Kind::Memory);
         let has_own_pace = self.has_user_flag("rate") || self.has_user_flag("virtual-time");
-        self.pattern.can_be_paced() && self.cases.len() > 1 && leaves_memory && !has_own_pace
+        self.pattern.can_be_paced()
+            && self.cases.len() > 1
+            && leaves_memory
+            && !has_own_pace
+            && self.vary.is_none()
     }
 
     /// A run at this rate. With `--requests`, it has half as many, and so takes as long as the slowest
@@ -244,25 +266,28 @@ impl Plan {
     }
 
     fn has_user_flag(&self, name: &str) -> bool {
-        self.user_flags.iter().any(|word| flag_name(word) == Some(name))
+        self.varied_flag() == Some(name) || self.user_flags.iter().any(|word| flag_name(word) == Some(name))
+    }
+
+    fn varied_flag(&self) -> Option<&str> {
+        self.vary.as_ref().map(|vary| vary.flag.as_str())
     }
 
     /// The flags that all cases share, as they are shown.
     pub(super) fn shown_workload(&self) -> String {
-        command_line(&override_flags(self.workload(), &self.user_flags))
+        let shared = without_flags(self.workload(), self.varied_flag().as_slice());
+        command_line(&override_flags(shared, &self.user_flags))
     }
 
     /// The command that repeats a case, on the servers of `scripts/backends` unless the user has named one.
-    pub(super) fn shown_command(&self, case: &Case) -> String {
+    /// It may contain a password.
+    pub(super) fn standalone_command(&self, case: &Case) -> Vec<String> {
         let addresses = Addresses {
             url: case.backend.url.clone(),
             cache_url: None,
             directory: format!("out/{}", self.pattern.name),
         };
-        format!(
-            "patterns {}",
-            command_line(&self.arguments(case, &addresses, Load::Full))
-        )
+        [words("patterns"), self.arguments(case, &addresses, Load::Full)].concat()
     }
 
     /// The arguments of `patterns` for a run of `case`.
@@ -287,7 +312,7 @@ impl Plan {
         }
 
         // The variant comes last: a user's flag must not turn it into another one under the same name.
-        let flags = override_flags(flags, &self.user_flags_for(case.variant, load));
+        let flags = override_flags(flags, &self.user_flags_for(case, load));
         let flags = override_flags(flags, &words(case.variant.flags));
 
         let mut arguments = vec![self.pattern.name.to_owned()];
@@ -296,17 +321,20 @@ impl Plan {
         arguments
     }
 
-    /// The flags after `--` that apply to a run of `variant` with this load.
-    fn user_flags_for(&self, variant: &Variant, load: Load) -> Vec<String> {
+    /// The flags of `--vary` and after `--` that apply to a run of `case` with this load.
+    fn user_flags_for(&self, case: &Case, load: Load) -> Vec<String> {
         let omitted: &[&str] = match load {
             // The user's bounds are those of the full load.
             Load::Rate { .. } => &["fail-on"],
             Load::Full if self.goal.is_some() => &["arrivals"],
             Load::Full => &[],
         };
-        let mut names: Vec<_> = variant.ignored_flags.split_whitespace().collect();
+        let mut names: Vec<_> = case.variant.ignored_flags.split_whitespace().collect();
         names.extend(omitted);
-        without_flags(self.user_flags.clone(), &names)
+
+        let mut flags = self.user_flags.clone();
+        flags.extend(case.value.iter().map(|value| format!("--{}", value.setting)));
+        without_flags(flags, &names)
     }
 
     /// The flags of the pattern that all of its cases share, before the user's flags override them.
@@ -470,6 +498,7 @@ fn cases_on(
             variant,
             backend: backend.clone(),
             source: source.clone(),
+            value: None,
             cache: cache.clone().filter(|_| variant.uses_cache()),
         })
         .collect();
@@ -478,6 +507,35 @@ fn cases_on(
         return Err("the variants of --only need another --backend".to_owned());
     }
     Ok(cases)
+}
+
+/// Repeats each case for each value. It fails if something else sets the flag too, because a row could then name
+/// one value and run with another.
+fn with_each_value(cases: &[Case], vary: &Variation, args: &Args) -> Result<Vec<Case>, String> {
+    let flag = &vary.flag;
+    if args.flag_names().any(|name| name == flag) {
+        return Err(format!("--{flag} also has a fixed value; leave that out"));
+    }
+
+    let mut repeated = Vec::new();
+    for case in cases {
+        if sets_flag(case.variant, flag) {
+            let name = case.variant.name;
+            return Err(format!(
+                "the variant {name} sets --{flag}; choose variants with --only"
+            ));
+        }
+        repeated.extend(vary.values.iter().map(|value| Case {
+            value: Some(value.clone()),
+            ..case.clone()
+        }));
+    }
+    Ok(repeated)
+}
+
+fn sets_flag(variant: &Variant, name: &str) -> bool {
+    let mut words = variant.flags.split_whitespace();
+    words.any(|word| flag_name(word) == Some(name))
 }
 
 /// Names the backends that `variant` needs, if none of them is among the `chosen` ones.
@@ -625,6 +683,7 @@ mod tests {
                 duration: MIN_RUN_DURATION,
                 warmup: None,
                 goal: None,
+                vary: None,
                 durability: None,
                 // Not the default, so that `--seed` is among the arguments.
                 seed: 7,
@@ -644,6 +703,7 @@ mod tests {
                         variant,
                         backend: (*kind).into(),
                         source: Source::Script,
+                        value: None,
                         cache: (has_cache && kind.is_database()).then_some((Kind::Redis, Source::Script)),
                     };
 

@@ -13,6 +13,7 @@ use super::{
     backend::Kind,
     pattern::{Pattern, Variant},
     slo::{Goal, Sweep},
+    vary::{Value, Variation},
 };
 
 /// The version of the JSON format. It increases when a member is removed or changes its meaning.
@@ -48,7 +49,9 @@ pub(super) struct Comparison {
     pub(super) workload: String,
     /// The goal for the latency, if there is one.
     pub(super) slo: Option<Goal>,
-    /// Grouped by backend.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) vary: Option<Variation>,
+    /// Grouped by backend, and then by variant.
     pub(super) rows: Vec<Row>,
     pub(super) left_out: Vec<LeftOut>,
 }
@@ -72,6 +75,9 @@ pub(super) struct Row {
     pub(super) backend: String,
     #[serde(serialize_with = "serialize_kind")]
     pub(super) kind: Kind,
+    /// The value of the flag that varies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) value: Option<Value>,
     /// What the backend was, in words.
     pub(super) storage: String,
     /// What the writes survive; `None` if no run has ended.
@@ -200,8 +206,12 @@ impl Comparison {
         figures.map_or("requests", |figures| &figures.completed.unit)
     }
 
-    /// The rate at which the latencies were measured; `None` if they are those of the full load.
+    /// The rate at which the latencies were measured; `None` if they are those of the full load, or if a
+    /// flag varies, which may change the rate from row to row.
     pub(super) fn equal_rate(&self) -> Option<f64> {
+        if self.vary.is_some() {
+            return None;
+        }
         let mut figures = self.rows.iter().filter_map(Row::figures);
         figures.find_map(|figures| Some(figures.at_equal_rate.as_ref()?.offered_per_s))
     }
@@ -226,8 +236,16 @@ impl Row {
         self.figures()?.slo.as_ref()
     }
 
-    /// `gcra on redis`, or the backend alone.
+    /// `gcra on redis, keys=1k`.
     pub(super) fn name(&self) -> String {
+        match &self.value {
+            Some(value) => format!("{}, {}", self.series(), value.setting),
+            None => self.series(),
+        }
+    }
+
+    /// `gcra on redis`, or the backend alone. Rows that differ only in their value share it.
+    pub(super) fn series(&self) -> String {
         match self.variant {
             "" => self.backend.clone(),
             variant => format!("{variant} on {}", self.backend),

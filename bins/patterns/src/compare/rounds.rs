@@ -6,7 +6,7 @@
 //!
 //! Each case has its own private servers, so no case meets the data of another.
 
-use bench::{ExtendedReport, Survives};
+use bench::{ExtendedReport, Survives, format::command_line};
 
 use super::{
     case::{RunningCase, Shared},
@@ -45,7 +45,8 @@ pub(super) fn run(plan: &Plan, shared: &mut Shared) -> Comparison {
     for round in 1..=plan.rounds {
         for state in &mut states {
             state.run_at_full_load(shared);
-            if state.fault.is_some() || round == plan.rounds {
+            // With `--vary`, hundreds of private servers could be waiting for their next round.
+            if state.fault.is_some() || round == plan.rounds || plan.vary.is_some() {
                 state.running.stop();
             }
         }
@@ -64,6 +65,7 @@ pub(super) fn run(plan: &Plan, shared: &mut Shared) -> Comparison {
         pattern: plan.pattern.name,
         workload: plan.shown_workload(),
         slo: plan.goal.clone(),
+        vary: plan.vary.clone(),
         rows: states.into_iter().map(|state| state.into_row(plan)).collect(),
         left_out: plan.left_out.clone(),
     }
@@ -229,9 +231,10 @@ impl<'a> CaseState<'a> {
             variant: case.variant.name,
             backend: case.backend.label.clone(),
             kind: case.backend.kind,
+            value: case.value.clone(),
             storage: case.source.describe(self.running.persistence),
             durability: self.running.durability,
-            command: plan.shown_command(case),
+            command: command_line(&plan.standalone_command(case)),
             caveats,
             cleanup_error: self.running.cleanup_error,
             outcome,

@@ -71,11 +71,19 @@ fn head(comparison: &Comparison, screen: &Screen) -> String {
     screen.wrap(&title, 2) + &screen.wrap(&findings::method(comparison), 2)
 }
 
-fn columns(comparison: &Comparison) -> Vec<table::Column> {
+/// All columns of the table, with their cells.
+pub(super) fn columns(comparison: &Comparison) -> Vec<table::Column> {
     let rows = &comparison.rows;
     let mut columns = vec![column("backend", Role::Name, rows, |row| row.backend.clone())];
     if comparison.definition.has_variants() {
         columns.push(column("variant", Role::Name, rows, |row| row.variant.to_owned()));
+    }
+    if let Some(vary) = &comparison.vary {
+        columns.push(column(&vary.flag, Role::Name, rows, |row| {
+            row.value
+                .as_ref()
+                .map_or_else(String::new, |value| value.text.clone())
+        }));
     }
     for figure in Column::all_of(comparison) {
         columns.push(column(&figure.heading, Role::Figure, rows, |row| {

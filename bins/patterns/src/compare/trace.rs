@@ -2,14 +2,22 @@
 //!
 //! A replay measures no speed, so it needs neither rounds nor a process for each row. The pattern's command
 //! replays all choices in one pass, and standard input can be read only once. So this only translates the
-//! flags, and runs that command in this process.
+//! flags, and runs that command in this process. For `--csv` and `--markdown`, it runs in a child process, whose
+//! JSON report we convert.
 
-use std::ffi::OsString;
+use std::{ffi::OsString, fs, io, path::Path, process::Stdio};
 
-use bench::{ExitStatus, Usage};
+use anyhow::ensure;
+use bench::{ExitStatus, Usage, format::grouped};
+use binkit::table::{Column, Role};
+use serde_json::Value;
 
-use super::args::Args;
-use crate::programs;
+use super::{
+    args::{Args, is_same_file},
+    columns::percent,
+    export,
+};
+use crate::{child::Runner, programs};
 
 /// The patterns that replay traces, each with its flag for what `--only` chooses.
 const REPLAYING: [(&str, &str); 3] = [
@@ -18,8 +26,16 @@ const REPLAYING: [(&str, &str); 3] = [
     ("cache-filter", "--filter"),
 ];
 
-pub(super) fn replay(args: &Args) -> anyhow::Result<ExitStatus> {
-    let arguments = arguments(args).map_err(Usage)?;
+/// The members of the patterns' results that become columns, in this order.
+const COLUMNS: &str = "quota algorithm denied_requests denied_share denied_clients delayed_requests policy entries \
+    filter filter_bytes filtered hits hit_rate database_calls false_positive_keys false_negatives";
+
+pub(super) fn replay(args: &Args, trace: &Path) -> anyhow::Result<ExitStatus> {
+    if args.csv.is_some() || args.markdown.is_some() {
+        return replay_and_export(args, trace);
+    }
+
+    let arguments = arguments(args, args.json.as_deref()).map_err(Usage)?;
     let matches = match bench::matches(crate::command(), arguments) {
         Ok(matches) => matches,
         // The reason has been printed.
@@ -30,8 +46,93 @@ pub(super) fn replay(args: &Args) -> anyhow::Result<ExitStatus> {
     programs::run(name, matches)
 }
 
+fn replay_and_export(args: &Args, trace: &Path) -> anyhow::Result<ExitStatus> {
+    let runner = Runner::new()?;
+    let json_path = runner.directory().join("replay.json");
+    let arguments = arguments(args, Some(&json_path)).map_err(Usage)?;
+
+    args.check_files().map_err(Usage)?;
+    for (flag, path) in args.files() {
+        let is_trace = trace.is_file() && is_same_file(path, trace);
+        ensure!(!is_trace, Usage(format!("{flag} would overwrite the trace")));
+    }
+    args.check_writable()?;
+
+    let mut command = runner.command(&arguments[1..]);
+    // The child writes the page itself, but does not know about the other files.
+    if args
+        .files()
+        .any(|(flag, path)| flag != "--report" && bench::is_stdout(path))
+    {
+        command.stdout(io::stderr());
+    }
+    let mut child = command.stdin(Stdio::inherit()).spawn()?;
+    let ended = runner.wait(&mut child, || {})?;
+    if runner.is_interrupted() {
+        return Ok(ExitStatus::Interrupted);
+    }
+
+    // A child that has exited without a report has printed the reason.
+    ensure!(ended.code().is_some(), "the replay ended with {ended}");
+    if let Ok(json) = fs::read_to_string(json_path) {
+        save(args, &json)?;
+    }
+
+    let mut statuses = [ExitStatus::Ok, ExitStatus::Usage, ExitStatus::Invariant].into_iter();
+    let status = statuses.find(|status| ended.code() == Some(status.code().into()));
+    Ok(status.unwrap_or(ExitStatus::Failed))
+}
+
+/// Writes the files of `--json`, `--csv` and `--markdown` from the report of a replay.
+fn save(args: &Args, json: &str) -> anyhow::Result<()> {
+    let report: Value = serde_json::from_str(json)?;
+    let results = report["results"].as_array().map_or(&[][..], Vec::as_slice);
+    let first = &report["results"][0];
+
+    let mut records = vec![Vec::new(); results.len()];
+    let mut columns = Vec::new();
+    for name in COLUMNS.split(' ').filter(|name| first.get(name).is_some()) {
+        for (record, result) in records.iter_mut().zip(results) {
+            record.push((name.to_owned(), plain_cell(&result[name])));
+        }
+        let is_figure = first[name].is_number();
+        columns.push(Column {
+            heading: name.replace('_', " "),
+            cells: results
+                .iter()
+                .map(|result| readable_cell(&result[name]))
+                .collect(),
+            role: if is_figure { Role::Figure } else { Role::Name },
+        });
+    }
+
+    for (path, content) in [
+        (&args.json, json),
+        (&args.csv, &export::csv_table(&records)),
+        (&args.markdown, &export::markdown_table(&columns)),
+    ] {
+        if let Some(path) = path {
+            bench::write_file(path, content).map_err(anyhow::Error::from_boxed)?;
+        }
+    }
+    Ok(())
+}
+
+fn plain_cell(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+/// In the results of a replay, all floating-point numbers are shares.
+fn readable_cell(value: &Value) -> String {
+    match (value.as_u64(), value.as_f64()) {
+        (Some(count), _) => grouped(count),
+        (None, Some(share)) => percent(share),
+        (None, None) => plain_cell(value),
+    }
+}
+
 /// The command line of the replay, beginning with `patterns`.
-fn arguments(args: &Args) -> Result<Vec<OsString>, String> {
+fn arguments(args: &Args, json: Option<&Path>) -> Result<Vec<OsString>, String> {
     let name = match args.patterns.as_slice() {
         [typed] => programs::canonical_name(typed).unwrap_or_default(),
         _ => String::new(),
@@ -59,7 +160,7 @@ fn arguments(args: &Args) -> Result<Vec<OsString>, String> {
         arguments.extend(["--quota".into(), quota.into()]);
     }
 
-    for (flag, path) in [("--json", &args.json), ("--report", &args.report)] {
+    for (flag, path) in [("--json", json), ("--report", args.report.as_deref())] {
         if let Some(path) = path {
             arguments.extend([flag.into(), path.into()]);
         }

@@ -54,7 +54,7 @@ pub(crate) fn trials() -> Trials {
 }
 
 /// Runs `patterns compare ARGUMENTS`, and returns its output and its JSON.
-fn compare(arguments: &str) -> (Ended, Value) {
+pub(crate) fn compare(arguments: &str) -> (Ended, Value) {
     let scratch = Scratch::new().unwrap();
     let path = scratch.path().join("result.json");
     let ended = PATTERNS.run(&format!("compare --json {} {arguments}", path.display()));
@@ -64,7 +64,7 @@ fn compare(arguments: &str) -> (Ended, Value) {
 }
 
 /// The rows of the first comparison.
-fn rows(result: &Value) -> &[Value] {
+pub(crate) fn rows(result: &Value) -> &[Value] {
     result["comparisons"][0]["rows"].as_array().unwrap()
 }
 

@@ -19,6 +19,7 @@ mod compare;
 mod figures;
 mod reports;
 mod screens;
+mod sweeps;
 
 const PATTERNS: Binary = Binary::new(env!("CARGO_BIN_EXE_patterns"));
 
@@ -56,6 +57,7 @@ fn main() -> ExitCode {
     trials.add("databases", on_cql.into());
     trials.add("commands", commands.into());
     trials.add("compare", compare::trials());
+    trials.add("sweeps", sweeps::trials());
     trials.add("screens", screens::trials());
     trials.add("figures", figures::trials());
     trials.add("reports", reports::trials());
