@@ -156,7 +156,11 @@ pub(crate) struct FaultArgs {
 
 impl Args {
     /// Checks for flags that contradict each other, and warns of a hash function that may change.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    ///
+    /// # Errors
+    ///
+    /// One line for the user.
+    pub fn check(&self) -> Result<(), String> {
         if self.db == Backend::Postgres {
             return Err(format!(
                 "{NAME} cannot use postgres as its database; use --db memory"

@@ -264,7 +264,11 @@ fn parse_rate(text: &str) -> Result<f64, String> {
 
 impl Args {
     /// Checks for flags that contradict each other.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    ///
+    /// # Errors
+    ///
+    /// One line for the user.
+    pub fn check(&self) -> Result<(), String> {
         cachekit::database::check("cache", self.backend.server(), self.db)?;
         check_run(&self.run)?;
         self.check_store_flags()?;

@@ -149,6 +149,18 @@ fn parse_window(text: &str) -> Result<Window, String> {
         .map_err(to_message)
 }
 
+impl Args {
+    /// Checks the flags of the load test without running it.
+    ///
+    /// # Errors
+    ///
+    /// One line for the user.
+    pub fn check(&self) -> Result<(), String> {
+        self.rules.builder().build().map_err(|error| error.to_string())?;
+        self.run.check()
+    }
+}
+
 impl RuleArgs {
     fn builder(&self) -> Builder {
         let builder = CircuitBreaker::builder()

@@ -95,7 +95,11 @@ fn interval(text: &str) -> Result<Duration, String> {
 
 impl Args {
     /// Fails if the flags contradict each other.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    ///
+    /// # Errors
+    ///
+    /// One line for the user.
+    pub fn check(&self) -> Result<(), String> {
         self.run.check()?;
 
         let ShopArgs {

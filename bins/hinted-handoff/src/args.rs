@@ -105,7 +105,11 @@ pub struct Args {
 
 impl Args {
     /// Checks for values that are out of range, and for flags that contradict each other.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    ///
+    /// # Errors
+    ///
+    /// One line for the user.
+    pub fn check(&self) -> Result<(), String> {
         self.backend.check_flags("hinted-handoff", self.url.as_deref())?;
         self.run.check()?;
         // The plan is discarded. Making it fails for a size that no filter can have.

@@ -108,7 +108,11 @@ impl Args {
     }
 
     /// Checks for values that are out of range, and for flags that contradict each other.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    ///
+    /// # Errors
+    ///
+    /// One line for the user.
+    pub fn check(&self) -> Result<(), String> {
         self.backend.check_flags("leaky-bucket", self.url.as_deref())?;
 
         if self.compare && self.backend == Backend::Postgres {

@@ -24,7 +24,7 @@ use anyhow::{anyhow, bail};
 use bench::{ExitStatus, Usage};
 use clap::{ArgMatches, Args as _, Command, FromArgMatches};
 
-use crate::child::Runner;
+use crate::{child::Runner, programs};
 
 mod args;
 mod backend;
@@ -81,10 +81,14 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     for plan in plans.iter().filter(|plan| plan.vary.is_some()) {
         for case in &plan.cases {
             let words = plan.standalone_command(case).into_iter().map(OsString::from);
-            // The parser prints the reason.
-            if let Err(status) = bench::matches(crate::command(), words) {
-                return Ok(status);
-            }
+            let matches = match bench::matches(crate::command(), words) {
+                Ok(matches) => matches,
+                // The parser has printed the reason.
+                Err(status) => return Ok(status),
+            };
+
+            let setting = case.value.as_ref().map_or("", |value| &value.setting);
+            programs::check(&matches).map_err(|error| Usage(format!("--vary {setting}: {error}")))?;
         }
     }
     args.check_writable()?;

@@ -13,15 +13,21 @@ const ALIASES: [(&str, &str); 1] = [("leaderboard", "realtime-dashboard")];
 struct Program {
     /// Declares its name and flags.
     command: fn() -> Command,
+    /// Checks what the parser cannot, such as flags that contradict each other.
+    check: fn(&ArgMatches) -> Result<(), String>,
     /// Runs it with the parsed flags.
     drive: fn(&ArgMatches) -> anyhow::Result<ExitStatus>,
 }
 
-/// Defines `PROGRAMS` from the names of the libraries.
+/// Defines `PROGRAMS` from the names of the libraries. A load test also names the method that checks its flags.
 macro_rules! programs {
-    ($($library:ident,)*) => {
+    ($($library:ident $(: $check:ident)?,)*) => {
         const PROGRAMS: &[Program] = &[$(Program {
             command: $library::Args::command,
+            check: |_matches| {
+                $($library::Args::from_arg_matches(_matches).map_err(|error| error.to_string())?.$check()?;)?
+                Ok(())
+            },
             drive: |matches| {
                 let args = $library::Args::from_arg_matches(matches).map_err(|error| Usage(error.to_string()))?;
                 $library::drive(&args)
@@ -32,19 +38,19 @@ macro_rules! programs {
 
 // In the order of `patterns --help`. Each is a dependency in Cargo.toml, too.
 programs! {
-    rate_limiter_bin,
-    leaky_bucket_bin,
-    circuit_breaker_bin,
-    cache_bin,
-    cache_filter_bin,
-    pubsub_bin,
-    hinted_handoff_bin,
-    saga_bin,
-    cqrs_bin,
-    url_shortener_bin,
-    notification_bin,
-    realtime_dashboard_bin,
-    stock_exchange_bin,
+    rate_limiter_bin: check,
+    leaky_bucket_bin: check,
+    circuit_breaker_bin: check,
+    cache_bin: check,
+    cache_filter_bin: check,
+    pubsub_bin: check,
+    hinted_handoff_bin: check,
+    saga_bin: check,
+    cqrs_bin: check,
+    url_shortener_bin: check,
+    notification_bin: check,
+    realtime_dashboard_bin: check,
+    stock_exchange_bin: check,
     bench_bin,
 }
 
@@ -69,6 +75,12 @@ pub(crate) fn run(name: &str, matches: &ArgMatches) -> anyhow::Result<ExitStatus
         bail!(Usage("no such command".to_owned()));
     };
     (program.drive)(matches)
+}
+
+/// Checks the flags of the load test that `matches` selects, without running it.
+pub(crate) fn check(matches: &ArgMatches) -> Result<(), String> {
+    let (name, matches) = matches.subcommand().ok_or("no command")?;
+    (find(name).ok_or("no such command")?.check)(matches)
 }
 
 fn find(name: &str) -> Option<&'static Program> {

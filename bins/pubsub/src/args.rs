@@ -111,7 +111,11 @@ pub(crate) struct FaultArgs {
 
 impl Args {
     /// Fails if the flags contradict each other.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    ///
+    /// # Errors
+    ///
+    /// One line for the user.
+    pub fn check(&self) -> Result<(), String> {
         /// In bytes.
         const MAX_PAYLOAD: u64 = 1 << 26;
 

@@ -173,7 +173,11 @@ impl ServerArgs {
 
 impl Args {
     /// Fails if the flags of a load test contradict each other.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    ///
+    /// # Errors
+    ///
+    /// One line for the user.
+    pub fn check(&self) -> Result<(), String> {
         self.run.check()?;
         self.server.check(self.backend)?;
         if self.quota.len() > 1 {
@@ -194,6 +198,8 @@ impl Args {
                 self.keys
             ));
         }
+
+        binkit::keys(self.keys, self.distribution).map_err(|usage| usage.0)?;
 
         let writes_file = self.run.output.is_file() || self.server.tally.is_some();
         if writes_file && self.algorithm.as_slice().len() != 1 {

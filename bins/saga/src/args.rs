@@ -105,7 +105,11 @@ pub(crate) struct FaultArgs {
 
 impl Args {
     /// Fails if the flags contradict each other.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    ///
+    /// # Errors
+    ///
+    /// One line for the user.
+    pub fn check(&self) -> Result<(), String> {
         /// With fewer writes, hardly any saga would reach its end.
         const MIN_WRITES: u64 = 100;
         const MAX_PIECES: u64 = 1 << 40;

@@ -94,7 +94,11 @@ const UNTIL_INTERRUPTED: Duration = Duration::from_secs(30 * 24 * 3600);
 
 impl Args {
     /// Fails if the flags contradict each other.
-    pub(crate) fn check(&self) -> Result<(), String> {
+    ///
+    /// # Errors
+    ///
+    /// One line for the user.
+    pub fn check(&self) -> Result<(), String> {
         self.backend.check_flags("stock-exchange", self.url.as_deref())?;
         self.run.require_real_time("orders are sent on a real clock")?;
 

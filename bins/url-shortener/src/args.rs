@@ -122,6 +122,20 @@ pub(crate) const MAX_LINKS: u64 = 1 << 27;
 /// The highest value of `--links`.
 const MAX_SEARCHED_LINKS: u64 = 1 << 24;
 
+impl Args {
+    /// Checks the flags of the load test without running it.
+    ///
+    /// # Errors
+    ///
+    /// One line for the user.
+    pub fn check(&self) -> Result<(), String> {
+        match &self.command {
+            Command::Bench(args) => args.check(),
+            _ => Ok(()),
+        }
+    }
+}
+
 impl BenchArgs {
     /// Returns an error for flags that do not fit together.
     pub(crate) fn check(&self) -> Result<(), String> {

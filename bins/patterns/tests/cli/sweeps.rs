@@ -108,6 +108,12 @@ fn a_wrong_sweep_is_refused_before_any_run() {
         ("cache saga --vary rows=1,2", "patterns saga --help"),
         ("cache --vary no-cache=1,2", "takes no value"),
         ("cache --vary rows=1,many", "\"many\" is not a number"),
+        ("cache --vary rows=1,0", "rows=0: 0 rows"),
+        (
+            "notification --backend memory --vary people=1k,1",
+            "people=1: --people",
+        ),
+        ("stock-exchange --backend memory --vary c=1,2", "use --traders"),
         ("cache --vary rows=1,,2", "empty"),
         ("cache --vary rows=1, 2", "in quotes"),
         ("cache --vary rows=1k,1000", "1k is listed twice"),
