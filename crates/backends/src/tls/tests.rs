@@ -9,7 +9,6 @@ use tokio_rustls::{
     TlsAcceptor,
     rustls::{
         ServerConfig, SupportedProtocolVersion,
-        crypto::ring,
         pki_types::{PrivateKeyDer, ServerName},
         sign::{CertifiedKey, SingleCertAndKey},
         version::{TLS12, TLS13},
@@ -73,7 +72,7 @@ async fn accepts(
     key: &KeyPair,
     version: &'static SupportedProtocolVersion,
 ) -> bool {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(super::provider());
     let key = provider
         .key_provider
         .load_private_key(PrivateKeyDer::Pkcs8(key.serialize_der().into()))

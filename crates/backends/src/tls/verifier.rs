@@ -12,7 +12,7 @@ use tokio_rustls::rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{self, WebPkiSupportedAlgorithms, ring},
+    crypto::{self, WebPkiSupportedAlgorithms},
     pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime},
     server::ParsedCertificate,
 };
@@ -58,7 +58,7 @@ impl Verifier {
             trusted,
             trusted_roots,
             checks_name: mode == SslMode::VerifyFull,
-            algorithms: ring::default_provider().signature_verification_algorithms,
+            algorithms: super::provider().signature_verification_algorithms,
         })
     }
 

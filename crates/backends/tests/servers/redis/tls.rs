@@ -57,6 +57,7 @@ impl Authority {
     /// Starts a TLS proxy in front of `upstream`, with a certificate for `host`.
     async fn guard_as(&self, host: &str, upstream: SocketAddr, clients: bool) -> Result<SocketAddr, Failed> {
         let (certificate, key) = self.sign("server", host)?;
+        #[allow(deprecated, reason = "the same provider as in `backends`")]
         let provider = Arc::new(ring::default_provider());
 
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
