@@ -64,11 +64,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             #[cfg(feature = "redis")]
             Storage::Redis(redis) if args.compare => crate::redis::compare(args, target, redis),
             #[cfg(feature = "redis")]
-            Storage::Redis(redis) => {
-                // The consumers share the rate through these permits on the server.
-                let permits = streams::redis::RedisPermits::new(redis.clone(), target.name())?;
-                measure_on_server(args, target, permits)
-            }
+            Storage::Redis(redis) => measure_on_server(args, target, crate::redis::permits(target, redis)?),
             #[cfg(feature = "kafka")]
             Storage::Kafka(kafka) if args.compare => crate::kafka::compare(args, target, kafka),
             other if args.compare || matches!(other, Storage::Redis(_)) => Err(target.not_built_in()),

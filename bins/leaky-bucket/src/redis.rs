@@ -1,10 +1,10 @@
-//! `--compare` on Redis, whose *bare* loop sends the commands itself.
+//! The permits on Redis, and `--compare`, whose *bare* loop sends the commands itself.
 
 use backends::{Redis, redis_1::Batch};
 use bench::ExitStatus;
 use binkit::Target;
 use redis::{Cmd, Value, cmd};
-use streams::RedisStream;
+use streams::{RedisStream, redis::RedisPermits};
 
 use crate::{
     Args,
@@ -17,6 +17,11 @@ use crate::{
 const GROUP: &str = "bare";
 /// Number of entries that the bare loop reads from a partition at once.
 const READ_COUNT: usize = 256;
+
+/// The consumers share the rate through these permits on the server.
+pub(crate) fn permits(target: &Target, redis: &Redis) -> backends::Result<RedisPermits> {
+    RedisPermits::new(redis.clone(), target.name())
+}
 
 pub(crate) fn compare(args: &Args, target: &Target, redis: &Redis) -> anyhow::Result<ExitStatus> {
     let redis = redis.clone();
