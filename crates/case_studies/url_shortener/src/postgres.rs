@@ -5,7 +5,7 @@
 //! the number of the store. The column `place` is the position of a link in the order of creation. A link
 //! `is_shared` if every request of its owner for its URL gets it.
 //!
-//! Where several indexes fit, statements say `store = (SELECT $1)`. The planner expects no rows for a store that
+//! Look-ups by code and owner say `store = (SELECT $1)`. The planner expects no rows for a store that
 //! is newer than its statistics, and might otherwise take an index that makes it read all links.
 
 use std::{ops::Range, sync::Arc};
@@ -228,7 +228,7 @@ impl PostgresStore {
     async fn page(&self, owner: &str, before: i64, limit: usize) -> Result<Vec<(i64, Arc<DetailedLink>)>> {
         let sql = format!(
             "{SELECT_LINK}, place FROM patterns.short_links1
-             WHERE store = (SELECT $1) AND owner = $2 AND place < $3 AND NOT is_removed ORDER BY place DESC LIMIT $4"
+             WHERE store = $1 AND owner = $2 AND place < $3 AND NOT is_removed ORDER BY place DESC LIMIT $4"
         );
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         let values: [Value<'_>; 3] = [(&owner, Type::TEXT), (&before, Type::INT8), (&limit, Type::INT8)];
