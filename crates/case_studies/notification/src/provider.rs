@@ -132,7 +132,7 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
     /// that no provider can deliver. The default suits a provider that has addresses of its own.
     ///
     /// If no provider of a channel can reach a recipient, the message ends without taking a permit from a
-    /// [`Guard`]. This may be called under the lock of the queue, and must not block.
+    /// [`Guard`].
     fn can_reach(&self, _profile: &Profile) -> bool {
         true
     }

@@ -108,10 +108,10 @@ impl Throttle for BatchThrottle<'_> {
     }
 
     fn is_unwanted(&self, to: RecipientId, category: u8) -> bool {
-        let reason = self.dispatcher.recipients.drop_reason(to, category, self.channel);
-        // A provider that panics must not end the worker.
-        let has_address = AssertUnwindSafe(|| self.dispatcher.has_address(to, self.channel));
-        reason.is_some() || !catch_unwind(has_address).unwrap_or(true)
+        self.dispatcher
+            .recipients
+            .drop_reason(to, category, self.channel)
+            .is_some()
     }
 }
 

@@ -51,12 +51,12 @@ async fn skipped_messages_are_no_probes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_without_an_address_does_not_wait_for_a_permit() {
+async fn a_recipient_without_a_profile_is_left_to_the_provider() {
     let center = start(limit("1/day"), 1).await;
-    let messages = [WITHOUT_PROFILE, WITH_PHONE, WITHOUT_PHONE].map(sms);
+    let messages = [WITHOUT_PHONE, WITHOUT_PROFILE, WITH_PHONE].map(sms);
 
     let states = states_after_sending(&center, &messages).await;
-    assert_eq!(states, [State::Sent, State::Queued, State::Unreachable]);
+    assert_eq!(states, [State::Unreachable, State::Sent, State::Queued]);
 }
 
 #[tokio::test(start_paused = true)]
