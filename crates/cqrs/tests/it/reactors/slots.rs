@@ -491,6 +491,10 @@ async fn light_traffic_shares_writes_only_if_many_streams_wait_and_a_deployment_
         let written = append_at(&link, "light", 50, 1, 1).await;
         successor.wait(written, 5 * MILLISECOND).await.unwrap();
         service.assert_handled_once("light", 51);
+
+        let (start, (stream, waiting)) = (Instant::now(), successor.waiting().into_iter().next().unwrap());
+        assert!(successor.skip(&stream, waiting.position()).await.unwrap());
+        assert_eq!(start.elapsed(), Duration::ZERO);
     }
 }
 
