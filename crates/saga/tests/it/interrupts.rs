@@ -58,7 +58,7 @@ async fn the_recommended_backoff_parks_a_hopeless_refund_after_four_hours() {
 async fn interrupted(saga: Saga<Order>) -> (Engine<Order, (), Server>, Operator<Server>) {
     let clock = TokioClock::new();
     let log = Server::default();
-    let operator = Operator::new(log.clone()).clock(clock.clone());
+    let operator = Operator::new(log.clone()).clock(clock);
     let engine = Engine::builder(saga, (), log.clone())
         .clock(clock)
         .build()
