@@ -187,7 +187,7 @@ mod tests {
 
                 // Take more tokens every 0.3 s, so that each step encodes another state.
                 let now = 1_700_000_000_000_000 + u64::from(step) * 300_001;
-                limit.change_stored(&mut state, now, |state| limit.take(state, now, 1 + step * 20));
+                let _ = limit.change_stored(&mut state, now, |state| limit.take(state, now, 1 + step * 20));
             }
         }
     }

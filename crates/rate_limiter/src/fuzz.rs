@@ -66,8 +66,8 @@ mod tests {
         for limit in limits {
             let mut state = LimitState::default();
             // The decisions do not matter. The requests only fill the state, as a sample to mutate.
-            limit.take(&mut state, NOW, 3);
-            limit.take(&mut state, NOW + 1_000, 5);
+            let _ = limit.take(&mut state, NOW, 3);
+            let _ = limit.take(&mut state, NOW + 1_000, 5);
             samples.push(encoding::encode(&state));
         }
 

@@ -136,7 +136,7 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
             .build(switch.clone())
             .unwrap();
 
-        Store::ask(&fallback, b"other", &limit, Request::Take(1))
+        let _ = Store::ask(&fallback, b"other", &limit, Request::Take(1))
             .await
             .unwrap();
         assert_eq!(allowed(&fallback, &limit, during).await, during);

@@ -354,7 +354,7 @@ fn packs<R: Rule>(rule: &R, start: u64, pauses: &[(f64, u32)], period: f64) -> R
             }
         }
 
-        rule.take(&mut state, now, *cost);
+        let _ = rule.take(&mut state, now, *cost);
     }
 
     Ok(())

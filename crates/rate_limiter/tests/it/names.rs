@@ -87,7 +87,7 @@ async fn permits_leased_for_an_unnamed_limit_are_not_granted_under_another() {
 
     let mut sum = 0;
     for _ in 0..500 {
-        leased.ask(b"alice", &calls, Request::Take(2)).await.unwrap();
+        let _ = leased.ask(b"alice", &calls, Request::Take(2)).await.unwrap();
         sum += leased
             .ask(b"alice", &logins, Request::Take(1))
             .await

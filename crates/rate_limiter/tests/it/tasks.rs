@@ -15,10 +15,10 @@ async fn a_limiter_over_any_store_moves_into_a_task() {
     let task = tokio::spawn(async move {
         let first = limiter.allow("a").await?;
         limiter.refund("a", 1, 0).await?;
-        limiter.peek("a", 1).await?;
-        limiter.acquire_up_to("b", 9).await?;
+        let _ = limiter.peek("a", 1).await?;
+        let _ = limiter.acquire_up_to("b", 9).await?;
         #[cfg(feature = "wait")]
-        limiter.wait("c", 1, std::time::Duration::MAX).await?;
+        let _ = limiter.wait("c", 1, std::time::Duration::MAX).await?;
         limiter.health().await?;
         limiter.close().await?;
         Ok::<_, rate_limiter::Error>(first)

@@ -30,7 +30,7 @@ fn decisions_are_counted_by_outcome() {
         for _ in 0..5 {
             limiter.allow("k").await.unwrap();
         }
-        limiter.acquire("k", 3).await.unwrap();
+        let _ = limiter.acquire("k", 3).await.unwrap();
         limiter.acquire("k", 0).await.unwrap_err();
     });
 
@@ -55,7 +55,7 @@ fn decisions_in_memory_are_counted_with_the_name_of_their_limit() {
         limiter.try_allow("k").unwrap();
     }
 
-    limiter.try_acquire("k", 3).unwrap();
+    let _ = limiter.try_acquire("k", 3).unwrap();
     // A new quota keeps the name.
     limiter.set_limit(limit());
     limiter.try_allow("k").unwrap();
@@ -263,7 +263,7 @@ fn only_requests_are_counted_and_no_peek_or_refund() {
     block_on(async {
         let response = limiter.acquire_up_to("k", 5).await.unwrap();
         limiter.refund("k", 1, response.at).await.unwrap();
-        limiter.peek("k", 1).await.unwrap();
+        let _ = limiter.peek("k", 1).await.unwrap();
         limiter.remaining("k").await.unwrap();
         limiter.try_remaining(&b"k"[..]).unwrap();
     });

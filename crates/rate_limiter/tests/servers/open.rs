@@ -49,7 +49,7 @@ pub(crate) async fn reports_each_part(store: &impl Store) -> Result<(), Failed> 
             (Request::Take(4), [2, 492, 22]),
         ] {
             let mut parts = Vec::new();
-            store
+            let _ = store
                 .ask_by_part(key.as_bytes(), &limit, request, Some(&mut parts))
                 .await?;
 

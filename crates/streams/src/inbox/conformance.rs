@@ -157,7 +157,7 @@ async fn only_handled_messages_are_listed([first, second]: [impl InboxStore; 2])
         assert!(done(second.contains(id).await));
     }
 
-    done(first.claim(ID, 1, LONG).await);
+    let _ = done(first.claim(ID, 1, LONG).await);
     assert!(
         !done(second.contains(ID).await),
         "a claimed message is not handled"

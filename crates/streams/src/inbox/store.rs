@@ -130,6 +130,7 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
 /// The result of [`InboxStore::claim`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
+#[must_use = "another inbox may hold the claim, or have handled the message"]
 pub enum Claim {
     /// The message is new, and the caller now holds its claim.
     Acquired,

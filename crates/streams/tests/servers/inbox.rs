@@ -65,7 +65,7 @@ async fn conforms(text: &str) -> Result<(), Failed> {
 
     // The longest times overflow nothing.
     let store = SharedInboxStore::open(&backend, &prefix, Duration::MAX).await?;
-    store.claim(ID, 1, Duration::MAX).await?;
+    let _ = store.claim(ID, 1, Duration::MAX).await?;
     Ok(store.release(ID, 1).await?)
 }
 

@@ -80,7 +80,7 @@ impl Service {
         let mut waits = Vec::new();
         while Instant::now() < end {
             let started = Instant::now();
-            self.fallback.ask(b"k", &limit, Request::Take(1)).await.unwrap();
+            let _ = self.fallback.ask(b"k", &limit, Request::Take(1)).await.unwrap();
             waits.push(started.elapsed().as_millis());
 
             sleep(PAUSE).await;

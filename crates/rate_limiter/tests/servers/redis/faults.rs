@@ -169,7 +169,7 @@ async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_erro
     loop {
         assert!(Instant::now() < deadline, "the server never answered in time");
         let before = store.stats().decided_here;
-        store.ask(b"before", &limit, Request::Take(1)).await?;
+        let _ = store.ask(b"before", &limit, Request::Take(1)).await?;
 
         if store.stats().decided_here == before {
             break;
@@ -230,7 +230,7 @@ pub(crate) async fn there_is_no_burst_when_the_server_is_back(program: &str) -> 
                 .decision
                 .is_allowed(),
         );
-        store.ask(b"other", &limit, Request::Peek(1)).await?;
+        let _ = store.ask(b"other", &limit, Request::Peek(1)).await?;
         tokio::task::yield_now().await;
     }
 

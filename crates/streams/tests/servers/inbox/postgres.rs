@@ -79,7 +79,7 @@ async fn transactions_at_once_handle_a_message_once(url: &str) {
 async fn a_transaction_respects_a_claim(url: &str) {
     let (postgres, inbox) = open(url, &unique("inbox")).await;
 
-    inbox.claim(ID, 1, RETENTION).await.unwrap();
+    let _ = inbox.claim(ID, 1, RETENTION).await.unwrap();
     assert!(
         commit(&postgres, &inbox)
             .await

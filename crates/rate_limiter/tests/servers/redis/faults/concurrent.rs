@@ -160,7 +160,7 @@ async fn probed_store(url: &str) -> Result<Arc<RedisStore>, Failed> {
     let store = connect(url).await?;
     let requests = [(&b"probe"[..], Request::Peek(1)); 2];
     for result in store.ask_many(&limit("1/s"), &requests).await {
-        result?;
+        let _ = result?;
     }
     Ok(Arc::new(store))
 }

@@ -78,7 +78,7 @@ async fn taken_over_in_one_call(store: &impl BatchStore) -> Outcome {
     ];
     for (index, (old, new)) in releases.into_iter().enumerate() {
         let keys = ["new", "also new", "old"].map(|key| format!("{key} {index}"));
-        store.ask(keys[2].as_bytes(), old, Request::Take(4)).await?;
+        let _ = store.ask(keys[2].as_bytes(), old, Request::Take(4)).await?;
 
         let requests = keys.each_ref().map(|key| (key.as_bytes(), Request::TakeUpTo(10)));
         let mut taken = Vec::new();
