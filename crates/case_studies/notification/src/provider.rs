@@ -132,7 +132,8 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
     /// that no provider can deliver. The default suits a provider that has addresses of its own.
     ///
     /// If no provider of a channel can reach a recipient, the message ends without taking a permit from a
-    /// [`Guard`].
+    /// [`Guard`]. A recipient without a profile is left to `send`, and so does take one. During an outage, this is
+    /// called under the lock of the queue, so it should not block.
     fn can_reach(&self, _profile: &Profile) -> bool {
         true
     }

@@ -108,10 +108,11 @@ impl Throttle for BatchThrottle<'_> {
     }
 
     fn is_unwanted(&self, to: RecipientId, category: u8) -> bool {
-        self.dispatcher
-            .recipients
-            .drop_reason(to, category, self.channel)
-            .is_some()
+        let reason = self.dispatcher.recipients.drop_reason(to, category, self.channel);
+
+        // A recipient without an address must not wait for the end of an outage to get the next channel.
+        let has_address = AssertUnwindSafe(|| self.dispatcher.has_address(to, self.channel));
+        reason.is_some() || (self.is_probing() && !catch_unwind(has_address).unwrap_or(true))
     }
 }
 

@@ -60,6 +60,13 @@ async fn a_recipient_without_a_profile_is_left_to_the_provider() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_message_without_an_address_does_not_wait_for_an_open_circuit() {
+    let center = start(open_circuit(60 * SECOND), 1).await;
+    let states = states_after_sending(&center, &[WITH_PHONE, WITHOUT_PHONE].map(sms)).await;
+    assert_eq!(states, [State::Queued, State::Unreachable]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_test_message_without_an_address_takes_no_permit() {
     let center = start(limit("1/day"), 1).await;
 
