@@ -156,6 +156,7 @@ fn disk_keeps_a_named_directory_and_refuses_flags_for_servers() {
         2,
         "cannot be used with",
     );
+    PATTERNS.refuses("saga --backend disk --backend memory", 2, "another --backend");
     PATTERNS.refuses("cqrs --backend disk --shards 2", 2, "cannot be used with");
     PATTERNS.refuses("saga list --backend disk", 2, "invalid value");
 }

@@ -84,6 +84,10 @@ pub(crate) fn expand(
         }
     }
 
+    let has = |flag: &str| expanded.iter().any(|argument| argument == flag);
+    if has(disk::SWITCH) && (has("--backend") || has("--url")) {
+        return Err("error: --backend disk cannot be used with --url or another --backend".to_owned());
+    }
     Ok(expanded)
 }
 
