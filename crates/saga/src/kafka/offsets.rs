@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use backends::rdkafka_0_39::kit::ask_leader;
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{BaseConsumer, Consumer as _},
@@ -101,12 +102,14 @@ pub(super) async fn fetch_offset(
         let mut list = TopicPartitionList::new();
         list.add_partition_offset(topic, PARTITION, boundary)?;
         let consumer = Arc::clone(consumer);
+        let topic = topic.to_owned();
         let timeout = deadline.saturating_duration_since(Instant::now());
 
         let fetch = move || {
             // Drains the events of the driver: nothing else polls this consumer.
             while consumer.poll(Duration::ZERO).is_some() {}
-            parse_offset(&consumer.offsets_for_times(list, timeout)?)
+            let request = |timeout| consumer.offsets_for_times(list.clone(), timeout);
+            parse_offset(&ask_leader(&consumer, &topic, timeout, request)?)
         };
 
         match spawn_blocking(fetch).await.map_err(|_| KafkaError::Canceled)? {
