@@ -12,12 +12,12 @@ use crate::examples::{Account, LONG, Outcome};
 
 mod meter;
 
-/// Adds 20,000 events to the old store. The index of streams is then a level deeper than the primary key, so a
-/// planner that expects no rows for the new store prefers the primary key.
+/// Adds 60,000 events to the old store. At this size, a planner that expects no rows for the new store prefers
+/// the primary key to the index of streams.
 const MORE_EVENTS: &str = "
     INSERT INTO patterns.events1 (store, shard, number, stream, version, kind, kind_version, payload)
-    SELECT store, shard, 100000 + n, 'account-' || md5(shard || '-' || n), 1, 'deposited', 1, '1'
-    FROM patterns.event_shards1, generate_series(1, (SELECT 20000 / count(*) FROM patterns.event_shards1)) n;
+    SELECT store, shard, 100000 + n, 'account-' || md5(shard || '-' || n / 3), n % 3 + 1, 'deposited', 1, '1'
+    FROM patterns.event_shards1, generate_series(1, (SELECT 60000 / count(*) FROM patterns.event_shards1)) n;
     ANALYZE patterns.events1";
 
 pub(crate) fn trials() -> Trials {

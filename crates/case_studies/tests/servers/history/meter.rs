@@ -89,16 +89,7 @@ impl Meter {
         };
 
         if self.name != NAME {
-            burst(30..LONG_HISTORY, &request).await?;
-            let (short, cost) = (
-                self.short_cost.load(Relaxed),
-                self.least_cost(0..4, &round).await?,
-            );
-            // Tiny tables with a few rows for each name are scanned, and now have two names.
-            if cost > 2 * short + TOLERANCE {
-                return Err(format!("{short} at first, {cost} under a new name").into());
-            }
-            return Ok(());
+            return self.check_new_name(&request, &round).await;
         }
 
         // The first rounds find the store empty.
@@ -120,6 +111,25 @@ impl Meter {
             return Err(
                 format!("{short} at first, {after_burst} after a burst, {long} with new statistics").into(),
             );
+        }
+        Ok(())
+    }
+
+    async fn check_new_name(
+        &self,
+        request: &impl AsyncFn(u64) -> Outcome,
+        round: &impl AsyncFn(u64) -> Outcome,
+    ) -> Outcome {
+        // Concurrent requests have their own statements. If these scan, they read half of the burst on average.
+        let before = self.count().await?;
+        burst(30..LONG_HISTORY, request).await?;
+        let in_burst = (self.count().await? - before) / LONG_HISTORY.cast_signed();
+        let alone = self.least_cost(0..4, round).await?;
+
+        // Tiny tables with a few rows for each name are scanned, and now have two names.
+        let expected = 2 * self.short_cost.load(Relaxed);
+        if in_burst > expected + TOLERANCE / 2 || alone > expected + TOLERANCE {
+            return Err(format!("a new name: {in_burst} in a burst, {alone} alone, not {expected}").into());
         }
         Ok(())
     }
