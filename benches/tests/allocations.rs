@@ -131,7 +131,7 @@ fn what_allocates_is_seen() {
     assert!(info.count_total > 0, "logs need memory");
     let rule = TokenBucket::new(&quota()).unwrap();
     let info = measure(|| {
-        black_box(rule.take(&mut Default::default(), 0, 1));
+        let _ = black_box(rule.take(&mut Default::default(), 0, 1));
     });
     assert_eq!(info.count_total, 0);
 }

@@ -95,7 +95,7 @@ fn flood(args: &Args, quota: Quota, on_full: OnFull) -> Result<Flood, BoxError> 
         .max_keys(max_keys)
         .on_full(on_full)
         .build::<u64, Watched>()?;
-    store.try_acquire(&IN_USE, &used_up, 1)?;
+    let _ = store.try_acquire(&IN_USE, &used_up, 1)?;
     let histogram = || Histogram::new_with_max(60_000_000_000, 3);
     let mut pauses = Pauses {
         all: histogram()?,
@@ -108,7 +108,7 @@ fn flood(args: &Args, quota: Quota, on_full: OnFull) -> Result<Flood, BoxError> 
         let from = clock.now();
         let decision = store.try_acquire(&request, &rule, 1);
         let nanos = u64::try_from(clock.now().since(from).as_nanos())?;
-        decision?;
+        let _ = decision?;
         pauses.all.record(nanos)?;
         if was_rebuilt() {
             pauses.rebuilds.record(nanos)?;

@@ -215,7 +215,7 @@ async fn many(args: &Args, limiter: &Limiter) -> Result<Figures, BoxError> {
             for batch in 0..batches {
                 let keys: Vec<String> = (batch * depth..(batch + 1) * depth).map(key).collect();
                 for decision in limiter.acquire_many(&keys, 1).await {
-                    decision?;
+                    let _ = decision?;
                 }
             }
             Ok::<(), backends::Error>(())
