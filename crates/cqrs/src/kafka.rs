@@ -17,7 +17,10 @@ use std::{
 
 use backends::{
     Error, ErrorKind, Kafka, Result, compile_once,
-    rdkafka_0_39::{kafka_error, kit::Topic},
+    rdkafka_0_39::{
+        kafka_error,
+        kit::{Topic, watermarks},
+    },
 };
 use rdkafka::{
     Offset, TopicPartitionList,
@@ -152,7 +155,7 @@ async fn fetch_watermarks(
     let topic = topic.to_owned();
     blocking(move || {
         (0..partitions.cast_signed())
-            .map(|partition| consumer.fetch_watermarks(&topic, partition, request_timeout))
+            .map(|partition| watermarks(consumer.client(), &topic, partition, request_timeout))
             .collect::<KafkaResult<_>>()
             .map_err(|error| kafka_error("open", error).mark_idempotent())
     })

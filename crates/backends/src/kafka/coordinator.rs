@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::error::code_of;
 
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Makes a blocking request, and repeats it while the brokers are electing or loading the coordinator. They do
 /// so for the first group of a cluster, and after a broker has stopped.

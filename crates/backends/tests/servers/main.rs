@@ -147,7 +147,7 @@ fn on_kafka() -> Suite<Test> {
         #[cfg(feature = "rdkafka-0_39")]
         |test, url| testkit::block_on(test(url))?;
         kafka::health_answers,
-        kafka::only_an_unknown_partition_is_asked_for_again,
+        kafka::only_a_forgotten_leader_is_asked_again,
         kafka::only_a_consumer_without_a_coordinator_is_warned_about,
         kafka::a_record_goes_round,
         kafka::a_missing_broker_is_safe_to_repeat,

@@ -12,6 +12,8 @@ mod coordinator;
 mod examples;
 #[cfg(all(feature = "disk", feature = "postgres"))]
 mod history;
+#[cfg(feature = "kafka")]
+mod idle_clients;
 mod rights;
 
 fn main() -> ExitCode {
@@ -22,5 +24,7 @@ fn main() -> ExitCode {
     trials.add("history", history::trials());
     #[cfg(feature = "kafka")]
     trials.add("coordinator", coordinator::trials());
+    #[cfg(feature = "kafka")]
+    trials.add("idle_clients", idle_clients::trials());
     trials.main()
 }

@@ -109,7 +109,7 @@ pub(super) async fn fetch_offset(
             // Drains the events of the driver: nothing else polls this consumer.
             while consumer.poll(Duration::ZERO).is_some() {}
             let request = |timeout| consumer.offsets_for_times(list.clone(), timeout);
-            parse_offset(&ask_leader(&consumer, &topic, timeout, request)?)
+            parse_offset(&ask_leader(consumer.client(), &topic, timeout, request)?)
         };
 
         match spawn_blocking(fetch).await.map_err(|_| KafkaError::Canceled)? {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use backends::{
     Error, ErrorKind, Result, Retry,
-    rdkafka_0_39::kit::{admin, ask_coordinator, blocking, committed_offsets},
+    rdkafka_0_39::kit::{admin, ask_coordinator, blocking, committed_offsets, watermarks},
 };
 use rdkafka::{
     Offset, TopicPartitionList,
@@ -39,7 +39,7 @@ impl Inner {
         let mut state = GroupState::default();
 
         for commit in self.commits(&consumer)?.elements() {
-            let (first, end) = consumer.fetch_watermarks(&self.name, commit.partition(), timeout)?;
+            let (first, end) = watermarks(consumer.client(), &self.name, commit.partition(), timeout)?;
             let first = first.max(0) as u64;
             let end = end.max(0) as u64;
             let retained = end.saturating_sub(first);
@@ -89,7 +89,7 @@ impl Inner {
         let mut ends = TopicPartitionList::new();
         let mut is_empty = true;
         for partition in 0..self.partitions.cast_signed() {
-            let (first, end) = consumer.fetch_watermarks(&self.name, partition, timeout)?;
+            let (first, end) = watermarks(consumer.client(), &self.name, partition, timeout)?;
             ends.add_partition_offset(&self.name, partition, Offset::Offset(end))?;
             is_empty &= first == end;
         }

@@ -7,7 +7,7 @@ use std::{sync::Arc, thread, time::Duration};
 
 use backends::{
     Error, Result,
-    rdkafka_0_39::kit::{blocking, committed_offsets},
+    rdkafka_0_39::kit::{blocking, committed_offsets, watermarks},
 };
 use bytes::Bytes;
 use clock::{Clock as _, WallClock};
@@ -196,7 +196,7 @@ impl Scan<'_> {
     fn give_up(&mut self, ids: &[EntryId]) -> KafkaResult<()> {
         if let Some(first) = ids.first().filter(|_| self.answers.is_empty()) {
             let partition = first.partition.cast_signed();
-            let (log_start, _) = self.client.fetch_watermarks(self.topic, partition, MAX_TIME)?;
+            let (log_start, _) = watermarks(self.client.client(), self.topic, partition, MAX_TIME)?;
 
             let deleted = ids.iter().take_while(|id| id.offset().cast_signed() < log_start);
             self.answers.extend(deleted.map(|id| (*id, None)));

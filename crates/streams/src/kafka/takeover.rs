@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use backends::{
     Error,
-    rdkafka_0_39::kit::{committed_offsets, leader_epochs, set_leader_epochs},
+    rdkafka_0_39::kit::{committed_offsets, leader_epochs, set_leader_epochs, watermarks},
 };
 use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, error::KafkaResult};
 
@@ -106,7 +106,7 @@ fn fit_to_log(
     }
 
     // If the end cannot be read, the takeover goes on with the progress as it is.
-    let (_, end) = consumer.fetch_watermarks(topic, partition, SEEK_TIMEOUT).ok()?;
+    let (_, end) = watermarks(consumer.client(), topic, partition, SEEK_TIMEOUT).ok()?;
     let end = end as u64;
 
     let mut truncation = None;

@@ -21,7 +21,7 @@ use backends::{
     Error, ErrorKind, Kafka, Result, Retry, compile_once,
     rdkafka_0_39::{
         Producer, RecordQueue, confirmed_offset, kafka_error,
-        kit::{Topic, blocking, drop_later},
+        kit::{Topic, blocking, drop_later, watermarks},
     },
     text::check_name,
 };
@@ -210,11 +210,7 @@ impl Inner {
         let driver = self.producer.driver(op)?;
         let request_timeout = self.kafka.request_timeout();
         let topic = self.topic.clone();
-        let fetch = move || {
-            driver
-                .client()
-                .fetch_watermarks(&topic, PARTITION, request_timeout)
-        };
+        let fetch = move || watermarks(driver.client(), &topic, PARTITION, request_timeout);
         let (first, end) = blocking(op, fetch).await.map_err(Error::mark_idempotent)?;
         Ok(first.cast_unsigned()..end.cast_unsigned())
     }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use backends::{
     Result,
-    rdkafka_0_39::{Record, kafka_error},
+    rdkafka_0_39::{Record, kafka_error, kit::watermarks},
 };
 use rdkafka::{
     Offset, TopicPartitionList,
@@ -348,7 +348,7 @@ impl Poller {
 
 /// Reads a partition from its oldest stored record on, and returns the offset of that record.
 fn assign_from_oldest(consumer: &Consumer, topic: &str, partition: i32) -> KafkaResult<i64> {
-    let (oldest, _end) = consumer.fetch_watermarks(topic, partition, BROKER_TIMEOUT)?;
+    let (oldest, _end) = watermarks(consumer.client(), topic, partition, BROKER_TIMEOUT)?;
     let mut list = TopicPartitionList::new();
     list.add_partition_offset(topic, partition, Offset::Offset(oldest))?;
 

@@ -1,0 +1,53 @@
+//! A read from an idle Kafka client waits for a short outage of all brokers to end.
+
+use std::{thread, time::Duration};
+
+use backends::Backend;
+use pubsub::{Bus as _, Message};
+use streams::{Record, Stream as _};
+use testkit::{KafkaServer, Test, Trials, block_on_threads, tests};
+
+use crate::examples::Outcome;
+
+/// By default, a killed broker can return only after 9 s.
+const SETTINGS: &str = "broker.session.timeout.ms=1000\nbroker.heartbeat.interval.ms=200\n";
+
+pub(crate) fn trials() -> Trials {
+    tests![|test, jars| block_on_threads(2, test(jars))?; reads_wait_for_a_broker_that_restarts]
+        .on(testkit::Backend::Kafka, Test::setup().at(KafkaServer::find()))
+        .deadline(Duration::from_secs(600))
+        .extended()
+        .into()
+}
+
+async fn reads_wait_for_a_broker_that_restarts(jars: &str) -> Outcome {
+    let mut broker = KafkaServer::start(jars, SETTINGS, &[])?;
+    let url = format!("kafka://{}?timeout=120s", broker.addr());
+    let (pattern, topic) = ("orders.*".parse()?, "orders.paid".parse()?);
+
+    let backend = Backend::open(&url).await?;
+    let boards = leaderboard::open(&backend, "games").await?;
+    let jobs = streams::open(&backend, "jobs").await?;
+    let bus = pubsub::open(&backend, "shop").await?;
+    jobs.append(vec![Record::new("7")]).await.remove(0)?;
+    bus.publish(Message::new(&topic, "7")).await?;
+
+    let failed_reads = async || {
+        let (boards, jobs, bus) = tokio::join!(
+            boards.health(),
+            jobs.waiting("workers"),
+            bus.subscribe(&pattern, pubsub::Options::new()),
+        );
+        let errors = [boards.err(), jobs.err(), bus.err()];
+        errors.map(|error| error.map(|error| error.to_string()))
+    };
+    assert_eq!(failed_reads().await, [None, None, None]);
+
+    broker.server().kill()?;
+    let restart = thread::spawn(move || broker.server().restart().map(|()| broker));
+    let failures = failed_reads().await;
+    let _broker = restart.join().unwrap()?;
+
+    assert_eq!(failures, [None, None, None]);
+    Ok(bus.close().await?)
+}
