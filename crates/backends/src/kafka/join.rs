@@ -50,8 +50,8 @@ impl JoinWatch {
 pub fn warn_of_no_coordinator(group: &str) {
     crate::warning::warn(
         &format_args!("kafka group {group}"),
-        "no coordinator has answered, so the consumer receives nothing; if you have fewer than three brokers, \
-         set offsets.topic.replication.factor to their number",
+        "no coordinator has answered, so the consumer receives nothing; if your brokers are up and you have \
+         fewer than three, set offsets.topic.replication.factor to their number",
     );
 }
 
