@@ -271,7 +271,8 @@ fn a_sample_sees_each_step_of_a_workload_that_repeats() {
 /// A run of ten seconds at 1,000/s with a stall of one second. The operations that were due during the stall
 /// wait between one second and zero, so the slowest 1 % of all operations wait at least 0.9 s.
 ///
-/// A busy machine adds its own stalls, so the upper bounds come from the waits that the workload saw.
+/// A busy machine adds its own stalls, so the fixed bounds allow for the time that a thread waited for a CPU. The
+/// report also has to agree with the waits that the workload saw, however busy the machine is.
 #[test]
 fn a_stall_shows_in_every_operation_that_it_held_up() {
     let times = Arc::<Mutex<Times>>::default();
@@ -290,7 +291,7 @@ fn a_stall_shows_in_every_operation_that_it_held_up() {
     };
 
     let runner = thread::spawn(move || report(workload, &config));
-    let was_busy = is_machine_busy_during(&runner);
+    let cpu_wait = cpu_wait_during(&runner);
     let mut report = runner.join().unwrap();
 
     // The stall does not shift the schedule.
@@ -308,7 +309,8 @@ fn a_stall_shows_in_every_operation_that_it_held_up() {
         .collect();
     waits.sort_unstable();
     // The histogram has three significant digits.
-    let max_p99 = waits[9_900].mul_f64(1.002).as_nanos() as u64;
+    let observed_p99 = waits[9_900].mul_f64(1.002);
+    let max_p99 = observed_p99.min(Duration::from_millis(945) + cpu_wait).as_nanos() as u64;
     let p99 = report.response.as_ref().unwrap().at(0.99).unwrap();
     assert!(
         (855_000_000..=max_p99).contains(&p99),
@@ -325,11 +327,12 @@ fn a_stall_shows_in_every_operation_that_it_held_up() {
 
     let on_time = waits.partition_point(|wait| *wait <= Duration::from_millis(10)) as f64 / 10_000.0;
     assert_eq!(report.judge(&[Threshold::rate_held(on_time)]), ExitStatus::Ok);
+    let was_busy = cpu_wait > Duration::from_secs(1);
     assert!(on_time >= 0.5 || was_busy, "{on_time} on time on an idle machine");
 }
 
-/// Sleeps and yields as the pacer does until `runner` ends. Returns whether waiting for a CPU took over a second.
-fn is_machine_busy_during(runner: &thread::JoinHandle<Report>) -> bool {
+/// Sleeps and yields as the pacer does until `runner` ends. Returns how long it waited for a CPU in total.
+fn cpu_wait_during(runner: &thread::JoinHandle<Report>) -> Duration {
     const TICK: Duration = Duration::from_millis(1);
 
     let clock = PreciseClock::new();
@@ -340,7 +343,7 @@ fn is_machine_busy_during(runner: &thread::JoinHandle<Report>) -> bool {
         thread::yield_now();
         waited += clock.now().since(start).saturating_sub(2 * TICK);
     }
-    waited > Duration::from_secs(1)
+    waited
 }
 
 /// A closed loop times each operation separately, so a stall is a single slow operation.
