@@ -263,3 +263,32 @@ async fn distant_permits_release_the_last_records_without_exceeding_the_rate() {
     all.sort();
     assert!(all.windows(2).all(|pair| pair[1].0.since(pair[0].0) >= interval));
 }
+
+/// Permits that reply immediately with a window that is already over, and record the requested lengths.
+#[derive(Clone, Debug, Default)]
+struct ExpiredPermits(Arc<Mutex<Vec<Duration>>>);
+
+impl Permits for ExpiredPermits {
+    async fn lease(&self, length: Duration) -> streams::Result<(Time, Time)> {
+        self.0.lock().unwrap().push(length);
+        Ok((Time::ZERO, Time::from_nanos(1)))
+    }
+}
+
+/// The unused part of a window is lost to other shapers, so only distant permits justify more than 20 ms.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nearby_permits_keep_short_windows_however_often_the_shaper_is_late() {
+    let (stream, permits) = (Memory::new("s"), ExpiredPermits::default());
+    let interval = Duration::from_millis(1);
+    append(&stream, "k", 1).await;
+
+    let _shaper = start(&stream, permits.clone(), interval).await;
+    eventually("the shaper has missed 30 windows", || {
+        permits.0.lock().unwrap().len() >= 30
+    });
+
+    // The median ignores a reply that was slow because the machine is busy.
+    let mut lengths = permits.0.lock().unwrap()[..30].to_vec();
+    lengths.sort();
+    assert!(lengths[15] <= interval + Duration::from_millis(20), "{lengths:?}");
+}
