@@ -81,6 +81,13 @@ class Cells(unittest.TestCase):
         table = self.tables["headline_table"]([self.sample, self.sample._replace(backend="scylla", commit="other")])
         self.assertIn("Measured on 2026-01-01 with commit abc, on first.", table)
 
+    def test_a_row_from_another_machine_is_named(self) -> None:
+        usual = [self.sample._replace(series=series) for series in self.tables["SERIES"][1:3]]
+        self.assertEqual(self.tables["origin_of"]([self.sample._replace(cpu="another"), *usual]).splitlines(), [
+            "Measured on 2026-01-01 with commit abc, on first.",
+            'Figures for "rate-limit decisions, 100k keys" were measured on 2026-01-01 with commit abc, on another.',
+        ])
+
     def test_unsteady_rounds_are_shown_as_their_range(self) -> None:
         self.assertEqual(self.cell(), "120 (30 s)")
         self.assertEqual(self.cell(max_per_s=151), "100 to 151 (30 s)")
