@@ -10,7 +10,7 @@ use std::{
 };
 
 use rdkafka::{
-    ClientConfig, ClientContext, TopicPartitionList,
+    ClientConfig, ClientContext, TopicPartitionList, bindings,
     consumer::{BaseConsumer, CommitMode, Consumer as _, ConsumerContext},
     error::KafkaResult,
     types::{RDKafkaErrorCode as Code, RDKafkaRespErr},
@@ -113,6 +113,24 @@ pub fn commit_offsets(
     }
 
     commit()
+}
+
+/// Returns how many events wait for a `poll`, or 0 for a consumer without a `group.id`.
+///
+/// `poll` cannot tell you that the queue is empty, because it also returns `None` for each log message. An outage
+/// queues several of those per second, and the next rebalance waits behind them.
+#[expect(unsafe_code, reason = "the Rust bindings do not expose the queue")]
+pub fn queued_events(consumer: &BaseConsumer<impl ConsumerContext>) -> usize {
+    // SAFETY: `consumer` keeps the client alive. The queue is null, or a new reference that we have to release.
+    unsafe {
+        let queue = bindings::rd_kafka_queue_get_consumer(consumer.client().native_ptr());
+        if queue.is_null() {
+            return 0;
+        }
+        let length = bindings::rd_kafka_queue_length(queue);
+        bindings::rd_kafka_queue_destroy(queue);
+        length
+    }
 }
 
 /// How often members of a group look for new topics and partitions.

@@ -13,7 +13,7 @@ mod examples;
 #[cfg(all(feature = "disk", feature = "postgres"))]
 mod history;
 #[cfg(feature = "kafka")]
-mod idle_clients;
+mod outage;
 mod rights;
 
 fn main() -> ExitCode {
@@ -25,6 +25,6 @@ fn main() -> ExitCode {
     #[cfg(feature = "kafka")]
     trials.add("coordinator", coordinator::trials());
     #[cfg(feature = "kafka")]
-    trials.add("idle_clients", idle_clients::trials());
+    trials.add("outage", outage::trials());
     trials.main()
 }

@@ -7,7 +7,7 @@ use std::{sync::Arc, thread, time::Duration};
 
 use backends::{
     Error, Result,
-    rdkafka_0_39::kit::{blocking, committed_offsets, watermarks},
+    rdkafka_0_39::kit::{blocking, committed_offsets, queued_events, watermarks},
 };
 use bytes::Bytes;
 use clock::{Clock as _, WallClock};
@@ -111,27 +111,7 @@ impl Reread for Rereader {
     fn reread<'a>(&'a self, ids: &'a [EntryId]) -> BoxFuture<'a, Result<Answers>> {
         let ids = ids.to_vec();
 
-        Box::pin(self.with_client("take", move |stream, client| {
-            let mut scan = Scan {
-                client,
-                topic: &stream.name,
-                started: Instant::now(),
-                bytes: 0,
-                answers: Vec::new(),
-            };
-
-            let mut runs = ids.chunk_by(|one, next| {
-                one.partition == next.partition && next.offset().saturating_sub(one.offset()) <= MAX_GAP
-            });
-            let result = runs.try_for_each(|run| scan.read(run));
-            // Otherwise, the client would go on fetching.
-            client.unassign()?;
-
-            match result {
-                Err(error) if scan.answers.is_empty() => Err(error),
-                _ => Ok(scan.answers),
-            }
-        }))
+        Box::pin(self.with_client("take", move |stream, client| read_ids(client, &stream.name, &ids)))
     }
 }
 
@@ -143,6 +123,33 @@ impl Drop for Rereader {
                 .name("streams-kafka-end".to_owned())
                 .spawn(move || drop(client));
         }
+    }
+}
+
+fn read_ids(client: &BaseConsumer, topic: &str, ids: &[EntryId]) -> KafkaResult<Answers> {
+    // Nothing polls the client between calls, so each error from a past outage would fail one call.
+    for _ in 0..queued_events(client) {
+        let _ = client.poll(Duration::ZERO);
+    }
+
+    let mut scan = Scan {
+        client,
+        topic,
+        started: Instant::now(),
+        bytes: 0,
+        answers: Vec::new(),
+    };
+
+    let mut runs = ids.chunk_by(|one, next| {
+        one.partition == next.partition && next.offset().saturating_sub(one.offset()) <= MAX_GAP
+    });
+    let result = runs.try_for_each(|run| scan.read(run));
+    // Otherwise, the client would go on fetching.
+    client.unassign()?;
+
+    match result {
+        Err(error) if scan.answers.is_empty() => Err(error),
+        _ => Ok(scan.answers),
     }
 }
 
@@ -214,4 +221,41 @@ fn to_record(message: &BorrowedMessage<'_>) -> Record {
         record = record.with_header(header.key, copy(header.value));
     }
     record
+}
+
+#[cfg(test)]
+mod tests {
+    use rdkafka::{
+        ClientConfig,
+        mocking::MockCluster,
+        producer::{BaseProducer, BaseRecord, Producer as _},
+    };
+    use testkit::eventually;
+
+    use super::*;
+
+    const LONG: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn errors_of_a_past_outage_do_not_fail_a_read() {
+        let cluster = MockCluster::new(1).unwrap();
+        cluster.create_topic("jobs", 1, 1).unwrap();
+        let mut config = ClientConfig::new();
+        config.set("bootstrap.servers", cluster.bootstrap_servers());
+
+        let producer: BaseProducer = config.create().unwrap();
+        producer
+            .send(BaseRecord::to("jobs").key("k").payload("7"))
+            .unwrap();
+        producer.flush(LONG).unwrap();
+
+        cluster.broker_down(1).unwrap();
+        let client: BaseConsumer = config.set("group.id", "workers").create().unwrap();
+        eventually(LONG, "errors are queued", || queued_events(&client) >= 3);
+        cluster.broker_up(1).unwrap();
+        client.fetch_metadata(Some("jobs"), LONG).unwrap();
+
+        let answers = read_ids(&client, "jobs", &[EntryId::at_offset(0, 0)]).unwrap();
+        assert!(matches!(&answers[..], [(_, Some(record))] if record.payload() == "7"));
+    }
 }

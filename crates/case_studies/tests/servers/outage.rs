@@ -1,11 +1,11 @@
-//! A read from an idle Kafka client waits for a short outage of all brokers to end.
+//! Kafka clients continue promptly after an outage of all brokers.
 
 use std::{thread, time::Duration};
 
 use backends::Backend;
 use pubsub::{Bus as _, Message};
-use streams::{Record, Stream as _};
-use testkit::{KafkaServer, Test, Trials, block_on_threads, tests};
+use streams::{Consumer, Record, Stream as _};
+use testkit::{KafkaServer, Test, Trials, block_on_threads, eventually, tests};
 
 use crate::examples::Outcome;
 
@@ -13,11 +13,15 @@ use crate::examples::Outcome;
 const SETTINGS: &str = "broker.session.timeout.ms=1000\nbroker.heartbeat.interval.ms=200\n";
 
 pub(crate) fn trials() -> Trials {
-    tests![|test, jars| block_on_threads(2, test(jars))?; reads_wait_for_a_broker_that_restarts]
-        .on(testkit::Backend::Kafka, Test::setup().at(KafkaServer::find()))
-        .deadline(Duration::from_secs(600))
-        .extended()
-        .into()
+    tests![
+        |test, jars| block_on_threads(2, test(jars))?;
+        reads_wait_for_a_broker_that_restarts,
+        a_backlog_of_driver_events_does_not_delay_a_consumer,
+    ]
+    .on(testkit::Backend::Kafka, Test::setup().at(KafkaServer::find()))
+    .deadline(Duration::from_secs(600))
+    .extended()
+    .into()
 }
 
 async fn reads_wait_for_a_broker_that_restarts(jars: &str) -> Outcome {
@@ -29,7 +33,7 @@ async fn reads_wait_for_a_broker_that_restarts(jars: &str) -> Outcome {
     let boards = leaderboard::open(&backend, "games").await?;
     let jobs = streams::open(&backend, "jobs").await?;
     let bus = pubsub::open(&backend, "shop").await?;
-    jobs.append(vec![Record::new("7")]).await.remove(0)?;
+    jobs.append_one(Record::new("7")).await?;
     bus.publish(Message::new(&topic, "7")).await?;
 
     let failed_reads = async || {
@@ -50,4 +54,19 @@ async fn reads_wait_for_a_broker_that_restarts(jars: &str) -> Outcome {
 
     assert_eq!(failures, [None, None, None]);
     Ok(bus.close().await?)
+}
+
+/// In an outage, the driver queues log events, and the next assignment waits behind them. Statistics take the same
+/// queue, and pile up during the delay of the first rebalance as logs do in an outage of minutes.
+async fn a_backlog_of_driver_events_does_not_delay_a_consumer(jars: &str) -> Outcome {
+    let broker = KafkaServer::start(jars, "group.initial.rebalance.delay.ms=10000\n", &[])?;
+    let url = format!("kafka://{}?timeout=60s&statistics.interval.ms=20", broker.addr());
+    let jobs = streams::open(&Backend::open(&url).await?, "jobs").await?;
+    jobs.append_one(Record::new("7")).await?;
+
+    let consumer = Consumer::join(&jobs, "workers", streams::Options::new()).await?;
+    eventually(Duration::from_secs(60), "the record arrives", || {
+        consumer.ack_all(&consumer.try_take(1)) == 1
+    });
+    Ok(consumer.close().await?)
 }
