@@ -386,6 +386,8 @@ impl Inner {
         if has_stopped {
             return Some(Err(self.closed_error()));
         }
+
+        self.signals.write_awaited.notify_waiters();
         None
     }
 

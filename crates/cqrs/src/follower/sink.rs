@@ -86,6 +86,8 @@ pub(crate) struct Signals {
     pub(crate) callers: Notifier,
     /// Waiting for this does not count as a caller that waits.
     pub(super) gauges: Notify,
+    /// Tells a sink that delays its writes that a caller is waiting for one.
+    pub(crate) write_awaited: Notify,
 }
 
 impl Signals {

@@ -490,7 +490,12 @@ async fn light_traffic_shares_writes_only_if_many_streams_wait_and_a_deployment_
         sleep(5 * SECOND).await;
         let written = append_at(&link, "light", 50, 1, 1).await;
         successor.wait(written, 5 * MILLISECOND).await.unwrap();
-        service.assert_handled_once("light", 51);
+
+        // This caller arrives when the write is already being delayed.
+        let written = append_at(&link, "light", 51, 1, 1).await;
+        sleep(23 * MILLISECOND).await;
+        successor.wait(written, MILLISECOND).await.unwrap();
+        service.assert_handled_once("light", 52);
 
         let (start, (stream, waiting)) = (Instant::now(), successor.waiting().into_iter().next().unwrap());
         assert!(successor.skip(&stream, waiting.position()).await.unwrap());
