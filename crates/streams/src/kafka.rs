@@ -505,6 +505,9 @@ mod tests {
 
     /// Longer than any step takes on a busy machine.
     const TIMEOUT: Duration = Duration::from_secs(60);
+    /// The driver joins again if a metadata refresh interrupts its first join. Unlike a real broker, the mock then
+    /// waits for almost a whole session, so this has to be well below `TIMEOUT`.
+    const SESSION: Duration = Duration::from_secs(10);
 
     /// The stream `orders` with one partition. Unlike `open`, this neither queries nor creates the topic.
     fn stream(brokers: &str, session: Duration) -> Inner {
@@ -607,10 +610,7 @@ mod tests {
     async fn a_flush_fails_until_the_acknowledgements_are_committed() {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
-        let stream = KafkaStream(Arc::new(stream(
-            &brokers.bootstrap_servers(),
-            Duration::from_secs(60),
-        )));
+        let stream = KafkaStream(Arc::new(stream(&brokers.bootstrap_servers(), SESSION)));
         let (mut member, id) = tokio::time::timeout(TIMEOUT, member_with_entry(&stream))
             .await
             .unwrap();
@@ -675,7 +675,7 @@ mod tests {
     async fn a_flush_waits_for_the_coordinator() {
         let brokers = MockCluster::new(1).unwrap();
         brokers.create_topic("orders", 1, 1).unwrap();
-        let stream = KafkaStream(Arc::new(stream(&brokers.bootstrap_servers(), TIMEOUT)));
+        let stream = KafkaStream(Arc::new(stream(&brokers.bootstrap_servers(), SESSION)));
         let (mut member, id) = tokio::time::timeout(TIMEOUT, member_with_entry(&stream))
             .await
             .unwrap();
