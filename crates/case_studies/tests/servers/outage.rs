@@ -3,7 +3,7 @@
 use std::{thread, time::Duration};
 
 use backends::Backend;
-use pubsub::{Bus as _, Message};
+use pubsub::{Bus as _, Event, Message};
 use streams::{Consumer, Record, Stream as _};
 use testkit::{KafkaServer, Test, Trials, block_on_threads, eventually, tests};
 
@@ -17,6 +17,7 @@ pub(crate) fn trials() -> Trials {
         |test, jars| block_on_threads(2, test(jars))?;
         reads_wait_for_a_broker_that_restarts,
         a_backlog_of_driver_events_does_not_delay_a_consumer,
+        a_backlog_of_driver_events_does_not_delay_a_subscriber,
     ]
     .on(testkit::Backend::Kafka, Test::setup().at(KafkaServer::find()))
     .deadline(Duration::from_secs(600))
@@ -69,4 +70,31 @@ async fn a_backlog_of_driver_events_does_not_delay_a_consumer(jars: &str) -> Out
         consumer.ack_all(&consumer.try_take(1)) == 1
     });
     Ok(consumer.close().await?)
+}
+
+/// Here the events pile up while the subscriber's queue is full, and the next messages wait behind them.
+async fn a_backlog_of_driver_events_does_not_delay_a_subscriber(jars: &str) -> Outcome {
+    let broker = KafkaServer::start(jars, "", &[])?;
+    let url = format!("kafka://{}?timeout=60s&statistics.interval.ms=10", broker.addr());
+    let bus = pubsub::open(&Backend::open(&url).await?, "shop").await?;
+    let topic = "orders".parse()?;
+
+    let options = pubsub::Options::new().group("workers");
+    let options = options.capacity(1).overflow(pubsub::Overflow::Block);
+    let mut orders = bus.subscribe(&"orders".parse()?, options).await?;
+    for _ in 0..3 {
+        bus.publish(Message::new(&topic, "early")).await?;
+    }
+
+    // The subscriber is busy for this long.
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    bus.publish(Message::new(&topic, "late")).await?;
+    eventually(
+        Duration::from_secs(30),
+        "the last message arrives",
+        || matches!(orders.try_next(), Some(Event::Message(message)) if message.payload() == "late"),
+    );
+
+    drop(orders);
+    Ok(bus.close().await?)
 }

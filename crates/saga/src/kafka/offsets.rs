@@ -106,7 +106,8 @@ pub(super) async fn fetch_offset(
         let timeout = deadline.saturating_duration_since(Instant::now());
 
         let fetch = move || {
-            // Drains the events of the driver: nothing else polls this consumer.
+            // Nothing else polls this consumer. The loop stops at a log event, which spreads a backlog over many
+            // reads. Draining it at once could use up the deadline of this one.
             while consumer.poll(Duration::ZERO).is_some() {}
             let request = |timeout| consumer.offsets_for_times(list.clone(), timeout);
             parse_offset(&ask_leader(consumer.client(), &topic, timeout, request)?)

@@ -19,7 +19,10 @@ use std::{
     time::Duration,
 };
 
-use backends::rdkafka_0_39::{Record, kit::Continuity};
+use backends::rdkafka_0_39::{
+    Record,
+    kit::{Continuity, queued_events},
+};
 use rdkafka::{consumer::Consumer as _, error::KafkaError};
 use tokio::time::Instant;
 
@@ -44,7 +47,7 @@ const UNKNOWN_PARTITION: i32 = -1;
 
 impl Poller {
     /// Takes the records that the driver has fetched, and decodes them into `ready`. Returns whether there is
-    /// work: a record has arrived, a message waits for delivery, or a rebalance is pending.
+    /// work: a record has arrived, a message waits for delivery, or the group has an event to handle.
     pub(super) fn poll(&mut self) -> bool {
         if self.is_member() {
             self.poll_events();
@@ -58,7 +61,9 @@ impl Poller {
         self.received.bytes.fetch_add(bytes, Ordering::Relaxed);
 
         let has_records = records > 0 || !self.ready.is_empty();
-        has_records || self.consumer.context().is_pending()
+        // The driver wakes the thread only when its queue was empty, so parking would delay the remaining events.
+        let has_events = self.is_member() && queued_events(&self.consumer) > 0;
+        has_records || has_events || self.consumer.context().is_pending()
     }
 
     /// Takes many records in one call.
