@@ -56,6 +56,7 @@ pub(crate) fn trials() -> Trials {
         members::what_is_deleted_before_a_group_reads_it_is_told,
         members::a_closed_bus_hands_out_no_more_jobs,
         members::a_member_may_be_silent_for_long,
+        members::partitions_that_a_full_member_gave_up_are_read_when_they_return,
         members::a_killed_member_loses_nothing,
         members::a_member_that_joins_takes_over_without_repeating,
     ];

@@ -227,6 +227,47 @@ pub(crate) async fn a_group_that_was_away_misses_nothing(url: &str) -> Result<()
     clean(url, &prefix).await
 }
 
+pub(crate) async fn partitions_that_a_full_member_gave_up_are_read_when_they_return(
+    url: &str,
+) -> Result<(), Failed> {
+    let prefix = format!("{}.", unique("members"));
+    let bus = connect(url, builder(&prefix)).await?;
+    let mut slow = join(&bus).await?;
+    let backlog = 2 * CAPACITY;
+    for number in 0..backlog {
+        publish(&bus, number).await?;
+    }
+    let is_full = || bus.stats().records > CAPACITY as u64;
+    block_in_place(|| eventually(TIMEOUT, "the member is full", is_full));
+
+    // A full member takes part in a rebalance only after it has paused its partitions.
+    let mut other = join(&bus).await?;
+    let mut received = HashSet::from([receive(&mut other).await?.payload().clone()]);
+
+    // The stall ends while the other member still has its share.
+    block_in_place(|| {
+        eventually(TIMEOUT, "the backlog is handled", || {
+            while let Some(Event::Message(message)) = slow.try_next().or_else(|| other.try_next()) {
+                received.insert(message.payload().clone());
+            }
+            received.len() == backlog
+        });
+    });
+    drop(other);
+
+    let total = backlog + 30;
+    for number in backlog..total {
+        publish(&bus, number).await?;
+    }
+    while received.len() < total {
+        received.insert(receive(&mut slow).await?.payload().clone());
+    }
+
+    drop(slow);
+    bus.close().await?;
+    clean(url, &prefix).await
+}
+
 /// The topic deletes messages before a group has read them.
 pub(crate) async fn what_is_deleted_before_a_group_reads_it_is_told(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("members"));
