@@ -74,20 +74,23 @@ async fn a_backlog_of_driver_events_does_not_delay_a_consumer(jars: &str) -> Out
 
 /// Here the events pile up while the subscriber's queue is full, and the next messages wait behind them.
 async fn a_backlog_of_driver_events_does_not_delay_a_subscriber(jars: &str) -> Outcome {
-    let broker = KafkaServer::start(jars, "", &[])?;
-    let url = format!("kafka://{}?timeout=60s&statistics.interval.ms=10", broker.addr());
+    let broker = KafkaServer::start(jars, "group.initial.rebalance.delay.ms=10000\n", &[])?;
+    let url = format!("kafka://{}?timeout=60s&statistics.interval.ms=5", broker.addr());
     let bus = pubsub::open(&Backend::open(&url).await?, "shop").await?;
-    let topic = "orders".parse()?;
+    let (topic, pattern) = ("orders".parse()?, "orders".parse()?);
+    bus.publish(Message::new(&topic, "creates the topic")).await?;
 
     let options = pubsub::Options::new().group("workers");
     let options = options.capacity(1).overflow(pubsub::Overflow::Block);
-    let mut orders = bus.subscribe(&"orders".parse()?, options).await?;
+    let mut orders = bus.subscribe(&pattern, options).await?;
     for _ in 0..3 {
         bus.publish(Message::new(&topic, "early")).await?;
     }
 
-    // The subscriber is busy for this long.
-    tokio::time::sleep(Duration::from_secs(15)).await;
+    // The queue stays full while another group waits for its first rebalance.
+    let auditors = pubsub::Options::new().group("auditors");
+    drop(bus.subscribe(&pattern, auditors).await?);
+
     bus.publish(Message::new(&topic, "late")).await?;
     eventually(
         Duration::from_secs(30),
