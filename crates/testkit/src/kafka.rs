@@ -113,9 +113,18 @@ impl KafkaServer {
     ///
     /// The errors of [`Server::start`].
     pub fn two(jars: &str) -> io::Result<[Self; 2]> {
+        Self::two_with(jars, "")
+    }
+
+    /// Like [`two`](Self::two), with `settings` as for [`start`](Self::start).
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`Server::start`].
+    pub fn two_with(jars: &str, settings: &str) -> io::Result<[Self; 2]> {
         let controller = Port::lock()?;
-        let first = start_broker(jars, FIRST_BROKER, controller.number(), "", &[])?;
-        let second = start_broker(jars, SECOND_BROKER, controller.number(), "", &[])?;
+        let first = start_broker(jars, FIRST_BROKER, controller.number(), settings, &[])?;
+        let second = start_broker(jars, SECOND_BROKER, controller.number(), settings, &[])?;
 
         Ok([
             Self {
