@@ -23,6 +23,7 @@ pub struct RedisCluster {
     /// The id of each node, by which cluster commands name it.
     ids: Vec<String>,
     masters: usize,
+    builder: RedisClusterBuilder,
 }
 
 /// Configures a [`RedisCluster`].
@@ -73,6 +74,7 @@ impl RedisClusterBuilder {
             nodes,
             ids,
             masters: self.masters,
+            builder: self,
         };
 
         cluster.form_cluster()?;
@@ -180,6 +182,49 @@ impl RedisCluster {
             .unwrap_or(0)
     }
 
+    /// Adds a master without slots, and returns its number once all running nodes know it. Give it slots with
+    /// [`move_slot`](Self::move_slot).
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the node does not start, or does not join within 40 s.
+    pub fn add_master(&mut self) -> io::Result<usize> {
+        let node = self.builder.start_node()?;
+        let id = node.command(&["CLUSTER", "MYID"])?.text();
+        // Otherwise, it would become a replica when it loses its last slot.
+        node.command(&["CONFIG", "SET", "cluster-allow-replica-migration", "no"])?;
+
+        self.running().try_for_each(|other| meet(&node, other))?;
+        for other in self.running() {
+            wait_for_text(other, "NODES", &id)?;
+        }
+        wait_for_text(&node, "INFO", "cluster_state:ok")?;
+
+        let timeout = NODE_TIMEOUT.as_millis().to_string();
+        node.command(&["CONFIG", "SET", "cluster-node-timeout", &timeout])?;
+        self.nodes.push(node);
+        self.ids.push(id);
+        poll(TIMEOUT, || self.check_same_epoch())?;
+        Ok(self.nodes.len() - 1)
+    }
+
+    /// Stops master `n`, and makes the others forget it. Move its slots away first. All nodes keep their numbers.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if a running node refuses or does not reply.
+    pub fn remove_master(&mut self, n: usize) -> io::Result<()> {
+        self.nodes[n].kill()?;
+        for node in self.running() {
+            match node.command(&["CLUSTER", "FORGET", &self.ids[n]]) {
+                // The node may have heard of the removal from another one.
+                Err(error) if !error.to_string().contains("Unknown node") => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     /// Moves a slot between masters as an operator does: a few keys at a time, while the slot is in use.
     ///
     /// # Errors
@@ -195,9 +240,9 @@ impl RedisCluster {
         migrate_keys(source, target, &slot)?;
 
         // The target has to learn of the new owner first, then the source, then the other masters.
-        let others = (0..self.masters)
-            .filter(|&n| n != from && n != to)
-            .map(|n| &self.nodes[n]);
+        let others = self
+            .current_masters()
+            .filter(|node| node.addr() != source.addr() && node.addr() != target.addr());
 
         for node in [target, source].into_iter().chain(others) {
             node.command(&["CLUSTER", "SETSLOT", &slot, "NODE", &self.ids[to]])?;
@@ -210,8 +255,8 @@ impl RedisCluster {
 
     /// Succeeds when all masters are in the same epoch.
     fn check_same_epoch(&self) -> io::Result<()> {
-        let epochs = self.nodes[..self.masters]
-            .iter()
+        let epochs = self
+            .current_masters()
             .map(current_epoch)
             .collect::<io::Result<Vec<_>>>()?;
 
@@ -234,6 +279,11 @@ impl RedisCluster {
 
     fn running(&self) -> impl Iterator<Item = &RedisServer> {
         self.nodes.iter().filter(|node| node.pid().is_some())
+    }
+
+    fn current_masters(&self) -> impl Iterator<Item = &RedisServer> {
+        self.running()
+            .filter(|node| node.role().is_ok_and(|role| role.is_master))
     }
 
     /// The first slot that `master` owns at the start. For `self.masters`, it is one past the last slot.
@@ -262,17 +312,7 @@ impl RedisCluster {
         for (n, node) in self.nodes.iter().enumerate() {
             // Introduce all pairs of nodes, since gossip is slow.
             for other in &self.nodes[..n] {
-                let addr = other.addr();
-                // The port on which nodes talk to each other. Every cluster node has one.
-                let bus = other.bus_port().unwrap_or_default().to_string();
-
-                node.command(&[
-                    "CLUSTER",
-                    "MEET",
-                    &addr.ip().to_string(),
-                    &addr.port().to_string(),
-                    &bus,
-                ])?;
+                meet(node, other)?;
             }
         }
 
@@ -325,6 +365,23 @@ impl RedisCluster {
             )))
         }
     }
+}
+
+/// Introduces two nodes to each other.
+fn meet(node: &RedisServer, other: &RedisServer) -> io::Result<()> {
+    let host = other.addr().ip().to_string();
+    let port = other.addr().port().to_string();
+    // The port on which nodes talk to each other. Every cluster node has one.
+    let bus = other.bus_port().unwrap_or_default().to_string();
+    node.command(&["CLUSTER", "MEET", &host, &port, &bus]).map(drop)
+}
+
+/// Waits until the reply to a subcommand of `CLUSTER` contains `text`.
+fn wait_for_text(node: &RedisServer, subcommand: &str, text: &str) -> io::Result<()> {
+    poll(TIMEOUT, || match node.command(&["CLUSTER", subcommand])?.text() {
+        reply if reply.contains(text) => Ok(()),
+        reply => Err(io::Error::other(format!("no {text} in {reply}"))),
+    })
 }
 
 /// Moves all keys of `slot` from `source` to `target`, three at a time.
