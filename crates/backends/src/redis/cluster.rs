@@ -108,7 +108,7 @@ impl Cluster {
                 return Ok(reply);
             };
 
-            // `prepare_retry` pauses if that helps, and limits the redirects by number and by the deadline.
+            // `prepare_retry` pauses if that helps, and limits the redirects by the deadline.
             // The slot map learns from the refusal even if the command is not sent again.
             let may_retry = redirects.prepare_retry(&refusal, deadline).await;
             match self.apply_refusal(refusal, slot, &target) {
@@ -159,7 +159,14 @@ impl Cluster {
 
     /// Sends a command to all masters at once. `PING` fails if one of them fails. Other commands succeed if
     /// one of them does: a script that only some have loaded can be used on those.
-    async fn broadcast(self: &Arc<Self>, command: &Cmd, deadline: Instant) -> Result<Value, Failure> {
+    async fn broadcast(self: &Arc<Self>, command: &Cmd, mut deadline: Instant) -> Result<Value, Failure> {
+        // Unlike a script, a function is not loaded on demand, so a new master must not miss it. A failure is
+        // ignored, because a busy server refuses the reload and still accepts `FUNCTION KILL`.
+        if has_name(command, b"FUNCTION") {
+            let _ = self.refresh_now().await;
+            deadline = Instant::now() + self.settings.request_timeout;
+        }
+
         let mut requests = JoinSet::new();
         for node in self.owners() {
             let command = command.clone();
@@ -183,7 +190,7 @@ impl Cluster {
             self.refresh_soon();
         }
 
-        let result = if is_ping(command) {
+        let result = if has_name(command, b"PING") {
             failure.or(error_reply).or(success)
         } else {
             success.or(error_reply).or(failure)
@@ -199,18 +206,25 @@ impl Cluster {
         slot: u16,
         refused_by: &Target,
     ) -> Option<Target> {
+        let sender = &refused_by.node;
+        if refusal.is_self_redirect(&sender.address)
+            && let Ok(Some(connection)) = sender.try_connection()
+        {
+            sender.replace_connection(&connection);
+        }
+
         match refusal {
             // The slot has a new master. Other slots may have moved with it, so the whole map is reloaded
             // too.
             Refusal::Moved(Some(address)) => {
-                let node = self.get_or_add_node(address.or_host_of(&refused_by.node));
+                let node = self.get_or_add_node(address.or_host_of(&sender.address));
                 self.slot_map_mut().set_owner(slot, &node.address);
                 self.refresh_soon();
                 Some(Target::new(node))
             }
             // The slot is still moving. Only this command goes to the other node, and the map stays as it is.
             Refusal::Ask(Some(address)) => Some(Target {
-                node: self.get_or_add_node(address.or_host_of(&refused_by.node)),
+                node: self.get_or_add_node(address.or_host_of(&sender.address)),
                 needs_asking: true,
             }),
             // The remaining keys are being moved to or from this node. New keys can only be created here.
@@ -357,6 +371,6 @@ fn is_exec_abort(reply: &Value) -> bool {
     matches!(reply, Value::ServerError(error) if error.kind() == Some(ServerErrorKind::ExecAbort))
 }
 
-fn is_ping(command: &Cmd) -> bool {
-    matches!(command.args_iter().next(), Some(Arg::Simple(name)) if name.eq_ignore_ascii_case(b"PING"))
+fn has_name(command: &Cmd, expected: &[u8]) -> bool {
+    matches!(command.args_iter().next(), Some(Arg::Simple(name)) if name.eq_ignore_ascii_case(expected))
 }

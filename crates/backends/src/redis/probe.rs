@@ -181,7 +181,9 @@ impl Redis {
         let nodes = match connection.server() {
             Server::Single(node) => vec![(Arc::clone(node), probe_key(0))],
             Server::Cluster(cluster) => {
-                key_for_each_master(cluster).map_err(|failure| failure.into_error(backend, OP))?
+                let refreshed = cluster.refresh_now().await;
+                let masters = refreshed.and_then(|()| key_for_each_master(cluster));
+                masters.map_err(|failure| failure.into_error(backend, OP).mark_idempotent())?
             }
         };
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use redis::{Value, cmd};
 use tokio::time::Instant;
 
-use super::{Redis, connection::Server, node::Node, redis_error};
+use super::{Redis, cluster::Cluster, connection::Server, node::Node, redis_error};
 use crate::{Error, ErrorKind, Result, compile_once};
 
 const OP: &str = "scan";
@@ -26,6 +26,8 @@ const SCAN_COUNT: usize = 1_000;
 /// ```
 pub struct Scan {
     backend: &'static str,
+    /// The cluster, until `next` has listed its current masters. A failure there can be retried.
+    unlisted: Option<Arc<Cluster>>,
     /// The masters that are not finished. The last one is being scanned.
     nodes: Vec<Arc<Node>>,
     /// The position in the scan of that master.
@@ -36,8 +38,8 @@ pub struct Scan {
 
 impl Redis {
     /// Lists the keys that start with `prefix` on all masters, without blocking the servers. A key that exists
-    /// during the whole scan appears at least once. On a cluster, keys of a slot that moves during the scan may
-    /// be missing.
+    /// during the whole scan appears at least once. Keys may be missing if their slot moves during the scan, or
+    /// if the client switches to their server's successor.
     ///
     /// Cancel safe.
     ///
@@ -55,20 +57,21 @@ impl Redis {
 
     async fn start_scan(&self, prefix: &[u8]) -> Result<Scan> {
         let connection = self.open(OP)?;
-        let nodes = match connection.server() {
-            Server::Single(node) => vec![Arc::clone(node)],
+        let (nodes, unlisted) = match connection.server() {
+            Server::Single(node) => (vec![Arc::clone(node)], None),
             Server::Cluster(cluster) => {
                 let deadline = Instant::now() + cluster.settings.request_timeout;
                 cluster
                     .ensure_slot_map(deadline)
                     .await
                     .map_err(|failure| failure.into_error(self.backend(), OP).mark_idempotent())?;
-                cluster.owners()
+                (Vec::new(), Some(Arc::clone(cluster)))
             }
         };
 
         Ok(Scan {
             backend: self.backend(),
+            unlisted,
             nodes,
             cursor: b"0".to_vec(),
             glob: glob_for_prefix(prefix),
@@ -87,6 +90,8 @@ impl Scan {
     /// request fails, and [`Corrupt`](crate::ErrorKind::Corrupt) for an unexpected reply. After an error, call
     /// this again to continue the scan.
     pub async fn next(&mut self) -> Result<Option<Vec<Vec<u8>>>> {
+        self.list_masters().await?;
+
         while let Some(node) = self.nodes.last() {
             let mut scan = cmd("SCAN");
             scan.arg(&self.cursor)
@@ -117,6 +122,18 @@ impl Scan {
         }
 
         Ok(None)
+    }
+
+    fn list_masters(&mut self) -> impl Future<Output = Result<()>> {
+        compile_once(async {
+            if let Some(cluster) = &self.unlisted {
+                let refreshed = cluster.refresh_now().await;
+                refreshed.map_err(|failure| failure.into_error(self.backend, OP).mark_idempotent())?;
+                self.nodes = cluster.owners();
+                self.unlisted = None;
+            }
+            Ok(())
+        })
     }
 }
 

@@ -106,6 +106,10 @@ fn on_own_redis() -> Suite<Test> {
         redis::cluster::a_restored_cluster_is_used_while_old_replicas_run,
         redis::cluster::a_subscription_leaves_a_node_that_has_lost_its_cluster,
         redis::ordinary::a_node_of_a_cluster_says_how_to_connect,
+        redis::resharding::calls_for_all_masters_follow_added_and_removed_ones,
+        redis::resharding::a_scan_needs_only_the_master_that_it_is_reading,
+        redis::resharding::a_new_node_under_the_same_name_is_followed,
+        redis::resharding::redirects_are_followed_until_the_deadline,
         redis::sentinel::a_planned_failover_is_followed,
         redis::vanished::a_cluster_finds_the_successor_without_requests,
     ];

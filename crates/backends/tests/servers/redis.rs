@@ -17,6 +17,7 @@ pub(crate) mod fsync;
 pub(crate) mod handles;
 pub(crate) mod ordinary;
 pub(crate) mod outage;
+pub(crate) mod resharding;
 pub(crate) mod sentinel;
 pub(crate) mod subscribe;
 #[cfg(feature = "redis-tls")]

@@ -10,11 +10,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     Backoff,
-    redis::{endpoint::Address, node::Node, topology::UNKNOWN_HOST},
+    redis::{endpoint::Address, topology::UNKNOWN_HOST},
 };
 
-/// How many redirects in a row a request follows.
-const MAX_REDIRECTS: usize = 5;
 /// After more redirects in a row, the nodes probably disagree about the owner. A pause lets them agree.
 const MAX_IMMEDIATE_REDIRECTS: usize = 2;
 /// The pauses before a refused command is sent again. The longest is about the time that moving a few keys
@@ -62,6 +60,12 @@ impl Refusal {
         }
     }
 
+    /// Whether the server at `sender` says that the slot has moved to that same address. The address then leads
+    /// to the server's successor, which only a new connection reaches.
+    pub(in crate::redis) fn is_self_redirect(&self, sender: &Address) -> bool {
+        matches!(self, Self::Moved(Some(address)) if address.clone().or_host_of(sender) == *sender)
+    }
+
     /// Whether the client can only try again later.
     fn requires_waiting(&self) -> bool {
         matches!(self, Self::TryAgain | Self::Moved(None) | Self::Ask(None))
@@ -78,6 +82,9 @@ impl Redirects {
     }
 
     /// Counts a refusal, and pauses if that can help. Returns whether to send the command again.
+    ///
+    /// Only the deadline limits the attempts. A fixed number would run out within milliseconds while two nodes
+    /// disagree, or while a slot moves several times.
     pub(in crate::redis) async fn prepare_retry(&mut self, refusal: &Refusal, deadline: Instant) -> bool {
         let must_wait = refusal.requires_waiting();
         self.count = if must_wait { 0 } else { self.count + 1 };
@@ -94,7 +101,7 @@ impl Redirects {
         let now = Instant::now();
         let reserved_for_reply = (now - self.started_at) / 4;
         let is_too_late = now + pause + reserved_for_reply >= deadline;
-        if is_too_late || self.count > MAX_REDIRECTS {
+        if is_too_late {
             return false;
         }
 
@@ -107,10 +114,10 @@ impl Redirects {
 
 impl Address {
     /// Completes the address in a redirect. An empty host stands for that of the node that sent it.
-    pub(super) fn or_host_of(self, sender: &Node) -> Self {
+    pub(super) fn or_host_of(self, sender: &Self) -> Self {
         if self.host.is_empty() {
             Self {
-                host: Arc::clone(&sender.address.host),
+                host: Arc::clone(&sender.host),
                 port: self.port,
             }
         } else {

@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Cluster, Members};
 use crate::{
+    ErrorKind,
     redis::{
         endpoint::Address,
         error::Failure,
@@ -52,6 +53,24 @@ impl Cluster {
         }
 
         self.adopt(fetch_view(self.nodes(), deadline, pending()).await?);
+        Ok(())
+    }
+
+    /// Reloads the slot map for a call that has to reach every master, because no redirect would tell it of a
+    /// new one. Fails only if no master is available. If they forbid the request, the old map stays.
+    pub(in crate::redis) async fn refresh_now(self: &Arc<Self>) -> Result<(), Failure> {
+        let deadline = Instant::now() + self.settings.request_timeout;
+        self.ensure_slot_map(deadline).await?;
+
+        // Replicas are not asked, because they learn of a move later.
+        match fetch_view(self.owners(), deadline, pending()).await {
+            Ok(view) => self.adopt(view),
+            Err(failure) if matches!(failure.kind(), ErrorKind::Unavailable | ErrorKind::Timeout) => {
+                self.refresh_soon();
+                return Err(failure);
+            }
+            Err(_) => {}
+        }
         Ok(())
     }
 

@@ -417,7 +417,13 @@ impl Listener {
             // After the fence, an ordinary reply is the refusal of the next subscription.
             PendingReplies::Change {
                 awaits_fence: false, ..
-            } => self.handle_subscribe_reply(index, Err(reply)),
+            } => {
+                let refusal = Refusal::parse(&redis::parse_redis_value(reply).unwrap_or(Value::Nil));
+                if refusal.is_some_and(|refusal| refusal.is_self_redirect(&self.connections[index].address)) {
+                    return Err(Failure::down("another node has taken over the address"));
+                }
+                self.handle_subscribe_reply(index, Err(reply));
+            }
             // Before the fence, it is the refusal of an unsubscription, which does no harm.
             PendingReplies::Change { .. } | PendingReplies::Nothing => {}
         }

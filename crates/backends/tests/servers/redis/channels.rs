@@ -9,7 +9,7 @@ use super::{LONG, connect, look_again};
 
 /// The events, in their order.
 #[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<String>>>);
+pub(super) struct Log(Arc<Mutex<Vec<String>>>);
 
 impl ChannelSink for Log {
     fn message(&mut self, number: u64, channel: &[u8], payload: bytes::Bytes) {
@@ -59,7 +59,7 @@ async fn publish(redis: &Redis, command: &str, channel: &str, payload: &str) -> 
         .await?)
 }
 
-async fn follow(channels: &Channels, channel: &Channel, number: u64) -> Result<(), Error> {
+pub(super) async fn follow(channels: &Channels, channel: &Channel, number: u64) -> Result<(), Error> {
     channels.subscribe(vec![(channel.clone(), number)]).await
 }
 

@@ -21,7 +21,7 @@ use super::{
 };
 
 /// A connection with a timeout that tolerates a slow machine.
-async fn patient(url: &str) -> Result<Redis, Error> {
+pub(super) async fn patient(url: &str) -> Result<Redis, Error> {
     Redis::connect(&Config::parse(url)?.request_timeout(LONG)).await
 }
 
