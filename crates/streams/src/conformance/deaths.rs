@@ -21,6 +21,7 @@ pub(super) fn cases() -> Vec<Case> {
         a_leaving_member_hands_over_without_repeats,
         an_entry_that_kills_goes_to_the_dead_letters_alone,
         a_member_that_was_missed_begins_anew,
+        a_late_read_of_a_former_owner_keeps_the_order,
     ]
 }
 
@@ -104,6 +105,59 @@ async fn a_member_that_was_missed_begins_anew(fixture: Fixture) {
     // Before its lease ended, `first` had fetched all entries, including the three that it did not get again.
     assert_eq!(fetched.len(), ids.len());
     expect_ok(first.leave().await);
+}
+
+/// A member's read is delayed until another member has taken its partitions over, and is between two reads. The
+/// new owner must still get all entries of these partitions in order.
+async fn a_late_read_of_a_former_owner_keeps_the_order(fixture: Fixture) {
+    let capability = fixture.stream.capability();
+    if !capability.leases && capability.partitions == 1 {
+        return;
+    }
+    let read = FetchRequest {
+        room: 1_000,
+        ..FetchRequest::default()
+    };
+    let mut ticks = interval(Duration::from_millis(20));
+
+    let mut former = expect_ok(Stream::join(&fixture.stream, "g", Duration::from_millis(300)).await);
+    while expect_ok(former.beat(&[]).await).partitions.is_empty() {
+        ticks.tick().await;
+    }
+    expect_ok(former.exchange(&read).await);
+
+    let mut owner = expect_ok(Stream::join(&fixture.other, "g", Duration::from_secs(60)).await);
+    let mut gained = Vec::new();
+    while gained.is_empty() {
+        ticks.tick().await;
+        // Without a lease that expires, `former` has to hand the partitions over.
+        if !capability.leases {
+            let leaving = expect_ok(former.beat(&[]).await).leaving;
+            expect_ok(former.beat(&leaving).await);
+        }
+        gained = expect_ok(owner.beat(&[]).await).partitions;
+    }
+    expect_ok(owner.exchange(&read).await);
+
+    let mut appended = fixture.append(keys(32, 32)).await;
+    // The backend may reject this read.
+    let _ = former.exchange(&read).await;
+    appended.extend(fixture.append(keys(32, 32)).await);
+    appended.retain(|id| gained.contains(&id.partition));
+
+    let mut fetched = Vec::new();
+    while fetched.len() < appended.len() {
+        let entries = expect_ok(owner.exchange(&read).await).entries;
+        fetched.extend(entries.iter().map(|entry| entry.place));
+        expect_ok(owner.beat(&[]).await);
+        ticks.tick().await;
+    }
+
+    // These sorts keep the order within each partition.
+    fetched.sort_by_key(|id| id.partition);
+    appended.sort_by_key(|id| id.partition);
+    assert_eq!(fetched, appended);
+    expect_ok(owner.leave().await);
 }
 
 /// Fetches `count` entries, and panics if one comes twice.

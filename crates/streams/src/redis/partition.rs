@@ -2,11 +2,19 @@
 //!
 //! The server keeps an entry that it has delivered as *pending* for that consumer until it is acknowledged.
 //! The owner of a partition *claims* the pending entries that it does not have, before it reads new ones.
+//!
+//! A *late read* reaches the server after its sender has lost the partition, or has stopped waiting for the
+//! reply. The server still executes it, so the owner's next read skips those entries.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
+
+use tokio::time::Instant;
 
 use super::{attempts::AttemptHash, reclaim::Sweep};
 use crate::Position;
+
+/// How long a late read is expected after a takeover or a failed read. Checking costs one command per read.
+const MAX_READ_DELAY: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct AssignedPartition {
@@ -23,6 +31,8 @@ pub(super) struct AssignedPartition {
     /// The value of `last_received` at the previous clean-up.
     pub(super) received_at_cleanup: Option<Position>,
     pub(super) sweep: Sweep,
+    /// Until this time, each read checks that no late read came before it.
+    pub(super) check_reads_until: Instant,
 }
 
 impl AssignedPartition {
@@ -36,6 +46,7 @@ impl AssignedPartition {
             attempts: AttemptHash::new(attempts_key),
             received_at_cleanup: None,
             sweep: Sweep::default(),
+            check_reads_until: Instant::now() + MAX_READ_DELAY,
         }
     }
 
@@ -47,5 +58,6 @@ impl AssignedPartition {
     pub(super) fn recover_lost_reply(&mut self) {
         let from = self.last_received.map_or(Position::default(), Position::next);
         self.first_unclaimed = Some(self.first_unclaimed.map_or(from, |unclaimed| unclaimed.min(from)));
+        self.check_reads_until = Instant::now() + MAX_READ_DELAY;
     }
 }

@@ -128,19 +128,20 @@ fn pending_entry(entry: &Value) -> Option<PendingEntry> {
 
 /// Whether consumers other than `own_name` have pending entries, from the summary of `XPENDING`.
 pub(super) fn has_other_consumers(reply: &Value, own_name: &[u8]) -> bool {
-    let Value::Array(parts) = reply else { return false };
-    let Some(Value::Array(consumers)) = parts.get(SUMMARY_CONSUMERS) else {
-        return false;
-    };
+    pending_by_consumer(reply).any(|(name, _)| name != own_name)
+}
 
-    // Each consumer is an array of its name and its number of pending entries.
-    consumers.iter().any(|consumer| {
-        let Value::Array(name_and_count) = consumer else {
-            return false;
-        };
-        let is_own = matches!(name_and_count.first(), Some(Value::BulkString(name)) if name == own_name);
-        !is_own
-    })
+/// The name of each consumer that has pending entries, and their number, from the same summary.
+pub(super) fn pending_by_consumer(reply: &Value) -> impl Iterator<Item = (&[u8], u64)> {
+    let consumers = as_array(reply).and_then(|parts| as_array(parts.get(SUMMARY_CONSUMERS)?));
+    consumers
+        .into_iter()
+        .flatten()
+        .filter_map(|consumer| match as_array(consumer)? {
+            [Value::BulkString(name), Value::BulkString(count)] => Some((&name[..], decimal(count)?)),
+            [Value::BulkString(name), Value::Int(count)] => Some((&name[..], count.unsigned_abs())),
+            _ => None,
+        })
 }
 
 /// The number of pending entries, from the same summary.

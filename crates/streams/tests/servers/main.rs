@@ -20,6 +20,8 @@ mod idle;
 #[cfg(feature = "conformance")]
 mod inbox;
 mod kills;
+#[cfg(feature = "redis")]
+mod late_reads;
 #[cfg(all(
     feature = "disk",
     feature = "kafka",
@@ -62,6 +64,8 @@ fn main() -> ExitCode {
     trials.add("inbox", inbox::trials());
     trials.add("operations", operations::trials());
     trials.add("kills", kills::trials());
+    #[cfg(feature = "redis")]
+    trials.add("late_reads", late_reads::trials());
     #[cfg(all(
         feature = "disk",
         feature = "kafka",

@@ -14,9 +14,9 @@ use backends::{Error, Result, redis_1::Batch};
 use futures_util::{StreamExt as _, stream::FuturesOrdered};
 use tokio::time::Instant;
 
-use super::{MIN_POLL_INTERVAL, RedisMember};
+use super::{MIN_POLL_INTERVAL, RedisMember, is_member_name};
 use crate::{
-    EntryId,
+    EntryId, Position,
     backend::{Entry, FetchRequest},
     redis::{is_missing_group, is_out_of_memory, reply},
 };
@@ -44,6 +44,8 @@ enum Purpose {
     DeleteAttempts,
     Read {
         partition: u32,
+        /// Whether an `XPENDING` follows, to detect a [late read](crate::redis::partition).
+        is_checked: bool,
     },
 }
 
@@ -203,11 +205,20 @@ impl RedisMember {
         }
 
         for (index, read) in reads.iter().enumerate() {
+            let is_checked = self
+                .partition(read.partition)
+                .is_some_and(|partition| Instant::now() < partition.check_reads_until);
             let purpose = Purpose::Read {
                 partition: read.partition,
+                is_checked,
             };
+
             // The reads are spread evenly over the chunks, in order.
-            chunks[index * chunk_count / reads.len()].push(&self.read_command(read), purpose);
+            let chunk = &mut chunks[index * chunk_count / reads.len()];
+            chunk.push(&self.read_command(read), purpose);
+            if is_checked {
+                chunk.batch.push(&self.command("XPENDING", read.partition));
+            }
         }
 
         chunks.retain(|chunk| !chunk.batch.is_empty());
@@ -283,7 +294,11 @@ impl RedisMember {
                     continue;
                 };
 
-                if let Err(error) = reply.and_then(|reply| self.handle_reply(purpose, reply)) {
+                let summary = match purpose {
+                    Purpose::Read { is_checked: true, .. } => replies.next().transpose(),
+                    _ => Ok(None),
+                };
+                if let Err(error) = reply.and_then(|reply| self.handle_reply(purpose, reply, summary?)) {
                     self.handle_failure(purpose, Some(error), request, &mut failures);
                 }
             }
@@ -292,10 +307,20 @@ impl RedisMember {
         failures
     }
 
-    fn handle_reply(&mut self, purpose: &Purpose, reply: Value) -> Result<()> {
+    /// `summary` is the reply to the `XPENDING` after a checked read.
+    fn handle_reply(&mut self, purpose: &Purpose, reply: Value, summary: Option<Value>) -> Result<()> {
         match *purpose {
-            Purpose::Read { partition } => {
+            Purpose::Read { partition, .. } => {
                 let records = reply::read(reply).ok_or_else(|| self.unexpected_reply())?;
+                if summary.is_some_and(|summary| self.shows_late_read(&summary, partition, records.len()))
+                    && let Some(assigned) = self.partition_mut(partition)
+                {
+                    // These records would overtake the skipped ones, so the next exchange claims all in order.
+                    assigned.first_unclaimed = Some(Position::default());
+                    self.poll_interval = MIN_POLL_INTERVAL;
+                    return Ok(());
+                }
+
                 if let Some((last, _)) = records.last()
                     && let Some(assigned) = self.partition_mut(partition)
                 {
@@ -331,6 +356,18 @@ impl RedisMember {
         Ok(())
     }
 
+    /// Whether members have pending entries besides those that this one holds or has just read. Workers of other
+    /// programs do not count, because they keep their entries.
+    fn shows_late_read(&self, summary: &Value, partition: u32, just_read: usize) -> bool {
+        let received = just_read
+            + self
+                .partition(partition)
+                .map_or(0, |assigned| assigned.held.len());
+        reply::pending_by_consumer(summary).any(|(name, count)| {
+            is_member_name(name) && (name != self.name.as_bytes() || count > received as u64)
+        })
+    }
+
     /// Handles a command that has failed with `error`, or has no reply at all.
     fn handle_failure(
         &mut self,
@@ -339,7 +376,7 @@ impl RedisMember {
         request: &FetchRequest,
         failures: &mut Failures,
     ) {
-        if let Purpose::Read { partition } | Purpose::CountRetry { partition } = purpose
+        if let Purpose::Read { partition, .. } | Purpose::CountRetry { partition } = purpose
             && error.as_ref().is_some_and(is_missing_group)
         {
             failures.without_group.push(*partition);
@@ -358,7 +395,7 @@ impl RedisMember {
             Purpose::SaveAttempts { .. } => failures.has_unstored_retry |= !request.again.is_empty(),
             Purpose::DeleteAttempts => {}
             // The server may have delivered entries in a reply that was lost.
-            Purpose::Read { partition } => {
+            Purpose::Read { partition, .. } => {
                 if let Some(assigned) = self.partition_mut(*partition) {
                     assigned.recover_lost_reply();
                 }
