@@ -42,7 +42,8 @@ pub(crate) struct SagaContext<S> {
 /// another process.
 ///
 /// It displays as `order-17/charge/do` or `order-17/charge/undo`. Pass that string to services that accept an
-/// idempotency key, such as a payment provider.
+/// idempotency key, such as a payment provider. It does not include the log's name, so if two kinds of saga call
+/// the same service, give them different ids or step names.
 ///
 /// ```
 /// let key = saga::Key { saga: "order-17", step: "charge", is_undo: true };
@@ -160,6 +161,9 @@ impl<'a> Key<'a> {
 
     /// Returns a copy of this key with `is_undo` set to `false`. Use it in a compensation to look up what the
     /// step did.
+    ///
+    /// Never send the result as the compensation's idempotency key: send [`Call::key`]. A payment provider that
+    /// sees the charge's key again rejects the refund, or replays the charge's response and refunds nothing.
     #[must_use]
     pub const fn of_step(self) -> Self {
         Self {

@@ -1,4 +1,6 @@
 //! A bank and a printer that sometimes fail, before or after they have done their work.
+//!
+//! Like a real provider, the bank declines some cards, and rejects an idempotency key that another request used.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -12,7 +14,7 @@ use std::{
 use axum::{
     Router,
     extract::State,
-    http::{HeaderMap, StatusCode, Uri},
+    http::{HeaderMap, HeaderValue, StatusCode, Uri},
 };
 use parking_lot::Mutex;
 use testkit::{Failed, SplitMix64, eventually};
@@ -21,7 +23,9 @@ use tokio::net::TcpListener;
 #[derive(Default)]
 pub(crate) struct Bank {
     requests: AtomicU64,
-    /// For each payment, whether it was refunded.
+    /// The first request with each idempotency key.
+    keys: Mutex<HashMap<HeaderValue, String>>,
+    /// For each order's payment, whether it was refunded.
     payments: Mutex<HashMap<String, bool>>,
     tickets: Mutex<Vec<String>>,
 }
@@ -58,7 +62,7 @@ impl Bank {
                 let printed = printed();
                 let payments = self.payments.lock();
                 let mut paid = payments.iter().filter(|(_, is_refunded)| !**is_refunded);
-                paid.all(|(payment, _)| order(payment).is_some_and(|order| printed.contains(&order)))
+                paid.all(|(order, _)| printed.contains(order))
                     && sold.keys().all(|order| printed.contains(order))
             },
         );
@@ -83,7 +87,7 @@ impl Bank {
                 return Err(format!("the customer was told {:?}: {text}", sold[&order]));
             }
 
-            if payments.get(&format!("{order}/charge/do")) != Some(&false) {
+            if payments.get(&order) != Some(&false) {
                 return Err(format!("not paid, or refunded: {text}"));
             }
 
@@ -98,9 +102,9 @@ impl Bank {
     }
 }
 
-/// The order of a payment, `abba.ann.1/charge/do`, or of a ticket, `abba.ann.1: ..`.
+/// The order of a ticket, `abba.ann.1: ..`.
 fn order(text: &str) -> Option<String> {
-    Some(text.split(['/', ':']).next()?.to_owned())
+    Some(text.split(':').next()?.to_owned())
 }
 
 async fn answer(
@@ -114,16 +118,25 @@ async fn answer(
         return Err(StatusCode::SERVICE_UNAVAILABLE);
     }
 
-    let payment = || headers["idempotency-key"].to_str().unwrap_or_default().to_owned();
+    if what != "/print" {
+        let key = headers["idempotency-key"].clone();
+        let request = format!("{what} {text}");
+        if *bank.keys.lock().entry(key).or_insert(request.clone()) != request {
+            return Err(StatusCode::BAD_REQUEST);
+        }
+    }
+
+    // Chance alone rarely fails all attempts of a charge, so these orders make sure that there are refunds.
+    let is_response_lost = dice < 10 || (what == "/charge" && text.ends_with("13"));
     match what.path() {
         "/charge" if text.ends_with('7') => return Ok("declined"),
-        "/charge" => _ = bank.payments.lock().entry(payment()).or_default(),
-        "/refund" => _ = bank.payments.lock().insert(payment(), true),
+        "/charge" => _ = bank.payments.lock().entry(text).or_default(),
+        "/refund" => _ = bank.payments.lock().insert(text, true),
         "/print" => bank.tickets.lock().push(text),
         _ => return Err(StatusCode::NOT_FOUND),
     }
 
-    if dice < 10 {
+    if is_response_lost {
         Err(StatusCode::INTERNAL_SERVER_ERROR)
     } else {
         Ok("done")
