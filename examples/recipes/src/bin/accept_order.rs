@@ -1,11 +1,11 @@
-//! Responds with `202 Accepted` as soon as an order is stored, and lets the client poll it. Here the warehouse
-//! stalls, the client sends its order twice, and another order arrives during shutdown.
+//! Responds with `202 Accepted` once an order is stored, and lets the client poll it: `accept_order [STORAGE]`.
+//! Here the warehouse stalls, the client sends its order twice, and another order arrives during shutdown.
 //!
 //! Needs `saga` (features `http`, and `disk` or a server), `axum`, `reqwest`, `anyhow` and `tokio` (`full`).
 
 #![expect(clippy::print_stdout, reason = "an example")]
 
-use std::{sync::Arc, time::Duration};
+use std::{env, sync::Arc, time::Duration};
 
 use axum::{
     Router,
@@ -47,7 +47,9 @@ async fn main() -> anyhow::Result<()> {
     let saga = Saga::new([]).pivot([shipping.retry(Backoff::times(1_500))]);
 
     // In production, open a directory or a server, so that `watch` can finish orders after a crash.
-    let log = saga::open(&Backend::open("memory:").await?, "orders").await?;
+    let storage = env::args().nth(1).unwrap_or("memory:".into());
+    // Give each kind of saga its own log, because a log runs each id only once.
+    let log = saga::open(&Backend::open(&storage).await?, "orders").await?;
     let orders = Engine::new(saga, Warehouse::new(0), log)?;
     let watcher = orders.clone();
     tokio::spawn(async move { watcher.watch(Duration::from_secs(5)).await });

@@ -9,7 +9,8 @@ use std::env;
 
 use axum::{Router, extract::Request, routing::get};
 use rate_limiter::{
-    Backend, Limit, RateLimiter,
+    Backend, Limit, RateLimiter, Retry,
+    connection::{Config, Redis},
     fallback::{self, Fallback},
     tower::{OnStoreError, OverStore, RateLimitLayer},
 };
@@ -19,7 +20,7 @@ use tokio::net::TcpListener;
 async fn main() -> anyhow::Result<()> {
     let storage = env::args().nth(1).unwrap_or("memory:".into());
     let address = env::args().nth(2).unwrap_or("127.0.0.1:8080".into());
-    let store = rate_limiter::open(&Backend::open(&storage).await?, "api").await?;
+    let store = rate_limiter::open(&connect(&storage).await?, "api").await?;
 
     // While the store is down, each of four processes grants a quarter of the quota.
     let store = Fallback::builder(fallback::OnStoreError::Local { fraction: 0.25 }).build(store)?;
@@ -42,6 +43,17 @@ async fn main() -> anyhow::Result<()> {
     let listener = TcpListener::bind(address).await?;
     println!("listening on {}", listener.local_addr()?);
     Ok(axum::serve(listener, router).await?)
+}
+
+/// Lets the service start while Redis is down. A database has to be up, because the limiter checks its table.
+async fn connect(storage: &str) -> rate_limiter::Result<Backend> {
+    match Backend::open(storage).await {
+        Err(error) if storage.starts_with("redis") && error.retry() != Retry::Never => {
+            println!("starting without the store: {error}");
+            Ok(Redis::connect_later(&Config::parse(storage)?)?.into())
+        }
+        result => result,
+    }
 }
 
 /// Stands in for your authentication. The layer answers `None` with 403.

@@ -9,13 +9,14 @@
 //! - The alert `StreamBacklogIsOld` fires once a record has waited for 15 minutes. Give delayed jobs their own
 //!   stream, and raise the threshold for it.
 //!
-//! Needs `streams` (features `json`, and `disk` or a server), `anyhow`, `serde` (`derive`) and `tokio` (`full`).
+//! Needs `streams` (features `json`, `tracing`, and `disk` or a server), `anyhow`, `serde` (`derive`),
+//! `tokio` (`full`) and `tracing-subscriber`.
 
 #![expect(clippy::print_stdout, reason = "an example")]
 #![expect(clippy::disallowed_methods, reason = "processes share only the wall clock")]
 
 use std::{
-    env,
+    env, io,
     time::{Duration, SystemTime},
 };
 
@@ -31,6 +32,9 @@ struct Reminder {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    // A consumer waits out an outage of its store, so without logs you would see nothing.
+    tracing_subscriber::fmt().with_writer(io::stderr).init();
+
     // Docker, Kubernetes and systemd send `SIGTERM`, which `ctrl_c` does not catch.
     let mut terminate = unix::signal(unix::SignalKind::terminate())?;
     let stop = async {
@@ -42,7 +46,7 @@ async fn main() -> anyhow::Result<()> {
     let backend = Backend::open(&storage).await?;
     let reminders = streams::open(&backend, "reminders").await?;
 
-    // Stands in for your request handlers. Give the record no key, or later records of that key wait too.
+    // Stands in for your request handlers. Do not share a key between jobs, or the later ones wait too.
     let reminder = Reminder {
         due: SystemTime::now() + Duration::from_secs(seconds.into()),
         text: format!("{seconds} s have passed"),
@@ -68,7 +72,8 @@ async fn remind(delivery: Delivery) -> HandlerResult {
         return Err(HandlerError::not_sent("not due yet", left));
     }
 
-    // Stands in for your job. You cannot cancel a record, so check here whether the job is still needed.
+    // Stands in for your job. `streams::drop_key` cancels a job that has its own key, but it can come too late,
+    // so check here whether the job is still needed.
     println!("reminder: {}", reminder.text);
     Ok(())
 }

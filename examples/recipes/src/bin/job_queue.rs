@@ -1,11 +1,12 @@
 //! A queue of typed jobs, with retries, dead letters and a graceful shutdown: `job_queue [STORAGE]`.
 //! It runs until Ctrl-C or `SIGTERM`.
 //!
-//! Needs `streams` (features `json`, and `disk` or a server), `anyhow`, `serde` (`derive`) and `tokio` (`full`).
+//! Needs `streams` (features `json`, `tracing`, and `disk` or a server), `anyhow`, `serde` (`derive`),
+//! `tokio` (`full`) and `tracing-subscriber`.
 
 #![expect(clippy::print_stdout, reason = "an example")]
 
-use std::{env, time::Duration};
+use std::{env, io, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use streams::{
@@ -21,6 +22,9 @@ struct SendInvoice {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    // A consumer waits out an outage of its store, so without logs you would see nothing.
+    tracing_subscriber::fmt().with_writer(io::stderr).init();
+
     // Docker, Kubernetes and systemd send `SIGTERM`, which `ctrl_c` does not catch.
     let mut terminate = unix::signal(unix::SignalKind::terminate())?;
     let stop = async {

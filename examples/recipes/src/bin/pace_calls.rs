@@ -6,8 +6,8 @@
 
 use std::{env, time::Duration};
 
-use anyhow::ensure;
-use rate_limiter::{Backend, RateLimiter, SharedLimiter};
+use anyhow::{Context, ensure};
+use rate_limiter::{Backend, RateLimiter, Retry, SharedLimiter};
 use tokio::{task::JoinSet, time::Instant};
 
 /// Bounds the calls that wait or run at once, because a huge batch could overload the limiter's store.
@@ -43,9 +43,19 @@ async fn main() -> anyhow::Result<()> {
 }
 
 async fn ship(limiter: SharedLimiter, order: u32, start: Instant) -> anyhow::Result<()> {
+    let decision = loop {
+        match limiter.wait("carrier", 1, Duration::MAX).await {
+            // Wait until the store is back. Otherwise a short outage would fail the rest of the batch at once.
+            Err(error) if error.retry() != Retry::Never => {
+                println!("waiting for the store: {error}");
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            result => break result.with_context(|| format!("order {order}"))?,
+        }
+    };
+
     // A denial is an `Ok`, so `?` is not enough. You get one if the wait would exceed your maximum, or if the
     // cost exceeds the burst. If you retry the call, wait again.
-    let decision = limiter.wait("carrier", 1, Duration::MAX).await?;
     ensure!(decision.is_allowed(), "order {order} was denied: {decision:?}");
 
     // Stands in for your call to the partner, which needs a timeout.

@@ -2,10 +2,10 @@
 //! It runs until Ctrl-C or `SIGTERM`. If customers choose the URLs, send through a proxy that blocks your
 //! internal addresses (`ALL_PROXY`).
 //!
-//! Needs `streams` (features `json`, and `disk` or a server), `anyhow`, `reqwest`, `serde` (`derive`) and
-//! `tokio` (`full`).
+//! Needs `streams` (features `json`, `tracing`, and `disk` or a server), `anyhow`, `reqwest`, `serde` (`derive`),
+//! `tokio` (`full`) and `tracing-subscriber`.
 
-use std::{collections::HashMap, env, sync::Arc, time::Duration};
+use std::{collections::HashMap, env, io, sync::Arc, time::Duration};
 
 use reqwest::{Client, StatusCode, header::RETRY_AFTER, redirect::Policy};
 use serde::{Deserialize, Serialize};
@@ -29,6 +29,9 @@ struct Webhook {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
+    // A consumer waits out an outage of its store, so without logs you would see nothing.
+    tracing_subscriber::fmt().with_writer(io::stderr).init();
+
     // Docker, Kubernetes and systemd send `SIGTERM`, which `ctrl_c` does not catch.
     let mut terminate = unix::signal(unix::SignalKind::terminate())?;
     let stop = async {

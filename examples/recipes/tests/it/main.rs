@@ -3,8 +3,10 @@
 mod cache;
 mod circuit_breaker;
 mod cqrs;
+mod names;
 mod process;
 mod pubsub;
 mod rate_limiter;
 mod saga;
+mod schedule;
 mod streams;

@@ -3,6 +3,7 @@
 use std::{
     fs::{self, File},
     process::Child,
+    thread,
     time::Duration,
 };
 
@@ -27,9 +28,14 @@ impl Process {
     pub(crate) fn start(program: &'static str, arguments: &str) -> Self {
         let scratch = Scratch::new().expect("a directory");
         let output = File::create(scratch.path().join("output")).expect("a file");
+        let log = File::create(scratch.path().join("log")).expect("a file");
 
         let mut command = Binary::new(program).command(arguments);
-        let child = command.stdout(output).spawn().expect("the recipe starts");
+        let child = command
+            .stdout(output)
+            .stderr(log)
+            .spawn()
+            .expect("the recipe starts");
         Self { child, scratch }
     }
 
@@ -44,13 +50,18 @@ impl Process {
         find().expect("the output only grows")
     }
 
+    /// Waits until the standard error contains `text`.
+    pub(crate) fn wait_for_log(&self, text: &str) {
+        eventually(DEADLINE, text, || self.log().contains(text));
+    }
+
     /// Sends `SIGTERM`, checks that the recipe exits successfully, and returns its lines.
     pub(crate) fn terminate(self) -> Vec<String> {
         kill_process(Pid::from_child(&self.child), Signal::TERM).expect("the recipe runs");
         self.finish()
     }
 
-    fn finish(mut self) -> Vec<String> {
+    pub(crate) fn finish(mut self) -> Vec<String> {
         eventually(DEADLINE, "the recipe exits", || {
             matches!(self.child.try_wait(), Ok(Some(_)))
         });
@@ -61,16 +72,24 @@ impl Process {
     }
 
     /// Leaves out a line that is still being written.
-    fn lines(&self) -> Vec<String> {
+    pub(crate) fn lines(&self) -> Vec<String> {
         let output = fs::read_to_string(self.scratch.path().join("output")).expect("text");
         let (complete, _) = output.rsplit_once('\n').unwrap_or_default();
         complete.lines().map(str::to_owned).collect()
     }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.scratch.path().join("log")).unwrap_or_default()
+    }
 }
 
 impl Drop for Process {
+    #[allow(clippy::print_stderr, reason = "explains a failed test")]
     fn drop(&mut self) {
         _ = self.child.kill();
         _ = self.child.wait();
+        if thread::panicking() {
+            eprint!("{}", self.log());
+        }
     }
 }

@@ -101,19 +101,20 @@ async fn the_sender_gives_up_on_410_retries_429_and_follows_no_redirect() -> Res
 
 /// Stores the webhooks in `data`, and starts the sender there.
 async fn start_sender(data: &Scratch, webhooks: Vec<Record>) -> Result<Process, Failed> {
-    let directory = data.path().to_string_lossy();
-    let backend = Backend::open(&directory).await?;
-    let stream = streams::open(&backend, "webhooks").await?;
-    for appended in stream.append(webhooks).await {
+    store_records(data, "webhooks", webhooks).await?;
+    let arguments = format!("'{}'", data.path().display());
+    Ok(Process::start(env!("CARGO_BIN_EXE_send_webhooks"), &arguments))
+}
+
+/// Appends to a stream in `data`, and closes it, so that a recipe can open it.
+pub(crate) async fn store_records(data: &Scratch, name: &str, records: Vec<Record>) -> Result<(), Failed> {
+    let backend = Backend::open(&data.path().to_string_lossy()).await?;
+    let stream = streams::open(&backend, name).await?;
+    for appended in stream.append(records).await {
         appended?;
     }
     stream.close().await?;
-    backend.close().await?;
-
-    Ok(Process::start(
-        env!("CARGO_BIN_EXE_send_webhooks"),
-        &format!("'{directory}'"),
-    ))
+    Ok(backend.close().await?)
 }
 
 /// A server whose paths say how they answer.

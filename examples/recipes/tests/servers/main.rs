@@ -1,28 +1,38 @@
 //! The recipes whose fault needs a server.
 
-use std::process::ExitCode;
+use std::{collections::HashSet, net::TcpListener, process::ExitCode};
 
-use testkit::{Backend, Failed, HttpClient, PostgresServer, RedisServer, Test, tests};
+use testkit::{Backend, Failed, HttpClient, PostgresServer, RedisServer, Test, eventually, tests};
 
-use process::Process;
+use process::{DEADLINE, Process, run};
 
-#[expect(dead_code, reason = "only `it` sends signals")]
 #[path = "../it/process.rs"]
 mod process;
+#[cfg(feature = "postgres")]
+mod sql;
 
 fn main() -> ExitCode {
-    let redis =
-        tests![|test, program| test(program)?; a_process_grants_its_share_of_the_quota_while_redis_is_down]
-            .on(
-                Backend::Redis,
-                Test::setup().at(RedisServer::find(Backend::Redis)),
-            );
+    let own_redis = || Test::setup().at(RedisServer::find(Backend::Redis));
+    let redis = tests![|test, program| test(program)?;
+        a_process_grants_its_share_of_the_quota_while_redis_is_down,
+        a_process_starts_while_redis_is_down_and_uses_it_later,
+    ]
+    .on(Backend::Redis, own_redis());
+    let slow = tests![|test, program| test(program)?;
+        a_batch_is_sent_completely_after_an_outage,
+        a_worker_logs_an_outage,
+        three_processes_with_restarts_repeat_no_run,
+        the_recipes_work_on_one_store,
+    ]
+    .extended()
+    .on(Backend::Redis, own_redis());
 
     let setup = Test::setup_if(cfg!(feature = "postgres"), "postgres").at(PostgresServer::find());
     let postgres = tests![#[cfg(feature = "postgres")] |test, program| test(program)?;
-        the_read_model_counts_a_repeated_event_once
+        the_read_model_counts_a_repeated_event_once,
+        sql::the_libraries_read_what_the_sql_examples_write,
     ];
-    redis.and(postgres.on(Backend::Postgres, setup)).main()
+    redis.and(slow).and(postgres.on(Backend::Postgres, setup)).main()
 }
 
 fn a_process_grants_its_share_of_the_quota_while_redis_is_down(program: &str) -> Result<(), Failed> {
@@ -39,10 +49,121 @@ fn a_process_grants_its_share_of_the_quota_while_redis_is_down(program: &str) ->
     Ok(())
 }
 
+fn a_process_starts_while_redis_is_down_and_uses_it_later(program: &str) -> Result<(), Failed> {
+    let mut redis = RedisServer::builder(program).start()?;
+    redis.kill()?;
+
+    let server = Process::start(
+        env!("CARGO_BIN_EXE_api_key_limit"),
+        &format!("{} 127.0.0.1:0", redis.url()),
+    );
+    let mut client = HttpClient::connect(server.wait_for("listening on ").parse()?)?;
+    let mut search = || client.request_with("GET /search", &["x-api-key: demo-ann"], "");
+    assert_eq!(search()?.status, 200);
+
+    redis.restart()?;
+    eventually(DEADLINE, "Redis has the account's usage", || {
+        search().is_ok()
+            && redis
+                .command(&["KEYS", "*ann*"])
+                .is_ok_and(|keys| !keys.items().is_empty())
+    });
+    Ok(())
+}
+
+/// Redis hangs at the first order, and is then restarted.
+fn a_batch_is_sent_completely_after_an_outage(program: &str) -> Result<(), Failed> {
+    let mut redis = RedisServer::builder(program).start()?;
+    redis.command(&["CLIENT", "PAUSE", "600000", "WRITE"])?;
+    let batch = Process::start(env!("CARGO_BIN_EXE_pace_calls"), &redis.url());
+    batch.wait_for("waiting for the store");
+    redis.kill()?;
+    redis.restart()?;
+
+    let lines = batch.finish();
+    assert_eq!(lines.iter().filter(|line| line.contains("shipped")).count(), 30);
+    Ok(())
+}
+
+fn a_worker_logs_an_outage(program: &str) -> Result<(), Failed> {
+    let mut redis = RedisServer::builder(program).start()?;
+    let worker = Process::start(env!("CARGO_BIN_EXE_job_queue"), &redis.url());
+    worker.wait_for("sent invoice 2");
+
+    redis.kill()?;
+    worker.wait_for_log("(unavailable)");
+    Ok(())
+}
+
+/// Each process queues a run every second. They are replaced one by one, and the job has to go on each time.
+fn three_processes_with_restarts_repeat_no_run(program: &str) -> Result<(), Failed> {
+    let redis = RedisServer::builder(program).start()?;
+    let start = || {
+        let arguments = format!("{} '* * * * * *'", redis.url());
+        let worker = Process::start(env!("CARGO_BIN_EXE_recurring_job"), &arguments);
+        worker.wait_for("scheduled");
+        worker
+    };
+
+    let mut workers = vec![start(), start(), start()];
+    let mut runs = Vec::new();
+    for _ in 0..3 {
+        runs.extend(workers.remove(0).terminate());
+        workers.push(start());
+
+        let count = || workers.iter().flat_map(Process::lines).count();
+        let before = count();
+        eventually(DEADLINE, "two more runs", || count() >= before + 2);
+    }
+
+    runs.extend(workers.into_iter().flat_map(Process::terminate));
+    runs.retain(|line| line.starts_with("cleaned up"));
+    assert_eq!(runs.iter().collect::<HashSet<_>>().len(), runs.len(), "{runs:#?}");
+    Ok(())
+}
+
+/// Each recipe finds the data of the earlier ones, and those that do not end keep running.
+fn the_recipes_work_on_one_store(program: &str) -> Result<(), Failed> {
+    let redis = RedisServer::builder(program).start()?;
+    let recipes = [
+        (env!("CARGO_BIN_EXE_api_key_limit"), "127.0.0.1:0", "listening"),
+        (env!("CARGO_BIN_EXE_job_queue"), "", "sent invoice 2"),
+        (env!("CARGO_BIN_EXE_delayed_job"), "0", "reminder: 0 s"),
+        (env!("CARGO_BIN_EXE_recurring_job"), "'* * * * *'", "cleaned up"),
+    ];
+    let _running = recipes.map(|(recipe, arguments, result)| {
+        let process = Process::start(recipe, &format!("{} {arguments}", redis.url()));
+        process.wait_for(result);
+        process
+    });
+
+    for (recipe, result) in [
+        (env!("CARGO_BIN_EXE_payment_refund"), "refunded 500 cents"),
+        (env!("CARGO_BIN_EXE_accept_order"), "shipped a book"),
+        (env!("CARGO_BIN_EXE_dedupe_webhooks"), "credited evt_3"),
+        (env!("CARGO_BIN_EXE_erasable_data"), "erased customer paid 500"),
+        (env!("CARGO_BIN_EXE_pace_calls"), "shipped order 29"),
+        (env!("CARGO_BIN_EXE_cache_loader"), "ann@example.org"),
+        (env!("CARGO_BIN_EXE_tenant_cache"), "tenant 1, /home: new"),
+        (env!("CARGO_BIN_EXE_list_page"), "[None, Some(100), Some(400)]"),
+        (env!("CARGO_BIN_EXE_user_events"), "ann: show hello, ann"),
+    ] {
+        let output = run(recipe, &redis.url()).join("\n");
+        assert!(output.contains(result), "{recipe}: {output}");
+    }
+
+    let endpoint = TcpListener::bind("127.0.0.1:0")?;
+    endpoint.set_nonblocking(true)?;
+    let arguments = format!("{} http://{}", redis.url(), endpoint.local_addr()?);
+    let _sender = Process::start(env!("CARGO_BIN_EXE_send_webhooks"), &arguments);
+    eventually(DEADLINE, "the webhook is sent", || endpoint.accept().is_ok());
+    Ok(())
+}
+
 #[cfg(feature = "postgres")]
 fn the_read_model_counts_a_repeated_event_once(program: &str) -> Result<(), Failed> {
     let server = PostgresServer::start(program, &[], "host all all 127.0.0.1/32 trust")?;
-    let deposit = || process::run(env!("CARGO_BIN_EXE_read_model"), &server.url());
+    let deposit = || run(env!("CARGO_BIN_EXE_read_model"), &server.url());
     assert_eq!(deposit(), ["ann has 500 cents"]);
 
     // As if the reactor had crashed before it saved its progress.
