@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use scylla::errors::{
     ConnectionError, ConnectionPoolError, ConnectionSetupRequestErrorKind as SetupError, DbError,
-    ExecutionError, MetadataError, NewSessionError, PrepareError, RequestAttemptError, UseKeyspaceError,
+    ExecutionError, MetadataError, NewSessionError, OperationType, PrepareError, RequestAttemptError,
+    UseKeyspaceError,
 };
 
 use super::BACKEND;
@@ -174,6 +175,12 @@ fn classify_attempt(error: &RequestAttemptError) -> (Kind, Retry, &'static str) 
             Retry::Safe,
             "too many requests are in flight on the connection",
         ),
+        // Cassandra changes how it derives ids once it has heard from all nodes, but accepts both forms.
+        RequestAttemptError::RepreparedIdChanged { .. } => (
+            Kind::Unavailable,
+            Retry::Safe,
+            "the statement was not prepared on the node",
+        ),
         RequestAttemptError::DbError(error, _) => classify_db(error),
         RequestAttemptError::BrokenConnectionError(_) => {
             (Kind::Unavailable, Retry::Ambiguous, "the connection broke")
@@ -191,6 +198,13 @@ fn classify_db(error: &DbError) -> (Kind, Retry, &'static str) {
             Retry::Safe,
             "the statement is not prepared on the node",
         ),
+        // Each replica decides for itself, so others may have applied the write.
+        DbError::RateLimitReached {
+            op_type,
+            rejected_by_coordinator: false,
+        } if *op_type != OperationType::Read => {
+            (Kind::Overloaded, Retry::Ambiguous, "a replica is overloaded")
+        }
         DbError::Overloaded | DbError::RateLimitReached { .. } => {
             (Kind::Overloaded, Retry::Safe, "the node is overloaded")
         }
@@ -233,6 +247,33 @@ mod tests {
 
     fn reply(error: DbError) -> RequestAttemptError {
         RequestAttemptError::DbError(error, String::new())
+    }
+
+    #[test]
+    fn a_write_that_a_replica_has_rate_limited_may_be_applied() {
+        for (op_type, rejected_by_coordinator, retry) in [
+            (OperationType::Write, false, Retry::Ambiguous),
+            (OperationType::Other(7), false, Retry::Ambiguous),
+            (OperationType::Write, true, Retry::Safe),
+            (OperationType::Read, false, Retry::Safe),
+            (OperationType::Read, true, Retry::Safe),
+        ] {
+            let limited = DbError::RateLimitReached {
+                op_type,
+                rejected_by_coordinator,
+            };
+            check(reply(limited), Kind::Overloaded, retry);
+        }
+    }
+
+    #[test]
+    fn a_statement_whose_id_has_changed_was_not_executed() {
+        let changed = RequestAttemptError::RepreparedIdChanged {
+            statement: String::new(),
+            expected_id: vec![1],
+            reprepared_id: vec![2],
+        };
+        check(changed, Kind::Unavailable, Retry::Safe);
     }
 
     #[test]
