@@ -7,7 +7,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use backends::{Config, Cql};
+use backends::{Config, Cql, scylla_1::kit};
 use bench::{BoxError, Machine, format};
 use bytes::Bytes;
 use cache::{CqlSource, Source};
@@ -184,8 +184,8 @@ impl Subjects {
     /// The plain statements use a separate connection with the same settings.
     async fn new(source: CqlSource<u64, Bytes>, url: &str) -> Result<Self, BoxError> {
         let session = connect(url).await?.session()?;
-        let prepare = async |statement| {
-            let mut prepared = session.prepare(statement).await?;
+        let prepare = async |statement: &str| {
+            let mut prepared = kit::prepare(&session, statement.into()).await?;
             prepared.set_consistency(Consistency::Quorum);
             prepared.set_is_idempotent(true);
             Ok::<PreparedStatement, BoxError>(prepared)

@@ -18,11 +18,16 @@ use crate::compile_once;
 type Reply = Result<QueryResult, ExecutionError>;
 type Page = Result<(QueryResult, PagingStateResponse), ExecutionError>;
 
-/// Prepares a statement with the session's defaults.
+/// Prepares a statement with the session's defaults, and appends a comment that names the session's keyspace.
 pub fn prepare(
     session: &Session,
-    statement: Statement,
+    mut statement: Statement,
 ) -> impl Future<Output = Result<PreparedStatement, PrepareError>> {
+    // Until a restarted Cassandra node has heard from all others, it derives a statement's id from the text
+    // alone. Two keyspaces that prepare the same text would then share an id, and the tables of one of them.
+    if let Some(keyspace) = session.get_keyspace() {
+        statement.contents = format!("{}\n/* keyspace={keyspace} */", statement.contents);
+    }
     compile_once(session.prepare(statement))
 }
 

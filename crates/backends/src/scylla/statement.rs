@@ -19,6 +19,9 @@ use crate::{Error, ErrorKind, Result, Retry};
 /// Prepares a statement with `QUORUM` consistency, which needs a majority of the replicas across all
 /// datacenters. A conditional statement runs as a lightweight transaction, with the [`TransactionRetryPolicy`].
 ///
+/// This appends a comment that names the session's keyspace. Without it, a Cassandra cluster that has restarted
+/// with a node missing can confuse the statement with an identical one from another keyspace.
+///
 /// # Errors
 ///
 /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the node rejects the statement, and

@@ -18,7 +18,7 @@ use scylla::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{BACKEND, cql_error};
+use super::{BACKEND, cql_error, kit};
 use crate::{Error, ErrorKind, Result, compile_once};
 
 /// The longest name of a table in CQL.
@@ -78,7 +78,7 @@ pub(super) async fn wait_until_ready(
     loop {
         // Read before the attempt, so that one more attempt is made after the deadline.
         let is_expired = Instant::now() >= deadline;
-        match session.prepare(&*select).await {
+        match kit::prepare(session, Statement::new(&select)).await {
             Ok(_) => {
                 if schemas_disagree.load(Ordering::Relaxed) || !reports_disagreement(session).await {
                     return Ok(());

@@ -1,6 +1,9 @@
-use backends::{Cql, scylla_1::cql_error};
+use backends::{
+    Cql,
+    scylla_1::{cql_error, prepare},
+};
 use cache::{Floor, Reads, Result, Row, Source, SourceError, Version, scylla::Timestamps};
-use scylla::statement::{Consistency, prepared::PreparedStatement};
+use scylla::statement::prepared::PreparedStatement;
 
 /// A source that reads and writes the `name` column of the table
 /// `users (id bigint PRIMARY KEY, name text, mail text)`. The timestamp of a write is the version of the name.
@@ -17,8 +20,9 @@ impl Names {
         let select = "SELECT name, WRITETIME(name) FROM users WHERE id = ?";
         let update = "UPDATE users USING TIMESTAMP ? SET name = ? WHERE id = ?";
 
-        let select = prepare(&cql, select).await?;
-        let update = prepare(&cql, update).await?;
+        let session = cql.session()?;
+        let select = prepare(&session, "prepare", select).await?;
+        let update = prepare(&session, "prepare", update).await?;
 
         Ok(Self {
             cql,
@@ -27,13 +31,6 @@ impl Names {
             timestamps: Timestamps::new(),
         })
     }
-}
-
-async fn prepare(cql: &Cql, statement: &str) -> Result<PreparedStatement> {
-    let prepared = cql.session()?.prepare(statement).await;
-    let mut prepared = prepared.map_err(|error| cql_error("prepare", error))?;
-    prepared.set_consistency(Consistency::Quorum);
-    Ok(prepared)
 }
 
 impl Source<i64, String> for Names {
