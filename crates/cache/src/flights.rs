@@ -373,7 +373,13 @@ impl<V: Clone> Follower<V> {
 
     /// Waits for the end of the flight. Returns its result, or `Retry` if that is too old for this
     /// follower. Cancel-safe.
-    pub(crate) async fn wait(self) -> FlightResult<V> {
+    pub(crate) fn wait(self) -> impl Future<Output = FlightResult<V>> {
+        self.wait_with_yield(true)
+    }
+
+    /// Like [`wait`](Self::wait), but yields to the runtime only if it `may_yield`. A runtime cannot resume a
+    /// caller that blocks its thread.
+    pub(crate) async fn wait_with_yield(self, may_yield: bool) -> FlightResult<V> {
         // Created before the check, so that no result is missed in between.
         let finished = self.flight.finished.notified();
         if let Some(flight_result) = self.result() {
@@ -386,7 +392,7 @@ impl<V: Clone> Follower<V> {
         // The most recent caller should lead the next flight. The earliest one is about to reach its own
         // timeout, and would be dropped with its load, as would each one after it.
         let is_latest = self.arrived_at >= self.flight.progress.lock().latest_arrival;
-        if !is_latest && !matches!(flight_result, FlightResult::Value(..)) {
+        if may_yield && !is_latest && !matches!(flight_result, FlightResult::Value(..)) {
             tokio::task::yield_now().await;
         }
 

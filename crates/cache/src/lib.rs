@@ -100,7 +100,7 @@ pub use key::Key;
 pub use memory::{Memory, MemoryBuilder, Policy, Stats as MemoryStats, WeightedBuilder};
 pub use open::{open, open_with};
 pub use protocol::{Protocol, StaleRisk, UnknownProtocol};
-pub use simple::{SimpleBuilder, SimpleCache};
+pub use simple::{SimpleBuilder, SimpleCache, SyncCache};
 
 pub use source::{DynSource, ReadOnly, Reads, Row, Source, SourceError};
 pub use stats::Stats;

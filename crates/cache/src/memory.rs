@@ -364,6 +364,25 @@ where
         stats.entries - stats.bare
     }
 
+    /// Copies the unexpired entries, one shard at a time. No lock is held between two items.
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (K, Entry<V>)> {
+        self.shards.iter().flat_map(|shard| {
+            let now = self.now_ms();
+            shard.lock().entries(now)
+        })
+    }
+
+    /// Revokes all leases that were taken before this call. Content remains.
+    pub(crate) fn revoke_leases(&self) {
+        let now = self.now_ms();
+        for shard in &self.shards {
+            let leases = shard.lock().leases(now);
+            for (key, token) in leases {
+                self.release_now(&key, token);
+            }
+        }
+    }
+
     /// Returns the weight of the value, or 0 if the store has no weight limit.
     #[inline]
     fn weigh(&self, key: &K, fill: &Fill<V>) -> u64 {

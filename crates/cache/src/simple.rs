@@ -5,17 +5,18 @@ use std::{borrow::Borrow, convert::Infallible, fmt, hash::Hash, sync::Arc, time:
 
 use backends::Result;
 
-pub use self::builder::SimpleBuilder;
 #[cfg(feature = "redis")]
 use self::redis::RedisEntries;
+pub use self::{builder::SimpleBuilder, sync::SyncCache};
 use self::{
     entries::{Entries, Lookup},
-    load::ErrorSharing,
+    load::{ASYNC, ErrorSharing},
     memory::MemoryEntries,
     turns::Turns,
 };
 use crate::Stats;
 
+mod blocking;
 mod builder;
 mod entries;
 mod expiry;
@@ -23,6 +24,7 @@ mod load;
 mod memory;
 #[cfg(feature = "redis")]
 mod redis;
+mod sync;
 mod turns;
 mod watches;
 
@@ -34,7 +36,8 @@ mod watches;
 /// To change a value, write to the database first and then call `invalidate`. Later loads must see that write, so
 /// if you read from replicas that can lag, use [`Cache`](crate::Cache) instead.
 ///
-/// Clones share all state. The futures need a Tokio runtime with time enabled.
+/// Clones share all state. The futures need a Tokio runtime with time enabled. In code that is not async, use
+/// [`SyncCache`].
 ///
 /// ```
 /// use cache::SimpleCache;
@@ -151,7 +154,7 @@ where
 
         let load = async { load.await.map_err(Arc::new) };
         // The box keeps the future of a hit small.
-        Box::pin(load::get_or_load(
+        Box::pin(load::get_or_load::<ASYNC, _, _, _>(
             &self.inner,
             key.to_owned(),
             load,
@@ -185,7 +188,7 @@ where
         }
 
         // The box keeps the future of a hit small.
-        Box::pin(load::get_or_load(
+        Box::pin(load::get_or_load::<ASYNC, _, _, _>(
             &self.inner,
             key.to_owned(),
             load,
@@ -216,6 +219,10 @@ where
     ///
     /// After a database write, use [`invalidate`](Self::invalidate) instead. Concurrent inserts can arrive in a
     /// different order than their database writes, which would leave the older value in the cache.
+    ///
+    /// **Do not insert rows that you have read**, for example for a list page or a warm-up. If a row is invalidated
+    /// between your query and the insert, its old value stays in the cache. Run the query inside a
+    /// [load](Self::try_get_with) instead. The recipe `list_page` does so with one query for many keys.
     ///
     /// # Errors
     ///
@@ -250,7 +257,7 @@ where
     }
 
     /// Removes all entries, and prevents loads that are already running from caching their values. On Redis, this
-    /// scans the keyspace of each server.
+    /// scans the keyspace of each server. On a cluster, call it again if slots were migrated during the call.
     ///
     /// # Errors
     ///
@@ -262,6 +269,39 @@ where
     /// If you drop the future, only some of the entries may have been removed.
     pub async fn invalidate_all(&self) -> Result<()> {
         self.entries().invalidate_all().await
+    }
+
+    /// Removes the entries of an in-memory cache for which `matches` returns `true`, including those kept for
+    /// [`stale_if_error`](SimpleBuilder::stale_if_error).
+    ///
+    /// Loads that are already running do not cache their values, **whatever their key**, because those values might
+    /// match. Nor do they fall back to stale values. If you call this more often than a load takes, no load is cached.
+    ///
+    /// This clones every entry, and blocks the thread until it is done. `matches` runs without a lock, so it may use
+    /// the cache. If a matching value is replaced during the call, its replacement may be removed.
+    ///
+    /// # Errors
+    ///
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) on Redis, where the recipe `tenant_cache` shows how to
+    /// invalidate a group of keys. An in-memory cache fails only after `close`.
+    #[doc(alias = "invalidate_entries_if")]
+    pub fn invalidate_if(&self, matches: impl FnMut(&K, &V) -> bool) -> Result<()> {
+        self.in_memory("invalidate_if")?.invalidate_if(matches);
+        Ok(())
+    }
+
+    /// Returns a copy of the unexpired entries of an in-memory cache, in no particular order. This does not count as
+    /// reading them. Changes that are made during the call may or may not be included.
+    ///
+    /// Keys that are still being loaded are missing, so do not use this to find the keys to invalidate. Use
+    /// [`invalidate_if`](Self::invalidate_if) instead.
+    ///
+    /// # Errors
+    ///
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) on Redis. An in-memory cache fails only after `close`.
+    #[doc(alias = "iter")]
+    pub fn to_vec(&self) -> Result<Vec<(K, V)>> {
+        Ok(self.in_memory("to_vec")?.to_vec())
     }
 
     /// Returns the number of entries, including those kept for [`stale_if_error`](SimpleBuilder::stale_if_error).
@@ -334,6 +374,20 @@ where
             Location::Memory(memory) => memory.get_from_memory(key),
             #[cfg(feature = "redis")]
             Location::Redis(redis) => redis.get_from_memory(key),
+        }
+    }
+
+    /// Returns the entries for an operation that has to visit all of them.
+    fn in_memory(&self, op: &'static str) -> Result<&MemoryEntries<K, V>> {
+        match &self.inner.location {
+            Location::Memory(memory) => memory.check_open(op).map(|()| memory),
+            #[cfg(feature = "redis")]
+            Location::Redis(_) => {
+                let message = "only an in-memory cache can visit its entries: to invalidate a group of keys, \
+                               see the recipe tenant_cache";
+                let kind = crate::ErrorKind::Unsupported;
+                Err(crate::Error::new(kind, "redis", op, message))
+            }
         }
     }
 

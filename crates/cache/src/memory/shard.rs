@@ -279,6 +279,16 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
         self.remove_node(lookup.hash, index)
     }
 
+    /// Copies the unexpired entries. This does not count as a use.
+    pub(super) fn entries(&self, now: u64) -> Vec<(K, Entry<V>)> {
+        self.collect_by_key(|index| Some(to_entry(self.content(index, now)?, now)))
+    }
+
+    /// Returns the valid leases.
+    pub(super) fn leases(&self, now: u64) -> Vec<(K, LeaseToken)> {
+        self.collect_by_key(|index| self.admissions[index as usize].lease(now))
+    }
+
     /// Drops all content and revokes all leases. Floors remain.
     pub(super) fn clear(&mut self, lookup: Lookup<'_>) {
         self.ghost.clear();
@@ -346,6 +356,17 @@ impl<K: Clone + Eq + Hash, V: Clone> Shard<K, V> {
             node.as_ref().is_some_and(|node| node.key.borrow() == key)
         };
         self.table.find(hash, has_key).copied()
+    }
+
+    /// Calls `select` with the index of each node, and returns what it finds, together with the node's key.
+    fn collect_by_key<T>(&self, select: impl Fn(u32) -> Option<T>) -> Vec<(K, T)> {
+        (0..)
+            .zip(&self.nodes)
+            .filter_map(|(index, node)| {
+                let key = &node.as_ref()?.key;
+                select(index).map(|found| (key.clone(), found))
+            })
+            .collect()
     }
 
     /// Returns the content at `index`, unless it has expired.

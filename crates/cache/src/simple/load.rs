@@ -15,7 +15,7 @@ use std::{
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
-    Inner,
+    Inner, blocking,
     entries::{BoxLease, Entries, Lease, Lookup},
     watches::Watch,
 };
@@ -29,6 +29,12 @@ use crate::{
 /// The number of failed loads that a caller waits for if it cannot share their errors. Without a limit, the
 /// callers of a database that is down would fail only one at a time.
 const MAX_FAILURES: u32 = 2;
+
+/// The value of `BLOCKS` for a caller that waits in a task.
+pub(super) const ASYNC: bool = false;
+/// The value of `BLOCKS` for a caller that waits by blocking its thread. Such a caller must await nothing that
+/// needs a runtime. There may be none, or its only thread may be the blocked one.
+pub(super) const BLOCKING: bool = true;
 
 /// How the error of a load reaches the callers that wait for it.
 pub(super) struct ErrorSharing<E> {
@@ -61,7 +67,7 @@ struct Stale<'a, K: Eq + Hash, V> {
 /// Returns the value of a key that is not in the memory of this process.
 ///
 /// No `E` lives across an `await` here. The future is therefore `Send` even if `E` is not.
-pub(super) async fn get_or_load<K, V, E>(
+pub(super) async fn get_or_load<const BLOCKS: bool, K, V, E>(
     cache: &Inner<K, V>,
     key: K,
     load: impl Future<Output = Result<V, E>>,
@@ -83,16 +89,17 @@ where
     // This future runs only if the caller becomes the leader, or gives up waiting.
     let load = pin!(run_and_count(entries.counters(), load));
 
-    let failure = match follow_or_lead(cache, &key, load, &sharing, stale.as_ref(), lease).await {
-        Ok(value) => return Ok(value),
-        Err(failure) => failure,
-    };
+    let failure =
+        match follow_or_lead::<BLOCKS, _, _, _>(cache, &key, load, &sharing, stale.as_ref(), lease).await {
+            Ok(value) => return Ok(value),
+            Err(failure) => failure,
+        };
     serve_stale(entries.counters(), stale.as_ref()).ok_or(failure)
 }
 
 /// Waits for the loads of other callers, until one has a result for this caller, or it has to run `load`.
 /// `lease` is the one that its read has taken.
-async fn follow_or_lead<K, V, E>(
+async fn follow_or_lead<const BLOCKS: bool, K, V, E>(
     cache: &Inner<K, V>,
     key: &K,
     load: impl Future<Output = Result<V, E>> + Unpin,
@@ -112,7 +119,7 @@ where
     let mut _offered = None;
 
     while failures < MAX_FAILURES {
-        let now = Instant::now();
+        let now = if BLOCKS { blocking::now() } else { Instant::now() };
         let period = now..now + cache.load_timeout;
         let has_waited = arrival.has_waited();
 
@@ -146,17 +153,23 @@ where
         if waits.iter().all(|wait| wait.flight_id != flight_id) {
             waits.push(Wait {
                 flight_id,
-                result: Box::pin(follower.wait()),
+                result: Box::pin(follower.wait_with_yield(!BLOCKS)),
                 _guard: guard,
             });
         }
 
-        let error = match timeout_at(deadline, first_result(&mut waits)).await {
-            Ok(FlightResult::Value(Some(value), _)) => return Ok(value),
+        let result = if BLOCKS {
+            blocking::timeout_at(deadline, first_result(&mut waits))
+        } else {
+            timeout_at(deadline, first_result(&mut waits)).await.ok()
+        };
+
+        let error = match result {
+            Some(FlightResult::Value(Some(value), _)) => return Ok(value),
             // There is no value that this caller may use, or the flight is overdue.
-            Ok(FlightResult::Value(None, _) | FlightResult::Retry) | Err(_) => continue,
-            Ok(FlightResult::CallerFailed(error)) => error,
-            Ok(FlightResult::Failed(_) | FlightResult::Panicked) => None,
+            Some(FlightResult::Value(None, _) | FlightResult::Retry) | None => continue,
+            Some(FlightResult::CallerFailed(error)) => error,
+            Some(FlightResult::Failed(_) | FlightResult::Panicked) => None,
         };
 
         if let Some(value) = serve_stale(entries.counters(), stale) {
@@ -169,6 +182,12 @@ where
     }
 
     drop(waits);
+    if BLOCKS {
+        // The number of threads already limits these loads.
+        let leader = entries.flights().begin_detached(key);
+        return blocking::run(lead(entries, leader, None, load, sharing));
+    }
+
     // The box keeps the future of the usual miss small.
     Box::pin(load_in_turn(cache, key, load, sharing)).await
 }

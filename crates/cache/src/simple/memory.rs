@@ -103,6 +103,37 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
         entry.value
     }
 
+    pub(super) fn check_open(&self, op: &'static str) -> Result<()> {
+        self.shared.memory.check_open(op)
+    }
+
+    /// Returns the entries that a read would find.
+    pub(super) fn to_vec(&self) -> Vec<(K, V)> {
+        let entries = self.shared.memory.entries();
+        entries
+            .filter(|(_, entry)| entry.fresh_ms > self.stale_ms)
+            .filter_map(|(key, entry)| Some((key, entry.value?)))
+            .collect()
+    }
+
+    /// Removes the values that match, whether fresh or stale.
+    pub(super) fn invalidate_if(&self, mut matches: impl FnMut(&K, &V) -> bool) {
+        // Any running load may return a value that matches. After these two steps, it has either stored that value
+        // for the loop to find, or can no longer store it.
+        self.shared.flights.detach_all();
+        self.shared.memory.revoke_leases();
+
+        for (key, entry) in self.shared.memory.entries() {
+            if entry.value.is_some_and(|value| matches(&key, &value)) {
+                self.shared.memory.remove_now(&key);
+                self.counters.invalidations.increment();
+            }
+        }
+
+        // A read may hold a stale value that was evicted, so that the loop has not seen it.
+        self.shared.watches.changed_all();
+    }
+
     /// Returns the entry for `value`, or records why it cannot be kept.
     fn to_fill(&self, key: &K, value: V) -> Option<Fill<V>> {
         let fill = self.expiry.to_fill(key, value);

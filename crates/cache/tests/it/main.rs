@@ -1,6 +1,7 @@
 //! Tests of the cache through its public interface.
 #![expect(clippy::unwrap_used, reason = "a test panics when something is wrong")]
 
+mod all_entries;
 mod deprecated;
 mod engine;
 #[cfg(feature = "filters")]
@@ -13,6 +14,7 @@ mod rows;
 mod schedules;
 mod services;
 mod simple;
+mod sync;
 mod textbook;
 mod tiered;
 mod timeouts;

@@ -40,7 +40,11 @@ pub(crate) fn trials() -> Trials {
         "a_value_that_cannot_be_cached_ends_the_stale_one",
         async |url: &str| rejected(url).await,
     );
+    let visits = on_all("only_a_cache_in_memory_visits_its_entries", async |url: &str| {
+        visits(url).await
+    });
     let all = late
+        .and(visits)
         .and(shared)
         .and(overdue)
         .and(lifetimes)
@@ -166,6 +170,32 @@ async fn closed(url: &str) -> Result<(), Failed> {
         reopened.insert("ann".to_owned(), User { age: 7 }).await?;
         assert_eq!(reopened.get("ann").await, Some(User { age: 7 }));
         assert_eq!(users.get("ann").await, None);
+    }
+    Ok(())
+}
+
+/// Local copies are only some of the entries, so a cache with copies has to refuse too.
+async fn visits(url: &str) -> Result<(), Failed> {
+    for has_copies in [false, true] {
+        let [first, second] = two(url, has_copies).await?;
+        first.insert("ann".to_owned(), User { age: 1 }).await?;
+
+        let listed = second.to_vec();
+        let invalidated = second.invalidate_if(|_, user| user.age == 1);
+
+        if url.starts_with("memory") {
+            assert_eq!(listed?, [("ann".to_owned(), User { age: 1 })]);
+            invalidated?;
+            assert_eq!(first.get("ann").await, None);
+            continue;
+        }
+
+        for result in [listed.map(drop), invalidated] {
+            let error = result.err().ok_or("the call succeeded")?;
+            assert_eq!(error.kind(), ErrorKind::Unsupported);
+            assert!(error.to_string().contains("tenant_cache"), "{error}");
+        }
+        assert_eq!(first.get("ann").await, Some(User { age: 1 }));
     }
     Ok(())
 }

@@ -1,0 +1,117 @@
+//! `to_vec` and `invalidate_if`, which visit all entries of a `SimpleCache` in memory.
+
+use std::time::Duration;
+
+use cache::{ErrorKind, SimpleCache};
+use tokio::{
+    sync::watch,
+    task::{JoinSet, yield_now},
+    time::advance,
+};
+
+type Numbers = SimpleCache<u64, u64>;
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Returns a cache in which the keys 1 and 2 have stale values, equal to their keys.
+async fn with_stale_values() -> Numbers {
+    let builder = Numbers::builder().time_to_live(MINUTE);
+    let numbers = builder.stale_if_error(10 * MINUTE).build();
+    for key in [1, 2] {
+        numbers.insert(key, key).await.unwrap();
+    }
+
+    advance(2 * MINUTE).await;
+    numbers
+}
+
+#[tokio::test]
+async fn only_matching_entries_are_removed() {
+    let numbers = Numbers::new(100_000);
+    for key in 0..1_000 {
+        numbers.insert(key, key % 2).await.unwrap();
+    }
+
+    numbers
+        .invalidate_if(|key, value| *key >= 6 || *value == 0)
+        .unwrap();
+
+    let mut left = numbers.to_vec().unwrap();
+    left.sort_unstable();
+    assert_eq!(left, [(1, 1), (3, 1), (5, 1)]);
+    assert_eq!(numbers.stats().invalidations, 997);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_visit_is_not_a_read() {
+    let numbers = Numbers::builder().time_to_idle(3 * MINUTE).build();
+    numbers.insert(1, 1).await.unwrap();
+
+    advance(2 * MINUTE).await;
+    numbers.invalidate_if(|_, _| false).unwrap();
+    assert_eq!(numbers.to_vec().unwrap(), [(1, 1)]);
+
+    advance(2 * MINUTE).await;
+    assert_eq!(numbers.to_vec().unwrap(), []);
+    assert_eq!(numbers.stats().hits, 0);
+}
+
+/// Fifty loads are running. The smaller cache has evicted most of their leases, and so does not know their keys.
+#[tokio::test]
+async fn running_loads_bring_back_no_matching_value() {
+    for capacity in [4, 1_000] {
+        let numbers = Numbers::new(capacity);
+        let (release, released) = watch::channel(());
+        let mut readers = JoinSet::new();
+        for key in 0..50 {
+            let (numbers, mut released) = (numbers.clone(), released.clone());
+            let load = async move { released.changed().await.map(|()| 0) };
+            readers.spawn(async move { numbers.get_with(&key, load).await.unwrap() });
+        }
+        while numbers.stats().misses < 50 {
+            yield_now().await;
+        }
+
+        numbers.invalidate_if(|_, value| *value == 0).unwrap();
+        release.send(()).unwrap();
+        readers.join_all().await;
+
+        assert_eq!(numbers.get_or_insert_with(&7, async { 1 }).await, 1);
+        assert_eq!(numbers.to_vec().unwrap(), [(7, 1)]);
+    }
+}
+
+/// The database is down. An invalidation of other values must not take away those that bridge the outage.
+#[tokio::test(start_paused = true)]
+async fn stale_values_are_not_listed_and_go_only_if_they_match() {
+    let numbers = with_stale_values().await;
+    assert_eq!(numbers.to_vec().unwrap(), []);
+
+    numbers.invalidate_if(|_, value| *value == 1).unwrap();
+
+    assert_eq!(numbers.get_with(&1, async { Err(()) }).await, Err(()));
+    assert_eq!(numbers.get_with(&2, async { Err(()) }).await, Ok(2));
+}
+
+/// A read holds a stale value, which leaves the cache before the predicate can see it. Then its load fails.
+#[tokio::test(start_paused = true)]
+async fn a_running_read_does_not_fall_back_to_a_matching_value() {
+    let numbers = with_stale_values().await;
+    let load = async {
+        advance(20 * MINUTE).await;
+        numbers.invalidate_if(|_, value| *value == 1).unwrap();
+        Err(())
+    };
+
+    assert_eq!(numbers.get_with(&1, load).await, Err(()));
+}
+
+#[tokio::test]
+async fn a_closed_cache_refuses_visits() {
+    let numbers = Numbers::new(10);
+    numbers.close().await.unwrap();
+
+    for result in [numbers.to_vec().map(drop), numbers.invalidate_if(|_, _| true)] {
+        assert_eq!(result.unwrap_err().kind(), ErrorKind::Closed);
+    }
+}
