@@ -60,7 +60,7 @@ fn of_keys<K: Hash + Eq + Clone + Send + Sync + 'static>(
         ours("Lru", Policy::Lru, inputs.keys())?,
         ours("S3Fifo", Policy::S3Fifo, inputs.keys())?,
         quick_cache(inputs.keys()),
-        moka(inputs.keys()),
+        moka(inputs.keys(), Some(TTL)),
         moka_with_our_hash(inputs.keys()),
     ];
     let report = Case {
@@ -71,13 +71,13 @@ fn of_keys<K: Hash + Eq + Clone + Send + Sync + 'static>(
         bar: Some(BAR),
     }
     .run(effort)?;
-    let to_moka = beside_moka(&report);
+    let to_moka = beside_moka(&report, BAR_OF_MOKA);
     reports.extend([report, to_moka]);
     Ok(())
 }
 
 /// The results of `report`, compared with the target relative to moka.
-fn beside_moka(report: &CaseReport) -> CaseReport {
+pub(crate) fn beside_moka(report: &CaseReport, bar: f64) -> CaseReport {
     let subjects = report
         .subjects
         .iter()
@@ -93,7 +93,7 @@ fn beside_moka(report: &CaseReport) -> CaseReport {
     });
     CaseReport {
         name: report.name.clone(),
-        bar: Some(BAR_OF_MOKA),
+        bar: Some(bar),
         subjects: subjects.collect(),
     }
 }
@@ -125,7 +125,7 @@ pub(crate) const fn fill(value: u64) -> Fill<u64> {
     }
 }
 
-fn quick_cache<K>(keys: &[K]) -> Subject<K>
+pub(crate) fn quick_cache<K>(keys: &[K]) -> Subject<K>
 where
     K: Hash + Eq + Clone + Send + Sync + 'static,
 {
@@ -138,14 +138,15 @@ where
     })
 }
 
-fn moka<K>(keys: &[K]) -> Subject<K>
+pub(crate) fn moka<K>(keys: &[K], ttl: Option<Duration>) -> Subject<K>
 where
     K: Hash + Eq + Clone + Send + Sync + 'static,
 {
-    let cache = moka::sync::Cache::builder()
-        .max_capacity(CAPACITY as u64)
-        .time_to_live(TTL)
-        .build();
+    let builder = moka::sync::Cache::builder().max_capacity(CAPACITY as u64);
+    let cache = match ttl {
+        Some(ttl) => builder.time_to_live(ttl).build(),
+        None => builder.build(),
+    };
     (0..)
         .zip(keys)
         .for_each(|(value, key)| cache.insert(key.clone(), value));

@@ -11,6 +11,7 @@ mod hits;
 mod rates;
 mod reads;
 mod simple;
+mod sync;
 
 use rates::Rates;
 
@@ -61,6 +62,7 @@ fn run(args: &Args) -> Result<Verdict, BoxError> {
     hits::cases(effort, &wanted, &mut times.cases)?;
     reads::cases(effort, &wanted, &mut times.cases)?;
     simple::cases(effort, &wanted, &mut times.cases)?;
+    sync::cases(effort, &wanted, &mut times.cases)?;
     times.end();
     let rates = rates::measure(requests * 1_000_000, &wanted)?;
     let measured = Measured { times, rates };
