@@ -7,9 +7,16 @@ use rate_limiter::{Clock as _, WallClock};
 use testkit::{Backend, Failed, PostgresServer, Scratch, Test, Trials, block_on, tests};
 use tokio::task::yield_now;
 
-use self::meter::Meter;
+use self::{
+    largest::{
+        prepared_statements_do_not_scan_the_largest_store,
+        unprepared_statements_do_not_scan_the_largest_store,
+    },
+    meter::Meter,
+};
 use crate::examples::{Account, LONG, Outcome};
 
+mod largest;
 mod meter;
 
 /// Adds 60,000 events to the old store. At this size, a planner that expects no rows for the new store prefers
@@ -23,9 +30,18 @@ const MORE_EVENTS: &str = "
 pub(crate) fn trials() -> Trials {
     let disk = tests![|test, _url| block_on(test())?; sqlite_reads_no_history];
     let postgres = tests![|test, program| block_on(test(program))?; postgres_reads_no_history];
+    let largest = tests![|test, program| block_on(test(program))?;
+        prepared_statements_do_not_scan_the_largest_store,
+        unprepared_statements_do_not_scan_the_largest_store,
+    ];
 
     disk.on(Backend::Disk, Test::setup())
         .and(postgres.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
+        .and(
+            largest
+                .extended()
+                .on(Backend::Postgres, Test::setup().at(PostgresServer::find())),
+        )
         .into()
 }
 
@@ -38,7 +54,7 @@ async fn sqlite_reads_no_history() -> Outcome {
 async fn postgres_reads_no_history(program: &str) -> Outcome {
     let settings = ["fsync=off", "autovacuum=off"];
     let server = PostgresServer::start(program, &settings, "host all all 127.0.0.1/32 trust")?;
-    let meter = Meter::on_postgres(&server.url()).await?;
+    let meter = Meter::on_postgres(&server.url(), "").await?;
     check_stores(&meter, &["limiter", "cache"]).await
 }
 

@@ -44,8 +44,8 @@ impl Meter {
     }
 
     /// Uses one connection, because both plans and recent counts belong to a session.
-    pub(super) async fn on_postgres(url: &str) -> Result<Self, Failed> {
-        Self::open(&format!("{url}?max_connections=1&timeout=60s")).await
+    pub(super) async fn on_postgres(url: &str, options: &str) -> Result<Self, Failed> {
+        Self::open(&format!("{url}?max_connections=1&timeout=60s{options}")).await
     }
 
     async fn open(url: &str) -> Result<Self, Failed> {
@@ -132,6 +132,15 @@ impl Meter {
             return Err(format!("a new name: {in_burst} in a burst, {alone} alone, not {expected}").into());
         }
         Ok(())
+    }
+
+    /// Returns the cost of eight rounds, numbered from 1. A prepared statement may get another plan in the sixth.
+    pub(super) async fn total_cost(&self, round: impl AsyncFn(u64) -> Outcome) -> Result<i64, Failed> {
+        let before = self.count().await?;
+        for number in 1..=8 {
+            round(number).await?;
+        }
+        Ok(self.count().await? - before)
     }
 
     /// Returns the cost of the cheapest round, since work in the background only adds to it.

@@ -44,7 +44,8 @@ pub(super) async fn a_read_has_the_same_result_beside_others(
     store.append(&stream(STREAMS), 0, &scans).await?;
 
     // The last stream has no events.
-    let streams = (0..STREAMS + 2).flat_map(|key| [0, 1, 5].map(|after| (Source::Stream(key), after)));
+    let streams =
+        (0..STREAMS + 2).flat_map(|key| [0, 1, 5, u64::MAX].map(|after| (Source::Stream(key), after)));
     let shards = (0..SHARDS).map(|shard| (Source::Shard(shard), 0));
     let sources = streams.chain(shards);
     let reads: Vec<_> = sources
