@@ -183,6 +183,16 @@ impl Shortener {
         };
 
         match self.0.store.create(&new, now).await.map_err(CreateError::Store)? {
+            // Stores compare URLs as text, and releases before 0.1.6 did not encode `^`.
+            Created::AliasTaken if target.as_str().contains("%5E") => {
+                let alias = alias.ok_or(CreateError::AliasTaken)?;
+                match self.0.store.find(&alias).await.map_err(CreateError::Store)? {
+                    Some(link) if expires.is_none() && new.is_satisfied_by(&link, now) => {
+                        Ok(Created::Same(alias))
+                    }
+                    _ => Err(CreateError::AliasTaken),
+                }
+            }
             Created::AliasTaken => Err(CreateError::AliasTaken),
             Created::RequestDiffers => Err(CreateError::RequestDiffers),
             created => Ok(created),

@@ -11,6 +11,7 @@ use clock::Time;
 
 use super::{
     Batch, Change, ClickTotals, Clicks, Code, DetailedLink, Target, details::Pattern, system::seconds,
+    target::renormalize,
 };
 
 /// A boxed future, as the methods of object-safe traits return it.
@@ -70,7 +71,6 @@ impl NewLink<'_> {
     ///
     /// An earlier attempt at the request may have created it without storing its response. Its expiry is then
     /// earlier than the requested one. So for a request with an idempotency key, the lifetimes are compared.
-    #[cfg(any(feature = "redis", feature = "scylla"))]
     pub(super) fn is_satisfied_by(&self, link: &Link, now: Time) -> bool {
         let has_same_lifetime = match (link.expires, self.expires) {
             (None, None) => true,
@@ -82,7 +82,7 @@ impl NewLink<'_> {
             _ => false,
         };
 
-        let is_same_link = *link.owner == *self.owner && *link.url == *self.target.as_str();
+        let is_same_link = *link.owner == *self.owner && renormalize(&link.url) == self.target.as_str();
         is_same_link && link.is_live(now) && has_same_lifetime
     }
 }

@@ -82,6 +82,11 @@ impl<'a> Target<'a> {
     }
 }
 
+/// A stored URL in today's normal form. The crate `url` may change that form, as it did for `^` in a path.
+pub(super) fn renormalize(stored: &str) -> Cow<'_, str> {
+    Target::new(stored).map_or(Cow::Borrowed(stored), |target| target.0)
+}
+
 /// The host of a normalized URL, without its port.
 pub(super) fn host(url: &str) -> &str {
     let after_scheme = match url.split_once("://") {

@@ -25,7 +25,10 @@ use tokio::task::{coop::unconstrained, yield_now};
 
 use self::plan::{Plan, PlannedLink};
 use super::{Service, statistics::ClickCounts};
-use crate::{Code, CreateError, Created, Details, Edit, Link, NewLink, Numbering, Referrer, Target};
+use crate::{
+    Code, CreateError, Created, Details, Edit, Link, NewLink, Numbering, Referrer, Target,
+    target::renormalize,
+};
 
 mod columns;
 mod plan;
@@ -238,7 +241,7 @@ impl Service {
                 let Some(stored) = stored else { continue };
                 let name = stored.code;
 
-                let is_same_link = *stored.owner == *link.owner && *stored.url == *link.url;
+                let is_same_link = *stored.owner == *link.owner && *renormalize(&stored.url) == *link.url;
                 // The name belongs to another link, or to a removed one.
                 if stored.is_removed || !is_same_link {
                     // A line with several names gets one error.
@@ -414,7 +417,7 @@ fn count_links(links: &[PlannedLink], report: &mut ImportReport) {
 /// Why a row that leads to `url` cannot have the name of a stored link.
 fn name_is_taken(stored: &Link, url: &str) -> String {
     let name = stored.code;
-    if stored.owner.is_empty() && *stored.url == *url {
+    if stored.owner.is_empty() && renormalize(&stored.url) == url {
         format!("the link {name} exists without an owner; an operator can reassign it")
     } else {
         format!("the name {name} is taken, or belonged to a link that was removed")

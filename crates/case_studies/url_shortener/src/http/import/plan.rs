@@ -14,7 +14,7 @@ use super::{
     columns::{OWNER, TARGET, has_cells_after_target, is_own_export, main_title, open_table, usual_width},
     row::{LinkRow, MAX_IMPORTED_CLICKS, RowReader},
 };
-use crate::{Code, Link, http::Service};
+use crate::{Code, Link, http::Service, target::renormalize};
 
 /// The valid links of a file, each once and in the order of the file, and the report on the other lines.
 #[derive(Debug, Default)]
@@ -219,7 +219,7 @@ impl Plan {
     pub(super) fn mark_unnamed_as_existing(&mut self, stored: &Link) {
         let identity = Identity::Unnamed {
             owner: &stored.owner,
-            url: &stored.url,
+            url: &renormalize(&stored.url),
             expires: stored.expires,
         };
 

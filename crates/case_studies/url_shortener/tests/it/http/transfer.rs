@@ -407,3 +407,64 @@ async fn without_tokens_a_file_is_no_way_around_the_quota() {
     assert_eq!(import(&site, file.as_bytes()).await.status, 413);
     assert!(links(&site).await.is_empty());
 }
+
+/// Release 0.1.5 stored a `^` in a path as it was, and the parser now writes `%5E`.
+#[cfg(feature = "disk")]
+#[tokio::test]
+async fn urls_in_an_earlier_normal_form_are_recognized() {
+    use url_shortener::{CreateError, CreateRequest, Created, DiskStore, Shortener, http::ImportOptions};
+
+    const FILE: &str = "keyword,url\nindex,https://example.com/^IDX\n,https://example.com/^ABC\n";
+
+    let scratch = testkit::Scratch::new().unwrap();
+    let disk = backends::Disk::open(scratch.path()).await.unwrap();
+    let open = async || Shortener::builder(DiskStore::open(disk.clone()).await.unwrap()).build();
+    let import_for = async |owner: &str, file: &str| {
+        let service = Service::new(open().await, super::BASE).unwrap();
+        json!(
+            service
+                .import_with(file.as_bytes(), &ImportOptions::new(owner))
+                .await
+                .unwrap()
+        )
+    };
+
+    assert_eq!(
+        counts(&import_for("", FILE).await),
+        json!({"created": 2, "existing": 0})
+    );
+    let downgrade = disk.write("downgrade", |connection| {
+        connection.execute("UPDATE short_links SET url = replace(url, '%5E', '^')", [])
+    });
+    downgrade.await.unwrap();
+
+    assert_eq!(
+        counts(&import_for("", FILE).await),
+        json!({"created": 0, "existing": 2})
+    );
+
+    let other_owner = import_for("ann", FILE).await.to_string();
+    assert!(other_owner.contains("exists without an owner"), "{other_owner}");
+    let other_url = import_for("", &FILE.replace("IDX", "XYZ")).await.to_string();
+    assert!(other_url.contains("is taken"), "{other_url}");
+
+    // A request for the alias may be repeated too, but only unchanged.
+    let links = open().await;
+    let same = CreateRequest {
+        url: "https://example.com/^IDX",
+        alias: Some("index"),
+        ..CreateRequest::default()
+    };
+    let lifetime = Some(std::time::Duration::from_secs(60));
+    for other in [
+        CreateRequest { owner: "ann", ..same },
+        CreateRequest {
+            url: "https://example.com/^XYZ",
+            ..same
+        },
+        CreateRequest { lifetime, ..same },
+    ] {
+        assert!(matches!(links.create(other).await, Err(CreateError::AliasTaken)));
+    }
+    assert!(matches!(links.create(same).await, Ok(Created::Same(_))));
+}
