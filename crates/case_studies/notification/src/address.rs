@@ -94,11 +94,16 @@ fn parse_email(text: &str) -> Result<String, &'static str> {
         Some(unquoted) if EmailAddress::is_valid_local_part(unquoted) => unquoted,
         _ => user,
     };
+    // `trim` would remove these when the normal form is read again.
+    let user = user.trim_start_matches(|c: char| !c.is_ascii() && is_padding(c));
 
     if user.contains('@') && unquoted.is_none() {
         return Err("it has more than one @");
     }
-    if !EmailAddress::is_valid_local_part(user) || user.contains(char::is_control) {
+
+    // Some versions of `email_address` allow any character outside ASCII, even a line separator.
+    let is_forbidden = |c: char| c.is_control() || (c.is_whitespace() && c != ' ');
+    if !EmailAddress::is_valid_local_part(user) || user.contains(is_forbidden) {
         return Err("the part before the @ is not valid");
     }
 
@@ -137,7 +142,7 @@ fn without_display_name(text: &str) -> Result<&str, &'static str> {
 fn normalize_domain(domain: &str) -> Option<String> {
     // An IP address, as in `ada@[192.0.2.1]`.
     if domain.starts_with('[') {
-        return EmailAddress::is_valid_domain(domain).then(|| domain.to_owned());
+        return (domain.is_ascii() && EmailAddress::is_valid_domain(domain)).then(|| domain.to_owned());
     }
 
     let domain = domain.strip_suffix('.').unwrap_or(domain).to_lowercase();
@@ -177,11 +182,13 @@ fn without_phone_punctuation(text: &str) -> String {
     strip_scheme(trim(text), "tel:").replace(|c: char| c.is_whitespace() || PUNCTUATION.contains(&c), "")
 }
 
-/// Removes white space, and the invisible characters that come with a copy from an address book.
 fn trim(text: &str) -> &str {
-    text.trim_matches(|c: char| {
-        c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{feff}')
-    })
+    text.trim_matches(is_padding)
+}
+
+/// Whether `c` is white space, or an invisible character that comes with a copy from an address book.
+const fn is_padding(c: char) -> bool {
+    c.is_whitespace() || matches!(c, '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{feff}')
 }
 
 fn strip_scheme<'a>(text: &'a str, scheme: &str) -> &'a str {

@@ -7,10 +7,10 @@ use backends::Result;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use lettre::{
     Address, Message,
-    address::Envelope,
+    address::{AddressError, Envelope},
     message::{
-        Mailbox, MultiPart,
-        header::{HeaderName, HeaderValue},
+        Mailbox, Mailboxes, MultiPart,
+        header::{self, HeaderName, HeaderValue},
     },
 };
 use service::page::Text;
@@ -89,7 +89,7 @@ impl Email {
     ) -> Result<Self> {
         let server = Server::parse(url).map_err(|reason| invalid("configure", reason))?;
 
-        let mut from: Mailbox = from.parse().map_err(|error| {
+        let mut from = parse_sender(from).map_err(|error| {
             invalid(
                 "configure",
                 format!("{from:?} is not a valid sender address: {error}"),
@@ -161,10 +161,15 @@ impl Email {
         let envelope = Envelope::new(Some(self.from.email.clone()), vec![address.clone()])
             .map_err(|error| refusal(&error))?;
 
+        // The builder parses `From` again, which fails for a domain with an underscore. So the real sender is
+        // set afterwards.
+        let placeholder = Mailbox::new(None, Address::new_dangerous("sender", "invalid"));
+        let from = header::From::from(Mailboxes::from(self.from.clone()));
+
         let message_id = format!("<{}@{}>", message.name(), self.from.email.domain());
         let mut mail = Message::builder()
             .envelope(envelope)
-            .from(self.from.clone())
+            .from(placeholder)
             .to(Mailbox::new(None, address))
             .raw_header(subject_header(subject))
             .message_id(Some(message_id));
@@ -191,8 +196,10 @@ impl Email {
                 ));
         }
 
-        mail.multipart(MultiPart::alternative_plain_html(text, html))
-            .map_err(|error| refusal(&error))
+        let body = MultiPart::alternative_plain_html(text, html);
+        let mut mail = mail.multipart(body).map_err(|error| refusal(&error))?;
+        mail.headers_mut().set(from);
+        Ok(mail)
     }
 }
 
@@ -213,10 +220,23 @@ fn refusal(error: &lettre::error::Error) -> Outcome {
     }
 }
 
+/// Reads a sender like `Shop <shop@example.com>`. Its domain still needs [`to_smtp_address`].
+fn parse_sender(text: &str) -> Result<Mailbox, AddressError> {
+    // Internal hosts may have underscores, which `lettre` rejects. So it sees letters in their place.
+    let (start, end) = text.rsplit_once('@').ok_or(AddressError::InvalidInput)?;
+    let mut sender: Mailbox = format!("{start}@{}", end.replace('_', "x")).parse()?;
+
+    sender.email = Address::new_dangerous(sender.email.user(), end.trim().trim_end_matches('>'));
+    Ok(sender)
+}
+
 /// The address in its normal form, whose domain is in ASCII, as mail servers expect it.
 fn to_smtp_address(text: &str) -> Option<Address> {
     let normalized = address::Address::parse(Channel::Email, text).ok()?;
-    normalized.text.parse().ok()
+    let (user, domain) = normalized.text.rsplit_once('@')?;
+
+    // The address is valid. The rules of `lettre` vary with its version, and would drop accepted mails.
+    Some(Address::new_dangerous(user, domain))
 }
 
 /// Makes the header `Subject`, whose lines must not be longer than 998 characters (RFC 5322).
@@ -352,3 +372,42 @@ impl Provider for Email {
 }
 
 backends::impl_debug!(Email { from });
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 2_000,
+            rng_seed: RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
+
+        /// The service stores the normal form of an address, and each delivery reads that form again.
+        #[test]
+        fn every_accepted_address_can_be_sent_to(
+            user in "([a-c]|[ü._+ \r\n\u{85}\u{a0}\u{200b}\u{2019}\u{2028}]){1,3}",
+            domain in "a[bü_. \u{a0}-]{0,2}c|\\[[a1.:ü \r\u{a0}]{0,3}\\]",
+        ) {
+            for text in [
+                format!("{user}@{domain}"),
+                format!("\"{user}\"@{domain}"),
+                format!("Ada <{user}@{domain}>"),
+                format!("mailto:{user}@{domain}"),
+            ] {
+                let Ok(accepted) = address::Address::parse(Channel::Email, &text) else {
+                    continue;
+                };
+                let sent = to_smtp_address(&accepted.text).expect(&text);
+                prop_assert_eq!(sent.to_string(), accepted.text);
+
+                // The address goes into a command and a header as it is.
+                prop_assert!(Address::new(sent.user(), "example.com").is_ok());
+                prop_assert!(sent.domain().bytes().all(|byte| byte.is_ascii_graphic()));
+            }
+        }
+    }
+}

@@ -31,6 +31,7 @@ use tokio::net::TcpListener;
 
 use crate::world::{LONG, until};
 
+mod addresses;
 mod circuit;
 mod connections;
 mod smtp;

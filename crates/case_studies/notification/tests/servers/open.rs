@@ -3,8 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::{Backend, Storage};
-use notification::{Category, Center, Channel, Content, Notification, Recipients, Recording};
+use notification::{Category, Center, Channel, Content, Notification, Profile, Recipients, Recording};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
+
+/// Release 0.1.6 accepted this address, so a store has to load it.
+const INVALID_ADDRESS: &str = "cy\u{a0}@example.com";
 
 pub(crate) fn trials() -> Trials {
     let storages = [
@@ -37,6 +40,13 @@ async fn notifies(text: &str) -> Result<(), Failed> {
             let (queue, store) = notification::open(&backend, &name).await?;
             let recipients = Arc::new(Recipients::open([Category::new("news")], store).await?);
             let ann = recipients.find_or_add("ann").await?;
+            let cy = recipients.find_or_add(INVALID_ADDRESS).await?;
+            let profile = Profile {
+                email: Some(INVALID_ADDRESS.into()),
+                ..Profile::default()
+            };
+            recipients.update(cy, profile).await?;
+
             let center = Center::builder(recipients)
                 .queue(queue)
                 .provider(Channel::Email, mail.clone(), vec![])
@@ -60,8 +70,9 @@ async fn notifies(text: &str) -> Result<(), Failed> {
     let recipients = store.load(notification::RecipientId(0), 10).await?;
     assert_eq!(
         recipients.iter().map(|person| &*person.name).collect::<Vec<_>>(),
-        ["ann"]
+        ["ann", INVALID_ADDRESS]
     );
+    assert_eq!(recipients[1].profile.email.as_deref(), Some(INVALID_ADDRESS));
 
     match &backend.storages()[0] {
         #[cfg(feature = "redis")]

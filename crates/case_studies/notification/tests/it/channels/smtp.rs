@@ -31,6 +31,7 @@ struct State {
     /// Zero for no limit.
     max_connections: AtomicUsize,
     has_tls: AtomicBool,
+    has_utf8: AtomicBool,
     mails: Mutex<Vec<String>>,
     /// The response to a kind of command, until a new connection has got it.
     refusal: Mutex<Option<(&'static str, &'static str)>>,
@@ -91,6 +92,11 @@ impl Sink {
         self.0.has_tls.store(true, Ordering::SeqCst);
     }
 
+    /// Offers `SMTPUTF8` from now on, which addresses outside ASCII need.
+    pub(super) fn enable_utf8(&self) {
+        self.0.has_utf8.store(true, Ordering::SeqCst);
+    }
+
     /// Refuses a connection while `max` others are open.
     pub(super) fn limit_connections(&self, max: usize) {
         self.0.max_connections.store(max, Ordering::SeqCst);
@@ -145,6 +151,9 @@ impl State {
 
             let answer = match command {
                 _ if refusal.is_some() => refusal.unwrap().to_owned(),
+                "EHLO" if self.has_utf8.load(Ordering::SeqCst) => {
+                    "250-sink\r\n250-SMTPUTF8\r\n250 8BITMIME".to_owned()
+                }
                 "EHLO" => "250-sink\r\n250-AUTH PLAIN\r\n250 8BITMIME".to_owned(),
                 "STAR" => self.starttls_reply().to_owned(),
                 "AUTH" => {

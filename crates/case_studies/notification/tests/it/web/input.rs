@@ -308,6 +308,7 @@ async fn what_can_reach_nobody_is_refused_at_once() {
         (json!("adaa"), "has no address"),
         (json!("+49 30 1234567"), "no server is configured for sms"),
         (json!("a@x.example b@x.example"), "more than one @"),
+        (json!("cy\u{a0}@x.example"), "before the @"),
         (json!(["a@x.example", "b@x..example"]), "not a domain"),
     ] {
         let (status, problem) = service.post(json!({ "to": to, "text": "Hi" })).await;
@@ -447,4 +448,26 @@ async fn the_contents_in_the_queue_are_limited() {
             .unwrap();
     }
     assert_eq!(service.post(to_many(139, 60_000)).await.0, 202);
+}
+
+/// An address with a no-break space cannot be mailed, but release 0.1.6 stored such addresses.
+#[tokio::test]
+async fn an_address_with_a_special_space_is_refused_unless_it_is_stored() {
+    const ADDRESS: &str = "cy\u{a0}@x.example";
+    let service = serve(sends()).await;
+    let details = json!({ "email": ADDRESS });
+
+    assert_eq!(service.json("PUT", "/people/cy", &details).await.0, 400);
+
+    let recipients = service.center.recipients();
+    let cy = recipients.find_or_add(ADDRESS).await.unwrap();
+    let profile = Profile {
+        email: Some(ADDRESS.into()),
+        ..Profile::default()
+    };
+    recipients.update(cy, profile).await.unwrap();
+
+    let (status, saved) = service.json("PUT", "/people/cy%C2%A0@x.example", &details).await;
+    assert_eq!(status, 200, "{saved}");
+    assert!(saved["warnings"].to_string().contains("no mail"), "{saved}");
 }
