@@ -117,9 +117,8 @@ impl Poller {
 
         self.faults_checked_at = Instant::now();
 
-        if self.is_paused {
-            // The partitions are paused while a subscription is full. The driver then fetches nothing and
-            // reports no errors, so the faults are renewed to keep them from expiring.
+        if self.stalled_since.is_some() {
+            // No errors arrive while a subscription is full, so the faults are renewed to keep them from expiring.
             for fault in self.state.faults.lock().iter_mut() {
                 fault.reported_at = self.faults_checked_at;
             }

@@ -7,8 +7,9 @@
 //! 3. The decoded message waits in `ready`.
 //! 4. [`deliver`](Poller::deliver) passes it to the hub, which queues it for each matching subscription.
 //!
-//! If a subscription under `Overflow::Block` is full, the thread waits: it is *stalled*. After [`MAX_STALL`]
-//! it pauses its partitions in the driver, so that it can poll again without receiving more records.
+//! If a subscription under `Overflow::Block` is full, the thread waits: it is *stalled*. The fetched records
+//! stay in the driver meanwhile. Only if the subscriber hardly moves does the thread pause its partitions, so that
+//! it can poll again without receiving more records.
 
 use std::{
     mem,
@@ -37,9 +38,11 @@ const MAX_POLL_RECORDS: usize = 256;
 /// Members of a group also deliver after this many bytes of records, because the driver fetches more
 /// meanwhile.
 const MAX_POLL_BYTES: u64 = 1 << 20;
-/// How long subscribers may block the thread before it pauses its partitions. A pause discards the records
-/// that the driver has fetched.
+/// How long subscribers may block the thread before it checks the stall, and the time between two checks.
 const MAX_STALL: Duration = Duration::from_secs(1);
+/// The thread pauses its partitions once a stall has had this many more checks than deliveries. That is the last
+/// resort, because a pause discards up to 32 MiB that the driver has to fetch again.
+const MAX_SURPLUS: usize = 10;
 
 /// The errors of a group's consumer name neither the topic nor the partition.
 const UNKNOWN_TOPIC: &str = "";
@@ -49,10 +52,38 @@ impl Poller {
     /// Takes the records that the driver has fetched, and decodes them into `ready`. Returns whether there is
     /// work: a record has arrived, a message waits for delivery, or the group has an event to handle.
     pub(super) fn poll(&mut self) -> bool {
+        self.poll_up_to(MAX_POLL_RECORDS)
+    }
+
+    /// Keeps the consumer alive while a subscription is full, and pauses it if the subscriber hardly moves.
+    pub(super) fn check_stall(&mut self) {
+        if self.is_paused {
+            self.poll();
+            return;
+        }
+        if self.stall_checked_at.elapsed() < MAX_STALL {
+            return;
+        }
+        self.stall_checked_at = Instant::now();
+
+        // A group removes a member that does not poll. One record is enough, because the driver discards the
+        // records that are queued ahead of a rebalance.
         if self.is_member() {
-            self.poll_events();
+            self.poll_up_to(1);
+        }
+
+        self.surplus += 1;
+        if self.surplus >= MAX_SURPLUS {
+            // If the pause fails, the next check tries it again.
+            self.is_paused = self.consumer.pause(&self.all_partitions()).is_ok();
+        }
+    }
+
+    fn poll_up_to(&mut self, max_records: usize) -> bool {
+        if self.is_member() {
+            self.poll_events(max_records);
         } else {
-            self.poll_batch();
+            self.poll_batch(max_records);
         }
         self.decode();
 
@@ -67,8 +98,8 @@ impl Poller {
     }
 
     /// Takes many records in one call.
-    fn poll_batch(&mut self) {
-        let batch = self.fetched.take(MAX_POLL_RECORDS);
+    fn poll_batch(&mut self, max_records: usize) {
+        let batch = self.fetched.take(max_records);
         for record in batch.iter() {
             match record.error() {
                 None => self.accept(record),
@@ -78,11 +109,10 @@ impl Poller {
     }
 
     /// Polls one event at a time, because the driver reports rebalances only this way.
-    fn poll_events(&mut self) {
+    fn poll_events(&mut self, max_records: usize) {
         let consumer = Arc::clone(&self.consumer);
-        let mut had_empty_poll = false;
 
-        while self.polled.records < MAX_POLL_RECORDS as u64 && self.polled.bytes < MAX_POLL_BYTES {
+        while self.polled.records < max_records as u64 && self.polled.bytes < MAX_POLL_BYTES {
             match consumer.poll(Duration::ZERO) {
                 Some(Ok(record)) => self.accept(Record::of(&record)),
                 // The consumer cannot continue, so its subscriptions end.
@@ -92,10 +122,9 @@ impl Poller {
                         self.on_error(UNKNOWN_TOPIC, UNKNOWN_PARTITION, code);
                     }
                 }
-                // A `None` may also mean that the driver handled an event other than a record. So only the
-                // second one ends the loop.
-                None if had_empty_poll => break,
-                None => had_empty_poll = true,
+                // A `None` may also mean that the driver handled an event other than a record.
+                None if queued_events(&consumer) > 0 && !consumer.context().is_pending() => {}
+                None => break,
             }
         }
     }
@@ -184,6 +213,7 @@ impl Poller {
                 }
             }
 
+            self.surplus = self.surplus.saturating_sub(1);
             self.count_delivery_and_commit(&mut batch);
         }
 
@@ -207,16 +237,11 @@ impl Poller {
 
     /// Waits for capacity, and delivers the message. Returns whether it was delivered.
     ///
-    /// Gives up when a command arrives or the time is up. Pauses the partitions once the stall has lasted for
-    /// [`MAX_STALL`].
+    /// Gives up when a command arrives or the time is up.
     fn deliver_blocking(&mut self, message: Message) -> bool {
         let stalled_since = *self.stalled_since.get_or_insert_with(Instant::now);
-        // After the pause, `MAX_STALL` has passed, so each call gets a deadline of its own.
-        let deadline = if self.is_paused {
-            Instant::now() + IDLE_TIMEOUT
-        } else {
-            stalled_since + MAX_STALL
-        };
+        // Once `MAX_STALL` has passed, each call gets a deadline of its own.
+        let deadline = (stalled_since + MAX_STALL).max(Instant::now() + IDLE_TIMEOUT);
 
         // This thread has no runtime, so it polls the future itself and parks in between.
         let mut batch = DeliveryBatch::default();
@@ -229,21 +254,16 @@ impl Poller {
 
             let remaining = deadline.saturating_duration_since(Instant::now());
             if remaining.is_zero() || self.state.has_commands() {
-                break;
+                return false;
             }
             thread::park_timeout(remaining);
         }
-
-        if !self.is_paused && stalled_since.elapsed() >= MAX_STALL {
-            // If the pause fails, the next call tries it again.
-            self.is_paused = self.consumer.pause(&self.all_partitions()).is_ok();
-        }
-        false
     }
 
     /// Resumes the partitions if they were paused.
     fn end_stall(&mut self) {
         self.stalled_since = None;
+        self.surplus = 0;
 
         if self.is_paused {
             self.is_paused = false;

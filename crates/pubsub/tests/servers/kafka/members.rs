@@ -23,7 +23,11 @@ use rdkafka::{
     consumer::{BaseConsumer, CommitMode, Consumer as _},
 };
 use testkit::{Failed, eventually, unique};
-use tokio::{runtime::Handle, task::block_in_place, time::timeout};
+use tokio::{
+    runtime::Handle,
+    task::block_in_place,
+    time::{Instant, timeout},
+};
 
 use super::{
     brokers::{TIMEOUT, connect},
@@ -233,14 +237,29 @@ pub(crate) async fn partitions_that_a_full_member_gave_up_are_read_when_they_ret
     let prefix = format!("{}.", unique("members"));
     let bus = connect(url, builder(&prefix)).await?;
     let mut slow = join(&bus).await?;
-    let backlog = 2 * CAPACITY;
+    // More than fits into the subscription, together with one poll.
+    let backlog = 4 * CAPACITY;
     for number in 0..backlog {
         publish(&bus, number).await?;
     }
     let is_full = || bus.stats().records > CAPACITY as u64;
     block_in_place(|| eventually(TIMEOUT, "the member is full", is_full));
 
-    // A full member takes part in a rebalance only after it has paused its partitions.
+    // A full member takes a record every second, until it pauses its partitions.
+    let mut last_change = (0, Instant::now());
+    let is_paused = || {
+        let records = bus.stats().records;
+        if records != last_change.0 {
+            last_change = (records, Instant::now());
+        }
+        last_change.1.elapsed() > Duration::from_secs(3)
+    };
+    block_in_place(|| eventually(TIMEOUT, "the member pauses", is_paused));
+    assert!(
+        bus.stats().records < backlog as u64,
+        "the rest waits on the brokers"
+    );
+
     let mut other = join(&bus).await?;
     let mut received = HashSet::from([receive(&mut other).await?.payload().clone()]);
 

@@ -118,7 +118,7 @@ pub(crate) async fn a_subscriber_that_stands_still_takes_nothing_of_new_topics(
     let mut topics = 1;
     let since = Instant::now();
 
-    // The reader pauses its partitions after it has been blocked for a second.
+    // The reader checks its stall every second, and must take no records then.
     while since.elapsed() < Duration::from_secs(3) {
         publish(format!("t{topics}")).await?;
         topics += 1;
