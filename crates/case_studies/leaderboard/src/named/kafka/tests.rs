@@ -63,3 +63,24 @@ async fn boards_stay_readable_during_a_broker_outage_and_accept_reports_after_it
     ));
     assert_eq!(report("two").await.unwrap(), Reported::Repeated);
 }
+
+/// The leader stops replying, and the other broker takes over only after the client has noticed that.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_store_is_healthy_again_after_a_failover() {
+    let brokers = MockCluster::new(2).unwrap();
+    brokers.create_topic("shop.leaderboard1", 1, 2).unwrap();
+    brokers.partition_leader("shop.leaderboard1", 0, Some(1)).unwrap();
+    let boards = open(&brokers.bootstrap_servers()).await;
+
+    brokers.broker_round_trip_time(1, 10 * TIMEOUT).unwrap();
+    // The second check outlasts the connection, whose end makes the driver look for the leader once.
+    for _ in 0..2 {
+        Journal::health(&boards).await.unwrap_err();
+    }
+
+    brokers.partition_leader("shop.leaderboard1", 0, Some(2)).unwrap();
+    let until = Instant::now() + TIMEOUT;
+    while Journal::health(&boards).await.is_err() {
+        assert!(Instant::now() < until, "the new leader is not found");
+    }
+}
