@@ -1,7 +1,5 @@
 //! Reads a Kafka topic as a log: one partition, from a given offset, without a consumer group.
 
-use std::sync::Arc;
-
 use rdkafka::{
     ClientConfig, Offset, TopicPartitionList,
     config::RDKafkaLogLevel,
@@ -9,7 +7,7 @@ use rdkafka::{
     error::KafkaResult,
 };
 
-use super::{RecordQueue, kafka_error, topic::Topic};
+use super::{RecordQueue, bootstrap::fetching_consumer, kafka_error, topic::Topic};
 use crate::Result;
 
 impl Topic<'_> {
@@ -38,13 +36,16 @@ impl Topic<'_> {
         first: Offset,
         on_records: impl Fn() + Send + Sync + 'static,
     ) -> KafkaResult<RecordQueue<DefaultConsumerContext>> {
-        let mut consumer: BaseConsumer = config.create()?;
-        consumer.set_nonempty_callback(on_records);
+        let consumer = fetching_consumer(config, Some(self.name), |config| {
+            let mut consumer: BaseConsumer = config.create()?;
+            consumer.set_nonempty_callback(on_records);
+            Ok(consumer)
+        })?;
 
         let mut assignment = TopicPartitionList::new();
         assignment.add_partition_offset(self.name, 0, first)?;
         consumer.assign(&assignment)?;
-        Ok(RecordQueue::of(&Arc::new(consumer)))
+        Ok(RecordQueue::of(&consumer))
     }
 
     fn reader_config(&self, settings: &[(&str, &str)]) -> ClientConfig {

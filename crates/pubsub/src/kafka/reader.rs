@@ -11,7 +11,10 @@ use std::{
 
 use backends::{
     Result,
-    rdkafka_0_39::{kafka_error, kit::Rebalances},
+    rdkafka_0_39::{
+        kafka_error,
+        kit::{Rebalances, fetching_consumer},
+    },
 };
 use rdkafka::ClientConfig;
 use tokio::{sync::oneshot, time::Instant};
@@ -101,7 +104,14 @@ fn run_thread(
     role: Role,
     reply: oneshot::Sender<Result<Reader>>,
 ) {
-    let mut consumer: Consumer = match config.create_with_context(Rebalances::default()) {
+    let created = fetching_consumer(config, None, |config| {
+        let mut consumer: Consumer = config.create_with_context(Rebalances::default())?;
+        // The callback wakes this thread when the consumer has records or events.
+        let thread = thread::current();
+        consumer.set_nonempty_callback(move || thread.unpark());
+        Ok(consumer)
+    });
+    let consumer = match created {
         Ok(consumer) => consumer,
         Err(error) => {
             // The caller may have given up.
@@ -110,11 +120,6 @@ fn run_thread(
         }
     };
 
-    // The callback wakes this thread when the consumer has records or events.
-    let thread = thread::current();
-    consumer.set_nonempty_callback(move || thread.unpark());
-
-    let consumer = Arc::new(consumer);
     let state = Arc::new(ReaderState::new(Arc::clone(&consumer)));
     let _end_guard = EndGuard(Arc::downgrade(&state));
 

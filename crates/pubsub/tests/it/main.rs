@@ -6,6 +6,8 @@ mod batches;
 mod gaps;
 #[cfg(feature = "json")]
 mod json;
+#[cfg(feature = "kafka")]
+mod kafka;
 mod leaks;
 #[cfg(feature = "tracing")]
 mod logs;

@@ -8,11 +8,14 @@ use std::{sync::Weak, time::Duration};
 
 use backends::{
     Result, Retry,
-    rdkafka_0_39::{kafka_error, kit::blocking},
+    rdkafka_0_39::{
+        kafka_error,
+        kit::{blocking, fetching_consumer},
+    },
 };
 use parking_lot::Mutex;
 use rdkafka::{
-    Offset, TopicPartitionList,
+    ClientConfig, Offset, TopicPartitionList,
     consumer::{BaseConsumer, Consumer as _},
     error::{KafkaError, KafkaResult},
     types::RDKafkaErrorCode as Code,
@@ -81,7 +84,7 @@ impl Inner {
         config.set("enable.partition.eof", "true");
 
         let read = move || -> KafkaResult<bool> {
-            let consumer: BaseConsumer = config.create()?;
+            let consumer = fetching_consumer(&config, Some(&name), ClientConfig::create::<BaseConsumer>)?;
             let mut list = TopicPartitionList::new();
             list.add_partition_offset(&name, partition, Offset::Offset(offset as i64))?;
             consumer.assign(&list)?;

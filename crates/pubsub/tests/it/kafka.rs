@@ -1,0 +1,179 @@
+//! Outages of Kafka, on the driver's mock brokers. These need no server, so they also run with each new driver.
+
+use std::time::Duration;
+
+use backends::{Config, Kafka};
+use pubsub::{Bus, Event, KafkaBus, Message, Options, Overflow, Start, Subscription};
+use rdkafka::{
+    mocking::{MockCluster, MockCoordinator},
+    producer::{DefaultProducerContext, FutureRecord},
+    types::{RDKafkaApiKey, RDKafkaRespErr},
+};
+use testkit::FaultProxy;
+use tokio::time::timeout;
+
+type Brokers = MockCluster<'static, DefaultProducerContext>;
+
+/// A limit that also holds on a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const PARTITIONS: i32 = 16;
+
+/// A partition gets a new leader, and all brokers stop while the consumers still check their offsets with it.
+/// librdkafka 2.16 can then deadlock. That is a race, so there are many consumers and several outages.
+#[tokio::test]
+async fn subscriptions_survive_an_outage_just_after_a_change_of_leaders() {
+    let brokers = two_brokers();
+    let bus = connect(&brokers.bootstrap_servers());
+    let mut subscriptions = Vec::new();
+    for _ in 0..20 {
+        subscriptions.push(subscribe(&bus, "news", Options::new()).await);
+    }
+    assert_all_receive(&brokers, &mut subscriptions).await;
+
+    let slow = Duration::from_secs(3);
+    for (old, new) in [(1, 2), (2, 1), (1, 2)] {
+        brokers.broker_round_trip_time(new, slow).unwrap();
+        lead(&brokers, new);
+        assert_silent(&mut subscriptions[0], slow / 2).await;
+
+        brokers.broker_round_trip_time(old, slow).unwrap();
+        for broker in [new, old] {
+            brokers.broker_down(broker).unwrap();
+            assert_silent(&mut subscriptions[0], slow / 2).await;
+        }
+
+        for broker in [old, new] {
+            brokers.broker_round_trip_time(broker, Duration::ZERO).unwrap();
+            brokers.broker_up(broker).unwrap();
+        }
+        assert_all_receive(&brokers, &mut subscriptions).await;
+    }
+}
+
+/// The only broker that the clients know is replaced by one at another address. Just the URL's address stays.
+#[tokio::test]
+async fn calls_fail_without_brokers_and_subscriptions_find_them_at_a_new_address() {
+    let brokers = two_brokers();
+    let addresses = brokers.bootstrap_servers();
+    let (old, new) = addresses.split_once(',').unwrap();
+    brokers.broker_down(2).unwrap();
+    // Otherwise, the consumers would learn of the second broker as their coordinator.
+    brokers
+        .coordinator(MockCoordinator::Group("pubsub".into()), 1)
+        .unwrap();
+    let proxy = FaultProxy::start(old.parse().unwrap()).unwrap();
+
+    let bus = connect(&format!("{}?timeout=5s", proxy.addr()));
+    let mut subscriptions = [
+        subscribe(&bus, "news", Options::new()).await,
+        subscribe(&bus, "news", Options::new().overflow(Overflow::DropOldest)).await,
+    ];
+    assert_all_receive(&brokers, &mut subscriptions).await;
+
+    brokers.broker_down(1).unwrap();
+    let message = Message::new(&"news".parse().unwrap(), "");
+    let calls = async { tokio::join!(bus.publish(message), bus.health()) };
+    let (published, health) = timeout(TIMEOUT, calls).await.unwrap();
+    assert!(published.is_err() && health.is_err());
+
+    lead(&brokers, 2);
+    brokers.broker_up(2).unwrap();
+    proxy.redirect(new.parse().unwrap());
+    assert_all_receive(&brokers, &mut subscriptions).await;
+    bus.health().await.unwrap();
+}
+
+/// A subscriber stops for two seconds, and the brokers refuse all further fetches. It can finish only if the driver
+/// has kept what it had fetched.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_subscriber_does_not_download_its_backlog_again() {
+    const BACKLOG: usize = 600;
+    let brokers = two_brokers();
+    brokers.create_topic("jobs", 1, 2).unwrap();
+    let address = brokers.bootstrap_servers();
+
+    // The records share one batch, so they are fetched together.
+    let producer = kafka(&format!("{address}?linger.ms=20000&batch.num.messages={BACKLOG}"))
+        .producer()
+        .unwrap();
+    let send = |_| {
+        producer
+            .send_result(FutureRecord::<str, str>::to("jobs").payload("x"))
+            .unwrap()
+    };
+    for delivery in Vec::from_iter((0..BACKLOG).map(send)) {
+        delivery.await.unwrap().unwrap();
+    }
+
+    let builder = KafkaBus::builder().session(Duration::from_secs(10));
+    let bus = builder.build(kafka(&address)).unwrap();
+    let mut idle = subscribe(&bus, "news", Options::new()).await;
+    let options = || Options::new().capacity(100).start(Start::Beginning);
+
+    for options in [options(), options().group("workers")] {
+        let mut slow = subscribe(&bus, "jobs", options).await;
+        assert_receives(&mut slow, 1).await;
+        brokers.request_errors(
+            RDKafkaApiKey::Fetch,
+            &[RDKafkaRespErr::RD_KAFKA_RESP_ERR_REQUEST_TIMED_OUT; 2_000],
+        );
+
+        assert_silent(&mut idle, Duration::from_secs(2)).await;
+        assert_receives(&mut slow, BACKLOG - 1).await;
+        brokers.clear_request_errors(RDKafkaApiKey::Fetch);
+    }
+}
+
+/// The first broker leads all partitions of the topic `news`.
+fn two_brokers() -> Brokers {
+    let brokers = MockCluster::new(2).unwrap();
+    brokers.create_topic("news", PARTITIONS, 2).unwrap();
+    lead(&brokers, 1);
+    brokers
+}
+
+fn lead(brokers: &Brokers, leader: i32) {
+    for partition in 0..PARTITIONS {
+        brokers.partition_leader("news", partition, Some(leader)).unwrap();
+    }
+}
+
+fn kafka(address: &str) -> Kafka {
+    Kafka::connect_later(&Config::parse(&format!("kafka://{address}")).unwrap()).unwrap()
+}
+
+fn connect(address: &str) -> KafkaBus {
+    KafkaBus::new(kafka(address)).unwrap()
+}
+
+async fn subscribe(bus: &KafkaBus, topic: &str, options: Options) -> Subscription {
+    bus.subscribe(&topic.parse().unwrap(), options).await.unwrap()
+}
+
+/// Writes a record to each partition, and waits until every subscription has all of them.
+async fn assert_all_receive(brokers: &Brokers, subscriptions: &mut [Subscription]) {
+    let producer = kafka(&brokers.bootstrap_servers()).producer().unwrap();
+    for partition in 0..PARTITIONS {
+        let record = FutureRecord::<str, str>::to("news")
+            .partition(partition)
+            .payload("x");
+        producer.send(record, TIMEOUT).await.unwrap();
+    }
+
+    for subscription in subscriptions {
+        assert_receives(subscription, PARTITIONS as usize).await;
+    }
+}
+
+async fn assert_receives(subscription: &mut Subscription, count: usize) {
+    for _ in 0..count {
+        let event = timeout(TIMEOUT, subscription.next()).await;
+        assert!(matches!(event, Ok(Some(Event::Message(_)))), "{event:?}");
+    }
+}
+
+/// An outage loses nothing, so it must neither report a gap nor end the subscription.
+async fn assert_silent(subscription: &mut Subscription, duration: Duration) {
+    let event = timeout(duration, subscription.next()).await;
+    assert!(event.is_err(), "{event:?}");
+}
