@@ -9,10 +9,11 @@ use std::{
 
 use backends::{
     Config, Kafka,
-    rdkafka_0_39::kit::{Topic, TopicSpec},
+    rdkafka_0_39::kit::{Topic, TopicSpec, admin},
 };
 use rdkafka::{
     Offset, TopicPartitionList,
+    admin::NewPartitions,
     consumer::{BaseConsumer, CommitMode, Consumer as _},
 };
 use streams::{Consumer, ErrorKind, KafkaStream, Options, Record, Stream};
@@ -22,7 +23,10 @@ use tokio::{runtime::Handle, task::block_in_place, time::timeout};
 use super::Case;
 
 /// Cases for a shared broker.
-pub(crate) const CASES: [Case; 5] = [
+pub(crate) const CASES: [Case; 6] = [
+    ("an_older_handle_covers_partitions_that_were_added", |url| {
+        Box::pin(grown(url))
+    }),
     ("records_of_a_recreated_topic_are_handled_once", |url| {
         Box::pin(recreated(url))
     }),
@@ -108,6 +112,32 @@ async fn long_lease(url: String) -> Result<(), Failed> {
     second.close().await?;
     assert!(stream.remove_group(GROUP).await?);
     Ok(stream.remove().await?)
+}
+
+/// A topic grows from one partition to four while a process has it open.
+async fn grown(url: String) -> Result<(), Failed> {
+    let name = testkit::unique("streams");
+    let old = open(&url, &name).await?;
+    let kafka = Kafka::connect(&Config::parse(&url)?).await?;
+    let (admin, options) = admin(&kafka, "test")?;
+    admin
+        .create_partitions(&[NewPartitions::new(&name, 4)], &options)
+        .await?;
+
+    let runtime = Handle::current();
+    let has_grown = || {
+        runtime
+            .block_on(open(&url, &name))
+            .is_ok_and(|new| new.capability().partitions == 4)
+    };
+    block_in_place(|| eventually(TIMEOUT, "the new partitions", has_grown));
+    let new = open(&url, &name).await?;
+    append(&new, 0..100).await?;
+
+    assert_eq!(old.waiting(GROUP).await?, 100);
+    old.create_group_at_end("late").await?;
+    assert_eq!(new.waiting("late").await?, 0);
+    Ok(old.remove().await?)
 }
 
 /// A topic is deleted and created again while a consumer handles its records.
