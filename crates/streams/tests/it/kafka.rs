@@ -1,0 +1,85 @@
+//! Handovers on Kafka, on the driver's mock brokers, which can refuse any request.
+
+use std::time::Duration;
+
+use backends::{Config, Kafka};
+use rdkafka::{
+    mocking::MockCluster,
+    types::{RDKafkaApiKey, RDKafkaRespErr},
+};
+use streams::{
+    KafkaStream, Record, Stream,
+    backend::{Assignment, FetchRequest},
+};
+use tokio::time::timeout;
+
+/// A limit that also holds on a loaded machine.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The driver joins again only after the handover has ended, and the retry can never be stored before that.
+#[tokio::test]
+async fn a_member_that_is_removed_during_a_handover_ends_the_handover() {
+    let (removed, deleted) = tokio::join!(
+        refuse_retry_in_handover(RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN_MEMBER_ID),
+        refuse_retry_in_handover(RDKafkaRespErr::RD_KAFKA_RESP_ERR_GROUP_ID_NOT_FOUND),
+    );
+
+    for assignment in [removed, deleted] {
+        assert!(assignment.leaving.is_empty(), "{assignment:?}");
+        assert!(assignment.partitions.len() < 2, "{assignment:?}");
+    }
+}
+
+/// Its handlers may still be running, so nobody else may get the partition yet.
+#[tokio::test]
+async fn a_member_that_is_still_in_its_group_keeps_a_revoked_partition_if_a_commit_fails() {
+    let (rebalancing, denied) = tokio::join!(
+        refuse_retry_in_handover(RDKafkaRespErr::RD_KAFKA_RESP_ERR_REBALANCE_IN_PROGRESS),
+        refuse_retry_in_handover(RDKafkaRespErr::RD_KAFKA_RESP_ERR_GROUP_AUTHORIZATION_FAILED),
+    );
+
+    for assignment in [rebalancing, denied] {
+        assert_eq!((assignment.partitions.len(), assignment.leaving.len()), (2, 1));
+    }
+}
+
+/// A member has to give up one of its two partitions, and the brokers refuse to store a retry meanwhile. Returns
+/// the member's next assignment.
+async fn refuse_retry_in_handover(refusal: RDKafkaRespErr) -> Assignment {
+    let brokers = MockCluster::new(1).unwrap();
+    brokers.create_topic("orders", 2, 1).unwrap();
+    let config = Config::parse(&format!("kafka://{}", brokers.bootstrap_servers())).unwrap();
+    let kafka = Kafka::connect_later(&config).unwrap();
+    let builder = KafkaStream::builder().session_timeout(Duration::from_secs(6));
+    let stream = builder.open(kafka, "orders").await.unwrap();
+    let id = stream.append_one(Record::new("paid")).await.unwrap();
+
+    let mut member = stream.join("billing", TIMEOUT).await.unwrap();
+    let fetch = FetchRequest {
+        room: 1,
+        ..FetchRequest::default()
+    };
+    let begin_handover = async {
+        while member.exchange(&fetch).await.unwrap().entries.is_empty() {
+            member.beat(&[]).await.unwrap();
+            member.wait().await;
+        }
+
+        let mut other = stream.join("billing", TIMEOUT).await.unwrap();
+        while member.beat(&[]).await.unwrap().leaving.is_empty() {
+            other.beat(&[]).await.unwrap();
+            member.exchange(&fetch).await.unwrap();
+            member.wait().await;
+        }
+        other
+    };
+    let _other = timeout(TIMEOUT, begin_handover).await.unwrap();
+
+    brokers.request_errors(RDKafkaApiKey::OffsetCommit, &[refusal; 1_000]);
+    let retry = FetchRequest {
+        again: vec![(id, 2)],
+        ..FetchRequest::default()
+    };
+    member.exchange(&retry).await.unwrap_err();
+    member.beat(&[]).await.unwrap()
+}
