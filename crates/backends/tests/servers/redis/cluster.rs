@@ -128,8 +128,13 @@ let other = format!("{{moving}}:newer:{turn}");
     let moves = move || {
         let slot = cluster.slot("{moving}")?;
         let owner = cluster.first_master(slot);
-        for round in 0..6 {
+        for round in 0..300 {
             cluster.move_slot(slot, (owner + round) % 3, (owner + round + 1) % 3)?;
+
+            // On a busy machine, six moves can pass before a request meets a half-moved slot.
+            if round >= 5 && cluster.errors("ASK")? > 0 && cluster.errors("TRYAGAIN")? > 0 {
+                break;
+            }
         }
         Ok::<_, std::io::Error>(cluster)
     };
