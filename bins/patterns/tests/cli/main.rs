@@ -17,6 +17,7 @@ use testkit::{Binary, Scratch, Trials, tests};
 
 mod compare;
 mod figures;
+mod readmes;
 mod reports;
 mod screens;
 mod sweeps;
@@ -60,6 +61,7 @@ fn main() -> ExitCode {
     trials.add("sweeps", sweeps::trials());
     trials.add("screens", screens::trials());
     trials.add("figures", figures::trials());
+    trials.add("readmes", readmes::trials());
     trials.add("reports", reports::trials());
     trials.main()
 }
