@@ -106,7 +106,8 @@ impl Cql {
         }
     }
 
-    /// Checks that the cluster replies, by reading a row that exists on every node.
+    /// Checks that the cluster replies, by reading a row that exists on every node. One node is enough, so this
+    /// also passes while a keyspace lacks a majority of its replicas.
     ///
     /// Cancel safe.
     ///

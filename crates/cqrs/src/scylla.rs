@@ -66,6 +66,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
+use ::scylla::value::Row;
 use backends::{Cql, Error, ErrorKind, Result, compile_once};
 use futures_util::future::{join, try_join_all};
 use tokio::sync::Mutex;
@@ -367,7 +368,16 @@ impl Feed for CqlStore {
 
     async fn health(&self) -> Result<()> {
         self.0.ensure_open("health")?;
-        self.0.cql.health().await
+
+        // A node also replies without the majority that appends need, so read with a quorum.
+        let Tables {
+            store, statements, ..
+        } = &self.0.tables;
+        let read = self
+            .0
+            .cql
+            .row::<Row>("health", &statements.read_register_plain, (store, "health"));
+        compile_once(read).await.map(drop)
     }
 
     /// The connection stays open for its other users.

@@ -20,7 +20,7 @@ use std::{
 use ::scylla::{
     client::session::Session,
     statement::{Consistency, SerialConsistency, prepared::PreparedStatement},
-    value::CqlTimestamp,
+    value::{CqlTimestamp, Row},
 };
 use backends::{
     Cql, Error, ErrorKind, Result, compile_once,
@@ -84,6 +84,8 @@ struct KeyLocks {
 /// and with a row.
 struct Statements {
     read: PreparedStatement,
+    /// The same read with a quorum, for health checks. Serial reads of one key would compete with each other.
+    plain_read: PreparedStatement,
     time: PreparedStatement,
     create_row: PreparedStatement,
     update: PreparedStatement,
@@ -249,6 +251,7 @@ impl Statements {
             format!("UPDATE {table} USING TTL ? SET state = ?, at = ? WHERE key = ? IF state = ? AND at = ?");
 
         Ok(Self {
+            plain_read: prepare(read.clone(), quorum).await?,
             read: prepare(read, serial_read).await?,
             time: prepare(time, quorum).await?,
             create_row: prepare(create_row, quorum).await?,
@@ -452,7 +455,17 @@ impl Store for CqlStore {
     }
 
     async fn health(&self) -> Result<()> {
-        self.cql.health().await
+        self.cql.health().await?;
+        // The first decision creates the table.
+        let Some(statements) = self.statements.get() else {
+            return Ok(());
+        };
+
+        // A node also replies without the majority that decisions need.
+        let read = self
+            .cql
+            .row::<Row>("health", &statements.plain_read, (&b"health"[..],));
+        compile_once(read).await.map(drop)
     }
 
     async fn close(&self) -> Result<()> {

@@ -50,7 +50,10 @@ use std::{
     },
 };
 
-use ::scylla::{client::session::Session, value::MaybeUnset};
+use ::scylla::{
+    client::session::Session,
+    value::{MaybeUnset, Row},
+};
 use backends::{
     Cql, Error, ErrorKind, Result, Retry, compile_once,
     scylla_1::{kit, was_applied},
@@ -462,8 +465,14 @@ impl SagaLog for CqlLog {
 
     /// Also creates the tables if they do not exist, so a service can call this when it starts.
     async fn health(&self) -> Result<()> {
-        self.0.context("health").await?;
-        self.0.cql.health().await
+        let context = self.0.context("health").await?;
+
+        // A node also replies without the majority that sagas need, so read with a quorum.
+        let read = self
+            .0
+            .cql
+            .row::<Row>("health", &context.statements.head, (self.name(), "health"));
+        compile_once(read).await.map(drop)
     }
 
     /// The connection stays open for its other users.

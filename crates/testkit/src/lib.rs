@@ -12,6 +12,7 @@
 //! | [`RedisCluster`] | private masters and replicas: kill one, cut its replicas, move a slot |
 //! | [`PostgresServer`], [`PostgresStandby`] | a private primary, and a standby that can lag and be promoted |
 //! | [`KafkaServer`], [`CassandraServer`] | a private broker or node, with settings of its own |
+//! | [`CassandraCluster`] | three private nodes, to stop and restart |
 //! | [`keyspace!`] | keyspaces on ScyllaDB and Cassandra, for one test or for a whole program |
 //! | `Log`, `Recorder` | capture the log and the metrics of one test; they need the feature `telemetry` |
 //! | [`Browser`] | opens pages in Chromium, clicks and types, and reads what they show |
@@ -56,14 +57,14 @@ mod wait;
 pub use backend::Backend;
 pub use binary::{Binary, Ended, Report, Running};
 pub use browser::{Browser, Page};
-pub use cassandra::CassandraServer;
+pub use cassandra::{CassandraCluster, CassandraServer};
 pub use fault_proxy::{Direction, FaultProxy, Traffic};
 pub use functions::Test;
 pub use handler::answered;
 pub use http::{HttpClient, HttpResponse};
 pub use kafka::KafkaServer;
 pub use launcher::{
-    RedisBuilder, RedisCluster, RedisClusterBuilder, RedisServer, Reply, Role, Scratch, Server,
+    RedisBuilder, RedisCluster, RedisClusterBuilder, RedisServer, Reply, Role, Scratch, Server, poll,
 };
 pub use libtest_mimic::Failed;
 #[cfg(feature = "telemetry")]

@@ -10,6 +10,7 @@ mod alerts;
 #[cfg(feature = "kafka")]
 mod coordinator;
 mod examples;
+mod health;
 #[cfg(all(feature = "disk", feature = "postgres"))]
 mod history;
 #[cfg(feature = "kafka")]
@@ -19,6 +20,7 @@ mod rights;
 fn main() -> ExitCode {
     let mut trials = Trials::default();
     trials.add("rights", rights::trials());
+    trials.add("health", health::trials());
     trials.add("alerts", alerts::trials());
     #[cfg(all(feature = "disk", feature = "postgres"))]
     trials.add("history", history::trials());

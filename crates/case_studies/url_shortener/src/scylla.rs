@@ -166,7 +166,8 @@ impl Store for CqlStore {
     }
 
     async fn health(&self) -> Result<()> {
-        self.0.cql.health().await
+        // A node also replies without the majority that links need, so read with a quorum.
+        compile_once(self.0.read_key("health")).await.map(drop)
     }
 
     async fn close(&self) -> Result<()> {

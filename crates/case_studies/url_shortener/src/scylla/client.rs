@@ -51,7 +51,7 @@ impl Client {
         };
 
         // The first process that opens the store creates its key.
-        let mut key = client.read_key().await?;
+        let mut key = client.read_key("open").await?;
         if key.is_none() {
             // Another process may insert its key first. So the result of the transaction is ignored, and the
             // stored key is read again.
@@ -59,7 +59,7 @@ impl Client {
             client
                 .transact("open", &client.statements.insert_store, (name, new_key))
                 .await?;
-            key = client.read_key().await?;
+            key = client.read_key("open").await?;
         }
 
         let key = key
@@ -69,10 +69,10 @@ impl Client {
         Ok(client)
     }
 
-    async fn read_key(&self) -> Result<Option<Vec<u8>>> {
+    pub(super) async fn read_key(&self, op: &'static str) -> Result<Option<Vec<u8>>> {
         let row = self
             .cql
-            .row::<(Vec<u8>,)>("open", &self.statements.select_key, (&*self.name,));
+            .row::<(Vec<u8>,)>(op, &self.statements.select_key, (&*self.name,));
         Ok(row.await?.map(|(key,)| key))
     }
 
