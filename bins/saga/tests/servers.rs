@@ -101,7 +101,9 @@ fn decides_in_cql() -> Setup<&'static str> {
 fn decides_in_cql() -> Setup<&'static str> {
     Setup::asynchronous(async |_: &&str, url: &str| {
         let (keyspace, _) = decides("scylla", url)?;
-        let cql = backends::Cql::connect(&backends::Config::parse(url)?).await?;
+        // On a busy server, a schema change takes longer than the default timeout.
+        let config = backends::Config::parse(url)?.request_timeout(Duration::from_secs(60));
+        let cql = backends::Cql::connect(&config).await?;
         cql.session()?
             .query_unpaged(format!("DROP KEYSPACE {keyspace}"), ())
             .await?;
