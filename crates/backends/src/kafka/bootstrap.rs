@@ -76,6 +76,17 @@ pub fn fetching_consumer<T: Consumer<C> + Send + Sync + 'static, C: ConsumerCont
     Ok(consumer)
 }
 
+/// Returns whether `consumer` has a connection to any broker, without waiting. If so, this also requests the
+/// metadata of `topic`, or of all topics.
+pub fn is_connected<C: ConsumerContext>(consumer: &impl Consumer<C>, topic: Option<&str>) -> bool {
+    // With a connection, the request times out instead.
+    let reply = consumer.fetch_metadata(topic, Duration::ZERO);
+    !matches!(
+        reply,
+        Err(KafkaError::MetadataFetch(Code::BrokerTransportFailure))
+    )
+}
+
 fn needs_workaround(config: &ClientConfig, driver_version: &str) -> bool {
     driver_version.starts_with("2.16.") && config.get(STRATEGY).is_none()
 }
@@ -101,10 +112,8 @@ fn bootstrap_if_disconnected<C: ConsumerContext>(
         lists.find_map(|list| Some(list.elements().first()?.topic().to_owned()))
     });
 
-    // The driver's error events do not reach a consumer that is idle or takes batches. This call does not wait:
-    // it times out if there is a connection, and reports a transport failure if there is none.
-    let reply = consumer.fetch_metadata(topic.as_deref(), Duration::ZERO);
-    if let Err(KafkaError::MetadataFetch(Code::BrokerTransportFailure)) = reply {
+    // We have to ask, because the driver's error events do not reach a consumer that is idle or takes batches.
+    if !is_connected(consumer, topic.as_deref()) {
         // SAFETY: the client and the text are alive, and the driver copies the text.
         unsafe { rd_kafka_brokers_add(consumer.client().native_ptr(), addresses.as_ptr()) };
     }

@@ -4,11 +4,18 @@
 //! shard is a partition of the topic, and its events are numbered from 1. The *relays*, which copy events
 //! from the store to the topic, may write an event repeatedly. Only its first copy is kept.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
-use backends::{Error, Result, rdkafka_0_39::kafka_error};
+use backends::{
+    Error, Result,
+    rdkafka_0_39::{kafka_error, kit::is_connected},
+};
 use parking_lot::Mutex;
-use rdkafka::{Message as _, consumer::StreamConsumer, message::BorrowedMessage};
+use rdkafka::{
+    Message as _, consumer::StreamConsumer, error::KafkaError, message::BorrowedMessage,
+    types::RDKafkaErrorCode as Code,
+};
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     partition::{damaged, first_number, is_harmless, last_number},
@@ -18,6 +25,9 @@ use crate::{Batch, Checkpoint, notifier::Notifier};
 
 /// The size of the events that are kept in memory for each shard, in bytes. The last record is always kept.
 const MAX_KEPT_BYTES: usize = 2 << 20;
+/// How often readers hear of an outage that goes on. The driver may report it only once.
+const OUTAGE_INTERVAL: Duration = Duration::from_secs(1);
+const OUTAGE: KafkaError = KafkaError::MessageConsumption(Code::AllBrokersDown);
 
 pub(super) struct Tail {
     shards: Box<[Mutex<Recent>]>,
@@ -77,9 +87,25 @@ impl Tail {
     }
 
     /// Reads new records until the future is dropped.
-    pub(super) async fn follow(&self, consumer: &StreamConsumer) {
+    pub(super) async fn follow(&self, consumer: &StreamConsumer, topic: &str) {
+        let mut recheck_at = None;
         loop {
-            match consumer.recv().await {
+            let received = match recheck_at {
+                None => consumer.recv().await,
+                Some(at) => match timeout_at(at, consumer.recv()).await {
+                    Ok(received) => received,
+                    Err(_) if is_connected(consumer, Some(topic)) => {
+                        recheck_at = None;
+                        continue;
+                    }
+                    Err(_) => Err(OUTAGE),
+                },
+            };
+            if received.as_ref().is_err_and(|error| *error == OUTAGE) {
+                recheck_at = Some(Instant::now() + OUTAGE_INTERVAL);
+            }
+
+            match received {
                 Ok(message) => self.add_record(&message),
                 Err(error) if is_harmless(&error) => {}
                 Err(error) => *self.error.lock() = Some(kafka_error("read", error).mark_idempotent()),

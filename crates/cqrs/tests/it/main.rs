@@ -10,6 +10,8 @@ mod extended {
 }
 #[cfg(feature = "json")]
 mod json;
+#[cfg(feature = "kafka")]
+mod kafka;
 mod leaks;
 mod link;
 #[cfg(feature = "tracing")]
