@@ -34,6 +34,7 @@ pub(crate) fn trials() -> Trials {
         batches::appends_to_all_shards_share_a_transaction,
         batches::a_locked_shard_delays_no_other,
         reads::a_read_has_the_same_result_beside_others,
+        reads::reads_continue_after_events_that_were_deleted_by_hand,
     ];
     let shared = tests![|test, url| testkit::block_on_cores(test(url))?;
         a_read_model_needs_one_connection,

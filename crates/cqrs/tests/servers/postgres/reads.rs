@@ -1,9 +1,9 @@
 //! Reads that share a statement. On one thread, concurrent reads are all queued before their statement starts.
 
-use backends::{Config, Postgres};
-use cqrs::{Batch, Event, EventError, EventStore, Feed, Kind, NewEvents, PostgresStore};
+use backends::{Config, Postgres, tokio_postgres_0_7::tokio_postgres::types::Type};
+use cqrs::{Batch, Event, EventError, EventStore, Feed, Kind, NewEvents, PostgresStore, StreamId};
 use futures_util::future::{join_all, try_join_all};
-use testkit::{Failed, FaultProxy, PostgresServer};
+use testkit::{Failed, FaultProxy, PostgresServer, unique};
 
 use super::{Paid, stream};
 
@@ -70,6 +70,31 @@ pub(super) async fn a_read_has_the_same_result_beside_others(
             assert_eq!(found.position(), expected.position(), "{case}");
             assert_eq!(found.version(), expected.version(), "{case}");
             assert!(found.payload() == expected.payload(), "{case}");
+        }
+    }
+    Ok(())
+}
+
+/// An operator has erased more events than fit on a page. That must not look like the end of the stream.
+pub(super) async fn reads_continue_after_events_that_were_deleted_by_hand(
+    postgres: &Postgres,
+    store: &PostgresStore,
+) -> Result<(), Failed> {
+    let stream = StreamId::new("account", &unique("erased"))?;
+    let mut events = NewEvents::new();
+    events.add(&[1, 2, 3, 4, 5, 6].map(Paid), None)?;
+    store.append(&stream, 0, &events).await?;
+
+    let erase = "DELETE FROM patterns.events1 WHERE stream = $1 AND version <= 3";
+    postgres
+        .query("erase", erase, &[(&stream.to_string(), Type::TEXT)])
+        .await?;
+
+    for readers in [1, 8] {
+        for page in try_join_all((0..readers).map(|_| store.read(&stream, 0, 2))).await? {
+            let versions: Vec<_> = page.iter().map(|event| event.version()).collect();
+            assert_eq!(versions, [4, 5]);
+            assert!(!page.is_end());
         }
     }
     Ok(())
