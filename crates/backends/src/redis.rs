@@ -118,7 +118,8 @@ use node::Node;
 /// - The client rejects a foreign or empty server at a node's address. It recognizes its cluster by a known node
 ///   id, or by finding nodes at the addresses of all known masters (at least two), as after a restore from
 ///   snapshots. If no known node replies for 3 s, it accepts any cluster at a known address.
-/// - A request follows redirects until shortly before its timeout, and then fails with `Retry::Safe`.
+/// - A request follows redirects until shortly before its timeout, and then fails with `Retry::Safe`. A command
+///   in a batch fails after eight redirects in a row, so that it does not delay the others.
 /// - If a node redirects to its own address, the client reconnects, because the name now points to a new node.
 /// - A transaction fails with `Retry::Safe` while its slot moves.
 /// - An unsharded subscription moves to a healthy node if its own node reports a broken cluster for 2 s. It is

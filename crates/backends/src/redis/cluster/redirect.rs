@@ -13,6 +13,8 @@ use crate::{
     redis::{endpoint::Address, topology::UNKNOWN_HOST},
 };
 
+/// How many redirects in a row a batch follows. It holds back the replies of all its other slots meanwhile.
+const MAX_BATCH_REDIRECTS: usize = 8;
 /// After more redirects in a row, the nodes probably disagree about the owner. A pause lets them agree.
 const MAX_IMMEDIATE_REDIRECTS: usize = 2;
 /// The pauses before a refused command is sent again. The longest is about the time that moving a few keys
@@ -79,6 +81,15 @@ impl Redirects {
             backoff: BACKOFF,
             started_at: Instant::now(),
         }
+    }
+
+    /// Like [`prepare_retry`](Self::prepare_retry), but also limits the number of redirects.
+    pub(in crate::redis) async fn prepare_batch_retry(
+        &mut self,
+        refusal: &Refusal,
+        deadline: Instant,
+    ) -> bool {
+        self.count < MAX_BATCH_REDIRECTS && self.prepare_retry(refusal, deadline).await
     }
 
     /// Counts a refusal, and pauses if that can help. Returns whether to send the command again.

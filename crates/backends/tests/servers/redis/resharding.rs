@@ -132,7 +132,7 @@ pub(crate) async fn a_new_node_under_the_same_name_is_followed(program: &str) ->
 /// One node has begun to migrate a slot, and the other does not import it yet, so each redirects to the other.
 pub(crate) async fn redirects_are_followed_until_the_deadline(program: &str) -> Result<(), Failed> {
     let cluster = RedisCluster::builder(program).masters(2).start()?;
-    let impatient = connect(&cluster.url()).await?.connection()?;
+    let mut impatient = connect(&cluster.url()).await?.connection()?;
     let mut connection = patient(&cluster.url()).await?.connection()?;
     let set_slot = |node: usize, state| {
         let other = cluster.node(1 - node).command(&["CLUSTER", "MYID"])?.text();
@@ -144,6 +144,15 @@ pub(crate) async fn redirects_are_followed_until_the_deadline(program: &str) -> 
     set_slot(0, "MIGRATING")?;
     let mut replies = impatient.send_each("batch", &[cmd("INCR").arg(KEY).take()]).await;
     assert_eq!(replies.remove(0).unwrap_err().retry(), Retry::Safe);
+    assert!(
+        cluster.errors("ASK")? <= 5,
+        "a batch gives up early, because other slots wait for it"
+    );
+
+    assert_eq!(
+        increment(&mut impatient, KEY).await.unwrap_err().retry(),
+        Retry::Safe
+    );
     let redirects = cluster.errors("ASK")?;
     assert!(redirects < 1_000, "{redirects} redirects without a pause");
 
