@@ -5,6 +5,7 @@
 //!
 //! - A run that was missed, or that fails, is tried until the next one is due, but for at most `MAX_DELAY`.
 //!   Then it is skipped. The very first start also makes up for such a run.
+//! - A run that takes longer than the `ack_timeout` of an hour is cancelled.
 //! - If summer time skips 02:30, a job with that one time runs at 03:00. If 02:30 comes twice, it runs once.
 //!   A job with several times a day, such as `30 2,14 * * *`, loses or repeats that run instead.
 //!
