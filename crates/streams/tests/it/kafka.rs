@@ -1,10 +1,11 @@
-//! Handovers on Kafka, on the driver's mock brokers, which can refuse any request.
+//! Handovers and commits on Kafka, on the driver's mock brokers, which can refuse any request.
 
 use std::time::Duration;
 
 use backends::{Config, Kafka};
 use rdkafka::{
     mocking::MockCluster,
+    producer::DefaultProducerContext,
     types::{RDKafkaApiKey, RDKafkaRespErr},
 };
 use streams::{
@@ -43,15 +44,47 @@ async fn a_member_that_is_still_in_its_group_keeps_a_revoked_partition_if_a_comm
     }
 }
 
+mod extended {
+    use streams::{Consumer, Options};
+
+    use super::*;
+
+    /// The broker goes down during the last commit, for longer than one commit waits. The session is longer still.
+    #[tokio::test]
+    async fn a_consumer_with_a_long_session_closes_cleanly_across_an_outage() {
+        let brokers = MockCluster::new(1).unwrap();
+        let stream = open(&brokers, Duration::from_secs(90)).await;
+        stream.append_one(Record::new("paid")).await.unwrap();
+        let consumer = Consumer::join(&stream, "billing", Options::new()).await.unwrap();
+        let taken = timeout(TIMEOUT, consumer.take(1)).await.unwrap().unwrap();
+
+        brokers.broker_round_trip_time(1, TIMEOUT).unwrap();
+        consumer.ack_all(&taken);
+        let mut close = Box::pin(consumer.close());
+        timeout(Duration::from_secs(1), &mut close).await.unwrap_err();
+        brokers.broker_down(1).unwrap();
+        timeout(Duration::from_secs(35), &mut close).await.unwrap_err();
+
+        brokers.broker_round_trip_time(1, Duration::ZERO).unwrap();
+        brokers.broker_up(1).unwrap();
+        timeout(TIMEOUT, close).await.unwrap().unwrap();
+    }
+}
+
+/// Opens a stream with two partitions.
+async fn open(brokers: &MockCluster<'_, DefaultProducerContext>, session: Duration) -> KafkaStream {
+    brokers.create_topic("orders", 2, 1).unwrap();
+    let config = Config::parse(&format!("kafka://{}", brokers.bootstrap_servers())).unwrap();
+    let kafka = Kafka::connect_later(&config).unwrap();
+    let builder = KafkaStream::builder().session_timeout(session);
+    builder.open(kafka, "orders").await.unwrap()
+}
+
 /// A member has to give up one of its two partitions, and the brokers refuse to store a retry meanwhile. Returns
 /// the member's next assignment.
 async fn refuse_retry_in_handover(refusal: RDKafkaRespErr) -> Assignment {
     let brokers = MockCluster::new(1).unwrap();
-    brokers.create_topic("orders", 2, 1).unwrap();
-    let config = Config::parse(&format!("kafka://{}", brokers.bootstrap_servers())).unwrap();
-    let kafka = Kafka::connect_later(&config).unwrap();
-    let builder = KafkaStream::builder().session_timeout(Duration::from_secs(6));
-    let stream = builder.open(kafka, "orders").await.unwrap();
+    let stream = open(&brokers, Duration::from_secs(6)).await;
     let id = stream.append_one(Record::new("paid")).await.unwrap();
 
     let mut member = stream.join("billing", TIMEOUT).await.unwrap();
