@@ -149,8 +149,9 @@ pub(crate) async fn redirects_are_followed_until_the_deadline(program: &str) -> 
         "a batch gives up early, because other slots wait for it"
     );
 
+    let error = cmd("INCR").arg(KEY).exec_async(&mut impatient).await.unwrap_err();
     assert_eq!(
-        increment(&mut impatient, KEY).await.unwrap_err().retry(),
+        backends::redis_1::redis_error("redis-cluster", "increment", error).retry(),
         Retry::Safe
     );
     let redirects = cluster.errors("ASK")?;
