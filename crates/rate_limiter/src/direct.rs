@@ -77,12 +77,13 @@ impl<C: Clock> Direct<C> {
     pub fn try_allow(&self) -> bool {
         match &self.cell {
             StateCell::Word(bucket, word) => {
+                let before = word.load(Ordering::Relaxed);
                 // The request is an error if its cost can never fit into the bucket.
                 let Ok(request) = bucket.request(self.now(), 1) else {
                     return false;
                 };
 
-                match try_take(&request, word) {
+                match try_take(&request, word, before) {
                     Some((_, taken)) => taken,
                     None => self.take_with_new_time(bucket, word, 1).is_allowed(),
                 }
@@ -103,7 +104,7 @@ impl<C: Clock> Direct<C> {
         }
 
         Ok(match &self.cell {
-            StateCell::Word(bucket, word) => self.take_word(bucket, word, self.now(), cost),
+            StateCell::Word(bucket, word) => self.take_word(bucket, word, cost),
             StateCell::Locked(state) => self.take_locked(state, cost),
         })
     }
@@ -117,7 +118,7 @@ impl<C: Clock> Direct<C> {
         if cost == 0 {
             return Err(no_cost(memory::BACKEND));
         }
-        Ok(self.peek_at(self.now(), cost))
+        Ok(self.peek_now(cost))
     }
 
     /// Returns the limit that this limiter enforces.
@@ -125,21 +126,22 @@ impl<C: Clock> Direct<C> {
         &self.limit
     }
 
-    fn peek_at(&self, now: u64, cost: u32) -> Decision {
+    fn peek_now(&self, cost: u32) -> Decision {
         match &self.cell {
             // Taking from a copy gives the decision, and leaves the state unchanged.
             StateCell::Word(bucket, word) => {
-                self.take_word(bucket, &AtomicU64::new(word.load(Ordering::Relaxed)), now, cost)
+                self.take_word(bucket, &AtomicU64::new(word.load(Ordering::Relaxed)), cost)
             }
-            StateCell::Locked(state) => self.limit.peek(&state.lock(), now, cost),
+            StateCell::Locked(state) => self.limit.peek(&state.lock(), self.now(), cost),
         }
     }
 
     /// Takes `cost` tokens from a bucket that is kept in one word.
     #[inline]
-    fn take_word(&self, bucket: &WordBucket, word: &AtomicU64, now: u64, cost: u32) -> Decision {
-        match bucket.request(now, cost) {
-            Ok(request) => match try_take(&request, word) {
+    fn take_word(&self, bucket: &WordBucket, word: &AtomicU64, cost: u32) -> Decision {
+        let before = word.load(Ordering::Relaxed);
+        match bucket.request(self.now(), cost) {
+            Ok(request) => match try_take(&request, word, before) {
                 Some((word, taken)) => request.decision(word, taken),
                 None => self.take_with_new_time(bucket, word, cost),
             },
@@ -154,8 +156,7 @@ impl<C: Clock> Direct<C> {
         self.limit.take(&mut state, self.now(), cost)
     }
 
-    /// Takes from a word that was ahead of the first reading of the clock: another thread has stored a later
-    /// time, or the clock was set back.
+    /// Takes from a word that has changed since the first reading of the clock, or was ahead of it.
     #[cold]
     #[inline(never)]
     fn take_with_new_time(&self, bucket: &WordBucket, word: &AtomicU64, cost: u32) -> Decision {
@@ -198,7 +199,7 @@ impl<C: Clock> Direct<C> {
     pub(crate) fn decide(&self, request: crate::Request) -> Result<crate::Response> {
         let at = self.now();
         let (decision, cost) = match request {
-            crate::Request::Peek(cost) if cost > 0 => (self.peek_at(at, cost), 0),
+            crate::Request::Peek(cost) if cost > 0 => (self.peek_now(cost), 0),
             _ => (self.try_acquire(request.cost())?, request.cost()),
         };
 
@@ -215,14 +216,17 @@ impl<C: Clock> Direct<C> {
 }
 
 /// Takes from a word that other threads use concurrently. Returns the word as it was left or found, and
-/// whether the cost was taken; `None` if the word is ahead of the request.
+/// whether the cost was taken. Returns `None` if you have to read the clock again.
+///
+/// `before` is the word from before the clock was read. Only that word can justify a denial, because a bucket
+/// looks emptier than it is at a time before its word was written.
 #[inline]
-fn try_take(request: &WordRequest<'_>, word: &AtomicU64) -> Option<(u64, bool)> {
+fn try_take(request: &WordRequest<'_>, word: &AtomicU64, before: u64) -> Option<(u64, bool)> {
     // The word publishes no other data, so relaxed ordering is sufficient.
-    let mut current = word.load(Ordering::Relaxed);
+    let mut current = before;
     loop {
         let Some(next) = request.take(current) else {
-            return if request.is_ahead(current) {
+            return if current != before || request.is_ahead(current) {
                 None
             } else {
                 Some((current, false))

@@ -76,17 +76,13 @@ pub(super) struct Slot {
     word: AtomicU64,
 }
 
-/// When the clock is read for a change, relative to loading the word.
-///
-/// A state is *ahead* if it looks as if it had been written after the time of the change.
+/// What to do with a state that is *ahead*: it looks as if it had been written after the time of the change.
 #[derive(Clone, Copy)]
-pub(super) enum ClockReading {
-    /// The clock was read before the load, and showed this time. A state that is ahead may come from a
-    /// concurrent thread, so the change fails.
-    BeforeLoad(u64),
-    /// The clock is read after the load. A state that is still ahead shows that the clock was set back, and
-    /// the rule corrects it.
-    AfterLoad,
+pub(super) enum IfAhead {
+    /// For the first attempt, because a reading of the clock can lag behind that of another thread.
+    Fail,
+    /// A state that is still ahead shows that the clock was set back, and the rule corrects it.
+    Repair,
 }
 
 /// The result of a change.
@@ -98,13 +94,13 @@ pub(super) struct Changed<T> {
 
 impl Slot {
     /// Changes the state. Returns `None` if the slot no longer belongs to `hash`, the new state does not fit
-    /// in a word, or the old one is ahead of an earlier `reading`.
+    /// in a word, or the old one is ahead and `if_ahead` says to fail.
     #[inline(always)]
     pub(super) fn change<R: Rule, T: Change<R>>(
         &self,
         hash: KeyHash,
         change: &T,
-        reading: ClockReading,
+        if_ahead: IfAhead,
     ) -> Option<Changed<T::Result>> {
         let mut current = self.word.load(Ordering::Acquire);
         loop {
@@ -117,9 +113,12 @@ impl Slot {
                 return None;
             }
 
-            let (next, result) = match reading {
-                ClockReading::BeforeLoad(now) => change.apply_packed(word, now)?,
-                ClockReading::AfterLoad => change.apply_unpacked(word, change.read_clock())?,
+            // Read the clock after the word. At a time before the word was written, a bucket looks emptier than
+            // it is.
+            let now = change.read_clock();
+            let (next, result) = match if_ahead {
+                IfAhead::Fail => change.apply_packed(word, now)?,
+                IfAhead::Repair => change.apply_unpacked(word, now)?,
             };
 
             // Nothing changed, so no write is needed.

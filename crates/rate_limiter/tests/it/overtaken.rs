@@ -3,7 +3,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -244,4 +244,75 @@ fn the_clock_is_read_once_unless_the_state_is_ahead() {
             clock.clock.set(now);
         }
     }
+}
+
+/// A clock that suspends its next reader just after the reading, and runs `meanwhile`.
+#[derive(Default)]
+struct Suspending {
+    clock: ManualClock,
+    meanwhile: Mutex<Option<Box<dyn FnOnce() + Send>>>,
+}
+
+backends::impl_debug!(Suspending { clock });
+
+impl Clock for Suspending {
+    fn now(&self) -> Time {
+        let reading = self.clock.now();
+        let meanwhile = self.meanwhile.lock().unwrap().take();
+        if let Some(meanwhile) = meanwhile {
+            meanwhile();
+        }
+        reading
+    }
+}
+
+/// A bucket of ten tokens fills in a second. One request is suspended for up to a little longer than that, and
+/// another is granted meanwhile. The first one has to succeed, unless the other has emptied the bucket.
+fn assert_a_suspended_request_gets_what_is_left<L: Send + Sync + 'static>(
+    open: impl Fn(&Arc<Suspending>) -> L,
+    take: fn(&L) -> bool,
+) {
+    for pause in (100..1_200).step_by(25).map(Duration::from_millis) {
+        for taken_meanwhile in [1, 9, 10] {
+            let clock = Arc::new(Suspending::default());
+            let limiter = Arc::new(open(&clock));
+            assert!(take(&limiter));
+
+            let (time, other) = (clock.clock.clone(), Arc::clone(&limiter));
+            *clock.meanwhile.lock().unwrap() = Some(Box::new(move || {
+                time.advance(pause);
+                assert!((0..taken_meanwhile).all(|_| take(&other)));
+            }));
+
+            let granted = (0..20).take_while(|_| take(&limiter)).count();
+            assert_eq!(granted, 10 - taken_meanwhile, "suspended for {pause:?}");
+        }
+    }
+}
+
+fn ten_per_second() -> Limit {
+    limit(Algorithm::TokenBucket, "10/s")
+}
+
+#[test]
+fn a_suspended_request_for_a_key_gets_what_is_left() {
+    let open = |clock: &Arc<Suspending>| -> Memory<u64, Limit, _> {
+        let builder = Memory::builder().clock(Arc::clone(clock));
+        builder.max_keys(1).build().unwrap()
+    };
+
+    assert_a_suspended_request_gets_what_is_left(open, |store| {
+        store.try_allow(&1, &ten_per_second()).unwrap()
+    });
+    assert_a_suspended_request_gets_what_is_left(open, |store| {
+        store.try_acquire(&1, &ten_per_second(), 1).unwrap().is_allowed()
+    });
+}
+
+#[test]
+fn a_suspended_request_without_a_key_gets_what_is_left() {
+    let open = |clock: &Arc<Suspending>| Direct::with_clock(ten_per_second(), Arc::clone(clock));
+
+    assert_a_suspended_request_gets_what_is_left(open, Direct::try_allow);
+    assert_a_suspended_request_gets_what_is_left(open, |direct| direct.try_acquire(1).unwrap().is_allowed());
 }
