@@ -26,13 +26,13 @@ impl SagaId {
     }
 
     /// Rejects ids that are empty, too long, or contain control characters.
-    pub(crate) fn check(&self, backend: &'static str) -> Result<()> {
+    pub(crate) fn check(&self, backend: &'static str, op: &'static str) -> Result<()> {
         if (1..=MAX_LEN).contains(&self.0.len()) && !self.0.contains(char::is_control) {
             return Ok(());
         }
         let message =
             format!("{self:?} is not a valid id: use 1 to {MAX_LEN} bytes without control characters");
-        Err(Error::new(ErrorKind::Invalid, backend, "execute", message))
+        Err(Error::new(ErrorKind::Invalid, backend, op, message))
     }
 }
 

@@ -317,6 +317,6 @@ pub(crate) fn closed_error(backend: &'static str, op: &'static str) -> Error {
 /// The error for an append by an engine that no longer owns the saga.
 #[cold]
 pub(crate) fn taken_over_error(backend: &'static str, saga: &SagaId) -> Error {
-    let message = format!("saga {saga} has been taken over by another owner, which will finish it");
+    let message = format!("saga {saga} has been taken over by another owner, or interrupted by an operator");
     Error::new(ErrorKind::Conflict, backend, "append", message).with_retry(Retry::Never)
 }

@@ -76,8 +76,9 @@ async fn interrupted(saga: Saga<Order>) -> (Engine<Order, (), Server>, Operator<
     });
     operator.interrupt(&"a".into(), "hopeless").await.unwrap();
 
-    let result = timeout(LEASE, run).await.unwrap().unwrap();
-    assert_eq!(result.unwrap_err().kind(), ErrorKind::Conflict);
+    let error = timeout(LEASE, run).await.unwrap().unwrap().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Conflict);
+    assert!(error.to_string().contains("interrupted"), "{error}");
     (engine, operator)
 }
 

@@ -36,6 +36,15 @@ async fn a_saga_that_cannot_be_stored_is_an_error() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_error_names_the_call_that_was_refused() {
+    for (max_running, id, value) in [(1, "", 1.0), (1, "a", f64::NAN), (0, "a", 1.0)] {
+        let engine = engine(max_running);
+        assert_eq!(engine.start(id, value).await.unwrap_err().op(), "start");
+        assert_eq!(engine.execute(id, value).await.unwrap_err().op(), "execute");
+    }
+}
+
 fn engine(max_running: u64) -> Engine<f64, AtomicU32, Server> {
     let saga = Saga::new([Step::new("count", count)]);
     let builder = Engine::builder(saga, AtomicU32::new(0), Server::default());
