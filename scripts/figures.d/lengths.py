@@ -4,7 +4,7 @@ from __future__ import annotations
 import math
 from typing import Any, NamedTuple
 
-from series import FULL_SCALE, Series
+from series import FULL_SCALE, Series, is_headline
 
 PROBE = ["--duration", "1s", "--warmup", "1s", "--rounds", "1"]
 
@@ -30,8 +30,10 @@ def requests_per_s(figures: dict[str, Any]) -> float:
 
 def length_flags(series: Series, backend: str, per_s: float, effort: Effort) -> list[str]:
     """Returns the flags of `patterns compare` for a cell that does `per_s` requests a second."""
+    # On CQL, 10M requests take up to eight hours.
+    must_be_full_scale = is_headline(series, backend) and backend != "scylla"
     may_be_full_scale = backend == "memory" or not series.preloads_requests
-    is_full_scale = may_be_full_scale and FULL_SCALE / per_s < LONGEST_FULL_SCALE * effort.seconds
+    is_full_scale = must_be_full_scale or (may_be_full_scale and FULL_SCALE / per_s < LONGEST_FULL_SCALE * effort.seconds)
     requests = FULL_SCALE if is_full_scale else per_s * effort.seconds
 
     if is_full_scale or series.requests_per_unit:

@@ -59,12 +59,20 @@ SERIES = [
     Series("notifications", "notification", "notifications sent", (*BROKERS, "disk", "postgres"), stores=True),
 ]
 
+# The series and the backends of the README's table.
+HEADLINES = ["limiter", "pubsub", "saga", "cqrs"]
+HEADLINE_BACKENDS = ["memory", "redis", "kafka", "scylla", "postgres"]
+
 # Whole comparisons that have a table of their own, by the arguments of `patterns compare`.
 COMPARISONS = {
     "twenty-nodes":
         "rate-limiter --only token-bucket,sliding-window-log --backend redis,redis-cluster --masters 10 --requests 10M --rounds 1",
     "large-filter": "cache-filter --only bloom,rfilter,none --backend redis --requests 10M --rounds 1 -- --items 31M --memory 95MB",
 }
+
+
+def is_headline(series: Series, backend: str) -> bool:
+    return series.name in HEADLINES and backend in HEADLINE_BACKENDS
 
 
 def cpu_of(result: dict[str, Any]) -> str:

@@ -38,10 +38,16 @@ def flags(name: str, per_s: float, backend: str = "redis") -> str:
 
 class Lengths(unittest.TestCase):
     def test_a_cell_has_10m_requests_within_two_minutes_and_three_rounds_within_ten_seconds(self) -> None:
-        self.assertEqual(flags("saga", 1_010_000), "--requests 10000000 --warmup 1s --rounds 3")
-        self.assertEqual(flags("saga", 990_000), "--requests 10000000 --warmup 1s --rounds 1")
-        self.assertEqual(flags("saga", 84_000), "--requests 10000000 --warmup 1s --rounds 1")
-        self.assertEqual(flags("saga", 83_000), "--duration 30s --warmup 1s --rounds 1")
+        self.assertEqual(flags("links", 1_010_000), "--requests 10000000 --warmup 1s --rounds 3")
+        self.assertEqual(flags("links", 990_000), "--requests 10000000 --warmup 1s --rounds 1")
+        self.assertEqual(flags("links", 84_000), "--requests 10000000 --warmup 1s --rounds 1")
+        self.assertEqual(flags("links", 83_000), "--duration 30s --warmup 1s --rounds 1")
+
+    def test_a_slow_cell_has_10m_requests_only_if_it_is_in_the_readme_and_not_on_cql(self) -> None:
+        for backend in ("memory", "redis", "kafka", "postgres"):
+            self.assertIn("--requests 10000000 ", flags("saga", 1_000, backend))
+        for backend in ("scylla", "disk", "redis-cluster"):
+            self.assertIn("--duration 30s", flags("saga", 1_000, backend))
 
     def test_a_server_on_a_jvm_warms_up_for_longer(self) -> None:
         self.assertIn("--warmup 10s", flags("saga", 1_000, "kafka"))
@@ -78,7 +84,8 @@ class Cells(unittest.TestCase):
         self.assertRaisesRegex(SystemExit, "would mix", self.tables["check_rows"], [self.sample, other_cpu])
 
     def test_the_table_of_the_readme_names_the_commits_of_its_own_cells(self) -> None:
-        table = self.tables["headline_table"]([self.sample, self.sample._replace(backend="scylla", commit="other")])
+        table = self.tables["headline_table"]([self.sample, self.sample._replace(backend="redis-cluster", commit="other")])
+        self.assertNotIn("other", table)
         self.assertIn("Measured on 2026-01-01 with commit abc, on first.", table)
 
     def test_a_row_from_another_machine_is_named(self) -> None:
@@ -87,6 +94,15 @@ class Cells(unittest.TestCase):
             "Measured on 2026-01-01 with commit abc, on first.",
             'Figures for "rate-limit decisions, 100k keys" were measured on 2026-01-01 with commit abc, on another.',
         ])
+
+    def test_a_cell_from_another_commit_is_named_with_its_backend(self) -> None:
+        runs = [self.sample, self.sample._replace(backend="memory"), self.sample._replace(backend="scylla", commit="other")]
+        self.assertIn('100k keys" (CQL) were measured on 2026-01-01 with commit other', self.tables["origin_of"](runs))
+
+    def test_the_full_tables_give_the_callers_in_the_order_of_the_columns(self) -> None:
+        in_memory = self.sample._replace(backend="memory")
+        self.assertIn("(30 s) | 1 |", self.tables["pattern_section"]([self.sample, in_memory]))
+        self.assertIn("(30 s) | 2 / 1 |", self.tables["pattern_section"]([self.sample, in_memory._replace(concurrency=2)]))
 
     def test_unsteady_rounds_are_shown_as_their_range(self) -> None:
         self.assertEqual(self.cell(), "120 (30 s)")
@@ -157,7 +173,7 @@ class Resuming(unittest.TestCase):
         (self.work / "broken").unlink()
         self.assertEqual(self.figures("saga.redis", "saga.disk").returncode, 0)
         calls = (self.work / "calls").read_text()
-        self.assertIn("--backend redis --duration 30s", calls)
+        self.assertIn("--backend redis --requests 10000000", calls)
         self.assertNotIn("--backend disk", calls)
 
     def test_a_cell_with_a_few_failures_is_still_to_do(self) -> None:
