@@ -36,6 +36,7 @@ jobs:
 
   full:
     name: ${{ matrix.step }}
+    if: github.ref == 'refs/heads/main'
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     strategy:
