@@ -70,7 +70,7 @@ async fn charge(pool: &PgPool, saga: &str, cents: i64) -> Result<i64, Box<dyn Er
         .execute(&mut *tx)
         .await?;
 
-    // The last call before the commit, since it locks a partition of the stream until then.
+    // Consumers get the record only if this transaction commits.
     sqlx::query("SELECT patterns.stream_append1('example_payments', $1, $2)")
         .bind(saga.as_bytes())
         .bind(format!("{saga} is paid by payment {payment}").into_bytes())
