@@ -161,17 +161,15 @@ async fn it_takes_orders_and_tells_what_becomes_of_them() {
     assert_eq!(ben.until("y", "cancelled").await, 6);
     assert_eq!(ann.until("a", "filled").await, 10);
 
-    loop {
-        let books = ben.next("books").await;
-        let oak = books
-            .as_array()
-            .unwrap()
-            .iter()
-            .find(|book| book["symbol"] == "OAK");
-
-        if oak.is_some_and(|oak| oak["asks"] == json!([[1_010, 10]]) && oak["volume"] == 10) {
-            break;
-        }
+    // The final book may have arrived together with the orders.
+    let is_final = |books: &Value| {
+        let mut books = books.as_array().unwrap().iter();
+        books.any(|book| {
+            book["symbol"] == "OAK" && book["asks"] == json!([[1_010, 10]]) && book["volume"] == 10
+        })
+    };
+    while !ben.books.iter().any(is_final) {
+        ben.next("books").await;
     }
 
     ben.send(json!({"action": "cancel", "id": "nothing"})).await;
