@@ -321,12 +321,8 @@ fn thresholds_and_rates_have_exit_codes() {
     );
 
     // No machine reaches this rate.
-    assert_eq!(
-        BINARY
-            .run("--requests 200k --rate 900M --hold-rate --quiet --fail-on p50<1h")
-            .code,
-        Some(5)
-    );
+    let ended = BINARY.run("--requests 200k --rate 900M --hold-rate --quiet --fail-on p50<1h");
+    assert_eq!(ended.code, Some(5), "{ended:?}");
 }
 
 fn a_report_that_cannot_be_written_is_a_failure_that_names_the_file() {
