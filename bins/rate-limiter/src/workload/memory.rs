@@ -47,15 +47,15 @@ impl<C: Clock> MemoryWorkload<C> {
         }
     }
 
-    /// Records a decision on the busiest key, for the lower bound on its grants and for the worst burst.
-    fn observe(&self, observer: &mut Observer, decision: Decision) {
+    /// Decides on the busiest key, and records that for the lower bound on its grants. This cannot wait for
+    /// `settle`, because the runner may make a batch of further decisions first.
+    fn decide_observed(&self, observer: &mut Observer) -> Result<Decision> {
+        observer.before_request(|| self.clock.now(), || self.tally.grants_of_busiest_key());
+        let decision = self.limiter.try_acquire(&BUSIEST_KEY, 1)?;
         if let Some(min_grants) = &self.min_grants {
             observer.after_request(min_grants, decision.is_allowed(), || self.clock.now());
         }
-        if let Decision::Allowed { delay, .. } = decision {
-            // A queue admits a request for later, so the grant counts at the end of its delay.
-            self.worst_burst.grant(self.clock.now() + delay);
-        }
+        Ok(decision)
     }
 }
 
@@ -85,12 +85,8 @@ impl<C: Clock> Workload for MemoryWorkload<C> {
     }
 
     async fn op(&self, worker: &mut Worker, key: &u64) -> Result<Decision> {
-        // `MinGrants` needs the time and the grants from before the decision; `observe` adds the time after
-        // it.
         if *key == BUSIEST_KEY {
-            worker
-                .observer
-                .before_request(|| self.clock.now(), || self.tally.grants_of_busiest_key());
+            return self.decide_observed(&mut worker.observer);
         }
         self.limiter.try_acquire(key, 1)
     }
@@ -102,8 +98,9 @@ impl<C: Clock> Workload for MemoryWorkload<C> {
             Err(error) => return Outcome::Error(FAILED, error.to_string().into()),
         };
 
-        if key == BUSIEST_KEY {
-            self.observe(&mut worker.observer, decision);
+        if let (BUSIEST_KEY, Decision::Allowed { delay, .. }) = (key, decision) {
+            // A queue admits a request for later, so the grant counts at the end of its delay.
+            self.worst_burst.grant(self.clock.now() + delay);
         }
 
         self.tally
@@ -182,5 +179,38 @@ mod tests {
             let expected = ["the busiest key was granted what flowed in"];
             assert_eq!(broken(&stopped, &clock, algorithm), expected);
         }
+    }
+
+    /// The runner settles a batch after its last decision. Here, the batch has 63 denials, and its worker is
+    /// suspended before the 64th request, which is observed. The refill in that pause was never requested.
+    #[test]
+    fn a_pause_within_a_batch_is_no_violation() {
+        let clock = ManualClock::new();
+        let store = Memory::builder().clock(clock.clone()).build().unwrap();
+        let limiter = RateLimiter::new(store, "10/s burst 50".parse().unwrap());
+        let keys = Keys::new(1, KeyDistribution::Uniform).unwrap();
+        let workload = MemoryWorkload::new(limiter, keys, clock.clone());
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let mut worker = runtime.block_on(workload.worker(0)).unwrap();
+        let decide = |worker: &mut Worker| runtime.block_on(workload.op(worker, &0));
+
+        for _ in 0..64 {
+            let decision = decide(&mut worker);
+            workload.settle(&mut worker, 0, decision);
+        }
+
+        let mut batch: Vec<_> = (0..63).map(|_| decide(&mut worker)).collect();
+        clock.advance(Duration::from_secs(2));
+        batch.push(decide(&mut worker));
+        for decision in batch {
+            workload.settle(&mut worker, 0, decision);
+        }
+
+        let checks = workload.checks(&RunFacts {
+            operations: 128,
+            elapsed: Duration::from_secs(2),
+            interrupted: false,
+        });
+        assert!(checks.iter().all(|check| check.held), "{checks:?}");
     }
 }
