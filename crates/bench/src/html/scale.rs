@@ -30,7 +30,10 @@ impl Axis {
 
     /// An axis of shares from 0 to 1, which are shown in percent.
     pub fn share(title: &str) -> Self {
-        Self::new(title, |share| percent(share).replace(' ', NO_BREAK))
+        Self::new(title, |share| match share {
+            0.0..0.001 => format!("{}{NO_BREAK}%", quantity(100.0 * share)),
+            _ => percent(share).replace(' ', NO_BREAK),
+        })
     }
 
     /// An axis of sizes in bytes.
@@ -171,6 +174,23 @@ mod tests {
             labels(&Axis::nanoseconds("").logarithmic(), &[3e4, 9e7]),
             "100us 1ms 10ms 100ms"
         );
+    }
+
+    #[test]
+    fn small_numbers_have_distinct_labels() {
+        for (axis, max, expected) in [
+            (Axis::count(""), 0.006, "0 0.002 0.004 0.006"),
+            (Axis::count(""), 0.15, "0 0.05 0.1 0.15"),
+            (Axis::count(""), 3e3, "0 1k 2k 3k"),
+            (Axis::bytes(""), 0.006, "0B 0.002B 0.004B 0.006B"),
+            (Axis::share(""), 0.000_06, "0% 0.002% 0.004% 0.006%"),
+            (Axis::share(""), 0.006, "0% 0.2% 0.4% 0.6%"),
+        ] {
+            assert_eq!(labels(&axis, &[max]), expected);
+        }
+
+        let logarithmic = Axis::count("").logarithmic();
+        assert_eq!(labels(&logarithmic, &[1e-4, 0.1]), "0.0001 0.001 0.01 0.1");
     }
 
     #[test]

@@ -53,9 +53,13 @@ pub(super) fn latency_ns(nanos: u64) -> String {
     latency(nanos as f64)
 }
 
-/// Formats a quantity, such as `2.38 M`.
+/// Formats a quantity, such as `2.38 M` or `0.0025`.
 pub(super) fn quantity(value: f64) -> String {
-    if value.is_finite() && value >= 0.0 {
+    if (1e-10..0.1).contains(&value) {
+        // Keep two significant digits. With two decimals, the labels of an axis would repeat.
+        let decimals = (1.0 - value.log10().floor()) as usize;
+        format!("{value:.decimals$}").trim_end_matches('0').to_owned()
+    } else if value.is_finite() && value >= 0.0 {
         with_exponent_if_huge(value, format::quantity)
     } else {
         MISSING.to_owned()
