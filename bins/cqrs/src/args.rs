@@ -39,8 +39,9 @@ pub struct Args {
     pub(crate) text: TextArgs,
 }
 
-const BACKENDS: [&str; 6] = [
+const BACKENDS: [&str; 7] = [
     "memory",
+    "disk",
     "redis",
     "redis-cluster",
     "scylla",

@@ -27,8 +27,9 @@ Examples:
   hinted-handoff --backend kafka             hints in Apache Kafka; needs cargo's --features kafka
   hinted-handoff --backend postgres          hints in PostgreSQL; needs cargo's --features postgres";
 
-const BACKENDS: [&str; 6] = [
+const BACKENDS: [&str; 7] = [
     "memory",
+    "disk",
     "redis",
     "redis-cluster",
     "kafka",

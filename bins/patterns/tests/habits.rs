@@ -95,6 +95,34 @@ fn every_load_test_has_the_short_flags() {
 }
 
 #[test]
+fn disk_is_listed_only_where_it_works() {
+    for command in ["saga", "cqrs", "hinted-handoff"] {
+        PATTERNS.refuses(
+            &format!("{command} --backend dsk"),
+            2,
+            "values: memory, disk, redis",
+        );
+    }
+    PATTERNS.refuses("pubsub --backend disk", 2, "values: memory, redis");
+}
+
+#[test]
+fn errors_name_the_disk_backend_as_users_write_it() {
+    for (command, reason) in [
+        ("url-shortener bench --backend redis", "takes disk or the URL"),
+        ("notification bench --backend=redis", "takes disk or the URL"),
+        (
+            "cqrs --backend disk --shards 2",
+            "'--backend disk' cannot be used",
+        ),
+        ("saga --backend-dir x", "exists: '--backend disk'"),
+        ("saga --backends x", "exists: '--backend'"),
+    ] {
+        PATTERNS.refuses(command, 2, reason);
+    }
+}
+
+#[test]
 fn a_url_without_a_backend_gets_advice() {
     for command in OTHERS.into_iter().chain(["saga", "cqrs", "hinted-handoff"]) {
         PATTERNS.refuses(&format!("{command} --url redis://127.0.0.1"), 2, "--backend URL");

@@ -13,6 +13,18 @@ use crate::operator_commands::Command;
 
 const MAX_CUSTOMERS: u64 = 100_000_000;
 
+const BACKENDS: [&str; 9] = [
+    "memory",
+    "disk",
+    "redis",
+    "redis-cluster",
+    "kafka",
+    "kafka-cluster",
+    "scylla",
+    "scylla-cluster",
+    "postgres",
+];
+
 const EXAMPLES: &str = "\
 Examples:
   saga                                     10M orders in memory; some are rejected, some responses are lost
@@ -48,7 +60,7 @@ pub struct Args {
     pub(crate) shop_in_memory: bool,
     /// Where the saga log is stored during the run; balances and stock are in memory. With disk, all are in a
     /// temporary directory
-    #[arg(long, default_value = "memory", value_enum)]
+    #[arg(long, default_value = "memory", value_parser = Backend::among(BACKENDS))]
     pub(crate) backend: Backend,
     /// URL of the server; without a keyspace, the run creates one [default: the one that scripts/backends
     /// starts]

@@ -17,6 +17,7 @@ use crate::{
     Amount, Arrivals, BoxError, Config, ExitStatus, ExtendedReport, Late, Origin, Output, Pacing, Plan,
     Progress, Report, Run, Shape, Threshold, Workload, backend_flag, calibrate,
     completed::is_other_unit,
+    disk,
     format::{describe_ambiguity, parse_count, parse_duration, quantity, seconds, without_credentials},
     go_flags, help, interrupt,
     process::Machine,
@@ -403,7 +404,13 @@ fn print_clap_error(error: &clap::Error) -> ExitStatus {
 
 /// The reason of an error, without the usage and the pointer to the help.
 fn reason_in_one_line(error: &clap::Error) -> String {
-    let text = error.to_string();
+    // Users know the hidden switch only as `--backend disk`. Some commands have it without a `--backend`.
+    let names = |kind, flag: &str| error.get(kind).is_some_and(|value| value.to_string() == flag);
+    if names(ContextKind::InvalidArg, "--backend") && names(ContextKind::SuggestedArg, disk::SWITCH) {
+        return "error: --backend takes disk or the URL of a server in this command".to_owned();
+    }
+    let switch = format!("'{}'", disk::SWITCH);
+    let text = error.to_string().replace(&switch, "'--backend disk'");
 
     // A misplaced URL is quoted with its password, and the message may end up in a report. A password may
     // contain spaces, so the argument is cleaned as a whole, and only the text around it word by word.

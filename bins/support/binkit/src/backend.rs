@@ -34,7 +34,8 @@ impl Backend {
     /// The backends that can carry messages.
     pub const MESSAGING: [&'static str; 5] = ["memory", "redis", "redis-cluster", "kafka", "kafka-cluster"];
 
-    /// Parses the flag of a binary that supports only these backends.
+    /// Parses the flag of a binary that supports only these backends. With [`bench::DiskArgs`], list `disk`
+    /// too. It appears in the help, but never reaches this parser.
     pub fn among<const N: usize>(names: [&'static str; N]) -> impl TypedValueParser<Value = Self> {
         Self::among_or(names, [])
     }
