@@ -93,8 +93,7 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     }
     args.check_writable()?;
 
-    let output = args.output();
-    let screen = output.screen();
+    let screen = args.screen();
     let mut shared = Shared {
         runner: Runner::new()?,
         progress: Progress::new(plans.iter().map(Plan::runs).sum(), args.quiet),
@@ -121,7 +120,7 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
         results.interrupted = is_interrupted || results.comparisons.len() < plans.len();
 
         // If one of saving and printing fails, the other still happens.
-        let printed = output.print(&table);
+        let printed = args.print(&table);
         save(&results, &args, can_be_overwritten)?;
         printed?;
 
@@ -130,7 +129,7 @@ pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
         }
     }
 
-    output.print(&text::footer(&results, args.details, &screen))?;
+    args.print(&text::footer(&results, args.details, &screen))?;
     save(&results, &args, |path| !can_be_overwritten(path))?;
 
     Ok(results.exit_status())

@@ -58,7 +58,9 @@ pub use interrupt::is_interrupted;
 pub use keys::{KeyDistribution, Keys, KeysError};
 pub use label::Label;
 pub use origin::Origin;
-pub use output::{Output, check_writable, is_stderr, is_stdout, print, print_error, write_file};
+pub use output::{
+    Output, check_writable, is_same_file, is_stderr, is_stdout, print, print_error, write_file,
+};
 pub use plan::{Arrivals, Plan, PlanError, Schedule, Shape};
 pub use process::{Machine, cpus, resident_bytes};
 pub use report::{
@@ -70,6 +72,7 @@ pub use runner::{Run, run};
 pub use sampler::{Sample, Series};
 pub use screen::Screen;
 pub use secret::parse_backend;
+pub use short_flags::parse_short_flag;
 pub use stage::Stage;
 pub use threshold::{Threshold, ThresholdError};
 pub use unit::{Measurement, MeasurementUnit, Unit, Work};

@@ -309,7 +309,8 @@ fn is_same_inode(a: &fs::Metadata, b: &fs::Metadata) -> bool {
 
 /// Whether both paths lead to one file, which need not exist yet. A device or a pipe may have two names, as a
 /// terminal has in `/dev/stdout` and `/dev/stderr`: nothing is overwritten there.
-fn is_same_file(a: &Path, b: &Path) -> bool {
+#[must_use]
+pub fn is_same_file(a: &Path, b: &Path) -> bool {
     /// Linux follows up to 40 links in each path. The limit ends the search in a cycle of links.
     const MAX_LINKS: u32 = 2 * 40;
 

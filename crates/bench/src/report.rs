@@ -341,7 +341,8 @@ impl Report {
     }
 
     /// Says how an open loop fell behind its plan; `None` if it did not.
-    pub(crate) fn missed_rate(&self) -> Option<String> {
+    #[must_use]
+    pub fn missed_rate(&self) -> Option<String> {
         /// A few operations are due so late that the time is up before they start.
         const MAX_NEVER_STARTED: f64 = 0.01;
         /// A stall makes some operations late. Most of them are late only if the rate is too high.

@@ -4,19 +4,20 @@
 
 use std::{
     fmt::Write as _,
+    io::{self, IsTerminal, Write as _},
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use anyhow::Context;
 use bench::{
-    ExitStatus, Output, Survives,
+    ExitStatus, Screen, Survives,
     format::{parse_count, parse_duration},
 };
 use clap::value_parser;
 use tracekit::TraceArgs;
 
-use super::{backend::BackendList, catalog::PATTERNS, durability, slo::Goal, vary::long_name};
+use super::{backend::BackendList, catalog::PATTERNS, durability, slo::Goal};
 
 /// The seed that every command uses without `--seed`.
 pub(super) const DEFAULT_SEED: u64 = 1;
@@ -145,8 +146,10 @@ impl Args {
     /// `--concurrency` to them.
     pub(super) fn normalize_flags(&mut self) -> Result<(), String> {
         for word in &mut self.flags {
-            if let Some(long) = as_long_flag(word) {
-                *word = long;
+            match word.strip_prefix('-').and_then(bench::parse_short_flag) {
+                Some((long, Some(value))) => *word = format!("--{long}={value}"),
+                Some((long, None)) => *word = format!("--{long}"),
+                None => {}
             }
         }
 
@@ -183,19 +186,31 @@ impl Args {
     }
 
     /// Prints the text for people, which goes to standard error if one of the files is standard output.
-    pub(super) fn output(&self) -> Output {
-        let on_stdout = self.files().find(|(_, path)| bench::is_stdout(path));
-        Output {
-            json: on_stdout.map(|(_, path)| path.to_owned()),
-            ..Output::default()
+    pub(super) fn print(&self, text: &str) -> io::Result<()> {
+        if !self.has_file_on_stdout() {
+            return bench::print(text);
         }
+        let _ = io::stderr().write_all(text.as_bytes());
+        Ok(())
+    }
+
+    /// Describes the stream that [`print`](Self::print) writes to.
+    pub(super) fn screen(&self) -> Screen {
+        if self.has_file_on_stdout() {
+            return Screen::detect(io::stderr().is_terminal());
+        }
+        Screen::detect(io::stdout().is_terminal())
+    }
+
+    fn has_file_on_stdout(&self) -> bool {
+        self.files().any(|(_, path)| bench::is_stdout(path))
     }
 
     /// Refuses two flags that name the same file.
     pub(super) fn check_files(&self) -> Result<(), String> {
         for (index, (flag, path)) in self.files().enumerate() {
             let mut earlier = self.files().take(index);
-            if let Some((other, _)) = earlier.find(|(_, other)| is_same_file(other, path)) {
+            if let Some((other, _)) = earlier.find(|(_, other)| bench::is_same_file(path, other)) {
                 let path = path.display();
                 return Err(format!(
                     "{other} and {flag}: two reports cannot both go to {path}"
@@ -250,27 +265,6 @@ pub(super) fn help() -> String {
     }
 
     format!("{help}\n{EXAMPLES}\n{}", ExitStatus::HELP)
-}
-
-/// Whether both paths lead to one file, by the rule that every load test applies to its reports.
-pub(super) fn is_same_file(a: &Path, b: &Path) -> bool {
-    let both = Output {
-        json: Some(a.to_owned()),
-        report: Some(b.to_owned()),
-        hgrm: None,
-    };
-    both.check().is_err()
-}
-
-/// Expands `-c`, `-c8` and `-c=8`, but not a flag in the style of Go, such as `-capacity`.
-fn as_long_flag(word: &str) -> Option<String> {
-    let (letter, value) = word.strip_prefix('-')?.split_at_checked(1)?;
-    let name = long_name(letter)?;
-    match value.chars().next() {
-        None | Some('=') => Some(format!("--{name}{value}")),
-        Some('0'..='9') => Some(format!("--{name}={value}")),
-        Some(_) => None,
-    }
 }
 
 fn positive_count(text: &str) -> Result<u64, String> {

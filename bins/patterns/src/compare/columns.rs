@@ -41,6 +41,8 @@ pub(super) enum Figure {
     /// The latency at that rate.
     SloLatency,
     FailureRate,
+    /// Whether the row kept up with `--rate`. It is a word, and has no [value](Column::value).
+    RateSustained,
     /// What the writes survive. It is a word, and has no [value](Column::value).
     Survives,
     /// The measure with this id.
@@ -56,6 +58,12 @@ impl Column {
         };
 
         columns.extend([
+            Self::new(
+                "rate sustained",
+                Figure::RateSustained,
+                Unit::Count,
+                "whether most rounds kept up with --rate; if not, the latencies include the backlog",
+            ),
             Self::new(
                 "errors",
                 Figure::FailureRate,
@@ -198,7 +206,7 @@ impl Column {
             Figure::SloRate => row.sweep()?.highest_per_s,
             Figure::SloLatency => row.sweep()?.best()?.latency_ns,
             Figure::FailureRate => Some(figures.completed.failure_rate),
-            Figure::Survives => None,
+            Figure::RateSustained | Figure::Survives => None,
             Figure::Measure(id) => figures.measures.get(id).copied(),
         }
     }
@@ -207,6 +215,8 @@ impl Column {
     pub(super) fn cell(&self, row: &Row) -> String {
         match (self.figure, self.value(row), &row.durability) {
             (Figure::Survives, _, Some(durability)) => durability::short_name(durability.survives).to_owned(),
+            (Figure::RateSustained, ..) if row.rate_sustained() == Some(true) => "yes".to_owned(),
+            (Figure::RateSustained, ..) if row.rate_sustained() == Some(false) => "NO".to_owned(),
             (Figure::SloRate, None, _) if row.sweep().is_some_and(|sweep| sweep.is_complete) => {
                 "none".to_owned()
             }

@@ -14,6 +14,15 @@ use super::{
     text,
 };
 
+/// Programs may read columns by position, so these come after all columns of release 0.1.6.
+const LAST_COLUMNS: [&str; 5] = [
+    "value_bytes",
+    "value_share",
+    "value_per_s",
+    "rate_sustained",
+    "local_cache_hits_share",
+];
+
 /// One table for all patterns. A cell is empty if its row has no such figure.
 pub(super) fn csv(results: &Results) -> String {
     let mut records = Vec::new();
@@ -50,6 +59,7 @@ pub(super) fn csv_table(records: &[Vec<(String, String)>]) -> String {
             header.push(name);
         }
     }
+    header.sort_by_key(|name| LAST_COLUMNS.iter().position(|last| last == name));
 
     let mut writer = Writer::new();
     writer.row(&header);
@@ -90,10 +100,15 @@ fn record(comparison: &Comparison, columns: &[Column], row: &Row) -> Vec<(String
             Some(unit) => number_field(&vary.flag, unit, value.number),
             None => field(&vary.flag, &value.text),
         });
+        fields.extend(value.quantity.map(|(number, unit)| match unit {
+            Unit::PerSecond => number_field("value/s", unit, Some(number)),
+            _ => number_field("value", unit, Some(number)),
+        }));
     }
 
     fields.extend(columns.iter().map(|column| match column.figure {
         Figure::Survives if row.durability.is_some() => field(&column.heading, &column.cell(row)),
+        Figure::RateSustained if row.rate_sustained().is_some() => field(&column.heading, &column.cell(row)),
         Figure::Noise => number_field("spread", column.unit, column.value(row)),
         _ => number_field(&column.heading, column.unit, column.value(row)),
     }));
@@ -141,6 +156,21 @@ fn escape(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The first pattern has a newer column, and the second one brings an older column of its own.
+    #[test]
+    fn a_newer_column_moves_no_column_of_any_pattern() {
+        let first = vec![
+            field("z", "1"),
+            field("local_cache_hits_share", "2"),
+            field("y", "3"),
+        ];
+        let second = vec![field("x", "4")];
+        assert_eq!(
+            csv_table(&[first, second]),
+            "z,y,x,local_cache_hits_share\n1,3,,2\n,,4,\n"
+        );
+    }
 
     #[test]
     fn text_becomes_neither_a_formula_nor_markup() {

@@ -48,10 +48,10 @@ pub(super) struct Plan {
     pub(super) left_out: Vec<LeftOut>,
     pub(super) rounds: u32,
     /// The requests of a run; if `None`, the duration applies.
-    requests: Option<u64>,
+    pub(super) requests: Option<u64>,
     pub(super) duration: Duration,
     /// The value of `--warmup`.
-    warmup: Option<Duration>,
+    pub(super) warmup: Option<Duration>,
     /// The value of `--slo`.
     pub(super) goal: Option<Goal>,
     /// The value of `--vary`.

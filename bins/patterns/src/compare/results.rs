@@ -51,6 +51,9 @@ pub(super) struct Comparison {
     pub(super) slo: Option<Goal>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) vary: Option<Variation>,
+    /// Whether the runs or their warm-ups end after a time, so that a slow row makes fewer requests.
+    #[serde(skip)]
+    pub(super) is_timed: bool,
     /// Grouped by backend, and then by variant.
     pub(super) rows: Vec<Row>,
     pub(super) left_out: Vec<LeftOut>,
@@ -149,6 +152,9 @@ pub(super) struct Work {
     pub(super) max_per_s: f64,
     /// Whether the user has set a rate, so that the throughput is not that of the full load.
     pub(super) is_paced: bool,
+    /// Whether most rounds kept up with that rate; `None` without one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) rate_sustained: Option<bool>,
     /// The latencies until the work took effect.
     pub(super) p50_ns: Option<f64>,
     pub(super) p99_ns: Option<f64>,
@@ -230,6 +236,10 @@ impl Row {
             Outcome::Held { figures } => Some(figures),
             _ => None,
         }
+    }
+
+    pub(super) fn rate_sustained(&self) -> Option<bool> {
+        self.figures()?.completed.rate_sustained
     }
 
     pub(super) fn sweep(&self) -> Option<&Sweep> {
@@ -314,6 +324,8 @@ impl Work {
     fn from_reports(reports: &[ExtendedReport]) -> Option<Self> {
         let rounds = reports.iter().map(ExtendedReport::completed);
         let throughputs = rounds.clone().map(|round| round.per_s);
+        let is_paced = rounds.clone().any(|round| round.offered_per_s.is_some());
+        let sustained = reports.iter().filter(|report| report.missed_rate().is_none());
 
         Some(Self {
             unit: reports.first()?.completed().unit.clone(),
@@ -321,7 +333,8 @@ impl Work {
             per_s: median(throughputs.clone())?,
             min_per_s: throughputs.clone().reduce(f64::min)?,
             max_per_s: throughputs.reduce(f64::max)?,
-            is_paced: rounds.clone().any(|round| round.offered_per_s.is_some()),
+            is_paced,
+            rate_sustained: is_paced.then(|| 2 * sustained.count() > reports.len()),
             p50_ns: median_latency(reports, 0.5, ExtendedReport::headline_latency),
             p99_ns: median_latency(reports, 0.99, ExtendedReport::headline_latency),
             failure_rate: rounds.map(|round| round.failure_rate).reduce(f64::max)?,
@@ -383,7 +396,45 @@ fn serialize_kind<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S:
 
 #[cfg(test)]
 mod tests {
+    use bench::{Amount, Config, Pacing, Progress, Report, Workload, calibrate::Noop};
+
     use super::*;
+
+    fn unpaced_report() -> Report {
+        let config = Config {
+            pacing: Pacing::Closed,
+            amount: Amount::Requests(10),
+            warmup: None,
+            concurrency: 1,
+            seed: 1,
+            sample_every: 1,
+            digest: false,
+            progress: Progress::Quiet,
+            clock: clock::PreciseClock::new(),
+        };
+        let run = bench::run(Noop, &config).unwrap();
+        Report::new("noop", "1", Noop.classes(), &config, &run, Machine::this())
+    }
+
+    /// In each round, either all calls start on schedule or none does. A row shows medians, which one late
+    /// round changes if there are two rounds, but not if there are three.
+    #[test]
+    fn a_rate_is_sustained_if_most_rounds_keep_up() {
+        let unpaced = unpaced_report();
+        let round = |on_schedule| {
+            let mut report = unpaced.clone();
+            report.summary.offered_per_s = Some(10.0);
+            report.summary.planned = Some(10);
+            report.summary.on_schedule = Some(on_schedule);
+            ExtendedReport::from(report)
+        };
+        let sustained = |rounds: &[ExtendedReport]| Work::from_reports(rounds).unwrap().rate_sustained;
+
+        assert_eq!(sustained(&[1.0].map(round)), Some(true));
+        assert_eq!(sustained(&[0.0, 1.0, 1.0].map(round)), Some(true));
+        assert_eq!(sustained(&[1.0, 0.0].map(round)), Some(false));
+        assert_eq!(sustained(&[unpaced.into()]), None);
+    }
 
     #[test]
     fn the_median_ignores_an_outlier() {

@@ -66,6 +66,7 @@ pub(super) fn run(plan: &Plan, shared: &mut Shared) -> Comparison {
         workload: plan.shown_workload(),
         slo: plan.goal.clone(),
         vary: plan.vary.clone(),
+        is_timed: plan.requests.is_none() || plan.warmup.is_none_or(|time| !time.is_zero()),
         rows: states.into_iter().map(|state| state.into_row(plan)).collect(),
         left_out: plan.left_out.clone(),
     }

@@ -12,11 +12,7 @@ use bench::{ExitStatus, Usage, format::grouped};
 use binkit::table::{Column, Role};
 use serde_json::Value;
 
-use super::{
-    args::{Args, is_same_file},
-    columns::percent,
-    export,
-};
+use super::{args::Args, columns::percent, export};
 use crate::{child::Runner, programs};
 
 /// The patterns that replay traces, each with its flag for what `--only` chooses.
@@ -53,7 +49,7 @@ fn replay_and_export(args: &Args, trace: &Path) -> anyhow::Result<ExitStatus> {
 
     args.check_files().map_err(Usage)?;
     for (flag, path) in args.files() {
-        let is_trace = trace.is_file() && is_same_file(path, trace);
+        let is_trace = trace.is_file() && bench::is_same_file(trace, path);
         ensure!(!is_trace, Usage(format!("{flag} would overwrite the trace")));
     }
     args.check_writable()?;

@@ -4,6 +4,7 @@
 //! it. We also read it as a number, but only to plot it, to export it and to find duplicates.
 
 use bench::format::{parse_count, parse_duration, parse_share};
+use clap::{Arg, Command};
 use serde::Serialize;
 
 use super::pattern::{BackendFlags, Length, Pattern, Unit};
@@ -32,6 +33,9 @@ pub(super) struct Value {
     pub(super) text: String,
     /// A plain number, a share from 0 to 1, or seconds. Either all values have one, or none has.
     pub(super) number: Option<f64>,
+    /// If there is no `number`: the size, share or rate that the command reads from the text.
+    #[serde(skip)]
+    pub(super) quantity: Option<(f64, Unit)>,
     /// The flag with this value, like `keys=1k`.
     #[serde(skip)]
     pub(super) setting: String,
@@ -49,9 +53,11 @@ impl Variation {
             return Err("write a flag and its values on one line, like concurrency=1,16,256".to_owned());
         };
 
-        let flag = name.trim_start_matches('-').to_lowercase().replace('_', "-");
-        let flag = long_name(&flag).unwrap_or(&flag).to_owned();
-        check_flag(&flag, pattern)?;
+        let mut flag = name.trim_start_matches('-').to_lowercase().replace('_', "-");
+        if let Some((long, None)) = bench::parse_short_flag(&flag) {
+            long.clone_into(&mut flag);
+        }
+        let arg = find_flag(&flag, pattern)?;
         let texts = split_values(list.trim_start_matches(['=', ' ']))?;
         let unit = common_unit(&texts);
 
@@ -60,6 +66,7 @@ impl Variation {
             let value = Value {
                 text: text.to_owned(),
                 number: unit.and_then(|unit| number_in(unit, text)),
+                quantity: parse_quantity(&arg, text).filter(|_| unit.is_none()),
                 setting: format!("{flag}={text}"),
             };
             if let Some(earlier) = values.iter().find(|earlier| earlier.is_same(&value)) {
@@ -78,18 +85,8 @@ impl Value {
     }
 }
 
-/// The long name of a load test's short flag.
-pub(super) fn long_name(letter: &str) -> Option<&'static str> {
-    match letter {
-        "n" => Some("requests"),
-        "c" => Some("concurrency"),
-        "z" => Some("duration"),
-        _ => None,
-    }
-}
-
 /// Fails unless the command of `pattern` has this flag, and the comparison leaves it to the user.
-fn check_flag(name: &str, pattern: &Pattern) -> Result<(), String> {
+fn find_flag(name: &str, pattern: &Pattern) -> Result<Arg, String> {
     let dashed = format!("--{name}");
     let is_directory = matches!(
         pattern.backend_flags,
@@ -113,12 +110,26 @@ fn check_flag(name: &str, pattern: &Pattern) -> Result<(), String> {
         .iter()
         .try_fold(&root, |parent, name| parent.find_subcommand(name));
     match command.and_then(|command| command.get_arguments().find(|arg| arg.get_long() == Some(name))) {
-        Some(arg) if arg.get_action().takes_values() => Ok(()),
+        Some(arg) if arg.get_action().takes_values() => Ok(arg.clone()),
         Some(_) => Err(format!("{dashed} takes no value")),
         None => Err(format!(
             "no flag {dashed}; see `patterns {} --help`",
             path.join(" ")
         )),
+    }
+}
+
+/// Reads `text` with the flag's own parser, if its help says that it takes a size, a share or a rate.
+fn parse_quantity(flag: &Arg, text: &str) -> Option<(f64, Unit)> {
+    let value = Arg::new("value").value_parser(flag.get_value_parser().clone());
+    let command = Command::new("vary").no_binary_name(true).arg(value);
+    let parsed = command.try_get_matches_from([text]).ok()?;
+
+    match flag.get_value_names()?.first()?.as_str() {
+        "SIZE" => Some((*parsed.try_get_one::<u64>("value").ok()?? as f64, Unit::Bytes)),
+        "SHARE" => Some((*parsed.try_get_one::<f64>("value").ok()??, Unit::Share)),
+        "N/s" => Some((*parsed.try_get_one::<f64>("value").ok()??, Unit::PerSecond)),
+        _ => None,
     }
 }
 

@@ -17,6 +17,10 @@ pub(crate) fn trials() -> Trials {
         with_uniform_reads_the_hit_rate_is_the_capacity,
         each_backend_has_a_line_with_its_own_latencies_and_no_ranking,
         values_are_numbers_only_if_they_share_a_unit,
+        sizes_shares_and_rates_in_text_get_a_last_column_of_numbers,
+        a_row_says_that_its_rate_was_not_sustained,
+        a_timed_sweep_warns_that_caches_fill_unequally,
+        visits_that_a_local_cache_answered_are_shown,
         a_wrong_sweep_is_refused_before_any_run,
         patterns_share_one_csv_header_and_take_short_flags,
         a_goal_is_exported,
@@ -92,9 +96,74 @@ fn values_are_numbers_only_if_they_share_a_unit() {
         ));
         assert_eq!(ended.code, Some(0), "{}", ended.stderr);
         assert_eq!(column(&ended.stdout, name), expected);
+        assert!(ended.stdout.contains(",invariants\n"), "{}", ended.stdout);
 
         let workload = result["comparisons"][0]["workload"].as_str().unwrap();
         assert_eq!(workload.contains("--writes"), !vary.starts_with("writes"));
+    }
+}
+
+fn sizes_shares_and_rates_in_text_get_a_last_column_of_numbers() {
+    let cache = "cache --only lease -- --rows 10";
+    let filter = "cache-filter --only bloom -- --items 900";
+
+    for (pattern, flag, texts, name, numbers) in [
+        (filter, "memory", "2kB,4KiB", "value_bytes", "2000,4096"),
+        (cache, "writes", "50%,1", "value_share", "0.5,1"),
+        (cache, "evict", "1k/s", "value_per_s", "1000"),
+    ] {
+        let (ended, _) = compare(&format!(
+            "--vary {flag}={texts} -n 10 -c 1 {ONCE} --csv - {pattern}"
+        ));
+        assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+
+        let csv = ended.stdout;
+        assert_eq!(column(&csv, flag).join(","), texts);
+        assert_eq!(column(&csv, name).join(","), numbers);
+        assert!(csv.contains(&format!(",invariants,{name}\n")), "{csv}");
+    }
+}
+
+/// All reads are due at once, but the only worker needs 20 ms for each.
+fn a_row_says_that_its_rate_was_not_sustained() {
+    let (ended, result) = compare(&format!(
+        "cache --only lease --vary rate=1M -n 10 -c 1 {ONCE} --csv - \
+         -- --rows 1k --distribution uniform --db-latency 20ms"
+    ));
+    assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+
+    let (csv, text) = (ended.stdout, ended.stderr);
+    assert!(text.contains("sustained") && text.contains(" NO"), "{text}");
+    assert!(csv.contains(",invariants,rate_sustained\n"), "{csv}");
+    assert!(csv.ends_with(",held,NO\n"), "{csv}");
+    assert_eq!(rows(&result)[0]["figures"]["completed"]["rate_sustained"], false);
+}
+
+fn a_timed_sweep_warns_that_caches_fill_unequally() {
+    for (length, warns) in [
+        ("-z 20ms --warmup 0s", true),
+        ("-n 10 --warmup 1ms", true),
+        ("-n 10 --warmup 0s", false),
+    ] {
+        let (ended, _) = compare(&format!(
+            "cache --only lease --vary rows=10 {length} -c 1 --rounds 1 --quiet --markdown -"
+        ));
+        let text = ended.stdout;
+        assert!(text.starts_with("**cache**"), "{}", ended.stderr);
+        assert_eq!(text.contains("fills less of its cache"), warns, "{text}");
+    }
+}
+
+fn visits_that_a_local_cache_answered_are_shown() {
+    for (flag, end_of_header) in [
+        ("", ",invariants,local_cache_hits_share\n"),
+        ("--no-cache", ",invariants\n"),
+    ] {
+        let (ended, _) = compare(&format!(
+            "url-shortener --backend disk -n 20 -c 1 {ONCE} --csv - -- --work resolve --links 5 {flag}"
+        ));
+        assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+        assert!(ended.stdout.contains(end_of_header), "{}", ended.stdout);
     }
 }
 
