@@ -92,7 +92,8 @@ impl<C: Clock> Direct<C> {
         }
     }
 
-    /// Takes `cost` tokens if they are all available, and otherwise takes none.
+    /// Takes `cost` tokens if they are all available, and otherwise takes none. If other threads take tokens during
+    /// the call, `remaining` leaves out what has refilled since the call began.
     ///
     /// # Errors
     ///
@@ -129,9 +130,14 @@ impl<C: Clock> Direct<C> {
     fn peek_now(&self, cost: u32) -> Decision {
         match &self.cell {
             // Taking from a copy gives the decision, and leaves the state unchanged.
-            StateCell::Word(bucket, word) => {
-                self.take_word(bucket, &AtomicU64::new(word.load(Ordering::Relaxed)), cost)
-            }
+            StateCell::Word(bucket, word) => loop {
+                let copy = word.load(Ordering::Relaxed);
+                let decision = self.take_word(bucket, &AtomicU64::new(copy), cost);
+                // Otherwise, the decision may count tokens that other threads have taken meanwhile.
+                if word.load(Ordering::Relaxed) == copy {
+                    return decision;
+                }
+            },
             StateCell::Locked(state) => self.limit.peek(&state.lock(), self.now(), cost),
         }
     }

@@ -121,8 +121,14 @@ impl Slot {
                 IfAhead::Repair => change.apply_unpacked(word, now)?,
             };
 
-            // Nothing changed, so no write is needed.
+            // Nothing changed, so no write is needed. But the result holds only if the word was still current
+            // when the clock was read.
             if next == word {
+                let latest = self.word.load(Ordering::Acquire);
+                if latest != current {
+                    current = latest;
+                    continue;
+                }
                 return Some(Changed {
                     result,
                     expires_sooner: false,

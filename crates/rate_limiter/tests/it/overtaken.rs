@@ -246,10 +246,12 @@ fn the_clock_is_read_once_unless_the_state_is_ahead() {
     }
 }
 
-/// A clock that suspends its next reader just after the reading, and runs `meanwhile`.
+/// A clock that suspends its next reader, and runs `meanwhile`.
 #[derive(Default)]
 struct Suspending {
     clock: ManualClock,
+    /// Whether the pause comes before the reading, instead of after it.
+    pauses_first: bool,
     meanwhile: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
@@ -262,7 +264,11 @@ impl Clock for Suspending {
         if let Some(meanwhile) = meanwhile {
             meanwhile();
         }
-        reading
+        if self.pauses_first {
+            self.clock.now()
+        } else {
+            reading
+        }
     }
 }
 
@@ -315,4 +321,39 @@ fn a_suspended_request_without_a_key_gets_what_is_left() {
 
     assert_a_suspended_request_gets_what_is_left(open, Direct::try_allow);
     assert_a_suspended_request_gets_what_is_left(open, |direct| direct.try_acquire(1).unwrap().is_allowed());
+}
+
+/// A peek is suspended for a second, in which another thread takes each token as soon as it is refilled.
+#[test]
+fn a_suspended_peek_counts_no_tokens_that_others_have_taken() {
+    let clock = Arc::new(Suspending {
+        pauses_first: true,
+        ..Suspending::default()
+    });
+    let drain_meanwhile = |take: Box<dyn Fn() -> bool + Send>| {
+        while take() {}
+        let time = clock.clock.clone();
+        *clock.meanwhile.lock().unwrap() = Some(Box::new(move || {
+            for _ in 0..10 {
+                time.advance(Duration::from_millis(100));
+                assert!(take());
+            }
+        }));
+    };
+
+    let direct = Arc::new(Direct::with_clock(ten_per_second(), Arc::clone(&clock)));
+    let other = Arc::clone(&direct);
+    drain_meanwhile(Box::new(move || other.try_allow()));
+    let without_key = direct.peek(2).unwrap();
+
+    let builder = Memory::builder().clock(Arc::clone(&clock)).max_keys(1);
+    let store: Arc<Memory<u64, Limit, _>> = Arc::new(builder.build().unwrap());
+    let other = Arc::clone(&store);
+    drain_meanwhile(Box::new(move || other.try_allow(&1, &ten_per_second()).unwrap()));
+    let with_key = store.try_decide(&1, &ten_per_second(), Request::Peek(2)).unwrap();
+
+    assert_eq!(
+        (without_key.is_allowed(), with_key.decision.is_allowed()),
+        (false, false)
+    );
 }
