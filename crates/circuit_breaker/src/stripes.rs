@@ -26,7 +26,8 @@ use crate::{
 };
 
 /// The number of buckets that a stripe stores. It is more than the [`BUCKETS`] of a window, so that a thread
-/// whose time is slightly behind does not overwrite a bucket that still counts.
+/// whose time is slightly behind does not overwrite a bucket that still counts. A thread that is suspended for
+/// longer than the whole ring can, and the successes of one bucket in its stripe are then lost.
 const RING_LEN: u64 = BUCKETS + 2;
 
 /// The width of the count in `Stripe::total`.
