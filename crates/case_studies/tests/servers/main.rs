@@ -14,6 +14,8 @@ mod health;
 #[cfg(all(feature = "disk", feature = "postgres"))]
 mod history;
 #[cfg(feature = "kafka")]
+mod moved_broker;
+#[cfg(feature = "kafka")]
 mod outage;
 mod rights;
 
@@ -26,6 +28,8 @@ fn main() -> ExitCode {
     trials.add("history", history::trials());
     #[cfg(feature = "kafka")]
     trials.add("coordinator", coordinator::trials());
+    #[cfg(feature = "kafka")]
+    trials.add("moved_broker", moved_broker::trials());
     #[cfg(feature = "kafka")]
     trials.add("outage", outage::trials());
     trials.main()
