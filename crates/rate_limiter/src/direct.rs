@@ -105,7 +105,10 @@ impl<C: Clock> Direct<C> {
         }
 
         Ok(match &self.cell {
-            StateCell::Word(bucket, word) => self.take_word(bucket, word, cost),
+            StateCell::Word(bucket, word) => {
+                let before = word.load(Ordering::Relaxed);
+                self.take_word(bucket, word, before, self.now(), cost)
+            }
             StateCell::Locked(state) => self.take_locked(state, cost),
         })
     }
@@ -130,23 +133,20 @@ impl<C: Clock> Direct<C> {
     fn peek_now(&self, cost: u32) -> Decision {
         match &self.cell {
             // Taking from a copy gives the decision, and leaves the state unchanged.
-            StateCell::Word(bucket, word) => loop {
-                let copy = word.load(Ordering::Relaxed);
-                let decision = self.take_word(bucket, &AtomicU64::new(copy), cost);
-                // Otherwise, the decision may count tokens that other threads have taken meanwhile.
-                if word.load(Ordering::Relaxed) == copy {
-                    return decision;
-                }
-            },
+            StateCell::Word(bucket, word) => {
+                let before = word.load(Ordering::Relaxed);
+                let now = self.now();
+                let copy = AtomicU64::new(word.load(Ordering::Relaxed));
+                self.take_word(bucket, &copy, before, now, cost)
+            }
             StateCell::Locked(state) => self.limit.peek(&state.lock(), self.now(), cost),
         }
     }
 
-    /// Takes `cost` tokens from a bucket that is kept in one word.
+    /// Takes `cost` tokens from a bucket that is kept in one word. See [`try_take`] for `before`.
     #[inline]
-    fn take_word(&self, bucket: &WordBucket, word: &AtomicU64, cost: u32) -> Decision {
-        let before = word.load(Ordering::Relaxed);
-        match bucket.request(self.now(), cost) {
+    fn take_word(&self, bucket: &WordBucket, word: &AtomicU64, before: u64, now: u64, cost: u32) -> Decision {
+        match bucket.request(now, cost) {
             Ok(request) => match try_take(&request, word, before) {
                 Some((word, taken)) => request.decision(word, taken),
                 None => self.take_with_new_time(bucket, word, cost),

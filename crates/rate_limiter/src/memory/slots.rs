@@ -103,6 +103,7 @@ impl Slot {
         if_ahead: IfAhead,
     ) -> Option<Changed<T::Result>> {
         let mut current = self.word.load(Ordering::Acquire);
+        let mut second_reading = None;
         loop {
             let word = current & !GENERATION;
             let generation = current & GENERATION;
@@ -115,18 +116,20 @@ impl Slot {
 
             // Read the clock after the word. At a time before the word was written, a bucket looks emptier than
             // it is.
-            let now = change.read_clock();
+            let now = second_reading.unwrap_or_else(|| change.read_clock());
             let (next, result) = match if_ahead {
                 IfAhead::Fail => change.apply_packed(word, now)?,
                 IfAhead::Repair => change.apply_unpacked(word, now)?,
             };
 
-            // Nothing changed, so no write is needed. But the result holds only if the word was still current
-            // when the clock was read.
+            // Nothing changed, so no write is needed.
             if next == word {
-                let latest = self.word.load(Ordering::Acquire);
-                if latest != current {
-                    current = latest;
+                // If others have taken tokens since the load, the result is too generous. Repeat with the clock
+                // first, which is never too generous, and only once, so that a busy key cannot starve a peek.
+                let may_repeat = matches!(if_ahead, IfAhead::Fail) && second_reading.is_none();
+                if may_repeat && self.word.load(Ordering::Acquire) != current {
+                    second_reading = Some(change.read_clock());
+                    current = self.word.load(Ordering::Acquire);
                     continue;
                 }
                 return Some(Changed {
