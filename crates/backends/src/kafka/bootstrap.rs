@@ -142,12 +142,14 @@ mod tests {
         let brokers = MockCluster::new(2).unwrap();
         let all = brokers.bootstrap_servers();
         let (first, _) = all.split_once(',').unwrap();
+        let alias = first.replace("127.0.0.1", "localhost");
         let exempt =
             needs_workaround(&ClientConfig::new(), &get_rdkafka_version().1).then_some("rebootstrap");
 
         for (url, expected) in [
             (format!("kafka://{all}?timeout=60s"), None),
             (format!("kafka://{first}?timeout=60s"), exempt),
+            (format!("kafka://{all},{alias}?timeout=60s"), exempt),
             (
                 format!("kafka://{first}?timeout=60s&{STRATEGY}=none"),
                 Some("none"),
