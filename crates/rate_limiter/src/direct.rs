@@ -92,8 +92,7 @@ impl<C: Clock> Direct<C> {
         }
     }
 
-    /// Takes `cost` tokens if they are all available, and otherwise takes none. If other threads take tokens during
-    /// the call, `remaining` leaves out what has refilled since the call began.
+    /// Takes `cost` tokens if they are all available, and otherwise takes none.
     ///
     /// # Errors
     ///

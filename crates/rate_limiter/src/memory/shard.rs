@@ -8,7 +8,7 @@ use hashbrown::HashTable;
 
 use super::{
     change::Change,
-    slots::{FreeSlot, IfAhead, KeyHash, Ring, Slots},
+    slots::{ClockReading, FreeSlot, KeyHash, Ring, Slots},
 };
 use crate::{
     Rule, State, Stats,
@@ -131,8 +131,9 @@ impl<S: State> Shard<S> {
     ) -> Result<T::Result, ShardFull> {
         let ring = context.ring();
         if let Some(slot) = ring.find(hash) {
-            // Other threads change this slot without the lock.
-            if let Some(changed) = slot.change(hash, change, IfAhead::Repair) {
+            // Other threads change this slot without the lock, so the clock is read after the state is
+            // loaded.
+            if let Some(changed) = slot.change(hash, change, ClockReading::AfterLoad) {
                 if changed.expires_sooner {
                     // The new expiry is not known here. Zero makes the next eviction rebuild the shard, which
                     // finds it.

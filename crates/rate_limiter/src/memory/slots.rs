@@ -76,13 +76,21 @@ pub(super) struct Slot {
     word: AtomicU64,
 }
 
-/// What to do with a state that is *ahead*: it looks as if it had been written after the time of the change.
+/// When the clock is read for a change, relative to loading the word.
+///
+/// A state is *ahead* if it looks as if it had been written after the time of the change.
 #[derive(Clone, Copy)]
-pub(super) enum IfAhead {
-    /// For the first attempt, because a reading of the clock can lag behind that of another thread.
-    Fail,
-    /// A state that is still ahead shows that the clock was set back, and the rule corrects it.
-    Repair,
+pub(super) enum ClockReading {
+    /// The clock was read before the load, and showed `now`. A state that is ahead may come from a
+    /// concurrent thread, so the change fails.
+    BeforeLoad {
+        now: u64,
+        /// The word from before the reading.
+        earlier: u64,
+    },
+    /// The clock is read after the load. A state that is still ahead shows that the clock was set back, and
+    /// the rule corrects it.
+    AfterLoad,
 }
 
 /// The result of a change.
@@ -93,17 +101,25 @@ pub(super) struct Changed<T> {
 }
 
 impl Slot {
+    /// Reads the clock for a call of [`change`](Self::change) without the lock.
+    #[inline(always)]
+    pub(super) fn read_clock<R: Rule>(&self, change: &impl Change<R>) -> ClockReading {
+        let earlier = self.word.load(Ordering::Acquire);
+        let now = change.read_clock();
+        ClockReading::BeforeLoad { now, earlier }
+    }
+
     /// Changes the state. Returns `None` if the slot no longer belongs to `hash`, the new state does not fit
-    /// in a word, or the old one is ahead and `if_ahead` says to fail.
+    /// in a word, or the old one is ahead of an earlier `reading`.
     #[inline(always)]
     pub(super) fn change<R: Rule, T: Change<R>>(
         &self,
         hash: KeyHash,
         change: &T,
-        if_ahead: IfAhead,
+        mut reading: ClockReading,
     ) -> Option<Changed<T::Result>> {
         let mut current = self.word.load(Ordering::Acquire);
-        let mut second_reading = None;
+        let mut may_repeat = true;
         loop {
             let word = current & !GENERATION;
             let generation = current & GENERATION;
@@ -114,21 +130,20 @@ impl Slot {
                 return None;
             }
 
-            // Read the clock after the word. At a time before the word was written, a bucket looks emptier than
-            // it is.
-            let now = second_reading.unwrap_or_else(|| change.read_clock());
-            let (next, result) = match if_ahead {
-                IfAhead::Fail => change.apply_packed(word, now)?,
-                IfAhead::Repair => change.apply_unpacked(word, now)?,
+            let (next, result) = match reading {
+                ClockReading::BeforeLoad { now, .. } => change.apply_packed(word, now)?,
+                ClockReading::AfterLoad => change.apply_unpacked(word, change.read_clock())?,
             };
 
             // Nothing changed, so no write is needed.
             if next == word {
-                // If others have taken tokens since the load, the result is too generous. Repeat with the clock
-                // first, which is never too generous, and only once, so that a busy key cannot starve a peek.
-                let may_repeat = matches!(if_ahead, IfAhead::Fail) && second_reading.is_none();
-                if may_repeat && self.word.load(Ordering::Acquire) != current {
-                    second_reading = Some(change.read_clock());
+                // At a time before its word was written, a bucket looks emptier than it is, so this may be a
+                // wrong denial. Repeat only once, because a busy key would otherwise starve a peek.
+                if may_repeat
+                    && matches!(reading, ClockReading::BeforeLoad { earlier, .. } if earlier != current)
+                {
+                    may_repeat = false;
+                    reading = self.read_clock(change);
                     current = self.word.load(Ordering::Acquire);
                     continue;
                 }
