@@ -84,9 +84,16 @@ fn threads_that_overtake_each_other_are_admitted_neither_too_often_nor_too_rarel
     });
 
     loom::model(|| {
-        // Half a token is added between two readings, so at most 1 + 2 / 2 requests are allowed.
-        let count = allowed(Direct::with_clock(token_bucket("500/s burst 1"), ticking()), 1);
-        assert!((1..=2).contains(&count), "{count}");
+        // Half a token is added between two readings, so three readings allow at most 1 + 2 / 2 requests. A
+        // thread that was overtaken reads the clock again, which advances it further.
+        let clock = Arc::new(ticking());
+        let limiter = Direct::with_clock(token_bucket("500/s burst 1"), Arc::clone(&clock));
+        let count = allowed(limiter, 1) as u64;
+        let elapsed_ms = clock.ticks.load(Ordering::Relaxed) - 1;
+        assert!(
+            (1..=1 + elapsed_ms / 2).contains(&count),
+            "{count} in {elapsed_ms} ms"
+        );
     });
 }
 
