@@ -23,12 +23,17 @@ pub(crate) fn trials() -> Trials {
             .on(Backend::RedisCluster, setup())
     };
 
+    // These count what simultaneous reads send. With a second thread, a read could finish before the next starts.
+    let simultaneous = tests![
+        #[cfg(feature = "redis")]
+        |test, program| testkit::block_on(test(program))?;
+        concurrent::concurrent_reads_of_a_large_value_fetch_it_twice,
+        concurrent::concurrent_reads_share_commands,
+    ];
     let own = tests![
         #[cfg(feature = "redis")]
         |test, program| testkit::block_on_cores(test(program))?;
-        concurrent::concurrent_reads_of_a_large_value_fetch_it_twice,
         faults::a_cache_without_the_right_to_its_keys_says_so,
-        concurrent::concurrent_reads_share_commands,
         concurrent::concurrent_reads_need_no_right_to_mget,
         faults::a_flushed_script_is_not_noticed,
         faults::a_fill_after_a_restart_that_forgot_is_refused,
@@ -66,6 +71,7 @@ pub(crate) fn trials() -> Trials {
     ];
 
     own.on_own_redis(setup)
+        .and(simultaneous.on_own_redis(setup))
         .and(on_shared(shared))
         .and(on_shared(on_entries))
         .into()

@@ -13,7 +13,7 @@ use super::faults::{LONG, Redis, connect, fill};
 /// More than fit into one command.
 const READS: usize = 300;
 
-/// Starts the reads of all `keys` before any can finish, drops every seventh, and returns the others by key.
+/// Starts the reads of all `keys` without yielding, drops every seventh, and returns the others by key.
 async fn read_at_once(store: &Redis, keys: &[String]) -> Vec<(String, cache::Result<Option<String>>)> {
     let mut started = Vec::new();
     for key in keys {
@@ -101,9 +101,8 @@ pub(crate) async fn concurrent_reads_of_a_large_value_fetch_it_twice(program: &s
         assert!(value?.as_ref() == Some(&large));
     }
 
-    // On a busy machine, a shared read may be sent before all callers have joined it.
     let copies = (bytes_sent(&redis).await? - before) / LEN;
-    assert!(copies <= 4, "{copies}");
+    assert_eq!(copies, 2, "copies that the server has sent");
 
     // A read that is not polled holds up no other, and its older reply is not shared.
     let mut stalled = Box::pin(store.get(&keys[0]));
