@@ -49,7 +49,7 @@ mod extended {
 
     use super::*;
 
-    /// The broker goes down during the last commit, for longer than one commit waits. The session is longer still.
+    /// The broker goes down during the last commit, for longer than a commit waits by default. The session is longer still.
     #[tokio::test]
     async fn a_consumer_with_a_long_session_closes_cleanly_across_an_outage() {
         let brokers = MockCluster::new(1).unwrap();
