@@ -61,6 +61,11 @@ BENCHMARKS = [
     Benchmark("simple_cache", "scripts/peers cache_local --only get_with", None, [
         Ratio("hit of SimpleCache", "moka", case("get_with, [^|]*, hit")),
     ]),
+    # quick_cache has no expiry.
+    Benchmark("sync_cache", "scripts/peers cache_local --only sync", None, [
+        Ratio("hit of SyncCache", "moka", column(5, "sync hit", "", "", "moka")),
+        Ratio("hit of SyncCache, no expiry", "quick_cache", column(5, "sync hit, [^|]*no expiry", "", "", "quick_cache")),
+    ]),
     Benchmark("cache", "scripts/peers cache_local --only read-through", None, [
         Ratio("hit of Cache", "quick_cache", case("read-through hit")),
         Ratio("miss of Cache", "quick_cache", case("read-through miss")),
