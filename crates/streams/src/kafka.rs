@@ -39,6 +39,7 @@ use crate::{
 
 mod faults;
 mod groups;
+mod handle;
 mod member;
 mod partition;
 mod reread;

@@ -45,7 +45,11 @@ async fn a_member_that_is_still_in_its_group_keeps_a_revoked_partition_if_a_comm
 }
 
 mod extended {
+    use std::thread;
+
     use streams::{Consumer, Options};
+    use testkit::eventually;
+    use tokio::runtime::Runtime;
 
     use super::*;
 
@@ -68,6 +72,29 @@ mod extended {
         brokers.broker_round_trip_time(1, Duration::ZERO).unwrap();
         brokers.broker_up(1).unwrap();
         timeout(TIMEOUT, close).await.unwrap().unwrap();
+    }
+
+    /// The runtime waits for the commit, which times out. The driver itself never gives it up.
+    #[test]
+    fn a_runtime_shuts_down_although_the_brokers_went_down_during_a_commit() {
+        let brokers = MockCluster::new(1).unwrap();
+        let runtime = Runtime::new().unwrap();
+        runtime.block_on(async {
+            let stream = open(&brokers, Duration::from_secs(6)).await;
+            stream.append_one(Record::new("paid")).await.unwrap();
+            let consumer = Consumer::join(&stream, "billing", Options::new()).await.unwrap();
+            let taken = timeout(TIMEOUT, consumer.take(1)).await.unwrap().unwrap();
+
+            brokers.broker_round_trip_time(1, TIMEOUT).unwrap();
+            consumer.ack_all(&taken);
+            timeout(Duration::from_secs(1), consumer.close())
+                .await
+                .unwrap_err();
+            brokers.broker_down(1).unwrap();
+        });
+
+        let shutdown = thread::spawn(move || drop(runtime));
+        eventually(TIMEOUT, "the runtime shuts down", || shutdown.is_finished());
     }
 }
 
