@@ -40,8 +40,10 @@ async fn groups_follow_a_coordinator_to_its_new_address() -> Result<(), Failed> 
     let stream = builder.open(kafka.clone(), "news").await?;
     let consumer = Consumer::join(&stream, "archive", streams::Options::new()).await?;
 
-    // Both groups join, and then have no request in flight that could fail.
-    timeout(SESSION, consumer.take(1)).await.unwrap_err();
+    // Both groups join, and then have no request in flight that could fail. They refresh their metadata every
+    // second. The outage begins in between, because the driver does not recover if it coincides with a reply.
+    let between_refreshes = SESSION + Duration::from_millis(500);
+    timeout(between_refreshes, consumer.take(1)).await.unwrap_err();
 
     brokers.broker_down(1)?;
     drop(old_address);
