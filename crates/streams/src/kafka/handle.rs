@@ -48,29 +48,26 @@ impl<T: Send> Drop for Handle<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::mpsc::TryRecvError, thread};
-
     use super::*;
 
     const LONG: Duration = Duration::from_secs(60);
 
-    /// Takes this long to close, and then reports it.
-    struct Client(Duration, mpsc::SyncSender<()>);
+    /// Closes by sending a message, so it is stuck while the channel is full.
+    struct Client(mpsc::SyncSender<()>);
 
     impl Drop for Client {
         fn drop(&mut self) {
-            thread::sleep(self.0);
-            let _ = self.1.send(());
+            let _ = self.0.send(());
         }
     }
 
     #[test]
     fn the_last_handle_waits_until_the_client_has_closed() {
         let (report, closed) = mpsc::sync_channel(1);
-        let client = Arc::new(Client(Duration::from_millis(50), report));
+        let client = Arc::new(Client(report));
 
         drop(Handle::new(Arc::clone(&client), LONG));
-        assert_eq!(closed.try_recv(), Err(TryRecvError::Empty));
+        assert_eq!(closed.try_recv(), Err(mpsc::TryRecvError::Empty));
 
         drop(Handle::new(client, LONG));
         assert_eq!(closed.try_recv(), Ok(()));
@@ -78,10 +75,13 @@ mod tests {
 
     #[test]
     fn the_last_handle_stops_waiting_for_a_client_that_is_stuck() {
-        let (report, closed) = mpsc::sync_channel(1);
-        let client = Arc::new(Client(LONG, report));
+        let (report, closed) = mpsc::sync_channel(0);
+        let handle = Handle::new(Arc::new(Client(report)), Duration::from_millis(10));
 
-        drop(Handle::new(client, Duration::from_millis(10)));
-        assert_eq!(closed.try_recv(), Err(TryRecvError::Empty));
+        let task = std::thread::spawn(move || drop(handle));
+        testkit::eventually(LONG, "the handle is dropped", || task.is_finished());
+
+        // The client still closes once it can.
+        assert_eq!(closed.recv_timeout(LONG), Ok(()));
     }
 }
