@@ -75,6 +75,7 @@ const UNIX_SOCKET_PORT: u16 = 0;
 /// | `socket.keepalive.enable=true` | Kafka: a librdkafka setting. Settings that the guarantees depend on, such as `acks`, are rejected with an explanation. If a pattern tunes the same setting, such as `linger.ms`, the pattern's value wins |
 /// | `translate=10.0.0.5=localhost:9043,..` | CQL: the address to connect to when a node advertises this IP address. A single-node cluster does not need this |
 /// | `datacenter=dc1` | CQL: the preferred datacenter, which is used as long as one of its nodes is available |
+/// | `sync_index=true` | CQL: whether sagas and events write their indexes with transactions. By default, they do if ScyllaDB reports `commitlog_sync: periodic` |
 /// | `schema=shop` | PostgreSQL: the schema for the tables and functions of patterns, by default `patterns` |
 /// | `max_connections=20` | PostgreSQL: the size of the pool, by default 16 |
 /// | `prepare=false` | PostgreSQL: use no prepared statements or planner settings, as behind a pooler |
@@ -112,6 +113,7 @@ pub struct Config {
     client_name: Option<String>,
     sentinel: Option<Sentinel>,
     datacenter: Option<String>,
+    sync_index: Option<bool>,
     translations: Vec<Translation>,
     sasl: Option<Sasl>,
     /// Settings to pass to the Kafka driver, as names and values. A value may be a password.
@@ -269,6 +271,7 @@ impl Config {
             client_name: None,
             sentinel: None,
             datacenter: None,
+            sync_index: None,
             translations: Vec::new(),
             sasl: None,
             driver_settings: Vec::new(),
@@ -343,6 +346,11 @@ impl Config {
     #[cfg(feature = "scylla")]
     pub(crate) fn datacenter(&self) -> Option<&str> {
         self.datacenter.as_deref()
+    }
+
+    #[cfg(feature = "scylla-1")]
+    pub(crate) const fn sync_index(&self) -> Option<bool> {
+        self.sync_index
     }
 
     #[cfg(feature = "scylla")]

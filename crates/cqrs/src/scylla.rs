@@ -25,7 +25,7 @@
 //! `events1_log` has a row for each batch, in the segment of its first event. The row has the `number` of
 //! that event, the `count` of events, and the batch in the column `lot`.
 //!
-//! `events1_index` has four kinds of rows, which are written without transactions:
+//! `events1_index` has four kinds of rows, which need no transactions, except to survive a server crash:
 //!
 //! | kind | `name` | `part` | `place` | `number` | `lot` |
 //! |---|---|---|---|---|---|
@@ -50,11 +50,14 @@
 //! that it knows, and indexes it. The entries follow from the batch alone, so several processes can write
 //! them. The published ends only say where to begin, and may be outdated.
 //!
+//! **Server crashes.** By default, a ScyllaDB that crashes keeps its transactions, but loses recent plain
+//! writes. On such a server, entries and pieces are transactions too, so that the index keeps up with the log.
+//!
 //! **Lost responses.** The writer inserts the same batch at the same number again. This succeeds at most
 //! once, and a read shows by the id of the batch whether it is there. A node that still works on an earlier
 //! attempt cannot do anything else either.
 //!
-//! **Clocks.** No partition has both transactions and other writes. A value that is written without a
+//! **Clocks.** Only the index can have both transactions and other writes. A value that is written without a
 //! transaction is always the same, or, for a published end, has its number as timestamp. So no result depends
 //! on a clock.
 //!

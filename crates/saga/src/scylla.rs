@@ -38,6 +38,9 @@
 //! 5. A part is removed from `open` when all its entries are marked, and from `all` when it is empty. In both
 //!    cases, its process must have declared that it gets no more entries, or the part must be a day old.
 //!
+//! By default, a ScyllaDB that crashes keeps its transactions, but loses recent plain writes. On such a server,
+//! steps 1 and 2 use transactions for the index too.
+//!
 //! Each entry is written by a single call of `begin`. So removing an entry never removes the one of a new
 //! saga with the same id. Parts without unfinished sagas are no longer read, so reads do not have to skip
 //! many deleted rows.

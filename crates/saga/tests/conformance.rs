@@ -6,7 +6,7 @@ use saga::{
     Memory, SagaLog,
     conformance::{self, Case, Fixture},
 };
-use testkit::{Backend, Setup, Suite};
+use testkit::{Backend, Setup, Suite, Trials};
 
 #[cfg(feature = "scylla")]
 testkit::keyspace!("sagas", |cql| {
@@ -14,7 +14,7 @@ testkit::keyspace!("sagas", |cql| {
 });
 
 fn main() -> ExitCode {
-    let code = Suite::new(conformance::cases(), |case| case.name)
+    let suite = Suite::new(conformance::cases(), |case| case.name)
         .on(Backend::Memory, memory())
         .on(Backend::Disk, disk())
         .on(Backend::Redis, redis())
@@ -22,10 +22,15 @@ fn main() -> ExitCode {
         .on(Backend::RedisCluster, redis())
         .on(Backend::Kafka, kafka())
         .on(Backend::KafkaCluster, kafka())
-        .on(Backend::Scylla, cql())
-        .on(Backend::ScyllaCluster, cql())
-        .on_postgres("", postgres)
-        .main();
+        .on(Backend::Scylla, cql(false))
+        .on(Backend::ScyllaCluster, cql(false))
+        .on_postgres("", postgres);
+
+    // These write the index by transactions, as on a ScyllaDB with its default commit log.
+    let synced = Suite::new(conformance::cases(), |case| case.name).on(Backend::Scylla, cql(true));
+    let mut trials = Trials::from(suite);
+    trials.add("synced", synced.into());
+    let code = trials.main();
 
     #[cfg(feature = "scylla")]
     keyspace::remove_shared();
@@ -142,22 +147,25 @@ fn kafka() -> Setup<Case> {
 }
 
 #[cfg(not(feature = "scylla"))]
-fn cql() -> Setup<Case> {
+fn cql(_is_synced: bool) -> Setup<Case> {
     Setup::not_compiled("scylla")
 }
 
 /// Opens the same log with two connections.
 #[cfg(feature = "scylla")]
-fn cql() -> Setup<Case> {
+fn cql(is_synced: bool) -> Setup<Case> {
     use saga::CqlLog;
 
     let capability = saga::Capability::new("scylla").durable().shared();
-    Setup::asynchronous(async |case: &Case, url: &str| {
+    Setup::asynchronous(async move |case: &Case, url: &str| {
         let url = keyspace::shared(url).await?;
         let name = testkit::unique("saga");
 
-        let open =
-            async |name: &str| Ok::<_, testkit::Failed>(CqlLog::open(keyspace::connect(&url).await?, name)?);
+        let open = async |name: &str| {
+            let options = if is_synced { "?sync_index=true" } else { "" };
+            let cql = keyspace::connect(&format!("{url}{options}")).await?;
+            Ok::<_, testkit::Failed>(CqlLog::open(cql, name)?)
+        };
 
         let log = open(&name).await?;
         let other = open(&name).await?;

@@ -140,6 +140,10 @@ fn set_option(config: &mut Config, option: &str) -> Result<(), String> {
         }
         ("db", ..) if scheme == Scheme::Redis => config.path = Some(value),
         ("datacenter", ..) if scheme == Scheme::Scylla => config.datacenter = Some(value),
+        ("sync_index", ..) if scheme == Scheme::Scylla => {
+            let is_on = value.to_ascii_lowercase().parse();
+            config.sync_index = Some(is_on.map_err(|_| "the option sync_index must be true or false")?);
+        }
         ("translate", ..) if scheme == Scheme::Scylla => add_translations(config, &value)?,
         ("sasl", ..) if scheme == Scheme::Kafka => config.sasl = Some(parse_sasl(&value)?),
         ("sentinel_user", _, Some(sentinel)) => sentinel.user = value,
@@ -174,7 +178,7 @@ fn option_names(scheme: Scheme) -> &'static str {
              sentinel_password"
         }
         Scheme::Kafka => "timeout, connect_timeout, ca, cert, key, sasl, and the settings of librdkafka",
-        _ => "timeout, connect_timeout, ca, cert, key, server_name, datacenter, translate",
+        _ => "timeout, connect_timeout, ca, cert, key, server_name, datacenter, translate, sync_index",
     }
 }
 

@@ -147,6 +147,10 @@ impl Features {
         }
     }
 
+    pub(super) const fn is_scylladb(&self) -> bool {
+        !self.0.is_empty()
+    }
+
     fn has(&self, feature: &str) -> bool {
         self.0.split(',').any(|reported| reported == feature)
     }

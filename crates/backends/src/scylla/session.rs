@@ -33,6 +33,9 @@ pub(super) struct LazySession {
     /// Whether an earlier wait for schema agreement between the nodes timed out.
     #[cfg(feature = "scylla-1")]
     pub(super) schemas_disagree: AtomicBool,
+    /// Whether a crash of the server loses plain writes but keeps transactions, once that is known.
+    #[cfg(feature = "scylla-1")]
+    pub(super) syncs_only_transactions: OnceLock<bool>,
 }
 
 #[derive(Default)]
@@ -51,6 +54,8 @@ impl LazySession {
             connect_state: watch::Sender::default(),
             #[cfg(feature = "scylla-1")]
             schemas_disagree: AtomicBool::new(false),
+            #[cfg(feature = "scylla-1")]
+            syncs_only_transactions: OnceLock::new(),
         }
     }
 

@@ -10,7 +10,7 @@
 //! versions). It has the version and the number of its last event, and the encoded append. An entry for a
 //! command is in the partition of its stream and id, and has only that version and number.
 
-use backends::Result;
+use backends::{ErrorKind, Result};
 use futures_util::future::{FutureExt as _, try_join_all};
 
 use super::{
@@ -18,8 +18,15 @@ use super::{
     rows::{Rows, SEGMENT_LEN, Source, part, segment},
     stored_append::{self, StoredAppend},
     tables::Tables,
+    writer::MAX_ATTEMPTS,
 };
 use crate::{Appended, Batch, CommandId, Position};
+
+/// The maximum number of concurrent transactions that write the entries of one batch.
+const MAX_TRANSACTIONS: usize = 32;
+
+/// The columns `store`, `name`, `part`, `place`, `number` and `lot`.
+type IndexRow<'a> = (i64, &'a str, Vec<u8>, i64, i64, Vec<u8>);
 
 /// The version and the number of the last event of a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -54,7 +61,7 @@ impl Tables {
     /// Writes the index entries of a batch whose first event has the number `first`. `row` is what the log
     /// stores: the same as `full_batch`, or a reference to it if the batch is large.
     pub(super) async fn index(&self, first: u64, row: &[u8], full_batch: &[u8]) -> Result<()> {
-        let mut writes = Vec::new();
+        let mut rows = Vec::new();
         let mut first_number = first;
         for append in stored_append::read(full_batch).ok_or_else(damaged)? {
             for entry in entries_of(&append, row) {
@@ -68,17 +75,43 @@ impl Tables {
                     number.cast_signed(),
                     entry.batch,
                 );
-                writes.push(
-                    self.cql
-                        .write("append", &self.statements.add_entry, values)
-                        .boxed(),
-                );
+                rows.push(values);
             }
 
             first_number += append.count;
         }
 
-        try_join_all(writes).await.map(drop)
+        self.add_entries(rows).await
+    }
+
+    /// Writes rows of the index so that they are as durable as the log.
+    pub(super) async fn add_entries(&self, mut rows: Vec<IndexRow<'_>>) -> Result<()> {
+        let Some(transaction) = &self.statements.add_entry_synced else {
+            let write = |row| self.cql.write("append", &self.statements.add_entry, row).boxed();
+            return try_join_all(rows.into_iter().map(write)).await.map(drop);
+        };
+
+        // Transactions time out if too many wait on the server, so those of one partition take turns.
+        rows.sort_unstable();
+        let partitions: Vec<_> = rows.chunk_by(|a, b| (a.1, &a.2) == (b.1, &b.2)).collect();
+        for group in partitions.chunks(MAX_TRANSACTIONS) {
+            let writes = group.iter().map(async |partition| {
+                for row in *partition {
+                    // Processes that catch up write the same row at once. It does not matter which of them
+                    // succeeds, but the others can time out.
+                    for attempt in 1.. {
+                        match self.cql.transact("append", transaction, row).await {
+                            Ok(_) => break,
+                            Err(error) if error.kind() == ErrorKind::Timeout && attempt < MAX_ATTEMPTS => {}
+                            Err(error) => return Err(error.mark_idempotent()),
+                        }
+                    }
+                }
+                Ok(())
+            });
+            try_join_all(writes).await?;
+        }
+        Ok(())
     }
 
     /// Reads events of a stream after the version `after`, up to the number `end` in the log. Each `row` is

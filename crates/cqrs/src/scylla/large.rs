@@ -7,7 +7,6 @@
 //! little-endian. A batch that is stored in its row begins with another byte.
 
 use backends::{Result, Retry};
-use futures_util::future::try_join_all;
 
 use super::{damaged, tables::Tables};
 
@@ -32,21 +31,21 @@ pub(super) async fn put(tables: &Tables, id: u128, batch: Vec<u8>) -> Result<Vec
     let id = id.to_le_bytes();
     let pieces: Vec<_> = (0_i64..).zip(batch.chunks(PIECE_BYTES)).collect();
     for group in pieces.chunks(CONCURRENCY) {
-        let write_piece = |&(piece, bytes): &(i64, &[u8])| {
+        let to_row = |&(piece, bytes): &(i64, &[u8])| {
             // The pieces count from 0. They do not use the column `number`, which gets 0.
-            let values = (
+            (
                 tables.store,
                 INDEX_NAME,
                 id.to_vec(),
                 piece,
                 0_i64,
                 bytes.to_vec(),
-            );
-            tables.cql.write("append", &tables.statements.add_entry, values)
+            )
         };
 
         // Nothing refers to the pieces yet, so the append can be repeated.
-        try_join_all(group.iter().map(write_piece))
+        tables
+            .add_entries(group.iter().map(to_row).collect())
             .await
             .map_err(|error| error.with_retry(Retry::Safe))?;
     }

@@ -63,6 +63,8 @@ pub(super) struct Statements {
     pub(super) entries: PreparedStatement,
     pub(super) last_entry: PreparedStatement,
     pub(super) add_entry: PreparedStatement,
+    /// The same as a transaction, if the server syncs nothing else to disk before it replies.
+    pub(super) add_entry_synced: Option<PreparedStatement>,
     /// Writes an entry of the index with an explicit timestamp. The highest timestamp wins, in whatever order
     /// the writes arrive.
     pub(super) add_entry_with_timestamp: PreparedStatement,
@@ -83,7 +85,8 @@ impl Tables {
             cql.table("open", table, definition).await?;
         }
 
-        let statements = Statements::new(&*cql.connected("open").await?).await?;
+        let needs_sync = scylla_1::kit::syncs_only_transactions(cql, "open").await?;
+        let statements = Statements::new(&*cql.connected("open").await?, needs_sync).await?;
         // `tables` first points at the catalogue, to look up the store. It gets the store's own number at the
         // end.
         let mut tables = Self {
@@ -132,7 +135,7 @@ fn parse_catalogue_entry(entry: &[u8]) -> Option<(i64, u32)> {
 }
 
 impl Statements {
-    async fn new(session: &Session) -> Result<Self> {
+    async fn new(session: &Session, needs_sync: bool) -> Result<Self> {
         let log = "FROM events1_log WHERE store = ? AND shard = ? AND segment = ? AND number";
         let index = "FROM events1_index WHERE store = ? AND name = ? AND part = ?";
         let add =
@@ -173,6 +176,11 @@ impl Statements {
             entries: prepare(format!("SELECT place, number, lot {index} AND place >= ? LIMIT ?")).await?,
             last_entry: prepare(format!("SELECT place, number {index} ORDER BY place DESC LIMIT 1")).await?,
             add_entry: prepare(add.to_owned()).await?,
+            add_entry_synced: if needs_sync {
+                Some(prepare_transaction(format!("{add} IF NOT EXISTS")).await?)
+            } else {
+                None
+            },
             add_entry_with_timestamp: prepare(format!("{add} USING TIMESTAMP ?")).await?,
             drop_entries: prepare(format!("DELETE {index}")).await?,
             read_register,

@@ -18,13 +18,17 @@ use std::{
     },
 };
 
+use ::scylla::statement::prepared::PreparedStatement;
 use backends::{
     Error, ErrorKind, Result,
     scylla_1::{cql_error, kit},
 };
-use tokio::task::{JoinError, JoinSet};
+use tokio::{
+    sync::{Mutex, OnceCell},
+    task::{JoinError, JoinSet},
+};
 
-use super::{BACKEND, CallContext, Inner, rows::EntryId};
+use super::{BACKEND, CallContext, Inner, rows::EntryId, statements::transaction};
 use crate::{Phase, SagaId};
 
 /// The maximum number of entries of a part. One read may return them all, and skip those that were deleted.
@@ -90,6 +94,17 @@ struct Part {
     created_at: u64,
     /// The number for the next entry. It may grow beyond `MAX_PART_ENTRIES`.
     next_number: AtomicI32,
+    /// The entries that wait for the next transaction.
+    waiting: Mutex<Arc<EntryGroup>>,
+    /// Held during a transaction.
+    turn: Mutex<()>,
+}
+
+/// Entries that one transaction adds to a part.
+#[derive(Default)]
+struct EntryGroup {
+    entries: Mutex<Vec<(SagaId, i32)>>,
+    result: OnceCell<Result<()>>,
 }
 
 /// The entry of a saga that is about to begin.
@@ -113,9 +128,50 @@ impl Inner {
             number,
         };
 
-        self.write_row(context, &entry.part, saga.as_str(), number, NOT_ENDED)
-            .await?;
+        if let Some(insert) = &context.statements.add_entry_synced {
+            // A partition runs one transaction at a time, so concurrent calls share one.
+            let group = {
+                let waiting = part.waiting.lock().await;
+                waiting.entries.lock().await.push((saga.clone(), number));
+                Arc::clone(&waiting)
+            };
+            // If the call that writes is dropped, another call of the group writes the same entries.
+            let write = || self.write_group(context, insert, &part, &group);
+            let result = group.result.get_or_init(write).await;
+            result.as_ref().map_err(Error::clone_without_source)?;
+        } else {
+            self.write_row(context, &entry.part, saga.as_str(), number, NOT_ENDED)
+                .await?;
+        }
         Ok(NewEntry { entry, _part: part })
+    }
+
+    /// Writes the entries of `group` once the previous transaction on `part` has ended.
+    async fn write_group(
+        &self,
+        context: &CallContext<'_>,
+        insert: &PreparedStatement,
+        part: &Part,
+        group: &EntryGroup,
+    ) -> Result<()> {
+        let _turn = part.turn.lock().await;
+        // Later calls form a new group, so this one no longer changes.
+        *part.waiting.lock().await = Arc::default();
+
+        let entries = group.entries.lock().await;
+        let (log, ended) = (&*self.name, NOT_ENDED.cast_signed());
+        let rows: Vec<_> = entries
+            .iter()
+            .map(|(saga, number)| (log, &*part.name, saga.as_str(), number, ended))
+            .collect();
+        let values: Vec<_> = rows.iter().map(|row| row as _).collect();
+        let batch = transaction(vec![insert.clone().into(); rows.len()]);
+
+        // If it is not applied, an earlier attempt has written all of these entries.
+        let written = kit::batch(&context.session, &batch, &values).await;
+        written
+            .map(drop)
+            .map_err(|error| cql_error(context.op, error).mark_idempotent())
     }
 
     /// Returns a part and an unused number in it. Creates a new part if the current one takes no more
@@ -160,6 +216,8 @@ impl Inner {
             created_at: at,
             // The caller takes the number 0.
             next_number: AtomicI32::new(1),
+            waiting: Mutex::default(),
+            turn: Mutex::default(),
         }))
     }
 
@@ -238,7 +296,12 @@ impl Inner {
         ended: u64,
     ) -> Result<()> {
         let values = (&*self.name, part, name, number, ended.cast_signed());
-        let written = kit::execute_unpaged(&context.session, &context.statements.add_entry, values).await;
+        // A lost row would hide sagas, whereas a lost mark only delays their removal.
+        let statement = match &context.statements.add_entry_synced {
+            Some(synced) if ended == NOT_ENDED => synced,
+            _ => &context.statements.add_entry,
+        };
+        let written = kit::execute_unpaged(&context.session, statement, values).await;
         // The write is idempotent.
         written
             .map(drop)

@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use ::scylla::statement::{
     Consistency, SerialConsistency,
-    batch::{Batch, BatchType},
+    batch::{Batch, BatchStatement, BatchType},
     prepared::PreparedStatement,
 };
 use backends::{
     Cql, Result,
-    scylla_1::{TransactionRetryPolicy, prepare},
+    scylla_1::{TransactionRetryPolicy, kit, prepare},
 };
 
 const SAGAS_SCHEMA: &str = "(log text, saga text, place bigint, phase tinyint static, epoch bigint static, \
@@ -53,6 +53,8 @@ pub(super) struct Statements {
     pub(super) load_serial: PreparedStatement,
     /// Writes an entry of the index.
     pub(super) add_entry: PreparedStatement,
+    /// Adds a new entry by a transaction, if the server syncs nothing else to disk before it replies.
+    pub(super) add_entry_synced: Option<PreparedStatement>,
     /// Removes an entry of the index.
     pub(super) remove_entry: PreparedStatement,
     /// Reads the entries of a part after a name and number, each with its write time and the time of the
@@ -88,11 +90,8 @@ impl Statements {
         let check_entry = format!("DELETE phase FROM {sagas} WHERE {by_saga} IF part = ? AND entry = ?");
         let check_entry = prepare(check_entry).await?;
         let delete_saga = prepare(format!("DELETE FROM {sagas} WHERE {by_saga}")).await?;
-        let mut remove =
-            Batch::new_with_statements(BatchType::Unlogged, vec![check_entry.into(), delete_saga.into()]);
-        remove.set_consistency(Consistency::Quorum);
-        remove.set_serial_consistency(Some(SerialConsistency::Serial));
-        remove.set_retry_policy(Some(Arc::new(TransactionRetryPolicy)));
+        let remove = transaction(vec![check_entry.into(), delete_saga.into()]);
+        let add = format!("INSERT INTO {index_table} (log, part, name, entry, ended) VALUES (?, ?, ?, ?, ?)");
 
         Ok(Self {
             begin: prepare(format!(
@@ -121,10 +120,12 @@ impl Statements {
             first_record_serial: serial(&first_record),
             load_serial: serial(&load),
             load,
-            add_entry: prepare(format!(
-                "INSERT INTO {index_table} (log, part, name, entry, ended) VALUES (?, ?, ?, ?, ?)"
-            ))
-            .await?,
+            add_entry_synced: if kit::syncs_only_transactions(cql, op).await? {
+                Some(prepare(format!("{add} IF NOT EXISTS")).await?)
+            } else {
+                None
+            },
+            add_entry: prepare(add).await?,
             remove_entry: prepare(format!(
                 "DELETE FROM {index_table} WHERE log = ? AND part = ? AND name = ? AND entry = ?"
             ))
@@ -136,6 +137,15 @@ impl Statements {
             .await?,
         })
     }
+}
+
+/// Combines statements on one partition into a single transaction.
+pub(super) fn transaction(statements: Vec<BatchStatement>) -> Batch {
+    let mut batch = Batch::new_with_statements(BatchType::Unlogged, statements);
+    batch.set_consistency(Consistency::Quorum);
+    batch.set_serial_consistency(Some(SerialConsistency::Serial));
+    batch.set_retry_policy(Some(Arc::new(TransactionRetryPolicy)));
+    batch
 }
 
 /// Returns the read with serial consistency, which waits for transactions in progress.
