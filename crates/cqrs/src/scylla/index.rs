@@ -129,6 +129,7 @@ impl Tables {
         let mut rows = Rows::new(self, Source::Stream(stream), after + 1, limit);
         let mut last_read = after;
         let last_wanted = after.saturating_add(limit as u64);
+        let mut last_gap = None;
 
         while let Some(mut row) = rows.next().await? {
             // For events after the number `end`, the index may be incomplete.
@@ -159,13 +160,36 @@ impl Tables {
                 }
             }
 
-            // The stored batch must contain all the versions that its entry promises.
+            // Entries are missing. By default, a ScyllaDB that crashes keeps only its transactions.
             if last_read != row.last {
-                return Err(damaged());
+                if last_gap.replace(last_read) == Some(last_read) {
+                    return Err(damaged());
+                }
+                self.index_again(shard, stream, last_read, row.number).await?;
+                rows.skip_to(last_read + 1);
             }
         }
 
         Ok(batch.build_to_end())
+    }
+
+    /// Indexes the log backwards from the event `number`, as far as the event of `stream` that follows `after`.
+    async fn index_again(&self, shard: u32, stream: &str, after: u64, mut number: u64) -> Result<()> {
+        while number > 0
+            && let Some(row) = self.batch_before(shard, number).await?
+        {
+            let full_batch = large::get(self, row.batch.clone()).await?;
+            self.index(row.number, &row.batch, &full_batch).await?;
+
+            let appends = stored_append::read(&full_batch).ok_or_else(damaged)?;
+            let mut own = appends.iter().filter(|append| append.stream == stream);
+            if own.any(|append| append.version_before <= after) {
+                break;
+            }
+            number = row.number - 1;
+        }
+
+        Ok(())
     }
 
     /// Returns the last event of a stream. Searches for its last partition: first by doubling, and then by
