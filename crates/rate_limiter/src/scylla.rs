@@ -1,14 +1,18 @@
 //! Stores rate limits in ScyllaDB or Cassandra, using lightweight transactions. Requires the `scylla` feature.
 //!
-//! A decision reads the state of a key, and writes the new one if the old one is unchanged. That takes two or
-//! more rounds of Paxos, so hundreds to a few thousand decisions per second are possible. With
+//! A decision reads the state of a key, and writes the new one if the old one is unchanged. That usually
+//! takes one round of Paxos, so hundreds to a few thousand decisions per second are possible. With
 //! [leases](crate::lease), most decisions are made in memory.
+//!
+//! A plain quorum read needs no Paxos, but may miss a write whose round has not finished. That is harmless if
+//! the decision writes, because the condition of its write then fails. A decision that writes nothing, such as
+//! a denial, has no such check, so it counts only after a serial read.
 //!
 //! A store runs its decisions on one key one at a time, because competing Paxos rounds abort each other until
 //! they time out. A decision that has waited for 10 s returns [`Overloaded`](crate::ErrorKind::Overloaded).
 //!
 //! Time comes from the coordinator's clock, in milliseconds, and never moves backwards for a key. If the
-//! nodes' clocks differ by d, a key can get up to d's worth of tokens too early, once.
+//! nodes' clocks differ by d, a key can get its tokens up to d too early. This error does not add up.
 
 use std::{
     fmt,
@@ -46,6 +50,9 @@ const MAX_KEY_LEN: usize = 65_527;
 const LOCKS: usize = 4096;
 /// How long a decision waits for earlier ones of this process.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+/// After a denial or a conflict, a key is read serially until this many writes in a row have succeeded. It is
+/// probably still throttled or contended, and a plain read would then be wasted.
+const SERIAL_WRITES: u8 = 2;
 
 /// A store that keeps its state in a ScyllaDB or Cassandra table, with one row per key.
 ///
@@ -75,16 +82,18 @@ pub struct CqlStore {
 }
 
 /// A lock for each key. Keys with the same hash share one.
+///
+/// A lock holds the number of [`SERIAL_WRITES`] that remain. It affects only the speed of decisions.
 struct KeyLocks {
     hasher: RandomState,
-    locks: Box<[Mutex<()>]>,
+    locks: Box<[Mutex<u8>]>,
 }
 
 /// The prepared statements: a serial read, the query of the time, and the conditional writes for a key without
 /// and with a row.
 struct Statements {
     read: PreparedStatement,
-    /// The same read with a quorum, for health checks. Serial reads of one key would compete with each other.
+    /// A read with a quorum. Health checks use it too, because serial reads of one key would compete.
     plain_read: PreparedStatement,
     time: PreparedStatement,
     create_row: PreparedStatement,
@@ -107,7 +116,7 @@ struct RowState {
     written_at: i64,
     /// `bytes` decoded, or the default state without them.
     state: LimitState,
-    /// The time of the decision, in microseconds. A read returns it only with a row.
+    /// The time of the decision, in microseconds. A serial read returns it only with a row.
     now: Option<u64>,
 }
 
@@ -192,11 +201,11 @@ impl KeyLocks {
     fn new() -> Self {
         Self {
             hasher: RandomState::new(),
-            locks: (0..LOCKS).map(|_| Mutex::new(())).collect(),
+            locks: (0..LOCKS).map(|_| Mutex::new(0)).collect(),
         }
     }
 
-    async fn lock(&self, key: &[u8]) -> Result<MutexGuard<'_, ()>> {
+    async fn lock(&self, key: &[u8]) -> Result<MutexGuard<'_, u8>> {
         let index = self.hasher.hash_one(key) as usize % LOCKS;
         timeout(LOCK_TIMEOUT, self.locks[index].lock())
             .await
@@ -242,6 +251,9 @@ impl Statements {
 
         // A serial read sees the writes of all earlier transactions.
         let read = format!("SELECT state, at, toTimestamp(now()) FROM {table} WHERE key = ?");
+        // A key has at most one row, so `max` changes no value. It makes the server reply with the time even if
+        // there is no row, which saves a query.
+        let plain_read = format!("SELECT max(state), max(at), toTimestamp(now()) FROM {table} WHERE key = ?");
         let time = "SELECT toTimestamp(now()) FROM system.local WHERE key = 'local'".to_owned();
         // Not INSERT: the row that it creates would outlive its state if the state is rewritten with a
         // shorter TTL.
@@ -251,7 +263,7 @@ impl Statements {
             format!("UPDATE {table} USING TTL ? SET state = ?, at = ? WHERE key = ? IF state = ? AND at = ?");
 
         Ok(Self {
-            plain_read: prepare(read.clone(), quorum).await?,
+            plain_read: prepare(plain_read, quorum).await?,
             read: prepare(read, serial_read).await?,
             time: prepare(time, quorum).await?,
             create_row: prepare(create_row, quorum).await?,
@@ -267,14 +279,15 @@ impl CqlStore {
     }
 
     /// Reads the row of `key`, and the time of the coordinator.
-    async fn read_row(&self, session: &Session, statements: &Statements, key: &[u8]) -> Result<RowState> {
-        type Columns = (Option<Vec<u8>>, Option<i64>, CqlTimestamp);
+    async fn read_row(&self, session: &Session, read: &PreparedStatement, key: &[u8]) -> Result<RowState> {
+        type Columns = (Option<Vec<u8>>, Option<i64>, Option<CqlTimestamp>);
 
-        let rows = kit::execute_unpaged(session, &statements.read, (key,)).await;
+        let rows = kit::execute_unpaged(session, read, (key,)).await;
         let rows = rows.map_err(|error| cql_error("acquire", error).mark_idempotent())?;
 
         let rows = rows.into_rows_result().map_err(corrupt)?;
-        let Some((bytes, at, coordinator_time)) = rows.maybe_first_row::<Columns>().map_err(corrupt)? else {
+        let columns = rows.maybe_first_row::<Columns>().map_err(corrupt)?;
+        let Some((bytes, at, Some(coordinator_time))) = columns else {
             return Ok(RowState::default());
         };
 
@@ -312,7 +325,11 @@ impl CqlStore {
         row: &mut RowState,
     ) -> Result<()> {
         for name in limit.former_names() {
-            let former = self.read_row(session, statements, &row_key(key, name)).await?;
+            // A plain read sees every acknowledged write. A serial one would take a round of Paxos, and leave
+            // its state behind, for a row that hardly ever exists.
+            let former = self
+                .read_row(session, &statements.plain_read, &row_key(key, name))
+                .await?;
             row.now = row.now.max(former.now);
 
             if former.bytes.is_some() {
@@ -367,11 +384,12 @@ impl CqlStore {
     }
 
     /// Changes the stored state of `key` by `change`, which may be called several times, each time with the latest
-    /// state.
+    /// state. `is_peek` says that it is not expected to change anything.
     async fn change<T>(
         &self,
         key: &[u8],
         limit: &Limit,
+        is_peek: bool,
         change: impl Fn(&mut LimitState, u64) -> T,
     ) -> Result<T> {
         let statements = self.statements("acquire").await?;
@@ -381,9 +399,16 @@ impl CqlStore {
 
         // The lock orders the decisions of this process. Those of other processes make the write below fail,
         // and the decision is then made again on the new state.
-        let _turn = self.locks.lock(&primary_key).await?;
+        let mut serial_writes = self.locks.lock(&primary_key).await?;
         for _ in 0..MAX_ATTEMPTS {
-            let mut row = self.read_row(&session, statements, &primary_key).await?;
+            let is_serial = is_peek || *serial_writes > 0;
+            let read = if is_serial {
+                &statements.read
+            } else {
+                &statements.plain_read
+            };
+
+            let mut row = self.read_row(&session, read, &primary_key).await?;
             if row.bytes.is_none() {
                 self.take_over(&session, statements, key, limit, &mut row).await?;
             }
@@ -396,17 +421,25 @@ impl CqlStore {
             let mut next = row.state.clone();
             let result = change(&mut next, now);
 
-            // A decision that changes nothing needs no transaction.
             if next == row.state {
-                return Ok(result);
+                if !is_peek {
+                    *serial_writes = SERIAL_WRITES;
+                }
+                if is_serial {
+                    return Ok(result);
+                }
+                // There is no write to confirm the plain read, so decide again on a serial one.
+                continue;
             }
 
             let is_written = self
                 .compare_and_set(&session, statements, &primary_key, &row, &next, now)
                 .await?;
             if is_written {
+                *serial_writes = serial_writes.saturating_sub(1);
                 return Ok(result);
             }
+            *serial_writes = SERIAL_WRITES;
         }
 
         let message = format!("gave up after {MAX_ATTEMPTS} conflicting updates of the key");
@@ -435,7 +468,8 @@ impl Store for CqlStore {
         parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Response> {
         check_request(key, request.cost())?;
-        let decided = compile_once(self.change(key, limit, |stored, now| {
+        let is_peek = matches!(request, Request::Peek(_));
+        let decided = compile_once(self.change(key, limit, is_peek, |stored, now| {
             limit.change_stored(stored, now, |state| request.apply(limit, state, now))
         }));
         Ok(decided.await?.report_to(parts))
@@ -443,7 +477,7 @@ impl Store for CqlStore {
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         check_request(key, cost)?;
-        compile_once(self.change(key, limit, |stored, now| {
+        compile_once(self.change(key, limit, false, |stored, now| {
             limit.change_stored(stored, now, |state| limit.refund(state, now, taken_at, cost));
         }))
         .await
@@ -451,7 +485,7 @@ impl Store for CqlStore {
 
     async fn reset_key(&self, key: &[u8], limit: &Limit) -> Result<()> {
         check_request(key, 1)?;
-        compile_once(self.change(key, limit, |stored, _| *stored = LimitState::default())).await
+        compile_once(self.change(key, limit, false, |stored, _| *stored = LimitState::default())).await
     }
 
     async fn health(&self) -> Result<()> {
