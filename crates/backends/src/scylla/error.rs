@@ -181,6 +181,12 @@ fn classify_attempt(error: &RequestAttemptError) -> (Kind, Retry, &'static str) 
             Retry::Safe,
             "the statement was not prepared on the node",
         ),
+        // ScyllaDB reports a key of 65,534 or 65,535 bytes as a failure of its own.
+        RequestAttemptError::DbError(DbError::ServerError, text)
+            if text.starts_with("Key size too large") =>
+        {
+            (Kind::Invalid, Retry::Never, "the key is too long")
+        }
         RequestAttemptError::DbError(error, _) => classify_db(error),
         RequestAttemptError::BrokenConnectionError(_) => {
             (Kind::Unavailable, Retry::Ambiguous, "the connection broke")
