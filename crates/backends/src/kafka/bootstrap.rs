@@ -6,11 +6,11 @@
 //!
 //! So consumers that fetch records keep their brokers. They still have to find brokers that have all moved, so
 //! one thread per process adds the bootstrap addresses to each consumer that has no connection. Other clients
-//! check no offsets, and keep the driver's own recovery. So do some members of groups: see [`follow_coordinator`].
+//! check no offsets, and keep the driver's own recovery.
 
 use std::{
     ffi::{CStr, CString},
-    sync::{Arc, LazyLock, Mutex, PoisonError, atomic::Ordering},
+    sync::{Arc, LazyLock, Mutex, PoisonError},
     thread,
     time::Duration,
 };
@@ -24,7 +24,7 @@ use rdkafka::{
     util::get_rdkafka_version,
 };
 
-use super::{Kafka, drop_later};
+use super::drop_later;
 
 const STRATEGY: &str = "metadata.recovery.strategy";
 /// Each check costs a small request or, during an outage, a copy of the addresses that the driver never frees.
@@ -76,17 +76,6 @@ pub fn fetching_consumer<T: Consumer<C> + Send + Sync + 'static, C: ConsumerCont
     Ok(consumer)
 }
 
-/// Exempts a member of a group from the workaround of [`fetching_consumer`] if the brokers may move.
-///
-/// A consumer that keeps its brokers also keeps the address of its group's coordinator, even if that broker returns
-/// at another one. If the URL lists all brokers, we take their addresses to be fixed.
-pub fn follow_coordinator(kafka: &Kafka, config: &mut ClientConfig) {
-    let may_move = !kafka.url_lists_all_brokers.load(Ordering::Relaxed);
-    if may_move && needs_workaround(config, &get_rdkafka_version().1) {
-        config.set(STRATEGY, "rebootstrap");
-    }
-}
-
 /// Returns whether `consumer` has a connection to any broker, without waiting. If so, this also requests the
 /// metadata of `topic`, or of all topics.
 pub fn is_connected<C: ConsumerContext>(consumer: &impl Consumer<C>, topic: Option<&str>) -> bool {
@@ -132,35 +121,7 @@ fn bootstrap_if_disconnected<C: ConsumerContext>(
 
 #[cfg(test)]
 mod tests {
-    use rdkafka::mocking::MockCluster;
-
     use super::*;
-    use crate::Config;
-
-    #[tokio::test]
-    async fn a_member_keeps_the_workaround_only_if_the_url_lists_all_brokers() {
-        let brokers = MockCluster::new(2).unwrap();
-        let all = brokers.bootstrap_servers();
-        let (first, _) = all.split_once(',').unwrap();
-        let alias = first.replace("127.0.0.1", "localhost");
-        let exempt =
-            needs_workaround(&ClientConfig::new(), &get_rdkafka_version().1).then_some("rebootstrap");
-
-        for (url, expected) in [
-            (format!("kafka://{all}?timeout=60s"), None),
-            (format!("kafka://{first}?timeout=60s"), exempt),
-            (format!("kafka://{all},{alias}?timeout=60s"), exempt),
-            (
-                format!("kafka://{first}?timeout=60s&{STRATEGY}=none"),
-                Some("none"),
-            ),
-        ] {
-            let kafka = Kafka::connect(&Config::parse(&url).unwrap()).await.unwrap();
-            let mut config = kafka.client_config();
-            follow_coordinator(&kafka, &mut config);
-            assert_eq!(config.get(STRATEGY), expected, "{url}");
-        }
-    }
 
     #[test]
     fn other_drivers_and_a_strategy_from_the_url_are_left_alone() {

@@ -1,7 +1,8 @@
-//! A warning for consumers that cannot join their group.
+//! Detects consumers that cannot join their group.
 //!
 //! If a cluster has fewer brokers than `offsets.topic.replication.factor`, it accepts records, but no group ever
-//! gets a coordinator. librdkafka keeps asking for one, and reports no error.
+//! gets a coordinator. librdkafka keeps asking for one, and reports no error. It is just as silent if the coordinator
+//! returns from an outage at another address: it keeps the old one, so only a new client helps.
 
 use std::time::Duration;
 
@@ -14,11 +15,13 @@ use tokio::time::Instant;
 /// A new cluster takes some seconds to create the topic for offsets.
 const FIRST_WARNING: Duration = Duration::from_secs(30);
 const WARNING_INTERVAL: Duration = Duration::from_secs(300);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Watches a consumer until it gets its first assignment, even an empty one. Drop it then.
+/// Watches how long a consumer has been outside of its group.
 #[derive(Debug)]
 pub struct JoinWatch {
     group: Box<str>,
+    check_at: Instant,
     warn_at: Option<Instant>,
 }
 
@@ -28,21 +31,34 @@ impl JoinWatch {
     pub fn new(group: &str) -> Self {
         Self {
             group: group.into(),
+            check_at: Instant::now(),
             warn_at: None,
         }
     }
 
-    /// Logs the warning if it is due. Call this regularly once the consumer has subscribed to a topic.
-    pub fn check(&mut self, consumer: &BaseConsumer<impl ConsumerContext>) {
+    /// Logs the warning if it is due, and then returns `true`: the caller should replace the consumer. Call this
+    /// regularly while the consumer has a subscription, but no partitions.
+    pub fn check(&mut self, consumer: &BaseConsumer<impl ConsumerContext>) -> bool {
         let now = Instant::now();
-        if now >= *self.warn_at.get_or_insert(now + FIRST_WARNING) {
-            self.warn_at = Some(now + WARNING_INTERVAL);
-
-            // A consumer with an id has reached the coordinator, and only waits for the other members.
-            if !has_member_id(consumer) {
-                warn_of_no_coordinator(&self.group);
-            }
+        if now < self.check_at {
+            return false;
         }
+        self.check_at = now + CHECK_INTERVAL;
+
+        // A consumer with an id has reached the coordinator. It loses the id when its session ends.
+        if has_member_id(consumer) {
+            self.reset();
+        } else if now >= *self.warn_at.get_or_insert(now + FIRST_WARNING) {
+            self.warn_at = Some(now + WARNING_INTERVAL);
+            warn_of_no_coordinator(&self.group);
+            return true;
+        }
+        false
+    }
+
+    /// Starts the time again. Call this after each assignment.
+    pub fn reset(&mut self) {
+        self.warn_at = None;
     }
 }
 

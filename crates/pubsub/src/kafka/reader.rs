@@ -9,13 +9,7 @@ use std::{
     thread,
 };
 
-use backends::{
-    Result,
-    rdkafka_0_39::{
-        kafka_error,
-        kit::{Rebalances, fetching_consumer},
-    },
-};
+use backends::{Result, rdkafka_0_39::kafka_error};
 use rdkafka::ClientConfig;
 use tokio::{sync::oneshot, time::Instant};
 
@@ -24,7 +18,7 @@ use super::{
     names::Names,
     partition_offset::StartOffsets,
     poller::{Poller, Role},
-    reader_state::{Command, Consumer, NewSubscription, ReaderState},
+    reader_state::{Command, Consumer, NewSubscription, ReaderState, new_consumer},
     stats::ReceivedCounts,
     topics::KafkaTopic,
 };
@@ -104,14 +98,7 @@ fn run_thread(
     role: Role,
     reply: oneshot::Sender<Result<Reader>>,
 ) {
-    let created = fetching_consumer(config, None, |config| {
-        let mut consumer: Consumer = config.create_with_context(Rebalances::default())?;
-        // The callback wakes this thread when the consumer has records or events.
-        let thread = thread::current();
-        consumer.set_nonempty_callback(move || thread.unpark());
-        Ok(consumer)
-    });
-    let consumer = match created {
+    let consumer = match new_consumer(config) {
         Ok(consumer) => consumer,
         Err(error) => {
             // The caller may have given up.
@@ -128,7 +115,7 @@ fn run_thread(
     };
     // The send fails if the caller has given up.
     if reply.send(Ok(reader)).is_ok() {
-        Poller::new(state, consumer, names, received, role).run();
+        Poller::new(state, consumer, names, received, role).run(config);
     }
 }
 

@@ -9,10 +9,13 @@ use std::{
     thread::{self, Thread},
 };
 
-use backends::{Result, rdkafka_0_39::kit::Rebalances};
+use backends::{
+    Result,
+    rdkafka_0_39::kit::{Rebalances, fetching_consumer},
+};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use rdkafka::consumer::BaseConsumer;
+use rdkafka::{ClientConfig, consumer::BaseConsumer, error::KafkaResult};
 use tokio::{
     sync::{Semaphore, oneshot},
     time::Instant,
@@ -24,6 +27,16 @@ use super::{
 use crate::{Options, Pattern, Subscription};
 
 pub(super) type Consumer = BaseConsumer<Rebalances>;
+
+/// Creates a consumer that wakes the current thread when it has records or events.
+pub(super) fn new_consumer(config: &ClientConfig) -> KafkaResult<Arc<Consumer>> {
+    fetching_consumer(config, None, |config| {
+        let mut consumer: Consumer = config.create_with_context(Rebalances::default())?;
+        let thread = thread::current();
+        consumer.set_nonempty_callback(move || thread.unpark());
+        Ok(consumer)
+    })
+}
 
 /// The state that a reader's thread shares with its callers.
 pub(super) struct ReaderState {
@@ -45,7 +58,7 @@ pub(super) struct ReaderState {
     ended: Semaphore,
     /// `None` once the thread has ended. The thread must hold the last reference, since dropping the consumer
     /// blocks.
-    consumer: Mutex<Option<Arc<Consumer>>>,
+    pub(super) consumer: Mutex<Option<Arc<Consumer>>>,
 }
 
 /// A request to the reader's thread.

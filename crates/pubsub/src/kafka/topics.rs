@@ -74,7 +74,7 @@ pub(super) struct TopicSettings {
 pub(super) struct Topics {
     pub(super) names: Arc<Names>,
     topic_settings: TopicSettings,
-    pub(super) kafka: Kafka,
+    kafka: Kafka,
     request_timeout: Duration,
     /// The cache of targets, by the first token of their messages.
     targets: RwLock<HashMap<Box<str>, Arc<PublishTarget>>>,
