@@ -269,6 +269,7 @@ impl Driver {
 
         let result = self.member.beat(&self.released).await;
         self.report_cleanup_error();
+        self.report_fetch_error();
         let assignment = result?;
 
         // The heartbeat has told the backend of these releases.
@@ -287,6 +288,14 @@ impl Driver {
 
         self.apply_assignment(assignment, now);
         Ok(())
+    }
+
+    fn report_fetch_error(&self) {
+        let Some(error) = self.member.fetch_error() else {
+            return self.shared.accepted(Activity::Fetch);
+        };
+        self.shared.report_error(Activity::Fetch, &error);
+        self.shared.refused(Activity::Fetch, error);
     }
 
     fn report_cleanup_error(&mut self) {

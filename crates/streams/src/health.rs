@@ -37,6 +37,7 @@ pub struct Watchlist {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Activity {
     Exchange,
+    Fetch,
     Acks,
     Reread,
     DeadLetters,
@@ -45,7 +46,7 @@ pub(crate) enum Activity {
 }
 
 /// One for each [`Activity`].
-pub(crate) type ByActivity<T> = [T; 5];
+pub(crate) type ByActivity<T> = [T; 6];
 
 impl Watchlist {
     /// Checks that the backend is accepting records, and that no running consumer is stalled.

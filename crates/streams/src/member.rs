@@ -82,6 +82,12 @@ pub trait Member: fmt::Debug + Send + 'static {
         None
     }
 
+    /// Returns an error for as long as the backend refuses fetches that the member makes in the background.
+    #[doc(hidden)]
+    fn fetch_error(&self) -> Option<Error> {
+        None
+    }
+
     /// Returns a reader that can fetch records again, if the backend supports that. Without such a reader, a consumer
     /// has to keep in memory all records that are queued behind a failing record. An implementation must always
     /// return `Some`, or always return `None`.

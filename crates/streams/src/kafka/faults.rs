@@ -7,7 +7,7 @@
 use std::{sync::Weak, time::Duration};
 
 use backends::{
-    Result, Retry,
+    Error, Result, Retry,
     rdkafka_0_39::{
         kafka_error,
         kit::{blocking, fetching_consumer},
@@ -20,11 +20,14 @@ use rdkafka::{
     error::{KafkaError, KafkaResult},
     types::RDKafkaErrorCode as Code,
 };
+use tokio::time::Instant;
 
 use super::Inner;
 
 /// How long a broker may take to tell whether a partition is readable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A member tries again every few seconds, so an error that has not returned for this long is over.
+const FAULT_EXPIRY: Duration = Duration::from_secs(10);
 
 /// The last lasting error of a member. librdkafka reports each one once.
 #[derive(Debug, Default)]
@@ -35,14 +38,22 @@ struct Fault {
     code: Code,
     /// The partition and its next offset; `None` if the error is about the group.
     location: Option<(i32, u64)>,
+    at: Instant,
 }
 
 impl Faults {
     /// Notes an error, unless librdkafka recovers from it.
     pub(super) fn record(&self, code: Code, location: Option<(i32, u64)>) {
         if kafka_error("take", KafkaError::MessageConsumption(code)).retry() == Retry::Never {
-            *self.0.lock() = Some(Fault { code, location });
+            let at = Instant::now();
+            *self.0.lock() = Some(Fault { code, location, at });
         }
+    }
+
+    /// The error, if it is recent or the group has never admitted the member.
+    pub(super) fn current(&self, is_joining: bool) -> Option<Error> {
+        let fault = (*self.0.lock()).filter(|fault| is_joining || fault.at.elapsed() < FAULT_EXPIRY)?;
+        Some(kafka_error("take", KafkaError::MessageConsumption(fault.code)))
     }
 
     /// Clears an error of the group after an assignment. One without partitions shows only that the group has
