@@ -11,7 +11,7 @@ use rdkafka::{
 use testkit::{Failed, eventually, unique};
 use tokio::{
     task::block_in_place,
-    time::{Instant, timeout},
+    time::{Instant, interval, timeout},
 };
 
 use super::{
@@ -118,8 +118,10 @@ pub(crate) async fn a_subscriber_that_stands_still_takes_nothing_of_new_topics(
     let mut topics = 1;
     let since = Instant::now();
 
-    // The reader checks its stall every second, and must take no records then.
-    while since.elapsed() < Duration::from_secs(3) {
+    // The reader pauses its partitions after about ten seconds. Topics appear both before and after that.
+    let mut ticks = interval(Duration::from_millis(500));
+    while since.elapsed() < Duration::from_secs(16) {
+        ticks.tick().await;
         publish(format!("t{topics}")).await?;
         topics += 1;
     }
