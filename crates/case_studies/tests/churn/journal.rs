@@ -76,13 +76,13 @@ impl Journal {
 
         // The last line may be incomplete.
         for line in text[..text.rfind('\n').unwrap_or(0)].lines() {
-            let [time, _, verb, workload, details] = line.splitn(5, ' ').collect::<Vec<_>>()[..] else {
+            let [time, writer, verb, workload, details] = line.splitn(5, ' ').collect::<Vec<_>>()[..] else {
                 continue;
             };
             match verb {
                 "operation" => findings.operations.push(format!("{time} {details}")),
                 "violation" => findings.violations.push(line.to_owned()),
-                _ => histories.entry(workload).or_default().add(verb, details),
+                _ => histories.entry(workload).or_default().add(writer, verb, details),
             }
         }
 
@@ -104,15 +104,18 @@ struct History<'a> {
     effects: BTreeMap<u64, Vec<&'a str>>,
     /// The items in the order of their first effect.
     order: Vec<u64>,
+    /// Whether another member than the first has handled an item.
+    is_shared: bool,
     is_settled: bool,
     last_error: &'a str,
 }
 
 impl<'a> History<'a> {
-    fn add(&mut self, verb: &str, details: &'a str) {
+    fn add(&mut self, writer: &str, verb: &str, details: &'a str) {
         match verb {
             "accepted" => self.accepted.extend(details.parse::<u64>()),
             "done" => {
+                self.is_shared |= writer != "seat-0";
                 let (item, effect) = details.split_once(' ').expect("an effect");
                 let item = item.parse().expect("an item");
                 let effects = self.effects.entry(item).or_default();
@@ -166,6 +169,7 @@ impl<'a> History<'a> {
                 missing.len(),
                 self.accepted.len()
             ),
+            None if !self.is_shared => "only the first member has handled items".to_owned(),
             None if self.is_settled => return,
             None => "it is unhealthy, or still reports waiting work".to_owned(),
         };
