@@ -289,8 +289,7 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
 
         let mut get = Cmd::new();
         get.arg("GET").arg(name);
-        let reply = get.query_async::<Value>(&mut connection).await;
-        reply.map_err(|error| redis_error(self.redis.backend(), "get", error))
+        call::send_for_read(&mut connection, self.redis.backend(), "get", get).await
     }
 
     /// Decodes the reply to a `GET` at the time `now`.

@@ -5,7 +5,7 @@ use ::redis::{Cmd, RedisError, Value};
 use backends::{
     Error, ErrorKind, Result,
     redis_1::{
-        Batch, Wait, is_unknown_script,
+        Batch, RedisConnection, Wait, is_unknown_script,
         kit::{Eval, by_hash_then_text},
         redis_error,
     },
@@ -43,6 +43,9 @@ impl<K, V, C> RedisStore<K, V, C> {
         by_hash_then_text(|eval| async move {
             let mut connection = self.redis.connection()?;
             let command = self.script_command(eval, script, key, arguments);
+            if matches!(script, Script::Lease) {
+                return send_for_read(&mut connection, self.redis.backend(), script.op(), command).await;
+            }
             let reply = command.query_async::<Value>(&mut connection).await;
             reply.map_err(|error| redis_error(self.redis.backend(), script.op(), error))
         })
@@ -117,6 +120,21 @@ impl<K, V, C> RedisStore<K, V, C> {
             format!("unexpected reply from the server: {description}"),
         )
     }
+}
+
+/// Sends a command for a read, which can go to the database instead. On a cluster, it is sent as a batch, because
+/// a single command would follow the redirects of a stuck slot until its timeout.
+pub(super) async fn send_for_read(
+    connection: &mut RedisConnection,
+    backend: &'static str,
+    op: &'static str,
+    command: Cmd,
+) -> Result<Value> {
+    if backend == "redis-cluster" {
+        return connection.send_each(op, &[command]).await.remove(0);
+    }
+    let reply = command.query_async(connection).await;
+    reply.map_err(|error| redis_error(backend, op, error))
 }
 
 /// Returns the error of the `redis` crate that has caused `error`, if there is one.
