@@ -501,9 +501,7 @@ impl Inner {
         let name = self.name.clone();
 
         tokio::spawn(async move {
-            let sql = "DELETE FROM patterns.limits1 WHERE name = $1 AND fresh < $2";
-            let values: [Value<'_>; 2] = [(&&*name, Type::TEXT), (&signed(now), Type::INT8)];
-            let deleted = postgres.query("sweep", sql, &values).await;
+            let deleted = sweep(&postgres, &name, now).await;
 
             // An error is only logged: the next sweep removes the rows, unless the cause lasts, such as a
             // missing privilege.
@@ -514,6 +512,21 @@ impl Inner {
             drop(deleted);
         });
     }
+}
+
+/// Deletes the rows of keys with a full quota. It skips locked rows, because batches lock theirs in another order,
+/// so waiting would deadlock. Each statement is short, because decisions wait for the rows that it has locked.
+async fn sweep(postgres: &Postgres, name: &str, now: u64) -> Result<()> {
+    // Returns a row if there may be more to delete.
+    let sql = "WITH idle AS (
+            DELETE FROM patterns.limits1 WHERE ctid = ANY (ARRAY(
+                SELECT ctid FROM patterns.limits1 WHERE name = $1 AND fresh < $2 LIMIT 5000 FOR UPDATE SKIP LOCKED
+            )) RETURNING 1
+        ) SELECT FROM idle HAVING count(*) = 5000";
+    let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&signed(now), Type::INT8)];
+
+    while !postgres.query("sweep", sql, &values).await?.is_empty() {}
+    Ok(())
 }
 
 fn has_same_key(a: &QueuedJob, b: &QueuedJob) -> bool {
