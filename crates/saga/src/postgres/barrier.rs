@@ -203,7 +203,9 @@ impl PostgresBarrier {
     /// Writes the mark of a step again. The transaction that stored it may not have reached a synchronous
     /// standby, and the commit of `tx` waits for the standby only if `tx` has written.
     async fn touch(&self, tx: &(impl GenericClient + Sync), op: &'static str, key: Key<'_>) -> Result<()> {
-        let sql = "UPDATE patterns.saga_barriers1 SET undone = undone WHERE barrier = $1 AND saga = $2 AND step = $3";
+        // `(SELECT $1)` hides the name from the planner, which would scan a barrier that is newer than its statistics.
+        let sql = "UPDATE patterns.saga_barriers1 SET undone = undone
+             WHERE barrier = (SELECT $1) AND saga = $2 AND step = $3";
         self.query_step(tx, op, sql, key, &[]).await.map(drop)
     }
 
