@@ -129,7 +129,9 @@ impl<A: Aggregate, S: EventStore + 'static> Inner<A, S> {
                     loaded,
                     has_ended: false,
                 };
-                tokio::spawn(task.run());
+                // Tokio aligns its tasks, and glibc may never reuse the gap that an aligned block leaves
+                // between two cached states. The box keeps that gap small.
+                tokio::spawn(Box::pin(task.run()));
             }
         }
 
