@@ -12,7 +12,10 @@ use std::{
     num::NonZeroU64,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{
+            AtomicBool, AtomicUsize,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
 };
 
@@ -50,6 +53,25 @@ pub(super) struct SharedStore<K, V> {
     pub(super) memory: Memory<K, V, ExpiryClock>,
     pub(super) flights: Flights<K, V>,
     pub(super) watches: Watches<K>,
+    /// The number of [`Sweep`]s.
+    pub(super) sweeps: AtomicUsize,
+}
+
+/// A running invalidation of many keys. A load that begins meanwhile is not cached, because it may read an entry
+/// that is about to be removed.
+struct Sweep<'a>(&'a AtomicUsize);
+
+impl<'a> Sweep<'a> {
+    fn begin(sweeps: &'a AtomicUsize) -> Self {
+        sweeps.fetch_add(1, SeqCst);
+        Self(sweeps)
+    }
+}
+
+impl Drop for Sweep<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, SeqCst);
+    }
 }
 
 /// The clock by which entries expire.
@@ -118,6 +140,8 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
 
     /// Removes the values that match, whether fresh or stale.
     pub(super) fn invalidate_if(&self, mut matches: impl FnMut(&K, &V) -> bool) {
+        let _sweep = Sweep::begin(&self.shared.sweeps);
+
         // Any running load may return a value that matches. After these two steps, it has either stored that value
         // for the loop to find, or can no longer store it.
         self.shared.flights.detach_all();
@@ -204,6 +228,11 @@ where
                     needs_release: token == own_token,
                 };
 
+                // A sweep that begins after this check revokes the lease.
+                if self.shared.sweeps.load(SeqCst) > 0 {
+                    return Box::pin(ready(LeaseOutcome::NotGranted));
+                }
+
                 LeaseOutcome::Granted(Box::new(lease) as BoxLease<'a, V>)
             }
         };
@@ -235,6 +264,7 @@ where
     }
 
     fn invalidate_all(&self) -> BoxFuture<'_, Result<()>> {
+        let _sweep = Sweep::begin(&self.shared.sweeps);
         self.shared.flights.detach_all();
         self.shared.memory.clear();
         self.shared.watches.changed_all();
