@@ -4,10 +4,10 @@
 //! Every process queues each run, and an inbox skips the copies.
 //!
 //! - A run that was missed, or that fails, is tried until the next one is due, but for at most `MAX_DELAY`.
-//!   Then it is skipped. The very first start also makes up for such a run.
+//!   Then it is skipped. The very first start also makes up for such a run, and so does a changed schedule.
 //! - A run that takes longer than the `ack_timeout` of an hour is cancelled.
-//! - If summer time skips 02:30, a job with that one time runs at 03:00. If 02:30 comes twice, it runs once.
-//!   A job with several times a day, such as `30 2,14 * * *`, loses or repeats that run instead.
+//! - If summer time skips 02:30, a job with that time runs at 03:00. If 02:30 comes twice, it runs once.
+//! - Write weekdays as names, such as `MON-FRI`. Here 1 is Monday, but in apalis-cron and fang it is Sunday.
 //!
 //! Needs `streams` (features `json`, `tracing`, and `redis` or `postgres`), `anyhow`, `croner` (`jiff`), `jiff`,
 //! `tokio` (`full`), `tracing` and `tracing-subscriber`.
@@ -16,7 +16,10 @@
 
 use std::{env, io, time::Duration};
 
-use croner::Cron;
+use croner::{
+    Cron,
+    parser::{CronParser, FixedTimeRule},
+};
 use jiff::{Timestamp, tz::TimeZone};
 use streams::{
     Backend, Consumer, Delivery, HandlerResult, Inbox, Options, Record, SharedStream, Stream,
@@ -37,7 +40,8 @@ pub(crate) struct Schedule {
 
 impl Schedule {
     pub(crate) fn new(cron: &str, zone: &str) -> anyhow::Result<Self> {
-        let cron: Cron = cron.parse()?;
+        let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard);
+        let cron = parser.build().parse(cron)?;
         let zone = TimeZone::get(zone)?;
 
         // Rejects a date that never comes, such as 30 February.
@@ -108,9 +112,9 @@ async fn queue_runs(schedule: Schedule, runs: SharedStream) {
 async fn run_once(schedule: &Schedule, done: &Inbox<SharedInboxStore>, run: Delivery) -> HandlerResult {
     let time = Timestamp::from_second(run.json()?)?;
     let job = async {
-        // A run lies in the future if the clock of the process that queued it is ahead.
+        // The process that queued the run may have another schedule, or a clock that is ahead.
         let now = Timestamp::now();
-        if time > now || schedule.due(now) == Some(time) {
+        if now <= time + MAX_DELAY && schedule.due(now) <= Some(time) {
             return clean_up(time).await;
         }
 
