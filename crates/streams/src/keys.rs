@@ -63,7 +63,8 @@ pub async fn hurry_key(stream: &impl Stream, group: &str, key: impl Into<Bytes>)
 ///
 /// The call returns when the request is stored in the stream. The consumer that owns the key carries it out when it
 /// reaches the request in the stream. Until then, it may still deliver records with that key.
-/// [`Stats::dropped`](crate::Stats::dropped) counts the discarded ones.
+/// [`Stats::dropped`](crate::Stats::dropped) counts the discarded ones. If
+/// [`process`](crate::Consumer::process) is running a handler for one of them, it cancels that handler.
 ///
 /// # Errors
 ///
