@@ -10,6 +10,8 @@ use crate::{Config, Error, ErrorKind, Result, Scheme, compile_once};
 mod connect;
 mod error;
 #[cfg(feature = "scylla-1")]
+mod index_sync;
+#[cfg(feature = "scylla-1")]
 mod keyspace;
 #[cfg(feature = "scylla-1")]
 pub mod kit;

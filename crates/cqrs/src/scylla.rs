@@ -52,6 +52,7 @@
 //!
 //! **Server crashes.** By default, a ScyllaDB that crashes keeps its transactions, but loses recent plain
 //! writes. On such a server, entries and pieces are transactions too, so that the index keeps up with the log.
+//! A read that finds a gap in the entries of a stream restores them from the log.
 //!
 //! **Lost responses.** The writer inserts the same batch at the same number again. This succeeds at most
 //! once, and a read shows by the id of the batch whether it is there. A node that still works on an earlier
@@ -70,7 +71,7 @@ use std::sync::{
 };
 
 use ::scylla::value::Row;
-use backends::{Cql, Error, ErrorKind, Result, compile_once};
+use backends::{Cql, Error, ErrorKind, Result, compile_once, scylla_1::kit};
 use futures_util::future::{join, try_join_all};
 use tokio::sync::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
@@ -400,6 +401,7 @@ impl EventStore for CqlStore {
     ) -> Result<Appended, AppendError> {
         let inner = &self.0;
         inner.ensure_open("append")?;
+        kit::warn_of_commit_log(&inner.cql);
 
         let shard = inner.shard_of(stream);
         let queue = &inner.shards[shard as usize].queue;

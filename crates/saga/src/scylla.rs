@@ -69,6 +69,7 @@ use crate::{
     store::{closed_error, taken_over_error},
 };
 
+mod entry_queue;
 mod forget;
 mod index;
 mod pages;

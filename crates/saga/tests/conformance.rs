@@ -29,7 +29,7 @@ fn main() -> ExitCode {
     // These write the index by transactions, as on a ScyllaDB with its default commit log.
     let synced = Suite::new(conformance::cases(), |case| case.name).on(Backend::Scylla, cql(true));
     let mut trials = Trials::from(suite);
-    trials.add("synced", synced.into());
+    trials.add("synced", synced.extended().into());
     let code = trials.main();
 
     #[cfg(feature = "scylla")]

@@ -19,6 +19,7 @@
 //! | [`Binary`] | runs a binary as a user does: exit code, output, report, Ctrl-C |
 //! | [`HttpClient`] | sends requests to a service that runs as a process |
 //! | [`FaultProxy`] | delays, losses, resets and refusals between a client and a server |
+//! | [`cql_proxy`] | loses, fails or answers single CQL requests |
 //! | [`operations`] | seeded histories of appends, failures, stops, kills and outages, and a model that checks them |
 //! | [`manual`] | runs the commands that the manual gives |
 //! | [`Scratch`], [`unique`] | directories and names that no other test uses |
@@ -32,6 +33,7 @@ mod backend;
 mod binary;
 mod browser;
 mod cassandra;
+pub mod cql_proxy;
 mod fault_proxy;
 mod functions;
 mod handler;

@@ -69,6 +69,8 @@ fn malformed_urls_are_refused_without_showing_secrets() {
         "redis://u:secret@h?sentinel_password=secret",
         "redis://u:secret@h?server_name=h",
         "redis://u:secret@h?datacenter=d",
+        "redis://u:secret@h?sync_index=true",
+        "scylla://u:secret@h?sync_index=maybe",
         "redis-cluster://u:secret@h?db=1",
         "redis-sentinel://u:secret@h",
         "redis-sentinel://u:secret@h/main/x",

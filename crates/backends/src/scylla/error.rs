@@ -273,6 +273,17 @@ mod tests {
     }
 
     #[test]
+    fn a_key_that_is_too_long_is_not_an_outage() {
+        let failure = |text: &str| RequestAttemptError::DbError(DbError::ServerError, text.to_owned());
+        check(
+            failure("Key size too large: 65536 > 65535"),
+            Kind::Invalid,
+            Retry::Never,
+        );
+        check(failure("std::bad_alloc"), Kind::Unavailable, Retry::Ambiguous);
+    }
+
+    #[test]
     fn a_statement_whose_id_has_changed_was_not_executed() {
         let changed = RequestAttemptError::RepreparedIdChanged {
             statement: String::new(),

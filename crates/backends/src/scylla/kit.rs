@@ -13,8 +13,8 @@ use scylla::{
     statement::{Statement, batch::Batch, bound::BoundStatement, prepared::PreparedStatement},
 };
 
-use super::{Cql, keyspace::Features};
-use crate::{Retry, compile_once};
+pub use super::index_sync::{prepare_synced, warn_of_commit_log};
+use crate::compile_once;
 
 type Reply = Result<QueryResult, ExecutionError>;
 type Page = Result<(QueryResult, PagingStateResponse), ExecutionError>;
@@ -65,45 +65,6 @@ pub fn batch(
     values: &[&(dyn SerializeRow + Sync)],
 ) -> impl Future<Output = Reply> {
     compile_once(session.batch(batch, values))
-}
-
-/// Returns whether a write must be a transaction to survive a crash of the server. By default, ScyllaDB syncs
-/// transactions to disk at once, but keeps plain writes in its memory for up to 10 s.
-pub async fn syncs_only_transactions(cql: &Cql, op: &'static str) -> crate::Result<bool> {
-    let known = &cql.lazy_session(op)?.syncs_only_transactions;
-    if let Some(known) = cql.config.sync_index().or_else(|| known.get().copied()) {
-        return Ok(known);
-    }
-
-    let session = cql.connected(op).await?;
-    if !Features::read(&session, op).await?.is_scylladb() {
-        return Ok(*known.get_or_init(|| false));
-    }
-
-    let select = "SELECT value FROM system.config WHERE name = 'commitlog_sync'";
-    let (is_periodic, warning) = match super::rows::<(String,)>(
-        op,
-        query_unpaged(&session, select.into()).await,
-    ) {
-        Ok(modes) if modes.iter().any(|(mode,)| mode.contains("periodic")) => (
-            true,
-            "sagas and events need extra transactions to survive a crash of this server: for faster writes, \
-             set its commitlog_sync to batch",
-        ),
-        Ok(_) => return Ok(*known.get_or_init(|| false)),
-        // A role that may not read the table must not slow down a server that is set up as required.
-        Err(error) if error.retry() == Retry::Never => (
-            false,
-            "cannot read system.config, so a crash of this server may damage sagas and events: add \
-             sync_index=true to the URL, or sync_index=false if its commitlog_sync is batch",
-        ),
-        Err(error) => return Err(error.mark_idempotent()),
-    };
-
-    if known.set(is_periodic).is_ok() {
-        crate::warning::warn(&cql.config, warning);
-    }
-    Ok(is_periodic)
 }
 
 fn execute_bound(session: &Session, bound: &BoundStatement) -> impl Future<Output = Reply> {

@@ -33,9 +33,11 @@ pub(super) struct LazySession {
     /// Whether an earlier wait for schema agreement between the nodes timed out.
     #[cfg(feature = "scylla-1")]
     pub(super) schemas_disagree: AtomicBool,
-    /// Whether a crash of the server loses plain writes but keeps transactions, once that is known.
+    /// How sagas and events write their indexes, once that is known.
     #[cfg(feature = "scylla-1")]
-    pub(super) syncs_only_transactions: OnceLock<bool>,
+    pub(super) index_sync: OnceLock<super::index_sync::IndexSync>,
+    #[cfg(feature = "scylla-1")]
+    pub(super) commit_log_warning: std::sync::Once,
 }
 
 #[derive(Default)]
@@ -55,7 +57,9 @@ impl LazySession {
             #[cfg(feature = "scylla-1")]
             schemas_disagree: AtomicBool::new(false),
             #[cfg(feature = "scylla-1")]
-            syncs_only_transactions: OnceLock::new(),
+            index_sync: OnceLock::new(),
+            #[cfg(feature = "scylla-1")]
+            commit_log_warning: std::sync::Once::new(),
         }
     }
 

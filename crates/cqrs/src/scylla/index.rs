@@ -10,7 +10,7 @@
 //! versions). It has the version and the number of its last event, and the encoded append. An entry for a
 //! command is in the partition of its stream and id, and has only that version and number.
 
-use backends::{ErrorKind, Result};
+use backends::{Error, Result};
 use futures_util::future::{FutureExt as _, try_join_all};
 
 use super::{
@@ -18,7 +18,6 @@ use super::{
     rows::{Rows, SEGMENT_LEN, Source, part, segment},
     stored_append::{self, StoredAppend},
     tables::Tables,
-    writer::MAX_ATTEMPTS,
 };
 use crate::{Appended, Batch, CommandId, Position};
 
@@ -61,6 +60,10 @@ impl Tables {
     /// Writes the index entries of a batch whose first event has the number `first`. `row` is what the log
     /// stores: the same as `full_batch`, or a reference to it if the batch is large.
     pub(super) async fn index(&self, first: u64, row: &[u8], full_batch: &[u8]) -> Result<()> {
+        self.add_entries(self.index_rows(first, row, full_batch)?).await
+    }
+
+    fn index_rows<'a>(&self, first: u64, row: &[u8], full_batch: &'a [u8]) -> Result<Vec<IndexRow<'a>>> {
         let mut rows = Vec::new();
         let mut first_number = first;
         for append in stored_append::read(full_batch).ok_or_else(damaged)? {
@@ -81,7 +84,7 @@ impl Tables {
             first_number += append.count;
         }
 
-        self.add_entries(rows).await
+        Ok(rows)
     }
 
     /// Writes rows of the index so that they are as durable as the log.
@@ -97,19 +100,11 @@ impl Tables {
         for group in partitions.chunks(MAX_TRANSACTIONS) {
             let writes = group.iter().map(async |partition| {
                 for row in *partition {
-                    // Processes that catch up write the same row at once. It does not matter which of them
-                    // succeeds, but the others can time out.
-                    for attempt in 1.. {
-                        match self.cql.transact("append", transaction, row).await {
-                            Ok(_) => break,
-                            Err(error) if error.kind() == ErrorKind::Timeout && attempt < MAX_ATTEMPTS => {}
-                            Err(error) => return Err(error.mark_idempotent()),
-                        }
-                    }
+                    self.cql.write("append", transaction, row).await?;
                 }
                 Ok(())
             });
-            try_join_all(writes).await?;
+            try_join_all(writes).await.map_err(Error::mark_idempotent)?;
         }
         Ok(())
     }
@@ -160,12 +155,12 @@ impl Tables {
                 }
             }
 
-            // Entries are missing. By default, a ScyllaDB that crashes keeps only its transactions.
+            // A crash of the server can lose entries. If the same gap remains after a repair, the log is damaged.
             if last_read != row.last {
                 if last_gap.replace(last_read) == Some(last_read) {
                     return Err(damaged());
                 }
-                self.index_again(shard, stream, last_read, row.number).await?;
+                self.restore_entries(shard, stream, last_read, row.number).await?;
                 rows.skip_to(last_read + 1);
             }
         }
@@ -173,13 +168,16 @@ impl Tables {
         Ok(batch.build_to_end())
     }
 
-    /// Indexes the log backwards from the event `number`, as far as the event of `stream` that follows `after`.
-    async fn index_again(&self, shard: u32, stream: &str, after: u64, mut number: u64) -> Result<()> {
+    /// Restores the entries of `stream` after the version `after`, by reading the log backwards from the event `number`.
+    async fn restore_entries(&self, shard: u32, stream: &str, after: u64, mut number: u64) -> Result<()> {
         while number > 0
             && let Some(row) = self.batch_before(shard, number).await?
         {
             let full_batch = large::get(self, row.batch.clone()).await?;
-            self.index(row.number, &row.batch, &full_batch).await?;
+            // Another stream may have reused the versions that it lost, so its entries must stay as they are.
+            let mut entries = self.index_rows(row.number, &row.batch, &full_batch)?;
+            entries.retain(|(_, name, ..)| *name == stream);
+            self.add_entries(entries).await?;
 
             let appends = stored_append::read(&full_batch).ok_or_else(damaged)?;
             let mut own = appends.iter().filter(|append| append.stream == stream);

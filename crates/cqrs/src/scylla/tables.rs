@@ -11,10 +11,7 @@
 //!
 //! The registers of a reserved store form the *catalogue*, which maps the name of each store to its number.
 
-use ::scylla::{
-    client::session::Session,
-    statement::{Consistency, prepared::PreparedStatement},
-};
+use ::scylla::statement::{Consistency, prepared::PreparedStatement};
 use backends::{Cql, Error, ErrorKind, Result, scylla_1};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -85,8 +82,7 @@ impl Tables {
             cql.table("open", table, definition).await?;
         }
 
-        let needs_sync = scylla_1::kit::syncs_only_transactions(cql, "open").await?;
-        let statements = Statements::new(&*cql.connected("open").await?, needs_sync).await?;
+        let statements = Statements::new(cql).await?;
         // `tables` first points at the catalogue, to look up the store. It gets the store's own number at the
         // end.
         let mut tables = Self {
@@ -135,7 +131,8 @@ fn parse_catalogue_entry(entry: &[u8]) -> Option<(i64, u32)> {
 }
 
 impl Statements {
-    async fn new(session: &Session, needs_sync: bool) -> Result<Self> {
+    async fn new(cql: &Cql) -> Result<Self> {
+        let session = &*cql.connected("open").await?;
         let log = "FROM events1_log WHERE store = ? AND shard = ? AND segment = ? AND number";
         let index = "FROM events1_index WHERE store = ? AND name = ? AND part = ?";
         let add =
@@ -176,11 +173,7 @@ impl Statements {
             entries: prepare(format!("SELECT place, number, lot {index} AND place >= ? LIMIT ?")).await?,
             last_entry: prepare(format!("SELECT place, number {index} ORDER BY place DESC LIMIT 1")).await?,
             add_entry: prepare(add.to_owned()).await?,
-            add_entry_synced: if needs_sync {
-                Some(prepare_transaction(format!("{add} IF NOT EXISTS")).await?)
-            } else {
-                None
-            },
+            add_entry_synced: scylla_1::kit::prepare_synced(cql, "open", add).await?,
             add_entry_with_timestamp: prepare(format!("{add} USING TIMESTAMP ?")).await?,
             drop_entries: prepare(format!("DELETE {index}")).await?,
             read_register,

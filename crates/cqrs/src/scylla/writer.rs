@@ -34,7 +34,7 @@ const MAX_CACHED_HEADS: usize = 8_192;
 /// After reading this many batches of other writers, the writer checks whether it can skip some.
 const SKIP_CHECK_AFTER: usize = 64;
 /// The maximum number of attempts at a transaction whose outcome is unknown.
-pub(super) const MAX_ATTEMPTS: usize = 4;
+const MAX_ATTEMPTS: usize = 4;
 /// How often an append is retried because other writers were first.
 const MAX_CONFLICTS: u32 = 1_000;
 /// How many of these retries follow without a pause.

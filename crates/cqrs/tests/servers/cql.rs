@@ -7,7 +7,7 @@ use testkit::{Backend, Test, Trials, tests};
 
 use crate::keyspace;
 
-mod guard;
+mod index;
 mod shared;
 mod single;
 
@@ -15,6 +15,8 @@ pub(crate) fn trials() -> Trials {
     let deaths = tests![
         |test, server| testkit::block_on_cores(async { test(&keyspace::shared(server).await?).await })?;
         single::a_writer_that_dies_anywhere_has_done_all_or_nothing,
+        index::processes_that_sync_the_index_together_lose_nothing,
+        index::a_failed_transaction_on_the_index_loses_no_entry,
     ]
     .on(Backend::Scylla, Test::setup())
     .on(Backend::ScyllaCluster, Test::setup())
@@ -27,6 +29,9 @@ pub(crate) fn trials() -> Trials {
         single::a_role_that_may_not_create_tables_uses_existing_ones,
         shared::stores_of_other_names_have_events_of_their_own,
         shared::bad_names_are_refused,
+        index::no_plain_write_is_left_where_a_crash_would_lose_it,
+        index::a_read_repairs_a_gap_and_leaves_other_streams_alone,
+        index::a_gap_that_the_log_has_too_is_an_error,
     ]
     .on(Backend::Scylla, Test::setup())
     .on(Backend::ScyllaCluster, Test::setup())

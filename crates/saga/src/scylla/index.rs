@@ -18,17 +18,13 @@ use std::{
     },
 };
 
-use ::scylla::statement::prepared::PreparedStatement;
 use backends::{
     Error, ErrorKind, Result,
     scylla_1::{cql_error, kit},
 };
-use tokio::{
-    sync::{Mutex, OnceCell},
-    task::{JoinError, JoinSet},
-};
+use tokio::task::{JoinError, JoinSet};
 
-use super::{BACKEND, CallContext, Inner, rows::EntryId, statements::transaction};
+use super::{BACKEND, CallContext, Inner, entry_queue::EntryQueue, rows::EntryId};
 use crate::{Phase, SagaId};
 
 /// The maximum number of entries of a part. One read may return them all, and skip those that were deleted.
@@ -94,17 +90,7 @@ struct Part {
     created_at: u64,
     /// The number for the next entry. It may grow beyond `MAX_PART_ENTRIES`.
     next_number: AtomicI32,
-    /// The entries that wait for the next transaction.
-    waiting: Mutex<Arc<EntryGroup>>,
-    /// Held during a transaction.
-    turn: Mutex<()>,
-}
-
-/// Entries that one transaction adds to a part.
-#[derive(Default)]
-struct EntryGroup {
-    entries: Mutex<Vec<(SagaId, i32)>>,
-    result: OnceCell<Result<()>>,
+    queue: Arc<EntryQueue>,
 }
 
 /// The entry of a saga that is about to begin.
@@ -129,49 +115,14 @@ impl Inner {
         };
 
         if let Some(insert) = &context.statements.add_entry_synced {
-            // A partition runs one transaction at a time, so concurrent calls share one.
-            let group = {
-                let waiting = part.waiting.lock().await;
-                waiting.entries.lock().await.push((saga.clone(), number));
-                Arc::clone(&waiting)
-            };
-            // If the call that writes is dropped, another call of the group writes the same entries.
-            let write = || self.write_group(context, insert, &part, &group);
-            let result = group.result.get_or_init(write).await;
-            result.as_ref().map_err(Error::clone_without_source)?;
+            let (log, name) = (self.name.clone(), saga.as_str().to_owned());
+            let row = (log, Arc::clone(&part.name), name, number, NOT_ENDED.cast_signed());
+            part.queue.write(&context.session, insert, row).await?;
         } else {
             self.write_row(context, &entry.part, saga.as_str(), number, NOT_ENDED)
                 .await?;
         }
         Ok(NewEntry { entry, _part: part })
-    }
-
-    /// Writes the entries of `group` once the previous transaction on `part` has ended.
-    async fn write_group(
-        &self,
-        context: &CallContext<'_>,
-        insert: &PreparedStatement,
-        part: &Part,
-        group: &EntryGroup,
-    ) -> Result<()> {
-        let _turn = part.turn.lock().await;
-        // Later calls form a new group, so this one no longer changes.
-        *part.waiting.lock().await = Arc::default();
-
-        let entries = group.entries.lock().await;
-        let (log, ended) = (&*self.name, NOT_ENDED.cast_signed());
-        let rows: Vec<_> = entries
-            .iter()
-            .map(|(saga, number)| (log, &*part.name, saga.as_str(), number, ended))
-            .collect();
-        let values: Vec<_> = rows.iter().map(|row| row as _).collect();
-        let batch = transaction(vec![insert.clone().into(); rows.len()]);
-
-        // If it is not applied, an earlier attempt has written all of these entries.
-        let written = kit::batch(&context.session, &batch, &values).await;
-        written
-            .map(drop)
-            .map_err(|error| cql_error(context.op, error).mark_idempotent())
     }
 
     /// Returns a part and an unused number in it. Creates a new part if the current one takes no more
@@ -204,6 +155,8 @@ impl Inner {
 
     /// Creates a part for sagas from the time `at` on, and adds it to both lists.
     async fn create_part(&self, context: &CallContext<'_>, at: u64) -> Result<Arc<Part>> {
+        kit::warn_of_commit_log(&self.cql);
+
         // Names sort by time. The suffix is random: each `RandomState` has different keys.
         let name = format!("{at:014x}-{:016x}", RandomState::new().hash_one(at));
         for list in [ALL_PARTS, OPEN_PARTS] {
@@ -216,8 +169,7 @@ impl Inner {
             created_at: at,
             // The caller takes the number 0.
             next_number: AtomicI32::new(1),
-            waiting: Mutex::default(),
-            turn: Mutex::default(),
+            queue: Arc::default(),
         }))
     }
 

@@ -120,11 +120,7 @@ impl Statements {
             first_record_serial: serial(&first_record),
             load_serial: serial(&load),
             load,
-            add_entry_synced: if kit::syncs_only_transactions(cql, op).await? {
-                Some(prepare(format!("{add} IF NOT EXISTS")).await?)
-            } else {
-                None
-            },
+            add_entry_synced: kit::prepare_synced(cql, op, &add).await?,
             add_entry: prepare(add).await?,
             remove_entry: prepare(format!(
                 "DELETE FROM {index_table} WHERE log = ? AND part = ? AND name = ? AND entry = ?"

@@ -8,6 +8,7 @@ use testkit::{Backend, Failed, Setup, Suite, Trials};
 
 mod proxy;
 mod restarts;
+mod synced;
 mod tables;
 
 /// The function gets the URL of a server.
@@ -58,11 +59,14 @@ pub(crate) fn trials() -> Trials {
         .and(Suite::new(vec![deaths], |case| case.0).on(Backend::Scylla, setup()))
         .extended();
 
-    Suite::new(everywhere.to_vec(), |case| case.0)
+    let suite = Suite::new(everywhere.to_vec(), |case| case.0)
         .on(Backend::Scylla, setup())
         .on(Backend::ScyllaCluster, setup())
         .deadline(Duration::from_secs(120))
         .and(extended)
-        .and(single)
-        .into()
+        .and(single);
+
+    let mut trials = Trials::from(suite);
+    trials.add("synced", synced::suite().into());
+    trials
 }

@@ -10,10 +10,13 @@ use std::{
 
 use backends::{Config, Cql};
 use cqrs::{AppendError, CommandId, CqlStore, ErrorKind, EventStore as _, Feed as _, NewEvents, StreamId};
-use testkit::{Failed, eventually, unique};
+use testkit::{
+    Failed,
+    cql_proxy::{self, Fate, KIND},
+    eventually, unique,
+};
 use tokio::{runtime::Runtime, task::block_in_place};
 
-use super::guard::{self, Fate, KIND};
 use crate::{
     count::{Counted, SOON},
     keyspace::connect,
@@ -23,7 +26,7 @@ use crate::{
 /// command, note the end.
 const REQUESTS: usize = 6;
 
-fn events(counts: &[u64], command: u128) -> Result<NewEvents, Failed> {
+pub(super) fn events(counts: &[u64], command: u128) -> Result<NewEvents, Failed> {
     let mut events = NewEvents::new();
     let counted: Vec<_> = counts.iter().map(|count| Counted(*count)).collect();
     events.add(&counted, Some(CommandId(command)))?;
@@ -122,7 +125,7 @@ async fn die(
         }
     };
 
-    let url = guard::before(url, Arc::new(judge)).await?;
+    let url = cql_proxy::before(url, Arc::new(judge)).await?;
     let process = Runtime::new()?;
     let name = name.to_owned();
     let stream = stream.clone();
@@ -164,7 +167,7 @@ pub(crate) async fn an_answer_that_is_lost_is_found_out(url: &str) -> Result<(),
             }
         };
 
-        let url = guard::before(url, Arc::new(judge)).await?;
+        let url = cql_proxy::before(url, Arc::new(judge)).await?;
         let config = Config::parse(&url)?.request_timeout(Duration::from_secs(3));
         let hasty = CqlStore::open(Cql::connect(&config).await?, &name).await?;
 
@@ -191,7 +194,7 @@ pub(crate) async fn a_role_that_may_not_create_tables_uses_existing_ones(url: &s
         if creates { Fate::Refuse } else { Fate::Pass }
     };
 
-    let own = guard::before(url, Arc::new(judge)).await?;
+    let own = cql_proxy::before(url, Arc::new(judge)).await?;
     let store = CqlStore::open(connect(&own).await?, &unique("narrow")).await?;
     let appended = store
         .append(&StreamId::new("counter", "a")?, 0, &events(&[1], 1)?)
