@@ -226,7 +226,7 @@ impl Args {
         args.run = run;
         args.server.batch = Some(batch_size);
 
-        // A decision in CQL takes several rounds of Paxos, so that store is meant to hand out leases.
+        // A decision in CQL takes a round of Paxos, so that store is meant to hand out leases.
         if self.backend == Backend::Scylla && !self.server.no_lease && self.quota.iter().any(allows_leases) {
             args.server.lease = self.server.lease.or(Some(DEFAULT_LEASE));
         }

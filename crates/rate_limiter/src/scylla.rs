@@ -89,7 +89,7 @@ struct KeyLocks {
     locks: Box<[Mutex<u8>]>,
 }
 
-/// The prepared statements: a serial read, the query of the time, and the conditional writes for a key without
+/// The prepared statements: two reads, the query of the time, and the conditional writes for a key without
 /// and with a row.
 struct Statements {
     read: PreparedStatement,

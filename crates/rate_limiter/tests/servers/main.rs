@@ -7,9 +7,15 @@ use testkit::Trials;
 mod cql;
 mod lua;
 mod open;
+#[cfg(all(feature = "scylla", feature = "wait", feature = "lease", feature = "fallback"))]
+mod paxos;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod redis;
+
+#[cfg(all(feature = "scylla", feature = "wait", feature = "lease", feature = "fallback"))]
+testkit::keyspace!("limits", |cql| rate_limiter::CqlStore::create(cql, "limits")
+    .await?);
 
 fn main() -> ExitCode {
     #[cfg(all(feature = "redis", feature = "fallback", feature = "tower"))]
@@ -22,7 +28,13 @@ fn main() -> ExitCode {
     trials.add("lua", lua::trials());
     trials.add("cql", cql::trials());
     trials.add("open", open::trials());
+    #[cfg(all(feature = "scylla", feature = "wait", feature = "lease", feature = "fallback"))]
+    trials.add("paxos", paxos::trials());
     #[cfg(feature = "postgres")]
     trials.add("postgres", postgres::trials());
-    trials.main()
+
+    let code = trials.main();
+    #[cfg(all(feature = "scylla", feature = "wait", feature = "lease", feature = "fallback"))]
+    keyspace::remove_shared();
+    code
 }
