@@ -1,4 +1,5 @@
-//! Works around a deadlock in the consumers of librdkafka 2.16 (the driver).
+//! Works around a deadlock in the consumers of librdkafka 2.16 (the driver):
+//! <https://github.com/confluentinc/librdkafka/issues/5476>.
 //!
 //! When all brokers are down, the driver discards them, and starts over with the *bootstrap* addresses of the
 //! URL. If it is checking an offset with a new leader at that moment, two of its threads take the same locks in
@@ -6,7 +7,8 @@
 //!
 //! So consumers that fetch records keep their brokers. They still have to find brokers that have all moved, so
 //! one thread per process adds the bootstrap addresses to each consumer that has no connection. Other clients
-//! check no offsets, and keep the driver's own recovery.
+//! check no offsets, and keep the driver's own recovery. A member of a group also keeps the address of its
+//! coordinator, so `JoinWatch` tells it when to replace its client.
 
 use std::{
     ffi::{CStr, CString},
@@ -87,8 +89,11 @@ pub fn is_connected<C: ConsumerContext>(consumer: &impl Consumer<C>, topic: Opti
     )
 }
 
+/// Exempt a later driver only once pubsub's `subscriptions_survive_an_outage_just_after_a_change_of_leaders` passes
+/// on it without the workaround.
 fn needs_workaround(config: &ClientConfig, driver_version: &str) -> bool {
-    driver_version.starts_with("2.16.") && config.get(STRATEGY).is_none()
+    let version = driver_version.split('.').flat_map(str::parse::<u32>);
+    version.ge([2, 16]) && config.get(STRATEGY).is_none()
 }
 
 fn run_checks() {
@@ -124,11 +129,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_drivers_and_a_strategy_from_the_url_are_left_alone() {
+    fn older_drivers_and_a_strategy_from_the_url_are_left_alone() {
         let mut config = ClientConfig::new();
-        assert!(needs_workaround(&config, "2.16.0"));
-        assert!(!needs_workaround(&config, "2.12.1"));
-        assert!(!needs_workaround(&config, "2.17.0"));
+        for version in ["2.16.0", "2.16.1-RC1", "2.17.0", "2.100.0", "3.0.0"] {
+            assert!(needs_workaround(&config, version), "{version}");
+        }
+        for version in ["1.19.0", "2.3.0", "2.12.1", "2.15.9"] {
+            assert!(!needs_workaround(&config, version), "{version}");
+        }
 
         for strategy in ["rebootstrap", "none"] {
             assert!(!needs_workaround(config.set(STRATEGY, strategy), "2.16.0"));
