@@ -37,12 +37,13 @@ pub struct Watchlist {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Activity {
     Exchange,
-    Fetch,
     Acks,
     Reread,
     DeadLetters,
     /// The leases of a shaper.
     Permits,
+    /// What a member fetches in the background. `check_requests` relies on this being last.
+    Fetch,
 }
 
 /// One for each [`Activity`].
@@ -64,7 +65,7 @@ impl Watchlist {
             .iter()
             .filter(|consumer| !consumer.is_closing_or_closed())
         {
-            consumer.check_backend()?;
+            consumer.check_requests()?;
             consumer.check_attended()?;
         }
 
@@ -109,7 +110,13 @@ impl ConsumerState {
 
     /// Checks that the consumer gets records and can store their results, whatever its handlers do.
     pub(crate) fn check_backend(&self) -> Result<()> {
-        for refusal in &self.refusals {
+        self.refusals[Activity::Fetch as usize].check(self.uptime())?;
+        self.check_requests()
+    }
+
+    /// Leaves out fetches in the background. A stream probes those itself, and so sees a recovery sooner.
+    fn check_requests(&self) -> Result<()> {
+        for refusal in &self.refusals[..Activity::Fetch as usize] {
             refusal.check(self.uptime())?;
         }
 

@@ -12,9 +12,10 @@ use rdkafka::{
 };
 use tokio::time::Instant;
 
-/// A new cluster takes some seconds to create the topic for offsets.
-const FIRST_WARNING: Duration = Duration::from_secs(30);
+/// How long each client gets to join. A new cluster takes some seconds to create the topic for offsets.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const WARNING_INTERVAL: Duration = Duration::from_secs(300);
+/// Each check waits for the driver's main thread, though not for a broker.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Watches how long a consumer has been outside of its group.
@@ -22,7 +23,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub struct JoinWatch {
     group: Box<str>,
     check_at: Instant,
-    warn_at: Option<Instant>,
+    /// `None` unless the last check has found the consumer outside of its group.
+    replace_at: Option<Instant>,
+    quiet_until: Instant,
 }
 
 impl JoinWatch {
@@ -32,11 +35,12 @@ impl JoinWatch {
         Self {
             group: group.into(),
             check_at: Instant::now(),
-            warn_at: None,
+            replace_at: None,
+            quiet_until: Instant::now(),
         }
     }
 
-    /// Logs the warning if it is due, and then returns `true`: the caller should replace the consumer. Call this
+    /// Returns `true` if the caller should replace the consumer, and logs a warning if one is due. Call this
     /// regularly while the consumer has a subscription, but no partitions.
     pub fn check(&mut self, consumer: &BaseConsumer<impl ConsumerContext>) -> bool {
         let now = Instant::now();
@@ -45,20 +49,35 @@ impl JoinWatch {
         }
         self.check_at = now + CHECK_INTERVAL;
 
-        // A consumer with an id has reached the coordinator. It loses the id when its session ends.
+        // A consumer with an id has reached the coordinator. It loses the id when its session ends, but the driver
+        // ends no session during a rebalance.
         if has_member_id(consumer) {
             self.reset();
-        } else if now >= *self.warn_at.get_or_insert(now + FIRST_WARNING) {
-            self.warn_at = Some(now + WARNING_INTERVAL);
-            warn_of_no_coordinator(&self.group);
+        } else if now >= *self.replace_at.get_or_insert(now + JOIN_TIMEOUT) {
+            self.replace_at = Some(now + JOIN_TIMEOUT);
+            if now >= self.quiet_until {
+                self.quiet_until = now + WARNING_INTERVAL;
+                warn_of_no_coordinator(&self.group);
+            }
             return true;
         }
         false
     }
 
+    /// Returns `true` if the last check has found the consumer outside of its group.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        self.replace_at.is_some()
+    }
+
+    /// Holds back the warning. Call this while the brokers refuse the consumer, because they have answered then.
+    pub fn postpone_warning(&mut self) {
+        self.quiet_until = Instant::now() + JOIN_TIMEOUT;
+    }
+
     /// Starts the time again. Call this after each assignment.
     pub fn reset(&mut self) {
-        self.warn_at = None;
+        self.replace_at = None;
     }
 }
 
@@ -66,8 +85,8 @@ impl JoinWatch {
 pub fn warn_of_no_coordinator(group: &str) {
     crate::warning::warn(
         &format_args!("kafka group {group}"),
-        "no coordinator has answered, so the consumer receives nothing; if your brokers are up and you have \
-         fewer than three, set offsets.topic.replication.factor to their number",
+        "no coordinator has answered, so the consumer receives nothing; check that the brokers are reachable, and \
+         if no group has ever worked, that offsets.topic.replication.factor does not exceed their number",
     );
 }
 
@@ -81,5 +100,36 @@ fn has_member_id(consumer: &BaseConsumer<impl ConsumerContext>) -> bool {
         let has_id = !id.is_null() && *id != 0;
         bindings::rd_kafka_mem_free(client, id.cast());
         has_id
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rdkafka::ClientConfig;
+    use testkit::Log;
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_client_gets_30_s_and_only_an_unanswered_one_is_warned_about() {
+        let consumer: BaseConsumer = ClientConfig::new().set("group.id", "billing").create().unwrap();
+
+        for (is_refused, warnings) in [(false, 1), (true, 0)] {
+            let (log, mut watch) = (Log::start(), JoinWatch::new("billing"));
+            let mut replaced_at = Vec::new();
+            for second in 0..100 {
+                if is_refused {
+                    watch.postpone_warning();
+                }
+                if watch.check(&consumer) {
+                    replaced_at.push(second);
+                }
+                advance(Duration::from_secs(1)).await;
+            }
+
+            assert_eq!(replaced_at, [30, 60, 90]);
+            assert_eq!(log.levels("no coordinator").len(), warnings);
+        }
     }
 }

@@ -1,11 +1,13 @@
 //! On a single Kafka broker with default settings, no group gets a coordinator. Every kind of consumer says so.
+//!
+//! A consumer warns when it first replaces its client, so one without a warning has kept its client.
 
 use std::{sync::Mutex, time::Duration};
 
-use backends::Backend;
-use pubsub::{Bus as _, Message};
-use streams::Consumer;
-use testkit::{KafkaServer, Test, Trials, block_on_threads, eventually, tests};
+use backends::{Backend, Config, Kafka};
+use pubsub::{Bus as _, KafkaBus, Message, Start};
+use streams::{Consumer, KafkaStream, Record, Stream as _};
+use testkit::{Failed, KafkaServer, Test, Trials, block_on_threads, eventually, tests};
 
 use crate::examples::Outcome;
 
@@ -23,6 +25,7 @@ async fn consumers_warn_only_if_they_have_no_coordinator(jars: &str) -> Outcome 
     backends::warning::set_fallback(|text| WARNINGS.lock().unwrap().push(text.to_owned()));
     let healthy_broker = KafkaServer::start(jars, "", &[])?;
     let broken_broker = KafkaServer::start(jars, "offsets.topic.replication.factor=3\n", &[])?;
+    let slow_broker = KafkaServer::start(jars, "group.initial.rebalance.delay.ms=300000\n", &[])?;
     let open =
         async |broker: &KafkaServer| Backend::open(&format!("kafka://{}?timeout=20s", broker.addr())).await;
     let member_of = |group| pubsub::Options::new().group(group);
@@ -40,6 +43,16 @@ async fn consumers_warn_only_if_they_have_no_coordinator(jars: &str) -> Outcome 
         .subscribe(&"*.refunded".parse()?, member_of("healthy"))
         .await?;
 
+    let _busy = hold_work_in_a_handover(&healthy_broker).await?;
+
+    // The first rebalance of these groups outlasts the test.
+    let slow = open(&slow_broker).await?;
+    let jobs = streams::open(&slow, "jobs").await?;
+    consumers.push(Consumer::join(&jobs, "rebalancing", streams::Options::new()).await?);
+    let bus = pubsub::open(&slow, "shop").await?;
+    bus.publish(Message::new(&topic, "7")).await?;
+    let _rebalancing = bus.subscribe(&pattern, member_of("rebalancing")).await?;
+
     let broken = open(&broken_broker).await?;
     let jobs = streams::open(&broken, "jobs").await?;
     consumers.push(Consumer::join(&jobs, "workers", streams::Options::new()).await?);
@@ -54,7 +67,42 @@ async fn consumers_warn_only_if_they_have_no_coordinator(jars: &str) -> Outcome 
         || ["workers", "early", "late"].map(warnings_about) == [1; 3],
     );
     assert_eq!(warnings_about("healthy"), 0);
+    assert_eq!(["busy", "rebalancing"].map(warnings_about), [0; 2]);
     Ok(())
+}
+
+/// A consumer and a subscriber take work and never finish it. A second member then joins each of their groups.
+async fn hold_work_in_a_handover(broker: &KafkaServer) -> Result<impl Sized, Failed> {
+    let kafka = Kafka::connect(&Config::parse(&format!("kafka://{}?timeout=20s", broker.addr()))?).await?;
+    let reports = KafkaStream::builder().open(kafka.clone(), "reports").await?;
+    for key in 0..50 {
+        reports
+            .append_one(Record::new("").with_key(key.to_string()))
+            .await?;
+    }
+    let options = || streams::Options::new().ack_timeout(Duration::from_secs(600));
+    let consumer = Consumer::join(&reports, "busy", options()).await?;
+    let mut taken = Vec::new();
+    while taken.len() < 50 {
+        taken.extend(consumer.take(50).await?);
+    }
+    let consumers = [consumer, Consumer::join(&reports, "busy", options()).await?];
+
+    // With one partition, the second subscriber gets none.
+    let bus = KafkaBus::builder().partitions(1).build(kafka)?;
+    bus.publish_batch(vec![Message::new(&"mails".parse()?, ""); 50])
+        .await;
+    let pattern = "mails".parse()?;
+    let options = || {
+        pubsub::Options::new()
+            .group("busy")
+            .start(Start::Beginning)
+            .capacity(1)
+    };
+    let mut subscriber = bus.subscribe(&pattern, options()).await?;
+    let mail = subscriber.next().await;
+    let subscribers = [subscriber, bus.subscribe(&pattern, options()).await?];
+    Ok((consumers, taken, subscribers, mail, bus))
 }
 
 fn warnings_about(group: &str) -> usize {

@@ -13,8 +13,8 @@ use streams::{Consumer, KafkaStream};
 use testkit::{Backend, Failed, FaultProxy, Test, Trials, block_on_threads, tests};
 use tokio::time::timeout;
 
-/// A limit that also holds on a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// A limit that also holds on a loaded machine. A member waits 30 s before it replaces its client.
+const TIMEOUT: Duration = Duration::from_secs(120);
 const SESSION: Duration = Duration::from_secs(6);
 
 pub(crate) fn trials() -> Trials {

@@ -28,26 +28,7 @@ async fn subscriptions_survive_an_outage_just_after_a_change_of_leaders() {
     for _ in 0..20 {
         subscriptions.push(subscribe(&bus, "news", Options::new()).await);
     }
-    assert_all_receive(&brokers, &mut subscriptions).await;
-
-    let slow = Duration::from_secs(3);
-    for (old, new) in [(1, 2), (2, 1), (1, 2)] {
-        brokers.broker_round_trip_time(new, slow).unwrap();
-        lead(&brokers, new);
-        assert_silent(&mut subscriptions[0], slow / 2).await;
-
-        brokers.broker_round_trip_time(old, slow).unwrap();
-        for broker in [new, old] {
-            brokers.broker_down(broker).unwrap();
-            assert_silent(&mut subscriptions[0], slow / 2).await;
-        }
-
-        for broker in [old, new] {
-            brokers.broker_round_trip_time(broker, Duration::ZERO).unwrap();
-            brokers.broker_up(broker).unwrap();
-        }
-        assert_all_receive(&brokers, &mut subscriptions).await;
-    }
+    assert_survive_outages(&brokers, &mut subscriptions).await;
 }
 
 /// The only broker that the clients know is replaced by one at another address. Just the URL's address stays.
@@ -124,6 +105,102 @@ async fn a_slow_subscriber_does_not_download_its_backlog_again() {
     }
 }
 
+mod extended {
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    /// A member replaces its client after 30 s outside of its group.
+    const PAST_REPLACEMENT: Duration = Duration::from_secs(35);
+
+    #[tokio::test]
+    async fn members_with_one_address_survive_an_outage_just_after_a_change_of_leaders() {
+        let brokers = two_brokers();
+        let addresses = brokers.bootstrap_servers();
+        let (first, _) = addresses.split_once(',').unwrap();
+        // The sessions outlast the outages, because repeated messages would hide missing ones.
+        let bus = KafkaBus::builder().session(TIMEOUT).build(kafka(first)).unwrap();
+
+        let mut joins = JoinSet::new();
+        for n in 0..20 {
+            let (bus, options) = (bus.clone(), Options::new().group(format!("readers{n}")));
+            joins.spawn(async move { subscribe(&bus, "news", options).await });
+        }
+        let mut members = joins.join_all().await;
+        assert_survive_outages(&brokers, &mut members).await;
+    }
+
+    /// Each client reports this refusal only once.
+    #[tokio::test]
+    async fn a_refused_member_gets_one_gap_and_is_unhealthy_until_its_group_admits_it() {
+        let brokers = two_brokers();
+        let refusals = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_GROUP_AUTHORIZATION_FAILED; 2_000];
+        brokers.request_errors(RDKafkaApiKey::FindCoordinator, &refusals);
+        let bus = connect(&brokers.bootstrap_servers());
+        let mut member = subscribe(&bus, "orders", Options::new().group("billing")).await;
+        brokers.create_topic("orders", 1, 1).unwrap();
+        publish(&bus, "orders", "paid").await;
+
+        let event = timeout(TIMEOUT, member.next()).await;
+        assert!(matches!(event, Ok(Some(Event::Gap(_)))), "{event:?}");
+        for _ in 0..10 {
+            assert_silent(&mut member, PAST_REPLACEMENT / 10).await;
+            bus.health().await.unwrap_err();
+        }
+
+        brokers.clear_request_errors(RDKafkaApiKey::FindCoordinator);
+        assert_receives(&mut member, 1).await;
+        let recovery = async {
+            while bus.health().await.is_err() {
+                assert_silent(&mut member, Duration::from_millis(100)).await;
+            }
+        };
+        timeout(TIMEOUT, recovery).await.unwrap();
+    }
+
+    /// The member must not join while `subscribe` has yet to tell it where the group starts.
+    #[tokio::test]
+    async fn a_new_group_skips_old_messages_although_subscribing_takes_long() {
+        let brokers = two_brokers();
+        let bus = connect(&format!("{}?timeout=120s", brokers.bootstrap_servers()));
+        brokers.create_topic("orders", 1, 1).unwrap();
+        publish(&bus, "orders", "old").await;
+
+        let errors = vec![RDKafkaRespErr::RD_KAFKA_RESP_ERR_LEADER_NOT_AVAILABLE; 10_000];
+        brokers.request_errors(RDKafkaApiKey::ListOffsets, &errors);
+        let mut subscribing = Box::pin(subscribe(&bus, "orders", Options::new().group("billing")));
+        let time_to_join = Duration::from_secs(5);
+        timeout(PAST_REPLACEMENT + time_to_join, &mut subscribing)
+            .await
+            .unwrap_err();
+        brokers.clear_request_errors(RDKafkaApiKey::ListOffsets);
+
+        // The first member leaves without acknowledging anything, so the second shows where the group starts.
+        drop(subscribing.await);
+        let mut second = subscribe(&bus, "orders", Options::new().group("billing")).await;
+        publish(&bus, "orders", "new").await;
+        let event = timeout(TIMEOUT, second.next()).await.unwrap().unwrap();
+        assert_eq!(event.message().unwrap().payload(), "new");
+    }
+
+    /// The member asks for the group's offsets. If the driver asked again, it would give up after the error.
+    #[tokio::test]
+    async fn a_group_reads_a_new_topic_although_its_coordinator_changes() {
+        let brokers = two_brokers();
+        let bus = connect(&brokers.bootstrap_servers());
+        let mut member = subscribe(&bus, "orders", Options::new().group("billing")).await;
+
+        let replies = [
+            RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR,
+            RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_COORDINATOR,
+        ];
+        brokers.request_errors(RDKafkaApiKey::OffsetFetch, &replies);
+        brokers.create_topic("orders", 1, 1).unwrap();
+        publish(&bus, "orders", "paid").await;
+        assert_receives(&mut member, 1).await;
+    }
+}
+
 /// The first broker leads all partitions of the topic `news`.
 fn two_brokers() -> Brokers {
     let brokers = MockCluster::new(2).unwrap();
@@ -146,8 +223,37 @@ fn connect(address: &str) -> KafkaBus {
     KafkaBus::new(kafka(address)).unwrap()
 }
 
+async fn publish(bus: &KafkaBus, topic: &str, payload: &'static str) {
+    let message = Message::new(&topic.parse().unwrap(), payload);
+    bus.publish(message).await.unwrap();
+}
+
 async fn subscribe(bus: &KafkaBus, topic: &str, options: Options) -> Subscription {
     bus.subscribe(&topic.parse().unwrap(), options).await.unwrap()
+}
+
+/// Stops all brokers several times, each time just after a change of leaders.
+async fn assert_survive_outages(brokers: &Brokers, subscriptions: &mut [Subscription]) {
+    assert_all_receive(brokers, subscriptions).await;
+
+    let slow = Duration::from_secs(3);
+    for (old, new) in [(1, 2), (2, 1), (1, 2)] {
+        brokers.broker_round_trip_time(new, slow).unwrap();
+        lead(brokers, new);
+        assert_silent(&mut subscriptions[0], slow / 2).await;
+
+        brokers.broker_round_trip_time(old, slow).unwrap();
+        for broker in [new, old] {
+            brokers.broker_down(broker).unwrap();
+            assert_silent(&mut subscriptions[0], slow / 2).await;
+        }
+
+        for broker in [old, new] {
+            brokers.broker_round_trip_time(broker, Duration::ZERO).unwrap();
+            brokers.broker_up(broker).unwrap();
+        }
+        assert_all_receive(brokers, subscriptions).await;
+    }
 }
 
 /// Writes a record to each partition, and waits until every subscription has all of them.

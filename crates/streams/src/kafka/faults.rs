@@ -2,9 +2,10 @@
 //! topic or a group, and damaged records.
 //!
 //! librdkafka reports such an error once. So each member remembers its last one, and the
-//! stream's `health` returns it until a probe can read the partition again.
+//! stream's `health` returns it until a probe can read the partition again. The consumer's `health` cannot wait
+//! for a probe, and goes by what the member has seen since.
 
-use std::{sync::Weak, time::Duration};
+use std::{collections::BTreeMap, sync::Weak, time::Duration};
 
 use backends::{
     Error, Result, Retry,
@@ -22,11 +23,11 @@ use rdkafka::{
 };
 use tokio::time::Instant;
 
-use super::Inner;
+use super::{Inner, partition::AssignedPartition};
 
 /// How long a broker may take to tell whether a partition is readable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A member tries again every few seconds, so an error that has not returned for this long is over.
+/// A member with partitions tries again every second, so an error that has not returned for this long is over.
 const FAULT_EXPIRY: Duration = Duration::from_secs(10);
 
 /// The last lasting error of a member. librdkafka reports each one once.
@@ -38,31 +39,39 @@ struct Fault {
     code: Code,
     /// The partition and its next offset; `None` if the error is about the group.
     location: Option<(i32, u64)>,
-    at: Instant,
+    /// `None` if the error is about the group, and an assignment has followed it.
+    at: Option<Instant>,
 }
 
 impl Faults {
     /// Notes an error, unless librdkafka recovers from it.
     pub(super) fn record(&self, code: Code, location: Option<(i32, u64)>) {
         if kafka_error("take", KafkaError::MessageConsumption(code)).retry() == Retry::Never {
-            let at = Instant::now();
+            let at = Some(Instant::now());
             *self.0.lock() = Some(Fault { code, location, at });
         }
     }
 
-    /// The error, if it is recent or the group has never admitted the member.
-    pub(super) fn current(&self, is_joining: bool) -> Option<Error> {
-        let fault = (*self.0.lock()).filter(|fault| is_joining || fault.at.elapsed() < FAULT_EXPIRY)?;
-        Some(kafka_error("take", KafkaError::MessageConsumption(fault.code)))
+    /// Returns the error if it still keeps records from a member with these partitions.
+    pub(super) fn current(&self, assigned: &BTreeMap<i32, AssignedPartition>) -> Option<Error> {
+        let fault = (*self.0.lock())?;
+        let is_recent = fault.at?.elapsed() < FAULT_EXPIRY;
+        let is_current = match fault.location {
+            Some((partition, offset)) => is_recent && assigned.get(&partition)?.next_offset() == offset,
+            None => is_recent || assigned.is_empty(),
+        };
+        is_current.then(|| kafka_error("take", KafkaError::MessageConsumption(fault.code)))
     }
 
     /// Clears an error of the group after an assignment. One without partitions shows only that the group has
     /// admitted the member, because a member without the permission to read gets that too.
     pub(super) fn clear_group_error(&self, has_partitions: bool) {
         let is_over = |code| has_partitions || code == Code::InconsistentGroupProtocol;
-        self.0
-            .lock()
-            .take_if(|fault| fault.location.is_none() && is_over(fault.code));
+        let mut last = self.0.lock();
+        if let Some(fault) = last.as_mut().filter(|fault| fault.location.is_none()) {
+            fault.at = None;
+            last.take_if(|fault| is_over(fault.code));
+        }
     }
 }
 

@@ -9,9 +9,10 @@ use rdkafka::{
     types::{RDKafkaApiKey, RDKafkaRespErr},
 };
 use streams::{
-    KafkaStream, Record, Stream,
+    Consumer, KafkaStream, Options, Record, Stream,
     backend::{Assignment, FetchRequest},
 };
+use testkit::{Log, fast_forward};
 use tokio::time::timeout;
 
 /// A limit that also holds on a loaded machine.
@@ -47,7 +48,6 @@ async fn a_member_that_is_still_in_its_group_keeps_a_revoked_partition_if_a_comm
 mod extended {
     use std::thread;
 
-    use streams::{Consumer, Options};
     use testkit::eventually;
     use tokio::runtime::Runtime;
 
@@ -96,6 +96,53 @@ mod extended {
         let shutdown = thread::spawn(move || drop(runtime));
         eventually(TIMEOUT, "the runtime shuts down", || shutdown.is_finished());
     }
+
+    #[tokio::test]
+    async fn a_consumer_is_unhealthy_while_it_may_not_read_its_topic() {
+        let log = Log::start();
+        let brokers = MockCluster::new(1).unwrap();
+        let refusal = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
+        let (stream, consumer) = join_with_errors(&brokers, RDKafkaApiKey::Fetch, &[refusal; 1_000]).await;
+        wait_for_refusal(&consumer).await;
+
+        brokers.clear_request_errors(RDKafkaApiKey::Fetch);
+        timeout(TIMEOUT, consumer.take(1)).await.unwrap().unwrap();
+        stream.health().await.unwrap();
+        fast_forward(assert_silent(&consumer, Duration::from_secs(1))).await;
+        consumer.health().unwrap();
+        assert_eq!(log.levels("does not have permission").len(), 1);
+    }
+
+    /// The driver reports this refusal only once.
+    #[tokio::test]
+    async fn a_consumer_is_unhealthy_until_its_group_admits_it() {
+        let log = Log::start();
+        let brokers = MockCluster::new(1).unwrap();
+        let refusals = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_GROUP_AUTHORIZATION_FAILED; 1_000];
+        let (_stream, consumer) = join_with_errors(&brokers, RDKafkaApiKey::FindCoordinator, &refusals).await;
+        wait_for_refusal(&consumer).await;
+
+        for _ in 0..3 {
+            fast_forward(assert_silent(&consumer, Duration::from_secs(15))).await;
+            consumer.health().unwrap_err();
+        }
+        assert_eq!(log.levels("no coordinator").len(), 0);
+
+        brokers.clear_request_errors(RDKafkaApiKey::FindCoordinator);
+        timeout(TIMEOUT, consumer.take(1)).await.unwrap().unwrap();
+        consumer.health().unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_consumer_does_not_report_errors_from_which_the_driver_recovers() {
+        let brokers = MockCluster::new(1).unwrap();
+        let errors = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_UNKNOWN];
+        let (_stream, consumer) = join_with_errors(&brokers, RDKafkaApiKey::JoinGroup, &errors).await;
+
+        timeout(TIMEOUT, consumer.take(1)).await.unwrap().unwrap();
+        consumer.health().unwrap();
+        assert_eq!(consumer.stats().troubles, 0);
+    }
 }
 
 /// Opens a stream with two partitions.
@@ -105,6 +152,36 @@ async fn open(brokers: &MockCluster<'_, DefaultProducerContext>, session: Durati
     let kafka = Kafka::connect_later(&config).unwrap();
     let builder = KafkaStream::builder().session_timeout(session);
     builder.open(kafka, "orders").await.unwrap()
+}
+
+/// Joins a stream that has one record. The brokers answer the first requests of one kind with `errors`.
+async fn join_with_errors(
+    brokers: &MockCluster<'_, DefaultProducerContext>,
+    request: RDKafkaApiKey,
+    errors: &[RDKafkaRespErr],
+) -> (KafkaStream, Consumer) {
+    let stream = open(brokers, Duration::from_secs(6)).await;
+    stream.append_one(Record::new("paid")).await.unwrap();
+    brokers.request_errors(request, errors);
+    let consumer = Consumer::join(&stream, "billing", Options::new()).await.unwrap();
+    (stream, consumer)
+}
+
+async fn wait_for_refusal(consumer: &Consumer) {
+    let refusal = async {
+        while consumer.health().is_ok() {
+            assert_silent(consumer, Duration::from_millis(20)).await;
+        }
+    };
+    timeout(TIMEOUT, refusal).await.unwrap();
+
+    let error = consumer.health().unwrap_err().to_string();
+    assert!(error.contains("does not have permission"), "{error}");
+}
+
+/// `take` returns neither a record nor an error, which would end the caller's loop.
+async fn assert_silent(consumer: &Consumer, duration: Duration) {
+    timeout(duration, consumer.take(1)).await.unwrap_err();
 }
 
 /// A member has to give up one of its two partitions, and the brokers refuse to store a retry meanwhile. Returns

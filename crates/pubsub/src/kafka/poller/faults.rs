@@ -12,7 +12,7 @@ use backends::Retry;
 use rdkafka::{TopicPartitionList, consumer::Consumer as _, types::RDKafkaErrorCode as Code};
 use tokio::time::Instant;
 
-use super::Poller;
+use super::{Poller, Role};
 use crate::{
     Pattern,
     kafka::{
@@ -123,6 +123,11 @@ impl Poller {
                 fault.reported_at = self.faults_checked_at;
             }
 
+            return;
+        }
+
+        // The driver reports only once that it may not look up the group's coordinator.
+        if matches!(&self.role, Role::Member(group) if group.joining.is_waiting()) {
             return;
         }
 
