@@ -44,7 +44,6 @@ pub(crate) fn trials() -> Trials {
         topics::a_group_finds_a_topic_in_place_of_another,
         readers::what_waits_behind_a_newer_message_is_no_part_of_a_position,
         readers::partitions_that_are_new_are_read,
-        readers::a_subscriber_that_stands_still_takes_nothing_of_new_topics,
         readers::messages_without_a_subscriber_stop_coming,
         topics::what_is_no_longer_kept_is_told,
         records::a_few_under_way_are_enough,
@@ -66,6 +65,13 @@ pub(crate) fn trials() -> Trials {
         |test, url| testkit::block_on_cores(test(url))?;
         topics::few_unwanted_messages_come,
     ];
+    let slow = tests![
+        #[cfg(feature = "kafka")]
+        |test, url| testkit::block_on_cores(test(url))?;
+        readers::a_subscriber_that_stands_still_takes_nothing_of_new_topics,
+    ]
+    .on(Backend::Kafka, setup())
+    .on(Backend::KafkaCluster, setup());
     let own = tests![
         #[cfg(feature = "kafka")]
         |test, jars| testkit::block_on_cores(test(jars))?;
@@ -77,6 +83,7 @@ pub(crate) fn trials() -> Trials {
         .on(Backend::Kafka, setup())
         .on(Backend::KafkaCluster, setup())
         .and(on_one_broker.on(Backend::Kafka, setup()))
+        .and(slow.extended())
         .and(own.on(Backend::KafkaCluster, setup().at(KafkaServer::find())))
         .deadline(std::time::Duration::from_secs(600))
         .into()
