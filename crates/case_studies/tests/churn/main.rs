@@ -64,10 +64,10 @@ fn run(seed: u64, jars: &str) -> Result<(), Failed> {
 }
 
 fn churn(seed: u64, jars: &str, journal: &Journal) -> Result<(), Failed> {
-    let mut servers = Servers::start(jars)?;
+    let mut servers = Servers::start(jars, seed)?;
     let mut members = Members {
         journal,
-        urls: servers.urls(),
+        urls: servers.urls(seed),
         running: BTreeMap::new(),
         started: 0,
     };

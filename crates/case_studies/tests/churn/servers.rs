@@ -23,7 +23,7 @@ pub(crate) struct Servers {
 }
 
 impl Servers {
-    pub(crate) fn start(jars: &str) -> Result<Self, Failed> {
+    pub(crate) fn start(jars: &str, seed: u64) -> Result<Self, Failed> {
         let redis = RedisCluster::builder(RedisServer::find(Backend::Redis)?).replicas(1);
         let servers = Self {
             kafka: KafkaServer::two_with(jars, BROKER_SETTINGS)?,
@@ -36,7 +36,7 @@ impl Servers {
         };
 
         // `streams::open` would create 16 partitions. New brokers may take a while to accept a topic.
-        let config = Config::parse(&servers.urls()[0])?;
+        let config = Config::parse(&servers.urls(seed)[0])?;
         let hints = (0..SEATS).map(|seat| format!("kafka-handoff-{seat}"));
         for name in hints.chain(["kafka-stream".to_owned()]) {
             let create = async || {
@@ -50,8 +50,13 @@ impl Servers {
         Ok(servers)
     }
 
-    pub(crate) fn urls(&self) -> [String; 3] {
-        let kafka = format!("kafka://{},{}", self.kafka[0].addr(), self.kafka[1].addr());
+    /// Half of the even seeds and half of the odd ones name only one broker, as most users do.
+    pub(crate) fn urls(&self, seed: u64) -> [String; 3] {
+        let [first, second] = self.kafka.each_ref().map(KafkaServer::addr);
+        let kafka = match seed % 4 {
+            1 | 2 => format!("kafka://{first}"),
+            _ => format!("kafka://{first},{second}"),
+        };
         [kafka, self.redis.url(), self.postgres.url()]
     }
 }
