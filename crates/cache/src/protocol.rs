@@ -16,7 +16,7 @@ pub enum Protocol {
     Lease,
     /// Writes the row, then deletes the entry. A load that starts before the write and finishes after the deletion
     /// leaves the old row in the cache until it expires. Most caches work this way, so this protocol is included
-    /// for comparison.
+    /// for comparison. Its loads store their rows as writes do, and so wait for a stuck Redis Cluster slot.
     DeleteAfter,
     /// Deletes the entry, then writes the row. A load that runs between these two steps caches the old row, which
     /// then stays until it expires. This protocol is included only for comparison.

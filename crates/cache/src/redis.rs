@@ -209,7 +209,7 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
         key: &K,
         lease: Option<ReadLease<'_>>,
     ) -> Result<Option<Entry<V>>> {
-        let connection = self.redis.connection()?;
+        let connection = self.read_connection()?;
         let name = self.key_name(key);
 
         if let Some(lone_read) = self.same_key_reads.begin_lone(&name) {
@@ -289,7 +289,8 @@ impl<K: Key, V, C: Codec<V>> RedisStore<K, V, C> {
 
         let mut get = Cmd::new();
         get.arg("GET").arg(name);
-        call::send_for_read(&mut connection, self.redis.backend(), "get", get).await
+        let reply = get.query_async::<Value>(&mut connection).await;
+        reply.map_err(|error| redis_error(self.redis.backend(), "get", error))
     }
 
     /// Decodes the reply to a `GET` at the time `now`.
@@ -497,7 +498,7 @@ impl<K: Key, V: Send + Sync + 'static, C: Codec<V>> Store<K, V> for RedisStore<K
     }
 
     async fn current_lease(&self, key: &K) -> Result<Option<LeaseToken>> {
-        let mut connection = self.redis.connection()?;
+        let mut connection = self.read_connection()?;
         let mut get_header = Cmd::new();
         get_header
             .arg("GETRANGE")

@@ -69,14 +69,19 @@ impl Cluster {
     }
 
     /// Sends a command to the node or nodes that its key or its name selects.
-    pub(super) async fn command(self: &Arc<Self>, command: &Cmd) -> Result<Value, Failure> {
+    pub(super) async fn command(
+        self: &Arc<Self>,
+        command: &Cmd,
+        max_redirects: usize,
+    ) -> Result<Value, Failure> {
         let deadline = Instant::now() + self.settings.request_timeout;
         self.ensure_slot_map(deadline).await?;
 
         match route(command) {
             Route::Slot(slot) => {
                 let send = |target: Target| target.send(command, deadline);
-                self.with_redirects(slot, deadline, send, Refusal::parse).await
+                self.with_redirects(slot, deadline, max_redirects, send, Refusal::parse)
+                    .await
             }
             Route::Masters => self.broadcast(command, deadline).await,
             Route::Any => self.any_master().command(command, deadline).await,
@@ -91,6 +96,7 @@ impl Cluster {
         self: &Arc<Self>,
         slot: u16,
         deadline: Instant,
+        max_redirects: usize,
         mut send: impl FnMut(Target) -> Sending,
         find_refusal: impl Fn(&Reply) -> Option<Refusal>,
     ) -> Result<Reply, Failure>
@@ -99,7 +105,7 @@ impl Cluster {
     {
         self.ensure_slot_map(deadline).await?;
         let mut target = Target::new(self.owner(slot)?);
-        let mut redirects = Redirects::new();
+        let mut redirects = Redirects::new(max_redirects);
 
         loop {
             // A node that does not reply may have been replaced.
@@ -108,7 +114,7 @@ impl Cluster {
                 return Ok(reply);
             };
 
-            // `prepare_retry` pauses if that helps, and limits the redirects by the deadline.
+            // `prepare_retry` pauses if that helps, and limits the redirects.
             // The slot map learns from the refusal even if the command is not sent again.
             let may_retry = redirects.prepare_retry(&refusal, deadline).await;
             match self.apply_refusal(refusal, slot, &target) {
@@ -141,7 +147,7 @@ impl Cluster {
         };
 
         let mut target = Target::new(self.owner(slot)?);
-        let mut redirects = Redirects::new();
+        let mut redirects = Redirects::new(Redirects::UNLIMITED);
         loop {
             let replies = target.node.pipeline(pipeline, offset, count, deadline).await;
             let replies = replies.inspect_err(|_| self.refresh_soon())?;

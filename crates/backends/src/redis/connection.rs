@@ -5,7 +5,12 @@ use std::{fmt, sync::Arc};
 use redis::{Cmd, Pipeline, RedisFuture, Value, aio::ConnectionLike};
 
 use super::{
-    batch, cluster::Cluster, error::Failure, node::Node, packed::Batch, replies::expected_replies,
+    batch,
+    cluster::{Cluster, Redirects},
+    error::Failure,
+    node::Node,
+    packed::Batch,
+    replies::expected_replies,
     resp::Reply,
 };
 
@@ -27,6 +32,8 @@ use super::{
 pub struct RedisConnection {
     backend: &'static str,
     server: Server,
+    /// How many redirects in a row a single command follows.
+    pub(super) max_redirects: usize,
 }
 
 #[derive(Clone)]
@@ -37,7 +44,11 @@ pub(super) enum Server {
 
 impl RedisConnection {
     pub(super) fn new(backend: &'static str, server: Server) -> Self {
-        Self { backend, server }
+        Self {
+            backend,
+            server,
+            max_redirects: Redirects::UNLIMITED,
+        }
     }
 
     pub(super) fn server(&self) -> &Server {
@@ -87,7 +98,7 @@ impl ConnectionLike for RedisConnection {
         Box::pin(async move {
             let reply = match &self.server {
                 Server::Single(node) => node.command(cmd, node.deadline()).await,
-                Server::Cluster(cluster) => cluster.command(cmd).await,
+                Server::Cluster(cluster) => cluster.command(cmd, self.max_redirects).await,
             };
             reply.map_err(Failure::into_driver)
         })

@@ -9,7 +9,7 @@ use redis::{Cmd, RedisError, Value};
 use tokio::time::Instant;
 
 use super::{
-    cluster::{Refusal, Target},
+    cluster::{Redirects, Refusal, Target},
     connection::Server,
     error::{Failure, redis_error},
     node::ASKING,
@@ -252,7 +252,7 @@ async fn send(server: &Server, write: &Cmd, wait: Wait) -> Result<Replies, Failu
     // names.
     let find_refusal = |replies: &Replies| Refusal::parse(&replies.write);
     cluster
-        .with_redirects(slot, deadline, attempt, find_refusal)
+        .with_redirects(slot, deadline, Redirects::UNLIMITED, attempt, find_refusal)
         .await
 }
 

@@ -3,7 +3,9 @@
 
 use redis::{ToRedisArgs, Value};
 
-use super::{Batch, Redis, RedisConnection, Script, connection::Server, is_unknown_script};
+use super::{
+    Batch, Redis, RedisConnection, Script, cluster::Redirects, connection::Server, is_unknown_script,
+};
 pub use super::{
     coalesce::{Coalescer, RequestGuard, SharedCall},
     eval::{Eval, by_hash_then_text, resend, unknown_script_indices},
@@ -43,6 +45,15 @@ pub async fn run_each(
     }
 
     Ok(values)
+}
+
+/// Makes single commands give up on a stuck cluster slot after as few redirects as a batch, instead of at their
+/// timeout. This affects only the returned handle and its clones.
+#[inline]
+#[must_use]
+pub fn with_few_redirects(mut connection: RedisConnection) -> RedisConnection {
+    connection.max_redirects = Redirects::FEW;
+    connection
 }
 
 /// Returns a counter that increases whenever the connection learns that slots have moved to another master. It

@@ -6,7 +6,7 @@ use backends::{
     Error, ErrorKind, Result,
     redis_1::{
         Batch, RedisConnection, Wait, is_unknown_script,
-        kit::{Eval, by_hash_then_text},
+        kit::{Eval, by_hash_then_text, with_few_redirects},
         redis_error,
     },
 };
@@ -18,6 +18,12 @@ use super::{
 use crate::Acks;
 
 impl<K, V, C> RedisStore<K, V, C> {
+    /// Returns the connection for the commands of a read. It gives up early on a stuck cluster slot, because a read
+    /// can go to the database instead.
+    pub(super) fn read_connection(&self) -> Result<RedisConnection> {
+        self.redis.connection().map(with_few_redirects)
+    }
+
     /// Returns the time for a script; 0 selects the clock of the server.
     fn time_argument(&self) -> u64 {
         if self.overrides_server_clock {
@@ -41,11 +47,11 @@ impl<K, V, C> RedisStore<K, V, C> {
     ) -> Result<Value> {
         let arguments = &arguments;
         by_hash_then_text(|eval| async move {
-            let mut connection = self.redis.connection()?;
+            let mut connection = match script {
+                Script::Lease | Script::Fill | Script::Release | Script::Touch => self.read_connection()?,
+                Script::Renew | Script::Invalidate | Script::Put => self.redis.connection()?,
+            };
             let command = self.script_command(eval, script, key, arguments);
-            if matches!(script, Script::Lease) {
-                return send_for_read(&mut connection, self.redis.backend(), script.op(), command).await;
-            }
             let reply = command.query_async::<Value>(&mut connection).await;
             reply.map_err(|error| redis_error(self.redis.backend(), script.op(), error))
         })
@@ -120,21 +126,6 @@ impl<K, V, C> RedisStore<K, V, C> {
             format!("unexpected reply from the server: {description}"),
         )
     }
-}
-
-/// Sends a command for a read, which can go to the database instead. On a cluster, it is sent as a batch, because
-/// a single command would follow the redirects of a stuck slot until its timeout.
-pub(super) async fn send_for_read(
-    connection: &mut RedisConnection,
-    backend: &'static str,
-    op: &'static str,
-    command: Cmd,
-) -> Result<Value> {
-    if backend == "redis-cluster" {
-        return connection.send_each(op, &[command]).await.remove(0);
-    }
-    let reply = command.query_async(connection).await;
-    reply.map_err(|error| redis_error(backend, op, error))
 }
 
 /// Returns the error of the `redis` crate that has caused `error`, if there is one.

@@ -13,14 +13,12 @@ use std::{
 };
 
 use ::redis::{Cmd, Value};
-use backends::{Result, redis_1::RedisConnection};
-
-use super::{
-    RedisStore,
-    call::{driver_error, send_for_read},
-    millis_rounded_up,
-    script::is_wrong_type,
+use backends::{
+    Result,
+    redis_1::{RedisConnection, redis_error},
 };
+
+use super::{RedisStore, millis_rounded_up, script::is_wrong_type};
 use crate::{LeaseToken, envelope};
 
 /// For how long reads take no lease after a refusal, in milliseconds.
@@ -89,17 +87,16 @@ impl<K, V, C> RedisStore<K, V, C> {
             .arg(millis_rounded_up(lease.ttl));
 
         *lease.may_be_held = true;
-        let reply = send_for_read(connection, self.redis.backend(), "get", set).await;
-        let cause = reply.as_ref().err().and_then(driver_error);
+        let reply = set.query_async::<Value>(connection).await;
 
         // Only the errors that a server has replied have a code.
-        let is_refused = cause.is_some_and(|error| error.code().is_some());
+        let is_refused = reply.as_ref().is_err_and(|error| error.code().is_some());
         *lease.may_be_held = !is_refused && matches!(reply, Ok(Value::Nil) | Err(_));
 
-        if is_refused && !cause.is_some_and(is_wrong_type) {
+        if is_refused && !reply.as_ref().is_err_and(is_wrong_type) {
             self.lease_reads.refused_at.store((self.clock)(), Relaxed);
             return None;
         }
-        Some(reply)
+        Some(reply.map_err(|error| redis_error(self.redis.backend(), "get", error)))
     }
 }

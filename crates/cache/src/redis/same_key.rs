@@ -15,7 +15,10 @@ use std::{
 };
 
 use ::redis::{Cmd, Value};
-use backends::{Error, Result, compile_once, redis_1::RedisConnection};
+use backends::{
+    Error, Result, compile_once,
+    redis_1::{RedisConnection, redis_error},
+};
 use bytes::Bytes;
 use tokio::{
     runtime::{self, Handle},
@@ -24,7 +27,7 @@ use tokio::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{call::send_for_read, runtime_ended};
+use super::runtime_ended;
 use crate::{
     envelope::HEADER_LEN,
     flights::{Arrival, FlightResult, Flights, Leader, Role},
@@ -152,11 +155,11 @@ impl SameKeyReads {
         get.arg("GET").arg(name);
         let step = leader.begin_step();
 
-        leader.finish(match send_for_read(&mut connection, backend, "get", get).await {
+        leader.finish(match get.query_async::<Value>(&mut connection).await {
             Ok(Value::Nil) => FlightResult::Value(None, step),
             Ok(Value::BulkString(bytes)) => FlightResult::Value(Some(bytes.into()), step),
             Ok(_) => FlightResult::Failed(Arc::new(Error::unexpected_reply(backend, "get"))),
-            Err(error) => FlightResult::Failed(Arc::new(error)),
+            Err(error) => FlightResult::Failed(Arc::new(redis_error(backend, "get", error))),
         });
     }
 

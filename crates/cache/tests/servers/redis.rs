@@ -6,6 +6,8 @@ use testkit::{Backend, Suite, Test, Trials, tests};
 #[cfg(feature = "redis")]
 mod acks;
 #[cfg(feature = "redis")]
+mod cluster;
+#[cfg(feature = "redis")]
 mod concurrent;
 #[cfg(feature = "redis")]
 mod entries;
@@ -41,6 +43,7 @@ pub(crate) fn trials() -> Trials {
         faults::a_server_without_memory_still_forgets_content,
         faults::a_user_that_may_not_publish_changes_nothing,
         faults::a_user_with_the_rights_of_a_cache_needs_no_others,
+        cluster::reads_bypass_a_stuck_slot_and_follow_a_moving_one,
         acks::a_replica_acknowledges_an_invalidation,
         acks::a_frozen_replica_acknowledges_nothing,
         acks::an_acknowledgement_survives_a_flushed_script,

@@ -13,8 +13,6 @@ use crate::{
     redis::{endpoint::Address, topology::UNKNOWN_HOST},
 };
 
-/// How many redirects in a row a batch follows. It holds back the replies of all its other slots meanwhile.
-const MAX_BATCH_REDIRECTS: usize = 8;
 /// After more redirects in a row, the nodes probably disagree about the owner. A pause lets them agree.
 const MAX_IMMEDIATE_REDIRECTS: usize = 2;
 /// The pauses before a refused command is sent again. The longest is about the time that moving a few keys
@@ -40,6 +38,7 @@ pub(in crate::redis) enum Refusal {
 pub(in crate::redis) struct Redirects {
     /// The number of redirects in a row. A refusal that `requires_waiting` resets it.
     count: usize,
+    max_count: usize,
     backoff: Backoff,
     started_at: Instant,
 }
@@ -75,28 +74,28 @@ impl Refusal {
 }
 
 impl Redirects {
-    pub(in crate::redis) fn new() -> Self {
+    /// Only the deadline limits the attempts. A fixed number would run out within milliseconds while two nodes
+    /// disagree, or while a slot moves several times.
+    pub(in crate::redis) const UNLIMITED: usize = usize::MAX;
+    /// The limit for a request that should not wait for a stuck slot. A batch would hold back the replies of all
+    /// its other slots, and a cache can go to its database instead.
+    pub(in crate::redis) const FEW: usize = 8;
+
+    pub(in crate::redis) fn new(max_count: usize) -> Self {
         Self {
             count: 0,
+            max_count,
             backoff: BACKOFF,
             started_at: Instant::now(),
         }
     }
 
-    /// Like [`prepare_retry`](Self::prepare_retry), but also limits the number of redirects.
-    pub(in crate::redis) async fn prepare_batch_retry(
-        &mut self,
-        refusal: &Refusal,
-        deadline: Instant,
-    ) -> bool {
-        self.count < MAX_BATCH_REDIRECTS && self.prepare_retry(refusal, deadline).await
-    }
-
     /// Counts a refusal, and pauses if that can help. Returns whether to send the command again.
-    ///
-    /// Only the deadline limits the attempts. A fixed number would run out within milliseconds while two nodes
-    /// disagree, or while a slot moves several times.
     pub(in crate::redis) async fn prepare_retry(&mut self, refusal: &Refusal, deadline: Instant) -> bool {
+        if self.count >= self.max_count {
+            return false;
+        }
+
         let must_wait = refusal.requires_waiting();
         self.count = if must_wait { 0 } else { self.count + 1 };
 
