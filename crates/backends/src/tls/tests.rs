@@ -1,6 +1,6 @@
 //! Handshakes with the certificates that servers have in practice.
 
-use std::{fs, sync::Arc};
+use std::{fs, path::Path, sync::Arc};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SigningKey, date_time_ymd};
@@ -253,4 +253,73 @@ fn a_client_certificate_of_any_version_is_taken_with_its_own_key_only() {
 
     let encrypted = key.serialize_pem().replace("PRIVATE", "ENCRYPTED PRIVATE");
     assert!(error_with(encrypted).unwrap().contains("passphrase"));
+}
+
+/// Returns a new client certificate and its key in PEM, and the certificate in DER.
+fn new_identity() -> (String, String, Vec<u8>) {
+    let key = KeyPair::generate().unwrap();
+    let certificate = params("app", &[]).self_signed(&key).unwrap();
+    (certificate.pem(), key.serialize_pem(), certificate.der().to_vec())
+}
+
+/// Creates a client, and returns a function that tells which certificate it shows in its next handshake.
+fn client_with(cert: &Path, key: &Path) -> impl Fn() -> Vec<u8> + use<> {
+    let url = format!(
+        "postgres://db.example?sslcert={}&sslkey={}",
+        cert.display(),
+        key.display()
+    );
+    let connector = super::connector(&Config::parse(&url).unwrap()).unwrap().unwrap();
+    let resolver = Arc::clone(&connector.config().client_auth_cert_resolver);
+    move || resolver.resolve(&[], &[]).unwrap().cert[0].to_vec()
+}
+
+#[test]
+fn the_last_good_client_certificate_is_used_until_a_renewal_is_complete() {
+    let scratch = Scratch::new().unwrap();
+    let [cert_file, key_file] = ["client.pem", "client.key"].map(|name| scratch.path().join(name));
+    let (cert, key, mut last_good) = new_identity();
+    fs::write(&cert_file, cert).unwrap();
+    fs::write(&key_file, key).unwrap();
+    let shown = client_with(&cert_file, &key_file);
+
+    for (cert, key, renewed) in [new_identity(), new_identity()] {
+        fs::write(&cert_file, &cert).unwrap();
+        assert!(shown() == last_good, "a new certificate beside the old key");
+
+        fs::remove_file(&cert_file).unwrap();
+        fs::write(&key_file, key).unwrap();
+        assert!(shown() == last_good, "a missing certificate");
+
+        let chain = cert.repeat(2);
+        for length in [0, cert.len() / 2, cert.len() * 3 / 2] {
+            fs::write(&cert_file, &chain[..length]).unwrap();
+            assert!(shown() == last_good, "a chain that ends after {length} bytes");
+        }
+
+        fs::write(&cert_file, chain).unwrap();
+        assert!(shown() == renewed, "a complete renewal");
+        last_good = renewed;
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn a_client_key_from_a_pipe_is_read_only_once() {
+    use std::{process::Command, sync::mpsc, thread, time::Duration};
+
+    let scratch = Scratch::new().unwrap();
+    let [cert_file, pipe] = ["client.pem", "client.key"].map(|name| scratch.path().join(name));
+    let (cert, key, expected) = new_identity();
+    fs::write(&cert_file, cert).unwrap();
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+
+    let writing_end = pipe.clone();
+    thread::spawn(move || fs::write(writing_end, key));
+    let shown = client_with(&cert_file, &pipe);
+
+    // A second read would block its thread.
+    let (sender, receiver) = mpsc::channel();
+    thread::spawn(move || sender.send(shown()));
+    assert!(receiver.recv_timeout(Duration::from_secs(20)).unwrap() == expected);
 }
