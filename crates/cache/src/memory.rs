@@ -372,6 +372,15 @@ where
         })
     }
 
+    /// Revokes the lease of `key`. Its content remains.
+    pub(crate) fn revoke_lease(&self, key: &K) {
+        let lookup = self.lookup(key);
+        let lease = self.shard(lookup).lock().current_lease(lookup, key);
+        if let Some(token) = lease {
+            self.release_now(key, token);
+        }
+    }
+
     /// Revokes all leases that were taken before this call. Content remains.
     pub(crate) fn revoke_leases(&self) {
         let now = self.now_ms();
@@ -460,7 +469,8 @@ where
     /// invalidations, so it keeps rejecting row versions that a recent write made stale.
     ///
     /// Shards are cleared one at a time. Once this returns, every value cached before the call is gone, and no load
-    /// that held a lease before the call can store its result.
+    /// that held a lease before the call can store its result. If loads read other entries of this store, call it
+    /// once more for each level of nesting, because a load during the call can still read an old entry.
     pub fn clear(&self) {
         let lookup = self.lookup_without_key();
         for shard in &self.shards {

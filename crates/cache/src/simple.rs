@@ -24,6 +24,7 @@ mod load;
 mod memory;
 #[cfg(feature = "redis")]
 mod redis;
+mod sweeps;
 mod sync;
 mod turns;
 mod watches;
@@ -259,6 +260,9 @@ where
     /// Removes all entries, and prevents loads that are already running from caching their values. On Redis, this
     /// scans the keyspace of each server. On a cluster, call it again if slots were migrated during the call.
     ///
+    /// If your loads read other entries of a cache on Redis, call this once more for each level of nesting. A load
+    /// that runs during the scan can cache a value that it has derived from an old entry.
+    ///
     /// # Errors
     ///
     /// On Redis, returns connection errors. Some entries may remain in that case, so retry the call. An in-memory
@@ -274,8 +278,9 @@ where
     /// Removes the entries of an in-memory cache for which `matches` returns `true`, including those kept for
     /// [`stale_if_error`](SimpleBuilder::stale_if_error).
     ///
-    /// Loads that are already running do not cache their values, **whatever their key**, because those values might
-    /// match. Nor do they fall back to stale values. If you call this more often than a load takes, no load is cached.
+    /// Loads that are running when the call begins or ends do not cache their values, **whatever their key**, because
+    /// those values might match. Nor do they fall back to stale values. If you call this more often than a load takes,
+    /// no load is cached. Values that are loaded during the call are checked last, so `matches` may see an entry twice.
     ///
     /// This clones every entry, and blocks the thread until it is done. `matches` runs without a lock, so it may use
     /// the cache. If a matching value is replaced during the call, its replacement may be removed.

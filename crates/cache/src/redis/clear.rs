@@ -14,7 +14,8 @@ impl<K, V, C> RedisStore<K, V, C> {
     /// recent invalidations, so it keeps rejecting row versions that a recent write made stale.
     ///
     /// This scans the keyspace of each server in batches, so the servers keep serving requests. On a cluster, call
-    /// it again if slots were migrated during the call.
+    /// it again if slots were migrated during the call. If loads read other entries of the cache, call it once more for
+    /// each level of nesting, because a load during the scan can still read an old entry.
     ///
     /// # Errors
     ///

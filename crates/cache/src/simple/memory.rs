@@ -12,10 +12,7 @@ use std::{
     num::NonZeroU64,
     sync::{
         Arc,
-        atomic::{
-            AtomicBool, AtomicUsize,
-            Ordering::{Relaxed, SeqCst},
-        },
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
@@ -26,6 +23,7 @@ use tokio::time::Instant;
 use super::{
     entries::{BoxLease, Entries, Lease, Lookup},
     expiry::Expiry,
+    sweeps::Sweeps,
     watches::Watches,
 };
 use crate::{
@@ -53,25 +51,7 @@ pub(super) struct SharedStore<K, V> {
     pub(super) memory: Memory<K, V, ExpiryClock>,
     pub(super) flights: Flights<K, V>,
     pub(super) watches: Watches<K>,
-    /// The number of [`Sweep`]s.
-    pub(super) sweeps: AtomicUsize,
-}
-
-/// A running invalidation of many keys. A load that begins meanwhile is not cached, because it may read an entry
-/// that is about to be removed.
-struct Sweep<'a>(&'a AtomicUsize);
-
-impl<'a> Sweep<'a> {
-    fn begin(sweeps: &'a AtomicUsize) -> Self {
-        sweeps.fetch_add(1, SeqCst);
-        Self(sweeps)
-    }
-}
-
-impl Drop for Sweep<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, SeqCst);
-    }
+    pub(super) sweeps: Sweeps<K>,
 }
 
 /// The clock by which entries expire.
@@ -140,20 +120,32 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
 
     /// Removes the values that match, whether fresh or stale.
     pub(super) fn invalidate_if(&self, mut matches: impl FnMut(&K, &V) -> bool) {
-        let _sweep = Sweep::begin(&self.shared.sweeps);
-
-        // Any running load may return a value that matches. After these two steps, it has either stored that value
-        // for the loop to find, or can no longer store it.
-        self.shared.flights.detach_all();
-        self.shared.memory.revoke_leases();
-
-        for (key, entry) in self.shared.memory.entries() {
-            if entry.value.is_some_and(|value| matches(&key, &value)) {
-                self.shared.memory.remove_now(&key);
+        let SharedStore { memory, flights, .. } = &*self.shared;
+        let mut remove_if_matching = |key: &K, value: Option<V>| {
+            if value.is_some_and(|value| matches(key, &value)) {
+                memory.remove_now(key);
                 self.counters.invalidations.increment();
             }
+        };
+
+        // Any running load may return a value that matches. After these steps, it has either stored that value for
+        // the loop to find, or can no longer store it.
+        let sweep = self.shared.sweeps.begin();
+        flights.detach_all();
+        memory.revoke_leases();
+        for (key, entry) in memory.entries() {
+            remove_if_matching(&key, entry.value);
         }
 
+        // The same goes for loads that have begun since, because they may have read a matching entry.
+        for key in sweep.stop_admitting() {
+            flights.detach(&key);
+            memory.revoke_lease(&key);
+            remove_if_matching(&key, memory.get_now(&key).and_then(|entry| entry.value));
+        }
+
+        // Later callers must not wait for a load that was not admitted.
+        flights.detach_all();
         // A read may hold a stale value that was evicted, so that the loop has not seen it.
         self.shared.watches.changed_all();
     }
@@ -228,12 +220,12 @@ where
                     needs_release: token == own_token,
                 };
 
-                // A sweep that begins after this check revokes the lease.
-                if self.shared.sweeps.load(SeqCst) > 0 {
-                    return Box::pin(ready(LeaseOutcome::NotGranted));
+                // The lease is taken first, so that a sweep that begins after this check revokes it.
+                if self.shared.sweeps.admit(leader.key()) {
+                    LeaseOutcome::Granted(Box::new(lease) as BoxLease<'a, V>)
+                } else {
+                    LeaseOutcome::NotGranted
                 }
-
-                LeaseOutcome::Granted(Box::new(lease) as BoxLease<'a, V>)
             }
         };
 
@@ -264,9 +256,13 @@ where
     }
 
     fn invalidate_all(&self) -> BoxFuture<'_, Result<()>> {
-        let _sweep = Sweep::begin(&self.shared.sweeps);
+        let sweep = self.shared.sweeps.begin();
+        sweep.stop_admitting();
         self.shared.flights.detach_all();
         self.shared.memory.clear();
+
+        // Later callers must not wait for a load that was not admitted.
+        self.shared.flights.detach_all();
         self.shared.watches.changed_all();
         Box::pin(ready(self.shared.memory.check_open("invalidate_all")))
     }

@@ -1,8 +1,14 @@
-//! `to_vec` and `invalidate_if`, which visit all entries of a `SimpleCache` in memory.
+//! `to_vec`, `invalidate_if` and `invalidate_all`, which visit all entries of a `SimpleCache` in memory.
 
-use std::time::Duration;
+use std::{
+    pin::{Pin, pin},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
+    task::{Context, Poll, Waker},
+    thread,
+    time::Duration,
+};
 
-use cache::{ErrorKind, SimpleCache};
+use cache::{ErrorKind, SimpleCache, SyncCache};
 use tokio::{
     sync::watch,
     task::{JoinSet, yield_now},
@@ -114,4 +120,80 @@ async fn a_closed_cache_refuses_visits() {
     for result in [numbers.to_vec().map(drop), numbers.invalidate_if(|_, _| true)] {
         assert_eq!(result.unwrap_err().kind(), ErrorKind::Closed);
     }
+}
+
+/// The predicate stands for another thread. Each time it finds an old value, that thread derives a new entry from it.
+#[test]
+fn values_that_are_loaded_during_an_invalidation_stay_unless_they_match() {
+    let numbers = SyncCache::<u64, u64>::new(10);
+    numbers.insert(1, 0);
+
+    numbers.invalidate_if(|key, value| {
+        if *value == 0 {
+            numbers.get_or_insert_with(&(key + 1), || numbers.get(key).unwrap());
+            numbers.get_or_insert_with(&100, || 1);
+            // An overlapping invalidation ends first.
+            numbers.invalidate_if(|_, _| false);
+        }
+        *value == 0
+    });
+
+    assert_eq!(numbers.to_vec(), [(100, 1)]);
+}
+
+/// The load begins when the predicate sees key 1, or key 2, which is loaded during the call and so is checked last.
+#[tokio::test]
+async fn a_load_that_outlasts_an_invalidation_is_neither_cached_nor_joined() {
+    for (trigger, has_later_read) in [(1, false), (1, true), (2, false), (2, true)] {
+        let numbers = Numbers::new(10);
+        numbers.insert(1, 0).await.unwrap();
+        let read_now = |key| poll_once(pin!(numbers.get_or_insert_with(&key, async { 1 })));
+        let mut old_read = pin!(numbers.get_or_insert_with(&7, async {
+            yield_now().await;
+            0
+        }));
+
+        let matches = |key: &u64, value: &u64| {
+            assert!(read_now(2).is_ready());
+            assert!(*key != trigger || poll_once(old_read.as_mut()).is_pending());
+            *value == 0
+        };
+        numbers.invalidate_if(matches).unwrap();
+
+        if has_later_read {
+            assert_eq!(read_now(7), Poll::Ready(1));
+        }
+        assert_eq!(poll_once(old_read), Poll::Ready(0));
+        assert_eq!(read_now(7), Poll::Ready(1));
+    }
+}
+
+/// Pages include a header from the same cache. A thread reads them while the header changes.
+#[test]
+fn no_derived_value_survives_invalidate_all() {
+    let pages = SyncCache::<u64, u64>::new(10_000);
+    let (header, is_done) = (AtomicU64::new(0), AtomicBool::new(false));
+    // Each page has its own copy of the header, so that some of these are in shards that are cleared later.
+    let read =
+        |page| pages.get_or_insert_with(&page, || pages.get_or_insert_with(&!page, || header.load(SeqCst)));
+
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for page in (0..100).cycle().take_while(|_| !is_done.load(SeqCst)) {
+                read(page);
+            }
+        });
+
+        let is_always_current = (1..100).all(|version| {
+            header.store(version, SeqCst);
+            pages.invalidate_all();
+            (0..100).all(|page| read(page) == version)
+        });
+        is_done.store(true, SeqCst);
+        assert!(is_always_current);
+    });
+}
+
+fn poll_once<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
+    future.poll(&mut Context::from_waker(Waker::noop()))
 }
