@@ -16,7 +16,7 @@ use std::{
     iter, mem,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -27,7 +27,7 @@ use backends::{
     tokio_postgres_0_7::{
         Value,
         batches::{BatchQueue, Executor},
-        migration,
+        column, migration,
         tokio_postgres::types::Type,
     },
 };
@@ -62,6 +62,10 @@ const CACHE_CAPACITY: usize = 65_536;
 const MAX_CACHED_KEY_LEN: usize = 2_400;
 /// How often keys with a full quota are removed, in microseconds.
 const SWEEP_INTERVAL: u64 = 60_000_000;
+/// The rows that one statement of a sweep deletes.
+const SWEEP_CHUNK_ROWS: usize = 5_000;
+/// The chunks that one scan of a sweep finds. Their addresses take about 7 MB.
+const SWEEP_CHUNKS: usize = 100;
 
 /// The table and its functions. Released entries never change.
 const MIGRATIONS: &[&str] = &[
@@ -98,6 +102,8 @@ struct Inner {
     server_time: ServerTime,
     /// When the rows of keys with a full quota were last deleted, in microseconds.
     last_sweep: AtomicU64,
+    /// Ends a running sweep, which has its own handle to the server.
+    is_closed: Arc<AtomicBool>,
 }
 
 /// Identifies a row.
@@ -174,6 +180,7 @@ impl PostgresStore {
             queue: BatchQueue::new(QUEUE_CAPACITY),
             cache: Mutex::default(),
             server_time: ServerTime::default(),
+            is_closed: Arc::default(),
             last_sweep: AtomicU64::new(0),
         }))
     }
@@ -251,6 +258,7 @@ impl Store for PostgresStore {
 
     /// Closes the store's handle on the connection.
     async fn close(&self) -> Result<()> {
+        self.0.is_closed.store(true, Ordering::Relaxed);
         self.0.postgres.close().await;
         Ok(())
     }
@@ -499,9 +507,10 @@ impl Inner {
 
         let postgres = self.postgres.clone();
         let name = self.name.clone();
+        let is_closed = Arc::clone(&self.is_closed);
 
         tokio::spawn(async move {
-            let deleted = sweep(&postgres, &name, now).await;
+            let deleted = sweep(&postgres, &name, now, &is_closed).await;
 
             // An error is only logged: the next sweep removes the rows, unless the cause lasts, such as a
             // missing privilege.
@@ -514,19 +523,43 @@ impl Inner {
     }
 }
 
-/// Deletes the rows of keys with a full quota. It skips locked rows, because batches lock theirs in another order,
-/// so waiting would deadlock. Each statement is short, because decisions wait for the rows that it has locked.
-async fn sweep(postgres: &Postgres, name: &str, now: u64) -> Result<()> {
-    // Returns a row if there may be more to delete.
-    let sql = "WITH idle AS (
-            DELETE FROM patterns.limits1 WHERE ctid = ANY (ARRAY(
-                SELECT ctid FROM patterns.limits1 WHERE name = $1 AND fresh < $2 LIMIT 5000 FOR UPDATE SKIP LOCKED
-            )) RETURNING 1
-        ) SELECT FROM idle HAVING count(*) = 5000";
-    let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&signed(now), Type::INT8)];
+/// Deletes the rows of keys with a full quota.
+///
+/// Each deletion is small, because decisions wait for the rows that it has locked. One scan finds the rows for many
+/// deletions, since `fresh` has no index.
+async fn sweep(postgres: &Postgres, name: &str, now: u64, is_closed: &AtomicBool) -> Result<()> {
+    let find = format!(
+        "SELECT array_agg(ctid)::text FROM (
+            SELECT ctid, (row_number() OVER () - 1) / {SWEEP_CHUNK_ROWS} AS chunk FROM patterns.limits1
+            WHERE name = $1 AND fresh < $2 LIMIT {SWEEP_CHUNK_ROWS} * {SWEEP_CHUNKS}
+         ) idle GROUP BY chunk"
+    );
+    // Batches lock their rows in another order, so waiting for a lock could deadlock. An address (`ctid`) may have
+    // been reused, so the row is checked again. `(SELECT $3..)` and `|| ''` keep the planner from choosing a scan.
+    let delete = "WITH deleted AS (DELETE FROM patterns.limits1 WHERE ctid = ANY (ARRAY(
+            SELECT ctid FROM patterns.limits1
+            WHERE ctid = ANY ((SELECT $3::tid[])::tid[]) AND name || '' = $1 AND fresh < $2 FOR UPDATE SKIP LOCKED
+         )) RETURNING 1) SELECT FROM deleted LIMIT 1";
+    let filter: [Value<'_>; 2] = [(&name, Type::TEXT), (&signed(now), Type::INT8)];
 
-    while !postgres.query("sweep", sql, &values).await?.is_empty() {}
-    Ok(())
+    loop {
+        let chunks = postgres.query("sweep", &find, &filter).await?;
+        let mut has_deleted = false;
+        for chunk in &chunks {
+            let addresses: &str = column("sweep", chunk, 0)?;
+            let values = [&filter[..], &[(&addresses, Type::TEXT)]].concat();
+            has_deleted |= !postgres.query("sweep", delete, &values).await?.is_empty();
+
+            // This comes last, so that stores that are closed after one decision still clean up.
+            if is_closed.load(Ordering::Relaxed) {
+                return Ok(());
+            }
+        }
+
+        if chunks.len() < SWEEP_CHUNKS || !has_deleted {
+            return Ok(());
+        }
+    }
 }
 
 fn has_same_key(a: &QueuedJob, b: &QueuedJob) -> bool {

@@ -4,21 +4,27 @@ use std::{sync::Arc, time::Duration};
 
 use backends::{Config, Postgres, tokio_postgres_0_7::tokio_postgres::types::Type};
 use rate_limiter::{Limit, PostgresStore, RateLimiter};
-use testkit::{Backend, Failed, SplitMix64, Test, Trials, tests, unique};
-use tokio::task::JoinSet;
+use testkit::{Backend, Failed, PostgresServer, SplitMix64, Test, Trials, tests, unique};
+use tokio::{task::JoinSet, time::Instant};
 
 pub(crate) fn trials() -> Trials {
     let shared = tests![|test, url| testkit::block_on_cores(test(url))?;
         long_keys_of_0_1_0_keep_their_rows,
         processes_share_their_quotas_exactly,
+        a_sweep_deletes_only_idle_rows_and_waits_for_no_lock,
     ];
     let on_one_thread = tests![|test, url| testkit::block_on(test(url))?;
         a_wrong_estimate_of_the_time_refills_nothing,
     ];
+    let own = tests![|test, program| testkit::block_on(test(program))?;
+        a_sweep_ends_when_its_store_is_closed,
+    ]
+    .extended();
 
     shared
         .on(Backend::Postgres, Test::setup())
         .and(on_one_thread.on(Backend::Postgres, Test::setup()))
+        .and(own.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .into()
 }
 
@@ -77,10 +83,74 @@ async fn a_wrong_estimate_of_the_time_refills_nothing(url: &str) -> Result<(), F
     Ok(())
 }
 
-async fn long_keys_of_0_1_0_keep_their_rows(url: &str) -> Result<(), Failed> {
+async fn connect_to_new_schema(url: &str) -> Result<(Postgres, String), Failed> {
     let schema = unique("limits").replace('-', "_");
     let separator = if url.contains('?') { '&' } else { '?' };
-    let postgres = Postgres::connect(&Config::parse(&format!("{url}{separator}schema={schema}"))?).await?;
+    let config = Config::parse(&format!("{url}{separator}schema={schema}"))?;
+    Ok((Postgres::connect(&config).await?, schema))
+}
+
+async fn wait_until(postgres: &Postgres, condition: &str) -> Result<(), Failed> {
+    let deadline = Instant::now() + Duration::from_secs(20);
+    while !postgres.query("wait", condition, &[]).await?[0].get::<_, bool>(0) {
+        assert!(Instant::now() < deadline, "still false: {condition}");
+    }
+    Ok(())
+}
+
+/// The transaction stands for a batch of decisions. A sweep that waited for its lock could deadlock with it.
+async fn a_sweep_deletes_only_idle_rows_and_waits_for_no_lock(url: &str) -> Result<(), Failed> {
+    let (postgres, schema) = connect_to_new_schema(url).await?;
+    let store = PostgresStore::open(postgres.clone(), "api").await?;
+    let fill = "INSERT INTO patterns.limits1 (name, key, rule, state, at, fresh)
+        SELECT CASE n WHEN 1 THEN 'other' ELSE 'api' END, '', n, '', 0, CASE n WHEN 2 THEN 9e18 ELSE 0 END
+        FROM generate_series(1, 11000) n";
+    postgres.query("fill", fill, &[]).await?;
+
+    let mut connection = postgres.connection().await?;
+    let batch = connection.transaction().await?;
+    let lock = "UPDATE patterns.limits1 SET at = 1 WHERE rule = 3";
+    postgres.query_in(&batch, "lock", lock, &[]).await?;
+
+    // The first decision starts a sweep.
+    let limiter = RateLimiter::new(store, "1/h".parse::<Limit>()?);
+    assert!(limiter.allow("ann").await?);
+
+    let only_three_are_left =
+        "SELECT array_agg(rule ORDER BY rule) = '{1,2,3}' FROM patterns.limits1 WHERE key = ''";
+    wait_until(&postgres, only_three_are_left).await?;
+
+    batch.rollback().await?;
+    Ok(connection
+        .batch_execute(&format!("DROP SCHEMA {schema} CASCADE"))
+        .await?)
+}
+
+/// A trigger holds up the first deletion until the store is closed.
+async fn a_sweep_ends_when_its_store_is_closed(program: &str) -> Result<(), Failed> {
+    let server = PostgresServer::start(program, &["fsync=off"], "host all all 127.0.0.1/32 trust")?;
+    let url = format!("{}?application_name=limiter&timeout=60s", server.url());
+    let limiter = open(&url, "api", "1/h").await?;
+
+    let postgres = Postgres::connect(&Config::parse(&server.url())?).await?;
+    let gate = postgres.connection().await?;
+    let prepare = "INSERT INTO patterns.limits1 SELECT 'api', '', n, '', 0, 0 FROM generate_series(1, 6000) n;
+        CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
+        CREATE TRIGGER hold BEFORE DELETE ON patterns.limits1 EXECUTE FUNCTION hold();
+        SELECT pg_advisory_lock(1)";
+    gate.batch_execute(prepare).await?;
+
+    assert!(limiter.allow("ann").await?);
+    limiter.close().await?;
+    gate.batch_execute("SELECT pg_advisory_unlock(1)").await?;
+
+    let has_stopped_halfway = "SELECT count(*) BETWEEN 2 AND 5999
+        AND NOT EXISTS (SELECT FROM pg_stat_activity WHERE application_name = 'limiter') FROM patterns.limits1";
+    wait_until(&postgres, has_stopped_halfway).await
+}
+
+async fn long_keys_of_0_1_0_keep_their_rows(url: &str) -> Result<(), Failed> {
+    let (postgres, schema) = connect_to_new_schema(url).await?;
     let limit = Limit::token_bucket("2/h".parse()?)?;
 
     // One key just fits, and one fits because it compresses well.
