@@ -55,7 +55,7 @@ async fn postgres_reads_no_history(program: &str) -> Outcome {
     let settings = ["fsync=off", "autovacuum=off"];
     let server = PostgresServer::start(program, &settings, "host all all 127.0.0.1/32 trust")?;
     let meter = Meter::on_postgres(&server.url(), "").await?;
-    check_stores(&meter, &["limiter", "cache"]).await
+    check_stores(&meter, &["limiter", "barrier", "cache"]).await
 }
 
 /// Checks the stores that both databases have, and `others`.
@@ -87,6 +87,7 @@ async fn check_stores(meter: &Meter, others: &[&str]) -> Outcome {
 async fn check_store(meter: &Meter, store: &str) -> Outcome {
     match store {
         "saga" => Box::pin(saga(meter)).await,
+        "barrier" => Box::pin(barrier(meter)).await,
         "events" => Box::pin(events(meter)).await,
         "stream" => Box::pin(stream(meter)).await,
         "inbox" => Box::pin(inbox(meter)).await,
@@ -117,6 +118,40 @@ async fn saga(meter: &Meter) -> Outcome {
         Ok(orders.health().await?)
     };
     meter.check(execute, others).await
+}
+
+async fn barrier(meter: &Meter) -> Outcome {
+    use saga::{Key, tokio_postgres_0_7::PostgresBarrier};
+
+    let postgres = meter.postgres().unwrap();
+    let barrier = PostgresBarrier::open(postgres.clone(), meter.name).await?;
+
+    // The barrier's functions keep the plan for a tiny table, which is a scan, until the next `ANALYZE`.
+    let fill =
+        "INSERT INTO patterns.saga_barriers1 SELECT 'old', n, 'charge', false FROM generate_series(1, 1000) n
+        ON CONFLICT DO NOTHING";
+    postgres.query("fill", fill, &[]).await?;
+
+    let act = async |n: u64| {
+        let key = Key {
+            saga: &n.to_string(),
+            step: "charge",
+            is_undo: false,
+        };
+        barrier
+            .act_in(&*postgres.connection().await?, key, async { Ok(()) })
+            .await
+            .unwrap();
+        Ok(())
+    };
+    // PostgreSQL plans the first five calls of a function for the barrier's name, so two rounds get past them.
+    let repeat = async |n| {
+        for _ in 0..3 {
+            act(n).await?;
+        }
+        Ok(barrier.forget(1).await.map(drop)?)
+    };
+    meter.check(&act, repeat).await
 }
 
 async fn events(meter: &Meter) -> Outcome {

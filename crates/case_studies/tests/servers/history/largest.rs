@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cqrs::{EventStore as _, Feed as _, PostgresStore, StreamId};
 use futures_util::future::try_join_all;
-use saga::SagaLog as _;
+use saga::{Key, SagaLog as _, tokio_postgres_0_7::PostgresBarrier};
 use streams::inbox::{Id, InboxStore as _, SharedInboxStore};
 use testkit::PostgresServer;
 use tokio::{task::yield_now, time::timeout};
@@ -30,6 +30,7 @@ const FILL: &str = "
     INSERT INTO patterns.saga_heads1 (log, id, phase, epoch, length, owner, until, cancelled, changed, ended)
     SELECT store, n, 2, 1, 1, '', 0, false, n, n FROM shape;
     INSERT INTO patterns.saga_records1 (log, id, place, record) SELECT store, n, 0, '' FROM shape;
+    INSERT INTO patterns.saga_barriers1 (barrier, saga, step, undone) SELECT store, n, 'charge', false FROM shape;
 
     INSERT INTO patterns.inbox_messages1 (inbox, publisher, sequence, expires_at)
     SELECT store, 7, n, now() + interval '1 day' FROM shape;
@@ -50,9 +51,11 @@ pub(super) async fn unprepared_statements_do_not_scan_the_largest_store(program:
 async fn check_shapes(program: &str, options: &str) -> Outcome {
     let mut scans = Vec::new();
 
-    // The planner tends to sort a store of about one page, and to filter one of a few rows.
-    for small_stores in [200, 2_000] {
-        let settings = ["fsync=off", "autovacuum=off"];
+    // The planner tends to sort a store of about one page, and to filter one of a few rows. Beside one other
+    // store, it expects a large backlog, and tends to scan a table that does not fit into the cache.
+    for (small_stores, cache) in [(200, "4GB"), (2_000, "4GB"), (1, "256kB")] {
+        let cache = format!("effective_cache_size={cache}");
+        let settings = ["fsync=off", "autovacuum=off", &cache];
         let mut server = PostgresServer::start(program, &settings, "host all all 127.0.0.1/32 trust")?;
         let meter = Meter::on_postgres(&server.url(), options).await?;
 
@@ -74,7 +77,9 @@ async fn measure_calls(
     meter: &Meter,
     small_stores: u32,
 ) -> Result<Vec<(&'static str, i64)>, testkit::Failed> {
-    let events = PostgresStore::open(meter.postgres().unwrap().clone(), NAME).await?;
+    let postgres = meter.postgres().unwrap();
+    let events = PostgresStore::open(postgres.clone(), NAME).await?;
+    let barrier = PostgresBarrier::open(postgres.clone(), NAME).await?;
     let log = saga::open(&meter.backend, NAME).await?;
     let inbox = SharedInboxStore::open(&meter.backend, NAME, LONG).await?;
     let links = Shortener::builder(url_shortener::open(&meter.backend, NAME).await?).build();
@@ -95,6 +100,20 @@ async fn measure_calls(
 
     let forget = async |_| {
         assert_eq!(log.forget(u64::MAX, PAGE).await?, PAGE);
+        Ok(())
+    };
+
+    let repeat_step = async |n: u64| {
+        let key = Key {
+            saga: &n.to_string(),
+            step: "charge",
+            is_undo: false,
+        };
+        let effect = async { unreachable!("the step was applied before") };
+        barrier
+            .act_in::<()>(&*postgres.connection().await?, key, effect)
+            .await
+            .unwrap();
         Ok(())
     };
 
@@ -124,6 +143,7 @@ async fn measure_calls(
         ("single reads", meter.total_cost(async |_| read(1).await).await?),
         ("shared reads", meter.total_cost(async |_| read(2).await).await?),
         ("forgetting sagas", meter.total_cost(forget).await?),
+        ("the barrier", meter.total_cost(repeat_step).await?),
         ("the inbox", meter.total_cost(find_message).await?),
         ("links", meter.total_cost(edit_link).await?),
     ];
