@@ -11,6 +11,8 @@ use std::{
 thread_local! {
     /// The bytes that this thread has allocated, minus those that it has freed.
     pub(crate) static HELD: Cell<isize> = const { Cell::new(0) };
+    /// The size of the largest block that this thread has allocated with more alignment than `malloc` gives.
+    pub(crate) static LARGEST_ALIGNED: Cell<usize> = const { Cell::new(0) };
 }
 
 /// The number of items that come and go before anything is measured.
@@ -58,6 +60,9 @@ fn count(bytes: isize) {
 unsafe impl GlobalAlloc for PerThread {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count(layout.size() as isize);
+        if layout.align() > 16 {
+            LARGEST_ALIGNED.set(LARGEST_ALIGNED.get().max(layout.size()));
+        }
         // SAFETY: the caller meets the requirements of `System`, which are the same.
         unsafe { System.alloc(layout) }
     }

@@ -9,7 +9,7 @@ use cqrs::{
     Aggregates, CommandError, CommandIds, EventHandler, HandlerError, HandlerResult, Memory, Reactor,
     Recorded,
 };
-use heap::{HELD, assert_no_leak};
+use heap::{HELD, LARGEST_ALIGNED, assert_no_leak};
 use tokio::task::unconstrained;
 
 use crate::{
@@ -48,6 +48,18 @@ async fn aggregates_that_were_evicted() {
         })
         .await;
     }
+}
+
+/// glibc may never reuse the gap that an aligned block leaves between two cached states.
+#[tokio::test]
+async fn a_command_allocates_no_large_aligned_block() {
+    let accounts = Aggregates::<Account, _>::new(&Link::default());
+
+    LARGEST_ALIGNED.set(0);
+    accounts.execute("ann", BankCommand::Deposit(1)).await.unwrap();
+
+    let bytes = LARGEST_ALIGNED.get();
+    assert!((1..=256).contains(&bytes), "{bytes} bytes");
 }
 
 #[tokio::test(start_paused = true)]
