@@ -160,7 +160,8 @@ impl<'a> Key<'a> {
     }
 
     /// Returns a copy of this key with `is_undo` set to `false`. Use it in a compensation to look up what the
-    /// step did.
+    /// step did, if the service has a [`Barrier`](crate::Barrier). A payment provider's search can miss a recent
+    /// charge, so create a payment in an earlier step, and refund it by its id.
     ///
     /// Never send the result as the compensation's idempotency key: send [`Call::key`]. A payment provider that
     /// sees the charge's key again rejects the refund, or replays the charge's response and refunds nothing.
