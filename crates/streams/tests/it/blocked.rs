@@ -365,3 +365,31 @@ async fn a_permanent_error_keeps_its_meaning_as_the_source_of_another() {
     consumer.process_until(pass(HOUR), refuse).await.unwrap();
     assert_eq!((consumer.stats().delivered, consumer.stats().dead), (1, 1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn dropping_a_key_cancels_its_running_handler_and_no_other() {
+    let jobs = Memory::with_capacity("jobs", 1, 100);
+    for key in ["dropped", "kept"] {
+        jobs.append_one(Record::new(key).with_key(key)).await.unwrap();
+    }
+    let worker = Consumer::join(&jobs, "workers", Options::new().parallel(2))
+        .await
+        .unwrap();
+
+    let (started, finished) = (&AtomicUsize::new(0), &Mutex::new(Vec::new()));
+    let handle = |job: Delivery| async move {
+        started.fetch_add(1, Ordering::Relaxed);
+        pass(20 * SECOND).await;
+        finished.lock().push(job.payload().clone());
+        Ok(())
+    };
+    let operator = async {
+        pass(5 * SECOND).await;
+        assert_eq!(started.load(Ordering::Relaxed), 2);
+        streams::drop_key(&jobs, "workers", "dropped").await.unwrap();
+        pass(MINUTE).await;
+    };
+
+    worker.process_until(operator, handle).await.unwrap();
+    assert_eq!(*finished.lock(), ["kept"]);
+}

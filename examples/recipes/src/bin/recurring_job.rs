@@ -114,7 +114,8 @@ async fn run_once(schedule: &Schedule, done: &Inbox<SharedInboxStore>, run: Deli
     let job = async {
         // The process that queued the run may have another schedule, or a clock that is ahead.
         let now = Timestamp::now();
-        if now <= time + MAX_DELAY && schedule.due(now) <= Some(time) {
+        let is_superseded = schedule.due(now).is_some_and(|latest| latest > time);
+        if now <= time + MAX_DELAY && !is_superseded {
             return clean_up(time).await;
         }
 

@@ -71,6 +71,29 @@ async fn a_restart_makes_up_for_the_latest_run_only() -> Result<(), Failed> {
     Ok(())
 }
 
+/// Another schedule has queued two runs. This process has its own time between them, or none that is due.
+#[tokio::test]
+async fn a_run_of_another_schedule_is_kept_unless_it_is_superseded_or_too_late() -> Result<(), Failed> {
+    let now = Timestamp::now().as_second();
+    for (skipped, own, kept) in [
+        (now - 900, now - 600, now - 300),
+        (now - 4_000, now - 7_200, now - 300),
+    ] {
+        let data = Scratch::new()?;
+        let runs = [skipped, kept].map(|time| Record::new(time.to_string()).with_key("cleanup"));
+        store_records(&data, "cleanups", runs.into()).await?;
+
+        let cron = Timestamp::from_second(own)?.strftime("%S %M %H * * *");
+        let arguments = format!("'{}' '{cron}' UTC", data.path().display());
+        let worker = Process::start(env!("CARGO_BIN_EXE_recurring_job"), &arguments);
+        assert_eq!(
+            worker.wait_for("cleaned up for "),
+            Timestamp::from_second(kept)?.to_string()
+        );
+    }
+    Ok(())
+}
+
 /// Returns the day and time in UTC of each run that becomes due in Berlin, within `hours` from `date`.
 fn runs(cron: &str, date: &str, hours: usize) -> Vec<String> {
     let schedule = Schedule::new(cron, "Europe/Berlin").expect("a schedule");
