@@ -1,9 +1,11 @@
 //! The requests of a [`Session`], for the crates of this workspace. They may change with any release.
 //!
-//! Each has the results, errors and cancel safety of the driver's method of the same name. Calling that method
+//! Each request has the results, errors and cancel safety of the driver's method of the same name. Calling that method
 //! directly would compile the driver's request path again in the calling crate.
 
 #![expect(clippy::missing_errors_doc, reason = "the errors are those of the driver")]
+
+use std::time::Duration;
 
 use scylla::{
     client::session::Session,
@@ -13,6 +15,7 @@ use scylla::{
     statement::{Statement, batch::Batch, bound::BoundStatement, prepared::PreparedStatement},
 };
 
+use super::Cql;
 pub use super::index_sync::{prepare_synced, warn_of_commit_log};
 use crate::compile_once;
 
@@ -65,6 +68,22 @@ pub fn batch(
     values: &[&(dyn SerializeRow + Sync)],
 ) -> impl Future<Output = Reply> {
     compile_once(session.batch(batch, values))
+}
+
+/// Spawns `task` on the runtime that drives the connection, because the caller's runtime may be idle or blocked.
+/// Drops the task if `cql` is not connected.
+pub fn spawn(cql: &Cql, task: impl Future<Output = ()> + Send + 'static) {
+    if let Ok(shared) = cql.lazy_session("spawn")
+        && let Some((_, runtime)) = shared.session.get()
+    {
+        runtime.spawn(task);
+    }
+}
+
+/// Returns how long a request may take.
+#[must_use]
+pub fn request_timeout(cql: &Cql) -> Duration {
+    cql.config.effective_request_timeout()
 }
 
 fn execute_bound(session: &Session, bound: &BoundStatement) -> impl Future<Output = Reply> {

@@ -27,7 +27,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 /// The state shared by the clones of a connection.
 pub(super) struct LazySession {
     connector: Connector,
-    session: OnceLock<Arc<Session>>,
+    /// The session, and the runtime that drives its connections.
+    pub(super) session: OnceLock<(Arc<Session>, Handle)>,
     /// The state of the task that connects. Callers watch it to wait for the first attempt.
     connect_state: watch::Sender<ConnectState>,
     /// Whether an earlier wait for schema agreement between the nodes timed out.
@@ -65,7 +66,7 @@ impl LazySession {
 
     pub(super) fn connected_to(connector: Connector, session: Session) -> Self {
         Self {
-            session: OnceLock::from(Arc::new(session)),
+            session: OnceLock::from((Arc::new(session), Handle::current())),
             ..Self::new(connector)
         }
     }
@@ -73,7 +74,7 @@ impl LazySession {
     /// The session. Waits for the first attempt, for up to the request timeout. After that has failed, calls
     /// fail at once until there is a session.
     pub(super) async fn session(self: &Arc<Self>, op: &'static str) -> Result<Arc<Session>> {
-        if let Some(session) = self.session.get() {
+        if let Some((session, _)) = self.session.get() {
             return Ok(Arc::clone(session));
         }
 
@@ -103,7 +104,7 @@ impl LazySession {
     /// The session, without waiting. If there is none yet, starts to connect, and returns the error of the
     /// last attempt.
     pub(super) fn session_now(self: &Arc<Self>, op: &'static str) -> Result<Arc<Session>> {
-        if let Some(session) = self.session.get() {
+        if let Some((session, _)) = self.session.get() {
             return Ok(Arc::clone(session));
         }
 
@@ -172,7 +173,7 @@ async fn connect_until_success(guard: ConnectGuard) {
             Ok(session) => {
                 // If there is a session already, that one stays. Dropping `guard` then wakes the callers that
                 // wait.
-                let _ = lazy_session.session.set(Arc::new(session));
+                let _ = lazy_session.session.set((Arc::new(session), Handle::current()));
                 return;
             }
             Err(failure) => {

@@ -287,7 +287,11 @@ impl Writer {
             }
         }
 
-        if let Some(batch) = newest {
+        // Plain writes are cheap to repeat. Before transactions, check whether the batch's writer has finished them.
+        let is_synced = tables.statements.add_entry_synced.is_some();
+        if let Some(batch) = newest
+            && (!is_synced || inner.published_end(self.shard).await? < Some(end))
+        {
             tables
                 .index(batch.first_number, &batch.stored, &batch.full_batch)
                 .await?;

@@ -5,11 +5,11 @@ use std::{mem, sync::Arc};
 
 use ::scylla::{client::session::Session, statement::prepared::PreparedStatement};
 use backends::{
-    Error, ErrorKind, Result,
+    Cql, Error, ErrorKind, Result,
     scylla_1::{cql_error, kit},
 };
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::{sync::oneshot, time::timeout};
 
 use super::{BACKEND, statements::transaction};
 
@@ -28,18 +28,21 @@ impl EntryQueue {
     /// Returns once a transaction has written `row`.
     pub(super) async fn write(
         self: &Arc<Self>,
-        session: &Arc<Session>,
+        cql: &Cql,
         insert: &PreparedStatement,
         row: EntryRow,
     ) -> Result<()> {
+        let flush = Arc::clone(self).flush(cql.session()?, insert.clone());
         let (reply, written) = oneshot::channel();
         self.waiting.lock().push((row, reply));
         // A task does the work, so that a call that is dropped, or no longer polled, holds up no other.
-        tokio::spawn(Arc::clone(self).flush(Arc::clone(session), insert.clone()));
+        kit::spawn(cql, flush);
 
-        let message = "the runtime that was writing the log's index has shut down";
-        let stopped = |_| Error::new(ErrorKind::Unavailable, BACKEND, "begin", message);
-        written.await.map_err(stopped)?
+        // The wait for an earlier transaction counts towards the timeout.
+        match timeout(kit::request_timeout(cql), written).await {
+            Ok(Ok(result)) => result,
+            _ => Err(Error::new(ErrorKind::Timeout, BACKEND, "begin", "no reply in time").mark_idempotent()),
+        }
     }
 
     /// Writes the entries that earlier transactions have left.

@@ -117,7 +117,7 @@ impl Inner {
         if let Some(insert) = &context.statements.add_entry_synced {
             let (log, name) = (self.name.clone(), saga.as_str().to_owned());
             let row = (log, Arc::clone(&part.name), name, number, NOT_ENDED.cast_signed());
-            part.queue.write(&context.session, insert, row).await?;
+            part.queue.write(&self.cql, insert, row).await?;
         } else {
             self.write_row(context, &entry.part, saga.as_str(), number, NOT_ENDED)
                 .await?;

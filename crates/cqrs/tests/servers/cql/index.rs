@@ -13,12 +13,13 @@ use cqrs::{CommandId, CqlStore, ErrorKind, EventStore as _, NewEvents, StreamId}
 use testkit::{
     Failed, Log,
     cql_proxy::{self, EXECUTE, Fate, KIND, as_scylladb, contains},
-    unique,
+    eventually, unique,
 };
+use tokio::{runtime::Handle, task::block_in_place};
 
 use super::{shared, single::events};
 use crate::{
-    count::{Counted, Zeros},
+    count::{Counted, SOON, Zeros},
     keyspace::connect,
 };
 
@@ -96,6 +97,38 @@ pub(crate) async fn a_failed_transaction_on_the_index_loses_no_entry(url: &str) 
         );
     }
 
+    Ok(())
+}
+
+pub(crate) async fn a_reader_repeats_no_transaction_that_the_writer_has_finished(
+    url: &str,
+) -> Result<(), Failed> {
+    let is_transaction = executes(url, &format!("{INSERT} IF NOT EXISTS")).await?;
+    let judge = move |frame: &[u8]| {
+        if is_transaction(frame) {
+            Fate::Refuse
+        } else {
+            Fate::Pass
+        }
+    };
+    let proxy = cql_proxy::before(url, Arc::new(judge)).await?;
+
+    let (name, stream) = (unique("sync"), StreamId::new("counter", "a")?);
+    let cannot_index = CqlStore::open(connect(&format!("{proxy}?sync_index=true")).await?, &name).await?;
+    let can_index = CqlStore::open(connect(&format!("{url}?sync_index=true")).await?, &name).await?;
+
+    // The writer says in the background that it has finished.
+    can_index.append(&stream, 0, &events(&[1], 1)?).await?;
+    let is_read = || {
+        Handle::current()
+            .block_on(counts(&cannot_index, &stream))
+            .is_ok_and(|counts| counts == [1])
+    };
+    block_in_place(|| eventually(SOON, "a read needs no transaction", is_read));
+
+    // If the writer has not finished, the reader does it.
+    cannot_index.append(&stream, 1, &events(&[2], 2)?).await?;
+    assert_eq!(counts(&can_index, &stream).await?, [1, 2]);
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use std::{
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
     task::Poll,
+    thread,
     time::Duration,
 };
 
@@ -17,7 +18,11 @@ use testkit::{
     cql_proxy::{self, BATCH, Fate, KIND, as_scylladb, contains},
     tests, unique,
 };
-use tokio::task::{JoinSet, unconstrained};
+use tokio::{
+    runtime::Builder,
+    task::{JoinSet, unconstrained, yield_now},
+    time::{pause, timeout},
+};
 
 use crate::keyspace::{self, connect};
 
@@ -27,6 +32,7 @@ const INSERT: &str = "INSERT INTO \"saga_index1\" (log, part, name, entry, ended
 pub(super) fn suite() -> Suite<Test> {
     let slow = tests![|test, server| block_on(async { test(&keyspace::shared(server).await?).await })?;
         a_begin_can_be_repeated_after_a_lost_response,
+        a_begin_behind_a_stuck_transaction_fails_within_one_timeout,
         a_full_part_of_the_longest_ids_fits_into_one_transaction,
         processes_that_start_together_list_all_their_sagas,
     ]
@@ -36,6 +42,7 @@ pub(super) fn suite() -> Suite<Test> {
     tests![|test, server| block_on(async { test(&keyspace::shared(server).await?).await })?;
         no_plain_write_is_left_where_a_crash_would_lose_it,
         a_begin_that_is_dropped_or_not_polled_holds_up_no_other,
+        an_idle_runtime_holds_up_no_other,
         a_collision_is_retried_but_not_forever,
     ]
     .on(Backend::Scylla, Test::setup())
@@ -81,6 +88,44 @@ async fn a_begin_that_is_dropped_or_not_polled_holds_up_no_other(url: &str) -> R
     assert!(begin(&log, "other").await? && paused.await?);
     assert_eq!(due(&log).await?, ["first", "other", "paused"]);
     assert_eq!(batches.load(SeqCst), 2, "the calls did not share a transaction");
+    Ok(())
+}
+
+async fn an_idle_runtime_holds_up_no_other(url: &str) -> Result<(), Failed> {
+    let log = CqlLog::open(connect(&format!("{url}?sync_index=true")).await?, &unique("saga"))?;
+    begin(&log, "first").await?;
+
+    // This thread drives the connection, so no reply can come while it waits for the other.
+    let idle = Builder::new_current_thread().enable_all().build()?;
+    let give_up = async {
+        drop(started(begin(&log, "dropped")).await);
+        yield_now().await;
+    };
+    thread::scope(|scope| drop(scope.spawn(|| idle.block_on(give_up))));
+
+    let is_begun = begin(&log, "other").await;
+    idle.shutdown_background();
+    assert!(is_begun?);
+    Ok(())
+}
+
+async fn a_begin_behind_a_stuck_transaction_fails_within_one_timeout(url: &str) -> Result<(), Failed> {
+    let only_first = |number| if number == 0 { Fate::Pass } else { Fate::Lose };
+    let (proxy, batches) = intercept(url, is_batch, only_first).await?;
+    let config = Config::parse(&proxy)?.request_timeout(Duration::from_secs(5));
+    let log = CqlLog::open(Cql::connect(&config).await?, &unique("saga"))?;
+    begin(&log, "first").await?;
+
+    let _stuck = started(begin(&log, "stuck")).await;
+    while batches.load(SeqCst) < 2 {
+        yield_now().await;
+    }
+
+    pause();
+    let error = timeout(Duration::from_millis(5_500), begin(&log, "behind"))
+        .await?
+        .err();
+    assert_eq!(error.map(|error| error.retry()), Some(Retry::Safe));
     Ok(())
 }
 
