@@ -16,7 +16,7 @@ use std::{
     iter, mem,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -102,8 +102,6 @@ struct Inner {
     server_time: ServerTime,
     /// When the rows of keys with a full quota were last deleted, in microseconds.
     last_sweep: AtomicU64,
-    /// Ends a running sweep, which has its own handle to the server.
-    is_closed: Arc<AtomicBool>,
 }
 
 /// Identifies a row.
@@ -180,7 +178,6 @@ impl PostgresStore {
             queue: BatchQueue::new(QUEUE_CAPACITY),
             cache: Mutex::default(),
             server_time: ServerTime::default(),
-            is_closed: Arc::default(),
             last_sweep: AtomicU64::new(0),
         }))
     }
@@ -258,7 +255,6 @@ impl Store for PostgresStore {
 
     /// Closes the store's handle on the connection.
     async fn close(&self) -> Result<()> {
-        self.0.is_closed.store(true, Ordering::Relaxed);
         self.0.postgres.close().await;
         Ok(())
     }
@@ -507,10 +503,9 @@ impl Inner {
 
         let postgres = self.postgres.clone();
         let name = self.name.clone();
-        let is_closed = Arc::clone(&self.is_closed);
 
         tokio::spawn(async move {
-            let deleted = sweep(&postgres, &name, now, &is_closed).await;
+            let deleted = sweep(&postgres, &name, now).await;
 
             // An error is only logged: the next sweep removes the rows, unless the cause lasts, such as a
             // missing privilege.
@@ -527,7 +522,7 @@ impl Inner {
 ///
 /// Each deletion is small, because decisions wait for the rows that it has locked. One scan finds the rows for many
 /// deletions, since `fresh` has no index.
-async fn sweep(postgres: &Postgres, name: &str, now: u64, is_closed: &AtomicBool) -> Result<()> {
+async fn sweep(postgres: &Postgres, name: &str, now: u64) -> Result<()> {
     let find = format!(
         "SELECT array_agg(ctid)::text FROM (
             SELECT ctid, (row_number() OVER () - 1) / {SWEEP_CHUNK_ROWS} AS chunk FROM patterns.limits1
@@ -549,11 +544,6 @@ async fn sweep(postgres: &Postgres, name: &str, now: u64, is_closed: &AtomicBool
             let addresses: &str = column("sweep", chunk, 0)?;
             let values = [&filter[..], &[(&addresses, Type::TEXT)]].concat();
             has_deleted |= !postgres.query("sweep", delete, &values).await?.is_empty();
-
-            // This comes last, so that stores that are closed after one decision still clean up.
-            if is_closed.load(Ordering::Relaxed) {
-                return Ok(());
-            }
         }
 
         if chunks.len() < SWEEP_CHUNKS || !has_deleted {

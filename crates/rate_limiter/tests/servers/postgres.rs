@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use backends::{Config, Postgres, tokio_postgres_0_7::tokio_postgres::types::Type};
 use rate_limiter::{Limit, PostgresStore, RateLimiter};
-use testkit::{Backend, Failed, PostgresServer, SplitMix64, Test, Trials, tests, unique};
+use testkit::{Backend, Failed, SplitMix64, Test, Trials, tests, unique};
 use tokio::{task::JoinSet, time::Instant};
 
 pub(crate) fn trials() -> Trials {
@@ -16,15 +16,10 @@ pub(crate) fn trials() -> Trials {
     let on_one_thread = tests![|test, url| testkit::block_on(test(url))?;
         a_wrong_estimate_of_the_time_refills_nothing,
     ];
-    let own = tests![|test, program| testkit::block_on(test(program))?;
-        a_sweep_ends_when_its_store_is_closed,
-    ]
-    .extended();
 
     shared
         .on(Backend::Postgres, Test::setup())
         .and(on_one_thread.on(Backend::Postgres, Test::setup()))
-        .and(own.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .into()
 }
 
@@ -124,29 +119,6 @@ async fn a_sweep_deletes_only_idle_rows_and_waits_for_no_lock(url: &str) -> Resu
     Ok(connection
         .batch_execute(&format!("DROP SCHEMA {schema} CASCADE"))
         .await?)
-}
-
-/// A trigger holds up the first deletion until the store is closed.
-async fn a_sweep_ends_when_its_store_is_closed(program: &str) -> Result<(), Failed> {
-    let server = PostgresServer::start(program, &["fsync=off"], "host all all 127.0.0.1/32 trust")?;
-    let url = format!("{}?application_name=limiter&timeout=60s", server.url());
-    let limiter = open(&url, "api", "1/h").await?;
-
-    let postgres = Postgres::connect(&Config::parse(&server.url())?).await?;
-    let gate = postgres.connection().await?;
-    let prepare = "INSERT INTO patterns.limits1 SELECT 'api', '', n, '', 0, 0 FROM generate_series(1, 6000) n;
-        CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(1); RETURN NULL; END';
-        CREATE TRIGGER hold BEFORE DELETE ON patterns.limits1 EXECUTE FUNCTION hold();
-        SELECT pg_advisory_lock(1)";
-    gate.batch_execute(prepare).await?;
-
-    assert!(limiter.allow("ann").await?);
-    limiter.close().await?;
-    gate.batch_execute("SELECT pg_advisory_unlock(1)").await?;
-
-    let has_stopped_halfway = "SELECT count(*) BETWEEN 2 AND 5999
-        AND NOT EXISTS (SELECT FROM pg_stat_activity WHERE application_name = 'limiter') FROM patterns.limits1";
-    wait_until(&postgres, has_stopped_halfway).await
 }
 
 async fn long_keys_of_0_1_0_keep_their_rows(url: &str) -> Result<(), Failed> {
