@@ -27,6 +27,8 @@ pub(crate) struct Findings {
     pub(crate) violations: Vec<String>,
     /// The workloads that have handled nothing yet.
     pub(crate) idle: Vec<String>,
+    /// The workloads of which only the first member has handled items.
+    pub(crate) unshared: Vec<String>,
     /// The workloads that have work left, or are unhealthy.
     pub(crate) unfinished: Vec<String>,
     /// The last error of each of those.
@@ -163,13 +165,18 @@ impl<'a> History<'a> {
         if self.order.is_empty() {
             findings.idle.push(format!("{name}: nothing was handled"));
         }
+        if !self.is_shared {
+            findings
+                .unshared
+                .push(format!("{name}: only the first member has handled items"));
+        }
+
         let problem = match missing.first() {
             Some(first) => format!(
                 "{} of {} items are missing, such as {first}",
                 missing.len(),
                 self.accepted.len()
             ),
-            None if !self.is_shared => "only the first member has handled items".to_owned(),
             None if self.is_settled => return,
             None => "it is unhealthy, or still reports waiting work".to_owned(),
         };

@@ -85,6 +85,13 @@ fn churn(seed: u64, jars: &str, journal: &Journal) -> Result<(), Failed> {
             .try_for_each(|thread| thread.join().expect("no panic"))
     })?;
 
+    // Stalls and outages can leave the other members no time to work. One then has to show that it can.
+    if !journal.findings().unshared.is_empty() {
+        members.apply(Operation::Join(1))?;
+        wait_for(journal, |findings| findings.unshared.clone())?;
+        members.apply(Operation::Leave(1))?;
+    }
+
     members.apply(Operation::Finish)?;
     wait_for(journal, |findings| findings.unfinished.clone())
 }
