@@ -372,15 +372,6 @@ where
         })
     }
 
-    /// Revokes the lease of `key`. Its content remains.
-    pub(crate) fn revoke_lease(&self, key: &K) {
-        let lookup = self.lookup(key);
-        let lease = self.shard(lookup).lock().current_lease(lookup, key);
-        if let Some(token) = lease {
-            self.release_now(key, token);
-        }
-    }
-
     /// Revokes all leases that were taken before this call. Content remains.
     pub(crate) fn revoke_leases(&self) {
         let now = self.now_ms();

@@ -51,7 +51,7 @@ pub(super) struct SharedStore<K, V> {
     pub(super) memory: Memory<K, V, ExpiryClock>,
     pub(super) flights: Flights<K, V>,
     pub(super) watches: Watches<K>,
-    pub(super) sweeps: Sweeps<K>,
+    pub(super) sweeps: Sweeps,
 }
 
 /// The clock by which entries expire.
@@ -96,6 +96,7 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
     where
         K: Borrow<Q>,
     {
+        self.shared.sweeps.record_read();
         let entry = self.shared.memory.get_and_touch(key, self.idle_ms)?;
         if entry.fresh_ms <= self.stale_ms {
             return None;
@@ -111,6 +112,7 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
 
     /// Returns the entries that a read would find.
     pub(super) fn to_vec(&self) -> Vec<(K, V)> {
+        self.shared.sweeps.record_read();
         let entries = self.shared.memory.entries();
         entries
             .filter(|(_, entry)| entry.fresh_ms > self.stale_ms)
@@ -120,32 +122,20 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
 
     /// Removes the values that match, whether fresh or stale.
     pub(super) fn invalidate_if(&self, mut matches: impl FnMut(&K, &V) -> bool) {
-        let SharedStore { memory, flights, .. } = &*self.shared;
-        let mut remove_if_matching = |key: &K, value: Option<V>| {
-            if value.is_some_and(|value| matches(key, &value)) {
-                memory.remove_now(key);
+        let _sweep = self.shared.sweeps.begin();
+
+        // Any running load may return a value that matches. After these two steps, it has either stored that value
+        // for the loop to find, or can no longer store it.
+        self.shared.flights.detach_all();
+        self.shared.memory.revoke_leases();
+
+        for (key, entry) in self.shared.memory.entries() {
+            if entry.value.is_some_and(|value| matches(&key, &value)) {
+                self.shared.memory.remove_now(&key);
                 self.counters.invalidations.increment();
             }
-        };
-
-        // Any running load may return a value that matches. After these steps, it has either stored that value for
-        // the loop to find, or can no longer store it.
-        let sweep = self.shared.sweeps.begin();
-        flights.detach_all();
-        memory.revoke_leases();
-        for (key, entry) in memory.entries() {
-            remove_if_matching(&key, entry.value);
         }
 
-        // The same goes for loads that have begun since, because they may have read a matching entry.
-        for key in sweep.stop_admitting() {
-            flights.detach(&key);
-            memory.revoke_lease(&key);
-            remove_if_matching(&key, memory.get_now(&key).and_then(|entry| entry.value));
-        }
-
-        // Later callers must not wait for a load that was not admitted.
-        flights.detach_all();
         // A read may hold a stale value that was evicted, so that the loop has not seen it.
         self.shared.watches.changed_all();
     }
@@ -218,14 +208,10 @@ where
                     token,
                     has_waited: AtomicBool::new(false),
                     needs_release: token == own_token,
+                    nested_reads: self.shared.sweeps.nested_reads(),
                 };
 
-                // The lease is taken first, so that a sweep that begins after this check revokes it.
-                if self.shared.sweeps.admit(leader.key()) {
-                    LeaseOutcome::Granted(Box::new(lease) as BoxLease<'a, V>)
-                } else {
-                    LeaseOutcome::NotGranted
-                }
+                LeaseOutcome::Granted(Box::new(lease) as BoxLease<'a, V>)
             }
         };
 
@@ -256,13 +242,9 @@ where
     }
 
     fn invalidate_all(&self) -> BoxFuture<'_, Result<()>> {
-        let sweep = self.shared.sweeps.begin();
-        sweep.stop_admitting();
+        let _sweep = self.shared.sweeps.begin();
         self.shared.flights.detach_all();
         self.shared.memory.clear();
-
-        // Later callers must not wait for a load that was not admitted.
-        self.shared.flights.detach_all();
         self.shared.watches.changed_all();
         Box::pin(ready(self.shared.memory.check_open("invalidate_all")))
     }
@@ -300,6 +282,8 @@ struct MemoryLease<'a, K: Clone + Eq + Hash, V: Clone> {
     has_waited: AtomicBool,
     /// Whether this load has taken the lease itself, and no fill has used it up.
     needs_release: bool,
+    /// The count of [`Sweeps`] when the load began.
+    nested_reads: u64,
 }
 
 impl<K: Clone + Eq + Hash, V: Clone> MemoryLease<'_, K, V> {
@@ -353,6 +337,11 @@ impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for Me
             }
             return Box::pin(ready(false));
         };
+
+        // The value may be derived from an entry that a sweep has removed since.
+        if self.entries.shared.sweeps.nested_reads() != self.nested_reads {
+            return Box::pin(ready(false));
+        }
 
         if self.has_waited.load(Relaxed) {
             self.restore_if_evicted();

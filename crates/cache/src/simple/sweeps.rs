@@ -1,70 +1,42 @@
-//! Tracks the loads that begin during a *sweep*, which is an invalidation of many keys.
+//! Notices loads that read the cache during a *sweep*, which is an invalidation of many keys.
 //!
-//! Such a load can derive its value from an entry that the sweep has yet to remove. A sweep therefore collects the
-//! keys of these loads, and checks them last. Only during that check are new loads not cached, so a cache still
-//! fills if sweeps are slow or overlap.
+//! Such a *nested read* can find an entry that the sweep has yet to remove, so the loads that are running at that
+//! moment are not cached.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    hash::Hash,
-    sync::atomic::{AtomicUsize, Ordering::SeqCst},
-};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-use parking_lot::Mutex;
+use crate::deadlock::is_loading;
 
-use crate::flights::next_id;
-
-pub(super) struct Sweeps<K> {
-    /// The keys that each sweep has collected, or `None` once it has stopped admitting loads.
-    running: Mutex<BTreeMap<u64, Option<HashSet<K>>>>,
-    /// The number of running sweeps. It keeps the lock off the usual miss.
-    count: AtomicUsize,
+#[derive(Default)]
+pub(super) struct Sweeps {
+    running: AtomicU64,
+    nested_reads: AtomicU64,
 }
 
 /// A running sweep, which ends when this is dropped.
-pub(super) struct Sweep<'a, K> {
-    sweeps: &'a Sweeps<K>,
-    id: u64,
-}
+pub(super) struct Sweep<'a>(&'a Sweeps);
 
-impl<K: Clone + Eq + Hash> Sweeps<K> {
-    pub(super) fn new() -> Self {
-        Self {
-            running: Mutex::default(),
-            count: AtomicUsize::new(0),
+impl Sweeps {
+    pub(super) fn begin(&self) -> Sweep<'_> {
+        self.running.fetch_add(1, SeqCst);
+        Sweep(self)
+    }
+
+    /// Call this before the read, because the sweep may have ended afterwards.
+    #[inline]
+    pub(super) fn record_read(&self) {
+        if self.running.load(SeqCst) > 0 && is_loading() {
+            self.nested_reads.fetch_add(1, SeqCst);
         }
     }
 
-    pub(super) fn begin(&self) -> Sweep<'_, K> {
-        let id = next_id();
-        self.running.lock().insert(id, Some(HashSet::new()));
-        self.count.fetch_add(1, SeqCst);
-        Sweep { sweeps: self, id }
-    }
-
-    /// Records that a load of `key` begins, and returns whether it may be cached.
-    pub(super) fn admit(&self, key: &K) -> bool {
-        if self.count.load(SeqCst) > 0 {
-            for keys in self.running.lock().values_mut() {
-                let Some(keys) = keys else { return false };
-                keys.insert(key.clone());
-            }
-        }
-        true
+    pub(super) fn nested_reads(&self) -> u64 {
+        self.nested_reads.load(SeqCst)
     }
 }
 
-impl<K> Sweep<'_, K> {
-    /// Admits no more loads until the sweep ends. Returns the keys of those that have begun during it.
-    pub(super) fn stop_admitting(&self) -> HashSet<K> {
-        let keys = self.sweeps.running.lock().insert(self.id, None);
-        keys.flatten().unwrap_or_default()
-    }
-}
-
-impl<K> Drop for Sweep<'_, K> {
+impl Drop for Sweep<'_> {
     fn drop(&mut self) {
-        self.sweeps.running.lock().remove(&self.id);
-        self.sweeps.count.fetch_sub(1, SeqCst);
+        self.0.running.fetch_sub(1, SeqCst);
     }
 }

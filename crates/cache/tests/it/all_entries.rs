@@ -124,7 +124,7 @@ async fn a_closed_cache_refuses_visits() {
 
 /// The predicate stands for another thread. Each time it finds an old value, that thread derives a new entry from it.
 #[test]
-fn values_that_are_loaded_during_an_invalidation_stay_unless_they_match() {
+fn values_that_are_loaded_during_an_invalidation_stay_unless_they_are_derived() {
     let numbers = SyncCache::<u64, u64>::new(10);
     numbers.insert(1, 0);
 
@@ -141,30 +141,28 @@ fn values_that_are_loaded_during_an_invalidation_stay_unless_they_match() {
     assert_eq!(numbers.to_vec(), [(100, 1)]);
 }
 
-/// The load begins when the predicate sees key 1, or key 2, which is loaded during the call and so is checked last.
+/// The load begins during the call, and ends after it.
 #[tokio::test]
-async fn a_load_that_outlasts_an_invalidation_is_neither_cached_nor_joined() {
-    for (trigger, has_later_read) in [(1, false), (1, true), (2, false), (2, true)] {
+async fn a_load_that_outlasts_an_invalidation_is_cached_unless_it_has_read_the_cache() {
+    for is_derived in [false, true] {
         let numbers = Numbers::new(10);
         numbers.insert(1, 0).await.unwrap();
-        let read_now = |key| poll_once(pin!(numbers.get_or_insert_with(&key, async { 1 })));
-        let mut old_read = pin!(numbers.get_or_insert_with(&7, async {
+        let mut read = pin!(numbers.get_or_insert_with(&7, async {
+            let base = if is_derived { numbers.get(&1).await } else { None };
             yield_now().await;
-            0
+            base.unwrap_or(1)
         }));
 
-        let matches = |key: &u64, value: &u64| {
-            assert!(read_now(2).is_ready());
-            assert!(*key != trigger || poll_once(old_read.as_mut()).is_pending());
+        let matches = |_: &u64, value: &u64| {
+            assert!(poll_once(read.as_mut()).is_pending());
             *value == 0
         };
         numbers.invalidate_if(matches).unwrap();
 
-        if has_later_read {
-            assert_eq!(read_now(7), Poll::Ready(1));
-        }
-        assert_eq!(poll_once(old_read), Poll::Ready(0));
-        assert_eq!(read_now(7), Poll::Ready(1));
+        let mut later_read = pin!(numbers.get_or_insert_with(&7, async { 2 }));
+        assert!(poll_once(later_read.as_mut()).is_pending());
+        read.await;
+        assert_eq!(later_read.await, if is_derived { 2 } else { 1 });
     }
 }
 
