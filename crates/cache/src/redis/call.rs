@@ -48,8 +48,11 @@ impl<K, V, C> RedisStore<K, V, C> {
         let arguments = &arguments;
         by_hash_then_text(|eval| async move {
             let mut connection = match script {
-                Script::Lease | Script::Fill | Script::Release | Script::Touch => self.read_connection()?,
-                Script::Renew | Script::Invalidate | Script::Put => self.redis.connection()?,
+                Script::Lease | Script::Fill | Script::Touch => self.read_connection()?,
+                // A release runs in the background. If it gave up, later reads would wait for the lease to expire.
+                Script::Release | Script::Renew | Script::Invalidate | Script::Put => {
+                    self.redis.connection()?
+                }
             };
             let command = self.script_command(eval, script, key, arguments);
             let reply = command.query_async::<Value>(&mut connection).await;
