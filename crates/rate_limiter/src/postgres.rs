@@ -27,7 +27,7 @@ use backends::{
     tokio_postgres_0_7::{
         Value,
         batches::{BatchQueue, Executor},
-        column, migration,
+        migration,
         tokio_postgres::types::Type,
     },
 };
@@ -62,10 +62,6 @@ const CACHE_CAPACITY: usize = 65_536;
 const MAX_CACHED_KEY_LEN: usize = 2_400;
 /// How often keys with a full quota are removed, in microseconds.
 const SWEEP_INTERVAL: u64 = 60_000_000;
-/// The rows that one statement of a sweep deletes.
-const SWEEP_CHUNK_ROWS: usize = 5_000;
-/// The chunks that one scan of a sweep finds. Their addresses take about 7 MB.
-const SWEEP_CHUNKS: usize = 100;
 
 /// The table and its functions. Released entries never change.
 const MIGRATIONS: &[&str] = &[
@@ -518,38 +514,20 @@ impl Inner {
     }
 }
 
-/// Deletes the rows of keys with a full quota.
-///
-/// Each deletion is small, because decisions wait for the rows that it has locked. One scan finds the rows for many
-/// deletions, since `fresh` has no index.
+/// Deletes the rows of keys with a full quota. It skips locked rows, because batches lock theirs in another order,
+/// so waiting could deadlock.
 async fn sweep(postgres: &Postgres, name: &str, now: u64) -> Result<()> {
-    let find = format!(
-        "SELECT array_agg(ctid)::text FROM (
-            SELECT ctid, (row_number() OVER () - 1) / {SWEEP_CHUNK_ROWS} AS chunk FROM patterns.limits1
-            WHERE name = $1 AND fresh < $2 LIMIT {SWEEP_CHUNK_ROWS} * {SWEEP_CHUNKS}
-         ) idle GROUP BY chunk"
-    );
-    // Batches lock their rows in another order, so waiting for a lock could deadlock. An address (`ctid`) may have
-    // been reused, so the row is checked again. `(SELECT $3..)` and `|| ''` keep the planner from choosing a scan.
-    let delete = "WITH deleted AS (DELETE FROM patterns.limits1 WHERE ctid = ANY (ARRAY(
-            SELECT ctid FROM patterns.limits1
-            WHERE ctid = ANY ((SELECT $3::tid[])::tid[]) AND name || '' = $1 AND fresh < $2 FOR UPDATE SKIP LOCKED
-         )) RETURNING 1) SELECT FROM deleted LIMIT 1";
-    let filter: [Value<'_>; 2] = [(&name, Type::TEXT), (&signed(now), Type::INT8)];
+    // Returns a row if there may be more to delete. Decisions wait for the rows that a statement has locked, which
+    // calls for a limit. It is high, because each statement scans the table again.
+    let sql = "WITH idle AS (
+            DELETE FROM patterns.limits1 WHERE ctid = ANY (ARRAY(
+                SELECT ctid FROM patterns.limits1 WHERE name = $1 AND fresh < $2 LIMIT 100000 FOR UPDATE SKIP LOCKED
+            )) RETURNING 1
+        ) SELECT FROM idle HAVING count(*) = 100000";
+    let values: [Value<'_>; 2] = [(&name, Type::TEXT), (&signed(now), Type::INT8)];
 
-    loop {
-        let chunks = postgres.query("sweep", &find, &filter).await?;
-        let mut has_deleted = false;
-        for chunk in &chunks {
-            let addresses: &str = column("sweep", chunk, 0)?;
-            let values = [&filter[..], &[(&addresses, Type::TEXT)]].concat();
-            has_deleted |= !postgres.query("sweep", delete, &values).await?.is_empty();
-        }
-
-        if chunks.len() < SWEEP_CHUNKS || !has_deleted {
-            return Ok(());
-        }
-    }
+    while !postgres.query("sweep", sql, &values).await?.is_empty() {}
+    Ok(())
 }
 
 fn has_same_key(a: &QueuedJob, b: &QueuedJob) -> bool {

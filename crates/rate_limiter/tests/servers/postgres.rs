@@ -99,7 +99,7 @@ async fn a_sweep_deletes_only_idle_rows_and_waits_for_no_lock(url: &str) -> Resu
     let store = PostgresStore::open(postgres.clone(), "api").await?;
     let fill = "INSERT INTO patterns.limits1 (name, key, rule, state, at, fresh)
         SELECT CASE n WHEN 1 THEN 'other' ELSE 'api' END, '', n, '', 0, CASE n WHEN 2 THEN 9e18 ELSE 0 END
-        FROM generate_series(1, 11000) n";
+        FROM generate_series(1, 101000) n";
     postgres.query("fill", fill, &[]).await?;
 
     let mut connection = postgres.connection().await?;
