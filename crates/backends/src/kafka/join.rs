@@ -4,7 +4,7 @@
 //! gets a coordinator. librdkafka keeps asking for one, and reports no error. It is just as silent if the coordinator
 //! returns from an outage at another address: it keeps the old one, so only a new client helps.
 
-use std::time::Duration;
+use std::time::{Duration, Instant as RealInstant};
 
 use rdkafka::{
     bindings,
@@ -24,7 +24,7 @@ pub struct JoinWatch {
     group: Box<str>,
     check_at: Instant,
     /// `None` unless the last check has found the consumer outside of its group.
-    replace_at: Option<Instant>,
+    replace_at: Option<RealInstant>,
     quiet_until: Instant,
 }
 
@@ -42,7 +42,19 @@ impl JoinWatch {
 
     /// Returns `true` if the caller should replace the consumer, and logs a warning if one is due. Call this
     /// regularly while the consumer has a subscription, but no partitions.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a client joins in real time, even if Tokio's clock is paused"
+    )]
     pub fn check(&mut self, consumer: &BaseConsumer<impl ConsumerContext>) -> bool {
+        self.check_with_real_time(consumer, RealInstant::now())
+    }
+
+    fn check_with_real_time(
+        &mut self,
+        consumer: &BaseConsumer<impl ConsumerContext>,
+        real_now: RealInstant,
+    ) -> bool {
         let now = Instant::now();
         if now < self.check_at {
             return false;
@@ -53,15 +65,19 @@ impl JoinWatch {
         // ends no session during a rebalance.
         if has_member_id(consumer) {
             self.reset();
-        } else if now >= *self.replace_at.get_or_insert(now + JOIN_TIMEOUT) {
-            self.replace_at = Some(now + JOIN_TIMEOUT);
-            if now >= self.quiet_until {
-                self.quiet_until = now + WARNING_INTERVAL;
-                warn_of_no_coordinator(&self.group);
-            }
-            return true;
+            return false;
         }
-        false
+
+        if !self.is_waiting() {
+            self.quiet_until = self.quiet_until.max(now + JOIN_TIMEOUT);
+        } else if now >= self.quiet_until {
+            self.quiet_until = now + WARNING_INTERVAL;
+            warn_of_no_coordinator(&self.group);
+        }
+
+        let is_due = self.replace_at.take_if(|at| real_now >= *at).is_some();
+        self.replace_at.get_or_insert(real_now + JOIN_TIMEOUT);
+        is_due
     }
 
     /// Returns `true` if the last check has found the consumer outside of its group.
@@ -91,7 +107,7 @@ pub fn warn_of_no_coordinator(group: &str) {
 }
 
 #[expect(unsafe_code, reason = "the Rust bindings do not expose the member id")]
-fn has_member_id(consumer: &BaseConsumer<impl ConsumerContext>) -> bool {
+pub(super) fn has_member_id(consumer: &BaseConsumer<impl ConsumerContext>) -> bool {
     let client = consumer.client().native_ptr();
     // SAFETY: `consumer` keeps the client alive. The id is null, or a C string that the caller has to free.
     // Freeing null does nothing.
@@ -122,7 +138,7 @@ mod tests {
                 if is_refused {
                     watch.postpone_warning();
                 }
-                if watch.check(&consumer) {
+                if watch.check_with_real_time(&consumer, Instant::now().into_std()) {
                     replaced_at.push(second);
                 }
                 advance(Duration::from_secs(1)).await;
@@ -130,6 +146,17 @@ mod tests {
 
             assert_eq!(replaced_at, [30, 60, 90]);
             assert_eq!(log.levels("no coordinator").len(), warnings);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_paused_clock_does_not_shorten_the_time_to_join() {
+        let consumer: BaseConsumer = ClientConfig::new().set("group.id", "billing").create().unwrap();
+        let mut watch = JoinWatch::new("billing");
+
+        for _ in 0..3 {
+            assert!(!watch.check(&consumer));
+            advance(JOIN_TIMEOUT).await;
         }
     }
 }
