@@ -8,9 +8,10 @@
 //! So consumers that fetch records keep their brokers. They still have to find brokers that have all moved, so
 //! one thread per process adds the bootstrap addresses to each consumer that has no connection. Other clients
 //! check no offsets, and keep the driver's own recovery. A member of a group also keeps the address of its
-//! coordinator, so `JoinWatch` tells it when to replace its client.
+//! coordinator, so `JoinWatch` and `CoordinatorWatch` tell it when to replace its client.
 
 use std::{
+    any::Any,
     ffi::{CStr, CString},
     sync::{Arc, LazyLock, Mutex, PoisonError},
     thread,
@@ -26,14 +27,14 @@ use rdkafka::{
     util::get_rdkafka_version,
 };
 
-use super::drop_later;
+use super::{drop_later, stranded::CoordinatorWatch};
 
 const STRATEGY: &str = "metadata.recovery.strategy";
 /// Each check costs a small request or, during an outage, a copy of the addresses that the driver never frees.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Checks one consumer, and returns whether it still exists.
-type Check = Box<dyn Fn() -> bool + Send>;
+type Check = Box<dyn FnMut() -> bool + Send>;
 
 /// Checks that the thread has not picked up yet.
 static NEW_CHECKS: Mutex<Vec<Check>> = Mutex::new(Vec::new());
@@ -62,13 +63,19 @@ pub fn fetching_consumer<T: Consumer<C> + Send + Sync + 'static, C: ConsumerCont
     let consumer = Arc::new(create(config.clone().set(STRATEGY, "none"))?);
     let weak = Arc::downgrade(&consumer);
     let topic = topic.map(str::to_owned);
+    let config = config.clone();
+    let mut coordinator = CoordinatorWatch::default();
 
     let mut new_checks = NEW_CHECKS.lock().unwrap_or_else(PoisonError::into_inner);
     new_checks.push(Box::new(move || {
         let Some(consumer) = weak.upgrade() else {
             return false;
         };
-        bootstrap_if_disconnected(&*consumer, topic.clone(), &addresses);
+        let is_connected = bootstrap_if_disconnected(&*consumer, topic.clone(), &addresses);
+        // Only a consumer with the context `Rebalances` can be a member of a group.
+        if let Some(member) = <dyn Any>::downcast_ref(&*consumer) {
+            coordinator.check(member, &config, is_connected);
+        }
 
         if let Some(abandoned) = Arc::into_inner(consumer) {
             drop_later(abandoned);
@@ -101,16 +108,17 @@ fn run_checks() {
     loop {
         thread::sleep(CHECK_INTERVAL);
         checks.append(&mut NEW_CHECKS.lock().unwrap_or_else(PoisonError::into_inner));
-        checks.retain(|check| check());
+        checks.retain_mut(|check| check());
     }
 }
 
+/// Returns whether `consumer` was connected.
 #[expect(unsafe_code, reason = "the driver's safe interface cannot add brokers")]
 fn bootstrap_if_disconnected<C: ConsumerContext>(
     consumer: &impl Consumer<C>,
     topic: Option<String>,
     addresses: &CStr,
-) {
+) -> bool {
     // Any topic will do. Without one, the brokers describe all of them.
     let topic = topic.or_else(|| {
         let mut lists = consumer.subscription().into_iter().chain(consumer.assignment());
@@ -118,10 +126,12 @@ fn bootstrap_if_disconnected<C: ConsumerContext>(
     });
 
     // We have to ask, because the driver's error events do not reach a consumer that is idle or takes batches.
-    if !is_connected(consumer, topic.as_deref()) {
+    let is_connected = is_connected(consumer, topic.as_deref());
+    if !is_connected {
         // SAFETY: the client and the text are alive, and the driver copies the text.
         unsafe { rd_kafka_brokers_add(consumer.client().native_ptr(), addresses.as_ptr()) };
     }
+    is_connected
 }
 
 #[cfg(test)]

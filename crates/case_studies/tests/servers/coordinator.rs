@@ -1,6 +1,6 @@
 //! On a single Kafka broker with default settings, no group gets a coordinator. Every kind of consumer says so.
 //!
-//! A consumer warns when it first replaces its client, so one without a warning has kept its client.
+//! A consumer that cannot join warns when it first replaces its client, so one without a warning has kept its client.
 
 use std::{sync::Mutex, time::Duration};
 
