@@ -95,6 +95,11 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
             Retry::Never,
             "cannot join the group: stop its consumers that use another assignor to distribute partitions",
         ),
+        Code::InvalidSessionTimeout => (
+            Kind::Config,
+            Retry::Never,
+            "the session timeout must be between group.min.session.timeout.ms and group.max.session.timeout.ms",
+        ),
         Code::ProducerFenced | Code::Fenced | Code::InvalidProducerEpoch => (
             Kind::Conflict,
             Retry::Never,

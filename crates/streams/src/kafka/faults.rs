@@ -66,7 +66,13 @@ impl Faults {
     /// Clears an error of the group after an assignment. One without partitions shows only that the group has
     /// admitted the member, because a member without the permission to read gets that too.
     pub(super) fn clear_group_error(&self, has_partitions: bool) {
-        let is_over = |code| has_partitions || code == Code::InconsistentGroupProtocol;
+        let is_over = |code| {
+            has_partitions
+                || matches!(
+                    code,
+                    Code::InconsistentGroupProtocol | Code::InvalidSessionTimeout
+                )
+        };
         let mut last = self.0.lock();
         if let Some(fault) = last.as_mut().filter(|fault| fault.location.is_none()) {
             fault.at = None;

@@ -103,7 +103,7 @@ mod extended {
         let brokers = MockCluster::new(1).unwrap();
         let refusal = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
         let (stream, consumer) = join_with_errors(&brokers, RDKafkaApiKey::Fetch, &[refusal; 1_000]).await;
-        wait_for_refusal(&consumer).await;
+        wait_for_refusal(&consumer, "does not have permission").await;
 
         brokers.clear_request_errors(RDKafkaApiKey::Fetch);
         timeout(TIMEOUT, consumer.take(1)).await.unwrap().unwrap();
@@ -120,7 +120,7 @@ mod extended {
         let brokers = MockCluster::new(1).unwrap();
         let refusals = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_GROUP_AUTHORIZATION_FAILED; 1_000];
         let (_stream, consumer) = join_with_errors(&brokers, RDKafkaApiKey::FindCoordinator, &refusals).await;
-        wait_for_refusal(&consumer).await;
+        wait_for_refusal(&consumer, "does not have permission").await;
 
         for _ in 0..3 {
             fast_forward(assert_silent(&consumer, Duration::from_secs(15))).await;
@@ -131,6 +131,20 @@ mod extended {
         brokers.clear_request_errors(RDKafkaApiKey::FindCoordinator);
         timeout(TIMEOUT, consumer.take(1)).await.unwrap().unwrap();
         consumer.health().unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_consumer_is_unhealthy_while_the_brokers_reject_its_session_timeout() {
+        let brokers = MockCluster::new(1).unwrap();
+        let refusals = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_SESSION_TIMEOUT; 1_000];
+        let (stream, consumer) = join_with_errors(&brokers, RDKafkaApiKey::JoinGroup, &refusals).await;
+        wait_for_refusal(&consumer, "group.min.session.timeout.ms").await;
+        stream.health().await.unwrap_err();
+
+        brokers.clear_request_errors(RDKafkaApiKey::JoinGroup);
+        timeout(TIMEOUT, consumer.take(1)).await.unwrap().unwrap();
+        consumer.health().unwrap();
+        stream.health().await.unwrap();
     }
 
     #[tokio::test]
@@ -167,7 +181,7 @@ async fn join_with_errors(
     (stream, consumer)
 }
 
-async fn wait_for_refusal(consumer: &Consumer) {
+async fn wait_for_refusal(consumer: &Consumer, cause: &str) {
     let refusal = async {
         while consumer.health().is_ok() {
             assert_silent(consumer, Duration::from_millis(20)).await;
@@ -176,7 +190,7 @@ async fn wait_for_refusal(consumer: &Consumer) {
     timeout(TIMEOUT, refusal).await.unwrap();
 
     let error = consumer.health().unwrap_err().to_string();
-    assert!(error.contains("does not have permission"), "{error}");
+    assert!(error.contains(cause), "{error}");
 }
 
 /// `take` returns neither a record nor an error, which would end the caller's loop.
