@@ -73,6 +73,9 @@ const MIGRATIONS: &[&str] = &[
 /// A store that keeps its state in PostgreSQL, with one row per key. If the server crashes or fails over, every
 /// key is reset to its full quota.
 ///
+/// Decisions use the server's time, extrapolated from its replies. A token can therefore return early by as long as
+/// replies usually take to arrive, plus 20 ms for each late reply in a row.
+///
 /// ```no_run
 /// # async fn f() -> Result<(), Box<dyn std::error::Error>> {
 /// use rate_limiter::{Limit, PostgresStore, RateLimiter};
