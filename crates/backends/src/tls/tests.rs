@@ -319,7 +319,7 @@ fn a_client_key_from_a_pipe_is_read_only_once() {
     let shown = client_with(&cert_file, &pipe);
 
     // A second read would block its thread.
-    let (sender, receiver) = mpsc::channel();
+    let (sender, receiver) = mpsc::sync_channel(1);
     thread::spawn(move || sender.send(shown()));
     assert!(receiver.recv_timeout(Duration::from_secs(20)).unwrap() == expected);
 }
