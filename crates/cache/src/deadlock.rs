@@ -41,10 +41,16 @@ pub(crate) fn inherit<T: 'static>(work: BoxFuture<'static, T>) -> BoxFuture<'sta
     }
 }
 
+/// Returns the flight of the caller, if the caller is a load.
+#[inline]
+pub(crate) fn current_flight() -> Option<u64> {
+    CURRENT_FLIGHT.try_with(|flight| *flight).ok()
+}
+
 /// Whether the caller is itself a load.
 #[inline]
 pub(crate) fn is_loading() -> bool {
-    CURRENT_FLIGHT.try_with(|_| ()).is_ok()
+    current_flight().is_some()
 }
 
 /// Records that the load in the current task waits for the flight `awaited`, until the returned guard is

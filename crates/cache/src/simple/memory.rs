@@ -208,7 +208,7 @@ where
                     token,
                     has_waited: AtomicBool::new(false),
                     needs_release: token == own_token,
-                    nested_reads: self.shared.sweeps.nested_reads(),
+                    is_tracked: self.shared.sweeps.track(leader.flight_id()),
                 };
 
                 LeaseOutcome::Granted(Box::new(lease) as BoxLease<'a, V>)
@@ -282,8 +282,8 @@ struct MemoryLease<'a, K: Clone + Eq + Hash, V: Clone> {
     has_waited: AtomicBool,
     /// Whether this load has taken the lease itself, and no fill has used it up.
     needs_release: bool,
-    /// The count of [`Sweeps`] when the load began.
-    nested_reads: u64,
+    /// Whether the load began during a sweep.
+    is_tracked: bool,
 }
 
 impl<K: Clone + Eq + Hash, V: Clone> MemoryLease<'_, K, V> {
@@ -339,7 +339,7 @@ impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for Me
         };
 
         // The value may be derived from an entry that a sweep has removed since.
-        if self.entries.shared.sweeps.nested_reads() != self.nested_reads {
+        if self.is_tracked && self.entries.shared.sweeps.untrack(self.leader.flight_id()) {
             return Box::pin(ready(false));
         }
 
@@ -359,6 +359,9 @@ impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for Me
 
 impl<K: Clone + Eq + Hash, V: Clone> Drop for MemoryLease<'_, K, V> {
     fn drop(&mut self) {
+        if self.is_tracked {
+            self.entries.shared.sweeps.untrack(self.leader.flight_id());
+        }
         if self.needs_release {
             self.entries
                 .shared

@@ -141,6 +141,24 @@ fn values_that_are_loaded_during_an_invalidation_stay_unless_they_are_derived() 
     assert_eq!(numbers.to_vec(), [(100, 1)]);
 }
 
+#[test]
+fn a_nested_read_does_not_keep_other_loads_from_being_cached() {
+    let (users, pages) = (SyncCache::<u64, u64>::new(10), SyncCache::<u64, u64>::new(10));
+    users.insert(1, 0);
+
+    users.invalidate_if(|_, _| {
+        users.get_or_insert_with(&2, || {
+            thread::scope(|scope| {
+                scope.spawn(|| pages.get_or_insert_with(&1, || users.get(&1).unwrap()));
+            });
+            7
+        });
+        false
+    });
+
+    assert_eq!(users.get(&2), Some(7));
+}
+
 /// The load begins during the call, and ends after it.
 #[tokio::test]
 async fn a_load_that_outlasts_an_invalidation_is_cached_unless_it_has_read_the_cache() {
