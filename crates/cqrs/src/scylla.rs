@@ -188,7 +188,7 @@ impl CqlStore {
         let (tables, shards) = Tables::open(&cql, name, shards).await?;
         let ends = ShardEnds::new(shards);
 
-        for (shard, end) in published_ends(&tables).await? {
+        for (shard, end) in published_ends(&tables, 0, Checkpoint::MAX_SHARDS).await? {
             ends.observe(shard, end);
         }
 
@@ -234,7 +234,7 @@ impl Inner {
 
     /// The number up to which the index of a shard is complete, as published by any process.
     async fn published_end(&self, shard: u32) -> Result<Option<u64>> {
-        let published = published_ends(&self.tables).await?;
+        let published = published_ends(&self.tables, shard, 1).await?;
         Ok(published
             .into_iter()
             .find(|(other, _)| *other == shard)
@@ -243,7 +243,7 @@ impl Inner {
 
     /// Reads the ends of the logs from the servers.
     async fn refresh_ends(&self) -> Result<()> {
-        for (shard, number) in published_ends(&self.tables).await? {
+        for (shard, number) in published_ends(&self.tables, 0, Checkpoint::MAX_SHARDS).await? {
             self.ends.observe(shard, number);
         }
 
@@ -459,16 +459,9 @@ impl CheckpointStore for CqlStore {
     }
 }
 
-/// The shards, each with the number up to which its index is complete.
-async fn published_ends(tables: &Tables) -> Result<Vec<(u32, u64)>> {
-    // Reads the rows from shard 0 on, with `MAX_SHARDS` as the limit.
-    let values = (
-        tables.store,
-        ENDS,
-        EMPTY,
-        0_i64,
-        Checkpoint::MAX_SHARDS.cast_signed(),
-    );
+/// Up to `limit` shards from `first` on, each with the number up to which its index is complete.
+async fn published_ends(tables: &Tables, first: u32, limit: u32) -> Result<Vec<(u32, u64)>> {
+    let values = (tables.store, ENDS, EMPTY, i64::from(first), limit.cast_signed());
 
     let ends = tables
         .cql
