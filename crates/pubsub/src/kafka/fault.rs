@@ -19,6 +19,10 @@ pub(super) struct Fault {
 impl Fault {
     /// Returns the error with which `health` fails while the fault lasts.
     pub(super) fn error(&self) -> Error {
+        if self.code == RDKafkaErrorCode::InvalidSessionTimeout {
+            return consumer_error(self.code);
+        }
+
         let topic = if self.topic.is_empty() {
             "a Kafka topic"
         } else {

@@ -158,6 +158,29 @@ mod extended {
         timeout(TIMEOUT, recovery).await.unwrap();
     }
 
+    #[tokio::test]
+    async fn a_rejected_session_timeout_is_named_by_health_and_is_no_gap() {
+        let brokers = two_brokers();
+        let refusals = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_INVALID_SESSION_TIMEOUT; 2_000];
+        brokers.request_errors(RDKafkaApiKey::JoinGroup, &refusals);
+        let bus = connect(&brokers.bootstrap_servers());
+        let mut member = subscribe(&bus, "orders", Options::new().group("billing")).await;
+        brokers.create_topic("orders", 1, 1).unwrap();
+        publish(&bus, "orders", "paid").await;
+
+        let refusal = async {
+            while bus.health().await.is_ok() {
+                assert_silent(&mut member, Duration::from_millis(100)).await;
+            }
+        };
+        timeout(TIMEOUT, refusal).await.unwrap();
+        let error = bus.health().await.unwrap_err().to_string();
+        assert!(error.contains("group.min.session.timeout.ms"), "{error}");
+
+        brokers.clear_request_errors(RDKafkaApiKey::JoinGroup);
+        assert_receives(&mut member, 1).await;
+    }
+
     /// The member must not join while `subscribe` has yet to tell it where the group starts.
     #[tokio::test]
     async fn a_new_group_skips_old_messages_although_subscribing_takes_long() {

@@ -89,7 +89,10 @@ impl Poller {
     /// Reports a gap to the selected subscriptions, if they may match messages of the faulty topic.
     fn report_fault(&self, fault: &Fault, is_selected: impl Fn(&Pattern) -> bool) {
         // A member that its group does not admit yet misses nothing, because the other members get the messages.
-        if fault.code == Code::InconsistentGroupProtocol {
+        if matches!(
+            fault.code,
+            Code::InconsistentGroupProtocol | Code::InvalidSessionTimeout
+        ) {
             return;
         }
 
