@@ -1,6 +1,23 @@
 //! The binaries of the workspace as subcommands of `patterns`, with the same flags and exit codes.
 //!
 //! Each binary is a library with a type `Args`, its flags, and a function `drive`, which runs it.
+//!
+//! A new pattern needs:
+//!
+//! - Its binary under `bins/NAME`: a `main.rs` of one line, and a library with `args.rs`, `drive.rs`, `workload.rs`,
+//!   `check.rs`, `ceilings.rs` and `report.rs`. `drive` opens the pattern on a `binkit::Target`, which connects and
+//!   cleans up. Forward features: `kafka` must enable `binkit/kafka`.
+//! - A line in the table below, and the dependency in this package.
+//! - The library in the root `Cargo.toml`, and both libraries in `crates/workspace_hack/Cargo.toml`.
+//! - Its pure core in `crates/testkit/tests/tidy/rules.txt`, and its leading results in
+//!   `bins/bench/src/highlights.rs`.
+//! - Its entry in `defaults.rs` of `bins/support/binkit`.
+//! - Its comparison in `compare/catalog.rs`, and a line in `PATTERNS` there: workload, variants, backends and measures.
+//! - The unit and the measures of its workload (`Workload::unit`, `Workload::measures`), its `Highlight`s, and its ids
+//!   (`bench::Label`) in `docs/report-ids.csv`.
+//! - A smoke run, `.ci/smoke.d/NAME.sh`: some commands that take a few seconds in a debug build, with `$out` as a
+//!   directory of their own.
+//! - Its rows in the README's table of patterns, `docs/patterns.md` and `docs/guarantees.md`, and its figures.
 
 use anyhow::bail;
 use bench::{ExitStatus, Usage};
