@@ -280,11 +280,14 @@ where
     ///
     /// Loads that are already running do not cache their values, **whatever their key**, because those values might
     /// match. Nor do they fall back to stale values. If you call this more often than a load takes, no load is cached.
-    /// A load that reads this cache during the call is not cached either. Reads through another cache, or in
-    /// tasks or threads that a load spawns, go unnoticed, here and in [`invalidate_all`](Self::invalidate_all).
+    ///
+    /// If a load reads this cache during the call, its value is *derived*, and is removed too. Reads through another
+    /// cache, or in tasks or threads that a load spawns, go unnoticed, here and in
+    /// [`invalidate_all`](Self::invalidate_all).
     ///
     /// This clones every entry, and blocks the thread until it is done. `matches` runs without a lock, so it may use
-    /// the cache. If a matching value is replaced during the call, its replacement may be removed.
+    /// the cache. If a matching or derived value is replaced during the call, its replacement may be removed.
+    /// While several calls overlap, derived values are not cached at all.
     ///
     /// # Errors
     ///

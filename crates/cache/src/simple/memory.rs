@@ -51,7 +51,7 @@ pub(super) struct SharedStore<K, V> {
     pub(super) memory: Memory<K, V, ExpiryClock>,
     pub(super) flights: Flights<K, V>,
     pub(super) watches: Watches<K>,
-    pub(super) sweeps: Sweeps,
+    pub(super) sweeps: Sweeps<K>,
 }
 
 /// The clock by which entries expire.
@@ -129,11 +129,17 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
         self.shared.flights.detach_all();
         self.shared.memory.revoke_leases();
 
-        for (key, entry) in self.shared.memory.entries() {
-            if entry.value.is_some_and(|value| matches(&key, &value)) {
-                self.shared.memory.remove_now(&key);
-                self.counters.invalidations.increment();
+        let derived = self.shared.sweeps.collect_derived(|| {
+            for (key, entry) in self.shared.memory.entries() {
+                if entry.value.is_some_and(|value| matches(&key, &value)) {
+                    self.shared.memory.remove_now(&key);
+                    self.counters.invalidations.increment();
+                }
             }
+        });
+        for key in derived {
+            self.shared.flights.detach(&key);
+            self.shared.memory.remove_now(&key);
         }
 
         // A read may hold a stale value that was evicted, so that the loop has not seen it.
@@ -339,7 +345,7 @@ impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for Me
         };
 
         // The value may be derived from an entry that a sweep has removed since.
-        if self.is_tracked && self.entries.shared.sweeps.untrack(self.leader.flight_id()) {
+        if self.is_tracked && !self.entries.shared.sweeps.admit(self.leader.flight_id(), key) {
             return Box::pin(ready(false));
         }
 

@@ -159,6 +159,23 @@ fn a_nested_read_does_not_keep_other_loads_from_being_cached() {
     assert_eq!(users.get(&2), Some(7));
 }
 
+#[test]
+fn a_derived_value_is_loaded_once_during_an_invalidation() {
+    let numbers = SyncCache::<u64, u64>::new(100);
+    (0..10).for_each(|key| numbers.insert(key, 0));
+    let mut loads = 0;
+
+    numbers.invalidate_if(|_, _| {
+        numbers.get_or_insert_with(&50, || {
+            loads += 1;
+            numbers.get(&0).unwrap()
+        });
+        false
+    });
+
+    assert_eq!((loads, numbers.get(&50)), (1, None));
+}
+
 /// The load begins during the call, and ends after it.
 #[tokio::test]
 async fn a_load_that_outlasts_an_invalidation_is_cached_unless_it_has_read_the_cache() {
