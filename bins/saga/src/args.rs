@@ -111,6 +111,9 @@ pub(crate) struct FaultArgs {
     #[arg(long, default_value = "0", value_name = "SHARE", value_parser = parse_share)]
     pub(crate) stuck: f64,
     /// Crash the coordinator after this many writes to its log, and let another one take over
+    ///
+    /// Choose N far above --concurrency. Otherwise four coordinators in a row may crash during the same step.
+    /// That parks its saga halfway, so the checks of the stock fail.
     #[arg(long, value_name = "N", value_parser = count_in::<u64>(1..=100_000_000))]
     pub(crate) crash_every: Option<u64>,
 }

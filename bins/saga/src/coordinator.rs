@@ -67,7 +67,7 @@ impl<L: SagaLog + Clone> Coordinator<L> {
         };
 
         match engine.execute(id, order).await {
-            Err(error) if error.kind() == ErrorKind::Closed && engine.log().has_crashed() => {
+            Err(error) if engine.log().is_due_to_crash(error.kind()) => {
                 self.replace(generation)?;
                 Ok(None)
             }
@@ -167,6 +167,11 @@ impl<L> LimitedLog<L> {
             .is_some_and(|writes_left| writes_left.load(Ordering::Relaxed) == 0)
     }
 
+    /// A write that was in flight during the crash can arrive after the takeover, and then fails with a conflict.
+    fn is_due_to_crash(&self, error: ErrorKind) -> bool {
+        matches!(error, ErrorKind::Closed | ErrorKind::Conflict) && self.has_crashed()
+    }
+
     /// Counts a write, or refuses it if none is left.
     fn count_write(&self) -> Result<()> {
         let Some(writes_left) = &self.writes_left else {
@@ -224,4 +229,17 @@ impl<L: SagaLog> SagaLog for LimitedLog<L> {
     async fn close(&self) -> Result<()> {
         self.log.close().await
     }
+}
+
+#[test]
+fn a_conflict_is_expected_only_after_a_crash() {
+    let log = LimitedLog {
+        log: (),
+        writes_left: Some(AtomicU64::new(1)),
+    };
+    assert!(!log.is_due_to_crash(ErrorKind::Conflict));
+
+    log.count_write().unwrap();
+    assert!(log.is_due_to_crash(ErrorKind::Conflict));
+    assert!(!log.is_due_to_crash(ErrorKind::Corrupt));
 }
