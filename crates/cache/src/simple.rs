@@ -281,8 +281,10 @@ where
     /// Loads that are already running do not cache their values, **whatever their key**, because those values might
     /// match. Nor do they fall back to stale values. If you call this more often than a load takes, no load is cached.
     ///
-    /// If a load reads this cache during the call, its value is *derived*, and is removed too. Reads through another
-    /// cache, or in tasks or threads that a load spawns, go unnoticed, here and in
+    /// If a load reads this cache during the call, its value is *derived* from an entry that might match. It is
+    /// removed too, so `stale_if_error` cannot fall back to it. If your loads read this cache, leave twice their
+    /// duration between calls, because a busy key then needs a second load before it is cached.
+    /// Reads through another cache, or in tasks or threads that a load spawns, go unnoticed, here and in
     /// [`invalidate_all`](Self::invalidate_all).
     ///
     /// This clones every entry, and blocks the thread until it is done. `matches` runs without a lock, so it may use
