@@ -113,6 +113,34 @@ mod extended {
         assert_eq!(log.levels("does not have permission").len(), 1);
     }
 
+    /// The stream has two partitions, so one of the three consumers never gets any.
+    #[tokio::test]
+    async fn a_stream_with_a_spare_consumer_is_unhealthy_only_while_its_topic_is_forbidden() {
+        let brokers = MockCluster::new(1).unwrap();
+        let stream = open(&brokers, Duration::from_secs(6)).await;
+        let mut consumers = Vec::new();
+        for _ in 0..3 {
+            consumers.push(Consumer::join(&stream, "billing", Options::new()).await.unwrap());
+        }
+
+        let refusal = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
+        brokers.topic_error("orders", refusal).unwrap();
+        for consumer in &consumers {
+            wait_for_refusal(consumer, "does not have permission").await;
+        }
+        stream.health().await.unwrap_err();
+
+        brokers
+            .topic_error("orders", RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR)
+            .unwrap();
+        let recovery = async {
+            while stream.health().await.is_err() {
+                assert_silent(&consumers[0], Duration::from_millis(200)).await;
+            }
+        };
+        timeout(TIMEOUT, recovery).await.unwrap();
+    }
+
     /// The driver reports this refusal only once.
     #[tokio::test]
     async fn a_consumer_is_unhealthy_until_its_group_admits_it() {
