@@ -8,7 +8,7 @@ use std::{
 };
 
 use streams::{
-    Capability, EntryId, Error, Memory, Record, Result, Stream, Time,
+    Capability, EntryId, Error, ErrorKind, Memory, Record, Result, Stream, Time,
     backend::{Assignment, Attempts, BoxFuture, Entry, FetchRequest, FetchResponse, Member},
 };
 use tokio::time::timeout;
@@ -30,6 +30,14 @@ pub(crate) struct Faults {
     pub(crate) rejects_acks: bool,
     /// The next exchange returns all earlier entries again.
     pub(crate) redelivers_once: bool,
+    /// The stream claims to be on a server.
+    pub(crate) is_shared: bool,
+    /// This many calls of `waiting` take half a second.
+    pub(crate) slow_counts: u32,
+    /// How long each fetched entry takes to arrive.
+    pub(crate) entry_delay: Duration,
+    /// A request for more than this many entries takes 5 s, and then has this result.
+    pub(crate) times_out_above: Option<(usize, Result<(), ErrorKind>)>,
 }
 
 #[derive(Clone, Debug)]
@@ -67,7 +75,9 @@ impl Link {
 
 impl Stream for Link {
     fn capability(&self) -> Capability {
-        self.stream.capability()
+        let mut capability = self.stream.capability();
+        capability.shared = self.faults(|faults| faults.is_shared);
+        capability
     }
 
     fn name(&self) -> &str {
@@ -88,6 +98,10 @@ impl Stream for Link {
 
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.check_up()?;
+        if self.faults(|faults| faults.slow_counts) > 0 {
+            self.faults(|faults| faults.slow_counts -= 1);
+            pass(Duration::from_millis(500)).await;
+        }
         self.stream.waiting(group).await
     }
 
@@ -116,12 +130,25 @@ impl Member for LinkedMember {
             pass(self.link.faults(|faults| faults.exchange_delay)).await;
 
             let mut request = request.clone();
+            if let Some((max_entries, result)) = self.link.faults(|faults| faults.times_out_above)
+                && request.room > max_entries
+            {
+                pass(Duration::from_secs(5)).await;
+                result.map_err(|kind| Error::new(kind, "link", "take", "no reply"))?;
+                request.room = 0;
+            }
+
             let mut rejected = Vec::new();
             if self.link.faults(|faults| faults.rejects_acks) {
                 rejected = mem::take(&mut request.done);
             }
 
             let mut response = self.inner.exchange(&request).await?;
+            let transfer_time = self.link.faults(|faults| faults.entry_delay) * response.entries.len() as u32;
+            if !transfer_time.is_zero() {
+                pass(transfer_time).await;
+            }
+
             response.unsettled.extend(rejected);
             self.fetched.extend(response.entries.clone());
             if self.link.faults(|faults| mem::take(&mut faults.redelivers_once)) {

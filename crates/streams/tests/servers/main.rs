@@ -4,6 +4,10 @@ use std::process::ExitCode;
 
 use testkit::Trials;
 
+#[cfg(feature = "redis")]
+mod claims;
+#[cfg(feature = "redis")]
+mod eviction;
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
 mod faults;
 #[cfg(all(
@@ -49,6 +53,10 @@ fn main() -> ExitCode {
     let mut trials = Trials::default();
     #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
     trials.add("faults", faults::trials());
+    #[cfg(feature = "redis")]
+    trials.add("claims", claims::trials());
+    #[cfg(feature = "redis")]
+    trials.add("eviction", eviction::trials());
     #[cfg(all(
         feature = "kafka",
         feature = "postgres",
