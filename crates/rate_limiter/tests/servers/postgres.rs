@@ -1,11 +1,16 @@
 //! What the conformance suite does not cover: rows of earlier versions, and several processes.
 
-use std::{sync::Arc, time::Duration};
+use std::{cell::Cell, sync::Arc, time::Duration};
 
 use backends::{Config, Postgres, tokio_postgres_0_7::tokio_postgres::types::Type};
 use rate_limiter::{Limit, PostgresStore, RateLimiter};
-use testkit::{Backend, Failed, SplitMix64, Test, Trials, tests, unique};
-use tokio::{task::JoinSet, time::Instant};
+use testkit::{
+    Backend, Direction, Failed, FaultProxy, PostgresServer, SplitMix64, Test, Trials, tests, unique,
+};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout},
+};
 
 pub(crate) fn trials() -> Trials {
     let shared = tests![|test, url| testkit::block_on_cores(test(url))?;
@@ -16,10 +21,14 @@ pub(crate) fn trials() -> Trials {
     let on_one_thread = tests![|test, url| testkit::block_on(test(url))?;
         a_wrong_estimate_of_the_time_refills_nothing,
     ];
+    let own = tests![|test, program| testkit::block_on(test(program))?;
+        a_busy_process_is_interrupted_only_for_a_caller_that_still_waits,
+    ];
 
     shared
         .on(Backend::Postgres, Test::setup())
         .and(on_one_thread.on(Backend::Postgres, Test::setup()))
+        .and(own.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .into()
 }
 
@@ -62,6 +71,51 @@ async fn processes_share_their_quotas_exactly(url: &str) -> Result<(), Failed> {
         }
     }
     assert_eq!(counts, [10; KEYS]);
+    Ok(())
+}
+
+/// The busy process writes once per round trip, and so between each read and write of the slightly slower one.
+async fn a_busy_process_is_interrupted_only_for_a_caller_that_still_waits(
+    program: &str,
+) -> Result<(), Failed> {
+    const QUOTA: u64 = 100_000;
+
+    let server = PostgresServer::start(program, &["fsync=off"], "host all all 127.0.0.1/32 trust")?;
+    let open_at = async |millis| {
+        let proxy = FaultProxy::start(server.addr())?;
+        let url = format!("postgres://{}", proxy.addr());
+        let limiter = open(&url, "api", &format!("1/day burst {QUOTA}")).await?;
+        proxy.delay(Direction::ToClient, Duration::from_millis(millis));
+        Ok::<_, Failed>((limiter, proxy))
+    };
+    let (busy, _near) = open_at(20).await?;
+    let (quiet, far) = open_at(30).await?;
+    assert!(busy.allow("tenant").await?);
+
+    let is_done = Cell::new(false);
+    let keep_busy = async {
+        let mut allowed = 1;
+        while !is_done.get() {
+            allowed += u64::from(busy.allow("tenant").await?);
+        }
+        Ok::<_, Failed>(allowed)
+    };
+    let compete = async {
+        // Only the statement that interrupts has this text.
+        far.drop_from(Direction::ToServer, "l.at | 15");
+        for _ in 0..10 {
+            let _ = timeout(Duration::from_millis(100), quiet.allow("tenant")).await;
+        }
+        assert_eq!(far.traffic().dropped, 0);
+
+        far.delay(Direction::ToServer, Duration::ZERO);
+        assert!(quiet.allow("tenant").await?);
+        is_done.set(true);
+        Ok(11)
+    };
+
+    let (first, second) = tokio::try_join!(keep_busy, compete)?;
+    assert_eq!(busy.remaining("tenant").await?.tokens, QUOTA - first - second);
     Ok(())
 }
 
