@@ -9,7 +9,7 @@ use notification::{
 };
 use testkit::Log;
 
-use super::{Scripted, end, only, recipients, with};
+use super::{SECOND, Scripted, end, noon, only, recipients, with};
 
 #[tokio::test]
 async fn operators_are_told_of_each_failure_without_addresses_and_texts() {
@@ -55,24 +55,6 @@ async fn operators_are_told_of_each_failure_without_addresses_and_texts() {
 
 #[tokio::test]
 async fn a_message_is_logged_as_lost_if_its_recipient_is_only_on_channels_without_a_provider() {
-    /// Reaches those who have a phone.
-    #[derive(Debug)]
-    struct Texts;
-
-    impl Provider for Texts {
-        fn name(&self) -> &'static str {
-            "texts"
-        }
-
-        fn can_reach(&self, profile: &Profile) -> bool {
-            profile.phone.is_some()
-        }
-
-        fn send<'a>(&'a self, _: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
-            Box::pin(async { Outcome::Sent })
-        }
-    }
-
     let builder = Center::builder(recipients()).provider(Sms, Arc::new(Texts), vec![]);
     let center = builder.start().unwrap();
     let ada = center.recipients().find_or_add("ada").await.unwrap();
@@ -99,5 +81,53 @@ async fn a_message_is_logged_as_lost_if_its_recipient_is_only_on_channels_withou
             "{}",
             log.text()
         );
+    }
+}
+
+#[tokio::test]
+async fn an_expired_message_is_logged_as_lost_only_if_its_recipient_wanted_it() {
+    for (has_phone, has_opted_out, errors) in [(true, false, 1), (false, false, 0), (true, true, 0)] {
+        let clock = noon();
+        let builder = Center::builder(recipients()).clock(Arc::new(clock.clone()));
+        let center = builder.provider(Sms, Arc::new(Texts), vec![]).start().unwrap();
+        let ada = center.recipients().find_or_add("ada").await.unwrap();
+        let profile = Profile {
+            phone: has_phone.then(|| "+493012345678".into()),
+            ..Profile::default()
+        };
+        center.recipients().update(ada, profile).await.unwrap();
+
+        // The workers run on this thread, so they first see the message after it has expired.
+        let log = Log::start();
+        let id = center.send(only(Sms).within(SECOND)).await.unwrap();
+        clock.advance(2 * SECOND);
+        if has_opted_out {
+            center.recipients().opt_out(ada, 0, Sms.into()).await.unwrap();
+        }
+
+        let state = async || center.queue().status(id).await.unwrap().unwrap().states[Sms as usize];
+        while state().await.is_open() {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(state().await, State::Expired);
+        assert_eq!(log.levels("a message is lost").len(), errors, "{}", log.text());
+    }
+}
+
+/// Reaches those who have a phone.
+#[derive(Debug)]
+struct Texts;
+
+impl Provider for Texts {
+    fn name(&self) -> &'static str {
+        "texts"
+    }
+
+    fn can_reach(&self, profile: &Profile) -> bool {
+        profile.phone.is_some()
+    }
+
+    fn send<'a>(&'a self, _: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
+        Box::pin(async { Outcome::Sent })
     }
 }

@@ -81,6 +81,41 @@ async fn urgent_messages_that_always_fail_do_not_get_every_probe() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_message_gets_the_next_probe_before_those_that_keep_failing() {
+    let provider = Scripted::with(WorkerConfig::default(), |message| {
+        Some(if message.to == ADA { Outcome::Sent } else { later() })
+    });
+    let center = start(&provider, vec![open_circuit(10 * SECOND)]);
+    send_newsletter(&center, 30).await;
+    pass(405 * SECOND).await;
+
+    let good = center.send(only(Email).priority(Priority::Low)).await.unwrap();
+    pass(25 * SECOND).await;
+    assert!(ids(&provider).contains(&good));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_that_failed_in_an_outage_does_not_fall_behind_a_later_campaign() {
+    let clock = clock();
+    let back_at = clock.now() + 15 * SECOND;
+    let provider = Scripted::with(WorkerConfig::default(), move |_| {
+        Some(if clock.now() < back_at {
+            later()
+        } else {
+            Outcome::Sent
+        })
+    });
+    let center = start(&provider, vec![open_circuit(10 * SECOND), limit("1/s")]);
+    let early = center.send(only(Email).priority(Priority::Low)).await.unwrap();
+    pass(15 * SECOND).await;
+    assert_eq!(ids(&provider), [early]);
+
+    send_newsletter(&center, 1_000).await;
+    pass(100 * SECOND).await;
+    assert!(ids(&provider)[1..].contains(&early));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_critical_message_does_not_draw_the_backlog_out_of_the_queue_in_an_outage() {
     let center = start(&Scripted::new(|_| Some(later())), vec![open_circuit(10 * SECOND)]);
     send_newsletter(&center, 100).await;
