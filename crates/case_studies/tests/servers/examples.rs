@@ -33,7 +33,7 @@ pub(crate) async fn run(pattern: &str, backend: &Backend) -> Outcome {
 }
 
 fn connection(backend: &Backend) -> Result<backends::Redis, Failed> {
-    match backend.choose("examples", &["redis"])? {
+    match backend.choose_volatile("examples", &["redis"])? {
         Storage::Redis(redis) => Ok(redis.clone()),
         _ => Err("the backend is not Redis".into()),
     }

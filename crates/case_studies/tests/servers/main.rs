@@ -9,6 +9,8 @@ use testkit::Trials;
 mod alerts;
 #[cfg(feature = "kafka")]
 mod coordinator;
+#[cfg(feature = "postgres")]
+mod distance;
 mod examples;
 mod health;
 #[cfg(all(feature = "disk", feature = "postgres"))]
@@ -18,10 +20,14 @@ mod moved_broker;
 #[cfg(feature = "kafka")]
 mod outage;
 mod rights;
+mod settings;
 
 fn main() -> ExitCode {
     let mut trials = Trials::default();
     trials.add("rights", rights::trials());
+    trials.add("settings", settings::trials());
+    #[cfg(feature = "postgres")]
+    trials.add("distance", distance::trials());
     trials.add("health", health::trials());
     trials.add("alerts", alerts::trials());
     #[cfg(all(feature = "disk", feature = "postgres"))]
