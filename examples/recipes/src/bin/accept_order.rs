@@ -35,7 +35,8 @@ async fn poll(State(orders): State<Orders>, Path(id): Path<String>) -> Result<&'
 
 async fn ship(item: &mut String, warehouse: &Call<Warehouse>) -> HandlerResult {
     let _response = warehouse.acquire().await?;
-    // Send the key with your request, because a step may be repeated.
+    // Send the key with your request, because a step may be repeated, even days later. No deadline stops a step that
+    // cannot be undone, so the warehouse has to store the key with the shipment.
     println!("shipped {item} for {}", warehouse.key());
     Ok(())
 }
@@ -50,7 +51,10 @@ async fn main() -> anyhow::Result<()> {
     let storage = env::args().nth(1).unwrap_or("memory:".into());
     // Give each kind of saga its own log, because a log runs each id only once.
     let log = saga::open(&Backend::open(&storage).await?, "orders").await?;
-    let orders = Engine::new(saga, Warehouse::new(0), log)?;
+    let orders = Engine::builder(saga, Warehouse::new(0), log)
+        // An order that the log has forgotten would ship again, so keep it for as long as a client may repeat it.
+        .retention(Duration::from_secs(2 * 365 * 86_400))
+        .build()?;
     let watcher = orders.clone();
     tokio::spawn(async move { watcher.watch(Duration::from_secs(5)).await });
 
