@@ -14,6 +14,8 @@ from typing import NamedTuple
 
 NUMBER = r"(\d+(?:\.\d+)?)"
 CELL = r"[^|\n]*\|"
+# Skips the table of the filters that fit into the CPU's cache.
+LARGE_FILTERS = r"10000000 keys(?s:.*?)"
 
 
 class Ratio(NamedTuple):
@@ -71,9 +73,9 @@ BENCHMARKS = [
         Ratio("miss of Cache", "quick_cache", case("read-through miss")),
     ]),
     Benchmark("filters", "scripts/peers filters --trials 1M", None, [
-        Ratio("Bloom, present key", "fastbloom 0.17", column(1, "large: bloom, hit, xxh3")),
-        Ratio("Bloom, absent key", "fastbloom 0.17", column(1, "large: bloom, miss, xxh3")),
-        Ratio("split Bloom, look-up", "sbbf-rs-safe 0.3", column(5, "split"), column(5, r"\(sbbf")),
+        Ratio("Bloom with 10M keys, present key", "fastbloom 0.17", column(1, "large: bloom, hit, xxh3")),
+        Ratio("Bloom with 10M keys, absent key", "fastbloom 0.17", column(1, "large: bloom, miss, xxh3")),
+        Ratio("split Bloom with 10M keys, look-up", "sbbf-rs-safe 0.3", LARGE_FILTERS + column(5, "split"), LARGE_FILTERS + column(5, r"\(sbbf")),
     ]),
     Benchmark("pubsub", "scripts/peers pubsub --only task", None, [
         Ratio("delivery to 100 tasks", "tokio broadcast", case("100 subscribers")),

@@ -74,9 +74,6 @@ COMPARISONS = {
 def is_headline(series: Series, backend: str) -> bool:
     return series.name in HEADLINES and backend in HEADLINE_BACKENDS
 
-# The caveat of a cell that cannot be compared with the rest of its row.
-OTHER_CPU = "other CPU"
-
 
 def cpu_of(result: dict[str, Any]) -> str:
     """`result` is the JSON of `patterns compare`."""

@@ -83,9 +83,10 @@ class Cells(unittest.TestCase):
         self.tables["check_rows"]([self.sample, other_cpu._replace(series=self.tables["SERIES"][1])])
         self.assertRaisesRegex(SystemExit, "would mix", self.tables["check_rows"], [self.sample, other_cpu])
 
-    def test_a_marked_cell_may_be_from_another_cpu(self) -> None:
-        self.tables["check_rows"]([self.sample, self.sample._replace(cpu="another", caveats=["other CPU"])])
-        self.assertEqual(self.cell(caveats=["other CPU"]), "120 (30 s, other CPU)")
+    def test_the_rows_of_the_readme_may_not_be_from_different_cpus(self) -> None:
+        saga = self.sample._replace(series=next(series for series in self.tables["SERIES"] if series.name == "saga"))
+        self.tables["check_rows"]([self.sample, saga])
+        self.assertRaisesRegex(SystemExit, "README would mix", self.tables["check_rows"], [self.sample, saga._replace(cpu="another")])
 
     def test_the_table_of_the_readme_names_the_commits_of_its_own_cells(self) -> None:
         table = self.tables["headline_table"]([self.sample, self.sample._replace(backend="redis-cluster", commit="other")])
@@ -194,13 +195,6 @@ class Resuming(unittest.TestCase):
         (self.work / "moved").touch()
         self.figures("saga.memory")
         self.assertEqual({file.stem for file in (self.work / "docs/figures/runs").iterdir()}, {"saga.memory", "cqrs.disk"})
-
-    def test_keep_row_marks_only_a_cell_from_another_cpu(self) -> None:
-        self.figures("--keep-row", "saga.disk", "saga.redis")
-        (self.work / "moved").touch()
-        self.figures("--keep-row", "saga.memory")
-        marks = {file.stem: '"other CPU"' in file.read_text() for file in (self.work / "docs/figures/runs").iterdir()}
-        self.assertEqual(marks, {"saga.disk": False, "saga.redis": False, "saga.memory": True})
 
     def test_one_directory_of_results_keeps_to_one_build(self) -> None:
         self.figures("saga.disk")
