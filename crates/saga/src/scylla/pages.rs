@@ -13,7 +13,7 @@ use backends::Result;
 
 use super::{
     CallContext, Inner,
-    index::{ALL_PARTS, MAX_CONCURRENCY, MAX_PART_ENTRIES, NOT_ENDED, OPEN_PARTS, map_concurrently},
+    index::{ALL_PARTS, MAX_PART_ENTRIES, NOT_ENDED, OPEN_PARTS, map_concurrently},
     rows::{BEFORE_FIRST_ENTRY, EntryId, IndexRow},
 };
 use crate::{Head, ListFilter, Phase, SagaId};
@@ -99,11 +99,8 @@ pub(super) async fn list(
         entries_per_read,
     };
 
-    // Rounds grow while the page is not full. Otherwise a search for one saga, as in a health check, would take a
-    // round trip for each saga that does not match.
-    let mut min_round = 1;
     while heads.len() < limit {
-        let needed = (limit - heads.len()).max(min_round);
+        let needed = limit - heads.len();
         // The first candidates are final only when no part can have an unread entry before them.
         let lagging = merge.lagging_cursors(needed);
 
@@ -113,11 +110,9 @@ pub(super) async fn list(
             break;
         } else {
             heads.extend(merge.take_heads(needed).await?);
-            min_round = (2 * min_round).min(MAX_CONCURRENCY);
         }
     }
 
-    heads.truncate(limit);
     Ok(heads)
 }
 

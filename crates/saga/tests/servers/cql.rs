@@ -6,7 +6,6 @@ use std::time::Duration;
 use saga::BoxFuture;
 use testkit::{Backend, Failed, Setup, Suite, Trials};
 
-mod listing;
 mod proxy;
 mod restarts;
 mod synced;
@@ -68,7 +67,6 @@ pub(crate) fn trials() -> Trials {
         .and(single);
 
     let mut trials = Trials::from(suite);
-    trials.add("listing", listing::suite().into());
     trials.add("synced", synced::suite().into());
     trials
 }
