@@ -75,7 +75,7 @@ BENCHMARKS = [
     Benchmark("filters", "scripts/peers filters --trials 1M", None, [
         Ratio("Bloom with 10M keys, present key", "fastbloom 0.17", column(1, "large: bloom, hit, xxh3")),
         Ratio("Bloom with 10M keys, absent key", "fastbloom 0.17", column(1, "large: bloom, miss, xxh3")),
-        Ratio("split Bloom with 10M keys, look-up", "sbbf-rs-safe 0.3", LARGE_FILTERS + column(5, "split"), LARGE_FILTERS + column(5, r"\(sbbf")),
+        Ratio("split Bloom with 10M keys, present key", "sbbf-rs-safe 0.3", LARGE_FILTERS + column(5, "split"), LARGE_FILTERS + column(5, r"\(sbbf")),
     ]),
     Benchmark("pubsub", "scripts/peers pubsub --only task", None, [
         Ratio("delivery to 100 tasks", "tokio broadcast", case("100 subscribers")),
