@@ -46,7 +46,7 @@ pub(crate) fn trials() -> Trials {
 
     let page = tests![
         |test, browser| test(browser);
-        the_page_fits_wide_and_narrow_screens,
+        the_page_fits_wide_and_narrow_screens_in_time,
         the_pages_of_a_trace_fit_and_show_keys_as_text,
     ];
     trials.add("page", page.on(Backend::Chromium, Test::setup()).into());
@@ -532,7 +532,8 @@ const OVERLAPPING_LABELS: &str = "[...document.querySelectorAll('.line-plot text
     .filter((a, _, all) => all.some(b => a !== b
         && a.left < b.right && b.left < a.right && a.top + 3 < b.bottom && b.top + 3 < a.bottom)).length";
 
-fn the_page_fits_wide_and_narrow_screens(program: &str) {
+/// Runs alone, because the plot needs a run of 30 ms that has kept its rate.
+fn the_page_fits_wide_and_narrow_screens_in_time(program: &str) {
     let scratch = Scratch::new().unwrap();
     let path = scratch.path().join("page.html");
 
