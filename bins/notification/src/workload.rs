@@ -165,6 +165,11 @@ impl RunState {
 
     /// Starts the center, on the runtime of the run, and the tasks that make load beside it.
     async fn start(self: &Arc<Self>) -> Result<(), BoxError> {
+        // The backlog comes first, because the workers of the center may empty it faster than it fills.
+        if let Some(backlog) = self.load.backlog {
+            self.fill_backlog(backlog).await?;
+        }
+
         let mut builder = Center::builder(Arc::clone(&self.recipients))
             .queue(Arc::clone(&self.queue))
             .clock(Arc::new(PreciseClock::new()))
@@ -188,7 +193,6 @@ impl RunState {
         binkit::spawn(Arc::clone(self).toggle_opt_outs());
 
         if let Some(backlog) = self.load.backlog {
-            self.fill_backlog(backlog).await?;
             binkit::spawn(Arc::clone(self).keep_backlog_filled(backlog));
         }
 
@@ -208,10 +212,6 @@ impl RunState {
 
     /// Adds NORMAL notifications until `backlog` are in progress.
     async fn fill_backlog(&self, backlog: u64) -> Result<(), backends::Error> {
-        let Some(center) = self.center.get() else {
-            return Ok(());
-        };
-
         loop {
             let _filling = self.backlog_lock.lock().await;
             let in_progress = self.counts().await?.open;
@@ -224,7 +224,7 @@ impl RunState {
                 .map(|number| TOGGLING_RECIPIENTS as u64 + number % self.load.people)
                 .map(|to| Notification::new(RecipientId(to as u32)))
                 .collect();
-            center.send_all(&notifications).await?;
+            self.queue.put(&notifications).await?;
             yield_now().await;
         }
     }
@@ -455,5 +455,35 @@ impl Workload for NotifyWorkload {
 
         let opt_outs = state.opt_outs.load(Ordering::Relaxed);
         check::all(&state.ledger, state.remote.as_ref(), opt_outs, end, run)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use notification::{Faults, Memory, Settings};
+
+    use super::*;
+    use crate::ledger::Timed;
+
+    #[tokio::test]
+    async fn a_run_starts_with_its_backlog_and_has_sent_none_of_it() {
+        for backlog in [None, Some(2 * BACKLOG_BATCH)] {
+            let load = Load {
+                people: 1_000,
+                batch: 1,
+                backlog,
+                reminders: false,
+            };
+            let queue = Arc::new(Memory::with(Settings::default(), Arc::new(PreciseClock::new())));
+            let ledger = Ledger::new(1_000, Faults::default(), Timed::Critical).unwrap();
+            let state = Arc::new(RunState::new(load, queue, None, ledger).unwrap());
+
+            let started = tokio::time::timeout(Duration::from_secs(60), state.start()).await;
+            started.expect("the backlog never filled").unwrap();
+
+            // The runtime has one thread, so no worker has run since `start` returned.
+            assert_eq!(state.ledger.arrived(), 0);
+            assert_eq!(state.counts().await.unwrap().open, backlog.unwrap_or(0));
+        }
     }
 }
