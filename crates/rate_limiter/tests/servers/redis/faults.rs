@@ -206,8 +206,11 @@ async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_erro
 pub(crate) async fn there_is_no_burst_when_the_server_is_back(program: &str) -> Outcome {
     let server = &mut start(program)?;
     let limit = limit("1/day burst 100");
-    let store =
-        Fallback::builder(OnStoreError::Local { fraction: 0.5 }).build(connect(&server.url()).await?)?;
+
+    // With the default deadline, one slow write to disk would count as a second outage and end the count early.
+    let store = Fallback::builder(OnStoreError::Local { fraction: 0.5 })
+        .deadline(Duration::from_secs(10))
+        .build(connect(&server.url()).await?)?;
     server.kill()?;
 
     assert_eq!(
