@@ -100,9 +100,7 @@ async fn more_messages_than_a_page_are_listed_and_forgotten(url: &str) {
     let connection = postgres.connection().await.unwrap();
     postgres.query_in(&*connection, "claim", &sql, &[]).await.unwrap();
 
-    let mut listed = Vec::new();
-    inbox.each(&mut |id| listed.push(id.sequence)).await.unwrap();
-    assert!(listed.into_iter().eq(1..=5_001));
+    assert!(list(&inbox).await.iter().map(|id| id.sequence).eq(1..=5_001));
 
     // One message starts one clean-up.
     let mut ticks = interval(Duration::from_millis(20));
@@ -110,15 +108,9 @@ async fn more_messages_than_a_page_are_listed_and_forgotten(url: &str) {
     ticks.tick().await;
     assert!(commit(&postgres, &inbox).await.unwrap());
 
-    while inbox
-        .contains(Id {
-            publisher: 1,
-            sequence: 5_001,
-        })
-        .await
-        .unwrap()
-    {
-        assert!(Instant::now() < deadline, "the last message is still stored");
+    // Polling with `contains` would lock a row, and the clean-up leaves locked rows for the next one.
+    while list(&inbox).await != [ID] {
+        assert!(Instant::now() < deadline, "expired messages are still stored");
         ticks.tick().await;
     }
     assert!(inbox.contains(ID).await.unwrap());
@@ -130,6 +122,12 @@ async fn open(url: &str, name: &str) -> (Postgres, PostgresInbox) {
         .await
         .unwrap();
     (postgres, inbox)
+}
+
+async fn list(inbox: &PostgresInbox) -> Vec<Id> {
+    let mut listed = Vec::new();
+    inbox.each(&mut |id| listed.push(id)).await.unwrap();
+    listed
 }
 
 /// Handles `ID` in a transaction, and returns whether it was new.
