@@ -98,7 +98,7 @@ jobs:
       - uses: actions/checkout@v5
       # Ubuntu denies the user namespaces that the sandbox of Chromium needs.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - run: scripts/test --all --down
+      - run: scripts/test --all --compose --down
 
   macos:
     name: test on macOS without servers

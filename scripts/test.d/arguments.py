@@ -12,6 +12,8 @@ Runs the tests against real servers: those that need none, and those on one Redi
 Downloads what is missing, or installs it by the package manager if it runs as root. What cannot be had is skipped, and named before the
 build and in the last lines. With CI=true nothing is skipped. A server runs only while its tests do. One that runs already, also from a
 Compose file, is used, and left running. A second run waits for the first.
+
+On Linux, the servers run natively even if Docker is installed. Other systems start them with Docker Compose.
 """
 
 EPILOG = """\
@@ -54,6 +56,9 @@ def parse() -> argparse.Namespace:
     tier.add_argument("--rest", action="store_true", help="run only what --all adds")
     parser.add_argument("--no-twins", action="store_true",
                         help="leave out the repetition of tests on Valkey, on clusters of Kafka and CQL, and under other isolation levels")
+    parser.add_argument("--compose", action="store_true",
+                        help="on Linux, start Kafka, PostgreSQL and ScyllaDB (in place of Cassandra) with Docker Compose, and Redis too if "
+                             "it cannot run natively")
     parser.add_argument("--down", action="store_true", help="stop all servers of scripts/backends at the end")
     parser.add_argument("--programs", type=int, default=PROGRAMS, metavar="N", help="test programs that run at once (%(default)s)")
     parser.add_argument("-p", "--package", action="append", default=[], help=argparse.SUPPRESS)

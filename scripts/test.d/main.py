@@ -19,7 +19,7 @@ import programs
 from prerequisites import BROWSER, CURL, SQLITE, Setup, provide_promtool
 from programs import CARGO, ROOT, Outcome, Program, cancel_on_error
 from scheduler import Scheduler
-from servers import Servers, backends, fetch, reserve, runnable
+from servers import Servers, backends, choose_runtime, fetch, reserve, runnable
 from workspace import Workspace, build_directory, read_packages
 
 BASIC_SERVERS = ["redis", "kafka", "scylla", "postgres"]
@@ -200,6 +200,7 @@ def main() -> int:
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="replace", line_buffering=True)
 
+    choose_runtime(options.compose)
     exit_on_signals()
     reserve(exclusive=options.down or not options.is_for_cargo)
     setup = Setup()

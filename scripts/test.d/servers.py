@@ -53,6 +53,16 @@ def is_up(kind: str) -> bool:
     return backends("status", kind, quiet=True).returncode == 0
 
 
+def choose_runtime(compose: bool) -> None:
+    """Tells scripts/backends whether it may use Docker. Left to itself, it would whenever Docker answers."""
+    if compose:
+        os.environ["BACKENDS_NATIVE"] = "0"
+        if not has_docker():
+            sys.exit("scripts/test: --compose needs Docker with Compose, but `docker info` or `docker compose version` fails")
+    elif sys.platform == "linux":
+        os.environ["BACKENDS_NATIVE"] = "1"
+
+
 def has_docker() -> bool:
     is_native = os.environ.get("BACKENDS_NATIVE", "0") not in ("", "0")
     return not is_native and succeeds("docker", "info") and succeeds("docker", "compose", "version")

@@ -134,6 +134,41 @@ class Test(Case):
                 self.assertEqual("sudo apt-get install pkg-config libssl-dev" in output, not is_root)
 
 
+@unittest.skipUnless(is_linux(), "only Linux runs servers natively")
+class Compose(Case):
+    def test_linux_starts_no_container_although_docker_answers(self) -> None:
+        linux = self.machine("linux", has_docker=True)
+        output = self.succeeds(linux.test())
+
+        # The simulated machine cannot get a native Redis, and Docker does not stand in for it.
+        self.assertIn("skipping the tests on redis", output)
+        self.assertNotIn("docker-compose", linux.log())
+        self.assertRegex(linux.log(), "trial servers=(?!redis)")
+
+    def test_the_flag_selects_compose_whatever_the_environment_says(self) -> None:
+        linux = self.machine("linux", has_docker=True)
+        linux.variables["BACKENDS_NATIVE"] = "1"
+        self.succeeds(linux.test("--compose"))
+
+        self.assertRegex(linux.log(), r"(?s)redis.yml --profile single up -d --wait.*\ntrial .*redis.yml --profile single down")
+        self.assertIn("trial servers=redis,kafka,scylla,postgres ", linux.log())
+
+    def test_the_flag_fails_before_the_build_without_docker(self) -> None:
+        status, output = self.machine("linux", has_docker=False).test("--compose")
+
+        self.assertEqual(status, 1)
+        self.assertIn("--compose needs Docker", output)
+        self.assertNotIn("BUILDING", output)
+
+    def test_a_container_that_runs_already_is_used_without_the_flag(self) -> None:
+        linux = self.machine("linux", has_docker=True)
+        linux.redis.listen(MARK)
+        self.succeeds(linux.test())
+
+        self.assertIn("trial servers=redis", linux.log())
+        self.assertNotIn("docker-compose", linux.log())
+
+
 @unittest.skipUnless(is_linux(), "only Linux builds in two parts")
 class SecondBuild(Case):
     def test_unit_tests_are_compiled_while_the_others_run_and_each_test_runs_once(self) -> None:
