@@ -142,6 +142,37 @@ async fn a_circuit_stays_open_for_as_long_as_its_fleet_says_and_then_probes() {
     assert!((5_000..5_300).contains(&open_for.as_millis()), "{open_for:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_busy_process_with_a_fault_of_its_own_does_not_keep_the_circuit_open() {
+    const INTERVAL: Duration = Duration::from_secs(30);
+
+    let clock = clock::TokioClock::new();
+    let store = Memory::with_clock(clock);
+    let [(sick, _sick_member), (healthy, _healthy_member)] = [(); 2].map(|()| {
+        let rule = CircuitBreaker::builder()
+            .consecutive_failures(1)
+            .open_for(INTERVAL);
+        let breaker = rule.clock(clock).build().unwrap();
+        let member = FleetMember::join(&breaker, store.clone(), "payments", FleetRules::new(2, INTERVAL));
+        breaker.try_acquire().unwrap().failure();
+        (breaker, member)
+    });
+
+    // The healthy process calls once a second, in the middle of it. So it never has a call when an interval ends.
+    let mut ticks = tokio::time::interval(SECOND / 50);
+    let start = ticks.tick().await;
+    while healthy.state() != State::Closed {
+        let elapsed = ticks.tick().await - start;
+        assert!(elapsed < 5 * INTERVAL, "{:?}", sick.stats());
+
+        let _ = sick.call(|| Err::<(), _>("refused"));
+        if elapsed.subsec_millis() == 500 {
+            let _ = healthy.call(|| Ok::<_, ()>(()));
+        }
+    }
+    assert_eq!(sick.stats().failures, 1 + 3, "it makes three probes first");
+}
+
 #[test]
 fn votes_count_for_one_outage() {
     let clock = clock::ManualClock::new();
