@@ -10,6 +10,8 @@ mod claims;
 mod eviction;
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
 mod faults;
+#[cfg(all(feature = "disk", feature = "kafka", feature = "postgres", feature = "redis"))]
+mod flushes;
 #[cfg(all(
     feature = "kafka",
     feature = "postgres",
@@ -57,6 +59,8 @@ fn main() -> ExitCode {
     trials.add("claims", claims::trials());
     #[cfg(feature = "redis")]
     trials.add("eviction", eviction::trials());
+    #[cfg(all(feature = "disk", feature = "kafka", feature = "postgres", feature = "redis"))]
+    trials.add("flushes", flushes::trials());
     #[cfg(all(
         feature = "kafka",
         feature = "postgres",
