@@ -66,7 +66,7 @@ impl InTransaction {
 
 impl Stream for InTransaction {
     fn capability(&self) -> Capability {
-        self.stream.capability()
+        self.stream.capability().tests_groups().tests_retries()
     }
 
     fn name(&self) -> &str {
