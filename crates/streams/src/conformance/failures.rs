@@ -11,6 +11,11 @@ use std::future::pending;
 use super::*;
 use crate::{Origin, Retry, dead::redrive};
 
+/// The cases run on the real clock, so this leaves a machine that stalls more than two seconds to spare.
+const ACK_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// The time between two signs of life of a handler.
+const STEP: Duration = Duration::from_millis(100);
+
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
         what_fails_comes_again_and_holds_up_its_own_key_alone,
@@ -133,17 +138,17 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
 /// Entries that are taken together are handled one after the other. All of them take longer than the ack
 /// timeout, but none times out, because the limit applies to each.
 async fn what_waits_for_those_before_it_loses_no_time(fixture: Fixture) {
-    const COUNT: usize = 6;
+    // A consumer notices a timeout up to an eighth late, so the steps add up to more than that.
+    const COUNT: usize = 32;
 
     fixture.append(keys(COUNT, COUNT)).await;
-    let ack_timeout = Duration::from_millis(800);
-    let consumer = fixture.join_with("g", options().ack_timeout(ack_timeout)).await;
+    let consumer = fixture.join_with("g", options().ack_timeout(ACK_TIMEOUT)).await;
 
     let mut remaining = COUNT;
     while remaining > 0 {
         for delivery in take(&consumer, COUNT).await {
-            // Waits for a quarter of the timeout, as a handler would. The future never completes.
-            let _ = timeout(ack_timeout / 4, pending::<()>()).await;
+            // Takes some time, as a handler would. The future never completes.
+            let _ = timeout(STEP, pending::<()>()).await;
             assert!(consumer.ack(&delivery) && delivery.attempt() == 1, "{delivery:?}");
             remaining -= 1;
         }
@@ -154,31 +159,25 @@ async fn what_waits_for_those_before_it_loses_no_time(fixture: Fixture) {
 
 /// `extend` keeps an entry from timing out, while one that is not extended is delivered again.
 async fn handlers_have_as_long_as_they_ask_for(fixture: Fixture) {
-    fixture.append(keys(2, 2)).await;
-    let ack_timeout = Duration::from_millis(400);
-    let consumer = fixture.join_with("g", options().ack_timeout(ack_timeout)).await;
-    let mut slow = None;
+    fixture.append(keys(1, 1)).await;
+    let consumer = fixture.join_with("g", options().ack_timeout(ACK_TIMEOUT)).await;
+    let slow = take_one(&consumer).await;
 
-    let mut silent = None;
-    while slow.is_none() || silent.is_none() {
-        // Two handlers take one entry each.
-        let delivery = take_one(&consumer).await;
-        let slot = if number(&delivery) == 0 {
-            &mut slow
-        } else {
-            &mut silent
-        };
-
-        *slot = Some(delivery);
-    }
-
-    let (slow, silent) = slow.zip(silent).unwrap_or_else(|| panic!("both came"));
-    // Keep extending `slow` until `silent` has timed out and is delivered again.
-    let redelivered = loop {
-        match timeout(ack_timeout / 4, consumer.take(1)).await {
-            Ok(taken) => break expect_ok(taken).remove(0),
-            Err(_) => assert!(consumer.extend(&slow)),
+    // `slow` was taken first, so it would time out first if it were not extended meanwhile.
+    let time_out_another = async {
+        expect_ok(fixture.stream.append_one(Record::new("1").with_key("k1")).await);
+        (take_one(&consumer).await, take_one(&consumer).await)
+    };
+    let keep_extending = async {
+        let mut ticks = interval(STEP);
+        while consumer.extend(&slow) {
+            ticks.tick().await;
         }
+    };
+
+    let (silent, redelivered) = tokio::select! {
+        taken = time_out_another => taken,
+        () = keep_extending => panic!("the extended entry has timed out"),
     };
 
     assert_eq!((number(&redelivered), redelivered.attempt()), (1, 2));
