@@ -9,9 +9,20 @@ use pubsub::{
 
 /// Reads all events: numbers are messages, `-n` is a loss of `n`, `?` is a gap, `!` is a gap after a move,
 /// and `.` is the end.
+///
+/// The subscription takes its events in batches, so this also checks that its counters never run ahead of them.
 fn read(subscription: &mut Subscription) -> String {
     let mut text = String::new();
+    let mut received = subscription.stats();
     while let Some(event) = subscription.try_next() {
+        match event {
+            Event::Message(_) => received.delivered += 1,
+            Event::Lagged(lost) => received.lost += lost,
+            Event::Gap(_) => received.gaps += 1,
+            Event::Closed => {}
+        }
+        assert_eq!(subscription.stats(), received, "after {text:?} and {event:?}");
+
         text += &match event {
             Event::Message(message) => message.origin().sequence.to_string(),
             Event::Lagged(lost) => format!("-{lost}"),
@@ -75,6 +86,33 @@ fn a_gap_among_lost_messages_is_told_all_the_same() {
     check(Overflow::DropNewest, "mmm?m", "12-1?-1.");
     check(Overflow::DropNewest, "mmm?m?m?m", "12-1?-3.");
     check(Overflow::Disconnect, "mmm?m", "12-2.");
+}
+
+#[test]
+fn counters_include_only_the_events_that_were_received() {
+    for overflow in [Overflow::DropOldest, Overflow::DropNewest] {
+        let hub = Hub::new("test");
+        let options = Options::new().capacity(2).overflow(overflow);
+        let mut subscription = hub.subscribe(&"a".parse().unwrap(), &options, None).unwrap();
+
+        for round in 1..=2 {
+            let before = subscription.stats();
+            for _ in 0..3 {
+                let message = Message::new(&"a".parse().unwrap(), "");
+                hub.try_deliver(message, &mut DeliveryBatch::default()).unwrap();
+            }
+            hub.gap(Cause::Disconnected);
+            assert_eq!(subscription.stats(), before);
+
+            read(&mut subscription);
+            let stats = subscription.stats();
+            assert_eq!(
+                (stats.delivered, stats.lost, stats.gaps),
+                (2 * round, round, round),
+                "{overflow}"
+            );
+        }
+    }
 }
 
 /// A new message does not replace one with the same key across a gap.
