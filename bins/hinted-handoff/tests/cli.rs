@@ -133,19 +133,16 @@ fn hints_that_the_server_loses_break_an_invariant(server: &RedisServer) {
 }
 
 fn a_server_that_refuses_every_hint_fails_the_run(server: &RedisServer) {
-    let flags = "--targets 1 --outages 1 --outage 1s --duration 2s --concurrency 4";
-    let running = BINARY.start(&format!("--backend {} {flags}", server.url()));
-    eventually(Duration::from_secs(60), "the stream of hints is open", || {
-        let commands = server.command(&["INFO", "commandstats"]).unwrap().text();
-        commands.contains("cmdstat_xreadgroup:")
-    });
-    server.command(&["CONFIG", "SET", "maxmemory", "1"]).unwrap();
+    // Only appends are refused, so the run can start. The outage begins with the 1,000th request. Too few requests
+    // fail for the rate of errors to matter, but they take much of the time.
+    server.command(&["ACL", "SETUSER", "default", "-xadd"]).unwrap();
+    let flags = "--targets 1 --outages 1 --outage 1s --requests 2k --concurrency 4";
 
-    let ended = running.end();
+    let ended = BINARY.run(&format!("--backend {} {flags}", server.url()));
     assert_eq!(ended.code, Some(1), "{ended:?}");
     let text = ended.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(
-        text.starts_with("FAILED") && text.contains("out of memory"),
+        text.starts_with("FAILED") && text.contains("does not have permission"),
         "{ended:?}"
     );
 }
