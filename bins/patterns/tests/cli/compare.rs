@@ -22,14 +22,19 @@ pub(crate) fn trials() -> Trials {
         wrong_flags_are_refused_with_what_is_right,
         a_password_with_commas_is_not_shown,
         a_variant_without_its_backend_is_named,
-        the_result_is_saved_although_it_cannot_be_printed,
-        under_nohup_a_hangup_does_not_interrupt,
         a_goal_that_no_rate_meets_is_an_answer,
         stale_reads_qualify_the_verdict,
         a_trace_is_replayed_from_standard_input,
         a_filter_is_compared_with_the_run_without_it,
     ];
-    trials.add("memory", in_memory.into());
+    let is_linux = |_: &Test| cfg!(target_os = "linux").then_some(()).ok_or("Linux");
+    let on_linux = tests![
+        |test, _| test();
+        the_result_is_saved_although_it_cannot_be_printed,
+        under_nohup_a_hangup_does_not_interrupt,
+    ]
+    .on(Backend::Memory, Test::setup().gated_by(is_linux));
+    trials.add("memory", in_memory.and(on_linux).into());
 
     let with_redis = tests![
         |test, program| test(program);
@@ -215,9 +220,7 @@ fn a_variant_without_its_backend_is_named() {
 
 fn the_result_is_saved_although_it_cannot_be_printed() {
     // Every write to this device fails, as one to a closed terminal does. Only Linux has it.
-    let Ok(full) = fs::File::options().write(true).open("/dev/full") else {
-        return;
-    };
+    let full = fs::File::options().write(true).open("/dev/full").unwrap();
 
     let scratch = Scratch::new().unwrap();
     let path = scratch.path().join("result.json");
@@ -232,10 +235,6 @@ fn the_result_is_saved_although_it_cannot_be_printed() {
 }
 
 fn under_nohup_a_hangup_does_not_interrupt() {
-    if !cfg!(target_os = "linux") {
-        return;
-    }
-
     let command = PATTERNS.command("compare rate-limiter --only gcra --requests 1k --rounds 10 -- --keys 10");
     let mut child = Command::new("nohup")
         .arg(command.get_program())
