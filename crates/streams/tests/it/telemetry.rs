@@ -266,6 +266,20 @@ async fn a_record_that_was_refused_is_counted_as_failed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn skipped_copies_are_counted() {
+    let recorder = Recorder::start();
+    let orders = Memory::new("orders");
+    let options = Options::new().skip_copies();
+    let billing = Consumer::join(&orders, "billing", options).await.unwrap();
+    assert_eq!(read(&recorder)["skipped"], 0);
+
+    orders.append(vec![Record::new("paid").with_key("ann"); 5]).await;
+    billing.take(5).await.unwrap();
+    let counts = read(&recorder);
+    assert_eq!(["delivered", "skipped"].map(|outcome| counts[outcome]), [1, 4]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_gauges_follow_waiting_and_dead_records() {
     let recorder = Recorder::start();
     let gauges_after = async |seconds| {

@@ -31,6 +31,15 @@ fn a_bad_job_becomes_a_dead_letter_and_sigterm_lets_the_next_one_finish() {
 }
 
 #[test]
+fn a_document_is_indexed_once_after_many_edits() {
+    let worker = Process::start(env!("CARGO_BIN_EXE_reindex"), "");
+    worker.wait_for("indexed");
+
+    let expected = ["indexed version 100 of document 7", "skipped 99 copies"];
+    assert_eq!(worker.terminate(), expected);
+}
+
+#[test]
 fn a_webhook_takes_effect_once_after_a_copy_a_failure_and_a_disconnect() {
     let lines = run(env!("CARGO_BIN_EXE_dedupe_webhooks"), "");
     assert_eq!(lines, ["credited evt_1", "credited evt_2", "credited evt_3"]);
