@@ -42,14 +42,14 @@ impl EntryId {
     /// Returns whether this is a provisional id, for a record that gets its position after its transaction commits.
     ///
     /// The partition of a provisional id is final. Its position is unique in the stream, but differs from the
-    /// position that consumers will see. Only `PostgresStream::append_in` returns such ids.
+    /// position that consumers will see. Only `PostgresStream::append_in` and `Stream::waiting_records` return such ids.
     #[must_use]
     pub const fn is_pending(&self) -> bool {
         self.position.0 == u64::MAX
     }
 
     /// The id of a record that has no position yet. `u64::MAX` as the first number marks it.
-    #[cfg(feature = "tokio-postgres-0_7")]
+    #[cfg(feature = "postgres")]
     pub(crate) const fn pending(partition: u32, id: u64) -> Self {
         Self {
             partition,
@@ -60,7 +60,6 @@ impl EntryId {
 
 impl Position {
     /// The next position.
-    #[cfg(feature = "redis")]
     pub(crate) const fn next(self) -> Self {
         match self.1.checked_add(1) {
             Some(number) => Self(self.0, number),

@@ -68,6 +68,29 @@ pub(crate) fn unsupported(backend: &'static str, op: &'static str) -> Error {
     )
 }
 
+/// The error of a group that does not exist. It names those that do, because the cause is usually a typo.
+pub(crate) async fn missing(stream: &impl Stream, op: &'static str, group: &str) -> Error {
+    let names: Vec<_> = match stream.groups().await {
+        // Other programs can create groups with any characters in their names.
+        Ok(groups) => groups
+            .iter()
+            .map(|known| known.name.escape_debug().to_string())
+            .collect(),
+        Err(error) => return error,
+    };
+
+    let (name, group) = (stream.name(), group.escape_debug());
+    let text = if names.is_empty() {
+        format!("the stream {name} has no group {group}, nor any other")
+    } else {
+        format!(
+            "the stream {name} has no group {group}, only {}",
+            names.join(", ")
+        )
+    };
+    Error::new(ErrorKind::Invalid, stream.capability().backend, op, text)
+}
+
 /// The error of a group that is in use.
 pub(crate) fn in_use(backend: &'static str, name: &str) -> Error {
     let text = format!("cannot remove the group {name} while it has consumers: stop them first");

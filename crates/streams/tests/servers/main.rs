@@ -39,6 +39,8 @@ mod metrics;
 #[cfg(all(feature = "disk", feature = "redis"))]
 mod open;
 mod operations;
+#[cfg(all(feature = "kafka", feature = "postgres"))]
+mod peek;
 #[cfg(feature = "tokio-postgres-0_7")]
 mod postgres;
 
@@ -75,6 +77,8 @@ fn main() -> ExitCode {
     #[cfg(feature = "conformance")]
     trials.add("inbox", inbox::trials());
     trials.add("operations", operations::trials());
+    #[cfg(all(feature = "kafka", feature = "postgres"))]
+    trials.add("peek", peek::trials());
     trials.add("kills", kills::trials());
     #[cfg(feature = "redis")]
     trials.add("late_reads", late_reads::trials());

@@ -66,7 +66,11 @@ impl InTransaction {
 
 impl Stream for InTransaction {
     fn capability(&self) -> Capability {
-        self.stream.capability().tests_groups().tests_retries()
+        self.stream
+            .capability()
+            .tests_groups()
+            .tests_retries()
+            .tests_waiting_records()
     }
 
     fn name(&self) -> &str {
@@ -98,6 +102,10 @@ impl Stream for InTransaction {
 
     async fn waiting(&self, group: &str) -> Result<u64> {
         self.stream.waiting(group).await
+    }
+
+    async fn waiting_records(&self, group: &str, limit: usize) -> Result<streams::WaitingRecords> {
+        self.stream.waiting_records(group, limit).await
     }
 
     async fn groups(&self) -> Result<Vec<Group>> {
