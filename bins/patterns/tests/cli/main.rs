@@ -17,6 +17,7 @@ use testkit::{Binary, Scratch, Trials, tests};
 
 mod compare;
 mod figures;
+mod queues;
 mod readmes;
 mod reports;
 mod screens;
@@ -61,6 +62,7 @@ fn main() -> ExitCode {
     trials.add("sweeps", sweeps::trials());
     trials.add("screens", screens::trials());
     trials.add("figures", figures::trials());
+    trials.add("queues", queues::trials());
     trials.add("readmes", readmes::trials());
     trials.add("reports", reports::trials());
     trials.main()

@@ -1,0 +1,148 @@
+//! `patterns streams peek` and `purge`, on every storage that another process can open.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use streams::{Backend, Consumer, Options, Record, Stream};
+use testkit::{Backend as Server, Failed, Trials, on_storages, tests, unique};
+
+use crate::PATTERNS;
+
+/// Clears the screen in two ways, and reverses the text after it.
+const ESCAPES: &str = "\u{1b}[2J\u{9b}2J\u{202e}";
+
+pub(crate) fn trials() -> Trials {
+    let storages = [
+        (Server::Disk, true),
+        (Server::Redis, true),
+        (Server::Kafka, cfg!(feature = "kafka")),
+        (Server::Postgres, cfg!(feature = "postgres")),
+    ];
+    let scenario = async |storage: &str| peek_and_purge(storage).await;
+
+    let mut trials = Trials::from(tests![the_examples_in_the_help_fit_80_columns]);
+    trials.add(
+        "storages",
+        on_storages("an_operator_peeks_at_a_queue_and_purges_it", &storages, scenario).into(),
+    );
+    trials
+}
+
+fn the_examples_in_the_help_fit_80_columns() {
+    let mut command = PATTERNS.command("streams --help");
+    let output = command.env("COLUMNS", "200").output().unwrap();
+    let help = String::from_utf8(output.stdout).unwrap();
+
+    let (_, rest) = help.split_once("Examples:\n").unwrap();
+    let (examples, _) = rest.split_once("Exit codes").unwrap();
+    assert!(
+        examples.contains(" peek ") && examples.contains(" purge "),
+        "{help}"
+    );
+    assert!(examples.lines().all(|line| line.len() <= 80), "{help}");
+}
+
+async fn peek_and_purge(storage: &str) -> Result<(), Failed> {
+    let name = unique("queue");
+    fill(storage, &name).await?;
+
+    let command = |arguments: &str| format!("streams --backend '{storage}' {arguments}");
+    let run = |arguments: &str| {
+        let ended = PATTERNS.run(&command(arguments));
+        assert_eq!(ended.code, Some(0), "{arguments}: {}", ended.stderr);
+        assert!(
+            !ended.stdout.contains(['\u{1b}', '\u{9b}', '\u{202e}']),
+            "{ended:?}"
+        );
+        ended.stdout
+    };
+
+    let table = run(&format!("peek {name} --group workers --limit 1"));
+    let lines: Vec<Vec<_>> = table
+        .lines()
+        .map(|line| line.split_whitespace().collect())
+        .collect();
+    assert_eq!(lines[0], ["ID", "ATTEMPTS", "RETRY", "IN", "KEY", "PAYLOAD"]);
+    assert!(
+        matches!(lines[1][..], [_, "1", _, "s", "ann", "[2J", "2J", "failed", ..]),
+        "{table}"
+    );
+    assert!(
+        table.len() < 400 && table.ends_with("raise --limit.\n"),
+        "{table}"
+    );
+
+    let listed = run(&format!("peek {name} --group workers --json"));
+    let listed: Vec<Value> = listed
+        .lines()
+        .map(serde_json::from_str)
+        .collect::<Result<_, _>>()?;
+    let [failed, fresh] = &listed[..] else {
+        panic!("{listed:?}")
+    };
+    assert_eq!(
+        (&failed["key"], &failed["attempts"]),
+        (&json!(format!("ann{ESCAPES}")), &json!(1))
+    );
+    assert!(failed["retry_in_seconds"].as_f64() > Some(1_800.0), "{failed}");
+    assert_eq!(
+        (&fresh["payload"], &fresh["retry_in_seconds"]),
+        (&json!([255, 0]), &Value::Null)
+    );
+
+    for action in ["peek", "purge"] {
+        let reason = "has no group wrokers, only audit, workers";
+        PATTERNS.refuses(&command(&format!("{action} {name} --group wrokers")), 1, reason);
+        PATTERNS.refuses(
+            &command(&format!("{action} {name}x --group workers")),
+            1,
+            "there is no stream",
+        );
+    }
+
+    assert_eq!(run(&format!("purge {name} --group workers")), "discarded: 2\n");
+    assert_eq!(
+        run(&format!("groups {name}")),
+        "GROUP    LAG  CONSUMERS\naudit    3    0\nworkers  0    0\n"
+    );
+
+    // A new worker gets only new records. While it runs, nobody can purge its group, or open its directory.
+    let jobs = streams::open(&Backend::open(storage).await?, &name).await?;
+    jobs.append_one(job("new")).await?;
+    let worker = Consumer::join(&jobs, "workers", Options::new().lease(Duration::from_secs(60))).await?;
+    assert_eq!(worker.take(1).await?[0].payload(), "new");
+
+    if jobs.capability().shared {
+        let purge = command(&format!("purge {name} --group workers"));
+        tokio::task::spawn_blocking(move || PATTERNS.refuses(&purge, 1, "has consumers")).await?;
+        assert_eq!(jobs.waiting("workers").await?, 1);
+    }
+    Ok(worker.close().await?)
+}
+
+fn job(payload: impl Into<Vec<u8>>) -> Record {
+    Record::new(payload.into()).with_key(format!("ann{ESCAPES}"))
+}
+
+/// Leaves three records for `audit`. Of these, `workers` has handled the first and failed the second.
+async fn fill(storage: &str, name: &str) -> Result<(), Failed> {
+    let backend = Backend::open(storage).await?;
+    let jobs = streams::open(&backend, name).await?;
+    jobs.create_group_at_end("audit").await?;
+    for record in [
+        job("handled"),
+        job(format!("failed {}", "x".repeat(1_000))),
+        job([255, 0]),
+    ] {
+        jobs.append_one(record).await?;
+    }
+
+    let hour = Duration::from_secs(3_600);
+    let worker = Consumer::join(&jobs, "workers", Options::new().retry_backoff(hour, hour)).await?;
+    worker.ack_all(&worker.take(1).await?);
+    worker.fail(&worker.take(1).await?[0], "down");
+    worker.close().await?;
+
+    jobs.close().await?;
+    Ok(backend.close().await?)
+}
