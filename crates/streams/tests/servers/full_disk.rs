@@ -3,6 +3,8 @@
 
 use std::{
     env,
+    fs::File,
+    io,
     path::Path,
     process::{Command, ExitCode},
     time::Duration,
@@ -16,16 +18,35 @@ use tokio::{runtime::Builder, task::yield_now, time::timeout};
 /// Tells the child process its directory.
 const DIRECTORY: &str = "STREAMS_SMALL_DISK";
 const RECORD_BYTES: usize = 16 << 10;
-/// Tells the child process the size of its file system.
-const SIZE: &str = "STREAMS_SMALL_DISK_BYTES";
-/// Each case, with the size of its file system in bytes.
-const CASES: [(&str, usize); 2] = [
-    ("a_stream_on_a_full_disk_drains_by_itself", 16 << 20),
+/// Tells the child process the name of its case.
+const CASE: &str = "STREAMS_SMALL_DISK_CASE";
+
+/// The name of a case, the size of its file system in bytes, and what the child process does.
+type Case = (&'static str, usize, Scenario);
+
+const CASES: [Case; 3] = [
+    (
+        "a_stream_on_a_full_disk_drains_by_itself",
+        16 << 20,
+        Scenario::Rounds,
+    ),
     (
         "a_stream_works_on_a_disk_no_larger_than_the_usual_reserve",
         4 << 20,
+        Scenario::Rounds,
+    ),
+    (
+        "a_stream_that_fills_its_file_and_its_disk_at_once_drains",
+        16 << 20,
+        Scenario::EndOfFile,
     ),
 ];
+
+#[derive(Clone, Copy)]
+enum Scenario {
+    Rounds,
+    EndOfFile,
+}
 
 pub(crate) fn trials() -> Trials {
     let directory = env!("CARGO_TARGET_TMPDIR");
@@ -34,8 +55,10 @@ pub(crate) fn trials() -> Trials {
         _ => Err("`unshare` and the right to create user namespaces".to_owned()),
     };
 
-    let setup = Setup::compiled(|&(_, size): &(&str, usize), directory| {
-        let output = on_small_disk(directory, size, &env::current_exe()?).output()?;
+    let setup = Setup::compiled(|&(name, size, _): &Case, directory| {
+        let output = on_small_disk(directory, size, &env::current_exe()?)
+            .env(CASE, name)
+            .output()?;
         if output.status.success() {
             Ok(())
         } else {
@@ -52,9 +75,20 @@ pub(crate) fn trials() -> Trials {
 pub(crate) fn child() -> Option<ExitCode> {
     let directory = env::var(DIRECTORY).ok()?;
     let run = || -> Result<(), Failed> {
-        let size = env::var(SIZE)?.parse()?;
+        let name = env::var(CASE)?;
+        let (_, size, scenario) = CASES
+            .into_iter()
+            .find(|case| case.0 == name)
+            .ok_or("no such case")?;
+        let work = async {
+            match scenario {
+                Scenario::Rounds => fill_and_drain(&directory, size).await,
+                Scenario::EndOfFile => fill_file_and_disk(&directory).await,
+            }
+        };
+
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(async { timeout(Duration::from_secs(60), fill_and_drain(&directory, size)).await? })
+        runtime.block_on(work)
     };
 
     run().expect("the stream drains");
@@ -68,8 +102,7 @@ fn on_small_disk(directory: &str, size: usize, program: &Path) -> Command {
     command
         .args(["--user", "--map-root-user", "--mount", "sh", "-c", &script])
         .arg(program)
-        .env(DIRECTORY, directory)
-        .env(SIZE, size.to_string());
+        .env(DIRECTORY, directory);
     command
 }
 
@@ -79,7 +112,7 @@ async fn fill_and_drain(directory: &str, size: usize) -> Result<(), Failed> {
 
     // The later rounds reuse a file that has filled the disk.
     for _ in 0..3 {
-        let (accepted, refusal) = fill(&stream).await;
+        let (accepted, refusal) = fill(&stream, 0).await;
         assert!(refusal.to_string().contains("the disk is full"), "{refusal}");
         assert_eq!(refusal.retry(), Retry::Safe);
         assert!(accepted * RECORD_BYTES > size / 4, "only {accepted} records fit");
@@ -87,30 +120,79 @@ async fn fill_and_drain(directory: &str, size: usize) -> Result<(), Failed> {
         let health = stream.health().await.expect_err("the disk is full");
         assert!(health.to_string().contains("lack of space"), "{health}");
 
-        let consumer = Consumer::join(&stream, "workers", Options::new()).await?;
-        let mut handled = 0;
-        while handled < accepted {
-            for delivery in consumer.take(64).await? {
-                assert_eq!(delivery.record(), &record(handled));
-                consumer.try_ack(&delivery)?;
-                handled += 1;
-            }
-        }
-
-        // No record is handled for a group that does not exist, so this counts the stored ones.
-        while stream.waiting("nobody").await? > 0 {
-            yield_now().await;
-        }
-        consumer.close().await?;
+        drain(&stream, accepted).await?;
     }
 
     stream.append_one(record(0)).await?;
     Ok(stream.health().await?)
 }
 
-/// Appends records until one is refused. Returns their number, and the refusal.
-async fn fill(stream: &impl Stream) -> (usize, Error) {
-    let mut accepted = 0;
+/// The free pages of the database file run out just as its journal fills the disk. If the stream accepted records
+/// beyond them, the file would have to grow before the journal could be freed, and could not.
+async fn fill_file_and_disk(directory: &str) -> Result<(), Failed> {
+    const CAPACITY: usize = 200;
+    const STORED: usize = CAPACITY - 5;
+    /// A little more than appends need if they reuse pages: a quarter of the reserve, and twice their size.
+    const FREE_BYTES: u64 = 1_100 << 10;
+
+    let path = format!("{directory}/data");
+    let backend = Backend::open(&path).await?;
+    let stream = streams::open(&backend, "uploads").await?;
+    append(&stream, CAPACITY).await?;
+    drain(&stream, CAPACITY).await?;
+    append(&stream, STORED).await?;
+
+    // After a restart the journal is empty, and the next append measures the free space.
+    drop(stream);
+    backend.close().await?;
+    let backend = Backend::open(&path).await?;
+    let stream = streams::open(&backend, "uploads").await?;
+
+    let mut ballast = File::create(format!("{directory}/ballast"))?;
+    io::copy(&mut io::repeat(0), &mut ballast).expect_err("the disk is full");
+    ballast.set_len(ballast.metadata()?.len() - FREE_BYTES)?;
+
+    let (accepted, refusal) = fill(&stream, STORED).await;
+    assert!(accepted > STORED, "the free pages are not reused: {refusal}");
+    drain(&stream, accepted).await?;
+
+    stream.append_one(record(0)).await?;
+    Ok(stream.health().await?)
+}
+
+async fn append(stream: &impl Stream, count: usize) -> Result<(), Failed> {
+    for number in 0..count {
+        stream.append_one(record(number)).await?;
+    }
+    Ok(())
+}
+
+/// Only this has a deadline, because filling never waits for anything, and merely takes longer on a busy machine.
+async fn drain(stream: &impl Stream, count: usize) -> Result<(), Failed> {
+    timeout(Duration::from_secs(60), handle_and_delete(stream, count)).await?
+}
+
+/// Handles `count` records, and waits until they are deleted.
+async fn handle_and_delete(stream: &impl Stream, count: usize) -> Result<(), Failed> {
+    let consumer = Consumer::join(stream, "workers", Options::new()).await?;
+    let mut handled = 0;
+    while handled < count {
+        for delivery in consumer.take(64).await? {
+            assert_eq!(delivery.record(), &record(handled));
+            consumer.try_ack(&delivery)?;
+            handled += 1;
+        }
+    }
+
+    // No record is handled for a group that does not exist, so this counts the stored ones.
+    while stream.waiting("nobody").await? > 0 {
+        yield_now().await;
+    }
+    Ok(consumer.close().await?)
+}
+
+/// Appends records to the `accepted` ones until one is refused. Returns the number of all, and the refusal.
+async fn fill(stream: &impl Stream, mut accepted: usize) -> (usize, Error) {
     loop {
         match stream.append_one(record(accepted)).await {
             Ok(_) => accepted += 1,
