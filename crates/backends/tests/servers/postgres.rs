@@ -1,6 +1,6 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by a panic")]
 
-use std::fs;
+use std::{fmt::Display, fs};
 
 use backends::{
     Config, Error, ErrorKind, Postgres, Retry,
@@ -19,9 +19,18 @@ async fn connect(url: &str) -> Result<Postgres, Error> {
 
 /// A proxy in front of the server at `url`.
 fn proxy_for(url: &str) -> Result<FaultProxy, Failed> {
-    let authority = url.split("://").nth(1).unwrap();
-    let addr = authority.split('@').next_back().unwrap().parse()?;
-    Ok(FaultProxy::start(addr)?)
+    Ok(FaultProxy::start(address(url).parse()?)?)
+}
+
+/// The host and port in `url`.
+fn address(url: &str) -> &str {
+    let authority = url.split(['/', '?']).nth(2).unwrap();
+    authority.split('@').next_back().unwrap()
+}
+
+/// Replaces the host and port in `url`, and keeps its user, database and options.
+fn with_address(url: &str, replacement: impl Display) -> String {
+    url.replacen(address(url), &replacement.to_string(), 1)
 }
 
 fn kind_and_retry<T>(result: Result<T, Error>) -> (ErrorKind, Retry) {
@@ -183,7 +192,8 @@ pub(crate) async fn errors_tell_whether_to_repeat(url: &str) -> Result<(), Faile
         (ErrorKind::Unavailable, Retry::Safe)
     );
 
-    let unknown = connect(&format!("{url}/{}", unique("missing"))).await;
+    let server = url.split('/').take(3).collect::<Vec<_>>().join("/");
+    let unknown = connect(&format!("{server}/{}", unique("missing"))).await;
     assert_eq!(kind_and_retry(unknown), (ErrorKind::Config, Retry::Never));
     Ok(())
 }
@@ -212,11 +222,7 @@ pub(crate) async fn a_statement_that_waits_too_long_has_no_effect(url: &str) -> 
 pub(crate) async fn a_lost_answer_is_ambiguous(url: &str) -> Result<(), Failed> {
     let (postgres, full) = table(url).await?;
     let proxy = proxy_for(url)?;
-    let through = format!(
-        "postgres://{}?{}&timeout=3s&connect_timeout=3s",
-        proxy.addr(),
-        full.split('?').nth(1).unwrap()
-    );
+    let through = with_address(&full, proxy.addr()) + "&timeout=3s&connect_timeout=3s";
 
     let proxied = connect(&through).await?;
     let mut connection = proxied.connection().await?;

@@ -390,8 +390,10 @@ async fn other_drivers_act_by_functions(url: &str) -> Result<(), Failed> {
 async fn a_lost_commit_is_found_out(url: &str) -> Result<(), Failed> {
     let schema = schema();
     let direct = Bank::open(url, &schema).await?;
-    let proxy = FaultProxy::start(url.split(['/', '@']).next_back().unwrap().parse()?)?;
-    let proxied = Bank::open(&format!("postgres://{}", proxy.addr()), &schema).await?;
+    let authority = url.split(['/', '?']).nth(2).unwrap();
+    let address = authority.split('@').next_back().unwrap();
+    let proxy = FaultProxy::start(address.parse()?)?;
+    let proxied = Bank::open(&url.replacen(address, &proxy.addr().to_string(), 1), &schema).await?;
 
     let key = Key {
         saga: "order-1",

@@ -6,7 +6,7 @@ use backends::{Config, ErrorKind, Postgres, Retry};
 use testkit::{Failed, PostgresServer};
 use tokio::time::{Instant, timeout};
 
-use super::{connect, kind_and_retry, proxy_for};
+use super::{connect, kind_and_retry, proxy_for, with_address};
 
 const LONG: Duration = Duration::from_secs(20);
 
@@ -14,11 +14,7 @@ pub(crate) async fn a_silent_host_does_not_hide_the_next(url: &str) -> Result<()
     let silent = proxy_for(url)?;
     let healthy = proxy_for(url)?;
     silent.black_hole();
-    let url = format!(
-        "postgres://{},{}?connect_timeout=60s",
-        silent.addr(),
-        healthy.addr()
-    );
+    let url = with_address(url, format!("{},{}", silent.addr(), healthy.addr())) + "?connect_timeout=60s";
     let postgres = Postgres::connect_later(&Config::parse(&url)?)?;
 
     // Each caller gives up before the second host is even tried.
@@ -37,11 +33,7 @@ pub(crate) async fn a_vanished_host_fails_one_call_and_not_one_for_each_connecti
     url: &str,
 ) -> Result<(), Failed> {
     let proxy = proxy_for(url)?;
-    let postgres = connect(&format!(
-        "postgres://{}?timeout=2s&connect_timeout=20s",
-        proxy.addr()
-    ))
-    .await?;
+    let postgres = connect(&(with_address(url, proxy.addr()) + "?timeout=2s&connect_timeout=20s")).await?;
 
     // These statements overlap, so each leaves a connection in the pool.
     let slow = || postgres.query("wait", "SELECT 1 FROM pg_sleep(0.05)", &[]);
@@ -56,7 +48,7 @@ pub(crate) async fn a_vanished_host_fails_one_call_and_not_one_for_each_connecti
 
 pub(crate) async fn a_migration_does_not_wait_a_minute_for_a_vanished_host(url: &str) -> Result<(), Failed> {
     let proxy = proxy_for(url)?;
-    let postgres = connect(&format!("postgres://{}?timeout=2s", proxy.addr())).await?;
+    let postgres = connect(&(with_address(url, proxy.addr()) + "?timeout=2s")).await?;
 
     proxy.abandon();
     let result = timeout(LONG, postgres.migrate("vanished", &[])).await?;
