@@ -542,8 +542,20 @@ mod on_redis {
         });
         let impatient = async {
             began.notified().await;
-            let read = || far.get_or_insert_with("ann", async { User { age: 38 } });
-            while timeout(Duration::from_millis(50), read()).await.is_err() {}
+            // A caller gives up after 50 ms. It also gets the round trips that a load needs, however slow they are.
+            let patience = async || {
+                let _ = timeout(Duration::from_millis(50), pending::<()>()).await;
+                for _ in 0..4 {
+                    far.get("bob").await;
+                }
+            };
+
+            loop {
+                tokio::select! {
+                    user = far.get_or_insert_with("ann", async { User { age: 38 } }) => break assert_eq!(user.age, 38),
+                    () = patience() => {}
+                }
+            }
         };
 
         tokio::select! {

@@ -50,7 +50,8 @@ impl Client {
 
     fn gets_nothing(&mut self) {
         self.0.set_read_timeout(Some(SILENCE)).unwrap();
-        let error = self.0.read(&mut [0]).unwrap_err();
+        // Unlike `read`, this goes on if the process was stopped and continued meanwhile.
+        let error = self.0.read_exact(&mut [0]).unwrap_err();
         assert!(
             matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut),
             "{error}"
@@ -105,23 +106,27 @@ fn much_passes_unchanged_in_both_directions_at_once() {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "measures a real delay")]
 fn a_delay_shifts_bytes_without_slowing_them_and_ends_when_healed() {
+    const DELAY: Duration = Duration::from_millis(200);
+    /// So many that the sum of their delays is far beyond any stall of the machine.
+    const COUNT: u32 = 50;
+
     let proxy = echo();
     let mut client = Client::of(proxy.addr());
-    proxy.delay(ToClient, Duration::from_millis(100));
+    proxy.delay(ToClient, DELAY);
 
-    let start = Instant::now();
-    for n in 0..10 {
-        client.send(&n.to_string());
-        eventually(LONG, "the request is passed on", || proxy.traffic().to_server > n);
+    let mut last_sent = Instant::now();
+    for n in 0..COUNT {
+        last_sent = Instant::now();
+        client.send(&format!("{n:02}"));
+        eventually(LONG, "the request is passed on", || {
+            proxy.traffic().to_server > 2 * u64::from(n)
+        });
     }
 
-    client.gets("0123456789");
-    let took = start.elapsed();
-    assert!(took >= Duration::from_millis(100), "{took:?}");
-    assert!(
-        took < Duration::from_millis(900),
-        "ten delays were added up: {took:?}"
-    );
+    (0..COUNT).for_each(|n| client.gets(&format!("{n:02}")));
+    let took = last_sent.elapsed();
+    assert!(took >= DELAY, "{took:?}");
+    assert!(took < COUNT * DELAY / 2, "the delays were added up: {took:?}");
 
     proxy.delay(ToServer, Duration::from_secs(3_600));
     client.send("late");
