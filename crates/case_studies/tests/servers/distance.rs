@@ -4,7 +4,9 @@
 //! real time, so each test runs alone.
 
 use std::{
+    collections::HashSet,
     future::pending,
+    ops::Range,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -37,14 +39,24 @@ const DEADLINE: Duration = Duration::from_secs(120);
 const KEYS: u64 = 200;
 
 pub(crate) fn trials() -> Trials {
-    let redis = Setup::compiled(|test: &Test, program| {
-        let server = RedisServer::builder(program).start()?;
-        (test.run)(&format!("redis://{}", server.addr()))
-    });
+    let redis = || {
+        let setup = Setup::compiled(|test: &Test, program| {
+            let server = RedisServer::builder(program).start()?;
+            (test.run)(&format!("redis://{}", server.addr()))
+        });
+        setup.at(RedisServer::find(Server::Redis))
+    };
     let postgres = Setup::compiled(|test: &Test, program| {
         let server = PostgresServer::start(program, &["fsync=off"], "host all all 127.0.0.1/32 trust")?;
         (test.run)(&format!("postgres://{}", server.addr()))
     });
+
+    // Only Redis claims the records of a former owner page by page.
+    let takeovers = tests![|test, url| block_on(test(&Link::to(url)?))?;
+        a_takeover_during_a_backlog_repeats_no_job_in_time,
+    ]
+    .on(Server::Redis, redis())
+    .extended();
 
     tests![|test, url| block_on(test(&Link::to(url)?))?;
         a_group_handles_each_job_once_in_time,
@@ -53,9 +65,10 @@ pub(crate) fn trials() -> Trials {
         abandoned_sagas_are_recovered_once_in_time,
         reactors_handle_each_event_once_in_time,
     ]
-    .on(Server::Redis, redis.at(RedisServer::find(Server::Redis)))
+    .on(Server::Redis, redis())
     .on(Server::Postgres, postgres.at(PostgresServer::find()))
     .extended()
+    .and(takeovers)
     .into()
 }
 
@@ -90,6 +103,60 @@ async fn a_group_handles_each_job_once_in_time(link: &Link) -> Outcome {
         result = is_done => result?,
     }
     seen.assert_once_and_in_order(JOBS);
+    Ok(())
+}
+
+async fn a_takeover_during_a_backlog_repeats_no_job_in_time(link: &Link) -> Outcome {
+    const JOBS: u64 = 80_000;
+
+    let join = async |_| {
+        let jobs = streams::open(&link.far().await?, NAME).await?;
+        Consumer::join(&jobs, "workers", Options::new()).await
+    };
+    let consumers = try_join_all((0..8).map(join)).await?;
+    let jobs = streams::open(&link.near().await?, NAME).await?;
+    let append = async |numbers: Range<u64>| {
+        let job = |number: u64| Record::new(number.to_string()).with_key(number.to_string());
+        let appended = jobs.append(numbers.map(job).collect()).await;
+        appended.into_iter().try_for_each(|id| id.map(drop))
+    };
+
+    // Slow handlers keep the buffers full, so that the consumers fetch only a few records at a time.
+    let (seen, is_slow) = (Seen::default(), AtomicBool::new(true));
+    let handle = async |job: Delivery| {
+        seen.add(number(job.payload()));
+        if is_slow.load(Ordering::Relaxed) {
+            sleep(Duration::from_millis(4)).await;
+        }
+        Ok(())
+    };
+
+    let health = async || consumers[1..].iter().try_for_each(Consumer::health);
+    let scale_in = async {
+        // The backlog begins once each consumer has partitions.
+        let mut count = 0;
+        while consumers.iter().any(|consumer| consumer.stats().delivered == 0) {
+            append(count..count + 100).await?;
+            count += 100;
+            seen.wait_for(count, &health).await?;
+        }
+        for first in (count..JOBS).step_by(1_000) {
+            append(first..JOBS.min(first + 1_000)).await?;
+        }
+
+        seen.wait_for(seen.count() + 2_000, &health).await?;
+        consumers[0].close().await?;
+        seen.wait_for(seen.count() + 15_000, &health).await?;
+        is_slow.store(false, Ordering::Relaxed);
+        seen.wait_for(JOBS, &health).await
+    };
+    tokio::select! {
+        ended = try_join_all(consumers.iter().map(|consumer| consumer.process(&handle))) => panic!("{ended:?}"),
+        result = scale_in => result?,
+    }
+
+    let distinct: HashSet<u64> = seen.numbers.lock().unwrap().iter().copied().collect();
+    assert_eq!((distinct.len() as u64, seen.count()), (JOBS, JOBS));
     Ok(())
 }
 

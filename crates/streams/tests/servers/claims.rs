@@ -17,6 +17,7 @@ pub(crate) fn trials() -> Trials {
     let tests = tests![|test, program| block_on(test(program))?;
         short_pages_after_a_lost_reply_count_only_a_crash_as_an_attempt,
         a_small_prefetch_does_not_shorten_the_pages,
+        short_pages_grow_again_only_if_the_records_are_small,
     ];
     tests.on_own_redis(Test::setup).into()
 }
@@ -62,15 +63,45 @@ async fn a_small_prefetch_does_not_shorten_the_pages(program: &str) -> Result<()
     Ok(())
 }
 
-/// Returns the successor of a member that has fetched all records, and has then crashed or left.
+async fn short_pages_grow_again_only_if_the_records_are_small(program: &str) -> Result<(), Failed> {
+    for (bytes, pages) in [(10, 2), (1 << 20, 4)] {
+        let server = RedisServer::builder(program).start()?;
+        let records = vec![Record::new(vec![0; bytes]); 4];
+        let mut member = take_over_records(&server.url(), records, false).await?;
+
+        // This request fetches nothing, but compared to it, the next one is so small that a page has one entry.
+        let large_request = FetchRequest {
+            room: 4_096,
+            leaving: vec![0],
+            ..FetchRequest::default()
+        };
+        assert_eq!(member.exchange(&large_request).await?.entries, []);
+
+        server.command(&["CONFIG", "RESETSTAT"])?;
+        assert_eq!(fetch(&mut *member, 4).await?.len(), 4);
+        assert_eq!(server.calls("xpending")?, pages, "{bytes} bytes");
+    }
+    Ok(())
+}
+
 async fn take_over(url: &str, has_crashed: bool) -> Result<Box<dyn Member>, Failed> {
+    take_over_records(url, (0..RECORDS).map(job).collect(), has_crashed).await
+}
+
+/// Returns the successor of a member that has fetched all records, and has then crashed or left.
+async fn take_over_records(
+    url: &str,
+    records: Vec<Record>,
+    has_crashed: bool,
+) -> Result<Box<dyn Member>, Failed> {
+    let count = records.len();
     let redis = Redis::connect(&Config::parse(url)?.request_timeout(LONG)).await?;
     let stream = RedisStream::open_with_partitions(redis, "jobs", 1).await?;
-    stream.append((0..RECORDS).map(job).collect()).await;
+    stream.append(records).await;
 
     let mut former = stream.join("workers", Duration::from_millis(20)).await?;
     former.beat(&[]).await?;
-    assert_eq!(fetch(&mut *former, RECORDS).await?.len(), RECORDS);
+    assert_eq!(fetch(&mut *former, count).await?.len(), count);
     if !has_crashed {
         former.leave().await?;
     }
