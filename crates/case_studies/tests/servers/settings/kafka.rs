@@ -7,8 +7,9 @@ use backends::{
 use cqrs::KafkaRelay;
 use notification::ServerQueue;
 use pubsub::{Bus as _, KafkaBus, Message};
-use streams::KafkaStream;
+use streams::{Consumer, KafkaStream, Memory, Options, Record, Stream as _};
 use testkit::{Failed, KafkaServer, Log, unique};
+use tokio::task::yield_now;
 
 use crate::examples::{LONG, Outcome};
 
@@ -29,6 +30,32 @@ pub(super) async fn a_stream_warns_only_of_compaction(url: &str) -> Outcome {
             "{policy}"
         );
         stream.remove().await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn dead_letters_warn_only_of_a_topic_that_keeps_them_for_at_most_a_week(
+    url: &str,
+) -> Outcome {
+    const WARNING: &str = "will lose its dead letters";
+
+    let kafka = connect(url).await?;
+    let cases: [(Settings<'_>, usize); 3] = [
+        (&[], 1),
+        (&[("retention.ms", "604800001")], 0),
+        (&[("retention.ms", "-1")], 0),
+    ];
+
+    for (settings, warnings) in cases {
+        let (log, name) = (Log::start(), unique("jobs.dead"));
+        create(&kafka, &name, settings).await?;
+        let dead = KafkaStream::builder().open(kafka.clone(), &name).await?;
+        dead.append_one(Record::new("no letter")).await?;
+        assert!(log.levels(WARNING).is_empty(), "{}", log.text());
+
+        reject_two_jobs(&dead).await?;
+        assert_eq!(log.levels(WARNING), vec!["WARN"; warnings], "{settings:?}");
+        dead.remove().await?;
     }
     Ok(())
 }
@@ -107,6 +134,20 @@ pub(super) async fn topics_whose_settings_cannot_be_read_cause_no_warning(jars: 
 
 async fn connect(url: &str) -> Result<Kafka, Failed> {
     Ok(Kafka::connect(&Config::parse(url)?.request_timeout(LONG)).await?)
+}
+
+async fn reject_two_jobs(dead: &KafkaStream) -> Outcome {
+    let jobs = Memory::new("jobs");
+    let consumer = Consumer::join(&jobs, "workers", Options::new().dead_letters(dead.clone())).await?;
+    for _ in 0..2 {
+        jobs.append_one(Record::new("job")).await?;
+        consumer.reject(&consumer.take(1).await?[0], "no such customer");
+    }
+
+    while consumer.stats().dead < 2 {
+        yield_now().await;
+    }
+    Ok(consumer.close().await?)
 }
 
 async fn open_relay(kafka: &Kafka, name: &str) -> Result<KafkaRelay, Failed> {
