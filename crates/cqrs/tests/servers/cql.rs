@@ -7,6 +7,7 @@ use testkit::{Backend, Test, Trials, tests};
 
 use crate::keyspace;
 
+mod commit_log;
 mod index;
 mod shared;
 mod single;
@@ -29,6 +30,7 @@ pub(crate) fn trials() -> Trials {
         single::a_role_that_may_not_create_tables_uses_existing_ones,
         shared::stores_of_other_names_have_events_of_their_own,
         shared::bad_names_are_refused,
+        commit_log::only_a_writer_on_a_default_cassandra_is_warned,
         index::no_plain_write_is_left_where_a_crash_would_lose_it,
         index::a_reader_repeats_no_transaction_that_the_writer_has_finished,
         index::a_read_repairs_a_gap_and_leaves_other_streams_alone,
