@@ -67,21 +67,13 @@ impl From<Error> for ErrorResponse {
     }
 }
 
-/// The message of an error, without the operation and the kind that `Display` puts around it.
+/// The text of an error for a client. If an operation has rejected the input, this is only the message, without the
+/// operation and the kind.
 pub(crate) fn bare_message(error: &Error) -> String {
-    let displayed = error.to_string();
-    // An error without a backend is displayed without an origin.
-    if error.backend().is_empty() {
-        return displayed;
-    }
-
-    // An error about input is displayed as `BACKEND OPERATION: MESSAGE (invalid)`. Others stay as they are.
-    let Some(without_kind) = displayed.strip_suffix(" (invalid)") else {
-        return displayed;
-    };
-    match without_kind.split_once(": ") {
-        Some((_origin, message)) => message.to_owned(),
-        None => without_kind.to_owned(),
+    if error.kind() == ErrorKind::Invalid && !error.backend().is_empty() {
+        error.message().to_owned()
+    } else {
+        error.to_string()
     }
 }
 

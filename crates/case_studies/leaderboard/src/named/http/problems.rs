@@ -24,9 +24,25 @@ pub(super) fn from_store(error: Error) -> Problem {
     }
 }
 
-/// The text of an error, without the kind at its end.
+/// The message of an error and where it comes from, but not its kind.
 pub(super) fn reason(error: &Error) -> String {
-    let text = error.to_string();
-    let kind = format!(" ({})", error.kind().as_str());
-    text.strip_suffix(&kind).unwrap_or(&text).to_owned()
+    let (op, message) = (error.op(), error.message());
+    match error.backend() {
+        "" => message.to_owned(),
+        "any" => format!("{op}: {message}"),
+        backend => format!("{backend} {op}: {message}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reason_is_the_displayed_error_without_its_kind() {
+        for backend in ["", "any", "redis"] {
+            let error = Error::new(ErrorKind::Invalid, backend, "add", "too many points");
+            assert_eq!(format!("{} (invalid)", reason(&error)), error.to_string());
+        }
+    }
 }
