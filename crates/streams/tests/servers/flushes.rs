@@ -379,7 +379,7 @@ impl Pair {
         for consumer in &self.consumers {
             let enough = consumer.stats().troubles + 3;
             block_in_place(|| {
-                testkit::eventually(TIMEOUT, "calls fail", || consumer.stats().troubles >= enough)
+                testkit::eventually(TIMEOUT, "calls fail", || consumer.stats().troubles >= enough);
             });
         }
     }
