@@ -110,13 +110,16 @@ async fn peek_and_purge(storage: &str) -> Result<(), Failed> {
     let jobs = streams::open(&Backend::open(storage).await?, &name).await?;
     jobs.append_one(job("new")).await?;
     let worker = Consumer::join(&jobs, "workers", Options::new().lease(Duration::from_secs(60))).await?;
-    assert_eq!(worker.take(1).await?[0].payload(), "new");
+    let running = worker.take(1).await?.remove(0);
+    assert_eq!(running.payload(), "new");
 
     if jobs.capability().shared {
         let purge = command(&format!("purge {name} --group workers"));
         tokio::task::spawn_blocking(move || PATTERNS.refuses(&purge, 1, "has consumers")).await?;
         assert_eq!(jobs.waiting("workers").await?, 1);
     }
+
+    worker.ack(&running);
     Ok(worker.close().await?)
 }
 
