@@ -88,26 +88,26 @@ class Cells(unittest.TestCase):
         self.tables["check_rows"]([self.sample, saga])
         self.assertRaisesRegex(SystemExit, "README would mix", self.tables["check_rows"], [self.sample, saga._replace(cpu="another")])
 
-    def test_the_table_of_the_readme_names_the_commits_of_its_own_cells(self) -> None:
-        table = self.tables["headline_table"]([self.sample, self.sample._replace(backend="redis-cluster", commit="other")])
-        self.assertNotIn("other", table)
-        self.assertIn("Measured on 2026-01-01 with commit abc, on first.", table)
+    def test_the_table_of_the_readme_names_the_cpu_and_the_months_of_its_own_cells(self) -> None:
+        elsewhere = self.sample._replace(backend="redis-cluster", date="2025-06-01")
+        self.assertIn("Measured in January 2026 on first.", self.tables["headline_table"]([self.sample, elsewhere]))
 
-    def test_a_row_from_another_machine_is_named(self) -> None:
-        usual = [self.sample._replace(series=series) for series in self.tables["SERIES"][1:3]]
-        self.assertEqual(self.tables["origin_of"]([self.sample._replace(cpu="another"), *usual]).splitlines(), [
-            "Measured on 2026-01-01 with commit abc, on first.",
-            'Figures for "rate-limit decisions, 100k keys" were measured on 2026-01-01 with commit abc, on another.',
-        ])
+        earlier = self.sample._replace(backend="memory", date="2025-12-31")
+        self.assertIn("Measured in December 2025 and January 2026 on", self.tables["headline_table"]([self.sample, earlier]))
 
-    def test_a_cell_from_another_commit_is_named_with_its_backend(self) -> None:
-        runs = [self.sample, self.sample._replace(backend="memory"), self.sample._replace(backend="scylla", commit="other")]
-        self.assertIn('100k keys" (CQL) were measured on 2026-01-01 with commit other', self.tables["origin_of"](runs))
+    def test_each_row_of_the_full_tables_names_its_cpu(self) -> None:
+        xeon = self.sample._replace(series=self.tables["SERIES"][1], cpu="2 CPUs (Intel(R) Xeon(R) Processor @ 2.00GHz)")
+        section = self.tables["pattern_section"]([self.sample, xeon])
+        self.assertIn("100k keys | 120 (30 s) | first |", section)
+        self.assertIn("16 keys | 120 (30 s) | Intel Xeon 2.00GHz |", section)
 
-    def test_the_full_tables_give_the_callers_in_the_order_of_the_columns(self) -> None:
-        in_memory = self.sample._replace(backend="memory")
-        self.assertIn("(30 s) | 1 |", self.tables["pattern_section"]([self.sample, in_memory]))
-        self.assertIn("(30 s) | 2 / 1 |", self.tables["pattern_section"]([self.sample, in_memory._replace(concurrency=2)]))
+    def test_the_full_tables_give_the_warm_up_of_each_backend(self) -> None:
+        runs = [
+            self.sample._replace(backend="memory"),
+            self.sample._replace(command="--warmup 1s"),
+            self.sample._replace(backend="scylla", command="--warmup 10s --duration 30s"),
+        ]
+        self.assertIn("| *warm-up* |  | *1 s* | *10 s* |  |", self.tables["pattern_section"](runs))
 
     def test_unsteady_rounds_are_shown_as_their_range(self) -> None:
         self.assertEqual(self.cell(), "120 (30 s)")
@@ -131,11 +131,11 @@ class Ratios(unittest.TestCase):
         disturbed = "| String, 1 thr | RateLimiter | - (- to -) | governor | 100 (99 to 101) | NaN (NaN to NaN) | <= 0.5 | unclear | |\n"
         self.assertRaisesRegex(ValueError, "text keys", ratios.find, ratio, disturbed)
 
-    def test_each_published_ratio_is_measured_unless_its_peer_is_installed_by_hand(self) -> None:
+    def test_each_published_ratio_is_measured_by_the_script(self) -> None:
         with (ROOT / "docs/figures/peers.csv").open(newline="") as file:
             published = {(row["operation"], row["peer"]) for row in csv.DictReader(file)}
         measured = {(ratio.operation, ratio.peer) for benchmark in script_module("ratios").BENCHMARKS for ratio in benchmark.ratios}
-        self.assertEqual({peer for _, peer in published ^ measured}, {"pgmq", "chhoto-url 7.5"})
+        self.assertEqual(published, measured)
 
     def test_a_ratio_is_published_with_the_cpu_and_the_commit_that_measured_it(self) -> None:
         ratios = script_module("ratios")
@@ -147,11 +147,11 @@ class Ratios(unittest.TestCase):
             path = Path(shutil.copy(ROOT / "docs/figures/peers.csv", work))
             ratios.update(path, benchmark, "CPU: 8 CPUs (another)\ncommit: 0123abcd\nratio 7\n", "2027-01-01")
             peers = tables["read_peers"](path)
+            self.assertIn(",2027-01-01,8 CPUs (another),0123abcd\n", path.read_text())
 
         measured = [peer for peer in peers if peer.cpu == "8 CPUs (another)"]
-        self.assertEqual([(peer.name, peer.speed, peer.commit) for peer in measured], [("steno 0.5", 7, "0123abcd")])
-        self.assertIn("with commit 0123abcd, on 8 CPUs (another)", tables["peer_table"](measured, "library"))
-        self.assertIn("with unrecorded commits, on", tables["peer_table"]([measured[0]._replace(commit="")], "library"))
+        self.assertEqual([(peer.name, peer.speed) for peer in measured], [("steno 0.5", 7)])
+        self.assertIn("| steno 0.5 | 7.0 | another |", tables["peer_table"](measured, "library"))
 
 
 class Resuming(unittest.TestCase):
