@@ -19,6 +19,10 @@ const HASH_DIGITS: usize = 32;
 /// stream `orders:0` next to `orders`. Stick to lower-case letters, digits and dashes to make your data easy to
 /// find on the server.
 ///
+/// Some collisions are not detected. On CQL, a rate limiter escapes its name to get the name of its table, so
+/// `shop-api` and `shop_2dapi` share their quotas. On Redis, a `Cache` named `shop` can share keys with one named
+/// `shop:eu` in another process.
+///
 /// ```
 /// use backends::Name;
 ///

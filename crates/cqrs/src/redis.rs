@@ -53,7 +53,7 @@ const MAX_READ: usize = 1_024;
 /// to the same store.
 ///
 /// Each append takes one round trip. Whether acknowledged events survive a crash or a failover depends on the
-/// server's settings, which `docs/redis.md` describes.
+/// server's settings, which `docs/durability.md` describes.
 ///
 /// ```no_run
 /// # async fn f() -> cqrs::Result<()> {

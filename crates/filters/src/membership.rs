@@ -97,6 +97,10 @@ backends::contract! {
         /// database during the rebuild, not before. It may return or omit rows that are written while it
         /// runs.
         ///
+        /// After a crash, let the database finish the old process's writes before you rebuild, or the scan may miss
+        /// them. A filter with a directory remembers those writes, so you need not wait unless you have changed the
+        /// hasher.
+        ///
         /// # Errors
         ///
         /// [`Conflict`](crate::ErrorKind::Conflict) if another rebuild is running,

@@ -42,6 +42,9 @@ backends::contract! {
         /// Publishes a message, and returns when the backend has accepted it. The call succeeds even if there are no
         /// subscribers.
         ///
+        /// If several tasks publish through one handle, messages are numbered in call order but may arrive in a
+        /// different order.
+        ///
         /// # Errors
         ///
         /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), [`Invalid`](crate::ErrorKind::Invalid)

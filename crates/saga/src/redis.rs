@@ -51,7 +51,7 @@ const FORGET_BATCH: usize = 100;
 /// A saga log on Redis or Valkey, shared by all processes that connect to it. Clones share the log.
 ///
 /// Whether acknowledged records survive a crash or a failover depends on the server's settings, which
-/// `docs/redis.md` describes.
+/// `docs/durability.md` describes.
 ///
 /// ```no_run
 /// # async fn f() -> saga::Result<()> {

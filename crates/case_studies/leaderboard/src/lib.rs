@@ -6,6 +6,7 @@
 //! [single]: crate::Leaderboard
 //! [podium]: crate::Podium
 //! [backend]: crate::backend
+//! [`docs/durability.md`]: #
 //! [`replica.rs`]: ../src/leaderboard/single/replica.rs.html
 #![doc = include_str!("../README.md")]
 //!

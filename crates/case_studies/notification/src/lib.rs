@@ -8,6 +8,7 @@
 //! [`RecipientStore`]: crate::backend::RecipientStore
 //! [`open`]: crate::open()
 //! [`provider.rs`]: ../src/notification/provider.rs.html
+//! [`docs/durability.md`]: #
 //! [`docs/servers.md`]: #
 #![doc = include_str!("../README.md")]
 //!

@@ -1,6 +1,7 @@
 //! [`cached.rs`]: ../src/url_shortener/cached.rs.html
 //! [`http.rs`]: ../src/url_shortener/http.rs.html
 //! [`relay.rs`]: ../src/url_shortener/relay.rs.html
+//! [`docs/durability.md`]: #
 //! [`docs/services.md`]: #
 //!
 #![doc = include_str!("../README.md")]

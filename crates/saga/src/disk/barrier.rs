@@ -34,7 +34,8 @@ const MIGRATIONS: &[&str] = &["
 /// Makes a step and its compensation idempotent, for a service that stores its rows in a local directory.
 ///
 /// Each effect is applied at most once and undone at most once, even if calls arrive repeatedly or out of
-/// order. The effect and the barrier's record of it are written in one transaction.
+/// order. The effect and the barrier's record of it are written in one transaction. That record stays until you
+/// call `forget`.
 #[derive(Clone, Debug)]
 pub struct DiskBarrier {
     disk: Disk,
