@@ -30,6 +30,7 @@ fn main() -> ExitCode {
     let setup = Test::setup_if(cfg!(feature = "postgres"), "postgres").at(PostgresServer::find());
     let postgres = tests![#[cfg(feature = "postgres")] |test, program| test(program)?;
         the_read_model_counts_a_repeated_event_once,
+        a_command_and_its_row_commit_together_and_once,
         sql::the_libraries_read_what_the_sql_examples_write,
     ];
     redis.and(slow).and(postgres.on(Backend::Postgres, setup)).main()
@@ -169,5 +170,34 @@ fn the_read_model_counts_a_repeated_event_once(program: &str) -> Result<(), Fail
     // As if the reactor had crashed before it saved its progress.
     server.sql("DELETE FROM patterns.event_registers1")?;
     assert_eq!(deposit(), ["ann has 1000 cents"]);
+    Ok(())
+}
+
+/// The recipe sends 40 requests at once through a pool of 16. If they stalled, they would fail with `Overloaded`.
+#[cfg(feature = "postgres")]
+fn a_command_and_its_row_commit_together_and_once(program: &str) -> Result<(), Failed> {
+    let server = PostgresServer::start(program, &[], "host all all 127.0.0.1/32 trust")?;
+    let recipe = env!("CARGO_BIN_EXE_command_with_sql");
+    let count =
+        "SELECT count(*), (SELECT count(*) FROM payouts) FROM patterns.events1 WHERE kind = 'withdrawn'";
+
+    server.sql("CREATE TABLE payouts (wallet text, request text, cents int8 CHECK (false))")?;
+    Process::start(recipe, &server.url()).wait_for_log("violates check constraint");
+    assert_eq!(
+        server.sql(count)?.trim(),
+        "0|0",
+        "an event outlived its failed row"
+    );
+    server.sql("DROP TABLE payouts")?;
+
+    // The second run repeats every request when the wallet is already empty.
+    for _ in 0..2 {
+        let lines = run(recipe, &server.url());
+        assert_eq!(
+            lines,
+            ["accepted 40 requests", "one more failed: not enough money"]
+        );
+        assert_eq!(server.sql(count)?.trim(), "20|20");
+    }
     Ok(())
 }
