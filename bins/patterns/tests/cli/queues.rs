@@ -25,6 +25,15 @@ pub(crate) fn trials() -> Trials {
         "storages",
         on_storages("an_operator_peeks_at_a_queue_and_purges_it", &storages, scenario).into(),
     );
+    #[cfg(feature = "postgres")]
+    {
+        let scenario = async |url: &str| purge_beside_a_transaction(url).await;
+        let name = "a_purge_fails_while_a_transaction_holds_old_records";
+        trials.add(
+            "locks",
+            on_storages(name, &[(Server::Postgres, true)], scenario).into(),
+        );
+    }
     trials
 }
 
@@ -121,6 +130,28 @@ async fn peek_and_purge(storage: &str) -> Result<(), Failed> {
 
     worker.ack(&running);
     Ok(worker.close().await?)
+}
+
+#[cfg(feature = "postgres")]
+async fn purge_beside_a_transaction(url: &str) -> Result<(), Failed> {
+    let postgres = backends::Postgres::connect(&backends::Config::parse(url)?).await?;
+    let name = unique("queue");
+    let jobs = streams::PostgresStream::open_with_partitions(postgres.clone(), &name, 1).await?;
+    jobs.create_group_at_end("workers").await?;
+    let append = format!("SELECT patterns.stream_append1('{name}', NULL, 'old')");
+    postgres.query("append", &append, &[]).await?;
+
+    let mut connection = postgres.connection().await?;
+    let tx = connection.transaction().await?;
+    jobs.append_in(&tx, &[job("in progress")]).await?;
+
+    let purge = format!("streams --backend '{url}' purge {name} --group workers");
+    PATTERNS.refuses(&purge, 1, "a transaction was appending");
+    tx.commit().await?;
+
+    assert_eq!(PATTERNS.run(&purge).stdout, "discarded: 2\n");
+    assert_eq!(jobs.waiting("workers").await?, 0);
+    Ok(jobs.remove().await?)
 }
 
 fn job(payload: impl Into<Vec<u8>>) -> Record {
