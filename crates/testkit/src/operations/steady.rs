@@ -15,6 +15,11 @@ pub const HANDLER_FAILURE: &str = "the target is down";
 const CALM_TICKS: u64 = 20;
 /// The keys from 1 to this number never fail on their own.
 const HEALTHY_KEYS: u64 = 64;
+/// How many items of one such key fail once, among the latest [`RECENT_ITEMS`]. A key's items wait for each other, so
+/// the pauses before more retries would add up to more than the time that a service has to catch up.
+const MAX_FAILURES_PER_KEY: usize = 3;
+/// More items than pile up during a trouble.
+const RECENT_ITEMS: usize = 500;
 /// The key of [`Trouble::FailingKey`].
 const FAILING_KEY: u64 = 0;
 /// The keys of [`Trouble::FailingKeys`]. They are more than a fixed table or a batch is likely to hold.
@@ -276,7 +281,8 @@ impl Generator<'_> {
 
         for _ in 0..self.steady.items_per_tick {
             let fails_once = self.profile.failures && self.random.below(16) == 0;
-            let outcome = if fails_once {
+            let key = 1 + self.random.below(HEALTHY_KEYS);
+            let outcome = if fails_once && self.recent_failures(key) < MAX_FAILURES_PER_KEY {
                 Outcome::Failed
             } else {
                 Outcome::Done
@@ -285,10 +291,20 @@ impl Generator<'_> {
                 work: Work::None,
                 outcome,
             };
-            items.push((1 + self.random.below(HEALTHY_KEYS), vec![call]));
+            items.push((key, vec![call]));
         }
 
         self.add_append(items);
+    }
+
+    /// How many of the latest items of `key` fail at their first call.
+    fn recent_failures(&self, key: u64) -> usize {
+        let fails = |script: &[Call]| script.first().is_some_and(|call| call.outcome == Outcome::Failed);
+        let items = self.history.items.iter().zip(&self.history.scripts);
+        let recent = items.rev().take(RECENT_ITEMS);
+        recent
+            .filter(|(item, script)| item.key == Some(key) && fails(script))
+            .count()
     }
 
     /// Submits an item for each key and script.
