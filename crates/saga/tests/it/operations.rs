@@ -255,6 +255,7 @@ impl Service for Shop {
             clean_up: self.lease * 6,
             // The tasks of the engines themselves.
             spare: self.parked + 8,
+            ..Limits::default()
         }
     }
 

@@ -27,6 +27,9 @@ pub struct Limits {
     pub alarm: Duration,
     /// An item may be kept for this time after its outcome.
     pub clean_up: Duration,
+    /// After a crash, the successor may own no items for this time, so it can neither see nor delete them. This
+    /// time does not count towards `alarm` and `clean_up`, but `progress` includes it.
+    pub takeover: Duration,
     /// Beyond twice the items that wait or may be kept, the server and the process may each have this many.
     pub spare: u64,
 }
@@ -55,6 +58,8 @@ pub(super) struct Liveness {
     recent_outcomes: VecDeque<Duration>,
     last_outcome_at: Duration,
     started_at: Duration,
+    /// The times of the crashes, the oldest first.
+    crashes: Vec<Duration>,
     trouble: Option<Trouble>,
     /// The trouble that has ended, and when.
     past_trouble: Option<(Trouble, Duration)>,
@@ -105,6 +110,7 @@ impl Liveness {
                 self.started_at = at;
                 self.handled.clear();
             }
+            Event::Killed { .. } => self.crashes.push(at),
             Event::BackedUp => self.backed_up = self.keys.len(),
             Event::Began(trouble) => {
                 self.trouble = Some(trouble);
@@ -235,7 +241,8 @@ impl Liveness {
     ) -> Result<(), String> {
         // Nothing can be deleted while the server is down.
         if self.trouble != Some(Trouble::Outage) {
-            self.recent_outcomes.retain(|at| *at + limits.clean_up >= now);
+            self.recent_outcomes
+                .retain(|at| clean_up_deadline(*at, &self.crashes, limits) >= now);
         }
 
         let (waiting, recent) = (self.waiting.len(), self.recent_outcomes.len());
@@ -269,7 +276,11 @@ impl Liveness {
         let Some((_, &oldest)) = self.waiting.first_key_value() else {
             return Ok(());
         };
-        let stalled_for = now.saturating_sub(oldest.max(self.last_outcome_at).max(self.started_at));
+        let owned_since = match self.crashes.last() {
+            Some(crashed_at) => self.started_at.max(*crashed_at + limits.takeover),
+            None => self.started_at,
+        };
+        let stalled_for = now.saturating_sub(oldest.max(self.last_outcome_at).max(owned_since));
         if trouble.is_of_keys() || trouble == Trouble::Postponement || stalled_for <= limits.alarm {
             return Ok(());
         }
@@ -286,6 +297,17 @@ impl Liveness {
     }
 }
 
+/// Until when an item may be kept. Each crash that interrupts its clean-up adds a takeover.
+fn clean_up_deadline(outcome_at: Duration, crashes: &[Duration], limits: &Limits) -> Duration {
+    let mut deadline = outcome_at + limits.clean_up;
+    for crashed_at in crashes {
+        if (outcome_at..=deadline).contains(crashed_at) {
+            deadline += limits.takeover;
+        }
+    }
+    deadline
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -295,12 +317,13 @@ mod tests {
         progress: Duration::from_secs(15),
         alarm: Duration::from_secs(15),
         clean_up: Duration::from_secs(15),
+        takeover: Duration::from_secs(10),
         spare: 0,
     };
 
     /// The state and the time after these events. `a` accepts an item of the failing key and `b` one of
     /// another; `a+` and `b+` handle them, `a-` and `b-` fail, and `a>` is postponed; `key`, `all`, `down` and
-    /// `restore` begin troubles, and `end` ends them; `.` is ten seconds.
+    /// `restore` begin troubles, and `end` ends them; `kill` is a crash; `.` is ten seconds.
     fn replay(text: &str) -> (Liveness, Duration) {
         let mut liveness = Liveness::default();
         let mut now = Duration::ZERO;
@@ -334,6 +357,7 @@ mod tests {
                 "all" => Event::Began(Trouble::FailingHandler),
                 "down" => Event::Began(Trouble::Outage),
                 "restore" => Event::Began(Trouble::Restore),
+                "kill" => Event::Killed { process: 0 },
                 "end" => Event::Ended(liveness.trouble.unwrap()),
                 _ => {
                     now += Duration::from_secs(10);
@@ -388,6 +412,25 @@ mod tests {
 
         for (text, stored, health, expected) in cases {
             assert_eq!(verdict(text, stored, health, None), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_crash_delays_the_alarm_and_the_clean_up_by_one_takeover() {
+        let cases = [
+            ("all kill a . .", "ok"),
+            ("all kill a . . .", "silent stall"),
+            ("all kill . a . .", "silent stall"),
+            ("a a+ kill . .", "ok"),
+            ("a a+ kill . . .", "out of bounds"),
+            ("a a+ kill . . kill .", "ok"),
+            ("a a+ . . kill", "out of bounds"),
+            ("kill . a a+ . .", "out of bounds"),
+            ("kill a . .", "no progress"),
+        ];
+
+        for (text, expected) in cases {
+            assert_eq!(verdict(text, 1, Ok(()), None), expected, "{text}");
         }
     }
 

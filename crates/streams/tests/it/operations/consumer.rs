@@ -135,10 +135,12 @@ impl Service for Sender {
             progress: self.tick * 5,
             alarm: Duration::from_secs(match self.trouble {
                 Some(Trouble::Outage | Trouble::FullServer | Trouble::Restore) => 10,
-                // A lease, the longest pause, and 30 s of failures.
-                _ => 90,
+                // The longest pause, and 30 s of failures.
+                _ => 70,
             }),
             clean_up: self.tick,
+            // The lease of the crashed consumer.
+            takeover: self.tick,
             spare: 0,
         }
     }

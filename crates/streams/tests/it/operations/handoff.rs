@@ -101,7 +101,7 @@ impl Service for Sender {
             progress: Duration::from_secs(30),
             alarm: Duration::from_secs(31),
             clean_up: Duration::from_secs(5),
-            spare: 0,
+            ..Limits::default()
         }
     }
 
