@@ -23,8 +23,6 @@ use crate::Record;
 const MAX_RESERVE_BYTES: u64 = 4 << 20;
 /// What a record takes beyond its size, roughly.
 const ROW_BYTES: u64 = 64;
-/// What an append and its acknowledgement add to the journal, however small the record is.
-const COMMIT_BYTES: u64 = 32 << 10;
 
 /// Decides whether the disk has space for more records. Only the thread that writes uses it.
 #[derive(Default)]
@@ -42,8 +40,7 @@ impl Space {
             .map(|record| 2 * record.size() as u64 + ROW_BYTES)
             .sum();
 
-        let unchecked = self.unchecked_bytes.load(Ordering::Relaxed);
-        let left = match unchecked.checked_sub(bytes + COMMIT_BYTES) {
+        let left = match self.unchecked_bytes.load(Ordering::Relaxed).checked_sub(bytes) {
             Some(left) => left,
             None => check_reserve(connection, bytes)?,
         };

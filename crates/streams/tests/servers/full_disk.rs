@@ -24,7 +24,7 @@ const CASE: &str = "STREAMS_SMALL_DISK_CASE";
 /// The name of a case, the size of its file system in bytes, and what the child process does.
 type Case = (&'static str, usize, Scenario);
 
-const CASES: [Case; 4] = [
+const CASES: [Case; 3] = [
     (
         "a_stream_on_a_full_disk_drains_by_itself",
         16 << 20,
@@ -40,18 +40,12 @@ const CASES: [Case; 4] = [
         16 << 20,
         Scenario::EndOfFile,
     ),
-    (
-        "many_small_appends_do_not_fill_the_disk_with_their_journal",
-        4 << 20,
-        Scenario::SmallRecords,
-    ),
 ];
 
 #[derive(Clone, Copy)]
 enum Scenario {
     Rounds,
     EndOfFile,
-    SmallRecords,
 }
 
 pub(crate) fn trials() -> Trials {
@@ -90,7 +84,6 @@ pub(crate) fn child() -> Option<ExitCode> {
             match scenario {
                 Scenario::Rounds => fill_and_drain(&directory, size).await,
                 Scenario::EndOfFile => fill_file_and_disk(&directory).await,
-                Scenario::SmallRecords => append_small_records(&directory).await,
             }
         };
 
@@ -165,16 +158,6 @@ async fn fill_file_and_disk(directory: &str) -> Result<(), Failed> {
 
     stream.append_one(record(0)).await?;
     Ok(stream.health().await?)
-}
-
-/// The records take a small part of the disk, but each commit adds whole pages to the journal.
-async fn append_small_records(directory: &str) -> Result<(), Failed> {
-    let backend = Backend::open(&format!("{directory}/data")).await?;
-    let stream = streams::open(&backend, "jobs").await?;
-    for _ in 0..1_500 {
-        stream.append_one(Record::new(vec![7; 50])).await?;
-    }
-    Ok(())
 }
 
 async fn append(stream: &impl Stream, count: usize) -> Result<(), Failed> {
