@@ -42,7 +42,8 @@ impl Space {
 
         let left = match self.unchecked_bytes.load(Ordering::Relaxed).checked_sub(bytes) {
             Some(left) => left,
-            None => check_reserve(connection, bytes)?,
+            // The free space is measured again once appends may have used a quarter of the reserve.
+            None => check_reserve(connection, bytes)? / 4,
         };
 
         self.unchecked_bytes.store(left, Ordering::Relaxed);
@@ -65,40 +66,32 @@ pub(super) fn truncate_journal(connection: &Connection) -> rusqlite::Result<()> 
 }
 
 /// Checks that the reserve is left after `bytes` were written to the journal, and the next checkpoint was made.
-/// Returns how many more bytes may be appended before the next check: at most a quarter of the reserve.
+/// Returns the size of the reserve.
 fn check_reserve(connection: &Connection, bytes: u64) -> rusqlite::Result<u64> {
     // If the file system does not tell, the write itself will.
     let Some((Ok(file), Ok(system))) = connection.path().map(|path| (fs::metadata(path), statvfs(path)))
     else {
-        return Ok(MAX_RESERVE_BYTES / 4);
+        return Ok(MAX_RESERVE_BYTES);
     };
     if system.f_blocks == 0 {
-        return Ok(MAX_RESERVE_BYTES / 4);
+        return Ok(MAX_RESERVE_BYTES);
     }
     let reserve = MAX_RESERVE_BYTES.min(system.f_blocks.saturating_mul(system.f_frsize) / 4);
 
     let page_bytes = pragma(connection, "page_size")?;
     let used_pages = pragma(connection, "page_count")?.saturating_sub(pragma(connection, "freelist_count")?);
-    let used_bytes = used_pages * page_bytes + bytes;
-    let growth = used_bytes.saturating_sub(file.len());
-
-    let available = system.f_bavail.saturating_mul(system.f_frsize);
-    if available >= growth + bytes + reserve {
-        return Ok(reserve / 4);
-    }
+    let growth = (used_pages * page_bytes + bytes).saturating_sub(file.len());
 
     // The file keeps its size when records are deleted. Appends that reuse its pages need only a part of the
     // reserve, or a disk that was full once would take no record again.
-    if growth > 0 || available < bytes + reserve / 4 {
+    let needed = growth + bytes + if growth > 0 { reserve } else { reserve / 4 };
+    if system.f_bavail.saturating_mul(system.f_frsize) < needed {
         return Err(rusqlite::Error::SqliteFailure(
             ffi::Error::new(ffi::SQLITE_FULL),
             None,
         ));
     }
-
-    // The journal may take that part, so the unchecked appends must fit into the file. If it had to grow, no
-    // checkpoint could ever succeed.
-    Ok((file.len() - used_bytes).min(reserve / 4))
+    Ok(reserve)
 }
 
 fn pragma(connection: &Connection, name: &str) -> rusqlite::Result<u64> {

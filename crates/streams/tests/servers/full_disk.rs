@@ -36,7 +36,7 @@ const CASES: [Case; 3] = [
         Scenario::Rounds,
     ),
     (
-        "a_stream_that_fills_its_file_and_its_disk_at_once_drains",
+        "a_stream_without_its_reserve_drains_once_space_is_freed",
         16 << 20,
         Scenario::EndOfFile,
     ),
@@ -127,8 +127,8 @@ async fn fill_and_drain(directory: &str, size: usize) -> Result<(), Failed> {
     Ok(stream.health().await?)
 }
 
-/// The free pages of the database file run out just as its journal fills the disk. If the stream accepted records
-/// beyond them, the file would have to grow before the journal could be freed, and could not.
+/// The free pages of the database file run out just as its journal fills the disk. The file then has to grow
+/// before the journal can be freed, so the stream needs more space. It has to keep its records, and need no restart.
 async fn fill_file_and_disk(directory: &str) -> Result<(), Failed> {
     const CAPACITY: usize = 200;
     const STORED: usize = CAPACITY - 5;
@@ -154,6 +154,10 @@ async fn fill_file_and_disk(directory: &str) -> Result<(), Failed> {
 
     let (accepted, refusal) = fill(&stream, STORED).await;
     assert!(accepted > STORED, "the free pages are not reused: {refusal}");
+    let health = stream.health().await.expect_err("the disk is full");
+    assert!(health.to_string().contains("lack of space"), "{health}");
+
+    ballast.set_len(0)?;
     drain(&stream, accepted).await?;
 
     stream.append_one(record(0)).await?;
