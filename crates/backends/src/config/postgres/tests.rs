@@ -19,6 +19,38 @@ fn with_env(text: &str, variables: &[(&str, &str)]) -> crate::Result<Config> {
 }
 
 #[test]
+fn spellings_of_sqlx_mean_the_same() {
+    for (sqlx, ours) in [
+        ("ssl-mode=require", "sslmode=require"),
+        ("ssl-root-cert=/x", "sslrootcert=/x"),
+        ("ssl-ca=/x", "sslrootcert=/x"),
+        ("ssl-cert=/x&ssl-key=/y", "sslcert=/x&sslkey=/y"),
+        ("statement-cache-capacity=500", ""),
+        ("statement-cache-capacity=0", "prepare=false"),
+        ("statement-cache-capacity=0&prepare=true", "prepare=true"),
+        ("options[lock_timeout]=3s", "options=-c%20lock_timeout=3s"),
+        ("options%5Ba.b%5D=x%20y%5C", r"options=-c%20a.b=x\%20y\\"),
+        (
+            "options[a]=1&options=-c%20b=2&options[c]=3",
+            "options=-c%20b=2%20-c%20a=1%20-c%20c=3",
+        ),
+    ] {
+        let [sqlx, ours] = [sqlx, ours].map(|query| format!("postgres://h?{query}"));
+        assert_eq!(config(&sqlx), config(&ours), "{sqlx}");
+    }
+
+    for (query, cause) in [
+        ("ssl-mode=on", "sslmode"),
+        ("statement-cache-capacity=many", "statement-cache-capacity"),
+        ("options[a]", "has no value"),
+        ("options[a=1", "unknown"),
+    ] {
+        let error = Config::parse(&format!("postgres://h?{query}")).unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+}
+
+#[test]
 fn spellings_of_libpq_mean_the_same() {
     for (one, other) in [
         (
