@@ -69,15 +69,12 @@ pub(crate) fn unsupported(backend: &'static str, op: &'static str) -> Error {
 }
 
 /// The error of a group that does not exist. It names those that do, because the cause is usually a typo.
-pub(crate) async fn missing(stream: &impl Stream, op: &'static str, group: &str) -> Error {
-    let names: Vec<_> = match stream.groups().await {
-        // Other programs can create groups with any characters in their names.
-        Ok(groups) => groups
-            .iter()
-            .map(|known| known.name.escape_debug().to_string())
-            .collect(),
-        Err(error) => return error,
-    };
+pub(crate) fn missing(stream: &impl Stream, op: &'static str, group: &str, existing: &[Group]) -> Error {
+    // Other programs can create groups with any characters in their names.
+    let names: Vec<_> = existing
+        .iter()
+        .map(|known| known.name.escape_debug().to_string())
+        .collect();
 
     let (name, group) = (stream.name(), group.escape_debug());
     let text = if names.is_empty() {

@@ -14,6 +14,7 @@ use crate::{
     EntryId, Record, Stream,
     backend::{Attempts, Reread},
     dead::{check_name, tombstone},
+    groups::missing,
 };
 
 /// The header of a command: `hurry GROUP` or `drop GROUP`.
@@ -107,8 +108,7 @@ impl Command {
 
         match stream.groups().await {
             Ok(groups) if !groups.iter().any(|known| known.name == group) => {
-                let text = format!("the stream {} has no group {group}", stream.name());
-                return Err(Error::new(ErrorKind::Invalid, backend, self.verb(), text));
+                return Err(missing(stream, self.verb(), group, &groups));
             }
             Err(error) if error.kind() != ErrorKind::Unsupported => return Err(error),
             _ => {}

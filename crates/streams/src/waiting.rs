@@ -1,4 +1,4 @@
-//! Lists the records that a group has not handled: [`Stream::waiting_records`].
+//! Lists the records that a group has not handled: [`Stream::waiting_records`] and [`Stream::oldest_records`].
 //!
 //! A backend reads one page of a partition at a time, through [`Unhandled`]. [`list`] decides which pages to read,
 //! so that its cost depends on the limit, and not on the size of the backlog.
@@ -22,12 +22,15 @@ use crate::{
 
 /// The name of the operation in errors.
 pub(crate) const OP: &str = "waiting_records";
+/// Stands for a group that does not exist yet. No record is addressed to it, because the name is not valid.
+const NEW_GROUP: &str = "*";
 /// A list ends with the record that brings it to this size.
 const MAX_BYTES: usize = 16 << 20;
 /// The maximum number of records that are read at once.
 const MAX_PAGE_RECORDS: usize = 128;
 
-/// The first records of a group's backlog, as returned by [`Stream::waiting_records`].
+/// The first records of a group's backlog, as returned by [`Stream::waiting_records`] and
+/// [`Stream::oldest_records`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WaitingRecords {
@@ -95,7 +98,7 @@ pub(crate) async fn list(
     // For each partition that may have more, where to continue and how many entries were passed over.
     let mut cursors: VecDeque<_> = unhandled.starts().into_iter().map(|start| (start, 0)).collect();
     if cursors.is_empty() {
-        return Err(groups::missing(stream, OP, group).await);
+        return Err(groups::missing(stream, OP, group, &stream.groups().await?));
     }
 
     let mut list = WaitingRecords::default();
@@ -145,6 +148,15 @@ pub(crate) async fn list(
     list.records
         .sort_unstable_by_key(|waiting| (waiting.id.position, waiting.id.partition));
     Ok(list)
+}
+
+/// Lists up to `limit` records that a new group would receive. `stored` has to have all partitions, and no attempts.
+pub(crate) async fn list_oldest(
+    stream: &impl Stream,
+    stored: &impl Unhandled,
+    limit: usize,
+) -> Result<WaitingRecords> {
+    list(stream, NEW_GROUP, stored, Time::ZERO, limit).await
 }
 
 impl<'a> Offsets<'a> {

@@ -25,9 +25,16 @@ struct GroupReader<'a> {
     partitions: BTreeMap<u32, reply::GroupInfo>,
 }
 
+/// Reads all entries, as a new group would.
+struct StreamReader<'a>(&'a Inner);
+
 pub(super) async fn list(stream: &RedisStream, group: &str, limit: usize) -> Result<WaitingRecords> {
     let unhandled = GroupReader::new(&stream.0, group).await?;
     waiting::list(stream, group, &unhandled, WallClock.now(), limit).await
+}
+
+pub(super) async fn list_oldest(stream: &RedisStream, limit: usize) -> Result<WaitingRecords> {
+    waiting::list_oldest(stream, &StreamReader(&stream.0), limit).await
 }
 
 impl<'a> GroupReader<'a> {
@@ -68,7 +75,8 @@ impl<'a> GroupReader<'a> {
         list.arg(&self.stream.partition_keys[partition]);
         list.arg(self.group).arg(&range).arg(max);
 
-        let pending = reply::pending(&self.send(&list).await?).ok_or_else(|| unexpected(self.stream))?;
+        let reply = send(self.stream, &list).await?;
+        let pending = reply::pending(&reply).ok_or_else(|| unexpected(self.stream))?;
         if pending.is_empty() {
             return Ok(Vec::new());
         }
@@ -91,13 +99,6 @@ impl<'a> GroupReader<'a> {
             })
             .collect()
     }
-
-    async fn send(&self, command: &Cmd) -> Result<Value> {
-        let mut batch = Batch::with_capacity(1);
-        batch.push(command);
-        let reply = self.stream.send(OP, &batch).await?.pop();
-        reply.unwrap_or_else(|| Err(unexpected(self.stream)))
-    }
 }
 
 impl Unhandled for GroupReader<'_> {
@@ -117,17 +118,40 @@ impl Unhandled for GroupReader<'_> {
             }
         }
 
-        let first = from.position.max(group.last_read.next());
-        let mut read = cmd("XRANGE");
-        read.arg(&self.stream.partition_keys[from.partition as usize]);
-        read.arg(first.to_string()).arg("+").arg("COUNT").arg(max);
+        let position = from.position.max(group.last_read.next());
+        StreamReader(self.stream)
+            .read(EntryId { position, ..from }, max)
+            .await
+    }
+}
 
-        let unread = reply::range(self.send(&read).await?).ok_or_else(|| unexpected(self.stream))?;
-        Ok(unread
+impl Unhandled for StreamReader<'_> {
+    fn starts(&self) -> Vec<EntryId> {
+        let partitions = 0..self.0.partition_keys.len() as u32;
+        partitions
+            .map(|partition| EntryId::at_offset(partition, 0))
+            .collect()
+    }
+
+    async fn read(&self, from: EntryId, max: usize) -> Result<Vec<UnhandledEntry>> {
+        let mut read = cmd("XRANGE");
+        read.arg(&self.0.partition_keys[from.partition as usize]);
+        read.arg(from.position.to_string()).arg("+");
+        read.arg("COUNT").arg(max.min(MAX_PAGE_RECORDS));
+
+        let entries = reply::range(send(self.0, &read).await?).ok_or_else(|| unexpected(self.0))?;
+        Ok(entries
             .into_iter()
             .map(|(position, record)| (EntryId { position, ..from }, Some(record), None))
             .collect())
     }
+}
+
+async fn send(stream: &Inner, command: &Cmd) -> Result<Value> {
+    let mut batch = Batch::with_capacity(1);
+    batch.push(command);
+    let reply = stream.send(OP, &batch).await?.pop();
+    reply.unwrap_or_else(|| Err(unexpected(stream)))
 }
 
 fn unexpected(stream: &Inner) -> Error {
