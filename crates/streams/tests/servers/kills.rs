@@ -18,6 +18,7 @@ use testkit::{Backend, Failed, Setup, Suite, Trials, eventually};
 use tokio::sync::oneshot;
 
 mod open;
+mod stall;
 
 /// Passes to a child process the backend, the URL and the name of its stream.
 const WORKER: &str = "STREAMS_TEST_WORKER";
@@ -28,6 +29,12 @@ const POISON: usize = 97;
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(crate) fn trials() -> Trials {
+    let mut trials = kill_trials();
+    trials.add("stall", stall::trials());
+    trials
+}
+
+fn kill_trials() -> Trials {
     let kills = env::var("STREAMS_KILLS")
         .ok()
         .and_then(|kills| kills.parse().ok())
