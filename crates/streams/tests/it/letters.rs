@@ -6,9 +6,15 @@ use streams::{
     Capability, Consumer, EntryId, Error, ErrorKind, Memory, Options, Origin, Record, Result, Stream,
     backend::{Assignment, BoxFuture, FetchRequest, FetchResponse, Member},
 };
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::{select, sync::Semaphore, time::timeout};
 
-/// A stream that refuses letters with the payload `large`, and never responds to one with `hangs`.
+use crate::link::pass;
+
+/// How long it takes to append a letter with the payload `slow`.
+const WRITE_TIME: Duration = Duration::from_millis(50);
+
+/// A stream that refuses letters with the payload `large`, delays those with `slow`, and never responds to one with
+/// `hangs`.
 #[derive(Clone, Debug)]
 struct Letters {
     letters: Memory,
@@ -26,6 +32,10 @@ impl streams::DynStream for Letters {
 
     fn append(&self, records: Vec<Record>) -> BoxFuture<'_, Vec<Result<EntryId>>> {
         Box::pin(async {
+            if records.iter().any(|record| record.payload() == "slow") {
+                pass(WRITE_TIME).await;
+            }
+
             let mut places = Vec::new();
             for record in records {
                 if record.payload() == "hangs" {
@@ -136,6 +146,58 @@ async fn a_dead_letter_server_that_hangs_costs_neither_the_lease_nor_other_keys(
         .unwrap();
     let taken = timeout(MINUTE, consumer.take(1)).await.unwrap().unwrap();
     assert_eq!(taken[0].payload(), "paid");
+}
+
+/// Appends records without a key, and returns a consumer of them whose dead letters go to [`Letters`].
+async fn consumer_of(orders: &Memory, payload: &'static str, count: usize) -> Consumer {
+    for appended in orders.append(vec![Record::new(payload); count]).await {
+        appended.unwrap();
+    }
+
+    let dead: Arc<dyn streams::DynStream> = Arc::new(Letters {
+        letters: Memory::new("dead"),
+        refusals: Arc::new(Semaphore::new(0)),
+    });
+    let options = Options::new().dead_letters(dead);
+    Consumer::join(orders, "billing", options).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flush_waits_for_a_letter_that_arrives_while_another_is_written() {
+    let orders = Memory::new("orders");
+    let consumer = consumer_of(&orders, "slow", 2).await;
+
+    for _ in 0..2 {
+        consumer.reject(&consumer.take(1).await.unwrap()[0], "gone");
+        pass(WRITE_TIME / 5).await;
+    }
+    consumer.flush().await.unwrap();
+
+    assert_eq!(consumer.stats().dead, 2);
+    assert_eq!(orders.waiting("billing").await.unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flush_waits_neither_for_refused_letters_nor_for_an_end_of_rejections() {
+    for payload in ["large", "slow"] {
+        let consumer = consumer_of(&Memory::new("orders"), payload, 100).await;
+        let rejections = async {
+            loop {
+                consumer.reject(&consumer.take(1).await.unwrap()[0], "gone");
+                pass(WRITE_TIME / 5).await;
+            }
+        };
+        let flush = async {
+            pass(WRITE_TIME / 2).await;
+            // The write in progress and the next one.
+            timeout(2 * WRITE_TIME, consumer.flush()).await
+        };
+
+        select! {
+            flushed = flush => flushed.expect(payload).unwrap(),
+            () = rejections => {}
+        }
+    }
 }
 
 /// The letters fill more than a page, and each record that is sent back fails again at once.
