@@ -48,6 +48,7 @@ pub(crate) fn trials() -> Trials {
     let on_redis = tests![|test, program| block_on_cores(test(program))?;
         a_flush_waits_while_redis_refuses,
         a_full_redis_delays_no_flush_and_fails_a_close,
+        a_closed_connection_fails_the_flush_of_a_consumer_that_is_not_reading,
     ];
     let on_postgres = tests![|test, url| block_on_cores(test(url))?; a_flush_waits_while_postgres_refuses];
     let on_cluster =
@@ -323,6 +324,32 @@ async fn a_full_redis_delays_no_flush_and_fails_a_close(program: &str) -> Result
     }
     assert_eq!(stream.waiting(ACKS).await?, 0);
     assert_eq!(kind(pair.consumers[1].close().await), Err(ErrorKind::Timeout));
+    Ok(())
+}
+
+/// Only the acknowledgement can notice the closed connection, because the consumer has no room for more records, and
+/// its next heartbeat is far away.
+async fn a_closed_connection_fails_the_flush_of_a_consumer_that_is_not_reading(
+    program: &str,
+) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let redis = Arc::new(Redis::connect(&Config::parse(&server.url())?).await?);
+    let stream = RedisStream::open_with_partitions(Arc::clone(&redis), "orders", 1).await?;
+    let consumer = Consumer::join(&stream, ACKS, Options::new().lease(HOUR).prefetch(1)).await?;
+
+    stream.append_one(Record::new("paid")).await?;
+    let held = timeout(TIMEOUT, consumer.take(1)).await??;
+    let held_bytes = consumer.buffered_bytes();
+    stream.append_one(Record::new("shipped")).await?;
+    let is_full = || consumer.buffered_bytes() > held_bytes;
+    block_in_place(|| testkit::eventually(TIMEOUT, "the next record is fetched", is_full));
+
+    redis.close().await;
+    consumer.ack_all(&held);
+    assert_eq!(
+        kind(timeout(TIMEOUT, consumer.flush()).await?),
+        Err(ErrorKind::Closed)
+    );
     Ok(())
 }
 
