@@ -20,7 +20,11 @@ const RIGHTS: &str = "on >secret resetchannels ~{orders* &orders* +ping +hello +
                       +get +set +pexpire +hget +hset +hsetnx +hdel +hgetall +xadd +xlen +xrange +xtrim +xgroup +xinfo \
                       +xdel +xsetid +xreadgroup +xack +xclaim +xpending +unlink";
 
-pub(crate) const CASES: [Case; 11] = [
+pub(crate) const CASES: [Case; 12] = [
+    (
+        "the_documented_selector_avoids_the_denial_of_the_bare_key",
+        |program| Box::pin(bare_key(program)),
+    ),
     (
         "records_whose_acknowledgements_a_restore_has_lost_come_again",
         |program| Box::pin(restored(program)),
@@ -80,6 +84,28 @@ async fn append(stream: &RedisStream, payloads: impl IntoIterator<Item = String>
 
 fn eventually(what: &str, condition: impl FnMut() -> bool) {
     tokio::task::block_in_place(|| testkit::eventually(TIMEOUT, what, condition));
+}
+
+/// `open` looks for another program's stream under the name itself, to warn of it.
+async fn bare_key(program: String) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let url = format!("redis://app:secret@{}", server.addr());
+    let mut words = vec!["ACL", "SETUSER", "app", "+info"];
+    words.extend(RIGHTS.split_whitespace());
+
+    for (selector, denials) in [
+        (None, cfg!(feature = "tracing")),
+        (Some("(+xlen %R~orders*)"), false),
+    ] {
+        words.extend(selector);
+        server.command(&words)?;
+        server.command(&["ACL", "LOG", "RESET"])?;
+
+        open(&url, TIMEOUT).await?;
+        let log = server.command(&["ACL", "LOG"])?;
+        assert_eq!(log.items().len(), usize::from(denials), "{log:?}");
+    }
+    Ok(())
 }
 
 /// The server delivers a record to the consumer, and the reply is lost.
