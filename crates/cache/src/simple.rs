@@ -319,7 +319,8 @@ where
     /// Cancel-safe.
     ///
     /// In memory, this also frees all expired values. On Redis, it scans the keyspace of each server, and the count
-    /// includes keys that are still being loaded.
+    /// includes keys that are still being loaded. It can also be too high, because `SCAN` may return a key more than
+    /// once while the server resizes its table of keys.
     ///
     /// # Errors
     ///
