@@ -32,6 +32,10 @@ const LOCK: &str = "pg_advisory_xact_lock(7310579629371452)";
 const CREATE_FORMAT_TABLE: &str =
     "CREATE TABLE IF NOT EXISTS patterns.format1 (pattern text PRIMARY KEY, steps int NOT NULL);";
 
+/// What to do if a step creates something that exists. The steps do not adopt it, because it may be the application's
+/// own, or come from another release.
+const LOST_ROWS_ADVICE: &str = "if a schema-only dump or a truncation has emptied patterns.format1, restore its rows, or in a test database drop its schema";
+
 /// Applies the steps that the database lacks. The pool remembers a success, so a later call sends no request.
 pub(super) fn migrate(
     postgres: &Postgres,
@@ -62,7 +66,7 @@ async fn run_migration(
 
         let has_lost_race = error.code().is_some_and(is_race);
         if !has_lost_race || retries_left == 0 {
-            return Err(migration_error(pattern, error));
+            return Err(migration_error(postgres, pattern, error));
         }
 
         retries_left -= 1;
@@ -98,6 +102,8 @@ EXECUTE $step$
 $step$;
 INSERT INTO patterns.format1 VALUES ('{pattern}', {number}) ON CONFLICT (pattern) DO UPDATE SET steps = EXCLUDED.steps;
 END IF;
+EXCEPTION WHEN duplicate_table OR duplicate_column OR duplicate_function THEN
+RAISE USING ERRCODE = SQLSTATE, MESSAGE = '{LOST_ROWS_ADVICE}: ' || SQLERRM;
 END $migration$;"
         );
     }
@@ -222,14 +228,26 @@ async fn applied_steps(
     Ok(steps.and_then(|steps| usize::try_from(steps).ok()).unwrap_or(0))
 }
 
-fn migration_error(pattern: &str, error: DriverError) -> Error {
+fn migration_error(postgres: &Postgres, pattern: &str, error: DriverError) -> Error {
     if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
         let advice = format!(
             "to create the tables of {pattern}, run the SQL from `patterns migration` or grant the documented privileges"
         );
         return postgres_error("migrate", error).about(&advice);
     }
+
+    if exists_already(&error) {
+        return postgres_error("migrate", error).about(&postgres.with_schema(LOST_ROWS_ADVICE));
+    }
     postgres_error("migrate", error).mark_idempotent()
+}
+
+/// Whether a step has failed as it would if it ran twice. The SQL of [`migration`] catches the same errors.
+fn exists_already(error: &DriverError) -> bool {
+    matches!(
+        error.code(),
+        Some(&SqlState::DUPLICATE_TABLE | &SqlState::DUPLICATE_COLUMN | &SqlState::DUPLICATE_FUNCTION)
+    )
 }
 
 fn is_table_missing(error: &DriverError) -> bool {

@@ -140,6 +140,49 @@ pub(crate) async fn copies_that_start_together_all_find_their_tables(url: &str) 
     drop_schema(&postgres).await
 }
 
+pub(crate) async fn a_format_table_without_its_rows_is_named_as_the_cause(url: &str) -> Result<(), Failed> {
+    let schema = unique("backends").replace('-', "_");
+    let url = format!("{url}?schema={schema}");
+    let steps = [
+        ("table", "CREATE TABLE patterns.t ();"),
+        ("column", "ALTER TABLE patterns.t ADD COLUMN k int;"),
+        (
+            "function",
+            "CREATE FUNCTION patterns.f() RETURNS int LANGUAGE sql AS 'SELECT 1';",
+        ),
+    ];
+
+    let owner = connect(&url).await?;
+    for (pattern, step) in steps {
+        owner.migrate(pattern, &[step]).await?;
+    }
+    owner.query("clean", "TRUNCATE patterns.format1", &[]).await?;
+
+    // The errors of a step that fails both when the library runs it, and in the user's own migration.
+    let messages = async |(pattern, step)| {
+        let postgres = connect(&url).await.unwrap();
+        let opened = postgres.migrate(pattern, &[step]).await.unwrap_err();
+        let connection = postgres.connection().await.unwrap();
+        let ran = connection
+            .batch_execute(&migration(&schema, pattern, &[step]))
+            .await;
+        [opened, postgres_error("migrate", ran.unwrap_err())].map(|error| error.to_string())
+    };
+
+    let (table, column, function) = tokio::join!(messages(steps[0]), messages(steps[1]), messages(steps[2]));
+    let advice = format!("\"{schema}\".format1, restore its rows");
+    for message in [table, column, function].concat() {
+        assert!(
+            message.contains(&advice) && message.contains("already exists"),
+            "{message}"
+        );
+    }
+    for message in messages(("other", "SELECT 1/0;")).await {
+        assert!(!message.contains("format1"), "{message}");
+    }
+    drop_schema(&owner).await
+}
+
 pub(crate) async fn errors_tell_whether_to_repeat(url: &str) -> Result<(), Failed> {
     let (postgres, _) = table(url).await?;
     let refused = postgres
