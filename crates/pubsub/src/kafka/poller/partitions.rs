@@ -11,11 +11,11 @@
 //! - A topic was deleted and created again: reading restarts at its beginning. This shows either as a new
 //!   topic id in the periodic listing of topics, or as a record with a lower offset than before.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use backends::{
     Result,
-    rdkafka_0_39::{Record, kafka_error, kit::watermarks},
+    rdkafka_0_39::{Record, kafka_error, kit::list_offsets_or_errors},
 };
 use rdkafka::{
     Offset, TopicPartitionList,
@@ -226,12 +226,12 @@ impl Poller {
         // Deliver what was decoded before the loss, so that the gap follows it.
         self.deliver();
 
-        for (topic, id, partition) in self.sources.partitions_mut() {
-            if !partition.is_out_of_range {
+        for (topic, id, oldest) in self.oldest_offsets_of_marked() {
+            let Some(partition) = self.sources.partition_mut(&topic, id) else {
                 continue;
-            }
+            };
 
-            match assign_from_oldest(&self.consumer, topic, id) {
+            match oldest.and_then(|oldest| assign_at(&self.consumer, &topic, id, oldest)) {
                 Ok(oldest) => {
                     if oldest < partition.reader.next_offset() {
                         // The offsets went backwards, so the topic was re-created.
@@ -253,6 +253,28 @@ impl Poller {
 
         // A restart replaces the ack log of a partition, so other threads need the new list.
         self.share_ack_logs();
+    }
+
+    /// Asks for the oldest offset of each partition that is marked as out of range.
+    fn oldest_offsets_of_marked(&self) -> Vec<(Box<str>, i32, KafkaResult<i64>)> {
+        let mut marked = BTreeMap::<&str, Vec<i32>>::new();
+        for (topic, id, partition) in self.sources.partitions() {
+            if partition.is_out_of_range {
+                marked.entry(topic).or_default().push(id);
+            }
+        }
+
+        let mut offsets = Vec::new();
+        for (topic, ids) in marked {
+            let oldest =
+                list_offsets_or_errors(&*self.consumer, topic, &ids, Offset::Beginning, BROKER_TIMEOUT);
+            offsets.extend(
+                ids.into_iter()
+                    .zip(oldest)
+                    .map(|(id, oldest)| (topic.into(), id, oldest)),
+            );
+        }
+        offsets
     }
 
     /// Accepts a record with a lower offset than the previous ones. The driver restarted the partition,
@@ -346,16 +368,15 @@ impl Poller {
     }
 }
 
-/// Reads a partition from its oldest stored record on, and returns the offset of that record.
-fn assign_from_oldest(consumer: &Consumer, topic: &str, partition: i32) -> KafkaResult<i64> {
-    let (oldest, _end) = watermarks(consumer.client(), topic, partition, BROKER_TIMEOUT)?;
+/// Reads a partition from `offset` on, and returns that offset.
+fn assign_at(consumer: &Consumer, topic: &str, partition: i32, offset: i64) -> KafkaResult<i64> {
     let mut list = TopicPartitionList::new();
-    list.add_partition_offset(topic, partition, Offset::Offset(oldest))?;
+    list.add_partition_offset(topic, partition, Offset::Offset(offset))?;
 
     // This fails if an earlier attempt has left the partition unassigned.
     let _ = consumer.incremental_unassign(&list);
     consumer.incremental_assign(&list)?;
-    Ok(oldest)
+    Ok(offset)
 }
 
 fn is_unknown_topic(error: &KafkaError) -> bool {
