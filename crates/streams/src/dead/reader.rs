@@ -22,7 +22,8 @@ const LEASE: Duration = Duration::from_secs(10);
 /// How long to wait for another reader, and for a backend that fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Some backends count more records than there are. If none comes for this long, all are read.
+/// Some backends count more records than there are. If none comes for this long, all are read, unless the member
+/// reports that its fetches are failing or late.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A page ends once it has this many entries, or `PAGE_BYTES` bytes.
 const PAGE_ENTRIES: usize = 16_384;
@@ -124,11 +125,7 @@ impl<'a> Reader<'a> {
             if entries.is_empty() {
                 // A notification and the timeout both lead to the next fetch.
                 let _ = timeout(POLL_INTERVAL, self.member.wait()).await;
-                self.is_at_end = last_entry_at.elapsed() >= IDLE_TIMEOUT;
-                // Kafka delivers nothing to a member that keeps revoked partitions, so letters may be left.
-                if self.is_at_end && self.is_contested {
-                    return Err(self.conflict());
-                }
+                self.is_at_end = self.has_ended(last_entry_at.elapsed())?;
                 continue;
             }
 
@@ -170,6 +167,24 @@ impl<'a> Reader<'a> {
         let value = result?;
         leave_result?;
         Ok(value)
+    }
+
+    /// Decides whether all letters are read, after none has arrived for `silence`.
+    fn has_ended(&self, silence: Duration) -> Result<bool> {
+        if silence < IDLE_TIMEOUT {
+            return Ok(false);
+        }
+        // Kafka delivers nothing to a member that keeps revoked partitions, so letters may be left.
+        if self.is_contested {
+            return Err(self.conflict());
+        }
+
+        // Kafka fetches in the background, so an empty response does not show that nothing is left.
+        match self.member.fetch_error() {
+            None => Ok(true),
+            Some(error) if error.retry() == Retry::Never || silence >= TIMEOUT => Err(error),
+            Some(_) => Ok(false),
+        }
     }
 
     /// Repeats a request until all of it is done, and keeps the lease meanwhile.

@@ -36,6 +36,8 @@ pub(super) struct AssignedPartition {
     pub(super) reader: PartitionReader,
     /// After an error, the partition is not rewound before this time.
     next_rewind: Instant,
+    /// librdkafka has reported the end of the partition since the last record. It does so only for dead letters.
+    pub(super) is_at_end: bool,
     /// The progress has changed since the last commit.
     pub(super) is_dirty: bool,
     /// The last commit was asynchronous, so it is not known to have succeeded.
@@ -76,6 +78,7 @@ impl AssignedPartition {
             progress,
             reader: PartitionReader::new(next_offset as i64, leader_epoch),
             next_rewind: Instant::now(),
+            is_at_end: false,
             is_dirty: false,
             is_unconfirmed: false,
             is_before_first_delivery: true,
@@ -135,6 +138,7 @@ impl AssignedPartition {
     pub(super) fn accept(&mut self, record: &Record) -> Option<u32> {
         let offset = record.offset() as u64;
         self.reader.advance(record);
+        self.is_at_end = false;
 
         let progress = self.progress.as_mut()?;
         if progress.is_done(offset) {

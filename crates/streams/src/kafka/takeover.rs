@@ -4,11 +4,11 @@
 //! term of the broker that wrote the record. By the epoch, librdkafka notices that brokers have lost records
 //! and given their offsets to other ones.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use backends::{
     Error,
-    rdkafka_0_39::kit::{committed_offsets, leader_epochs, set_leader_epochs, watermarks},
+    rdkafka_0_39::kit::{committed_offsets, leader_epochs, list_offsets_or_errors, set_leader_epochs},
 };
 use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, error::KafkaResult};
 
@@ -51,6 +51,7 @@ pub(super) fn take_over(
         &partition_list(topic, partitions),
         stream.kafka.request_timeout(),
     )?;
+    let ends = needed_ends(consumer, topic, &committed);
     let mut offsets_with_epoch = TopicPartitionList::new();
     let mut epochs = Vec::new();
 
@@ -62,8 +63,11 @@ pub(super) fn take_over(
 
         let mut offset = Offset::Beginning;
         if let Some(progress) = &mut progress {
-            let truncation = fit_to_log(progress, consumer, topic, partition, has_epoch);
-            takeover.truncation = truncation.or(takeover.truncation);
+            // If the end cannot be read, the takeover goes on with the progress as it is.
+            if let Some(Ok(end)) = ends.get(&partition) {
+                let truncation = fit_to_log(progress, topic, partition, end.cast_unsigned(), has_epoch);
+                takeover.truncation = truncation.or(takeover.truncation);
+            }
             offset = Offset::Offset(progress.low_watermark() as i64);
 
             if has_epoch {
@@ -90,25 +94,35 @@ pub(super) fn take_over(
     Ok(takeover)
 }
 
-/// Removes from `progress` what lies beyond the end of the log. Returns an error to report if that includes
+/// Asks for the end of each partition whose commit has to be compared with it. Blocks.
+fn needed_ends(
+    consumer: &Consumer,
+    topic: &str,
+    committed: &TopicPartitionList,
+) -> BTreeMap<i32, KafkaResult<i64>> {
+    let mut partitions = Vec::new();
+    for (commit, epoch) in committed.elements().iter().zip(leader_epochs(committed)) {
+        // With an epoch, the seek finds lost records. The end of the log is then needed only to limit the
+        // *suspects*: the entries that a crashed consumer may have fetched.
+        let progress = committed_progress(commit.offset(), commit.metadata());
+        if progress.is_some_and(|progress| epoch < 0 || progress.has_suspects()) {
+            partitions.push(commit.partition());
+        }
+    }
+
+    let ends = list_offsets_or_errors(consumer, topic, &partitions, Offset::End, SEEK_TIMEOUT);
+    partitions.into_iter().zip(ends).collect()
+}
+
+/// Removes from `progress` what lies beyond the `end` of the log. Returns an error to report if that includes
 /// handled records.
 fn fit_to_log(
     progress: &mut Progress,
-    consumer: &Consumer,
     topic: &str,
     partition: i32,
+    end: u64,
     has_epoch: bool,
 ) -> Option<Error> {
-    // With an epoch, the seek finds lost records. The end of the log is then needed only to limit the
-    // *suspects*: the entries that a crashed consumer may have fetched.
-    if has_epoch && !progress.has_suspects() {
-        return None;
-    }
-
-    // If the end cannot be read, the takeover goes on with the progress as it is.
-    let (_, end) = watermarks(consumer.client(), topic, partition, SEEK_TIMEOUT).ok()?;
-    let end = end as u64;
-
     let mut truncation = None;
     if !has_epoch && end < progress.low_watermark() {
         truncation = Some(truncation_error(topic, partition, end, progress.low_watermark()));
