@@ -32,6 +32,9 @@ use crate::{
     rights::NAME,
 };
 
+#[cfg(feature = "kafka")]
+mod kafka;
+
 const ROUND_TRIP: Duration = Duration::from_millis(150);
 /// Several times as long as any test needs.
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -58,7 +61,7 @@ pub(crate) fn trials() -> Trials {
     .on(Server::Redis, redis())
     .extended();
 
-    tests![|test, url| block_on(test(&Link::to(url)?))?;
+    let trials = tests![|test, url| block_on(test(&Link::to(url)?))?;
         a_group_handles_each_job_once_in_time,
         a_handoff_replays_each_hint_once_in_time,
         processes_share_a_busy_limiter_key_in_time,
@@ -68,8 +71,11 @@ pub(crate) fn trials() -> Trials {
     .on(Server::Redis, redis())
     .on(Server::Postgres, postgres.at(PostgresServer::find()))
     .extended()
-    .and(takeovers)
-    .into()
+    .and(takeovers);
+
+    #[cfg(feature = "kafka")]
+    let trials = trials.and(kafka::suite());
+    trials.into()
 }
 
 async fn a_group_handles_each_job_once_in_time(link: &Link) -> Outcome {
@@ -273,7 +279,11 @@ async fn reactors_handle_each_event_once_in_time(link: &Link) -> Outcome {
 struct Link {
     near_url: String,
     far_url: String,
-    _proxy: FaultProxy,
+    #[cfg_attr(
+        not(feature = "kafka"),
+        expect(dead_code, reason = "it only has to stay alive")
+    )]
+    proxy: FaultProxy,
 }
 
 impl Link {
@@ -287,7 +297,7 @@ impl Link {
         Ok(Self {
             near_url: url.to_owned(),
             far_url: format!("{scheme}://{}", proxy.addr()),
-            _proxy: proxy,
+            proxy,
         })
     }
 
