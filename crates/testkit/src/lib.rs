@@ -19,6 +19,7 @@
 //! | [`Binary`] | runs a binary as a user does: exit code, output, report, Ctrl-C |
 //! | [`HttpClient`] | sends requests to a service that runs as a process |
 //! | [`FaultProxy`] | delays, losses, resets and refusals between a client and a server |
+//! | [`RoundTrips`] | counts the round trips between clients and a server |
 //! | [`cql_proxy`] | loses, fails or answers single CQL requests |
 //! | [`operations`] | seeded histories of appends, failures, stops, kills and outages, and a model that checks them |
 //! | [`manual`] | runs the commands that the manual gives |
@@ -51,6 +52,7 @@ mod postgres;
 mod random;
 #[cfg(feature = "telemetry")]
 mod recorder;
+mod round_trips;
 mod runtime;
 mod storages;
 mod trials;
@@ -74,10 +76,11 @@ pub use log::Log;
 #[cfg(feature = "telemetry")]
 pub use metrics_util::debugging::DebugValue;
 pub use mutations::check_mutations;
-pub use postgres::{Isolation, PostgresServer, PostgresStandby};
+pub use postgres::{Isolation, PostgresServer, PostgresStandby, with_postgres_user};
 pub use random::{SplitMix64, unique};
 #[cfg(feature = "telemetry")]
 pub use recorder::{Recorder, Series, Snapshot};
+pub use round_trips::RoundTrips;
 pub use runtime::{block_on, block_on_cores, block_on_threads, fast_forward};
 pub use storages::on_storages;
 pub use trials::{Setup, Suite, Trials};

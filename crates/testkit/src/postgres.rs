@@ -189,6 +189,15 @@ impl PostgresServer {
     }
 }
 
+/// Adds the user `postgres` to a URL that names none. That is our default, while sqlx takes the user of the system.
+#[must_use]
+pub fn with_postgres_user(url: &str) -> String {
+    if url.contains('@') || url.contains("user=") {
+        return url.to_owned();
+    }
+    url.replacen("://", "://postgres@", 1)
+}
+
 /// The command for the program `name` in the directory of `postgres`.
 fn tool_command(postgres: &Path, name: &str) -> Command {
     let words = unprivileged_command_line(&postgres.with_file_name(name));

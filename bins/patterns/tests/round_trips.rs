@@ -8,11 +8,7 @@ use cqrs::{Aggregate, Aggregates, Event, EventError, Kind};
 use rate_limiter::RateLimiter;
 use saga::{Call, Engine, HandlerResult, Saga, Step};
 use streams::{Record, Stream as _};
-use testkit::{Backend as Server, Failed, PostgresServer, RedisServer, Test, Trials, tests};
-
-use self::relay::Relay;
-
-mod relay;
+use testkit::{Backend as Server, Failed, PostgresServer, RedisServer, RoundTrips, Test, Trials, tests};
 
 const PAGE: &str = include_str!("../../../../docs/performance.md");
 const TABLE_HEAD: &str = "| round trips of | Redis | PostgreSQL |";
@@ -36,8 +32,8 @@ fn main() -> ExitCode {
 
 async fn redis_takes_the_documented_round_trips(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
-    let mut counts = Counts::new(Relay::start(server.addr())?);
-    let backend = Backend::open(&format!("redis://{}", counts.relay.addr)).await?;
+    let mut counts = Counts::new(RoundTrips::start(server.addr())?);
+    let backend = Backend::open(&format!("redis://{}", counts.relay.addr())).await?;
 
     count_caches(&mut counts, &backend).await?;
     count_shared_patterns(&mut counts, &backend).await?;
@@ -48,8 +44,8 @@ async fn redis_takes_the_documented_round_trips(program: &str) -> Result<(), Fai
 
 async fn postgres_takes_the_documented_round_trips(program: &str) -> Result<(), Failed> {
     let server = PostgresServer::start(program, &["fsync=off"], "host all all 127.0.0.1/32 trust")?;
-    let mut counts = Counts::new(Relay::start(server.addr())?);
-    let backend = Backend::open(&format!("postgres://{}/postgres", counts.relay.addr)).await?;
+    let mut counts = Counts::new(RoundTrips::start(server.addr())?);
+    let backend = Backend::open(&format!("postgres://{}/postgres", counts.relay.addr())).await?;
 
     count_shared_patterns(&mut counts, &backend).await?;
 
@@ -70,12 +66,12 @@ fn documented(column: usize) -> BTreeMap<&'static str, u32> {
 }
 
 struct Counts {
-    relay: Relay,
+    relay: RoundTrips,
     least: BTreeMap<&'static str, u32>,
 }
 
 impl Counts {
-    const fn new(relay: Relay) -> Self {
+    const fn new(relay: RoundTrips) -> Self {
         Self {
             relay,
             least: BTreeMap::new(),
@@ -91,9 +87,9 @@ impl Counts {
     ) -> Outcome {
         let mut least = u32::MAX;
         for key in 0..CALLS {
-            let before = self.relay.round_trips();
+            let before = self.relay.count();
             operation(&key.to_string()).await.map_err(Into::into)?;
-            least = least.min(self.relay.round_trips() - before);
+            least = least.min(self.relay.count() - before);
         }
 
         self.least.insert(name, least);

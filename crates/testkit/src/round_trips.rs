@@ -11,14 +11,20 @@ use std::{
     thread,
 };
 
-/// Its threads end with the process.
-pub(crate) struct Relay {
-    pub(crate) addr: SocketAddr,
+/// A proxy that counts round trips. Its threads end with the process.
+#[derive(Debug)]
+pub struct RoundTrips {
+    addr: SocketAddr,
     round_trips: Arc<AtomicU32>,
 }
 
-impl Relay {
-    pub(crate) fn start(server: SocketAddr) -> io::Result<Self> {
+impl RoundTrips {
+    /// Starts a proxy for `server` on a free port.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no port is free.
+    pub fn start(server: SocketAddr) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let relay = Self {
             addr: listener.local_addr()?,
@@ -35,7 +41,15 @@ impl Relay {
         Ok(relay)
     }
 
-    pub(crate) fn round_trips(&self) -> u32 {
+    /// Returns the address that clients connect to.
+    #[must_use]
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
+    /// Returns the number of round trips so far, on all connections.
+    #[must_use]
+    pub fn count(&self) -> u32 {
         self.round_trips.load(SeqCst)
     }
 }
