@@ -20,6 +20,8 @@ use tokio::{sync::watch, task::JoinSet};
 mod batches;
 mod operations;
 mod reads;
+#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+mod sqlx;
 
 pub(crate) fn trials() -> Trials {
     let with_store = tests![|test, url| testkit::block_on_cores(on_new_store(url, test))?;
@@ -53,14 +55,18 @@ pub(crate) fn trials() -> Trials {
         operations::readers_notice_lost_events_in_a_longer_log,
     ];
 
-    with_store
+    let trials: Trials = with_store
         .on(Backend::Postgres, Test::setup())
         .and(on_one_thread.on(Backend::Postgres, Test::setup()))
         .and(shared.on(Backend::Postgres, Test::setup()))
         .and(kills.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .and(own.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .and(own_on_one_thread.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
-        .into()
+        .into();
+
+    #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+    let trials = sqlx::add_trials(trials);
+    trials
 }
 
 /// Runs `test` on a new store, and then removes the store.
@@ -477,36 +483,48 @@ async fn other_drivers_append_by_a_function(
     Ok(())
 }
 
-/// Stores a row of the service together with its event. Returns at the second call if the first one succeeded
-/// without a response.
-async fn pay(
-    (postgres, store): (&Postgres, &PostgresStore),
-    (writer, number): (u64, u64),
-    events: &NewEvents,
-) -> Result<(), AppendError> {
-    let mut connection = postgres.connection().await?;
-    let tx = connection
-        .transaction()
-        .await
-        .map_err(|error| postgres_error("begin", error))?;
+/// The connections of a driver.
+trait Payments: Clone + Send + 'static {
+    /// Stores a row of the service together with its event. Returns at the second call if the first one succeeded
+    /// without a response.
+    fn pay(
+        &self,
+        store: &PostgresStore,
+        payment: (u64, u64),
+        events: &NewEvents,
+    ) -> impl Future<Output = Result<(), AppendError>> + Send;
+}
 
-    postgres
-        .query_in(
-            &tx,
-            "insert",
-            &format!("INSERT INTO payments VALUES ({writer})"),
-            &[],
-        )
-        .await?;
+impl Payments for Postgres {
+    async fn pay(
+        &self,
+        store: &PostgresStore,
+        (writer, number): (u64, u64),
+        events: &NewEvents,
+    ) -> Result<(), AppendError> {
+        let mut connection = self.connection().await?;
+        let tx = connection
+            .transaction()
+            .await
+            .map_err(|error| postgres_error("begin", error))?;
 
-    store.append_in(&tx, &stream(writer), number, events).await?;
-    Ok(tx
-        .commit()
-        .await
-        .map_err(|error| postgres_error("commit", error))?)
+        let insert = format!("INSERT INTO payments VALUES ({writer})");
+        self.query_in(&tx, "insert", &insert, &[]).await?;
+
+        store.append_in(&tx, &stream(writer), number, events).await?;
+        Ok(tx
+            .commit()
+            .await
+            .map_err(|error| postgres_error("commit", error))?)
+    }
 }
 
 async fn events_survive_killed_servers_and_clients_and_lost_answers(program: &str) -> Result<(), Failed> {
+    survive_faults(program, |postgres, _| postgres.clone()).await
+}
+
+/// Every other writer appends in transactions of the pool that `connect` returns.
+async fn survive_faults<P: Payments>(program: &str, connect: fn(&Postgres, &str) -> P) -> Result<(), Failed> {
     const WRITERS: u64 = 64;
     const READERS: usize = 8;
     const EACH: u64 = 8;
@@ -534,10 +552,11 @@ async fn events_survive_killed_servers_and_clients_and_lost_answers(program: &st
         readers.spawn(follow(own, (WRITERS * EACH) as usize));
     }
 
+    let pool = connect(&postgres, &through);
     let (written, mut progress) = watch::channel(0);
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
-        let postgres = postgres.clone();
+        let pool = pool.clone();
         let store = store.clone();
         let written = written.clone();
 
@@ -547,7 +566,7 @@ async fn events_survive_killed_servers_and_clients_and_lost_answers(program: &st
                 loop {
                     let done = match writer % 2 {
                         0 => store.append(&stream(writer), number, &events).await.map(drop),
-                        _ => pay((&postgres, &store), (writer, number), &events).await,
+                        _ => pool.pay(&store, (writer, number), &events).await,
                     };
 
                     match done {

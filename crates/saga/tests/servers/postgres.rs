@@ -24,6 +24,8 @@ use testkit::{Backend, Direction, Failed, FaultProxy, PostgresServer, Test, Tria
 use tokio::task::JoinSet;
 
 mod batches;
+#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+mod sqlx;
 
 /// Passes the URL to a service that is killed.
 const SERVICE: &str = "SAGA_TEST_SERVICE";
@@ -49,18 +51,25 @@ pub(crate) fn trials() -> Trials {
         a_repeated_write_waits_for_the_standby,
     ];
 
-    shared
+    let trials: Trials = shared
         .on(Backend::Postgres, Test::setup())
         .and(on_one_thread.on(Backend::Postgres, Test::setup()))
         .and(kills.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .and(own.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
-        .into()
+        .into();
+
+    #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+    let trials = sqlx::add_trials(trials);
+    trials
 }
 
 /// A participant that stores payments.
 struct Bank {
     postgres: Postgres,
     barrier: PostgresBarrier,
+    /// Charges and refunds instead of `postgres` if the URL asks for it.
+    #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+    sqlx: Option<sqlx::Payments>,
 }
 
 impl Bank {
@@ -81,10 +90,17 @@ impl Bank {
         Ok(Self {
             barrier: PostgresBarrier::open(postgres.clone(), "bank").await?,
             postgres,
+            #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+            sqlx: sqlx::Payments::open(&url, schema)?,
         })
     }
 
     async fn charge(&self, key: Key<'_>) -> Result<i64, StepError> {
+        #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+        if let Some(payments) = &self.sqlx {
+            return payments.charge(&self.barrier, key).await;
+        }
+
         let mut connection = self.postgres.connection().await?;
         let tx = connection.transaction().await?;
 
@@ -107,6 +123,11 @@ impl Bank {
     }
 
     async fn refund(&self, key: Key<'_>) -> StepResult {
+        #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+        if let Some(payments) = &self.sqlx {
+            return payments.refund(&self.barrier, key).await;
+        }
+
         let mut connection = self.postgres.connection().await?;
         let tx = connection.transaction().await?;
 
@@ -520,10 +541,15 @@ fn work(url: &str) -> ExitCode {
 }
 
 async fn sagas_survive_kills_of_services_and_of_the_server(program: &str) -> Result<(), Failed> {
+    survive_kills(program, "").await
+}
+
+/// The services add `query` to the URL of the server.
+async fn survive_kills(program: &str, query: &str) -> Result<(), Failed> {
     let mut server = PostgresServer::start(program, &[], "host all all 127.0.0.1/32 trust")?;
     for kill in 1..=4 {
         let mut service = Command::new(env::current_exe()?)
-            .env(SERVICE, server.url())
+            .env(SERVICE, server.url() + query)
             .stdout(Stdio::piped())
             .spawn()?;
         let lines = BufReader::new(service.stdout.take().unwrap()).lines();
@@ -541,7 +567,7 @@ async fn sagas_survive_kills_of_services_and_of_the_server(program: &str) -> Res
         assert_eq!(count, kill * SAGAS / 5, "the service ended by itself");
     }
 
-    let completed = run_all(&server.url(), || ()).await?;
+    let completed = run_all(&(server.url() + query), || ()).await?;
     let bank = Bank::open(&server.url(), "patterns").await?;
     assert!(completed > 0);
     assert_eq!(bank.payments().await?, (completed, completed));

@@ -43,6 +43,11 @@ mod operations;
 mod peek;
 #[cfg(feature = "tokio-postgres-0_7")]
 mod postgres;
+#[cfg(all(
+    feature = "tokio-postgres-0_7",
+    any(feature = "sqlx-0_8", feature = "sqlx-0_9")
+))]
+mod sqlx;
 
 fn main() -> ExitCode {
     if let Some(code) = kills::child() {
@@ -94,5 +99,10 @@ fn main() -> ExitCode {
     trials.add("postgres", postgres::trials());
     #[cfg(all(feature = "disk", feature = "redis"))]
     trials.add("open", open::trials());
+    #[cfg(all(
+        feature = "tokio-postgres-0_7",
+        any(feature = "sqlx-0_8", feature = "sqlx-0_9")
+    ))]
+    trials.add("sqlx", sqlx::trials());
     trials.main()
 }

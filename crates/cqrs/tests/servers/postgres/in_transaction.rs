@@ -1,7 +1,9 @@
 //! A store whose appends run in transactions of the caller, at the default isolation level of the URL.
 
-use std::sync::Arc;
+use std::{fmt::Debug, sync::Arc};
 
+#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+use backends::transaction::kit::sqlx;
 use backends::{ErrorKind, Postgres, tokio_postgres_0_7::postgres_error};
 use cqrs::{
     AppendError, Appended, Batch, Capability, Checkpoint, CommandId, DynCheckpointStore, EventStore, Feed,
@@ -9,24 +11,36 @@ use cqrs::{
 };
 
 #[derive(Debug)]
-pub(crate) struct InTransaction {
-    pub(crate) postgres: Postgres,
+pub(crate) struct InTransaction<P> {
+    pub(crate) pool: P,
     pub(crate) store: PostgresStore,
 }
 
-impl InTransaction {
+/// The connections of a driver.
+pub(crate) trait Pool: Debug + Send + Sync + 'static {
+    fn try_append(
+        &self,
+        store: &PostgresStore,
+        stream: &StreamId,
+        expected: u64,
+        events: &NewEvents,
+    ) -> impl Future<Output = Result<Appended, AppendError>> + Send;
+}
+
+impl Pool for Postgres {
     async fn try_append(
         &self,
+        store: &PostgresStore,
         stream: &StreamId,
         expected: u64,
         events: &NewEvents,
     ) -> Result<Appended, AppendError> {
-        let mut connection = self.postgres.connection().await?;
+        let mut connection = self.connection().await?;
         let tx = connection
             .transaction()
             .await
             .map_err(|error| postgres_error("begin", error))?;
-        let appended = self.store.append_in(&tx, stream, expected, events).await?;
+        let appended = store.append_in(&tx, stream, expected, events).await?;
 
         tx.commit()
             .await
@@ -35,7 +49,31 @@ impl InTransaction {
     }
 }
 
-impl Feed for InTransaction {
+#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+impl Pool for sqlx::PgPool {
+    async fn try_append(
+        &self,
+        store: &PostgresStore,
+        stream: &StreamId,
+        expected: u64,
+        events: &NewEvents,
+    ) -> Result<Appended, AppendError> {
+        let mut tx = self.begin().await.expect("the server is up");
+        let appended = store.append_tx(&mut tx, stream, expected, events).await?;
+
+        match tx.commit().await {
+            Ok(()) => Ok(appended),
+            Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("40001") => {
+                let error =
+                    backends::Error::new(ErrorKind::Conflict, "postgres", "commit", error.to_string());
+                Err(error.with_retry(Retry::Safe).into())
+            }
+            Err(error) => panic!("{error}"),
+        }
+    }
+}
+
+impl<P: Pool> Feed for InTransaction<P> {
     fn capability(&self) -> Capability {
         self.store.capability()
     }
@@ -57,7 +95,7 @@ impl Feed for InTransaction {
     }
 }
 
-impl EventStore for InTransaction {
+impl<P: Pool> EventStore for InTransaction<P> {
     /// Repeats the transaction after a serialization failure, as every user of these levels must.
     async fn append(
         &self,
@@ -66,7 +104,7 @@ impl EventStore for InTransaction {
         events: &NewEvents,
     ) -> Result<Appended, AppendError> {
         loop {
-            match self.try_append(stream, expected, events).await {
+            match self.pool.try_append(&self.store, stream, expected, events).await {
                 Err(AppendError::Failed(error))
                     if (error.kind(), error.retry()) == (ErrorKind::Conflict, Retry::Safe) => {}
                 result => return result,

@@ -1,8 +1,10 @@
 //! Runs the conformance cases with appends in transactions of the caller, at the default isolation level of
 //! the URL.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt::Debug, sync::Arc, time::Duration};
 
+#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+use backends::transaction::kit::sqlx;
 use backends::{Config, ErrorKind, Postgres, tokio_postgres_0_7::postgres_error};
 use streams::{
     Capability, EntryId, Group, PostgresStream, Record, Result, Stream,
@@ -12,13 +14,29 @@ use streams::{
 use testkit::Setup;
 
 pub(crate) fn setup() -> Setup<Case> {
-    Setup::asynchronous(async |case: &Case, url: &str| {
+    setup_with(|postgres, _| postgres.clone())
+}
+
+#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+pub(crate) fn sqlx_setup() -> Setup<Case> {
+    setup_with(|_, url| {
+        sqlx::PgPool::connect_lazy(&testkit::with_postgres_user(url)).expect("sqlx accepts the URL")
+    })
+}
+
+#[cfg(not(any(feature = "sqlx-0_8", feature = "sqlx-0_9")))]
+pub(crate) fn sqlx_setup() -> Setup<Case> {
+    Setup::not_compiled("sqlx-0_8")
+}
+
+fn setup_with<P: Pool>(pool: fn(&Postgres, &str) -> P) -> Setup<Case> {
+    Setup::asynchronous(async move |case: &Case, url: &str| {
         let postgres = Postgres::connect(&Config::parse(url)?).await?;
         let name = testkit::unique("streams");
         let open = async |name: &str| PostgresStream::open_with_partitions(postgres.clone(), name, 5).await;
 
         let stream = InTransaction {
-            postgres: postgres.clone(),
+            pool: pool(&postgres, url),
             stream: open(&name).await?,
         };
         let other = open(&name).await?;
@@ -37,22 +55,31 @@ pub(crate) fn setup() -> Setup<Case> {
 }
 
 #[derive(Debug)]
-struct InTransaction {
-    postgres: Postgres,
+struct InTransaction<P> {
+    pool: P,
     stream: PostgresStream,
 }
 
-impl InTransaction {
+/// The connections of a driver.
+trait Pool: Debug + Send + Sync + 'static {
     /// Returns `None` after a rollback: the cases compare entry ids with those of deliveries, so they must
     /// not be pending.
-    async fn try_append(&self, records: &[Record]) -> Result<Option<Vec<EntryId>>> {
-        let mut connection = self.postgres.connection().await?;
+    fn try_append(
+        &self,
+        stream: &PostgresStream,
+        records: &[Record],
+    ) -> impl Future<Output = Result<Option<Vec<EntryId>>>> + Send;
+}
+
+impl Pool for Postgres {
+    async fn try_append(&self, stream: &PostgresStream, records: &[Record]) -> Result<Option<Vec<EntryId>>> {
+        let mut connection = self.connection().await?;
         let tx = connection
             .transaction()
             .await
             .map_err(|error| postgres_error("begin", error))?;
 
-        let places = self.stream.append_in(&tx, records).await?;
+        let places = stream.append_in(&tx, records).await?;
         if places.iter().any(EntryId::is_pending) {
             return Ok(None);
         }
@@ -64,7 +91,25 @@ impl InTransaction {
     }
 }
 
-impl Stream for InTransaction {
+#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+impl Pool for sqlx::PgPool {
+    async fn try_append(&self, stream: &PostgresStream, records: &[Record]) -> Result<Option<Vec<EntryId>>> {
+        let mut tx = self.begin().await.expect("the server is up");
+        let ids = stream.append_tx(&mut tx, records).await?;
+        if ids.iter().any(EntryId::is_pending) {
+            return Ok(None);
+        }
+
+        match tx.commit().await {
+            Ok(()) => Ok(Some(ids)),
+            // A serialization failure.
+            Err(sqlx::Error::Database(error)) if error.code().as_deref() == Some("40001") => Ok(None),
+            Err(error) => panic!("{error}"),
+        }
+    }
+}
+
+impl<P: Pool> Stream for InTransaction<P> {
     fn capability(&self) -> Capability {
         self.stream
             .capability()
@@ -79,7 +124,7 @@ impl Stream for InTransaction {
 
     async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
         loop {
-            match self.try_append(&records).await {
+            match self.pool.try_append(&self.stream, &records).await {
                 Ok(Some(places)) => return places.into_iter().map(Ok).collect(),
                 Err(error) if error.kind() != ErrorKind::Conflict => {
                     return records

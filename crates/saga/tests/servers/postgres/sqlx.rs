@@ -1,0 +1,71 @@
+//! Repeats tests of the barrier with a bank that uses transactions of `sqlx`.
+
+use backends::transaction::kit::sqlx;
+use saga::{Key, PostgresBarrier, StepError, StepResult};
+use sqlx::{PgPool, postgres::PgPoolOptions};
+use testkit::{Backend, Failed, PostgresServer, Test, Trials, block_on_cores, tests, with_postgres_user};
+
+/// A bank uses `sqlx` if its URL has this option. That also reaches the services that a test starts.
+const OPTION: &str = "application_name=sqlx";
+
+pub(super) fn add_trials(mut trials: Trials) -> Trials {
+    let shared = tests![|test, url| block_on_cores(test(url))?; an_effect_commits_once_with_its_mark];
+    let kills = tests![|test, program| block_on_cores(test(program))?;
+        sagas_survive_kills_of_services_and_of_the_server,
+    ]
+    .extended();
+
+    let suite = shared
+        .on(Backend::Postgres, Test::setup())
+        .and(kills.on(Backend::Postgres, Test::setup().at(PostgresServer::find())));
+    trials.add("sqlx", suite.into());
+    trials
+}
+
+pub(super) struct Payments(PgPool);
+
+impl Payments {
+    pub(super) fn open(url: &str, schema: &str) -> Result<Option<Self>, Failed> {
+        if !url.contains(OPTION) {
+            return Ok(None);
+        }
+
+        let url = format!("{}&options[search_path]={schema}", with_postgres_user(url));
+        Ok(Some(Self(PgPoolOptions::new().connect_lazy(&url)?)))
+    }
+
+    pub(super) async fn charge(&self, barrier: &PostgresBarrier, key: Key<'_>) -> Result<i64, StepError> {
+        let mut tx = self.0.begin().await?;
+        let payment = barrier.act_tx(&mut tx, key, |tx| async move {
+            let insert = sqlx::query_scalar("INSERT INTO payments (saga) VALUES ($1) RETURNING id");
+            let payment: i64 = insert.bind(key.saga).fetch_one(&mut **tx).await?;
+            Ok((tx, payment))
+        });
+
+        let payment = payment.await?;
+        tx.commit().await?;
+        Ok(payment)
+    }
+
+    pub(super) async fn refund(&self, barrier: &PostgresBarrier, key: Key<'_>) -> StepResult {
+        let mut tx = self.0.begin().await?;
+        let refund = barrier.undo_tx(&mut tx, key, |tx, payment: i64| async move {
+            let delete = sqlx::query("DELETE FROM payments WHERE id = $1 AND saga = $2");
+            let deleted = delete.bind(payment).bind(key.saga).execute(&mut **tx).await?;
+            assert_eq!(deleted.rows_affected(), 1, "the payment was refunded twice");
+            Ok(())
+        });
+
+        refund.await?;
+        Ok(tx.commit().await?)
+    }
+}
+
+async fn an_effect_commits_once_with_its_mark(url: &str) -> Result<(), Failed> {
+    let separator = if url.contains('?') { '&' } else { '?' };
+    super::an_effect_commits_once_with_its_mark(&format!("{url}{separator}{OPTION}")).await
+}
+
+async fn sagas_survive_kills_of_services_and_of_the_server(program: &str) -> Result<(), Failed> {
+    super::survive_kills(program, &format!("?{OPTION}")).await
+}
