@@ -36,14 +36,21 @@ pub(crate) fn split_request_line(cell: &str) -> Option<(&str, &str)> {
     words.next()?.starts_with("HTTP/").then_some((method, url))
 }
 
-/// The key that the limiter gives to an address, or to the first one of a list like `client, proxy`.
+/// The cell, or its URL if it is a request line. The method and the protocol do not change the object.
+pub(crate) fn url_of(cell: &str) -> &str {
+    split_request_line(cell).map_or(cell, |(_, url)| url)
+}
+
+/// The key that the limiter gives to an address, or to the first one of a list like `client, proxy`. The list may be
+/// in JSON, as Caddy logs its headers.
 pub(crate) fn client_key(cell: &str) -> Option<Cow<'_, str>> {
     // The most common case is its own key, and needs no allocation.
     if cell.parse::<Ipv4Addr>().is_ok() {
         return Some(cell.into());
     }
 
-    let mut list = cell.split(',').map(address);
+    let json_list = cell.strip_prefix("[\"").and_then(|list| list.strip_suffix("\"]"));
+    let mut list = json_list.unwrap_or(cell).split(',').map(address);
     let first = list.next()??;
     let is_list = list.next_back().is_none_or(|last| last.is_some());
     is_list.then(|| {
@@ -60,6 +67,7 @@ pub(crate) fn has_address(cell: &str) -> bool {
 
 /// Parses an IP address with or without a port.
 fn address(text: &str) -> Option<IpAddr> {
+    let text = text.trim_matches('"');
     let parse = |text: &str| text.trim_matches([' ', '[', ']']).parse().ok();
     parse(text).or_else(|| {
         let (address, port) = text.rsplit_once(':')?;

@@ -7,6 +7,8 @@ use flate2::{Compression, write::GzEncoder};
 
 use crate::{KeyKind, Needs, Times, Trace, TraceArgs, text::printable};
 
+mod servers;
+
 /// 2026-03-14 10:00:00 UTC.
 const START: u64 = 1_773_482_400;
 

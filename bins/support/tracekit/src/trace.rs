@@ -29,7 +29,7 @@ pub struct Trace {
     keys: Keys,
     /// For each key, whether a request found it. `None` if the file has no HTTP status.
     found: Option<Vec<bool>>,
-    /// The field with the addresses that a proxy has forwarded, unless it is in the key.
+    /// The field with the addresses that a proxy has forwarded, unless the key has the same.
     forwarded_field: Option<String>,
     spool: Spool,
     progress: Progress,
@@ -159,7 +159,7 @@ impl Trace {
         self.found.as_deref()
     }
 
-    /// The value of `--trace-key` for a field like `X-Forwarded-For`, if the file has one beside the key.
+    /// The value of `--trace-key` for a field like `X-Forwarded-For`, if it names other clients than the key.
     #[must_use]
     pub fn forwarded_field(&self) -> Option<&str> {
         self.forwarded_field.as_deref()
