@@ -23,6 +23,11 @@
 //! a header, they must be in that order. The response lists the used and ignored columns, or all invalid lines.
 //! The limits are 200 columns and 64 KiB per line. Plain lines like `ann,300` are the fastest format.
 //!
+//! If a table has no header and all its names are dates, times or numbers, or all its ids are dates beside a third
+//! column, its points are counted and the response has a `warning`. To read `Ann,7,3000` by its third column, add
+//! `?columns=id:1,points:3`. A board's page shows the same warning to viewers who may report points, as long as its
+//! leaders look like that, however they were reported.
+//!
 //! The wrong id column would give a plausible but wrong board, so an ambiguous table is rejected with a list of
 //! the choices:
 //!

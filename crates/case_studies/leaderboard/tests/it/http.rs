@@ -252,6 +252,76 @@ async fn a_table_of_times_is_counted_and_a_participant_removed_everywhere() {
 }
 
 #[tokio::test]
+async fn a_table_without_a_header_gets_a_warning_if_its_columns_seem_to_be_in_another_order() {
+    let site = Site::new(None);
+    site.json("PUT /boards/game", &json!({})).await;
+
+    for (file, query, offer) in [
+        ("Ann,3000,2026-03-01\nBen,2500,", "", Some("id:1,points:2")),
+        ("Ann;3000;1 Mar 2026\nBen;2500;3/14/26", "", Some("id:1,points:2")),
+        ("Ann,3000,1:23.45\nBen,2500,9:30 PM", "", Some("id:1,points:2")),
+        ("Ann,3000,2026-03-01T10:00:00Z", "", Some("id:1,points:2")),
+        ("Ann,7,3000\nBen,9,-2.5", "", Some("id:1,points:3")),
+        (
+            "2026-03-01,3000,Ann\n14.03.2026,2500,Ben",
+            "",
+            Some("id:3,points:2"),
+        ),
+        ("u7,3000,Ann\nu4,900,1984", "", None),
+        ("u7,3000,Player 1\nu4,900,50 Cent", "", None),
+        ("u7,3000,Pam\nu4,900,???", "", None),
+        ("u7,3000,\nu9,2500,\nu4,900,1984", "", None),
+        ("46095,3000,Ann\n1773482400,2500,Ben", "", None),
+        ("2026-03-01;3000\n2026-03-02;2500", "", None),
+        ("id,points,name\nu4,900,1984", "", None),
+        ("u4,900,1984", "?columns=id:1,points:2,name:3", None),
+    ] {
+        let line = format!("POST /boards/game/points{query}");
+        let reply = site.send(&line, &["content-type: text/csv"], file).await;
+        assert_eq!(reply.status, 200, "{file}: {}", reply.text);
+
+        match offer {
+            Some(offer) => {
+                let warning = reply.json()["warning"].to_string();
+                assert!(
+                    warning.contains(&format!("?columns={offer}")),
+                    "{file}: {warning}"
+                );
+                assert_eq!(reply.json()["columns"]["name"], "column 3");
+            }
+            None => assert_eq!(reply.json().get("warning"), None, "{file}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_page_warns_a_writer_of_wrong_columns_until_the_table_is_replaced() {
+    const WRITER: &str = "authorization: Bearer 0123456789abcdef";
+    const FILE: &str = "Ann,7,3000\nBen,9,2500";
+
+    let site = Site::with(Some("ann 0123456789abcdef"), Access::public_reading);
+    let table = [WRITER, "content-type: text/csv"];
+    let page = async |headers: &[&str]| site.send("GET /boards/game", headers, "").await.text;
+    site.send("PUT /boards/game", &[WRITER], "").await;
+
+    site.send("POST /boards/game/points", &table, FILE).await;
+    assert!(page(&[WRITER, "accept: text/html"]).await.contains("?columns="));
+    assert!(!page(&["accept: text/html"]).await.contains("?columns="));
+
+    for id in ["Ann", "Ben"] {
+        site.send(&format!("DELETE /boards/game/participants/{id}"), &[WRITER], "")
+            .await;
+    }
+    site.send("POST /boards/game/points?columns=id:1,points:3", &table, FILE)
+        .await;
+    let corrected = page(&[WRITER, "accept: text/html"]).await;
+    assert!(
+        corrected.contains(">Ann<") && !corrected.contains("?columns="),
+        "{corrected}"
+    );
+}
+
+#[tokio::test]
 async fn public_boards_are_read_by_all_and_show_forms_by_role() {
     let tokens = "ben 0123456789abcdeg write\ncem 0123456789abcdeh operate";
     let site = Site::with(Some(tokens), Access::public_reading);

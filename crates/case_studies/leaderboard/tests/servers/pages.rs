@@ -17,6 +17,7 @@ pub(crate) fn trials() -> Trials {
         ("leaderboard", leaderboard),
         ("named_boards", named_boards),
         ("public_race", public_race),
+        ("wrong_columns", wrong_columns),
     ])
 }
 
@@ -117,6 +118,40 @@ fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     look(&mut page)?;
     page.click("header a")?;
     page.until("location.pathname === '/play/' && document.body.innerText.includes('Summer <Cup>')")?;
+    look(&mut page)
+}
+
+/// The warning about a table's columns comes and goes while the page is open.
+fn wrong_columns(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    const HAS_WARNING: &str =
+        "document.querySelector('#warning')?.innerText.includes('?columns=id:3,points:2')";
+
+    let address = serve(|address| {
+        let access = Access::new(PublicUrl::parse(address).unwrap(), "boards-token");
+        leaderboard::http::Service::new(Arc::new(leaderboard::MemoryStore::default()), access).router()
+    })?;
+    let upload = |query: &str| {
+        format!(
+            "fetch('boards/game/points{query}', {{method: 'POST', headers: {{'content-type': 'text/csv'}}, \
+             body: '2026-03-01,3000,<b>Ann</b>'}}).then(() => 1)"
+        )
+    };
+
+    let mut page = browser.open(&address, width)?;
+    page.value("fetch('boards/game', {method: 'PUT'}).then(() => 1)")?;
+    page.go(&format!("{address}/boards/game"))?;
+    page.until("document.querySelector('#link').textContent === 'live'")?;
+    assert_eq!(page.value(HAS_WARNING)?, false);
+
+    page.value(&upload(""))?;
+    page.until(HAS_WARNING)?;
+    page.until("document.querySelector('#rows').innerText.includes('<b>Ann</b>')")?;
+    look(&mut page)?;
+
+    page.value("fetch('boards/game/participants/2026-03-01', {method: 'DELETE'}).then(() => 1)")?;
+    page.value(&upload("?columns=id:3,points:2"))?;
+    page.until("document.querySelector('#warning').innerText === ''")?;
+    page.until("document.querySelector('#rows').innerText.includes('<b>Ann</b>')")?;
     look(&mut page)
 }
 

@@ -9,7 +9,10 @@ use std::fmt::Write;
 use service::page::{Text, grouped};
 use url::form_urlencoded::byte_serialize;
 
-use super::format::{grouped_points, plain_points, season_end, title};
+use super::{
+    format::{grouped_points, plain_points, season_end, title},
+    points,
+};
 use crate::{BoardDetails, Row};
 
 /// The number of rows on a page.
@@ -98,6 +101,11 @@ pub(super) fn rows(board: &BoardDetails, rows: &[Row], highlighted: Option<&str>
     }
 
     html
+}
+
+/// The text of the warning that these rows seem to come from the wrong columns of a table. It is usually empty.
+pub(super) fn warning(rows: &[Row]) -> &'static str {
+    points::warning(rows.iter().map(|row| (&*row.id, row.name.as_deref()))).unwrap_or_default()
 }
 
 /// What follows the rows after the place `after`: links to other pages, or a note that there are no rows.

@@ -27,6 +27,7 @@ struct Update {
     participants: String,
     rows: String,
     more: String,
+    warning: &'static str,
 }
 
 /// `GET /boards/NAME/events`
@@ -95,5 +96,6 @@ async fn read_update(service: &Service, name: &str) -> backends::Result<Option<U
         participants: grouped(board.info.participants),
         rows: html::rows(&board, &rows, None),
         more: html::paging(&board, season, 0, &rows),
+        warning: html::warning(&rows),
     }))
 }

@@ -189,11 +189,17 @@ pub(super) async fn board(
     );
     body += &html::season_summary(board, season);
 
+    // Only a viewer who may report points can act on the warning.
+    let may_report = is_present_season && service.access.may(headers, Role::Write);
+    if is_live && may_report {
+        let warning = Text(html::warning(&listing.rows));
+        body += &format!("<p id=\"warning\" class=\"bad\" role=\"status\">{warning}</p>\n");
+    }
     body += &table_card(board, season, &listing, is_live);
 
     body += "<div class=\"cards\">\n";
     body += &html::search_form(board, season);
-    if is_present_season && service.access.may(headers, Role::Write) {
+    if may_report {
         body += &html::report_form(board);
     }
     if season > 1 {

@@ -3,13 +3,14 @@
 use axum::http::StatusCode;
 use service::{Problem, request, table::ColumnChoice};
 
-pub(super) use self::csv::Layout;
+pub(super) use self::{csv::Layout, order::warning};
 use crate::Batch;
 
 mod columns;
 mod csv;
 mod entry;
 mod json;
+mod order;
 #[cfg(test)]
 mod tests;
 

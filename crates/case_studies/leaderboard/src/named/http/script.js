@@ -10,6 +10,7 @@ if (rows?.dataset.events) follow(rows.dataset.events, {
     rows.innerHTML = update.rows;
     byId("more").innerHTML = update.more;
     byId("participants").textContent = update.participants;
+    if (byId("warning")) byId("warning").textContent = update.warning;
   },
   connected: isConnected => {
     byId("link").textContent = isConnected ? "live" : "not connected, trying again";

@@ -11,7 +11,7 @@ use service::{
 
 use super::{
     columns::{NAMES, open_table},
-    entry,
+    entry, order,
 };
 use crate::{Batch, Entry};
 
@@ -32,6 +32,9 @@ pub(in crate::http) struct Layout {
     ignored_columns: Vec<String>,
     /// The lines above the header that were skipped.
     title_lines: usize,
+    /// Says that the columns of a table without a header seem to be in another order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
 }
 
 /// Reads all rows into an empty batch, or returns all wrong lines.
@@ -47,6 +50,7 @@ pub(super) fn read(file: &[u8], choice: &ColumnChoice, batch: &mut Batch) -> Res
             columns: columns.into(),
             ignored_columns: Vec::new(),
             title_lines: 0,
+            warning: None,
         });
     }
 
@@ -113,6 +117,8 @@ pub(super) fn read_table(file: &[u8], choice: &ColumnChoice, batch: &mut Batch) 
     // Fails if any line was wrong.
     errors.into_result()?;
 
+    let has_default_order = choice.is_empty() && !table.has_header();
+    let rows = batch.iter().map(|entry| (entry.id, entry.name));
     Ok(Layout {
         columns: table
             .used()
@@ -121,6 +127,7 @@ pub(super) fn read_table(file: &[u8], choice: &ColumnChoice, batch: &mut Batch) 
             .collect(),
         ignored_columns: table.ignored(),
         title_lines: table.title_lines(),
+        warning: has_default_order.then(|| order::warning(rows)).flatten(),
     })
 }
 
