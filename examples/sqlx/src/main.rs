@@ -1,82 +1,100 @@
 //! A step of a saga with `sqlx`: the payment, the mark of the step and a record for other services commit
 //! together. `cargo run --manifest-path examples/sqlx/Cargo.toml -- postgres://127.0.0.1/postgres`
 
-use std::{env, error::Error};
+use std::env;
 
-use saga::tokio_postgres_0_7::PostgresBarrier;
+use backends::{Config, HandlerResult, Postgres};
+use saga::{Key, PostgresBarrier};
 use sqlx::PgPool;
-use streams::{Consumer, Options, PostgresStream};
+use streams::{Consumer, Options, PostgresStream, Record};
+
+struct Bank {
+    pool: PgPool,
+    barrier: PostgresBarrier,
+    payments: PostgresStream,
+}
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+async fn main() -> HandlerResult {
     let url = env::args()
         .nth(1)
         .ok_or("usage: sqlx_example postgres://HOST/DATABASE")?;
     let pool = PgPool::connect(&url).await?;
+    let table =
+        "CREATE TABLE IF NOT EXISTS example_payments (id bigserial PRIMARY KEY, saga text, cents int8)";
+    sqlx::raw_sql(table).execute(&pool).await?;
 
-    // In a service, these are part of the migrations: `patterns migration saga-barrier streams` prints them.
-    for migration in [
-        PostgresBarrier::migration("patterns"),
-        PostgresStream::migration("patterns"),
-    ] {
-        sqlx::raw_sql(&migration).execute(&pool).await?;
-    }
+    // The patterns have a pool of their own, and create their tables when you open them.
+    let postgres = Postgres::connect(&Config::parse(&url)?).await?;
+    let bank = Bank {
+        pool,
+        barrier: PostgresBarrier::open(postgres.clone(), "bank").await?,
+        payments: PostgresStream::open(postgres, "example_payments").await?,
+    };
+    let mails = Consumer::join(&bank.payments, "mails", Options::new()).await?;
 
-    let own = "CREATE TABLE IF NOT EXISTS example_payments (id bigserial PRIMARY KEY, saga text, cents int8)";
-    sqlx::raw_sql(own).execute(&pool).await?;
-    let postgres = backends::Postgres::connect(&backends::Config::parse(&url)?).await?;
-    let payments = PostgresStream::open(postgres, "example_payments").await?;
-    let mails = Consumer::join(&payments, "mails", Options::new()).await?;
-
+    // In a step of a saga, you get this from `call.key()`.
     let saga = format!("order-{}", std::process::id());
-    let payment = charge(&pool, &saga, 500).await?;
+    let key = Key {
+        saga: &saga,
+        step: "charge",
+        is_undo: false,
+    };
+    let payment = bank.charge(key, 500).await?;
 
     // The response was lost, so the saga repeats the step.
-    let again = charge(&pool, &saga, 500).await?;
+    let again = bank.charge(key, 500).await?;
     println!("{saga} is paid by payment {payment}; asked again, by payment {again}");
 
-    for record in mails.take(1).await? {
-        println!("to be mailed: {}", String::from_utf8_lossy(record.payload()));
-        mails.ack(&record);
+    // A later step has failed, so the saga undoes this one.
+    bank.refund(Key { is_undo: true, ..key }).await?;
+
+    for _ in 0..2 {
+        for record in mails.take(1).await? {
+            println!("to be mailed: {}", String::from_utf8_lossy(record.payload()));
+            mails.ack(&record);
+        }
     }
     Ok(mails.close().await?)
 }
 
-/// Charges an order once, however often it is called, and returns the payment.
-async fn charge(pool: &PgPool, saga: &str, cents: i64) -> Result<i64, Box<dyn Error>> {
-    let mut tx = pool.begin().await?;
-    let answer: Option<String> = sqlx::query_scalar("SELECT patterns.saga_act1('bank', $1, 'charge')")
-        .bind(saga)
-        .fetch_one(&mut *tx)
-        .await?;
+impl Bank {
+    /// Charges an order once, however often it is called, and returns the payment.
+    async fn charge(&self, key: Key<'_>, cents: i64) -> HandlerResult<i64> {
+        let mut tx = self.pool.begin().await?;
+        let charge = self.barrier.act_tx(&mut tx, key, |tx| async move {
+            let sql = "INSERT INTO example_payments (saga, cents) VALUES ($1, $2) RETURNING id";
+            let insert = sqlx::query_scalar(sql).bind(key.saga).bind(cents);
+            let payment: i64 = insert.fetch_one(&mut **tx).await?;
 
-    match answer.as_deref() {
-        None => {}
-        Some("") => return Err("the step was undone before it came".into()),
-        // It was applied before.
-        Some(payment) => return Ok(payment.parse()?),
+            // Consumers get the record only if this transaction commits.
+            let record = mail(key, &format!("is paid by payment {payment}"));
+            self.payments.append_tx(tx, &[record]).await?;
+            Ok((tx, payment))
+        });
+
+        let payment = charge.await?;
+        tx.commit().await?;
+        Ok(payment)
     }
 
-    let payment: i64 =
-        sqlx::query_scalar("INSERT INTO example_payments (saga, cents) VALUES ($1, $2) RETURNING id")
-            .bind(saga)
-            .bind(cents)
-            .fetch_one(&mut *tx)
-            .await?;
+    /// Refunds the order's payment once, if there is one. A charge that arrives later is refused.
+    async fn refund(&self, key: Key<'_>) -> HandlerResult {
+        let mut tx = self.pool.begin().await?;
+        let refund = self.barrier.undo_tx(&mut tx, key, |tx, payment: i64| async move {
+            let sql = "INSERT INTO example_payments (saga, cents)
+                       SELECT saga, -cents FROM example_payments WHERE id = $1";
+            sqlx::query(sql).bind(payment).execute(&mut **tx).await?;
 
-    sqlx::query("SELECT patterns.saga_acted1('bank', $1, 'charge', $2)")
-        .bind(saga)
-        .bind(payment.to_string())
-        .execute(&mut *tx)
-        .await?;
+            self.payments.append_tx(tx, &[mail(key, "is refunded")]).await?;
+            Ok(())
+        });
 
-    // Consumers get the record only if this transaction commits.
-    sqlx::query("SELECT patterns.stream_append1('example_payments', $1, $2)")
-        .bind(saga.as_bytes())
-        .bind(format!("{saga} is paid by payment {payment}").into_bytes())
-        .execute(&mut *tx)
-        .await?;
+        refund.await?;
+        Ok(tx.commit().await?)
+    }
+}
 
-    tx.commit().await?;
-    Ok(payment)
+fn mail(key: Key<'_>, news: &str) -> Record {
+    Record::new(format!("{} {news}", key.saga)).with_key(key.saga.to_owned())
 }

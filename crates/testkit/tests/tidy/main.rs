@@ -14,6 +14,7 @@ mod purity;
 mod source;
 mod text;
 mod tls;
+mod tutorial;
 
 use source::{Source, sources};
 

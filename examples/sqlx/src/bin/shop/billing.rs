@@ -1,0 +1,81 @@
+//! Step 5 of the tutorial: a worker that writes one invoice for each order.
+
+use std::{sync::Arc, time::Duration};
+
+use backends::Postgres;
+use sqlx::PgPool;
+use streams::{
+    Consumer, Delivery, HandlerResult, Options, PostgresStream,
+    inbox::{Id, PostgresInbox},
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::orders::Job;
+
+pub async fn join(jobs: &PostgresStream, postgres: &Postgres) -> backends::Result<Arc<Consumer>> {
+    let options = Options::new()
+        // Each job takes one of the 10 connections of the sqlx pool, so leave some for requests.
+        .parallel(4)
+        // Retry for about an hour. The defaults give up within two seconds.
+        .attempts(20)
+        .retry_backoff(Duration::from_secs(1), Duration::from_secs(300))
+        // Without dead letters, a bad job is retried for ever.
+        .dead_letters(PostgresStream::open(postgres.clone(), "orders.dead").await?);
+    Ok(Arc::new(Consumer::join(jobs, "billing", options).await?))
+}
+
+pub struct Billing {
+    pool: PgPool,
+    inbox: PostgresInbox,
+}
+
+impl Billing {
+    pub async fn open(pool: PgPool, postgres: &Postgres) -> backends::Result<Self> {
+        // A duplicate that arrives later than this counts as a new job.
+        let retention = Duration::from_secs(30 * 86_400);
+        let inbox = PostgresInbox::open(postgres.clone(), "billing", retention).await?;
+        Ok(Self { pool, inbox })
+    }
+
+    pub async fn run(self, consumer: Arc<Consumer>, stop: CancellationToken) {
+        let result = consumer.process_until(stop.cancelled(), |delivery| self.handle(delivery));
+
+        // A `Timeout` is normal in a deployment: the next worker gets the unfinished jobs.
+        if let Err(error) = result.await {
+            tracing::warn!("the worker stopped: {error}");
+        }
+    }
+
+    async fn handle(&self, delivery: Delivery) -> HandlerResult {
+        let Job { order } = delivery.json()?;
+        tracing::info!(order, attempt = delivery.attempt(), "billing");
+
+        // Stands in for slow work, such as rendering a PDF. Keep that outside the transaction.
+        tokio::time::sleep(Duration::from_secs(3)).await;
+
+        let is_new = self.bill(order).await?;
+        tracing::info!(order, is_new, "billed");
+        Ok(())
+    }
+
+    /// Writes the invoice. Returns `false` if the order was billed before.
+    pub async fn bill(&self, order: i64) -> HandlerResult<bool> {
+        let id = Id::from_text(&format!("order-{order}"));
+        let insert = sqlx::query("INSERT INTO invoices (order_id) VALUES ($1)").bind(order);
+
+        // A job is cancelled if it takes too long, so protect `begin` with a task, as in `orders.rs`.
+        let pool = self.pool.clone();
+        let mut tx = tokio::spawn(async move { pool.begin().await }).await??;
+
+        let inserted = self
+            .inbox
+            .once_tx(
+                &mut tx,
+                id,
+                |tx| async move { Ok(insert.execute(&mut **tx).await?) },
+            )
+            .await?;
+        tx.commit().await?;
+        Ok(inserted.is_some())
+    }
+}

@@ -1,0 +1,57 @@
+//! Step 4 of the tutorial: commits an order together with the job that bills it.
+
+use axum::{
+    Json, Router,
+    extract::{Path, State},
+    http::StatusCode,
+    routing::post,
+};
+use serde::{Deserialize, Serialize};
+use sqlx::{PgPool, PgTransaction};
+use streams::{PostgresStream, Record};
+
+use crate::internal;
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub struct Job {
+    pub order: i64,
+}
+
+pub fn routes(pool: PgPool, jobs: PostgresStream) -> Router {
+    Router::new().route("/products/{id}/orders", post(create).with_state((pool, jobs)))
+}
+
+async fn create(
+    State((pool, jobs)): State<(PgPool, PostgresStream)>,
+    Path(product): Path<i64>,
+) -> Result<Json<i64>, StatusCode> {
+    // Use a task here too. Before sqlx 0.9.1, a cancelled `begin` can leave an open transaction in the pool.
+    let task = tokio::spawn(async move {
+        let mut tx = pool.begin().await?;
+        let order = place(&mut tx, &jobs, product).await?;
+        tx.commit().await?;
+        anyhow::Ok(order)
+    });
+
+    let order = task.await.map_err(internal)?.map_err(internal)?;
+    order.map(Json).ok_or(StatusCode::NOT_FOUND)
+}
+
+/// Returns the id of the new order, or `None` if there is no such product.
+pub async fn place(
+    tx: &mut PgTransaction<'_>,
+    jobs: &PostgresStream,
+    product: i64,
+) -> anyhow::Result<Option<i64>> {
+    let sql = "INSERT INTO orders (product_id, cents)
+               SELECT id, cents FROM products WHERE id = $1 RETURNING id";
+    let insert = sqlx::query_scalar(sql).bind(product);
+    let Some(order) = insert.fetch_optional(&mut **tx).await? else {
+        return Ok(None);
+    };
+
+    // Keys spread the jobs over the workers. Jobs with the same key run in order.
+    let record = Record::from_json(&Job { order })?.with_key(format!("order-{order}"));
+    jobs.append_tx(tx, &[record]).await?;
+    Ok(Some(order))
+}

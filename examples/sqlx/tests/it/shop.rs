@@ -1,0 +1,184 @@
+//! Checks what the tutorial promises of its service.
+
+use backends::HandlerResult;
+use sqlx::{PgPool, PgTransaction, raw_sql};
+use streams::{PostgresStream, Record, Stream};
+
+use crate::{
+    connect, number,
+    process::{Shop, eventually},
+};
+
+const ORDER: &str = "POST /products/1/orders";
+const PRICE: &str = "GET /products/1/price";
+const INVOICES: &str = "SELECT count(*) FROM invoices";
+
+#[sqlx::test(migrations = false)]
+async fn all_processes_share_the_quota_of_a_client(pool: PgPool) -> HandlerResult {
+    let shops = [Shop::start(&pool).await?, Shop::start(&pool).await?];
+
+    // The bucket refills meanwhile, so a few more than its 10 tokens may pass.
+    let mut allowed = 0;
+    while allowed < 20 && shops[allowed % 2].status("/products").await? == 200 {
+        allowed += 1;
+    }
+    assert!((10..20).contains(&allowed), "{allowed} requests passed");
+
+    // Each token takes a second, so only some of these find one.
+    let mut statuses = Vec::new();
+    for _ in 0..10 {
+        statuses.push(shops[0].request(ORDER, "").await?.0);
+        for path in ["/healthz", "/readyz", "/progress", "/products/1/price"] {
+            assert_eq!(shops[0].status(path).await?, 200, "{path} has no quota");
+        }
+    }
+    assert!(statuses.contains(&429), "{statuses:?}");
+    Ok(())
+}
+
+#[sqlx::test(migrations = false)]
+async fn a_cached_price_changes_after_a_write_and_expires_in_other_processes(pool: PgPool) -> HandlerResult {
+    let (writer, other) = (Shop::start(&pool).await?, Shop::start(&pool).await?);
+    assert_eq!(writer.request(PRICE, "").await?, (200, "400".into()));
+    assert_eq!(other.request(PRICE, "").await?, (200, "400".into()));
+
+    assert_eq!(writer.request("PUT /products/1/price", "450").await?.0, 200);
+    assert_eq!(writer.request(PRICE, "").await?.1, "450");
+    assert_eq!(other.request(PRICE, "").await?.1, "400", "the price is cached");
+
+    eventually("the old price expires", async || {
+        Ok(other.request(PRICE, "").await?.1 == "450")
+    })
+    .await?;
+    assert_eq!(writer.status("/products/2/price").await?, 404);
+    Ok(())
+}
+
+#[sqlx::test(migrations = false)]
+async fn an_order_that_rolls_back_queues_nothing(pool: PgPool) -> HandlerResult {
+    let shop = Shop::start(&pool).await?;
+    let jobs = jobs(&pool).await?;
+    // This group handles nothing, so it keeps every job.
+    jobs.create_group_at_end("audit").await?;
+
+    // A deferred constraint fails at the commit, when the job has been appended.
+    let constraint = "ALTER TABLE orders ADD UNIQUE (product_id) DEFERRABLE INITIALLY DEFERRED";
+    raw_sql(constraint).execute(&pool).await?;
+    assert_eq!(shop.request(ORDER, "").await?, (200, "1".into()));
+    assert_eq!(shop.request(ORDER, "").await?, (500, String::new()));
+    assert_eq!(shop.request("POST /products/2/orders", "").await?.0, 404);
+
+    let queued = jobs.waiting_records("audit", 10).await?.records;
+    let payloads: Vec<_> = queued.iter().map(|job| job.record.payload()).collect();
+    assert_eq!(payloads, [r#"{"order":1}"#]);
+    Ok(())
+}
+
+#[sqlx::test(migrations = false)]
+async fn a_job_takes_effect_once_if_killed_before_and_after_its_commit(pool: PgPool) -> HandlerResult {
+    // The first worker dies in its transaction, between the inbox's mark and the invoice.
+    let mut shop = Shop::start(&pool).await?;
+    let lock = block_invoices_and_order(&pool, &shop).await?;
+    shop.stop("KILL").await?;
+    end_blocked_sessions(&pool).await?;
+    lock.rollback().await?;
+    assert_eq!(number(&pool, INVOICES).await?, 0);
+
+    // The second dies after its commit, before it can store the acknowledgement.
+    let mut shop = Shop::start(&pool).await?;
+    shop.wait_for_log("billing order=1").await?;
+    let lock = hold(&pool, "LOCK patterns.stream_progress1 IN EXCLUSIVE MODE").await?;
+    assert_eq!(shop.wait_for_log("billed order=1 ").await?, "is_new=true");
+    shop.stop("KILL").await?;
+    end_blocked_sessions(&pool).await?;
+    lock.rollback().await?;
+
+    let mut shop = Shop::start(&pool).await?;
+    let duplicate = shop.wait_for_log("billed order=1 ").await?;
+    assert_eq!(number(&pool, INVOICES).await?, 1);
+    assert_eq!(duplicate, "is_new=false");
+    Ok(())
+}
+
+#[sqlx::test(migrations = false)]
+async fn sigterm_during_a_long_job_exits_with_0_and_hands_the_job_on(pool: PgPool) -> HandlerResult {
+    let mut shop = Shop::start(&pool).await?;
+    let lock = block_invoices_and_order(&pool, &shop).await?;
+
+    assert_eq!(shop.stop("TERM").await?.code(), Some(0));
+    let error = shop.wait_for_log("the worker stopped: ").await?;
+    assert!(error.contains("timeout"), "{error}");
+    lock.rollback().await?;
+
+    // A job that ends within the time to drain is finished.
+    let mut shop = Shop::start(&pool).await?;
+    shop.wait_for_log("billing order=1").await?;
+    assert_eq!(shop.stop("TERM").await?.code(), Some(0));
+    assert_eq!(number(&pool, INVOICES).await?, 1);
+    let waiting = jobs(&pool).await?.waiting_records("billing", 10).await?;
+    assert_eq!(waiting.records, []);
+    Ok(())
+}
+
+#[sqlx::test(migrations = false)]
+async fn a_job_that_cannot_be_parsed_becomes_a_dead_letter(pool: PgPool) -> HandlerResult {
+    let _shop = Shop::start(&pool).await?;
+    jobs(&pool).await?.append_one(Record::new("not JSON")).await?;
+
+    let dead = PostgresStream::open(connect(&pool).await?, "orders.dead").await?;
+    eventually("there is a dead letter", async || {
+        Ok(dead.oldest_records(10).await?.records.len() == 1)
+    })
+    .await
+}
+
+#[sqlx::test(migrations = false)]
+async fn a_read_only_database_fails_readiness_but_not_liveness(pool: PgPool) -> HandlerResult {
+    let shop = Shop::start(&pool).await?;
+    assert_eq!(shop.status("/readyz").await?, 200);
+
+    // The setting applies to new sessions, so end the old ones.
+    let mut connection = pool.acquire().await?;
+    let read_only = "DO $$ BEGIN
+        EXECUTE format('ALTER DATABASE %I SET default_transaction_read_only = on', current_database());
+    END $$";
+    let disconnect = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity
+                      WHERE datname = current_database() AND pid <> pg_backend_pid()";
+    for sql in [read_only, disconnect] {
+        raw_sql(sql).execute(&mut *connection).await?;
+    }
+
+    assert_eq!(shop.status("/readyz").await?, 503);
+    assert_eq!(shop.status("/healthz").await?, 200);
+    assert_eq!(shop.status("/products").await?, 503, "no request skips the limit");
+    Ok(())
+}
+
+async fn jobs(pool: &PgPool) -> HandlerResult<PostgresStream> {
+    Ok(PostgresStream::open(connect(pool).await?, "orders").await?)
+}
+
+/// Places an order whose job hangs in its transaction, until the returned transaction ends.
+async fn block_invoices_and_order(pool: &PgPool, shop: &Shop) -> HandlerResult<PgTransaction<'static>> {
+    let lock = hold(pool, "LOCK invoices IN EXCLUSIVE MODE").await?;
+    assert_eq!(shop.request(ORDER, "").await?, (200, "1".into()));
+
+    let blocked = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
+                   AND wait_event_type = 'Lock' AND query LIKE 'INSERT INTO invoices%'";
+    eventually("the job hangs", async || Ok(number(pool, blocked).await? == 1)).await?;
+    Ok(lock)
+}
+
+async fn hold(pool: &PgPool, lock: &'static str) -> HandlerResult<PgTransaction<'static>> {
+    let mut tx = pool.begin().await?;
+    raw_sql(lock).execute(&mut *tx).await?;
+    Ok(tx)
+}
+
+/// The server would otherwise run a killed process's last statement once the lock is free.
+async fn end_blocked_sessions(pool: &PgPool) -> HandlerResult {
+    let sql = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity
+               WHERE datname = current_database() AND wait_event_type = 'Lock'";
+    raw_sql(sql).execute(pool).await?;
+    Ok(())
+}
