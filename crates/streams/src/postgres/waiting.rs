@@ -20,9 +20,33 @@ struct GroupReader<'a> {
     positioned: Offsets<'a>,
 }
 
+/// Reads what a new group would get. It does not ask for each position, because many may have been deleted.
+struct StreamReader<'a> {
+    stream: &'a Inner,
+    starts: Vec<EntryId>,
+}
+
 pub(super) async fn list(stream: &PostgresStream, group: &str, limit: usize) -> Result<WaitingRecords> {
     let unhandled = GroupReader::new(&stream.0, group).await?;
     waiting::list(stream, group, &unhandled, WallClock.now(), limit).await
+}
+
+pub(super) async fn list_oldest(stream: &PostgresStream, limit: usize) -> Result<WaitingRecords> {
+    let sql = "SELECT partition, low FROM patterns.stream_progress1 WHERE stream = $1 AND name = $2";
+    let rows = stream.0.query(OP, sql, &[(&ALL_GROUPS, Type::TEXT)]).await;
+
+    let mut starts = Vec::new();
+    for row in rows.map_err(Error::mark_idempotent)? {
+        let partition: i32 = column(OP, &row, 0)?;
+        let first = from_sql_int(column(OP, &row, 1)?);
+        starts.push(EntryId::at_offset(partition.cast_unsigned(), first));
+    }
+
+    let stored = StreamReader {
+        stream: &stream.0,
+        starts,
+    };
+    waiting::list_oldest(stream, &stored, limit).await
 }
 
 impl<'a> GroupReader<'a> {
@@ -41,28 +65,6 @@ impl<'a> GroupReader<'a> {
         }
         Ok(Self { stream, positioned })
     }
-
-    /// Reads up to `max` pending records, and about 8 MiB, starting at the id `first`.
-    async fn read_pending(&self, partition: u32, first: u64, max: usize) -> Result<Vec<UnhandledEntry>> {
-        let sql = "SELECT f.partition, f.id, f.key, f.payload, f.headers FROM (
-                SELECT n.*, sum(octet_length(n.payload)) OVER (ORDER BY n.id) - octet_length(n.payload) AS before
-                FROM patterns.stream_pending2 n WHERE n.stream = $1 AND n.partition = $2 AND n.id >= $3
-                ORDER BY n.id LIMIT $4
-            ) f WHERE f.before < 8388608 ORDER BY f.id";
-        let values: [Value<'_>; 3] = [
-            (&partition.cast_signed(), Type::INT4),
-            (&to_sql_int(first), Type::INT8),
-            (&to_sql_int(max as u64), Type::INT8),
-        ];
-        let rows = self.stream.query_prepared(OP, sql, &values).await;
-
-        let mut entries = Vec::new();
-        for row in rows.map_err(Error::mark_idempotent)? {
-            let id = EntryId::pending(partition, from_sql_int(column(OP, &row, 1)?));
-            entries.push((id, Some(parse_record(&row)?), None));
-        }
-        Ok(entries)
-    }
 }
 
 impl Unhandled for GroupReader<'_> {
@@ -72,13 +74,57 @@ impl Unhandled for GroupReader<'_> {
 
     async fn read(&self, from: EntryId, max: usize) -> Result<Vec<UnhandledEntry>> {
         if from.is_pending() {
-            return self.read_pending(from.partition, from.offset(), max).await;
+            return read_rows(self.stream, from, max).await;
         }
 
         let entries = self.positioned.read(from, max).await?;
         if entries.is_empty() {
-            return self.read_pending(from.partition, 0, max).await;
+            return read_rows(self.stream, EntryId::pending(from.partition, 0), max).await;
         }
         Ok(entries)
     }
+}
+
+impl Unhandled for StreamReader<'_> {
+    fn starts(&self) -> Vec<EntryId> {
+        self.starts.clone()
+    }
+
+    async fn read(&self, from: EntryId, max: usize) -> Result<Vec<UnhandledEntry>> {
+        let entries = read_rows(self.stream, from, max).await?;
+        if entries.is_empty() && !from.is_pending() {
+            return read_rows(self.stream, EntryId::pending(from.partition, 0), max).await;
+        }
+        Ok(entries)
+    }
+}
+
+/// Reads up to `max` records, and about 8 MiB, starting at `from`. They are pending ones if that id is.
+async fn read_rows(stream: &Inner, from: EntryId, max: usize) -> Result<Vec<UnhandledEntry>> {
+    let (table, number, id_of): (_, _, fn(u32, u64) -> EntryId) = if from.is_pending() {
+        ("patterns.stream_pending2", "id", EntryId::pending)
+    } else {
+        ("patterns.stream_records1", "position", EntryId::at_offset)
+    };
+
+    let sql = format!(
+        "SELECT f.partition, f.{number}, f.key, f.payload, f.headers FROM (
+            SELECT n.*, sum(octet_length(n.payload)) OVER (ORDER BY n.{number}) - octet_length(n.payload) AS before
+            FROM {table} n WHERE n.stream = $1 AND n.partition = $2 AND n.{number} >= $3
+            ORDER BY n.{number} LIMIT $4
+        ) f WHERE f.before < 8388608 ORDER BY f.{number}"
+    );
+    let values: [Value<'_>; 3] = [
+        (&from.partition.cast_signed(), Type::INT4),
+        (&to_sql_int(from.offset()), Type::INT8),
+        (&to_sql_int(max as u64), Type::INT8),
+    ];
+    let rows = stream.query_prepared(OP, &sql, &values).await;
+
+    let mut entries = Vec::new();
+    for row in rows.map_err(Error::mark_idempotent)? {
+        let id = id_of(from.partition, from_sql_int(column(OP, &row, 1)?));
+        entries.push((id, Some(parse_record(&row)?), None));
+    }
+    Ok(entries)
 }
