@@ -10,7 +10,7 @@ use saga::{Call, Engine, HandlerResult, Saga, Step};
 use streams::{Record, Stream as _};
 use testkit::{Backend as Server, Failed, PostgresServer, RedisServer, RoundTrips, Test, Trials, tests};
 
-const PAGE: &str = include_str!("../../../../docs/performance.md");
+const PAGE: &str = include_str!("../../../docs/performance.md");
 const TABLE_HEAD: &str = "| round trips of | Redis | PostgreSQL |";
 /// How often each operation is counted.
 const CALLS: u32 = 8;
