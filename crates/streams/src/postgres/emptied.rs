@@ -95,7 +95,8 @@ impl Inner {
     }
 
     /// A block, because the statements after the lock need a new snapshot. It does nothing if another process was
-    /// faster, or if the server has changed.
+    /// faster, or if the server has changed. Nor does it touch a table without its primary key, which `pg_restore` is
+    /// still filling.
     ///
     /// The update of the progress excludes a concurrent trim, and fails the append of a transaction whose snapshot
     /// shows an empty partition. Rows are moved only if the positions have started at 0 again. If only the last rows
@@ -111,6 +112,7 @@ impl Inner {
                 PERFORM FROM patterns.stream_partitions1 WHERE {in_partition} FOR NO KEY UPDATE;
                 UPDATE patterns.stream_progress1 SET low = low WHERE {in_partition} AND name = '';
                 IF {EPOCH_SQL} <> {epoch}
+                    OR NOT EXISTS (SELECT FROM pg_index WHERE indrelid = 'patterns.stream_records1'::regclass)
                     OR EXISTS (SELECT FROM patterns.stream_records1 WHERE {in_partition} AND position >= {required} - 1)
                 THEN
                     RETURN;
