@@ -1,10 +1,10 @@
-//! `patterns streams peek` and `purge`, on every storage that another process can open.
+//! `patterns streams peek`, `purge` and `remove-group`, on every storage that another process can open.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 use streams::{Backend, Consumer, Options, Record, Stream};
-use testkit::{Backend as Server, Failed, Trials, on_storages, tests, unique};
+use testkit::{Backend as Server, Ended, Failed, Trials, on_storages, tests, unique};
 
 use crate::PATTERNS;
 
@@ -24,6 +24,12 @@ pub(crate) fn trials() -> Trials {
     trials.add(
         "storages",
         on_storages("an_operator_peeks_at_a_queue_and_purges_it", &storages, scenario).into(),
+    );
+    let scenario = async |storage: &str| lists_at_their_limits(storage).await;
+    let name = "a_list_says_so_only_if_it_is_incomplete";
+    trials.add(
+        "limits",
+        on_storages(name, &[(Server::Disk, true)], scenario).into(),
     );
     #[cfg(feature = "postgres")]
     {
@@ -99,12 +105,13 @@ async fn peek_and_purge(storage: &str) -> Result<(), Failed> {
         (&json!([255, 0]), &Value::Null)
     );
 
-    for action in ["peek", "purge"] {
+    assert_eq!(run(&format!("peek {name} --json")).lines().count(), 3);
+
+    for action in ["peek", "purge", "remove-group", "blocked"] {
         let reason = "has no group wrokers, only audit, workers";
-        PATTERNS.refuses(&command(&format!("{action} {name} --group wrokers")), 1, reason);
-        PATTERNS.refuses(
+        refuses(&command(&format!("{action} {name} --group wrokers")), reason);
+        refuses(
             &command(&format!("{action} {name}x --group workers")),
-            1,
             "there is no stream",
         );
     }
@@ -115,6 +122,12 @@ async fn peek_and_purge(storage: &str) -> Result<(), Failed> {
         "GROUP    LAG  CONSUMERS\naudit    3    0\nworkers  0    0\n"
     );
 
+    assert_eq!(
+        run(&format!("remove-group {name} --group audit")),
+        "removed: audit\n"
+    );
+    assert!(!run(&format!("groups {name}")).contains("audit"));
+
     // A new worker gets only new records. While it runs, nobody can purge its group, or open its directory.
     let jobs = streams::open(&Backend::open(storage).await?, &name).await?;
     jobs.append_one(job("new")).await?;
@@ -123,13 +136,76 @@ async fn peek_and_purge(storage: &str) -> Result<(), Failed> {
     assert_eq!(running.payload(), "new");
 
     if jobs.capability().shared {
-        let purge = command(&format!("purge {name} --group workers"));
-        tokio::task::spawn_blocking(move || PATTERNS.refuses(&purge, 1, "has consumers")).await?;
+        for action in ["purge", "remove-group"] {
+            let command = command(&format!("{action} {name} --group workers"));
+            tokio::task::spawn_blocking(move || refuses(&command, "has consumers")).await?;
+        }
         assert_eq!(jobs.waiting("workers").await?, 1);
     }
 
     worker.ack(&running);
     Ok(worker.close().await?)
+}
+
+async fn lists_at_their_limits(directory: &str) -> Result<(), Failed> {
+    let backend = Backend::open(directory).await?;
+    let jobs = streams::open(&backend, "jobs").await?;
+    let dead = streams::open(&backend, "jobs.dead").await?;
+
+    // Two records become dead letters, and two block their keys.
+    let worker = Consumer::join(&jobs, "workers", Options::new().dead_letters(dead)).await?;
+    for key in ["a", "b", "c", "d"] {
+        jobs.append_one(Record::new("job").with_key(key)).await?;
+        let delivery = worker.take(1).await?.remove(0);
+        if key < "c" {
+            worker.reject(&delivery, "bad");
+        } else {
+            worker.retry_after(&delivery, Duration::from_secs(3_600));
+        }
+        worker.flush().await?;
+    }
+    worker.close().await?;
+
+    let large = streams::open(&backend, "large").await?;
+    for payload in [vec![b'x'; 16 << 20], vec![b'y']] {
+        large.append_one(Record::new(payload)).await?;
+    }
+    drop((worker, jobs, large));
+    backend.close().await?;
+
+    let run = |arguments: &str| {
+        let Ended { code, stdout, stderr } =
+            PATTERNS.run(&format!("streams --backend '{directory}' {arguments}"));
+        assert_eq!(code, Some(0), "{arguments}: {stderr}");
+        (stdout.lines().count(), stderr)
+    };
+    for list in [
+        "peek jobs --group workers",
+        "peek jobs",
+        "blocked jobs --group workers",
+        "dead jobs",
+    ] {
+        let note = "There are more: raise --limit.\n";
+        assert_eq!(
+            run(&format!("{list} --json --limit 1")),
+            (1, note.to_owned()),
+            "{list}"
+        );
+        for limit in [2, 3] {
+            assert_eq!(
+                run(&format!("{list} --json --limit {limit}")),
+                (2, String::new()),
+                "{list}"
+            );
+        }
+    }
+
+    let (lines, warning) = run("peek large");
+    assert!(
+        lines == 2 && warning.contains("maximum size"),
+        "{lines}: {warning}"
+    );
+    Ok(())
 }
 
 #[cfg(feature = "postgres")]
@@ -146,12 +222,31 @@ async fn purge_beside_a_transaction(url: &str) -> Result<(), Failed> {
     jobs.append_in(&tx, &[job("in progress")]).await?;
 
     let purge = format!("streams --backend '{url}' purge {name} --group workers");
-    PATTERNS.refuses(&purge, 1, "a transaction was appending");
+    refuses(&purge, "a transaction was appending");
     tx.commit().await?;
 
     assert_eq!(PATTERNS.run(&purge).stdout, "discarded: 2\n");
     assert_eq!(jobs.waiting("workers").await?, 0);
     Ok(jobs.remove().await?)
+}
+
+/// Asserts that the command fails with one line that contains `reason`. It may also warn of the server's settings,
+/// for example of a Redis without an append-only file.
+#[track_caller]
+fn refuses(command: &str, reason: &str) {
+    let ended = PATTERNS.run(command);
+    let is_error = |line: &&str| !line.starts_with("warning: ");
+    let errors: Vec<_> = ended.stderr.lines().filter(is_error).collect();
+
+    assert_eq!(
+        (ended.code, &*ended.stdout),
+        (Some(1), ""),
+        "{command}: {ended:?}"
+    );
+    assert!(
+        matches!(errors[..], [error] if error.contains(reason)),
+        "{command}: {ended:?}"
+    );
 }
 
 fn job(payload: impl Into<Vec<u8>>) -> Record {

@@ -1,4 +1,5 @@
-//! [`Stream::waiting_records`] lists what one group has not handled, and changes nothing.
+//! [`Stream::waiting_records`] lists what one group has not handled, and [`Stream::oldest_records`] what a new group
+//! would get. Neither changes anything.
 
 use super::*;
 use crate::{WaitingRecords, hurry_key};
@@ -10,6 +11,8 @@ pub(super) fn cases() -> Vec<Case> {
         a_list_has_only_what_its_group_has_not_handled.needs(lists),
         a_short_list_has_the_oldest_records_of_each_partition.needs(lists),
         a_list_of_large_records_ends_at_its_size_limit.needs(lists),
+        the_oldest_records_are_listed_before_there_is_a_group.needs(lists_oldest),
+        the_oldest_records_are_those_that_a_new_group_gets.needs(lists_oldest),
     ]
 }
 
@@ -18,6 +21,13 @@ fn lists(capability: &Capability) -> Need {
     need(
         capability.tests_waiting_records,
         "Capability::tests_waiting_records",
+    )
+}
+
+fn lists_oldest(capability: &Capability) -> Need {
+    need(
+        capability.tests_oldest_records,
+        "Capability::tests_oldest_records",
     )
 }
 
@@ -135,4 +145,48 @@ async fn a_list_of_large_records_ends_at_its_size_limit(fixture: Fixture) {
 
     let listed = list(&fixture, 100).await;
     assert_eq!((listed.records.len(), listed.has_more), (32, true));
+}
+
+async fn the_oldest_records_are_listed_before_there_is_a_group(fixture: Fixture) {
+    if fixture.lacks(lists_oldest) {
+        return;
+    }
+
+    let list = async |limit| expect_ok(fixture.other.oldest_records(limit).await);
+    assert_eq!(list(10).await, WaitingRecords::default());
+
+    let ids = fixture.append(keys(40, 1)).await;
+    for limit in [0, 39, 40] {
+        let listed = list(limit).await;
+        assert_eq!(numbers(&listed), Vec::from_iter(0..limit));
+        assert!(listed.records.iter().map(|it| &it.id).eq(&ids[..limit]));
+        assert_eq!(listed.has_more, limit < 40);
+    }
+    assert_eq!(expect_ok(fixture.other.groups().await), []);
+}
+
+async fn the_oldest_records_are_those_that_a_new_group_gets(fixture: Fixture) {
+    if fixture.lacks(lists_oldest) {
+        return;
+    }
+
+    // Record 5 fails, and the backend may delete the others. The command is no record for a new group.
+    fixture.append(keys(30, 30)).await;
+    let consumer = fixture.join_with("g", options().retry_backoff(HOUR, HOUR)).await;
+    let mut taken = take_all(&consumer, 30).await;
+    assert!(consumer.fail(&taken.remove(5), "down"));
+    assert_eq!(consumer.ack_all(&taken), 29);
+    expect_ok(consumer.close().await);
+    expect_ok(hurry_key(&fixture.stream, "g", "k5").await);
+
+    let listed = expect_ok(fixture.other.oldest_records(100).await);
+    let mut listed_numbers = numbers(&listed);
+    listed_numbers.sort_unstable();
+    assert!(listed_numbers.contains(&5), "{listed:?}");
+    assert!(listed.records.iter().all(|it| it.attempts == 0), "{listed:?}");
+
+    let newcomer = fixture.join("new").await;
+    let received = take_all(&newcomer, listed_numbers.len()).await;
+    assert_eq!(Vec::from_iter(received.iter().map(number)), listed_numbers);
+    expect_nothing(&newcomer).await;
 }

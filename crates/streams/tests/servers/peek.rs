@@ -1,4 +1,4 @@
-//! `Stream::waiting_records` with records that other programs have appended.
+//! `Stream::waiting_records` and `Stream::oldest_records` with records that other programs have appended.
 
 use std::time::Duration;
 
@@ -68,5 +68,9 @@ async fn records_without_a_position_come_last(url: &str) -> Result<(), Failed> {
 
     assert_eq!(list(&stream, 2).await?, ("ab".to_owned(), true));
     assert_eq!(list(&stream, 3).await?, ("abc".to_owned(), false));
+    assert_eq!(
+        stream.oldest_records(3).await?,
+        stream.waiting_records("workers", 3).await?
+    );
     Ok(stream.remove().await?)
 }
