@@ -12,7 +12,8 @@ pub(crate) fn router(backend: Backend, sales: Sales, printers: Arc<Consumer>) ->
     // A restart repairs neither the storage nor the bank, so liveness depends on neither.
     let liveness = async || "ok\n";
 
-    // Without its storage, this copy can serve nobody. The port opens only once the read model is built.
+    // This fails if any storage is down, and the shop needs them all. If you add one that it can do without, such as
+    // a cache's Redis, give that a separate `Backend`. The port opens only once the read model is built.
     let readiness = async move || respond(backend.health().await);
 
     // Work that fails does so in every copy. That is a reason to alert someone, and not to take them all out.

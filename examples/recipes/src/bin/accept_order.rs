@@ -68,8 +68,12 @@ async fn main() -> anyhow::Result<()> {
     send(Method::GET, &url, 17, "").await?;
     orders.services().add_permits(1);
 
-    // Call this on `SIGTERM`. It waits for running orders, and rejects new ones.
-    orders.close().await?;
+    // Call this on `SIGTERM`. It waits for running orders, and rejects new ones. If some take too long, it
+    // returns `Timeout`, and `watch` finishes them in the next process.
+    if let Err(error) = orders.close().await {
+        println!("some orders are left to recovery: {error}");
+    }
+
     send(Method::GET, &url, 17, "").await?;
     send(Method::PUT, &url, 18, "a pen").await?;
     send(Method::GET, &url, 18, "").await

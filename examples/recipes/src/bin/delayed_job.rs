@@ -10,7 +10,7 @@
 //!   stream, and raise the threshold for it.
 //!
 //! Needs `streams` (features `json`, `tracing`, and `disk` or a server), `anyhow`, `serde` (`derive`),
-//! `tokio` (`full`) and `tracing-subscriber`.
+//! `tokio` (`full`), `tracing` and `tracing-subscriber`.
 
 #![expect(clippy::print_stdout, reason = "an example")]
 #![expect(clippy::disallowed_methods, reason = "processes share only the wall clock")]
@@ -21,7 +21,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use streams::{Backend, Consumer, Delivery, HandlerError, HandlerResult, Options, Record, Stream};
+use streams::{Backend, Consumer, Delivery, ErrorKind, HandlerError, HandlerResult, Options, Record, Stream};
 use tokio::signal::{ctrl_c, unix};
 
 #[derive(Serialize, Deserialize)]
@@ -60,7 +60,12 @@ async fn main() -> anyhow::Result<()> {
         .retry_backoff(Duration::from_secs(1), Duration::from_secs(300))
         .dead_letters(streams::open(&backend, "reminders.dead").await?);
     let worker = Consumer::join(&reminders, "workers", options).await?;
-    worker.process_until(stop, remind).await?;
+
+    // A `Timeout` is normal in a deployment: the next worker gets the unfinished jobs.
+    match worker.process_until(stop, remind).await {
+        Err(error) if error.kind() == ErrorKind::Timeout => tracing::warn!("the worker stopped: {error}"),
+        result => result?,
+    }
     Ok(backend.close().await?)
 }
 

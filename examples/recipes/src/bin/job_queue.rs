@@ -1,8 +1,8 @@
-//! A queue of typed jobs, with retries, dead letters and a graceful shutdown: `job_queue [STORAGE]`.
-//! It runs until Ctrl-C or `SIGTERM`.
+//! A queue of typed jobs, with retries, dead letters and a graceful shutdown: `job_queue [STORAGE [SECONDS]]`.
+//! It runs until Ctrl-C or `SIGTERM`. To see a shutdown interrupt a job, let each take 25 seconds.
 //!
 //! Needs `streams` (features `json`, `tracing`, and `disk` or a server), `anyhow`, `serde` (`derive`),
-//! `tokio` (`full`) and `tracing-subscriber`.
+//! `tokio` (`full`), `tracing` and `tracing-subscriber`.
 
 #![expect(clippy::print_stdout, reason = "an example")]
 
@@ -10,7 +10,7 @@ use std::{env, io, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use streams::{
-    Backend, Consumer, DeadLetters, Delivery, HandlerError, HandlerResult, Options, Record, Stream,
+    Backend, Consumer, DeadLetters, Delivery, ErrorKind, HandlerError, HandlerResult, Options, Record, Stream,
 };
 use tokio::signal::{ctrl_c, unix};
 
@@ -32,6 +32,8 @@ async fn main() -> anyhow::Result<()> {
     };
 
     let storage = env::args().nth(1).unwrap_or("memory:".into());
+    let seconds = env::args().nth(2).map_or(Ok(0.5), |text| text.parse())?;
+    let send_time = Duration::try_from_secs_f64(seconds)?;
     let backend = Backend::open(&storage).await?;
     let jobs = streams::open(&backend, "invoices").await?;
     let dead = streams::open(&backend, "invoices.dead").await?;
@@ -53,7 +55,13 @@ async fn main() -> anyhow::Result<()> {
         // `ack_timeout` above the default of 30 s.
         .drain(Duration::from_secs(20));
     let worker = Consumer::join(&jobs, "mailers", options).await?;
-    worker.process_until(stop, send_invoice).await?;
+    let handler = |delivery| send_invoice(delivery, send_time);
+
+    // A `Timeout` is normal in a deployment: the next worker gets the unfinished jobs.
+    match worker.process_until(stop, handler).await {
+        Err(error) if error.kind() == ErrorKind::Timeout => tracing::warn!("the worker stopped: {error}"),
+        result => result?,
+    }
 
     // Once you have fixed the cause, `redrive` sends these back. One may be here because it cannot be parsed.
     for letter in DeadLetters::new(&dead, &jobs).list(100, |_| true).await? {
@@ -63,7 +71,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(backend.close().await?)
 }
 
-async fn send_invoice(delivery: Delivery) -> HandlerResult {
+async fn send_invoice(delivery: Delivery, send_time: Duration) -> HandlerResult {
     let SendInvoice { order, email } = delivery.json()?;
     if !email.contains('@') {
         return Err(HandlerError::permanent("not an email address"));
@@ -71,7 +79,7 @@ async fn send_invoice(delivery: Delivery) -> HandlerResult {
 
     // Stands in for your mail provider. A crash repeats the job, so pass `order` as an idempotency key.
     println!("sending invoice {order}");
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    tokio::time::sleep(send_time).await;
     println!("sent invoice {order}");
     Ok(())
 }

@@ -9,7 +9,9 @@ use std::{convert::Infallible, env, time::Duration};
 
 use anyhow::Context;
 use cqrs::connection::{Config, Postgres};
-use cqrs::{Aggregate, Aggregates, Backend, CommandIds, EventHandler, HandlerResult, Reactor, Recorded};
+use cqrs::{
+    Aggregate, Aggregates, Backend, CommandIds, ErrorKind, EventHandler, HandlerResult, Reactor, Recorded,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -55,8 +57,13 @@ async fn main() -> anyhow::Result<()> {
     let row = pool.connection().await?.query_one(select, &[&"ann"]).await?;
     println!("ann has {} cents", row.try_get::<_, i64>(0)?);
 
-    // In a service, keep the reactor until `SIGTERM`, because dropping it stops it.
-    Ok(reactor.close().await?)
+    // In a service, keep the reactor until `SIGTERM`, because dropping it stops it. A `Timeout` is normal in a
+    // deployment: the next process gets the unfinished events.
+    match reactor.close().await {
+        Err(error) if error.kind() == ErrorKind::Timeout => println!("some events are unfinished: {error}"),
+        result => result?,
+    }
+    Ok(())
 }
 
 #[derive(Serialize, Deserialize)]

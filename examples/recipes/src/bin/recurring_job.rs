@@ -22,7 +22,7 @@ use croner::{
 };
 use jiff::{Timestamp, tz::TimeZone};
 use streams::{
-    Backend, Consumer, Delivery, HandlerResult, Inbox, Options, Record, SharedStream, Stream,
+    Backend, Consumer, Delivery, ErrorKind, HandlerResult, Inbox, Options, Record, SharedStream, Stream,
     inbox::{Id, SharedInboxStore},
 };
 use tokio::signal::{ctrl_c, unix};
@@ -85,9 +85,13 @@ async fn main() -> anyhow::Result<()> {
     println!("scheduled for {cron} in {zone}");
 
     let timer = tokio::spawn(queue_runs(schedule.clone(), runs));
-    worker
-        .process_until(stop, |run| run_once(&schedule, &done, run))
-        .await?;
+    let handler = |run| run_once(&schedule, &done, run);
+
+    // A `Timeout` is normal in a deployment: the next worker gets the unfinished jobs.
+    match worker.process_until(stop, handler).await {
+        Err(error) if error.kind() == ErrorKind::Timeout => tracing::warn!("the worker stopped: {error}"),
+        result => result?,
+    }
     timer.abort();
     Ok(backend.close().await?)
 }

@@ -4,7 +4,7 @@
 //! causes one more run, so the index always catches up. This saves work, but a job can still run more than once.
 //!
 //! Needs `streams` (features `json`, `tracing`, and `disk` or a server), `anyhow`, `serde` (`derive`),
-//! `tokio` (`full`) and `tracing-subscriber`.
+//! `tokio` (`full`), `tracing` and `tracing-subscriber`.
 
 #![expect(clippy::print_stdout, reason = "an example")]
 
@@ -15,7 +15,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use streams::{Backend, Consumer, Delivery, HandlerResult, Options, Record, Stream};
+use streams::{Backend, Consumer, Delivery, ErrorKind, HandlerResult, Options, Record, Stream};
 use tokio::signal::{ctrl_c, unix};
 
 /// The job only names its document. With a version or a time in it, no two jobs would be copies.
@@ -43,7 +43,7 @@ async fn main() -> anyhow::Result<()> {
     let jobs = streams::open(&backend, "reindex").await?;
 
     // Stands in for your request handlers. Commit the edit before you queue its job, or the run may miss the edit.
-    // On PostgreSQL, `PostgresStream::append_in` commits both together, so that a crash cannot lose the job.
+    // On PostgreSQL, `PostgresStream::append_tx` commits both together, so that a crash cannot lose the job.
     let document = 7;
     for _ in 0..100 {
         VERSION.fetch_add(1, Ordering::SeqCst);
@@ -58,7 +58,12 @@ async fn main() -> anyhow::Result<()> {
         .retry_backoff(Duration::from_secs(1), Duration::from_secs(300))
         .dead_letters(streams::open(&backend, "reindex.dead").await?);
     let worker = Consumer::join(&jobs, "indexers", options).await?;
-    worker.process_until(stop, reindex).await?;
+
+    // A `Timeout` is normal in a deployment: the next worker gets the unfinished jobs.
+    match worker.process_until(stop, reindex).await {
+        Err(error) if error.kind() == ErrorKind::Timeout => tracing::warn!("the worker stopped: {error}"),
+        result => result?,
+    }
 
     println!("skipped {} copies", worker.stats().skipped);
     Ok(backend.close().await?)

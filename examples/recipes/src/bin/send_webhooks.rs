@@ -3,13 +3,13 @@
 //! internal addresses (`ALL_PROXY`).
 //!
 //! Needs `streams` (features `json`, `tracing`, and `disk` or a server), `anyhow`, `reqwest`, `serde` (`derive`),
-//! `tokio` (`full`) and `tracing-subscriber`.
+//! `tokio` (`full`), `tracing` and `tracing-subscriber`.
 
 use std::{collections::HashMap, env, io, sync::Arc, time::Duration};
 
 use reqwest::{Client, StatusCode, header::RETRY_AFTER, redirect::Policy};
 use serde::{Deserialize, Serialize};
-use streams::{Backend, Consumer, Delivery, HandlerError, HandlerResult, Options, Record, Stream};
+use streams::{Backend, Consumer, Delivery, ErrorKind, HandlerError, HandlerResult, Options, Record, Stream};
 use tokio::signal::{ctrl_c, unix};
 use tokio::sync::{Mutex, Semaphore};
 
@@ -66,7 +66,13 @@ async fn main() -> anyhow::Result<()> {
     let client = Client::builder().redirect(Policy::none()).build()?;
     let slots = Slots::default();
     let handler = |delivery| send(&client, &slots, delivery);
-    Ok(sender.process_until(stop, handler).await?)
+
+    // A `Timeout` is normal in a deployment: the next worker gets the unfinished jobs.
+    match sender.process_until(stop, handler).await {
+        Err(error) if error.kind() == ErrorKind::Timeout => tracing::warn!("the worker stopped: {error}"),
+        result => result?,
+    }
+    Ok(backend.close().await?)
 }
 
 async fn send(client: &Client, slots: &Slots, delivery: Delivery) -> HandlerResult {

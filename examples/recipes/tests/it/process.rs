@@ -57,8 +57,12 @@ impl Process {
 
     /// Sends `SIGTERM`, checks that the recipe exits successfully, and returns its lines.
     pub(crate) fn terminate(self) -> Vec<String> {
-        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("the recipe runs");
+        self.send_sigterm();
         self.finish()
+    }
+
+    pub(crate) fn send_sigterm(&self) {
+        kill_process(Pid::from_child(&self.child), Signal::TERM).expect("the recipe runs");
     }
 
     pub(crate) fn finish(mut self) -> Vec<String> {

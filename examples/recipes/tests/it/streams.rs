@@ -174,3 +174,24 @@ impl Endpoints {
         Ok(timeout(DEADLINE, self.requests.wait_for(is_done)).await??.clone())
     }
 }
+
+mod extended {
+    use crate::process::Process;
+
+    /// Waits out the recipe's drain of 20 s.
+    #[test]
+    fn job_queue_logs_a_job_that_outlasts_the_drain_and_exits_successfully() {
+        let worker = Process::start(env!("CARGO_BIN_EXE_job_queue"), "memory: 3600");
+        worker.wait_for("sending invoice 2");
+
+        worker.send_sigterm();
+        worker.wait_for_log("entries were still being handled");
+
+        // The recipe lists the dead letters after its worker has stopped.
+        let expected = [
+            "sending invoice 2",
+            r#"dead letter Ok(SendInvoice { order: 1, email: "nowhere" }): not an email address (invalid)"#,
+        ];
+        assert_eq!(worker.finish(), expected);
+    }
+}

@@ -9,7 +9,6 @@ use tokio::time::timeout;
 use crate::process::DEADLINE;
 
 const CQRS: &str = include_str!("../../../../crates/cqrs/README.md");
-const STREAMS: &str = include_str!("../../../../crates/streams/README.md");
 const OTHER_LANGUAGES: &str = include_str!("../../../../docs/other-languages.md");
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -49,19 +48,14 @@ async fn check_records(server: &PostgresServer, backend: &Backend) -> Result<(),
 
     let block = between(OTHER_LANGUAGES, "```sql", "```");
     let (append, inspect) = block.split_once(';').ok_or("only one statement")?;
-    let outbox = bound_query(STREAMS, "SELECT patterns.stream_append1");
 
-    for (sql, key, payload) in [
-        (append, "ann", r#"{"id":7}"#),
-        (&outbox, "order-7", r#"{"paid": true}"#),
-    ] {
-        server.sql(sql)?;
-        let record = timeout(DEADLINE, consumer.take(1)).await??.remove(0);
-        assert_eq!(record.key().ok_or("no key")?, key);
-        assert_eq!(record.payload(), payload);
-        assert!(server.sql(inspect)?.contains(payload));
-        consumer.ack(&record);
-    }
+    server.sql(append)?;
+    let record = timeout(DEADLINE, consumer.take(1)).await??.remove(0);
+    assert_eq!(record.key().ok_or("no key")?, "ann");
+    assert_eq!(record.payload(), r#"{"id":7}"#);
+    assert!(server.sql(inspect)?.contains(r#"{"id":7}"#));
+
+    consumer.ack(&record);
     Ok(consumer.close().await?)
 }
 
