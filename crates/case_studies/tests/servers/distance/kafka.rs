@@ -67,13 +67,13 @@ async fn a_worker_joins_a_busy_one_in_time(link: &Link) -> Outcome {
 async fn a_subscriber_joins_a_busy_one_in_time(link: &Link) -> Outcome {
     append(&open(&link.near_url, "jobs", 16).await?, 0..BACKLOG).await?;
 
-    // At a shorter round trip, even overlapping commits of a subscriber leave gaps in which a rebalance can continue.
+    // A subscriber commits less regularly than a worker, so its commits overlap only at a longer round trip.
     link.proxy.delay(Direction::ToClient, 2 * ROUND_TRIP);
     join_a_busy_member(async |handled: &AtomicU64| {
         let bus = KafkaBus::new(connect(&link.far_url).await?)?;
-        let options = pubsub::Options::new()
-            .group(GROUP)
-            .start(pubsub::Start::Beginning);
+        // A full subscription would pause the commits, which lets even overlapping ones end.
+        let options = pubsub::Options::new().capacity(2 * BACKLOG as usize);
+        let options = options.group(GROUP).start(pubsub::Start::Beginning);
         let mut subscription = bus.subscribe(&"jobs".parse()?, options).await?;
 
         while let Some(event) = subscription.next().await {
