@@ -45,9 +45,38 @@ async fn a_member_that_is_still_in_its_group_keeps_a_revoked_partition_if_a_comm
     }
 }
 
+#[tokio::test]
+async fn calls_ask_for_the_offsets_of_all_partitions_at_once() {
+    let brokers = MockCluster::new(1).unwrap();
+    let stream = open(&brokers, Duration::from_secs(6)).await;
+    stream.append(vec![Record::new("paid"); 2]).await;
+
+    // Each call asks where the partitions begin, and where they end.
+    let mut replies = vec![RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR; 6];
+    replies.push(RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED);
+    brokers.request_errors(RDKafkaApiKey::ListOffsets, &replies);
+
+    assert_eq!(stream.waiting("billing").await.unwrap(), 2);
+    stream.create_group_at_end("billing").await.unwrap();
+    assert_eq!(stream.waiting_records("billing", 1).await.unwrap().records, []);
+    stream.waiting("billing").await.unwrap_err();
+}
+
+#[tokio::test]
+async fn the_oldest_records_need_no_permission_for_a_group() {
+    let brokers = MockCluster::new(1).unwrap();
+    let stream = open(&brokers, Duration::from_secs(6)).await;
+    stream.append_one(Record::new("paid")).await.unwrap();
+
+    let refusals = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_GROUP_AUTHORIZATION_FAILED; 1_000];
+    brokers.request_errors(RDKafkaApiKey::FindCoordinator, &refusals);
+    assert_eq!(stream.oldest_records(10).await.unwrap().records.len(), 1);
+}
+
 mod extended {
     use std::thread;
 
+    use streams::Memory;
     use testkit::eventually;
     use tokio::runtime::Runtime;
 
@@ -139,6 +168,23 @@ mod extended {
             }
         };
         timeout(TIMEOUT, recovery).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn dead_letters_that_may_not_be_read_are_an_error() {
+        let brokers = MockCluster::new(1).unwrap();
+        let dead = open(&brokers, Duration::from_secs(6)).await;
+        dead.append_one(Record::new("paid")).await.unwrap();
+
+        // Later versions refuse a whole request for an error of one partition.
+        brokers
+            .apiversion(RDKafkaApiKey::Fetch, Some(0), Some(6))
+            .unwrap();
+        let refusals = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED; 1_000];
+        brokers.request_errors(RDKafkaApiKey::Fetch, &refusals);
+
+        let error = streams::redrive(&dead, &Memory::new("jobs")).await.unwrap_err();
+        assert!(error.to_string().contains("does not have permission"), "{error}");
     }
 
     /// The driver reports this refusal only once.

@@ -15,15 +15,23 @@ use rdkafka::{
     Offset, TopicPartitionList,
     admin::NewPartitions,
     consumer::{BaseConsumer, CommitMode, Consumer as _},
+    producer::{BaseProducer, BaseRecord, Producer as _},
 };
-use streams::{Consumer, ErrorKind, KafkaStream, Options, Record, Stream};
+use streams::{Consumer, DeadLetters, ErrorKind, KafkaStream, Options, Record, Stream};
 use testkit::{Failed, KafkaServer, eventually};
 use tokio::{runtime::Handle, task::block_in_place, time::timeout};
 
 use super::Case;
 
 /// Cases for a shared broker.
-pub(crate) const CASES: [Case; 6] = [
+pub(crate) const CASES: [Case; 8] = [
+    (
+        "a_purge_fails_only_while_an_earlier_transaction_stays_open",
+        |url| Box::pin(purge_beside_transactions(url)),
+    ),
+    ("transactions_among_dead_letters_are_no_error", |url| {
+        Box::pin(letters_beside_transactions(url))
+    }),
     ("an_older_handle_covers_partitions_that_were_added", |url| {
         Box::pin(grown(url))
     }),
@@ -91,6 +99,74 @@ async fn handle(consumer: &Consumer, count: usize) -> Result<Vec<u64>, Failed> {
     }
 
     Ok(handled)
+}
+
+/// A producer of another program.
+fn transactional_producer(kafka: &Kafka, id: &str) -> Result<BaseProducer, Failed> {
+    let producer: BaseProducer = kafka.client_config().set("transactional.id", id).create()?;
+    block_in_place(|| producer.init_transactions(TIMEOUT))?;
+    Ok(producer)
+}
+
+/// Begins a transaction, and appends a record in it.
+fn append_uncommitted(producer: &BaseProducer, topic: &str) -> Result<(), Failed> {
+    producer.begin_transaction()?;
+    let record = BaseRecord::<(), _>::to(topic).payload("from a transaction");
+    producer.send(record).map_err(|(error, _)| error)?;
+    Ok(block_in_place(|| producer.flush(TIMEOUT))?)
+}
+
+async fn purge_beside_transactions(url: String) -> Result<(), Failed> {
+    let name = testkit::unique("streams");
+    let stream = open(&url, &name).await?;
+    let kafka = Kafka::connect(&Config::parse(&url)?).await?;
+    let mut older = transactional_producer(&kafka, &format!("{name}.1"))?;
+    let mut newer = transactional_producer(&kafka, &format!("{name}.2"))?;
+
+    append_uncommitted(&older, &name)?;
+    stream.create_group_at_end(GROUP).await?;
+    append(&stream, 0..10).await?;
+    let error = streams::purge(&stream, GROUP).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Conflict);
+    assert!(
+        error
+            .to_string()
+            .contains("transaction is still open at offset 0"),
+        "{error}"
+    );
+
+    // Short transactions overlap from now on, so one is open at all times.
+    let purged = stream.clone();
+    let purge = tokio::spawn(async move { streams::purge(&purged, GROUP).await });
+    while !purge.is_finished() {
+        append_uncommitted(&newer, &name)?;
+        block_in_place(|| older.abort_transaction(TIMEOUT))?;
+        (older, newer) = (newer, older);
+    }
+    assert!(purge.await?? >= 10);
+
+    block_in_place(|| older.abort_transaction(TIMEOUT))?;
+    assert_eq!(stream.waiting_records(GROUP, 1).await?.records, []);
+    Ok(stream.remove().await?)
+}
+
+/// The offsets of an aborted transaction count as waiting letters, but none arrives for them.
+async fn letters_beside_transactions(url: String) -> Result<(), Failed> {
+    let name = testkit::unique("streams");
+    let (jobs, dead) = (streams::Memory::new("jobs"), open(&url, &name).await?);
+    let consumer = Consumer::join(&jobs, GROUP, Options::new().dead_letters(dead.clone())).await?;
+    jobs.append_one(Record::new("paid")).await?;
+    consumer.reject(&consumer.take(1).await?[0], "no such customer");
+    consumer.close().await?;
+
+    let other = transactional_producer(&Kafka::connect(&Config::parse(&url)?).await?, &name)?;
+    append_uncommitted(&other, &name)?;
+    block_in_place(|| other.abort_transaction(TIMEOUT))?;
+    append_uncommitted(&other, &name)?;
+
+    assert_eq!(DeadLetters::new(&dead, &jobs).list(10, |_| true).await?.len(), 1);
+    block_in_place(|| other.abort_transaction(TIMEOUT))?;
+    Ok(dead.remove().await?)
 }
 
 /// Kafka has no leases, so the option must not delay a rebalance.
