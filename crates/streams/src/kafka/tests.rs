@@ -8,6 +8,7 @@ use rdkafka::{
 };
 
 use testkit::eventually;
+use tokio::{runtime::Handle, task::block_in_place};
 
 use super::*;
 use crate::{Consumer, Options, backend::FetchRequest};
@@ -58,8 +59,8 @@ async fn opening_an_existing_topic_needs_no_permission_to_create_one() {
     assert_eq!(stream.unwrap().capability().partitions, 3);
 }
 
-#[test]
-fn health_reports_a_missing_read_permission_until_it_is_granted() {
+#[tokio::test(flavor = "multi_thread")]
+async fn health_reports_a_missing_read_permission_until_it_is_granted() {
     let brokers = MockCluster::new(1).unwrap();
     brokers.create_topic("orders", 1, 1).unwrap();
 
@@ -71,29 +72,22 @@ fn health_reports_a_missing_read_permission_until_it_is_granted() {
     // Each error refuses one fetch. There are enough of them to last until they are cleared.
     let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED; 1_000];
     brokers.request_errors(RDKafkaApiKey::Fetch, &refused);
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    let _context = runtime.enter();
     let stream = KafkaStream(Arc::new(stream(
         &brokers.bootstrap_servers(),
         Duration::from_secs(6),
     )));
 
-    runtime
-        .block_on(stream.append(vec![Record::new("paid")]))
-        .remove(0)
-        .unwrap();
+    stream.append_one(Record::new("paid")).await.unwrap();
 
-    let health = || runtime.block_on(stream.health());
+    let health = || block_in_place(|| Handle::current().block_on(stream.health()));
     // Without a consumer, nothing fetches, so the stream is still healthy.
     health().unwrap();
-    let consumer = runtime
-        .block_on(Consumer::join(&stream, "billing", Options::new()))
-        .unwrap();
+    let consumer = Consumer::join(&stream, "billing", Options::new()).await.unwrap();
     let is_refused = || health().is_err_and(|error| error.kind() == ErrorKind::Config);
     eventually(TIMEOUT, "an error of the configuration", is_refused);
     brokers.clear_request_errors(RDKafkaApiKey::Fetch);
     eventually(TIMEOUT, "health", || health().is_ok());
-    runtime.block_on(consumer.close()).unwrap();
+    consumer.close().await.unwrap();
 }
 
 /// A member that has fetched the only record of a mock cluster's topic, and the id of that record.
