@@ -51,7 +51,8 @@ impl Delivery {
         &self.record
     }
 
-    /// Returns the record's id in the stream, which stays the same when it is redelivered.
+    /// Returns the record's id in the stream, which stays the same when it is redelivered. With
+    /// [`skip_copies`](crate::Options::skip_copies), a postponed record can come back with the id of a later copy.
     #[must_use]
     pub fn id(&self) -> EntryId {
         self.id
