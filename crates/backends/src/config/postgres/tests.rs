@@ -29,6 +29,7 @@ fn spellings_of_sqlx_mean_the_same() {
         ("statement-cache-capacity=0", "prepare=false"),
         ("statement-cache-capacity=0&prepare=true", "prepare=true"),
         ("options[lock_timeout]=3s", "options=-c%20lock_timeout=3s"),
+        ("options[app.user]=a@b", "options=-c%20app.user=a%40b"),
         ("options%5Ba.b%5D=x%20y%5C", r"options=-c%20a.b=x\%20y\\"),
         (
             "options[a]=1&options=-c%20b=2&options[c]=3",
