@@ -116,6 +116,8 @@ impl<P: Pool> Stream for InTransaction<P> {
             .tests_groups()
             .tests_retries()
             .tests_waiting_records()
+            .tests_oldest_records()
+            .tests_purge()
     }
 
     fn name(&self) -> &str {
