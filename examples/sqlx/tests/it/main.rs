@@ -2,6 +2,7 @@
 //!
 //! `#[sqlx::test]` creates a database for each test, so the user needs the permission `CREATEDB`.
 
+mod arguments;
 mod process;
 mod saga_step;
 #[cfg(feature = "sea-orm")]
