@@ -42,7 +42,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [packages, docs, archive, caller-size, examples, laptop, models, windows, fuzz, benches, allocations, distance, churn, oldest-rust, install, released, peer-benches, features, semver, fresh, tests]
+        step: [packages, docs, archive, caller-size, examples, laptop, models, windows, fuzz, benches, allocations, distance, churn, sqlx, oldest-rust, oldest-dependencies, install, released, peer-benches, features, semver, fresh, tests]
     env:
       BACKENDS_NATIVE: "1"
     steps:
