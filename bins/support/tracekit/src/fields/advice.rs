@@ -23,7 +23,7 @@ const ORIGINAL_URL_NAMES: &[&str] = &[
     "requestline", "httprequest",
 ];
 /// The host or the URL in such an object is where a request came from.
-const SENDER_PREFIXES: [&str; 5] = ["client.", "source.", "user.", "referer.", "referrer."];
+const SENDER_PREFIXES: [&str; 6] = ["client.", "source.", "user.", "referer.", "referrer.", "geoip."];
 /// The endings of headers in which a proxy names the client. Those of CDNs come first, because a proxy behind the CDN
 /// may overwrite the others.
 #[rustfmt::skip]
@@ -39,7 +39,8 @@ impl Sample<'_> {
     /// Offers the fields that tell apart requests with the same `key`. They are not added to the key, because `host`
     /// may as well name the machine that wrote the line.
     pub(super) fn note_on_objects(&self, key: usize) -> Option<String> {
-        let has_urls = self.has_mostly(key, has_url);
+        // A field such as `cache_key` leaves out parts of the URL on purpose.
+        let has_urls = self.has_mostly(key, has_url) && !normalised(&self.names[key]).ends_with("key");
         let mut originals = self.find_all(&[OBJECT_NAMES, ORIGINAL_URL_NAMES].concat());
         originals.retain(|other| has_urls && self.has_other_urls(*other, key));
         let url = originals.first().copied().unwrap_or(key);
@@ -65,21 +66,20 @@ impl Sample<'_> {
         ))
     }
 
-    /// The fields like `X-Forwarded-For` that have addresses, the most trustworthy first.
-    pub(super) fn proxy_headers(&self) -> Vec<usize> {
+    /// The field like `X-Forwarded-For` that most often names another client than the `key` does.
+    pub(super) fn best_header(&self, key: &[usize]) -> Option<usize> {
         let ending_with = |ending| self.positions(|name| normalised(name).ends_with(ending));
         let mut headers: Vec<usize> = PROXY_HEADERS.iter().flat_map(ending_with).collect();
         headers.extend(self.positions(is_forwarded));
-        headers.retain(|index| self.has_mostly(*index, has_address));
-        headers
-    }
+        headers.retain(|index| !key.contains(index) && self.has_mostly(*index, has_address));
 
-    /// Of the `headers`, the first that most often names another client than the field `key` does.
-    pub(super) fn best_header(&self, headers: Vec<usize>, key: usize) -> Option<usize> {
-        let differs =
-            |(header, key): &(&str, &str)| has_address(header) && client_key(header) != client_key(key);
-        let count = |header: &usize| self.pairs(*header, key).filter(differs).count();
-        let best = headers.into_iter().min_by_key(|header| Reverse(count(header)));
+        let differs = |(sent, key): &(&str, &str)| has_address(sent) && client_key(sent) != client_key(key);
+        let count = |header: &usize| self.pairs(*header, key[0]).filter(differs).count();
+
+        // If a header confirms the key, other addresses in the less trustworthy ones are those of proxies.
+        let confirms_key = |header: &usize| self.is_mostly_filled(*header) && count(header) == 0;
+        let candidates = headers.into_iter().take_while(|header| !confirms_key(header));
+        let best = candidates.min_by_key(|header| Reverse(count(header)));
         best.filter(|header| count(header) > 0)
     }
 
@@ -113,6 +113,8 @@ impl Sample<'_> {
     }
 }
 
+/// Whether a field is a parameter of the URL, such as `req.query.page`, but not `db.query.duration`.
 fn is_in_query(name: &str) -> bool {
-    name.rsplit('.').skip(1).any(|parent| parent.contains("query"))
+    let is_in_request = name.contains("req.query") || name.contains("request.query");
+    is_of_visitor(name) && (is_in_request || name.starts_with("query"))
 }

@@ -81,6 +81,31 @@ fn a_parameter_is_used_if_the_server_has_no_field_of_its_own() {
 }
 
 #[test]
+fn a_parameter_wins_over_a_field_that_is_constant_or_mostly_missing() {
+    // A line without a request does not make the path vary.
+    let resized = log(r#""path":"/resize","params":{"url":"/#.jpg"}"#) + r#"{"message":"stopping"}"#;
+    assert_eq!(read(resized, &[], OBJECTS).unwrap().key_count(), 2);
+
+    let one_user = log(r#""ts":1,"user":"svc","headers":{"api_key":"k#"}"#);
+    check(one_user, &[], CLIENTS, "k1 k2");
+
+    let anonymous = log(r#""ts":1,"params":{"client_id":"c#"}"#);
+    let signed_in = log(r#""ts":1,"params":{"client_id":"c#"},"user":"u#""#);
+    check(
+        anonymous.repeat(2) + &signed_in,
+        &[],
+        CLIENTS,
+        "c1 c2 c1 c2 c1 c2",
+    );
+}
+
+#[test]
+fn a_rare_parameter_does_not_win_over_a_constant_field() {
+    let rare = r#"{"ts":1,"ip":"a","query":{"client_ip":"192.0.2.9"}}"#;
+    check(log(r#""ts":1,"ip":"a""#) + rare, &[], CLIENTS, "a a a");
+}
+
+#[test]
 fn a_note_offers_the_flag_that_tells_objects_apart() {
     for (members, flag) in [
         // Traefik, Envoy, Cloudflare, Akamai and CloudFront.
@@ -126,6 +151,7 @@ fn a_note_offers_the_flag_that_tells_objects_apart() {
         ),
         (r#""path":"/","query":{"page":#}"#, "path,query.page"),
         (r#""path":"/","queryParams":{"p":#}"#, "path,queryParams.p"),
+        (r#""path":"/","req":{"query":{"p":#}}"#, "path,req.query.p"),
         // A visitor has chosen this name, so it must not reach a shell.
         (r#""path":"/","query":{"a';b":#}"#, "path,2"),
     ] {
@@ -160,6 +186,25 @@ fn a_key_that_has_the_whole_url_gets_no_advice() {
 }
 
 #[test]
+fn fields_that_only_resemble_a_part_of_the_url_get_no_advice() {
+    for members in [
+        r#""path":"/","query_stats":{"count":#}"#,
+        r#""path":"/","db":{"query":{"duration":#}}"#,
+        r#""path":"/","geoip":{"domain":"isp#.example"}"#,
+    ] {
+        assert_eq!(notes(members, &[], OBJECTS), "", "{members}");
+    }
+}
+
+#[test]
+fn the_url_is_not_offered_in_place_of_a_cache_key() {
+    for name in ["key", "cache_key"] {
+        let members = format!(r#""{name}":"/a","url":"/a?utm=#""#);
+        assert_eq!(notes(&members, &[], OBJECTS), "", "{name}");
+    }
+}
+
+#[test]
 fn the_header_of_a_cdn_is_offered_and_gives_the_clients() {
     for (header, name) in [
         (r#""http_cf_connecting_ip":"192.0.2.#""#, "http_cf_connecting_ip"),
@@ -183,16 +228,44 @@ fn the_header_of_a_cdn_is_offered_and_gives_the_clients() {
             "headers.X-Forwarded-For",
         ),
     ] {
-        let direct = r#"{"ts":2,"remote_ip":"203.0.113.7"}"#;
-        let file = log(&format!(r#""ts":1,"remote_ip":"198.51.100.1",{header}"#)) + direct;
+        let file = log(&format!(r#""ts":1,"remote_ip":"198.51.100.1",{header}"#));
 
         assert_eq!(read(&file, &[], CLIENTS).unwrap().forwarded_field(), Some(name));
-        check(
-            &file,
-            &["--trace-key", name],
-            CLIENTS,
-            "192.0.2.1 192.0.2.2 203.0.113.7",
-        );
+        check(&file, &["--trace-key", name], CLIENTS, "192.0.2.1 192.0.2.2");
+    }
+}
+
+#[test]
+fn a_line_without_x_forwarded_for_counts_by_its_peer() {
+    for (header, peer) in [
+        (r#""192.0.2.#""#, r#""remote_ip":"203.0.113.7""#),
+        (r#"["192.0.2.#"]"#, r#""remote_ip":"203.0.113.7""#),
+        (r#""192.0.2.#""#, r#""headers":{"remote-addr":"203.0.113.7"}"#),
+        (r#""192.0.2.#""#, r#""ip":"203.0.113.7","query":{"client_ip":""}"#),
+    ] {
+        let proxied = log(&format!(r#""ts":1,{peer},"x-forwarded-for":{header}"#));
+        let file = proxied + &format!(r#"{{"ts":2,{peer}}}"#);
+
+        let flags = ["--trace-key", "x-forwarded-for"];
+        check(file, &flags, CLIENTS, "192.0.2.1 192.0.2.2 203.0.113.7");
+    }
+}
+
+#[test]
+fn a_line_without_another_header_in_the_key_is_left_out() {
+    for name in ["http_cf_connecting_ip", "x_real_ip"] {
+        let proxied = log(&format!(r#""ts":1,"ip":"198.51.100.1","{name}":"192.0.2.#""#));
+        let file = proxied + r#"{"ts":2,"ip":"10.0.0.9"}"#;
+        check(file, &["--trace-key", name], CLIENTS, "192.0.2.1 192.0.2.2");
+    }
+}
+
+#[test]
+fn a_rare_header_does_not_hide_the_one_with_the_clients() {
+    for address in ["198.51.100.1", "203.0.113.7"] {
+        let rare = format!(r#"{{"ts":2,"ip":"198.51.100.1","true_client_ip":"{address}"}}"#);
+        let file = log(r#""ts":1,"ip":"198.51.100.1","xff":"192.0.2.#""#) + &rare;
+        assert_eq!(read(file, &[], CLIENTS).unwrap().forwarded_field(), Some("xff"));
     }
 }
 
@@ -201,6 +274,7 @@ fn a_header_without_other_clients_is_not_offered() {
     for header in [
         r#""http_cf_connecting_ip":"192.0.2.#","realip_remote_addr":"198.51.100.1""#,
         r#""x_forwarded_for":"192.0.2.#, 198.51.100.1""#,
+        r#""x_forwarded_for":"192.0.2.#, 198.51.100.1","x_real_ip":"198.51.100.1""#,
         r#""x_real_ip":"-""#,
     ] {
         let file = log(&format!(r#""ts":1,"remote_addr":"192.0.2.#",{header}"#));
