@@ -27,7 +27,7 @@ pub(super) fn suite() -> Suite<Test> {
 
     tests![|test, jars| {
         let (_broker, link) = start_broker(jars)?;
-        block_on(test(&link))?
+        block_on(test(&link))?;
     };
         a_worker_joins_a_busy_one_in_time,
         a_subscriber_joins_a_busy_one_in_time,

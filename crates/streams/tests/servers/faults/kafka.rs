@@ -126,7 +126,9 @@ async fn purge_beside_transactions(url: String) -> Result<(), Failed> {
     append_uncommitted(&older, &name)?;
     stream.create_group_at_end(GROUP).await?;
     append(&stream, 0..10).await?;
-    let error = streams::purge(&stream, GROUP).await.unwrap_err();
+    let error = streams::purge(&stream, GROUP)
+        .await
+        .expect_err("a transaction is open");
     assert_eq!(error.kind(), ErrorKind::Conflict);
     assert!(
         error
