@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use backends::{
-    Error, Result,
+    Error, ErrorKind, Result,
     tokio_postgres_0_7::{Value, column, tokio_postgres::types::Type},
 };
 use tokio::time::{Instant, sleep};
@@ -17,6 +17,10 @@ use super::Inner;
 /// and move pending records themselves.
 const MAX_LOCK_WAIT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Moves all pending records of the partitions that are not locked, however long that takes.
+const MOVE_ALL: &str = "SELECT patterns.stream_prepare2($1, ARRAY(
+    SELECT partition FROM patterns.stream_partitions1 WHERE stream = $1 FOR NO KEY UPDATE SKIP LOCKED), true)";
 
 /// The ids of the pending records of a partition.
 struct PendingIds {
@@ -36,7 +40,11 @@ impl Inner {
 
         let mut changed_at = Instant::now();
         while !due.is_empty() {
-            let moved = self.postgres.query(op, &self.move_sql(&due), &[]).await;
+            let moved = match self.postgres.query(op, &self.move_sql(&due), &[]).await {
+                // A block needs a permission for the language PL/pgSQL, and a function does not.
+                Err(error) if error.kind() == ErrorKind::Config => self.query(op, MOVE_ALL, &[]).await,
+                moved => moved,
+            };
             moved.map_err(Error::mark_idempotent)?;
 
             let starts = due.iter().map(|ids| (ids.partition, ids.oldest));

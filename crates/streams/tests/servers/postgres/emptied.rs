@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use streams::{Consumer, PostgresStream, Stream};
-use testkit::Failed;
-use tokio::time::timeout;
+use testkit::{Failed, eventually};
+use tokio::{task::block_in_place, time::timeout};
 
 use super::{handle, join, purge::Queue, record};
 
@@ -47,6 +47,7 @@ pub(super) async fn open_repairs_an_emptied_queue(queue: &Queue) -> Result<(), F
     // These are more than the group has handled, so a consumer could not notice anything.
     let jobs = open_again(queue).await?;
     append(&jobs, 2, 15).await?;
+    jobs.health().await?;
     assert_eq!(jobs.waiting("g").await?, 15);
     assert_eq!(jobs.oldest_records(100).await?.records.len(), 15);
 
@@ -80,7 +81,7 @@ pub(super) async fn a_running_consumer_repairs_an_emptied_queue(queue: &Queue) -
     queue
         .run(&format!(
             "DO $$ BEGIN
-                UPDATE patterns.stream_progress1 SET low = 0 WHERE name = '';
+                PERFORM patterns.stream_trim1(1, '{{0}}', 100);
                 {DELETE_ALL};
                 PERFORM patterns.stream_append1(1, '{{0,0,0}}', '{{k2,k2,k2}}', '{{0,1,2}}', '{{}}');
             END $$"
@@ -106,27 +107,57 @@ pub(super) async fn deleting_the_last_job_repeats_no_handled_one(queue: &Queue) 
     let jobs = open_again(queue).await?;
     assert_eq!(jobs.waiting("g").await?, 0);
     assert_eq!(jobs.waiting("audit").await?, 10);
-    Ok(())
+    Ok(jobs.health().await?)
 }
 
-/// `pg_restore` loads the progress before the records, and creates the primary keys last.
-pub(super) async fn a_table_that_is_being_restored_is_left_alone(queue: &Queue) -> Result<(), Failed> {
-    expect_no_repair(queue, "DROP CONSTRAINT stream_records1_pkey").await
+/// A crash without `synchronous_commit` leaves the same state.
+pub(super) async fn lost_last_rows_fail_health_and_repeat_no_job(queue: &Queue) -> Result<(), Failed> {
+    // This group keeps all rows stored, so nothing shows whether they are old or new.
+    queue.jobs.create_group_at_end("audit").await?;
+    handle_ten(&queue.jobs).await?;
+    queue.run(&format!("{DELETE_ALL} WHERE position >= 7")).await?;
+
+    let jobs = open_again(queue).await?;
+    let error = jobs.health().await.expect_err("the group is ahead");
+    assert!(error.to_string().contains("partition 0 were deleted"), "{error}");
+
+    // The way out that the error gives.
+    let consumer = join(&jobs).await?;
+    let has_noticed = || consumer.stats().troubles > 0;
+    block_in_place(|| eventually(Duration::from_secs(30), "the consumer notices it", has_noticed));
+    append(&jobs, 2, 3).await?;
+    expect(&consumer, 2, 3).await?;
+
+    open_again(queue).await?.health().await?;
+    Ok(consumer.close().await?)
 }
 
-pub(super) async fn open_succeeds_if_the_repair_fails(queue: &Queue) -> Result<(), Failed> {
-    expect_no_repair(queue, "ADD CHECK (payload <> '')").await
+/// A dump has the progress before the records.
+pub(super) async fn a_restore_can_load_the_records_after_an_open(queue: &Queue) -> Result<(), Failed> {
+    handle_ten(&queue.jobs).await?;
+    append(&queue.jobs, 2, 3).await?;
+    queue
+        .run("CREATE TABLE patterns.dump AS TABLE patterns.stream_records1")
+        .await?;
+    queue.run(DELETE_ALL).await?;
+
+    let jobs = open_again(queue).await?;
+    queue
+        .run("INSERT INTO patterns.stream_records1 TABLE patterns.dump")
+        .await?;
+
+    let consumer = join(&jobs).await?;
+    expect(&consumer, 2, 3).await?;
+    Ok(consumer.close().await?)
 }
 
-/// Empties the table of records, alters it, and asserts that `open` succeeds and leaves it empty.
-async fn expect_no_repair(queue: &Queue, alteration: &str) -> Result<(), Failed> {
+pub(super) async fn a_failed_repair_fails_health_but_not_open(queue: &Queue) -> Result<(), Failed> {
     handle_ten(&queue.jobs).await?;
     queue.run(DELETE_ALL).await?;
-    let alter = format!("ALTER TABLE patterns.stream_records1 {alteration}");
-    queue.run(&alter).await?;
+    queue
+        .run("ALTER TABLE patterns.stream_progress1 ADD CHECK (low > 0)")
+        .await?;
 
-    open_again(queue).await?;
-    let rows = queue.number("SELECT count(*) FROM patterns.stream_records1");
-    assert_eq!(rows.await?, 0);
+    assert!(open_again(queue).await?.health().await.is_err());
     Ok(())
 }
