@@ -48,7 +48,11 @@ impl AsyncCommits {
             // The driver logs a failure itself only if nobody asks for the reply.
             Some(Err(error)) => {
                 let context = commit.consumer.context();
-                context.log(RDKafkaLogLevel::Warning, "COMMITFAIL", &error.to_string());
+                let message = format!(
+                    "{error}, for {:?}",
+                    commit.consumer.assignment().unwrap_or_default()
+                );
+                context.log(RDKafkaLogLevel::Warning, "COMMITFAIL", &message);
             }
             None | Some(Ok(())) => {}
         }

@@ -5,8 +5,7 @@ use std::{ops::Range, time::Duration};
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{Consumer, ConsumerContext},
-    error::{KafkaError, KafkaResult},
-    types::RDKafkaErrorCode as Code,
+    error::KafkaResult,
 };
 
 use super::position::ask_leader;
@@ -59,8 +58,11 @@ pub fn list_offsets<C: ConsumerContext>(
             .into_iter()
             .map(|element| match element.offset() {
                 Offset::Offset(offset) => Ok(offset),
-                // The driver skips a partition without a leader. It returns this error if you ask for that one alone.
-                _ => Err(KafkaError::MetadataFetch(Code::UnknownPartition)),
+                // The driver skips a partition without a leader, and hides the result of a request that it has repeated.
+                _ => {
+                    let (first, end) = consumer.fetch_watermarks(topic, element.partition(), timeout)?;
+                    Ok(if boundary == Offset::End { end } else { first })
+                }
             });
         offsets.collect()
     })
@@ -128,6 +130,22 @@ mod tests {
         let watermarks = list_watermarks(&consumer, "orders", &[3, 0, 2], LONG);
         assert_eq!(watermarks, Ok(vec![0..3, 0..0, 0..2]));
         list_watermarks(&consumer, "orders", &[3, 0, 2], LONG).unwrap_err();
+    }
+
+    #[test]
+    fn a_request_that_the_driver_repeats_is_no_error() {
+        let brokers = MockCluster::new(1).unwrap();
+        let consumer: BaseConsumer = fill(&brokers).create().unwrap();
+
+        let accepted = RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR;
+        let refused = RDKafkaRespErr::RD_KAFKA_RESP_ERR_LEADER_NOT_AVAILABLE;
+        brokers.request_errors(
+            RDKafkaApiKey::ListOffsets,
+            &[refused, accepted, refused, accepted],
+        );
+
+        let ends = list_offsets(&consumer, "orders", &[3, 2], Offset::End, LONG);
+        assert_eq!(ends, Ok(vec![3, 2]));
     }
 
     #[test]
