@@ -52,8 +52,12 @@ const OP: &str = "purge";
 /// # }
 /// ```
 pub async fn purge(stream: &impl Stream, group: &str) -> Result<u64> {
-    // This comes first, so that the count includes the records of those transactions.
-    stream.wait_for_transactions().await?;
+    // This comes first, so that the count includes the records of those transactions. One that stays open hides only
+    // the later records, so the earlier ones are discarded all the same.
+    let open_transaction = match stream.wait_for_transactions().await {
+        Err(error) if error.kind() != ErrorKind::Conflict => return Err(error),
+        result => result,
+    };
 
     let marker = format!("{group}.being-purged");
     let groups = stream.groups().await?;
@@ -82,7 +86,7 @@ pub async fn purge(stream: &impl Stream, group: &str) -> Result<u64> {
         );
         return Err(conflict(stream, text));
     }
-    Ok(found.waiting)
+    open_transaction.map(|()| found.waiting)
 }
 
 /// Returns `false` if a consumer has joined meanwhile.
@@ -234,12 +238,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_open_transaction_fails_the_purge_before_it_changes_anything() {
+    async fn an_open_transaction_fails_the_purge_after_it_has_discarded_what_it_can() {
         let jobs = Interleaved::new(Event::TransactionStaysOpen).await;
         let error = purge(&jobs, "workers").await.unwrap_err();
 
         assert_eq!(error.kind(), ErrorKind::Conflict);
-        assert_eq!(jobs.0.groups().await.unwrap(), groups(3, 3));
+        assert_eq!(jobs.0.groups().await.unwrap(), groups(3, 0));
+
+        let typo = purge(&jobs, "wokers").await.unwrap_err();
+        assert_eq!(typo.kind(), ErrorKind::Invalid);
     }
 
     #[tokio::test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use backends::{Config, Postgres, tokio_postgres_0_7::column};
 use streams::{PostgresStream, Stream, backend::FetchRequest, purge};
-use testkit::{Failed, unique};
+use testkit::{Failed, PostgresServer, unique};
 
 /// More records than two trims of a consumer delete in a partition.
 const BACKLOG: u64 = 45_000;
@@ -80,6 +80,21 @@ pub(super) async fn a_group_starts_behind_a_backlog_in_small_steps(queue: &Queue
     let largest_transaction =
         "SELECT count(*) FROM patterns.stream_records1 GROUP BY xmin::text ORDER BY 1 DESC LIMIT 1";
     assert!(queue.number(largest_transaction).await? < BACKLOG.cast_signed() / 2);
+    Ok(())
+}
+
+pub(super) async fn a_purge_needs_no_permission_for_plpgsql(program: &str) -> Result<(), Failed> {
+    let server = PostgresServer::start(program, &[], "host all all 127.0.0.1/32 trust")?;
+    server.sql(&PostgresStream::migration("patterns"))?;
+    server.sql("CREATE ROLE app LOGIN IN ROLE pg_read_all_data, pg_write_all_data; REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC")?;
+
+    let config = Config::parse(&format!("postgres://app@{}/postgres", server.addr()))?;
+    let jobs = PostgresStream::open(Postgres::connect(&config).await?, "jobs").await?;
+    jobs.create_group_at_end("g").await?;
+    server.sql("SELECT patterns.stream_append1('jobs', NULL, 'old')")?;
+
+    assert_eq!(purge(&jobs, "g").await?, 1);
+    assert_eq!(jobs.waiting("g").await?, 0);
     Ok(())
 }
 
