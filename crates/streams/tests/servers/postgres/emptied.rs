@@ -40,19 +40,41 @@ async fn open_again(queue: &Queue) -> Result<PostgresStream, Failed> {
     Ok(PostgresStream::open_with_partitions(queue.postgres.clone(), "jobs", 1).await?)
 }
 
-pub(super) async fn open_repairs_an_emptied_queue(queue: &Queue) -> Result<(), Failed> {
+pub(super) async fn health_fails_after_an_emptied_queue_has_skipped_jobs(
+    queue: &Queue,
+) -> Result<(), Failed> {
+    handle_ten(&queue.jobs).await?;
+    open_again(queue).await?.health().await?;
+    queue.run(DELETE_ALL).await?;
+
+    // These are more than the group has handled, so a consumer cannot notice anything.
+    let jobs = open_again(queue).await?;
+    append(&jobs, 2, 15).await?;
+    let consumer = join(&jobs).await?;
+    handle(&consumer, 5).await?;
+    consumer.close().await?;
+
+    let error = jobs.health().await.expect_err("ten jobs were skipped");
+    assert!(
+        error.to_string().contains("the group g may skip new records"),
+        "{error}"
+    );
+    Ok(())
+}
+
+pub(super) async fn health_passes_once_a_consumer_has_repaired_an_emptied_queue(
+    queue: &Queue,
+) -> Result<(), Failed> {
     handle_ten(&queue.jobs).await?;
     queue.run(DELETE_ALL).await?;
 
-    // These are more than the group has handled, so a consumer could not notice anything.
     let jobs = open_again(queue).await?;
-    append(&jobs, 2, 15).await?;
-    jobs.health().await?;
-    assert_eq!(jobs.waiting("g").await?, 15);
-    assert_eq!(jobs.oldest_records(100).await?.records.len(), 15);
+    append(&jobs, 2, 3).await?;
+    assert!(jobs.health().await.is_err());
 
-    let consumer = join(&jobs).await?;
-    expect(&consumer, 2, 15).await?;
+    let consumer = join(&queue.jobs).await?;
+    expect(&consumer, 2, 3).await?;
+    jobs.health().await?;
     Ok(consumer.close().await?)
 }
 
@@ -87,6 +109,9 @@ pub(super) async fn a_running_consumer_repairs_an_emptied_queue(queue: &Queue) -
             END $$"
         ))
         .await?;
+
+    // The consumer repairs the partition, so a producer that starts now has nothing to report.
+    open_again(queue).await?.health().await?;
 
     expect(&consumer, 2, 3).await?;
     assert!(consumer.stats().troubles > 0);
@@ -146,18 +171,8 @@ pub(super) async fn a_restore_can_load_the_records_after_an_open(queue: &Queue) 
         .run("INSERT INTO patterns.stream_records1 TABLE patterns.dump")
         .await?;
 
+    assert_eq!(jobs.waiting("g").await?, 3);
     let consumer = join(&jobs).await?;
     expect(&consumer, 2, 3).await?;
     Ok(consumer.close().await?)
-}
-
-pub(super) async fn a_failed_repair_fails_health_but_not_open(queue: &Queue) -> Result<(), Failed> {
-    handle_ten(&queue.jobs).await?;
-    queue.run(DELETE_ALL).await?;
-    queue
-        .run("ALTER TABLE patterns.stream_progress1 ADD CHECK (low > 0)")
-        .await?;
-
-    assert!(open_again(queue).await?.health().await.is_err());
-    Ok(())
 }
