@@ -23,7 +23,7 @@ from servers import reserve
 from workspace import Workspace, parse_package
 
 LIST = ROOT / ".ci/released.txt"
-ENTRY = re.compile(r"(?P<name>\S.*?) -- (corrected|text|internal): \S.*")
+ENTRY = re.compile(r"(?P<name>\S.*?) -- (corrected|text|internal|new): \S.*")
 FAILED = re.compile(r"^test (.*?)(?: - should panic)? +\.\.\. FAILED", re.MULTILINE)
 
 # The features that only the tests on other servers need.
@@ -44,7 +44,7 @@ def parse_list(text: str) -> Release:
     for entry in entries:
         match = ENTRY.fullmatch(entry)
         if not match:
-            sys.exit(f"{LIST.name}: expected `NAME -- corrected|text|internal: REASON`, found `{entry}`")
+            sys.exit(f"{LIST.name}: expected `NAME -- corrected|text|internal|new: REASON`, found `{entry}`")
         names.add(match["name"])
 
     files = {name for name in names if name.endswith(".rs")}
