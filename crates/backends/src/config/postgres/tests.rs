@@ -52,6 +52,20 @@ fn spellings_of_sqlx_mean_the_same() {
 }
 
 #[test]
+fn a_password_may_contain_a_spelling_of_sqlx() {
+    for (unescaped, escaped) in [
+        ("u:p?ssl-mode=x@h/db", "u:p%3Fssl-mode=x@h/db"),
+        ("u:p?options[a]=x@h", "u:p%3Foptions[a]=x@h"),
+        // After hosts, the `@` belongs to the option.
+        ("h:1,[::1]?ssl-ca=a@b", "h:1,[::1]?ssl-ca=a%40b"),
+        ("h:1/db?options[a]=b@c", "h:1/db?options[a]=b%40c"),
+    ] {
+        let [unescaped, escaped] = [unescaped, escaped].map(|text| format!("postgres://{text}"));
+        assert_eq!(config(&unescaped), config(&escaped), "{unescaped}");
+    }
+}
+
+#[test]
 fn spellings_of_libpq_mean_the_same() {
     for (one, other) in [
         (
