@@ -56,8 +56,10 @@ fn a_password_may_contain_a_spelling_of_sqlx() {
     for (unescaped, escaped) in [
         ("u:p?ssl-mode=x@h/db", "u:p%3Fssl-mode=x@h/db"),
         ("u:p?options[a]=x@h", "u:p%3Foptions[a]=x@h"),
-        // After hosts, the `@` belongs to the option.
-        ("h:1,[::1]?ssl-ca=a@b", "h:1,[::1]?ssl-ca=a%40b"),
+        ("u:1?ssl-ca=x@h", "u:1%3Fssl-ca=x@h"),
+        ("u:?ssl-ca=x@h", "u:%3Fssl-ca=x@h"),
+        // These cannot be passwords, so the `@` belongs to the option.
+        ("h?ssl-ca=a@b", "h?ssl-ca=a%40b"),
         ("h:1/db?options[a]=b@c", "h:1/db?options[a]=b%40c"),
     ] {
         let [unescaped, escaped] = [unescaped, escaped].map(|text| format!("postgres://{text}"));
