@@ -36,6 +36,12 @@ impl Inner {
         Ok(())
     }
 
+    /// Forgets a group that a consumer has just set back. A later `health` could not see that if the group has caught up.
+    pub(super) fn forget_group_ahead(&self, group: &str, partition: i32) {
+        let mut ahead = self.groups_ahead.lock();
+        ahead.retain(|ends| ends.group != group || ends.partition != partition);
+    }
+
     /// Fails until each of those groups was set back or removed. It is not enough that the partition has caught up,
     /// because the group then skips its new records.
     pub(super) async fn check_groups_ahead(&self) -> Result<()> {
@@ -58,7 +64,7 @@ impl Inner {
         };
         let text = format!(
             "rows of partition {partition} were deleted or lost, so the group {group} may skip new records: start its \
-             consumer now, or if this persists, append those records again and restart this process"
+             consumer now, or if this persists, check that those records have run, and restart this process"
         );
         Err(Error::new(ErrorKind::Corrupt, BACKEND, "health", text))
     }

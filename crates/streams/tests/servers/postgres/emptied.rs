@@ -78,6 +78,22 @@ pub(super) async fn health_passes_once_a_consumer_has_repaired_an_emptied_queue(
     Ok(consumer.close().await?)
 }
 
+pub(super) async fn health_passes_after_a_repaired_group_has_caught_up(queue: &Queue) -> Result<(), Failed> {
+    handle_ten(&queue.jobs).await?;
+    queue.run(DELETE_ALL).await?;
+
+    let jobs = open_again(queue).await?;
+    append(&jobs, 2, 3).await?;
+    let consumer = join(&jobs).await?;
+    expect(&consumer, 2, 3).await?;
+
+    // The first check comes only after the group has passed its old position.
+    append(&jobs, 3, 12).await?;
+    expect(&consumer, 3, 12).await?;
+    jobs.health().await?;
+    Ok(consumer.close().await?)
+}
+
 pub(super) async fn a_new_consumer_repairs_an_emptied_queue(queue: &Queue) -> Result<(), Failed> {
     handle_ten(&queue.jobs).await?;
     queue.run(DELETE_ALL).await?;
