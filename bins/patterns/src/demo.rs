@@ -117,7 +117,9 @@ impl Demo {
     }
 
     fn circuit_breaker(&self) -> anyhow::Result<String> {
-        let report = self.run_checked(&["circuit-breaker", "--requests", self.requests("10M", "200k")])?;
+        // Calls advance the simulated time. With several workers, one that stalls would delay the recovery.
+        let requests = self.requests("10M", "200k");
+        let report = self.run_checked(&["circuit-breaker", "--concurrency", "1", "--requests", requests])?;
 
         Ok(format!(
             "It opened {:.1} s after the first failures, closed {:.1} s after the recovery, and prevented \
