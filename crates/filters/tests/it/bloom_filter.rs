@@ -1,5 +1,7 @@
 //! The Bloom filter of keys.
 
+use std::panic::{self, AssertUnwindSafe};
+
 use filters::{BloomFilter, ErrorKind, Keyed, Xxh3};
 
 #[test]
@@ -13,6 +15,46 @@ fn a_key_is_found_in_each_of_its_forms() {
     assert!(filter.contains(b"ann") && filter.contains(7_u64) && filter.contains(-1_i64));
     assert!(!filter.contains("bob") && !filter.contains(8) && !filter.contains(u64::MAX));
     assert_eq!(filter.len(), 3);
+}
+
+/// The sizes of a filter that fits into the CPU's cache, and of one whose batches are prefetched.
+const SIZES: [u64; 2] = [1_000, 4_000_000];
+
+#[expect(clippy::unwrap_used, reason = "a test fails by a panic")]
+fn inserted_one_by_one(size: u64, keys: impl Iterator<Item = u64>) -> BloomFilter {
+    let filter = BloomFilter::with_seed(size, 0.01, 42).unwrap();
+    keys.for_each(|key| _ = filter.insert(key));
+    filter
+}
+
+#[test]
+fn extend_gives_the_same_bytes_and_count_as_insert() {
+    for size in SIZES {
+        for count in [0, 255, 256, 3_000] {
+            // Duplicates are not counted, whether they are in the same batch or not.
+            let keys = (0..count).map(|key| key / 2 % 1_200);
+            let mut filter = BloomFilter::with_seed(size, 0.01, 42).unwrap();
+            filter.extend(keys.clone());
+
+            let expected = inserted_one_by_one(size, keys);
+            assert_eq!(filter.len(), expected.len(), "{count} of {size}");
+            assert!(filter.encode() == expected.encode(), "{count} of {size}");
+        }
+    }
+}
+
+#[test]
+fn extend_keeps_the_keys_that_came_before_a_panic() {
+    for size in SIZES {
+        for count in [1, 256, 700] {
+            let mut filter = BloomFilter::with_seed(size, 0.01, 42).unwrap();
+            let keys = (0..).inspect(|key| assert!(*key < count, "the source has failed"));
+            assert!(panic::catch_unwind(AssertUnwindSafe(|| filter.extend(keys))).is_err());
+
+            assert!((0..count).all(|key| filter.contains(key)), "{count} of {size}");
+            assert_eq!(filter.len(), inserted_one_by_one(size, 0..count).len());
+        }
+    }
 }
 
 #[test]
