@@ -183,6 +183,18 @@ pub(crate) async fn a_format_table_without_its_rows_is_named_as_the_cause(url: &
     drop_schema(&owner).await
 }
 
+/// The server sends these with the same severity as an error that ends an established connection.
+pub(crate) async fn a_refused_login_is_not_worth_repeating(url: &str) -> Result<(), Failed> {
+    for (option, kind) in [
+        ("dbname=no_such_database", ErrorKind::Config),
+        ("options=-c%20no_such_setting%3D1", ErrorKind::Invalid),
+    ] {
+        let refused = connect(&format!("{url}?{option}")).await;
+        assert_eq!(kind_and_retry(refused), (kind, Retry::Never), "{option}");
+    }
+    Ok(())
+}
+
 pub(crate) async fn errors_tell_whether_to_repeat(url: &str) -> Result<(), Failed> {
     let (postgres, _) = table(url).await?;
     let refused = postgres
