@@ -255,6 +255,36 @@ fn a_client_certificate_of_any_version_is_taken_with_its_own_key_only() {
     assert!(error_with(encrypted).unwrap().contains("passphrase"));
 }
 
+#[test]
+fn a_key_in_place_of_a_file_name_is_never_shown() {
+    let (certificate, key, _) = new_identity();
+    let secret = key.lines().nth(1).unwrap();
+    let scratch = Scratch::new().unwrap();
+    let cert_file = scratch.path().join("client.pem");
+    fs::write(&cert_file, &certificate).unwrap();
+
+    // Returns all that a program could log, if `variable` has `value`.
+    let shown = |variable: &str, value: &str| {
+        let env = |name: &str| match name {
+            _ if name == variable => Some(value.to_owned()),
+            "PGSSLCERT" | "PGSSLKEY" => Some(cert_file.display().to_string()),
+            _ => None,
+        };
+        let config = Config::parse_with_env("postgres://db.example", env).unwrap();
+        let error = super::connector(&config).err().unwrap();
+        [format!("{config:?}"), error.to_string(), format!("{error:?}")]
+    };
+
+    for variable in ["PGSSLKEY", "PGSSLCERT", "PGSSLROOTCERT"] {
+        for text in shown(variable, &format!("\n{certificate}{key}")) {
+            assert!(!text.contains(secret) && text.contains("PEM text"), "{text}");
+        }
+        for text in shown(variable, "missing/file.pem") {
+            assert!(text.contains("missing/file.pem"), "{text}");
+        }
+    }
+}
+
 /// Returns a new client certificate and its key in PEM, and the certificate in DER.
 fn new_identity() -> (String, String, Vec<u8>) {
     let key = KeyPair::generate().unwrap();
