@@ -40,7 +40,8 @@ impl Consumer {
     #[deprecated(
         since = "0.1.3",
         note = "use `process`, whose handler returns a `HandlerResult`. It classifies an error by its \
-                sources, not by what it displays"
+                sources, not by what it displays, so wrap errors with `#[source]` instead of \
+                `#[error(transparent)]`, which hides their class and delay"
     )]
     #[expect(deprecated, reason = "it forwards to the other old signature")]
     pub async fn run<Fut, E>(&self, handle: impl Fn(Delivery) -> Fut) -> crate::Result<()>
@@ -55,7 +56,8 @@ impl Consumer {
     #[deprecated(
         since = "0.1.3",
         note = "use `process_until`, whose handler returns a `HandlerResult`. It classifies an error by its \
-                sources, not by what it displays"
+                sources, not by what it displays, so wrap errors with `#[source]` instead of \
+                `#[error(transparent)]`, which hides their class and delay"
     )]
     pub async fn run_until<Fut, E>(
         &self,
