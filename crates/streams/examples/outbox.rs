@@ -32,7 +32,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let order: i64 = row.get(0);
     let record = Record::new(r#"{"cents": 500}"#).with_key(format!("order-{order}"));
-    outbox.append_in(&tx, &[record]).await?;
+    outbox.enqueue_in(&tx, &[record]).await?;
     tx.commit().await?;
 
     // In a service, run this in its own task. Any number of processes may run it.

@@ -42,7 +42,8 @@ impl EntryId {
     /// Returns whether this is a provisional id, for a record that gets its position after its transaction commits.
     ///
     /// The partition of a provisional id is final. Its position is unique in the stream, but differs from the
-    /// position that consumers will see. Only `PostgresStream::append_in` and `Stream::waiting_records` return such ids.
+    /// position that consumers will see. Only `PostgresStream` returns such ids: from `append_in` and `append_tx`, and
+    /// when it lists records that are still pending, such as those from `enqueue_tx`.
     #[must_use]
     pub const fn is_pending(&self) -> bool {
         self.position.0 == u64::MAX
