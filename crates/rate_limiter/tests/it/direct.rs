@@ -39,7 +39,7 @@ proptest! {
 fn threads_share_one_quota_exactly() {
     for algorithm in Algorithm::ALL {
         let limit = Limit::new(algorithm, "10000/day".parse().unwrap()).unwrap();
-        let limiter = Direct::new(limit);
+        let limiter = Direct::with_clock(limit, ManualClock::new());
         let granted = AtomicU64::new(0);
 
         thread::scope(|scope| {

@@ -104,11 +104,10 @@ mod cases {
     }
 
     async fn every_algorithm(url: &str, store: &CqlStore) -> Outcome {
-        let limits =
-            Algorithm::ALL.map(|algorithm| (algorithm, Limit::new(algorithm, "5/day".parse().unwrap())));
-        for (algorithm, limit) in limits {
+        let quota = format!("5/{}", crate::period::long_period()).parse()?;
+        for algorithm in Algorithm::ALL {
             let key = algorithm.to_string();
-            let limit = limit?;
+            let limit = Limit::new(algorithm, quota)?;
             assert!(takes(store, &key, &limit, 2).await?, "{algorithm}");
 
             // Another process reads what this one has written.

@@ -9,6 +9,7 @@ mod lua;
 mod open;
 #[cfg(all(feature = "scylla", feature = "wait", feature = "lease", feature = "fallback"))]
 mod paxos;
+mod period;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod redis;

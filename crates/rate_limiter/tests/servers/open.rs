@@ -40,7 +40,9 @@ pub(crate) fn trials() -> Trials {
 }
 
 pub(crate) async fn reports_each_part(store: &impl Store) -> Result<(), Failed> {
-    let limit: Limit = "10/day and 500/365day fixed-window and 30/day sliding-window-log".parse()?;
+    let period = crate::period::long_period();
+    let limit: Limit =
+        format!("10/day and 500/{period} fixed-window and 30/day sliding-window-log").parse()?;
 
     for (key, limit) in [("unnamed", limit.clone()), ("named", limit.named("api"))] {
         for (request, expected) in [
