@@ -229,11 +229,39 @@ fn wait_until(phase: &Phase, due_at: Time, rate: f64) -> bool {
         // A long sleep ends early by the delay of waking up. The last moments follow the rate, as described
         // above.
         if remaining > 2 * WAKEUP_DELAY {
-            thread::sleep((remaining - WAKEUP_DELAY).min(MAX_SLEEP));
+            let available = (remaining - WAKEUP_DELAY).min(MAX_SLEEP);
+            thread::sleep(sleep_within(available, cfg!(target_vendor = "apple")));
         } else if rate > MAX_YIELDING_RATE {
             thread::sleep(remaining.min(WAKEUP_DELAY / 2));
         } else {
             thread::yield_now();
         }
+    }
+}
+
+/// Returns how long to sleep in order to wake up within `available`. macOS may end a sleep late by up to a
+/// quarter of its length, which would count as response time.
+fn sleep_within(available: Duration, sleeps_end_late: bool) -> Duration {
+    if sleeps_end_late {
+        available * 3 / 4
+    } else {
+        available
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sleep_is_shortened_only_if_it_may_end_late() {
+        let available = Duration::from_millis(50);
+        let sleep = sleep_within(available, true);
+
+        assert!(
+            sleep > available / 2 && sleep + sleep / 4 <= available,
+            "{sleep:?}"
+        );
+        assert_eq!(sleep_within(available, false), available);
     }
 }
