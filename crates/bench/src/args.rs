@@ -48,7 +48,8 @@ pub struct RunArgs {
     /// Seed of all inputs and arrival times
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
-    /// Time only one operation in N
+    /// Time only one operation in N. On Apple Silicon, the clock has steps of 41 ns, so a faster operation may
+    /// show as 0 ns
     #[arg(long, value_name = "N", default_value = "1", value_parser = positive_count)]
     pub sample_every: u64,
     /// Start this many operations per second, even if earlier ones are still running (open loop). A batch is
