@@ -23,6 +23,6 @@ async fn connect(pool: &PgPool) -> HandlerResult<Postgres> {
 }
 
 /// Runs a query that returns one number.
-async fn number(pool: &PgPool, sql: &'static str) -> HandlerResult<i64> {
+async fn number(pool: &PgPool, sql: &str) -> HandlerResult<i64> {
     Ok(sqlx::query_scalar(sql).fetch_one(pool).await?)
 }

@@ -30,6 +30,7 @@ impl Shop {
             .env("DATABASE_URL", crate::url(pool))
             .env("ADDRESS", "127.0.0.1:0")
             .env("NO_COLOR", "1")
+            .env("PGAPPNAME", "shop")
             .env_remove("TRUSTED_PROXIES")
             .stdout(Stdio::piped())
             .kill_on_drop(true)
@@ -58,16 +59,16 @@ impl Shop {
 
     /// Sends a request such as `GET /products`, and returns the status and the body of the response.
     pub async fn request(&self, line: &str, json: &str) -> HandlerResult<(u16, String)> {
+        response(self.send(line, json).await?).await
+    }
+
+    /// Sends a request without waiting for its [`response`].
+    pub async fn send(&self, line: &str, json: &str) -> HandlerResult<TcpStream> {
         let headers = format!("content-type: application/json\r\ncontent-length: {}", json.len());
         let request = format!("{line} HTTP/1.0\r\n{headers}\r\n\r\n{json}");
         let mut connection = TcpStream::connect(&self.address).await?;
         connection.write_all(request.as_bytes()).await?;
-
-        let mut response = String::new();
-        timeout(DEADLINE, connection.read_to_string(&mut response)).await??;
-        let (head, body) = response.split_once("\r\n\r\n").ok_or("no response")?;
-        let status = head.split(' ').nth(1).ok_or("no status")?;
-        Ok((status.parse()?, body.to_owned()))
+        Ok(connection)
     }
 
     /// Sends a `GET` request, and returns the status of the response.
@@ -77,11 +78,26 @@ impl Shop {
 
     /// Sends a signal such as `TERM`, and waits until the process has exited.
     pub async fn stop(&mut self, signal: &str) -> HandlerResult<ExitStatus> {
+        self.signal(signal).await?;
+        Ok(timeout(DEADLINE, self.child.wait()).await??)
+    }
+
+    /// Sends a signal such as `STOP`.
+    pub async fn signal(&self, signal: &str) -> HandlerResult {
         let pid = self.child.id().ok_or("the service has exited")?;
         let kill = format!("kill -s {signal} {pid}");
         assert!(Command::new("sh").args(["-c", &kill]).status().await?.success());
-        Ok(timeout(DEADLINE, self.child.wait()).await??)
+        Ok(())
     }
+}
+
+/// Returns the status and the body of the response to a request.
+pub async fn response(mut connection: TcpStream) -> HandlerResult<(u16, String)> {
+    let mut response = String::new();
+    timeout(DEADLINE, connection.read_to_string(&mut response)).await??;
+    let (head, body) = response.split_once("\r\n\r\n").ok_or("no response")?;
+    let status = head.split(' ').nth(1).ok_or("no status")?;
+    Ok((status.parse()?, body.to_owned()))
 }
 
 /// Waits until `condition` holds.

@@ -6,12 +6,14 @@ use streams::{PostgresStream, Record, Stream};
 
 use crate::{
     connect, number,
-    process::{Shop, eventually},
+    process::{Shop, eventually, response},
 };
 
 const ORDER: &str = "POST /products/1/orders";
 const PRICE: &str = "GET /products/1/price";
 const INVOICES: &str = "SELECT count(*) FROM invoices";
+const BLOCKED: &str = "SELECT count(*) FROM pg_stat_activity
+                       WHERE datname = current_database() AND wait_event_type = 'Lock'";
 
 #[sqlx::test(migrations = false)]
 async fn all_processes_share_the_quota_of_a_client(pool: PgPool) -> HandlerResult {
@@ -61,7 +63,7 @@ async fn an_order_that_rolls_back_queues_nothing(pool: PgPool) -> HandlerResult 
     // This group handles nothing, so it keeps every job.
     jobs.create_group_at_end("audit").await?;
 
-    // A deferred constraint fails at the commit, when the job has been appended.
+    // A deferred constraint fails at the commit, when the job has been enqueued.
     let constraint = "ALTER TABLE orders ADD UNIQUE (product_id) DEFERRABLE INITIALLY DEFERRED";
     raw_sql(constraint).execute(&pool).await?;
     assert_eq!(shop.request(ORDER, "").await?, (200, "1".into()));
@@ -121,6 +123,65 @@ async fn sigterm_during_a_long_job_exits_with_0_and_hands_the_job_on(pool: PgPoo
 }
 
 #[sqlx::test(migrations = false)]
+async fn a_job_that_waits_for_a_locked_table_frees_its_connection_before_its_retry(
+    pool: PgPool,
+) -> HandlerResult {
+    let mut shop = Shop::start(&pool).await?;
+    let lock = block_invoices_and_order(&pool, &shop).await?;
+    let now = sqlx::query_scalar::<_, String>("SELECT now()::text");
+    let blocked_at = now.fetch_one(&pool).await?;
+
+    // If each attempt kept a connection, the worker would soon have the whole pool.
+    shop.wait_for_log("billing order=1 attempt=2").await?;
+    let first_attempt = format!("{BLOCKED} AND query_start < $1::timestamptz");
+    let still_blocked = sqlx::query_scalar::<_, i64>(&first_attempt).bind(blocked_at);
+    assert_eq!(still_blocked.fetch_one(&pool).await?, 0);
+    assert_eq!(shop.status("/products").await?, 200);
+    assert_eq!(shop.status("/readyz").await?, 200);
+
+    lock.rollback().await?;
+    assert_eq!(shop.wait_for_log("billed order=1 ").await?, "is_new=true");
+    assert_eq!(number(&pool, INVOICES).await?, 1);
+    Ok(())
+}
+
+#[sqlx::test(migrations = false)]
+async fn a_peer_that_is_frozen_before_its_commit_blocks_no_other_order(pool: PgPool) -> HandlerResult {
+    let (mut healthy, peer) = (Shop::start(&pool).await?, Shop::start(&pool).await?);
+
+    // A deferred foreign key holds the peer's transaction open after it has stored its job.
+    let setup = "ALTER TABLE orders ALTER CONSTRAINT orders_product_id_fkey DEFERRABLE INITIALLY DEFERRED;
+                 INSERT INTO products (name, cents) VALUES ('coffee', 500)";
+    raw_sql(setup).execute(&pool).await?;
+    let lock = hold(&pool, "SELECT FROM products WHERE id = 2 FOR UPDATE").await?;
+    let stalled = peer.send("POST /products/2/orders", "").await?;
+    let committing = format!("{BLOCKED} AND query = 'COMMIT'");
+    eventually("the commit hangs", async || {
+        Ok(number(&pool, &committing).await? == 1)
+    })
+    .await?;
+    peer.signal("STOP").await?;
+
+    let order = order_in_the_partition_of_the_first(&pool).await?;
+    let skip_ids = sqlx::query("SELECT setval('orders_id_seq', $1, false)").bind(order);
+    skip_ids.execute(&pool).await?;
+    assert_eq!(healthy.request(ORDER, "").await?, (200, order.to_string()));
+    healthy.wait_for_log(&format!("billed order={order} ")).await?;
+
+    // The peer's job commits after a later job of its partition was handled, and must not be skipped.
+    lock.rollback().await?;
+    peer.signal("CONT").await?;
+    assert_eq!(response(stalled).await?, (200, "1".into()));
+    eventually("both orders are billed", async || {
+        Ok(number(&pool, INVOICES).await? >= 2)
+    })
+    .await?;
+    let billed = sqlx::query_scalar::<_, i64>("SELECT order_id FROM invoices ORDER BY order_id");
+    assert_eq!(billed.fetch_all(&pool).await?, [1, order]);
+    Ok(())
+}
+
+#[sqlx::test(migrations = false)]
 async fn a_job_that_cannot_be_parsed_becomes_a_dead_letter(pool: PgPool) -> HandlerResult {
     let _shop = Shop::start(&pool).await?;
     jobs(&pool).await?.append_one(Record::new("not JSON")).await?;
@@ -154,8 +215,58 @@ async fn a_read_only_database_fails_readiness_but_not_liveness(pool: PgPool) -> 
     Ok(())
 }
 
+#[sqlx::test(migrations = false)]
+async fn readiness_fails_while_the_sqlx_pool_is_exhausted(pool: PgPool) -> HandlerResult {
+    let shop = Shop::start(&pool).await?;
+
+    let lock = hold(&pool, "LOCK products IN EXCLUSIVE MODE").await?;
+    let mut writes = Vec::new();
+    for _ in 0..10 {
+        writes.push(shop.send("PUT /products/1/price", "450").await?);
+    }
+    eventually("all connections hang", async || {
+        Ok(number(&pool, BLOCKED).await? == 10)
+    })
+    .await?;
+    assert_eq!(shop.status("/readyz").await?, 503);
+    assert_eq!(shop.status("/healthz").await?, 200);
+
+    lock.rollback().await?;
+    for write in writes {
+        assert_eq!(response(write).await?.0, 200);
+    }
+    assert_eq!(shop.status("/readyz").await?, 200);
+    Ok(())
+}
+
+/// `PGAPPNAME`, which `Shop::start` sets, stands in for `PGSSLMODE` and the other variables.
+#[sqlx::test(migrations = false)]
+async fn the_pool_of_the_patterns_reads_the_environment(pool: PgPool) -> HandlerResult {
+    let _shop = Shop::start(&pool).await?;
+
+    let workers = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
+                   AND application_name = 'shop' AND query LIKE '%stream_%'";
+    eventually("the worker's connection has the name", async || {
+        Ok(number(&pool, workers).await? > 0)
+    })
+    .await
+}
+
 async fn jobs(pool: &PgPool) -> HandlerResult<PostgresStream> {
     Ok(PostgresStream::open(connect(pool).await?, "orders").await?)
+}
+
+/// Returns the id of another order whose job goes to the same partition as that of order 1.
+async fn order_in_the_partition_of_the_first(pool: &PgPool) -> HandlerResult<i64> {
+    let scratch = PostgresStream::open(connect(pool).await?, "scratch").await?;
+    let append = |order: i64| scratch.append_one(Record::new("").with_key(format!("order-{order}")));
+
+    let partition = append(1).await?.partition;
+    let mut order = 2;
+    while append(order).await?.partition != partition {
+        order += 1;
+    }
+    Ok(order)
 }
 
 /// Places an order whose job hangs in its transaction, until the returned transaction ends.
@@ -163,9 +274,8 @@ async fn block_invoices_and_order(pool: &PgPool, shop: &Shop) -> HandlerResult<P
     let lock = hold(pool, "LOCK invoices IN EXCLUSIVE MODE").await?;
     assert_eq!(shop.request(ORDER, "").await?, (200, "1".into()));
 
-    let blocked = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
-                   AND wait_event_type = 'Lock' AND query LIKE 'INSERT INTO invoices%'";
-    eventually("the job hangs", async || Ok(number(pool, blocked).await? == 1)).await?;
+    let blocked = format!("{BLOCKED} AND query LIKE 'INSERT INTO invoices%'");
+    eventually("the job hangs", async || Ok(number(pool, &blocked).await? == 1)).await?;
     Ok(lock)
 }
 

@@ -26,15 +26,20 @@ pub async fn join(jobs: &PostgresStream, postgres: &Postgres) -> backends::Resul
 
 pub struct Billing {
     pool: PgPool,
+    postgres: Postgres,
     inbox: PostgresInbox,
 }
 
 impl Billing {
-    pub async fn open(pool: PgPool, postgres: &Postgres) -> backends::Result<Self> {
+    pub async fn open(pool: PgPool, postgres: Postgres) -> backends::Result<Self> {
         // A duplicate that arrives later than this counts as a new job.
         let retention = Duration::from_secs(30 * 86_400);
         let inbox = PostgresInbox::open(postgres.clone(), "billing", retention).await?;
-        Ok(Self { pool, inbox })
+        Ok(Self {
+            pool,
+            postgres,
+            inbox,
+        })
     }
 
     pub async fn run(self, consumer: Arc<Consumer>, stop: CancellationToken) {
@@ -67,6 +72,11 @@ impl Billing {
         let pool = self.pool.clone();
         let mut tx = tokio::spawn(async move { pool.begin().await }).await??;
 
+        // A cancelled job keeps its connection until its statement ends, so a locked table could use up the pool.
+        // Do not set this limit on the pool, because that also runs the migrations.
+        let time_limit = sqlx::query("SET LOCAL statement_timeout = '10s'");
+        time_limit.execute(&mut *tx).await?;
+
         let inserted = self
             .inbox
             .once_tx(
@@ -75,6 +85,8 @@ impl Billing {
                 |tx| async move { Ok(insert.execute(&mut **tx).await?) },
             )
             .await?;
+
+        self.postgres.verify_tx(&mut tx).await?;
         tx.commit().await?;
         Ok(inserted.is_some())
     }

@@ -52,6 +52,6 @@ pub async fn place(
 
     // Keys spread the jobs over the workers. Jobs with the same key run in order.
     let record = Record::from_json(&Job { order })?.with_key(format!("order-{order}"));
-    jobs.append_tx(tx, &[record]).await?;
+    jobs.enqueue_tx(tx, &[record]).await?;
     Ok(Some(order))
 }

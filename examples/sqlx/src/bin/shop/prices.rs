@@ -53,6 +53,7 @@ async fn write(
             .await;
 
         // Invalidate after an error too, because the write may have been committed.
+        // If the cache is in Redis and this fails, the client gets 500 although the price is saved.
         prices.cache.invalidate(&id).await?;
         anyhow::Ok(updated?)
     });

@@ -1,19 +1,29 @@
 //! Step 6 of the tutorial: the routes for health checks.
 
-use std::sync::Arc;
+use std::{fmt::Display, sync::Arc};
 
 use axum::{Router, http::StatusCode, routing::get};
 use backends::Postgres;
+use sqlx::PgPool;
 use streams::Consumer;
 
-pub fn routes(postgres: Postgres, consumer: Arc<Consumer>) -> Router {
+pub fn routes(pool: PgPool, postgres: Postgres, consumer: Arc<Consumer>) -> Router {
+    let readyz = async move || status(ready(&pool, &postgres).await);
+
     Router::new()
         .route("/healthz", get(async || StatusCode::OK))
-        .route("/readyz", get(async move || status(postgres.health().await)))
+        .route("/readyz", get(readyz))
         .route("/progress", get(async move || status(consumer.health())))
 }
 
-fn status(health: backends::Result<()>) -> StatusCode {
+/// Checks both pools, because requests need both.
+async fn ready(pool: &PgPool, postgres: &Postgres) -> anyhow::Result<()> {
+    // This fails if no working connection is free within the pool's `acquire_timeout`.
+    pool.acquire().await?;
+    Ok(postgres.health().await?)
+}
+
+fn status(health: Result<(), impl Display>) -> StatusCode {
     match health {
         Ok(()) => StatusCode::OK,
         Err(error) => {

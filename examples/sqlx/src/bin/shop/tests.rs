@@ -14,7 +14,8 @@ use crate::{
 #[sqlx::test]
 async fn a_committed_order_is_queued_and_billed_once(pool: PgPool) -> HandlerResult {
     let url = pool.connect_options().to_url_lossy();
-    let postgres = Postgres::connect(&Config::parse(url.as_str())?).await?;
+    let config = Config::parse_with_env(url.as_str(), |name| std::env::var(name).ok())?;
+    let postgres = Postgres::connect(&config).await?;
     let jobs = PostgresStream::open(postgres.clone(), "orders").await?;
 
     let mut tx = pool.begin().await?;
@@ -29,7 +30,7 @@ async fn a_committed_order_is_queued_and_billed_once(pool: PgPool) -> HandlerRes
     assert_eq!(queued.len(), 1);
     assert_eq!(queued[0].record.json::<Job>()?, Job { order });
 
-    let billing = Billing::open(pool.clone(), &postgres).await?;
+    let billing = Billing::open(pool.clone(), postgres).await?;
     billing.bill(order).await?;
     billing.bill(order).await?;
     let count = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM invoices");
