@@ -10,6 +10,7 @@ use streams::{Consumer, Options, PostgresStream, Record};
 
 struct Bank {
     pool: PgPool,
+    postgres: Postgres,
     barrier: PostgresBarrier,
     payments: PostgresStream,
 }
@@ -25,9 +26,12 @@ async fn main() -> HandlerResult {
     sqlx::raw_sql(table).execute(&pool).await?;
 
     // The patterns have a pool of their own, and create their tables when you open them.
-    let postgres = Postgres::connect(&Config::parse(&url)?).await?;
+    // Like sqlx, they have to read variables such as `PGSSLMODE`.
+    let config = Config::parse_with_env(&url, |name| env::var(name).ok())?;
+    let postgres = Postgres::connect(&config).await?;
     let bank = Bank {
         pool,
+        postgres: postgres.clone(),
         barrier: PostgresBarrier::open(postgres.clone(), "bank").await?,
         payments: PostgresStream::open(postgres, "example_payments").await?,
     };
@@ -69,11 +73,14 @@ impl Bank {
 
             // Consumers get the record only if this transaction commits.
             let record = mail(key, &format!("is paid by payment {payment}"));
-            self.payments.append_tx(tx, &[record]).await?;
+            self.payments.enqueue_tx(tx, &[record]).await?;
             Ok((tx, payment))
         });
 
         let payment = charge.await?;
+
+        // If the effect has ignored an SQL error, `commit` rolls back and still returns `Ok`. This call fails instead.
+        self.postgres.verify_tx(&mut tx).await?;
         tx.commit().await?;
         Ok(payment)
     }
@@ -86,11 +93,12 @@ impl Bank {
                        SELECT saga, -cents FROM example_payments WHERE id = $1";
             sqlx::query(sql).bind(payment).execute(&mut **tx).await?;
 
-            self.payments.append_tx(tx, &[mail(key, "is refunded")]).await?;
+            self.payments.enqueue_tx(tx, &[mail(key, "is refunded")]).await?;
             Ok(())
         });
 
         refund.await?;
+        self.postgres.verify_tx(&mut tx).await?;
         Ok(tx.commit().await?)
     }
 }

@@ -95,6 +95,9 @@ impl Bank {
         // Stands in for your SQL. Keep it short, and use only `tx`: call neither the store nor another service.
         tx.execute(INSERT, &[&wallet, &request, &i64::from(cents)])
             .await?;
+
+        // If your SQL has ignored an error, `commit` rolls back and still returns `Ok`. This call fails instead.
+        self.pool.verify_in(&tx).await?;
         tx.commit().await?;
         Ok(Some(appended))
     }

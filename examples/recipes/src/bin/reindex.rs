@@ -43,7 +43,7 @@ async fn main() -> anyhow::Result<()> {
     let jobs = streams::open(&backend, "reindex").await?;
 
     // Stands in for your request handlers. Commit the edit before you queue its job, or the run may miss the edit.
-    // On PostgreSQL, `PostgresStream::append_tx` commits both together, so that a crash cannot lose the job.
+    // On PostgreSQL, `PostgresStream::enqueue_tx` commits both together, so that a crash cannot lose the job.
     let document = 7;
     for _ in 0..100 {
         VERSION.fetch_add(1, Ordering::SeqCst);

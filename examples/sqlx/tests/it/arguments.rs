@@ -3,7 +3,7 @@
 use std::{process::Command, time::Duration};
 
 use axum::{Router, extract::State, routing::post};
-use backends::HandlerResult;
+use backends::{HandlerResult, Postgres};
 use cqrs::{NewEvents, PostgresStore, StreamId};
 use saga::{Key, PostgresBarrier};
 use sqlx::PgPool;
@@ -15,6 +15,7 @@ use streams::{
 #[derive(Clone)]
 struct Service {
     pool: PgPool,
+    postgres: Postgres,
     jobs: PostgresStream,
     inbox: PostgresInbox,
     barrier: PostgresBarrier,
@@ -34,6 +35,7 @@ async fn use_all_calls(service: &Service, name: String) -> HandlerResult<Vec<Str
     let mut seen = Vec::new();
 
     service.jobs.append_tx(&mut tx, &[Record::new("job")]).await?;
+    service.jobs.enqueue_tx(&mut tx, &[Record::new("job")]).await?;
     let once = service
         .inbox
         .once_tx(&mut tx, Id::from_text(name), |tx| async move {
@@ -64,6 +66,7 @@ async fn use_all_calls(service: &Service, name: String) -> HandlerResult<Vec<Str
         .append_tx(&mut &mut tx, &stream, 0, &events)
         .await?;
 
+    service.postgres.verify_tx(&mut tx).await?;
     tx.commit().await?;
     Ok(seen)
 }
@@ -77,6 +80,7 @@ async fn the_calls_work_in_a_handler_and_in_a_task(pool: PgPool) -> HandlerResul
     let postgres = crate::connect(&pool).await?;
     let service = Service {
         pool,
+        postgres: postgres.clone(),
         jobs: PostgresStream::open(postgres.clone(), "jobs").await?,
         inbox: PostgresInbox::open(postgres.clone(), "inbox", Duration::from_secs(60)).await?,
         barrier: PostgresBarrier::open(postgres.clone(), "bank").await?,
