@@ -1,4 +1,7 @@
-//! Lets the calls that end in `_tx` take a transaction of sea-orm 1.1. Copy this file into your service.
+//! Lets the calls that end in `_tx` take a transaction of sea-orm. Copy this file into your service.
+//!
+//! It is written for sea-orm 1.1, from 1.1.6 on. For 2.0, replace `query_all` with `query_all_raw`. Versions before
+//! 1.1.6 do not work, because they lack `try_as_pg_row`.
 //!
 //! It needs `backends` with the feature `postgres`, and `sea-orm` with `sqlx-postgres`.
 
@@ -11,7 +14,7 @@ use sea_orm::{
     },
 };
 
-/// Wraps a transaction for one or more calls: `jobs.append_tx(&mut SeaOrm(&tx), &records)`.
+/// Wraps a transaction for one or more calls: `jobs.enqueue_tx(&mut SeaOrm(&tx), &records)`.
 #[derive(Debug)]
 pub struct SeaOrm<'a>(pub &'a DatabaseTransaction);
 

@@ -21,10 +21,7 @@ const RETENTION: Duration = Duration::from_secs(3_600);
 async fn records_commit_and_roll_back_with_the_rows(pool: PgPool) -> HandlerResult {
     let database = Database::connect(url(&pool)).await?;
     let jobs = PostgresStream::open(connect(&pool).await?, "orders").await?;
-    let records = [
-        Record::new(Vec::from_iter(0..=255)).with_key("NULL \"a\", {b} \\ $1 é"),
-        Record::new("no key").with_header("empty", ""),
-    ];
+    let records = awkward_records();
 
     let tx = database.begin().await?;
     insert_order(&tx).await?;
@@ -36,11 +33,31 @@ async fn records_commit_and_roll_back_with_the_rows(pool: PgPool) -> HandlerResu
     jobs.append_tx(&mut SeaOrm(&tx), &records).await?;
     tx.commit().await?;
 
-    let queued = jobs.oldest_records(10).await?.records;
-    let mut queued: Vec<_> = queued.into_iter().map(|job| job.record).collect();
-    queued.sort_by_key(|record| record.payload().clone());
-    assert_eq!(queued, records);
+    assert_eq!(queued_by_payload(&jobs).await?, records);
     assert_eq!(number(&pool, ORDERS).await?, 1);
+    Ok(database.close().await?)
+}
+
+#[sqlx::test]
+async fn enqueued_records_commit_with_a_verified_transaction(pool: PgPool) -> HandlerResult {
+    let database = Database::connect(url(&pool)).await?;
+    let postgres = connect(&pool).await?;
+    let jobs = PostgresStream::open(postgres.clone(), "orders").await?;
+    let records = awkward_records();
+
+    let tx = database.begin().await?;
+    jobs.enqueue_tx(&mut SeaOrm(&tx), &[Record::new("lost")]).await?;
+    assert!(tx.execute_unprepared("SELECT 1 / 0").await.is_err());
+    let error = postgres.verify_tx(&mut SeaOrm(&tx)).await.unwrap_err();
+    assert_eq!(error.retry(), Retry::Safe);
+    tx.rollback().await?;
+
+    let tx = database.begin().await?;
+    jobs.enqueue_tx(&mut SeaOrm(&tx), &records).await?;
+    postgres.verify_tx(&mut SeaOrm(&tx)).await?;
+    tx.commit().await?;
+
+    assert_eq!(queued_by_payload(&jobs).await?, records);
     Ok(database.close().await?)
 }
 
@@ -140,6 +157,21 @@ async fn a_broken_connection_is_unavailable(pool: PgPool) -> HandlerResult {
 
     drop(tx);
     Ok(database.close().await?)
+}
+
+/// Returns records that are hard to write as text, which is how the adapter binds its parameters.
+fn awkward_records() -> [Record; 2] {
+    [
+        Record::new(Vec::from_iter(0..=255)).with_key("NULL \"a\", {b} \\ $1 é"),
+        Record::new("no key").with_header("empty", ""),
+    ]
+}
+
+async fn queued_by_payload(jobs: &PostgresStream) -> HandlerResult<Vec<Record>> {
+    let queued = jobs.oldest_records(10).await?.records;
+    let mut queued: Vec<_> = queued.into_iter().map(|job| job.record).collect();
+    queued.sort_by_key(|record| record.payload().clone());
+    Ok(queued)
 }
 
 async fn insert_order(tx: &DatabaseTransaction) -> Result<(), DbErr> {
