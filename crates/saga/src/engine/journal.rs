@@ -94,6 +94,11 @@ impl<'e, T, S, L: SagaLog> Journal<'e, T, S, L> {
             .append(self.engine, Some(&self.record), phase, at)
             .await?;
         self.progress.advance(state, event, self.plan);
+
+        // Steps of other branches may be waiting for a retry that is no longer needed.
+        if state.is_undoing {
+            _ = self.owned.turned_back.set(());
+        }
         Ok(at)
     }
 

@@ -13,6 +13,7 @@ mod errors;
 mod extended {
     mod kills;
 }
+mod failed_branches;
 mod groups;
 mod health;
 mod interrupts;
