@@ -1,7 +1,7 @@
 //! Keys that have come and gone leave no memory behind.
 
 #[path = "../../../backends/tests/shared/heap.rs"]
-mod heap;
+pub(crate) mod heap;
 
 use std::{future::pending, sync::Arc, time::Duration};
 

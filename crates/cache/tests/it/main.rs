@@ -10,6 +10,7 @@ mod keys;
 mod leaks;
 mod memory;
 mod nested;
+mod refresh_backoff;
 mod rows;
 mod schedules;
 mod services;
