@@ -1,10 +1,14 @@
 //! Builds responses.
 
+use std::sync::Arc;
+
 use axum::{
+    Extension,
     body::Body,
     http::{HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
+use backends::{Error, ErrorKind};
 use serde::Serialize;
 
 use super::{Problem, PublicUrl};
@@ -23,14 +27,20 @@ pub fn typed(status: StatusCode, content_type: &'static str, body: Body) -> Resp
     (status, headers, body).into_response()
 }
 
-/// A [`typed`] response in JSON.
+/// A [`typed`] response in JSON. If `value` cannot be serialized, the response is a [`Problem`] with status 500,
+/// and the server logs the cause.
 pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
-    // Text and numbers can always be written as JSON.
-    typed(
-        status,
-        "application/json",
-        serde_json::to_string(value).unwrap_or_default().into(),
-    )
+    match serde_json::to_string(value) {
+        Ok(body) => typed(status, "application/json", body.into()),
+        Err(error) => {
+            let problem = Problem::new(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "the response cannot be serialized",
+            );
+            let cause = Error::new(ErrorKind::Invalid, "json", "encode", error.to_string());
+            (Extension(Arc::new(cause)), problem).into_response()
+        }
+    }
 }
 
 /// A [`typed`] response with a page, and its content security policy. `title` is text, `body` is HTML.

@@ -4,5 +4,6 @@
 
 mod access;
 mod deprecated;
+mod response;
 mod server;
 mod table;
