@@ -295,6 +295,22 @@ async fn a_table_without_a_header_gets_a_warning_if_its_columns_seem_to_be_in_an
 }
 
 #[tokio::test]
+async fn the_response_counts_skipped_rows_if_there_are_any() {
+    let site = Site::new(None);
+    site.send("PUT /boards/game", &[], "").await;
+
+    for (file, skipped) in [
+        ("id,points,note\nann,3,\n,,late\n,,\n,,away", Some(json!(2))),
+        ("id,points,note\nann,3,late", None),
+    ] {
+        let table = ["content-type: text/csv"];
+        let reply = site.send("POST /boards/game/points", &table, file).await.json();
+        assert_eq!(reply["counted"], 1, "{reply}");
+        assert_eq!(reply.get("skipped_rows"), skipped.as_ref());
+    }
+}
+
+#[tokio::test]
 async fn the_page_warns_a_writer_of_wrong_columns_until_the_table_is_replaced() {
     const WRITER: &str = "authorization: Bearer 0123456789abcdef";
     const FILE: &str = "Ann,7,3000\nBen,9,2500";

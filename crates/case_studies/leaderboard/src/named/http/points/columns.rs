@@ -29,6 +29,11 @@ const PERSON_LABELS: &[&str] = &["participant id", "player id", "user id", "part
 const MEMBER_LABELS: &[&str] = &["driver", "rider", "athlete", "runner", "student", "employee"];
 /// Labels of a column that identifies the participants only if these are teams.
 const TEAM_LABELS: &[&str] = &["team", "team id"];
+/// Labels of a column that names the participants only if no other column does.
+#[rustfmt::skip]
+const FALLBACK_ID_LABELS: &[&str] = &[
+    "team name", "club name", "clan name", "guild name", "participant name", "member name",
+];
 /// Labels of a column that numbers the rows, and so is no id.
 const RANK_LABELS: &[&str] = &["rank", "ranking", "place", "position", "pos", "no"];
 /// Labels of a column that says when or where points were scored, and not by whom.
@@ -104,7 +109,7 @@ fn settle_id(table: &mut Table<'_>, choice: &ColumnChoice) -> Result<(), LineErr
     }
 
     // Without a column of ids, the names are all that identifies the participants.
-    let Some(id) = table.position("id").or(name) else {
+    let Some(id) = table.position("id").or(name).or_else(|| fallback_id(table)) else {
         return Ok(());
     };
     let has_clear_id = table.position("id").is_some() && !table.has_label(id, TEAM_LABELS);
@@ -134,6 +139,16 @@ fn settle_id(table: &mut Table<'_>, choice: &ColumnChoice) -> Result<(), LineErr
 fn only_other_column(table: &Table<'_>) -> Option<usize> {
     let is_pair = table.width() == 2 && table.position("points") == Some(1);
     (is_pair && !is_rank(table, 0)).then_some(0)
+}
+
+/// The column with a label like `Team Name`, unless there are several, or one like `Driver` is beside it.
+fn fallback_id(table: &Table<'_>) -> Option<usize> {
+    let is_fallback = |position: &usize| table.has_label(*position, FALLBACK_ID_LABELS);
+    let is_rival = |position: &usize| is_fallback(position) || table.has_label(*position, MEMBER_LABELS);
+    table
+        .unnamed()
+        .find(is_fallback)
+        .filter(|_| table.unnamed().filter(is_rival).count() == 1)
 }
 
 /// Whether the `other` column may identify the participants instead of the column `id`.

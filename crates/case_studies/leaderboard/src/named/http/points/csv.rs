@@ -1,7 +1,7 @@
 //! Reads points from a table. [`Table`] finds its encoding, its separator and its header, and reads its
 //! numbers. `columns` decides which columns are the id, the points and the name.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, num::NonZeroUsize};
 
 use serde::Serialize;
 use service::{
@@ -32,6 +32,9 @@ pub(in crate::http) struct Layout {
     ignored_columns: Vec<String>,
     /// The lines above the header that were skipped.
     title_lines: usize,
+    /// The number of rows that have content only in ignored columns, if there are any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped_rows: Option<NonZeroUsize>,
     /// Says that the columns of a table without a header seem to be in another order.
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<&'static str>,
@@ -50,6 +53,7 @@ pub(super) fn read(file: &[u8], choice: &ColumnChoice, batch: &mut Batch) -> Res
             columns: columns.into(),
             ignored_columns: Vec::new(),
             title_lines: 0,
+            skipped_rows: None,
             warning: None,
         });
     }
@@ -90,6 +94,7 @@ pub(super) fn read_table(file: &[u8], choice: &ColumnChoice, batch: &mut Batch) 
 
     // `errors.check` records the error of a result, and returns its value if it has one.
     let mut errors = Errors::new();
+    let mut skipped_rows = 0;
 
     // In a file without any comma, no number can have been split at one.
     let has_commas = file.contains(&b',');
@@ -101,6 +106,10 @@ pub(super) fn read_table(file: &[u8], choice: &ColumnChoice, batch: &mut Batch) 
         }
 
         let Some(row) = errors.check(row) else { continue };
+        if has_no_entry(&table, &row) {
+            skipped_rows += 1;
+            continue;
+        }
         if has_commas && let Err(error) = check_split_number(&table, &row) {
             errors.push(error);
             continue;
@@ -127,6 +136,7 @@ pub(super) fn read_table(file: &[u8], choice: &ColumnChoice, batch: &mut Batch) 
             .collect(),
         ignored_columns: table.ignored(),
         title_lines: table.title_lines(),
+        skipped_rows: NonZeroUsize::new(skipped_rows),
         warning: has_default_order.then(|| order::warning(rows)).flatten(),
     })
 }
@@ -177,6 +187,12 @@ fn check_split_number(table: &Table<'_>, row: &Row<'_>) -> Result<(), LineError>
         )));
     }
     Ok(())
+}
+
+/// Whether a row is about something else, such as a member below the row of a team. A row that is not as wide as
+/// the header does not count, because it may have been cut off.
+fn has_no_entry(table: &Table<'_>, row: &Row<'_>) -> bool {
+    row.width() == table.header().len() && NAMES.iter().all(|name| row.get(name).is_empty())
 }
 
 fn has_extra_cell(row: &Row<'_>) -> bool {

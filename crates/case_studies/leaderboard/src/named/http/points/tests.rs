@@ -92,6 +92,48 @@ fn check_table(file: &str, choice: &str, decimals: u8, expected: Result<&str, &s
 }
 
 #[test]
+fn a_row_is_skipped_only_if_it_is_complete_and_has_no_id_points_or_name() {
+    let teams = "team,score,member,goals\nRed,7,,\n,,ann,4\n,,ben,3\nBlue,5,,";
+    check_table(teams, "id:team,points:score", 0, Ok("Red=7 Blue=5"));
+    check_table(teams, "id:member,points:goals", 0, Ok("ann=4 ben=3"));
+    check_table("id,points,note\n,,late", "", 0, Err("contains no points"));
+
+    for row in ["ben,,,late", ",7,,late", ",,Ben,late", "NULL,NULL,NULL,late"] {
+        let file = format!("id,points,name,note\nann,3,Ann,\n{row}");
+        check_table(&file, "", 0, Err("line 3"));
+    }
+
+    // These rows may have been cut off or shifted.
+    check_table("note,id,points\n,ann,3\nben", "", 0, Err("line 3"));
+    check_table("note,id,points\n,ann,3\nben,,,", "", 0, Err("line 3"));
+    check_table("a,ann,3\nb,,", "id:2,points:3", 0, Err("line 2"));
+}
+
+#[test]
+fn a_label_like_team_name_is_the_id_only_if_the_table_has_no_other() {
+    for (file, expected) in [
+        (
+            "team_name,city,score\nRed,Pisa,5\nBlue,Bari,7",
+            Ok("Red=5 Blue=7"),
+        ),
+        ("Rank,Club Name,Pts\n1,Red,5", Ok("Red=5")),
+        ("score,participant_name\n5,ann", Ok("ann=5")),
+        ("player,team_name,score\nann,Red,5\nben,Red,7", Ok("ann=5 ben=7")),
+        ("team_name,name,score\nRed,Ann,5\nRed,Ben,7", Ok("Ann=5 Ben=7")),
+        ("team_name,team,score\nThe Reds,RED,5", Ok("RED=5")),
+        ("team_name,email,score\nRed,a@x,5\nRed,b@x,7", Err("ambiguous")),
+        ("team_name,driver,score\nRed,Ann,5", Err("there is no column id")),
+        (
+            "team_name,member_name,score\nRed,Ann,5",
+            Err("there is no column id"),
+        ),
+        ("rank,file_name,score\n1,a.txt,5", Err("there is no column id")),
+    ] {
+        check_table(file, "", 0, expected);
+    }
+}
+
+#[test]
 fn a_column_is_taken_only_if_no_other_competes() {
     let drivers = "Pos,Driver,Team,PTS\n1,Ann,Red,30\n2,Ben,Red,20";
 
