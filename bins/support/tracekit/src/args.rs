@@ -31,6 +31,10 @@ pub struct TraceArgs {
     /// pattern like '%d/%m/%Y %H:%M:%S' [default: found from the first lines]
     #[arg(long, value_name = "FORMAT", requires = "trace")]
     pub(crate) trace_time_format: Option<TimeFormat>,
+    /// Field that has the HTTP status, by which cache-filter knows the absent keys: a name, or the number of a
+    /// column [default: found by its name]
+    #[arg(long, value_name = "FIELD", requires = "trace")]
+    pub(crate) trace_status: Option<String>,
     /// Format of the file [default: found from the first lines]
     #[arg(long, value_name = "FORMAT", requires = "trace")]
     pub(crate) trace_format: Option<Format>,
@@ -68,6 +72,7 @@ impl TraceArgs {
             ("--trace-key=", self.trace_key.clone().map(OsString::from)),
             ("--trace-time=", self.trace_time.clone().map(OsString::from)),
             ("--trace-time-format=", time_format.map(OsString::from)),
+            ("--trace-status=", self.trace_status.clone().map(OsString::from)),
             ("--trace-format=", format.map(OsString::from)),
             ("--trace-day=", day.map(OsString::from)),
         ];

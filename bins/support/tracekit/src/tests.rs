@@ -610,16 +610,46 @@ fn a_key_cannot_command_a_terminal() {
 }
 
 #[test]
+fn a_flag_names_a_status_that_has_no_usual_name() {
+    let found = |file: &str, flags: &[&str]| {
+        let trace = read(file, flags, OBJECTS).unwrap();
+        trace.found_keys().map(<[bool]>::to_vec)
+    };
+
+    let unnamed = "192.0.2.1:4001 - \"GET /a HTTP/1.1\" 200\n192.0.2.1:4002 - \"GET /b HTTP/1.1\" 404\n";
+    assert_eq!(found(unnamed, &["--trace-key=3"]), None);
+    assert_eq!(
+        found(unnamed, &["--trace-key=3", "--trace-status=4"]),
+        Some(vec![true, false])
+    );
+
+    let named = "url,status,origin,bytes\n/a,200,404,512\n/b,200,200,9000\n/b,200,200,9000\n";
+    assert_eq!(found(named, &[]), Some(vec![true, true]));
+    assert_eq!(found(named, &["--trace-status=origin"]), Some(vec![false, true]));
+
+    for (field, reason) in [("bytes", "does not hold HTTP statuses"), ("code", "no field")] {
+        let error = read(named, &["--trace-status", field], OBJECTS)
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains(reason) && error.contains("--trace-status origin"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn the_flags_can_be_passed_on() {
     let given = args(&[
         "--trace-key=-a",
         "--trace-time=b",
         "--trace-time-format=ms",
+        "--trace-status=c",
         "--trace-format=csv",
         "--trace-day=today",
     ]);
     let passed = Flags::parse_from(["test".into()].into_iter().chain(given.to_flags())).trace;
-    assert_eq!(passed.to_flags().len(), 6);
+    assert_eq!(passed.to_flags().len(), 7);
     assert_eq!(passed.to_flags(), given.to_flags());
 }
 

@@ -100,6 +100,36 @@ fn a_parameter_wins_over_a_field_that_is_constant_or_mostly_missing() {
 }
 
 #[test]
+fn a_parameter_wins_over_a_field_with_few_values_if_it_has_over_twice_as_many() {
+    // The number of paths, of keys in the parameter, and of keys in the replay.
+    for (paths, keys, expected) in [(2, 5, 5), (2, 4, 2), (16, 33, 33), (16, 32, 16), (17, 100, 17)] {
+        let line = |n| {
+            format!(
+                r#"{{"path":"/{}","params":{{"key":"k{}"}}}}"#,
+                n % paths,
+                n % keys
+            ) + "\n"
+        };
+        let file: String = (0..200).map(line).collect();
+
+        let trace = read(file, &[], OBJECTS).unwrap();
+        assert_eq!(trace.key_count(), expected, "{paths} paths, {keys} keys");
+    }
+}
+
+#[test]
+fn a_health_probe_does_not_change_the_key() {
+    let line = |n| format!(r#"{{"path":"/get","params":{{"key":"k{n}"}}}}"#) + "\n";
+    let requests: String = (0..10).map(line).collect();
+    let probe = "{\"path\":\"/health\"}\n";
+
+    let key_count = |file: String| read(file, &[], OBJECTS).unwrap().key_count();
+    assert_eq!(key_count(requests.clone() + probe), 10);
+    // A parameter that most lines lack is not the key, however many values it has.
+    assert_eq!(key_count(requests + &probe.repeat(10)), 2);
+}
+
+#[test]
 fn a_rare_parameter_does_not_win_over_a_constant_field() {
     let rare = r#"{"ts":1,"ip":"a","query":{"client_ip":"192.0.2.9"}}"#;
     check(log(r#""ts":1,"ip":"a""#) + rare, &[], CLIENTS, "a a a");
