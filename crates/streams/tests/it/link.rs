@@ -9,7 +9,7 @@ use std::{
 
 use streams::{
     Capability, EntryId, Error, ErrorKind, Memory, Record, Result, Stream, Time,
-    backend::{Assignment, Attempts, BoxFuture, Entry, FetchRequest, FetchResponse, Member},
+    backend::{Assignment, Attempts, BoxFuture, Entry, FetchRequest, FetchResponse, Member, Reread},
 };
 use tokio::time::timeout;
 
@@ -32,6 +32,8 @@ pub(crate) struct Faults {
     pub(crate) redelivers_once: bool,
     /// The stream claims to be on a server.
     pub(crate) is_shared: bool,
+    /// Members can read records again. Set this before a consumer joins.
+    pub(crate) can_reread: bool,
     /// This many calls of `waiting` take half a second.
     pub(crate) slow_counts: u32,
     /// How long each fetched entry takes to arrive.
@@ -177,5 +179,10 @@ impl Member for LinkedMember {
 
     fn now(&self) -> Time {
         self.inner.now()
+    }
+
+    fn rereader(&self) -> Option<&dyn Reread> {
+        let can_reread = self.link.faults(|faults| faults.can_reread);
+        self.inner.rereader().filter(|_| can_reread)
     }
 }
