@@ -63,6 +63,9 @@ impl PostgresStream {
     /// often has no running consumer. In that case enqueued records pile up, which can slow down the appends of all
     /// streams in the schema.
     ///
+    /// If one transaction commits hundreds of thousands of records while a consumer is busy, one of its fetches can
+    /// time out. The consumer counts that in `Stats::troubles`, and continues.
+    ///
     /// # Permissions
     ///
     /// Once the stream exists, a role can open it and enqueue with only these grants, so it cannot read any records:
