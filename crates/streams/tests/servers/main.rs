@@ -6,6 +6,11 @@ use testkit::Trials;
 
 #[cfg(feature = "redis")]
 mod claims;
+#[cfg(all(
+    feature = "tokio-postgres-0_7",
+    any(feature = "sqlx-0_8", feature = "sqlx-0_9")
+))]
+mod drivers;
 #[cfg(feature = "redis")]
 mod eviction;
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
@@ -42,6 +47,8 @@ mod operations;
 #[cfg(all(feature = "kafka", feature = "postgres"))]
 mod peek;
 #[cfg(feature = "tokio-postgres-0_7")]
+mod pending;
+#[cfg(feature = "tokio-postgres-0_7")]
 mod postgres;
 #[cfg(all(
     feature = "tokio-postgres-0_7",
@@ -64,6 +71,11 @@ fn main() -> ExitCode {
     trials.add("faults", faults::trials());
     #[cfg(feature = "redis")]
     trials.add("claims", claims::trials());
+    #[cfg(all(
+        feature = "tokio-postgres-0_7",
+        any(feature = "sqlx-0_8", feature = "sqlx-0_9")
+    ))]
+    trials.add("drivers", drivers::trials());
     #[cfg(feature = "redis")]
     trials.add("eviction", eviction::trials());
     #[cfg(all(feature = "disk", feature = "kafka", feature = "postgres", feature = "redis"))]
@@ -84,6 +96,8 @@ fn main() -> ExitCode {
     trials.add("operations", operations::trials());
     #[cfg(all(feature = "kafka", feature = "postgres"))]
     trials.add("peek", peek::trials());
+    #[cfg(feature = "tokio-postgres-0_7")]
+    trials.add("pending", pending::trials());
     trials.add("kills", kills::trials());
     #[cfg(feature = "redis")]
     trials.add("late_reads", late_reads::trials());
