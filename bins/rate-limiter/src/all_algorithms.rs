@@ -7,21 +7,26 @@ use bench::{
     format::{grouped, nanos, quantity},
 };
 use binkit::table::{FixedColumn, fixed_line};
-use rate_limiter::{Algorithm, UnknownAlgorithm};
+use rate_limiter::{Algorithm, Limit, UnknownAlgorithm};
+
+use crate::burst::WorstBurst;
 
 const COLUMNS: [FixedColumn; 11] = [
     ("algorithm", 22, true),
     ("decisions", 14, false),
     ("per s", 8, true),
     ("admitted", 10, true),
-    ("worst burst", 13, true),
+    ("worst burst / max", 19, true),
     ("allow p50", 12, false),
     ("allow p99", 12, false),
     ("deny p50", 12, false),
     ("deny p99", 12, false),
-    ("quota", 19, true),
+    ("quota", 13, true),
     ("checks", 8, true),
 ];
+
+/// Explains a row whose worst burst is above its maximum, although its checks held.
+const EXCESS_NOTE: &str = "Grants are timed after the decision, so delays can push a burst over its max.\n";
 
 /// The value of `--algorithm`.
 #[derive(Clone, Debug)]
@@ -59,7 +64,8 @@ impl FromStr for Algorithms {
 pub(crate) fn print_comparison(
     algorithms: &[Algorithm],
     details: bool,
-    mut measure: impl FnMut(Algorithm) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)>,
+    limit_of: impl Fn(Algorithm) -> anyhow::Result<Limit>,
+    mut measure: impl FnMut(Limit) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)>,
 ) -> anyhow::Result<ExitStatus> {
     bench::print(&fixed_line(
         &COLUMNS,
@@ -68,20 +74,31 @@ pub(crate) fn print_comparison(
     ))?;
 
     let mut worst = ExitStatus::Ok;
+    let mut has_excess = false;
     for &algorithm in algorithms {
-        let (report, _, status) = measure(algorithm)?;
+        let limit = limit_of(algorithm)?;
+        let max_burst = WorstBurst::max_of(&limit);
+        let (report, _, status) = measure(limit)?;
         worst = worst.max(status);
-        bench::print(&fixed_line(&COLUMNS, &cells(algorithm, &report), details))?;
+        has_excess |= report.measure("worst_burst") > Some(max_burst as f64);
+        bench::print(&fixed_line(
+            &COLUMNS,
+            &cells(algorithm, max_burst, &report),
+            details,
+        ))?;
         if status == ExitStatus::Interrupted {
             break;
         }
     }
 
+    if has_excess {
+        bench::print(EXCESS_NOTE)?;
+    }
     Ok(worst)
 }
 
 /// In the order of [`COLUMNS`].
-fn cells(algorithm: Algorithm, report: &ExtendedReport) -> [String; 11] {
+fn cells(algorithm: Algorithm, max_burst: u64, report: &ExtendedReport) -> [String; 11] {
     // `admitted` is the share of the decisions that were grants. `worst_burst` is the most grants of the
     // busiest key in one period of the quota.
     let admitted = report.measure("admitted").unwrap_or_default();
@@ -97,7 +114,7 @@ fn cells(algorithm: Algorithm, report: &ExtendedReport) -> [String; 11] {
         grouped(report.completed().count),
         quantity(report.completed().per_s),
         format!("{:.1} %", 100.0 * admitted),
-        grouped(worst_burst as u64),
+        format!("{} / {}", grouped(worst_burst as u64), grouped(max_burst)),
         latency_cell(report, "allowed", 0.5),
         latency_cell(report, "allowed", 0.99),
         latency_cell(report, "denied", 0.5),

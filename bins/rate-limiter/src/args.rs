@@ -48,7 +48,8 @@ pub struct Args {
     #[arg(long, default_value = "memory", value_parser = Backend::among_or(BACKENDS, ["kafka"]))]
     pub(crate) backend: Backend,
     /// Algorithm: token-bucket, gcra, leaky-bucket, leaky-bucket-queue, fixed-window, sliding-window-counter,
-    /// sliding-window-log, several with commas, or all
+    /// sliding-window-log, several with commas, or all. A table of several shows the most grants that the busiest
+    /// key got within one period of the quota (worst burst), and the most that the algorithm may admit (max)
     #[arg(long, default_value = "token-bucket")]
     pub(crate) algorithm: Algorithms,
     /// Quota of each key, like 100/s, '100/s burst 20' or '10/s and 1000/month'; with --trace, it may be

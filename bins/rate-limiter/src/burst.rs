@@ -42,18 +42,20 @@ struct Slot {
 
 impl WorstBurst {
     pub(crate) fn new(limit: &Limit) -> Self {
-        // A limit may combine several quotas. The shortest period counts.
-        let period = limit
-            .parts()
-            .map(|part| part.quota().period())
-            .min()
-            .unwrap_or_default();
+        let period = shortest_period(limit);
         let windows = [Window::new(period), Window::new(period / 10)];
 
         Self {
             period,
             windows: Mutex::new(windows),
         }
+    }
+
+    /// The worst burst that `limit` may admit, which for most algorithms is more than the quota.
+    pub(crate) fn max_of(limit: &Limit) -> u64 {
+        // Two grants that are exactly a period apart are not in the same window.
+        let span = shortest_period(limit).saturating_sub(Duration::from_nanos(1));
+        u64::try_from(limit.max_within(span)).unwrap_or(u64::MAX)
     }
 
     /// Counts a request that may go ahead at the time `at`.
@@ -123,6 +125,12 @@ impl Window {
 
         self.max_count = self.max_count.max(self.count);
     }
+}
+
+/// A limit may combine several quotas. The shortest period counts.
+fn shortest_period(limit: &Limit) -> Duration {
+    let periods = limit.parts().map(|part| part.quota().period());
+    periods.min().unwrap_or_default()
 }
 
 #[test]

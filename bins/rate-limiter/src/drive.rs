@@ -33,14 +33,17 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
     match args.algorithm.as_slice() {
         [algorithm] => {
-            let measured = measure(args, &keys, *algorithm)?;
+            let measured = measure(args, &keys, limit_of(args, *algorithm)?)?;
             args.text
                 .write(&args.run.output, measured, |run| report::highlights(args, run))
         }
         several => {
-            let status = all_algorithms::print_comparison(several, args.text.details, |algorithm| {
-                measure(args, &keys, algorithm)
-            })?;
+            let status = all_algorithms::print_comparison(
+                several,
+                args.text.details,
+                |algorithm| limit_of(args, algorithm),
+                |limit| measure(args, &keys, limit),
+            )?;
             if !args.backend.is_memory() {
                 args.run
                     .output
@@ -51,24 +54,28 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 }
 
-/// Runs one algorithm, and checks the admitted requests.
-fn measure(args: &Args, keys: &Keys, algorithm: Algorithm) -> anyhow::Result<Measured> {
-    let virtual_clock = args.run.virtual_clock();
-    let config = args.run.config(virtual_clock.clone());
-
+/// The limit of a run with `algorithm`.
+fn limit_of(args: &Args, algorithm: Algorithm) -> anyhow::Result<Limit> {
     // In a comparison, all algorithms get the same quota, and windowed ones cannot have a separate burst.
     let has_separate_burst = args.algorithm.as_slice().len() == 1 && !algorithm.is_windowed();
     let limit = match args.quota.first() {
         Some(QuotaFlag::Limit(_, limit)) => Ok(limit.clone()),
         Some(QuotaFlag::Plain(quota)) => Limit::new(algorithm, *quota),
         None => {
+            let config = args.run.config(args.run.virtual_clock());
             let rate = args.expected_rate();
             let quota =
                 quota::admitting_half(&config, args.keys, args.distribution, has_separate_burst, rate);
             Limit::new(algorithm, quota)
         }
     };
-    let limit = limit.map_err(|error| Usage(format!("--quota: {error}")))?;
+    Ok(limit.map_err(|error| Usage(format!("--quota: {error}")))?)
+}
+
+/// Runs one limit, and checks the admitted requests.
+fn measure(args: &Args, keys: &Keys, limit: Limit) -> anyhow::Result<Measured> {
+    let virtual_clock = args.run.virtual_clock();
+    let config = args.run.config(virtual_clock.clone());
 
     if args.backend != Backend::Memory {
         if virtual_clock.is_some() {

@@ -20,6 +20,7 @@ fn main() -> ExitCode {
         a_run_reports_and_checks_every_admission,
         every_algorithm_keeps_its_bound,
         the_worst_burst_tells_the_algorithms_apart,
+        the_table_shows_the_burst_that_each_algorithm_may_admit,
         a_command_line_in_the_style_of_go_runs,
         virtual_time_gives_the_same_outcome_at_any_concurrency,
         thresholds_and_rates_have_exit_codes,
@@ -244,6 +245,38 @@ fn the_worst_burst_tells_the_algorithms_apart() {
         (195.0..=200.0).contains(&worst_burst("token-bucket")),
         "the burst, and the refill of a second"
     );
+}
+
+fn the_table_shows_the_burst_that_each_algorithm_may_admit() {
+    let flags = "--algorithm all --virtual-time --rate 1k --requests 5k --keys 1 --quota 100/s --quiet";
+    let table = BINARY.run(flags).stdout;
+    assert!(table.lines().all(|line| line.len() <= 80), "{table}");
+    assert_eq!(table.lines().count(), 8, "{table}");
+
+    for row in table.lines().skip(1) {
+        let (worst, max) = burst_and_max(row).expect(&table);
+        let is_exact = row.starts_with("sliding-window-log");
+        assert_eq!(max, if is_exact { 100 } else { 200 }, "{table}");
+        assert!(worst <= max, "{table}");
+    }
+
+    // On the real clock, a delay usually moves some grants into the next of these short periods.
+    let flags = "--algorithm gcra,sliding-window-log --duration 300ms --keys 1 --quota 10/ms --quiet";
+    let table = BINARY.run(flags).stdout;
+    let has_excess = table
+        .lines()
+        .filter_map(burst_and_max)
+        .any(|(worst, max)| worst > max);
+    assert_eq!(table.contains("over its max"), has_excess, "{table}");
+}
+
+/// The two numbers in a cell like `150 / 200`.
+fn burst_and_max(row: &str) -> Option<(u64, u64)> {
+    let (left, right) = row.split_once(" / ")?;
+    Some((
+        left.rsplit(' ').next()?.parse().ok()?,
+        right.split(' ').next()?.parse().ok()?,
+    ))
 }
 
 fn a_command_line_in_the_style_of_go_runs() {
