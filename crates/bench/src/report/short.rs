@@ -37,8 +37,8 @@ impl ExtendedReport {
         let mut text = title(report, &report.full_name(), screen) + "\n";
         if is_correct {
             // A ceiling counts calls, which says nothing about work that calls only queue.
-            let server_per_s = self.ceiling_per_s("server").filter(|_| run.completion.is_none());
-            text += &table(&headline(report, server_per_s), screen);
+            let server = self.server_ceiling().filter(|_| run.completion.is_none());
+            text += &table(&headline(report, server), screen);
         }
 
         let problems = problems(report, screen);
@@ -62,6 +62,13 @@ impl ExtendedReport {
         }
 
         text
+    }
+
+    /// What the bare server did, such as `bare GETs, 64 in flight`, and its throughput per second.
+    fn server_ceiling(&self) -> Option<(&str, f64)> {
+        let mut names = self.ceilings.iter().map(|ceiling| &ceiling.name);
+        let name = names.find(|name| self.id(name) == Some("server"))?;
+        Some((self.label(name), self.ceiling_per_s("server")?))
     }
 
     /// Says why the run is not simply good, with advice if there is any.
@@ -115,14 +122,10 @@ fn amount(report: &ExtendedReport) -> String {
     format!("{} {} in {time}", grouped(completed.count), completed.unit)
 }
 
-fn headline(report: &ExtendedReport, server_per_s: Option<f64>) -> Vec<Row> {
+fn headline(report: &ExtendedReport, server: Option<(&str, f64)>) -> Vec<Row> {
     let completed = report.completed();
     let rate = format!("{}/s", quantity(completed.per_s));
-    let mut rows = vec![Row::new(
-        "throughput",
-        rate,
-        throughput_note(report, server_per_s),
-    )];
+    let mut rows = vec![Row::new("throughput", rate, throughput_note(report, server))];
 
     if let (Some(offered), Some(on_schedule)) = (completed.offered_per_s, report.summary.on_schedule)
         && !report.summary.interrupted
@@ -160,7 +163,7 @@ fn headline(report: &ExtendedReport, server_per_s: Option<f64>) -> Vec<Row> {
     rows
 }
 
-fn throughput_note(report: &ExtendedReport, server_per_s: Option<f64>) -> String {
+fn throughput_note(report: &ExtendedReport, server: Option<(&str, f64)>) -> String {
     // The title has the amount, unless it has to explain a problem.
     if report.objection().is_some() {
         return amount(report);
@@ -168,9 +171,9 @@ fn throughput_note(report: &ExtendedReport, server_per_s: Option<f64>) -> String
 
     // A ceiling says nothing about a run at a fixed rate, or about one whose calls mostly bypass the server.
     let is_at_full_load = report.summary.offered_per_s.is_none();
-    match server_per_s.map(|per_s| report.completed().per_s / per_s) {
-        Some(share) if share <= 1.0 && is_at_full_load && report.backend() != Some("memory") => {
-            format!("{} of what the bare server achieves", percent(share))
+    match server.map(|(work, per_s)| (work, report.completed().per_s / per_s)) {
+        Some((work, share)) if share <= 1.0 && is_at_full_load && report.backend() != Some("memory") => {
+            format!("{} of what the bare server achieves ({work})", percent(share))
         }
         _ => {
             let workers = report.summary.concurrency as u64;

@@ -163,6 +163,7 @@ fn only_calls_that_stay_below_the_ceiling_are_compared_with_the_bare_server() {
             "{text}"
         );
         assert_eq!(text.contains("bare server"), is_compared, "{text}");
+        assert_eq!(text.contains("GETs)"), is_compared, "{text}");
     }
 }
 
