@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
-use streams::{Consumer, PostgresStream, Stream};
+use streams::{Consumer, Options, PostgresStream, Stream};
 use testkit::{Failed, eventually};
-use tokio::{task::block_in_place, time::timeout};
+use tokio::{
+    task::block_in_place,
+    time::{interval, timeout},
+};
 
 use super::{handle, join, purge::Queue, record};
 
 const DELETE_ALL: &str = "DELETE FROM patterns.stream_records1";
+const COUNT_ROWS: &str = "SELECT count(*) FROM patterns.stream_records1";
 
 /// Appends records with the key `key` and the numbers from 0 on.
 async fn append(jobs: &PostgresStream, key: u64, count: u64) -> Result<(), Failed> {
@@ -34,6 +38,39 @@ async fn handle_ten(jobs: &PostgresStream) -> Result<(), Failed> {
     let consumer = join(jobs).await?;
     expect(&consumer, 1, 10).await?;
     Ok(consumer.close().await?)
+}
+
+/// Starts a consumer of `g`, and waits until it has set its group back.
+async fn repair(jobs: &PostgresStream) -> Result<Consumer, Failed> {
+    let consumer = join(jobs).await?;
+    let has_noticed = || consumer.stats().troubles > 0;
+    block_in_place(|| eventually(Duration::from_secs(30), "the consumer notices it", has_noticed));
+    Ok(consumer)
+}
+
+/// Lets the groups `g` and `audit` handle ten records, deletes all rows, and lets only `g` handle three new ones.
+async fn repair_without_audit(queue: &Queue) -> Result<(), Failed> {
+    handle_ten(&queue.jobs).await?;
+    queue.jobs.create_group_at_end("audit").await?;
+    queue.run(DELETE_ALL).await?;
+
+    let consumer = repair(&queue.jobs).await?;
+    append(&queue.jobs, 2, 3).await?;
+    expect(&consumer, 2, 3).await?;
+    Ok(consumer.close().await?)
+}
+
+/// Waits until only the last row of the partition is left.
+async fn expect_trimmed(queue: &Queue) -> Result<(), Failed> {
+    let trimmed = async {
+        let mut ticks = interval(Duration::from_millis(50));
+        while queue.number(COUNT_ROWS).await? > 1 {
+            ticks.tick().await;
+        }
+        Ok(())
+    };
+    let trimmed = timeout(Duration::from_secs(30), trimmed).await;
+    trimmed.map_err(|_| "handled records stay")?
 }
 
 async fn open_again(queue: &Queue) -> Result<PostgresStream, Failed> {
@@ -134,6 +171,58 @@ pub(super) async fn a_running_consumer_repairs_an_emptied_queue(queue: &Queue) -
     Ok(consumer.close().await?)
 }
 
+pub(super) async fn a_new_group_repeats_no_job_after_a_repair(queue: &Queue) -> Result<(), Failed> {
+    handle_ten(&queue.jobs).await?;
+    queue.run(DELETE_ALL).await?;
+
+    let consumer = repair(&queue.jobs).await?;
+    append(&queue.jobs, 2, 3).await?;
+    expect(&consumer, 2, 3).await?;
+    consumer.close().await?;
+    assert_eq!(queue.number(COUNT_ROWS).await?, 1);
+
+    append(&queue.jobs, 3, 2).await?;
+    assert_eq!(queue.jobs.waiting("renamed").await?, 2);
+    let renamed = Consumer::join(&queue.jobs, "renamed", Options::new()).await?;
+    expect(&renamed, 3, 2).await?;
+    Ok(renamed.close().await?)
+}
+
+pub(super) async fn a_burst_right_after_a_repair_is_trimmed(queue: &Queue) -> Result<(), Failed> {
+    handle_ten(&queue.jobs).await?;
+    queue.run(DELETE_ALL).await?;
+
+    // The first fetch gives these their positions, and they take the group past its old one.
+    queue
+        .run("SELECT patterns.stream_append1('jobs', 'k2', n::text::bytea) FROM generate_series(0, 14) n")
+        .await?;
+    let consumer = join(&queue.jobs).await?;
+    expect(&consumer, 2, 15).await?;
+
+    expect_trimmed(queue).await?;
+    Ok(consumer.close().await?)
+}
+
+pub(super) async fn a_group_that_was_absent_during_a_repair_gets_all_new_jobs(
+    queue: &Queue,
+) -> Result<(), Failed> {
+    repair_without_audit(queue).await?;
+
+    let audit = Consumer::join(&queue.jobs, "audit", Options::new()).await?;
+    expect(&audit, 2, 3).await?;
+    expect_trimmed(queue).await?;
+    Ok(audit.close().await?)
+}
+
+pub(super) async fn removing_an_absent_group_completes_a_repair(queue: &Queue) -> Result<(), Failed> {
+    repair_without_audit(queue).await?;
+    assert_eq!(queue.number(COUNT_ROWS).await?, 3);
+
+    queue.jobs.remove_group("audit").await?;
+    assert_eq!(queue.number(COUNT_ROWS).await?, 1);
+    Ok(())
+}
+
 pub(super) async fn deleting_the_last_job_repeats_no_handled_one(queue: &Queue) -> Result<(), Failed> {
     // This group keeps all rows stored.
     queue.jobs.create_group_at_end("audit").await?;
@@ -163,9 +252,7 @@ pub(super) async fn lost_last_rows_fail_health_and_repeat_no_job(queue: &Queue) 
     assert!(error.to_string().contains("partition 0 were deleted"), "{error}");
 
     // The way out that the error gives.
-    let consumer = join(&jobs).await?;
-    let has_noticed = || consumer.stats().troubles > 0;
-    block_in_place(|| eventually(Duration::from_secs(30), "the consumer notices it", has_noticed));
+    let consumer = repair(&jobs).await?;
     append(&jobs, 2, 3).await?;
     expect(&consumer, 2, 3).await?;
 
