@@ -11,10 +11,14 @@ install_missing() {
     command -v curl >/dev/null || packages+=(curl)
     command -v pkg-config >/dev/null && pkg-config --exists openssl || packages+=(pkg-config libssl-dev)
     command -v python3 >/dev/null && python3 -m pip --version >/dev/null 2>&1 || packages+=(python3 python3-pip)
-    if ((${#packages[@]})); then
-        step "install ${packages[*]}"
+    install_packages "${packages[@]}"
+}
+
+install_packages() {
+    if (($#)); then
+        step "install $*"
         apt-get update -qq
-        DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "${packages[@]}" >/dev/null
+        DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$@" >/dev/null
     fi
 }
 

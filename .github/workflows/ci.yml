@@ -42,7 +42,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [packages, docs, archive, caller-size, examples, laptop, models, windows, fuzz, benches, allocations, distance, churn, sqlx, oldest-rust, oldest-dependencies, install, released, peer-benches, features, semver, fresh, tests]
+        step: [packages, docs, archive, caller-size, examples, laptop, models, windows, fuzz, benches, allocations, distance, churn, sqlx, oldest-rust, oldest-dependencies, install, released, peer-benches, features, platforms, semver, fresh, tests]
     env:
       BACKENDS_NATIVE: "1"
     steps:
@@ -52,6 +52,9 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
       # Ubuntu denies the user namespaces that the sandbox of Chromium needs.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      # The step would install these itself, but only as root.
+      - if: matrix.step == 'platforms'
+        run: sudo apt-get update && sudo apt-get install -y qemu-user gcc-aarch64-linux-gnu libc6-dev-arm64-cross
       - run: .ci/full ${{ matrix.step }}
 
   scripts:

@@ -25,7 +25,7 @@ case $call in
     "test ") mkdir -p "$CARGO_TARGET_DIR" "$BACKENDS_HOME" && echo run | tee -a "$CARGO_TARGET_DIR/runs" "$BACKENDS_HOME/runs" ;;
 esac
 '''
-SCRIPTS = ["backends", "check", "lint", "package", "test"]
+SCRIPTS = ["backends", "check", "lint", "package", "test", "tool"]
 COMMANDS = ["apt-get", "cargo", "rustc"]
 
 
@@ -129,6 +129,38 @@ class Laptop(Case):
     def test_a_command_sees_16_cpus_and_its_status_is_passed_on(self) -> None:
         status, _ = self.run_script(".ci/laptop", sys.executable, "-c", "import os; raise SystemExit(len(os.sched_getaffinity(0)))")
         self.assertEqual(status, 16)
+
+
+class Platforms(Case):
+    def setUp(self) -> None:
+        super().setUp()
+        self.repository.write("bin/python3", STAND_IN + "mkdir -p .backends/dist/zig\n").chmod(0o755)
+        self.pins = self.repository.write("scripts/backends.d/zig.txt", "ziglang==1\n")
+        self.repository.write("Cargo.lock")
+        self.repository.write("README.md", "# Title\n```rust\nfn first() {}\n```\n```rust\nfn second() {}\n```\n")
+
+    def installs_zig(self, **variables: str) -> bool:
+        _, calls = self.run_script(".ci/platforms", "macos-clippy", **variables)
+        return any("pip install" in call and "--require-hashes" in call for call in calls)
+
+    def test_zig_is_installed_again_only_after_a_failure_or_with_other_pins(self) -> None:
+        self.assertEqual([self.installs_zig(FAIL="pip install"), self.installs_zig(), self.installs_zig()], [True, True, False])
+        self.pins.write_text("ziglang==2\n")
+        self.assertTrue(self.installs_zig())
+
+    def test_the_first_program_of_the_readme_is_linked_for_macos(self) -> None:
+        status, calls = self.run_script(".ci/platforms", "macos-link")
+        self.assertEqual(status, 0)
+        self.assertRegex(calls[-1], "zigbuild --target aarch64-apple-darwin .*/readme/Cargo.toml$")
+        self.assertEqual((self.repository.root / "target/platforms/readme/src/main.rs").read_text(), "fn first() {}\n")
+
+    def test_a_failed_part_fails_the_step(self) -> None:
+        status, calls = self.run_script(".ci/full", "platforms", FAIL="zigbuild clippy")
+        self.assertEqual(status, 1)
+        self.assertIn("zigbuild clippy", calls[-1])
+
+    def test_an_unknown_part_is_refused_before_any_runs(self) -> None:
+        self.assertEqual(self.run_script(".ci/platforms", "musl", "mac"), (2, []))
 
 
 class Fresh(Case):
