@@ -1,10 +1,8 @@
 //! Checks that the Rust blocks that rustdoc ignores in Markdown are excerpts of code that we compile.
 
-use std::fs;
-
 use crate::{
     report,
-    source::{Source, root, sources},
+    source::{Source, pages, sources},
 };
 
 /// Finds the `rust,ignore` blocks of `page` that are in none of the Rust files among `files`.
@@ -50,20 +48,7 @@ fn visible(text: &str) -> impl Iterator<Item = u8> {
 
 #[test]
 fn ignored_blocks_are_excerpts_of_compiled_code() {
-    let mut manual = Vec::new();
-    for entry in fs::read_dir(root().join("docs")).unwrap() {
-        let path = format!("docs/{}", entry.unwrap().file_name().display());
-        if path.ends_with(".md") {
-            manual.push(Source::new(
-                &path,
-                &fs::read_to_string(root().join(&path)).unwrap(),
-            ));
-        }
-    }
-
-    let readmes = sources().iter().filter(|source| source.path.ends_with(".md"));
-    let findings: Vec<_> = readmes
-        .chain(&manual)
+    let findings: Vec<_> = pages()
         .flat_map(|page| unchecked_blocks(page, sources()))
         .collect();
     report(&findings);

@@ -8,6 +8,7 @@ mod compose;
 mod excerpts;
 mod layers;
 mod layout;
+mod links;
 mod lists;
 mod metrics;
 mod purity;

@@ -104,6 +104,18 @@ pub(crate) fn sources() -> &'static [Source] {
     &SOURCES
 }
 
+/// All Markdown files, including the pages in `docs/`.
+pub(crate) fn pages() -> impl Iterator<Item = &'static Source> {
+    static MANUAL: LazyLock<Vec<Source>> = LazyLock::new(|| {
+        let mut files = Vec::new();
+        walk(&root().join("docs"), &mut files);
+        read_files(files)
+    });
+
+    let all = sources().iter().chain(MANUAL.iter());
+    all.filter(|source| source.path.ends_with(".md"))
+}
+
 fn read_sources() -> Vec<Source> {
     let mut files = Vec::new();
     for directory in [
@@ -119,8 +131,11 @@ fn read_sources() -> Vec<Source> {
         .map(|entry| entry.path());
 
     files.extend(top.filter(|path| path.is_file()));
-    files.sort();
+    read_files(files)
+}
 
+fn read_files(mut files: Vec<PathBuf>) -> Vec<Source> {
+    files.sort();
     files
         .iter()
         .filter_map(|path| {
