@@ -8,6 +8,7 @@
 #   docker compose -f docker-compose.kafka.yml --profile '*' down
 #
 # Tests recognise these servers by `CLUSTER_ID`.
+# On macOS, the test of logins needs two more addresses: sudo ifconfig lo0 alias 127.0.0.2 (and .3).
 
 name: patterns-kafka
 

@@ -52,7 +52,8 @@ def parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/test", description=DESCRIPTION, epilog=EPILOG, allow_abbrev=False,
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     tier = parser.add_mutually_exclusive_group()
-    tier.add_argument("--all", action="store_true", help="add Valkey, clusters, series of kills, and pages in Chromium")
+    tier.add_argument("--all", action="store_true",
+                      help="add Valkey, clusters, series of kills, and pages in Chromium; takes about 6 GB of memory")
     tier.add_argument("--rest", action="store_true", help="run only what --all adds")
     parser.add_argument("--no-twins", action="store_true",
                         help="leave out the repetition of tests on Valkey, on clusters of Kafka and CQL, and under other isolation levels")

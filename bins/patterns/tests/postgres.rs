@@ -169,7 +169,7 @@ async fn charge(_: &mut i32, _: &saga::Call<()>) -> HandlerResult {
     Ok(())
 }
 
-/// Creates the tables by the printed SQL, twice, and a user with the rights that `docs/servers.md` names.
+/// Creates the tables by the printed SQL, twice, and a user with the rights that `docs/postgresql.md` names.
 async fn prepare(owner: &Client) -> Result<(), Failed> {
     let printed = PATTERNS.run("migration");
     assert_eq!((printed.code, printed.stderr.as_str()), (Some(0), ""));
@@ -182,7 +182,7 @@ async fn prepare(owner: &Client) -> Result<(), Failed> {
         .batch_execute(&PostgresSource::<i64, ()>::versions("patterns", "users"))
         .await?;
 
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/servers.md"))?;
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/postgresql.md"))?;
     let rights = page
         .split("```sql\n")
         .find(|block| block.starts_with("GRANT"))

@@ -142,6 +142,14 @@ impl Options {
     /// consumers first.
     ///
     /// All members need the same pattern, because each member skips the messages that do not match its own pattern.
+    ///
+    /// # Taking over a group
+    ///
+    /// - If the old consumers keep running and support the `cooperative-sticky` assignor, as Java's do, they keep
+    ///   some partitions. If they lack that assignor, the Rust consumers receive nothing, and `Bus::health` fails.
+    /// - Commit an offset for every partition first. If only some have one, the others are read from their start,
+    ///   even if the subscription starts at new messages. This can happen with librdkafka, which commits only where
+    ///   it has received a record.
     #[must_use]
     pub fn group_id(self, id: impl Into<Arc<str>>) -> Self {
         Self {

@@ -62,6 +62,9 @@ mod outcome {
 ///
 /// Codes are scattered by a key that is created with the store. Every look-up is a round trip; put a `Cached`
 /// in front of it.
+///
+/// Removing a link while its clicks are being stored can deadlock. The statement is then retried, after
+/// `deadlock_timeout` (1 s by default).
 #[derive(Clone, Debug)]
 pub struct PostgresStore {
     postgres: Postgres,
