@@ -152,6 +152,16 @@ use node::Node;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Limits
+///
+/// - Requests share one connection, so a large reply delays the small ones behind it, and you cannot send
+///   blocking commands. Subscriptions, and writes that wait for replicas or disks, use separate connections.
+/// - The client does not read from replicas.
+/// - On a cluster, cache reads also give up after eight redirects.
+/// - While a sentinel promotes a replica, writes to the old master would be lost. So the client holds back new
+///   requests, usually for 1 s and at most for 3 s. When it moves to the new master, requests in flight fail as
+///   `Retry::Ambiguous`, and subscriptions report a gap.
 pub struct Redis {
     config: Config,
     /// `None` once this handle is closed.
@@ -304,6 +314,8 @@ impl Redis {
     /// credentials first, and then the ones in the URL.
     ///
     /// Cancel safe: a dropped call may or may not have changed the login.
+    ///
+    /// If the sentinels have another login, this does not change it, so connect again with a new URL.
     ///
     /// # Errors
     ///

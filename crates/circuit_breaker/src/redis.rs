@@ -22,6 +22,9 @@ use crate::{Capability, FleetRules, Outcome, SharedState, State, Store, SyncRequ
 ///
 /// Each request runs one script in one round trip, and uses the server's clock.
 ///
+/// The circuit `payments` in the store `shop` is the hash `shop:breaker1:payments`, which exists while the
+/// circuit has failures.
+///
 /// ```no_run
 /// use circuit_breaker::connection::{Config, Redis};
 /// use circuit_breaker::{CircuitBreaker, FleetMember, FleetRules, RedisStore};

@@ -26,7 +26,8 @@
 //!   [`Gap`](crate::Event::Gap) to the affected subscriptions.
 //! - A failover may lose messages that the old master did not replicate. These losses are not reported.
 //! - Messages that the old master received may arrive late, after the `Gap`. If later messages from the same
-//!   publisher may be missing, another gap is reported at that point.
+//!   publisher may be missing, another gap is reported at that point. On a cluster, this covers the 30 s after
+//!   the first `Gap`.
 //! - If a master becomes a replica, a publisher detects this within a second of its next message, and reconnects.
 //!   Until its address points to a master again, `health` fails, and its messages reach only the replica's
 //!   subscribers.

@@ -55,6 +55,11 @@ pub mod script;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Limits
+///
+/// Lua cannot count more than 2^52 tokens per window, or a refill time of over 285 years, so such a quota is a
+/// `Config` error.
 #[derive(Clone)]
 pub struct RedisStore {
     redis: Redis,
