@@ -56,6 +56,31 @@ const BACKEND: &str = Scheme::Scylla.as_str();
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Limits
+///
+/// - Transactions need a majority of the replicas across all datacenters. If two collide on a partition,
+///   Cassandra may fail one with `Timeout` even though all nodes are healthy.
+/// - On ScyllaDB, a table's first transaction can exceed the default `cas_contention_timeout_in_ms` of 1 s.
+/// - If you prepare statements directly with the driver, set Cassandra's
+///   `force_new_prepared_statement_behaviour: true`. Otherwise, after the whole cluster restarts with a node
+///   missing, such a statement can use the tables of another keyspace. The patterns and
+///   `backends::scylla_1::prepare` are not affected, despite the server's warning about `USE`.
+///
+/// # Indexes of sagas and events
+///
+/// Each connection reads `commitlog_sync` once, from one node, to decide how sagas and events write their
+/// indexes:
+///
+/// | case | writes to indexes |
+/// |---|---|
+/// | ScyllaDB reports `periodic` | transactions, with a warning |
+/// | ScyllaDB reports `batch`, or the server is Cassandra | plain |
+/// | the role cannot read `system.config` | plain, with a warning |
+/// | the URL has `sync_index=true` or `false` | transactions if `true`, whatever the setting |
+///
+/// Readers need the same `sync_index` as writers, because a read finishes the index of an append in progress.
+/// The option does not help on Cassandra, whose default does not sync transactions either.
 pub struct Cql {
     config: Config,
     /// The session that all clones share, which may not be connected yet. `None` once this handle is closed.
@@ -74,6 +99,9 @@ impl Cql {
     /// reach the node.
     ///
     /// Cancel safe: a dropped call leaves no connection.
+    ///
+    /// That fallback can take `connect_timeout`. With several nodes, those without a `translate` rule keep
+    /// their advertised address. The call returns once one node has replied.
     ///
     /// # Errors
     ///

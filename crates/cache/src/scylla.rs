@@ -82,6 +82,10 @@ const BACKEND: &str = "scylla";
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Limits
+///
+/// A key has at most 65,533 bytes on ScyllaDB, and 65,535 on Cassandra.
 pub struct CqlSource<K, V> {
     cql: Cql,
     table: String,
