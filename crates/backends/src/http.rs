@@ -16,6 +16,9 @@ impl Error {
     /// [`Overloaded`](crate::ErrorKind::Overloaded) and [`Closed`](crate::ErrorKind::Closed) are 503: the
     /// client may try again. [`Unsupported`](crate::ErrorKind::Unsupported) is 501.
     /// [`Corrupt`](crate::ErrorKind::Corrupt) and [`Config`](crate::ErrorKind::Config) are 500.
+    ///
+    /// With the feature `http`, an error is also an axum 0.8 response with this status. A 5xx response hides
+    /// the error's text, but carries an `Arc<Error>` extension for logging.
     #[must_use]
     pub fn http_status(&self) -> StatusCode {
         match self.kind() {

@@ -28,6 +28,8 @@ pub struct Options {
 
 /// What happens to a new message when the subscription is full.
 ///
+/// Only `Block` applies backpressure. With the other policies, a stalled subscriber never slows down a publisher.
+///
 /// ```
 /// use pubsub::{Options, Overflow};
 ///
@@ -126,6 +128,9 @@ impl Options {
     /// Joins a group, whose subscriptions divide the messages among themselves. Each message goes to only one of the
     /// subscriptions that have the same group name and pattern. The first subscription to join sets the group's
     /// capacity and overflow policy.
+    ///
+    /// A Redis bus has no groups, because the server sends each message to all subscribers. Use the crate `streams`
+    /// there.
     #[must_use]
     pub fn group(self, name: impl Into<Arc<str>>) -> Self {
         Self {

@@ -26,6 +26,11 @@ use crate::{Topic, topic::name::Name};
 /// assert!(!pattern.matches(&"orders.eu.created".parse()?));
 /// # Ok::<(), pubsub::Error>(())
 /// ```
+///
+/// # On servers
+///
+/// Patterns mean the same on every backend. If a server cannot express your pattern, the bus subscribes to more
+/// topics and filters out the extra messages.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Pattern(Arc<Name>);
 

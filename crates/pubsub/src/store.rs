@@ -45,6 +45,9 @@ backends::contract! {
         /// If several tasks publish through one handle, messages are numbered in call order but may arrive in a
         /// different order.
         ///
+        /// In memory, that means that all subscriptions have queued or dropped the message. On Redis, the server or
+        /// its master has it, and on Kafka, all in-sync replicas have it.
+        ///
         /// # Errors
         ///
         /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), [`Invalid`](crate::ErrorKind::Invalid)
