@@ -126,6 +126,13 @@ impl<S: Store> PermitSource for S {
 ///     Ok(RateLimiter::new(store, limit))
 /// }
 /// ```
+///
+/// # Limits
+///
+/// A batch is at most 1 % of what the quota grants per second, so leasing saves no round trips if the quota
+/// is below 200 a second.
+///
+/// To combine leasing with a fallback, wrap the store in `Fallback`, and wrap the result in `Leased`.
 pub struct Leased<S, C = PreciseClock> {
     shared: Arc<Inner<S, C>>,
 }
