@@ -39,6 +39,15 @@ use crate::{
 ///     .build()?;
 /// # Ok::<(), circuit_breaker::Error>(())
 /// ```
+///
+/// # When the rules are checked
+///
+/// The rules are checked only after a call that failed or was slow. For a successful call,
+/// `consecutive_failures` and `failure_percent` only update a counter.
+///
+/// Percentages cover a sliding window, so with the default window, 50 failures in a row reach 50 % even after
+/// a million successes. Unlike in the crate `failsafe`, all calls in a window weigh the same, and the circuit
+/// can open within the first window.
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `build` is called"]
 pub struct Builder {
@@ -259,6 +268,9 @@ impl Builder {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// On a server, put the timeout inside `CircuitBreakerLayer::http`, and have it respond with a 5xx
+    /// status, so that it counts as a failure.
     pub fn on_drop(self, dropped: Dropped) -> Self {
         Self {
             on_drop: Some(dropped),
@@ -286,6 +298,8 @@ impl Builder {
     /// assert!(breaker.try_acquire().is_ok());
     /// # Ok::<(), circuit_breaker::Error>(())
     /// ```
+    ///
+    /// The default clock ignores `tokio::time::pause`.
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {
             clock: Some(Arc::new(AssertUnwindSafe(Box::new(clock)))),
