@@ -35,6 +35,8 @@ macro_rules! declare_any_filter {
             /// [`fingerprint`](crate::fingerprint) of the hasher that you use. This needs no more memory than the
             /// length of `bytes`.
             ///
+            /// Invalid bytes never cause a panic.
+            ///
             /// # Errors
             ///
             /// [`Corrupt`](ErrorKind::Corrupt) if the bytes are corrupt or not a filter,

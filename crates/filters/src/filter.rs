@@ -95,6 +95,19 @@ pub trait Merge: Filter {
 /// assert!(kind.is_static());
 /// # Ok::<(), filters::Error>(())
 /// ```
+///
+/// # Sizes
+///
+/// | kind | bits per key at a false-positive rate of 0.8 % |
+/// |---|---|
+/// | `Bloom` | 10.0 |
+/// | `Blocked` | 10.6 |
+/// | `Split` | 10.6. It suits rates of 0.1 % or more |
+/// | `Counting` | 40 |
+/// | `Fuse8` | 9.0, at its fixed rate of 0.39 % |
+/// | `Fuse16` | 18.1, at its fixed rate of 0.0015 % |
+/// | `Ribbon` | 7.4 |
+/// | `RFilter` | 125. This filter by Patgiri et al. is unrelated to `Ribbon` |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Kind {

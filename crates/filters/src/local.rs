@@ -194,6 +194,9 @@ impl LocalBuilder {
 
     /// Stores the filter in `directory`, which no other process may use. After a reboot, the stored filter is
     /// used only if you [closed](Membership::close) it first, or enabled [`synced`](Self::synced).
+    ///
+    /// Only on Linux can the filter detect a reboot. Elsewhere, it has to assume one each time that it is
+    /// reopened.
     #[must_use]
     pub fn directory(self, directory: impl Into<PathBuf>) -> Self {
         Self {
@@ -210,6 +213,8 @@ impl LocalBuilder {
     }
 
     /// Sets the clock that measures the [`in_doubt`](Self::in_doubt) period, for example a manual clock in tests.
+    ///
+    /// The default clock ignores `tokio::time::pause`.
     #[must_use]
     pub fn clock(self, clock: impl Clock) -> Self {
         Self {

@@ -42,6 +42,24 @@ backends::contract! {
     /// Deleted rows remain `Maybe` until the next rebuild.
     ///
     /// If you implement this trait, test it with `filters::conformance` (feature `conformance`).
+    ///
+    /// # Rebuilds
+    ///
+    /// To drop deleted keys or to enlarge a filter, you build a new one from a scan of the database, which
+    /// has to run during `rebuild`. Meanwhile, readers use the old filter, and writers in every process add
+    /// keys to both. The new filter also gets the keys of writes that were running or in doubt at the start,
+    /// which the scan may miss.
+    ///
+    /// # Costs
+    ///
+    /// The key reaches the filter before the row reaches the database, so a crash in between costs only an
+    /// unnecessary look-up.
+    ///
+    /// A check is a memory access with `Local`, and one round trip per batch and server with `HostedBloom`.
+    /// You cannot keep a filter on Kafka, which has no look-ups, or on CQL, where checking the filter would
+    /// itself cost a database read.
+    ///
+    /// The command `patterns cache-filter` prints the share of absent keys at which a filter pays off.
     pub trait Membership: fmt::Debug + Send + Sync + 'static {
         /// Returns what this backend supports and guarantees.
         fn capability(&self) -> Capability;

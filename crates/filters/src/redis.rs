@@ -40,6 +40,11 @@
 //! the rows of those writes as absent. Policies such as `allkeys-lru` may also evict a table, whose keys are
 //! then `Maybe`. If they evict only a head, processes that have already read that head keep using its table, until
 //! one of them announces a key and thereby deletes it.
+//!
+//! # Source code
+//!
+//! `src/blocked/rule.rs` chooses the bits of a key within its block, and `src/redis/lua/announce.lua` sets
+//! them. The types for connections are in `filters::backends`.
 
 use std::{
     fmt,
