@@ -127,6 +127,15 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// either, or a timeout around this call will fire late. Use [`spawn_blocking`](tokio::task::spawn_blocking)
     /// for a blocking driver.
     ///
+    /// # Limits
+    ///
+    /// - If loads wait for each other through a spawned task or thread, the cache cannot detect the cycle,
+    ///   and they wait until the `load_timeout`.
+    /// - On Redis, a slow load is not cached if it overlapped an earlier load that failed or was dropped.
+    /// - Other processes stop waiting and load the row themselves after `Builder::lease`, or once two loads
+    ///   in a row have failed.
+    /// - Concurrent calls share one `GET` of a large Redis value, but calls of `get_many` do not.
+    ///
     /// # Errors
     ///
     /// - The database's error if the load fails. If this read waited for another caller's load, it gets an error
@@ -387,6 +396,16 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     ///
     /// The result omits two risks that apply to every configuration. A process can die between a write and its
     /// invalidation. The store can also fail over to a replica that had not acknowledged the invalidation.
+    ///
+    /// This is how often a simulation with 1,000,000 schedules of readers, writers, evictions and faults ends
+    /// with a stale entry, using leases and floors. `docs/guarantees.md` has the command.
+    ///
+    /// | if | schedules with a stale entry |
+    /// |---|---|
+    /// | loads read the latest row | 0 |
+    /// | two writes may have the same version | 0 |
+    /// | loads may lag, and nothing is evicted | 0 |
+    /// | loads may lag, and entries are evicted and expire, which this method reports | 0.79 % |
     #[must_use]
     pub fn stale_risks(&self) -> Vec<StaleRisk> {
         let Settings { protocol, ack, .. } = self.inner.settings;

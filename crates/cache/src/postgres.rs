@@ -99,6 +99,11 @@ END $$;
 ///
 /// The spelling of a `timestamptz` depends on the session's time zone. With such a key, `follow_changes` works only
 /// if all writers use the same time zone as the cache.
+///
+/// # Replicas
+///
+/// Each write has its own version, even within one microsecond. On a primary, loads read the latest row. On a
+/// standby, they may lag, and `Cache::stale_risks` reports `StaleRisk::ReplicaLag`.
 pub struct PostgresSource<K, V> {
     postgres: Postgres,
     /// The table as the user has named it.

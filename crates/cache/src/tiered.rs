@@ -49,6 +49,10 @@ mod builder;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// An invalidation reaches other processes when its message arrives, or at the latest when their copies
+/// expire. `Ack` works as it does on the shared store. To clear a cache on Redis with all its copies, call
+/// `store().shared().clear()`.
 pub struct Tiered<K: Key, V: Clone + Send + Sync + 'static, T, C: Clock = CoarseClock> {
     copies: Arc<LocalCopies<K, V, C>>,
     shared: T,
