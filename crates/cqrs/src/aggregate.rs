@@ -44,6 +44,17 @@ mod response;
 ///     }
 /// }
 /// ```
+///
+/// # Coming from cqrs-es
+///
+/// | `cqrs-es` | here |
+/// |---|---|
+/// | `Aggregate::handle`, async and with services | `Aggregate::handle`, a pure function. Call services first, and put their responses in the command |
+/// | `DomainEvent` | `json_event!`, or `Event` for another format |
+/// | `CqrsFramework::execute` | `Aggregates::execute`, which retries after a conflict. It returns **before** views are updated, so query with `read_after` |
+/// | `execute_with_metadata`, `EventEnvelope::metadata` | `with_metadata(&metadata).execute(..)`, `Recorded::metadata` |
+/// | `Query`, `View` | a `Projection` in a `View`, or a `Reactor`. Both also get past events, and a reactor may get an event twice |
+/// | `TestFramework` | `Scenario` |
 pub trait Aggregate: Clone + Default + Send + Sync + 'static {
     /// The prefix of this aggregate's stream names, such as `account` in `account-alice`. It must not be empty or
     /// contain a `-`.

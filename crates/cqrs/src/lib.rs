@@ -13,6 +13,9 @@
 //!    keeps track of its progress.
 //! 4. [`View::read_after`] waits until the view has passed the [`Position`] that the command returned.
 //!
+//! In the source, `progress.rs` tracks the readers, and `redis/lua/append.lua` and `postgres/stamps1.sql`
+//! append. For the ideas, see Greg Young's "CQRS Documents", 2010.
+//!
 //! ## Files in the repository
 //!
 //! The pages in `docs/` are not part of this documentation, and neither are the examples, Lua scripts and SQL files in
