@@ -71,6 +71,9 @@ const EVENTS_PER_READ: usize = 1_024;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// If the store has lost events, an aggregate is reloaded before a command takes effect, even if it was
+/// cached or came from a snapshot.
 pub struct Aggregates<A: Aggregate, S = Memory> {
     inner: Arc<Inner<A, S>>,
     /// The encoded metadata to store with new events.

@@ -71,6 +71,8 @@ pub trait EventHandler: Send + Sync + 'static {
 ///     Ok(())
 /// }
 /// ```
+///
+/// The `Memory` store keeps no stamps, so after a restart, the ids repeat those that were already used.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandIds<'a> {
     /// The name of the reactor.
