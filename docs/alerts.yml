@@ -1,6 +1,6 @@
 # Alerting rules for Prometheus. Add this file to `rule_files`, and adjust the thresholds to your traffic.
 #
-# Every replica reports the gauges of shared state, so the rules take their maximum. Counters are summed.
+# Every process reports the gauges of shared state, so the rules take their maximum. Counters are summed.
 groups:
   - name: patterns
     rules:

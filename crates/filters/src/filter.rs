@@ -108,6 +108,12 @@ pub trait Merge: Filter {
 /// | `Fuse16` | 18.1, at its fixed rate of 0.0015 % |
 /// | `Ribbon` | 7.4 |
 /// | `RFilter` | 125. This filter by Patgiri et al. is unrelated to `Ribbon` |
+///
+/// | bits per key at a false-positive rate of | 10^-2 | 10^-3 | 10^-4 | 10^-6 |
+/// |---|---|---|---|---|
+/// | `Bloom` | 9.6 | 14.4 | 19.2 | 28.8 |
+/// | `Blocked`, `HostedBloom` | 9.9 | 15.6 | 22.1 | 39.6 |
+/// | `Split` | 10.1 | 15.7 | 23.6 | 51.9 |
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Kind {
