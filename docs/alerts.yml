@@ -1,6 +1,9 @@
 # Alerting rules for Prometheus. Add this file to `rule_files`, and adjust the thresholds to your traffic.
 #
 # Every process reports the gauges of shared state, so the rules take their maximum. Counters are summed.
+# Failure and loss counters are registered at zero, so that Prometheus sees the first incident as an increase.
+#
+# To test the rules against real incidents, run `scripts/test --all --only case_studies --name alerts`.
 groups:
   - name: patterns
     rules:

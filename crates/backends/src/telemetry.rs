@@ -3,6 +3,26 @@
 //! The name of a metric or span is `patterns.<crate>.<what>`, for example `patterns.rate_limiter.decisions`. To
 //! export them, enable a crate's `metrics` and `tracing` features. The counters are also available as plain
 //! values without either feature. `docs/observability.md` lists all of them.
+//!
+//! # Cost
+//!
+//! Recording a metric costs more than an in-memory limiter decision or an empty call through a circuit. If
+//! you need millions of calls per second, leave the feature off. You can still read most counters from
+//! `stats()` on a circuit, cache, consumer or subscription.
+//!
+//! # Continuing a trace
+//!
+//! The crates do not depend on `opentelemetry`, so you continue a trace across a stream or an event store
+//! yourself:
+//!
+//! 1. In the producer, store the W3C header with `Record::with_header("traceparent", ..)` or
+//!    `Metadata::with("traceparent", ..)`.
+//! 2. In the handler, read it back, for example with `delivery.header("traceparent")`, and put it into a
+//!    `HashMap` under the same name.
+//! 3. Get the producer's context with
+//!    `TraceContextPropagator::new().extract_with_context(&Context::new(), &map)`.
+//! 4. Pass its `span().span_context().clone()` to `OpenTelemetrySpanExt::add_link` on
+//!    `tracing::Span::current()`.
 #![cfg_attr(
     feature = "metrics",
     doc = r#"
