@@ -11,6 +11,9 @@
 //!
 //! A backend that stores messages also attaches a [`Receipt`] to each message, so that the message can be
 //! [acknowledged](Acknowledge).
+//!
+//! See `tests/conformance.rs` in this crate's source for how to run the conformance cases. If `Case::needs`
+//! returns an error for your backend's `Capability`, report the case as skipped.
 
 pub mod frame;
 

@@ -4,6 +4,9 @@
 //! stores data and cannot run the algorithm itself, load the key's [`LimitState`], call the [`Rule`] methods of
 //! the [`Limit`](crate::Limit) on it, and write it back atomically. Test your backend with the `conformance`
 //! module (feature `conformance`).
+//!
+//! See `tests/conformance.rs` in this crate's source for how to run the conformance cases. If `Case::needs`
+//! returns an error for your backend's `Capability`, report the case as skipped.
 
 #[doc(inline)]
 pub use crate::{

@@ -5,6 +5,9 @@
 //!
 //! To implement a [`Barrier`](crate::Barrier) in your own database, store a [`Mark`] for each key and apply
 //! [`admit`] to it.
+//!
+//! See `tests/conformance.rs` in this crate's source for how to run the conformance cases. If `Case::needs`
+//! returns an error for your backend's `Capability`, report the case as skipped.
 
 #[doc(inline)]
 pub use crate::{
