@@ -31,6 +31,8 @@ use backends::{Error, ErrorKind};
 ///     }
 /// }
 /// ```
+///
+/// Events have no timestamp. If you need one, put it in the event or its metadata.
 pub trait Event: Sized + Send + Sync + 'static {
     /// The conversions for events that were stored with an older schema version. There are none by default.
     const UPCASTS: &'static [Upcast] = &[];
