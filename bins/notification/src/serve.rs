@@ -42,9 +42,19 @@ const LEASE_EXPIRED: &str =
 /// The time for messages that are being sent when the service ends.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The text below the flags in `--help`.
+const NOTES: &str = "\
+Providers:
+  - Once any channel has a provider, the channels without one reach nobody, so a notification falls
+    back to the next of its channels.
+  - Ten consecutive failures stop a channel for ten seconds. Rejections that concern only one
+    recipient (SMTP 4.1.x, 4.2.x, or a reply about the mailbox) do not count.
+  - Some mail servers reject the default greeting, EHLO [127.0.0.1]. To send your own host name, add
+    it as the path of the URL: smtps://user:password@mail.example.com/shop.example.com";
+
 #[expect(clippy::doc_markdown, reason = "shown as help, where brackets would be noise")]
 #[derive(Debug, Args)]
-#[command(mut_args(|arg| SERVICE.explain(arg)))]
+#[command(after_help = NOTES, mut_args(|arg| SERVICE.explain(arg)))]
 #[command(mut_args(bench::in_summary(&["public-url", "smtp", "from", "demo"])))]
 pub(crate) struct ServeArgs {
     #[command(flatten)]

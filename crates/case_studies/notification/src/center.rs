@@ -51,6 +51,22 @@ pub use recent::Event;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// # Waiting and retries
+///
+/// A failed message is retried after the pause that [`Backoff`](crate::Backoff) sets. It becomes a dead
+/// letter when it expires, even if the circuit is open at that time.
+///
+/// Under a rate limit, the channel's most urgent message goes next. The priorities take turns to probe an
+/// open circuit, each with the message that has failed least often. A message that has failed once can
+/// therefore wait behind later ones that always fail. You can cancel a message that waits for the limit, the
+/// circuit or a connection.
+///
+/// A message that is dropped (no address, an opt-out, expiry, cancellation) uses neither the rate limit nor a
+/// circuit's probe. The exception is a recipient for whom no [`Profile`](crate::Profile) was ever stored.
+///
+/// Once any channel has a provider, the channels without one reach nobody, so a notification falls back to
+/// the next channel of its route.
 #[derive(Clone, Debug)]
 pub struct Center(Arc<Running>);
 

@@ -37,6 +37,12 @@ use crate::{
 /// # }
 /// ```
 ///
+/// # Sending a mail for each record of a stream
+///
+/// Only the queue's owner should consume those records. In every process, start a task that calls `open` and
+/// then joins a consumer group used only for mails. Standbys wait in `open`, so they do not join. See
+/// `examples/tickets/src/paid.rs`.
+///
 /// # Errors
 ///
 /// [`Unsupported`](backends::ErrorKind::Unsupported) if no storage can hold notifications, or its feature of

@@ -64,6 +64,16 @@ impl OutgoingMessage {
 }
 
 /// The outcome of an attempt.
+///
+/// The providers of this crate read their server's replies like this:
+///
+/// | reply | outcome |
+/// |---|---|
+/// | temporary: SMTP 4xx, HTTP 425, 429, 503, or any rejection with `Retry-After` | `Later` |
+/// | your account is rejected: SMTP 530, 534, 535, 538, or HTTP 401, 402, 403, 407 | `Later` |
+/// | HTTP 408, 500, 502, 504, or no reply | `Unknown`, so the retry is marked as a duplicate |
+/// | SMTP 5.1.x for the recipient, or HTTP 404, 410 from a push service | `Gone` |
+/// | any other rejection | `Refused`, which makes a dead letter |
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "the message may not have been sent"]
 pub enum Outcome {

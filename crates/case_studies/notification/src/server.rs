@@ -87,6 +87,17 @@ const CATEGORY_NAMES: &str = "category names";
 /// ```
 ///
 /// Clones share one queue. When the last one is dropped, another process can take over.
+///
+/// # Limits
+///
+/// - A notification may have up to 16 MB, or 900 kB on Kafka.
+/// - After a crash, a standby takes over when the [lease](ServerQueueOptions::lease) ends. On Kafka, that
+///   takes up to 12.5 s with the default lease.
+/// - If the owner's whole machine is suspended and resumes, its workers may still send the messages that they
+///   held.
+/// - A worker records each message before sending it. On Kafka, that is a transaction of tens of
+///   milliseconds, which limits throughput unless your provider is much slower. Add
+///   [workers](crate::WorkerConfig::general) to make up for it.
 #[derive(Clone, Debug)]
 pub struct ServerQueue(pub(super) JournaledQueue<ServerJournal>);
 
