@@ -27,10 +27,11 @@ pub(crate) struct Args {
     /// Shares of each symbol that each trader begins with [default: 100000]
     #[arg(long, value_name = "N")]
     shares: Option<u64>,
-    /// Highest price of an order, in ticks [default: 1048576]
+    /// Highest price of an order, in ticks. The maximum is 16777216 [default: 1048576]
     #[arg(long, value_name = "TICKS")]
     highest_price: Option<u32>,
-    /// Maximum number of open orders of one trader; a trader who has more in the journal keeps them
+    /// Maximum number of open orders of one trader; a trader who has more in the journal keeps them. Further
+    /// limit and post-only orders get 422
     #[arg(long, value_name = "N", default_value = "10k", value_parser = count_in::<usize>(1..=10_000_000))]
     max_open_orders: usize,
     /// Replace the journal by a snapshot when it has grown by this many bytes, or by the length of the last

@@ -50,6 +50,9 @@ pub struct Setup {
 /// assert_eq!(exchange.accounts().cash(0).held, 500);
 /// # Ok::<(), backends::Error>(())
 /// ```
+///
+/// You can replace or cancel an order while it rests in the book. If a trader would trade with themselves,
+/// their resting order is cancelled instead.
 #[derive(Clone, Debug)]
 pub struct Exchange {
     setup: Setup,

@@ -1,6 +1,18 @@
 //! The exchange as an HTTP service with accounts, a WebSocket and a live page.
 //!
-//! The [README](crate) lists its routes, and `/openapi.json` describes them.
+//! `/openapi.json` describes its routes. With tokens, they need these roles:
+//!
+//! | route | role |
+//! |---|---|
+//! | `/` (the live page), `/ws`, and `GET` of orders, the account, symbols, books and trades | `read` |
+//! | placing, changing and cancelling orders, also on the page and the WebSocket | `write` |
+//! | `GET /trading` | `read` or `operate` |
+//! | `PATCH /trading`, `GET /accounts`, `GET /state` | `operate` |
+//! | `/openapi.json` | none |
+//!
+//! After `kill -9` or a power cut, the service replays the journal and reaches the same state, byte for byte.
+//! A snapshot replaces the journal while trading continues. This keeps the file size and the startup time from
+//! growing with the number of orders.
 //!
 //! A trader with 10,000 open and 10,000 finished orders takes about 10 MB of memory, or up to 25 MB if the open
 //! orders' prices are far apart. A symbol without orders takes about 2 KB.

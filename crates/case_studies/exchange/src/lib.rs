@@ -1,9 +1,6 @@
 //! [`Exchange`]: crate::Exchange
-//! [`Book`]: crate::Book
-//! [`Market`]: crate::Market
 //! [`Venue`]: crate::Venue
 //! [`Gateway`]: crate::Gateway
-//! [`Prices`]: crate::Prices
 //! [`journal`]: crate::journal
 //! [`venue.rs`]: ../src/exchange/venue.rs.html
 //! [`gateway.rs`]: ../src/exchange/gateway.rs.html
