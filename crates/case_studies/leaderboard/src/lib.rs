@@ -1,8 +1,5 @@
 //! [open]: crate::open
 //! [store]: crate::Store
-//! [settings]: crate::Settings
-//! [options]: crate::Options
-//! [search]: crate::search
 //! [single]: crate::Leaderboard
 //! [podium]: crate::Podium
 //! [backend]: crate::backend

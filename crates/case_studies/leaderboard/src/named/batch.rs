@@ -18,6 +18,8 @@ pub struct Entry<'a> {
     /// The points, up to [`MAX_POINTS`]. With [decimals](Batch::with_decimals), in units of the last digit.
     pub points: i64,
     /// The name to show, up to 200 bytes; `None` keeps the present one, also from an earlier season.
+    ///
+    /// A name is looked up in the last 100 seasons that had points.
     pub name: Option<&'a str>,
 }
 

@@ -179,6 +179,9 @@ fn unexpected_outcome() -> Error {
 }
 
 /// Boards in the memory of this process. Clones share them.
+///
+/// A participant takes about 100 bytes per season, as in the stores on disk and on Kafka. These three stores
+/// forget an expired request id only when the board gets a new one.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore {
     state: Arc<Mutex<State>>,

@@ -59,6 +59,8 @@ const MAX_OFFSET: u64 = u32::MAX as u64;
 /// A board is on one node. The clocks of the processes decide when a season ends, so they have to agree.
 /// Acknowledged points are as durable as the server makes them: with `appendfsync always` they survive a
 /// power cut, and replicas receive them a little later.
+///
+/// A participant takes about 150 bytes per season on the server.
 #[derive(Clone)]
 pub struct RedisStore(Arc<Inner>);
 

@@ -15,6 +15,8 @@ use crate::{Board, Leaderboard, Limits, Score, Standing};
 ///
 /// A report is on the board once the [`Replica`] has read it, so the leaders may not show it right after the
 /// call.
+///
+/// Each process keeps the whole board in memory.
 #[derive(Clone, Debug)]
 pub struct BusBoard<B> {
     bus: B,
