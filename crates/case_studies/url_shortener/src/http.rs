@@ -19,6 +19,12 @@
 //!
 //! [`Service::guesses`] limits how often an address may request unknown codes. Beyond the limit, all its
 //! requests are refused for a while, so it does not learn which codes exist.
+//!
+//! # Which visits count
+//!
+//! Bots are counted separately: the crawlers, previews and HTTP libraries that the crate `iscrawl` lists, and
+//! requests without a `User-Agent`. `HEAD` requests, prefetches, and visitors who send `DNT: 1`, `Sec-GPC: 1`
+//! or the query `notrack` are not counted.
 
 use std::{net::IpAddr, sync::Arc};
 

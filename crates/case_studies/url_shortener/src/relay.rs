@@ -28,6 +28,11 @@ use super::{
 };
 
 /// A store that sends its clicks over a bus.
+///
+/// Each click counts once, even if services and [`ClickWorker`]s are killed.
+///
+/// The topic's retention must be longer than any outage of the store, and at most a month, because the store
+/// recognizes duplicates only for that long. Add partitions only while no clicks are waiting in the topic.
 #[derive(Debug)]
 pub struct Relay<S, B> {
     store: S,

@@ -162,6 +162,10 @@ impl Shortener {
     /// Not cancel safe: a dropped call may have created the link. Repeating a request gives the same code.
     /// With `unique` or `lifetime`, that requires an idempotency key in the field `request`.
     ///
+    /// Codes cannot collide, because each one encodes a different number. Owners never share a code, so only
+    /// a link's owner and operators can see its clicks. If the process crashes during the call, it leaves
+    /// nothing behind on disk or in PostgreSQL, but may leave an unused code on Redis and CQL.
+    ///
     /// # Errors
     ///
     /// Returns the reason if no short URL was created.
@@ -339,6 +343,9 @@ impl Shortener {
     /// Lists up to `limit` links of `owner` whose code, URL or title contains `text` ignoring case, the
     /// newest first. With `after`, the list continues behind that code. Cancel safe.
     ///
+    /// With a cache, the first search after a start or after 10 idle minutes is slow, because it reads all
+    /// links of the owner.
+    ///
     /// # Errors
     ///
     /// Fails if the store is not available, or was closed.
@@ -362,6 +369,10 @@ impl Shortener {
     }
 
     /// Counts a click on a link; `referrer` is the value of the header `Referer`. Never waits.
+    ///
+    /// The click goes into a queue, which drops new clicks when it is full. `ClickTotals` counts every click
+    /// as stored, dropped or waiting, even after a restart. However, a killed process loses the clicks that
+    /// it has not flushed, and those are not counted anywhere.
     pub fn clicked(&self, code: &Code, referrer: Option<&str>) {
         let hour = self.hour();
         let referrer = referrer.map_or_else(Referrer::direct, Referrer::from_header);
