@@ -71,6 +71,9 @@ pub enum Pacing {
     /// A closed loop: a worker starts its next operation when the last has ended.
     Closed,
     /// An open loop: operations start when the plan says so, or as soon after as a worker is free.
+    ///
+    /// Above 2,000 operations per second, an operation may start up to 0.1 ms late, which adds to its
+    /// latency.
     Open {
         /// When operations are due.
         plan: Plan,

@@ -31,6 +31,9 @@ use text::{percent, shortened};
 /// assert!(page.starts_with("<!DOCTYPE html>"));
 /// # }
 /// ```
+///
+/// The plots over time show only the operations, not any queued work that finishes later. Their percentiles
+/// are per interval, so their average is not the percentile of the whole run.
 #[must_use]
 pub fn render(report: &Report) -> String {
     render_extended(&report.clone().into())

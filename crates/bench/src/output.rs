@@ -25,7 +25,8 @@ pub struct Output {
     /// Write the report as one HTML page with plots
     #[arg(long, value_name = "FILE")]
     pub report: Option<PathBuf>,
-    /// Write the latencies as HdrHistogram's percentile text, in microseconds
+    /// Write the latencies as HdrHistogram's percentile text, in microseconds. They cover only the
+    /// operations, not queued work that finishes later
     #[arg(long, value_name = "FILE")]
     pub hgrm: Option<PathBuf>,
 }

@@ -16,6 +16,18 @@ pub type BoxError = Box<dyn error::Error + Send + Sync>;
 /// A run prepares the [`worker`](Self::worker)s, and runs the warm-up and its [`drain`](Self::drain) if it
 /// has one. It then calls [`begin_measurement`](Self::begin_measurement), runs the measured operations, and
 /// ends with [`drain`](Self::drain), [`completed`](Self::completed) and [`verify`](Self::verify).
+///
+/// # Your own figures
+///
+/// | to | use |
+/// |---|---|
+/// | count requests rather than batches, everywhere but in `--rate` | [`unit`](Self::unit) |
+/// | get the unit and the [`measures`](Self::measures) in a report, with stable ids | `ExtendedReport`, `Label` |
+/// | print one screen that leads with your own results | `Highlight`, `ExtendedReport::short_text`, `Output::write_with_text` |
+/// | time something that outlasts an operation, such as a delivery | `Stage`, `Report::stages`, and [`due`](Self::due) in an open loop |
+///
+/// The runner stores nothing per operation, so its memory is constant. Latencies go into HDR histograms with
+/// three significant digits.
 pub trait Workload: Send + Sync + 'static {
     /// The private state of a worker, such as a connection or a buffer.
     type Worker: Send;

@@ -1,6 +1,9 @@
 //! Kills shops while they sell, and counts seats, money and tickets.
 //!
 //! `TICKETS_KILLS` is the number of kills on each backend; the default is 2.
+//!
+//! For 100 kills per backend, run `TICKETS_KILLS=100 cargo test -p tickets --all-features --test kills`.
+//! Append `-- '[redis]'` to test only Redis.
 
 use std::{
     collections::{HashMap, HashSet},

@@ -31,6 +31,9 @@
 //! [`serve`] accepts the connection within its [`Limits`], and runs it on a task of its own. The [`Server`]
 //! removes the path of the public URL from the request, and responds to the three paths above. It passes all
 //! other requests to the routes of the service, counts their responses, and logs the causes of failures.
+//!
+//! There, a request passes through the `openapi` layer and `Access::guard` before it reaches your handler. If
+//! the handler fails, the server logs the cause and hides it from the client.
 
 mod accept;
 mod connections;

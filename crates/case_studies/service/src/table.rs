@@ -27,6 +27,8 @@
 //! }
 //! # Ok::<(), service::table::LineError>(())
 //! ```
+//!
+//! Tables are read from memory. A file that is not UTF-8 is copied first.
 
 mod choice;
 mod column;
