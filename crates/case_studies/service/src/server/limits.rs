@@ -39,6 +39,8 @@ impl Limits {
     ///
     /// At the limit, a new connection replaces the one that has waited longest for its client. It is closed
     /// at once if none waits.
+    ///
+    /// The default leaves a quarter of the file descriptors (at most 1,024) for the service itself.
     #[must_use]
     pub fn max_connections(self, count: usize) -> Self {
         Self {
