@@ -1,4 +1,4 @@
-"""Replicated servers, with the settings that docs/guarantees.md names."""
+"""Replicated servers, with the settings that docs/durability.md names."""
 
 import random
 import shutil

@@ -3,6 +3,9 @@
 Each server and each of three services has a network namespace. One service is cut off with the primary, one stays with the majority, and
 one reaches both sides. Each appends and consumes records, executes commands, and runs sagas.
 
+PostgreSQL with a synchronous standby must lose no acknowledged record, event or saga. Sentinel and a cluster may lose only writes from
+the seconds around the cut. Services have to work again within 10 s. Kafka and CQL are not tested.
+
 Needs Linux, root, iproute2, and the programs of `scripts/backends fetch redis postgres`. The namespaces have no link to the machine, and
 all processes end with the script. A deployment takes about a minute. The exit status is 1 if a guarantee did not hold.
 """

@@ -5,6 +5,11 @@
 //!
 //! `CHURN_SEEDS="1 2 3"` selects the seeds. Each takes two to three minutes on servers of its own, and fixes the
 //! operations, but not their exact timing.
+//!
+//! Nothing may be lost, and each key has to stay in order apart from duplicates. Consumers, handoffs and
+//! sagas run on Kafka and Redis Cluster, pub/sub groups on Kafka, and consumers on PostgreSQL. Members join,
+//! leave, die, stall and freeze. Brokers restart, and the URL lists one or all. Redis gains and loses a
+//! master, and fails over on request.
 
 use std::{
     collections::BTreeMap, env, fs, net::TcpStream, path::Path, process::ExitCode, thread, time::Duration,

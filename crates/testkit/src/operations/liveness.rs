@@ -3,6 +3,17 @@
 //! An item *waits* from its acceptance to its *outcome*: it is handled, or becomes a dead letter. A trouble
 //! *blocks* the items that it may delay: those of the failing keys, or all. The properties are checked at each
 //! observation of the service. All times count from the start of the history.
+//!
+//! Consumers, handoffs, reactors and sagas are held to these properties:
+//!
+//! - *Progress:* once a trouble is over, accepted work reaches an outcome in bounded time, and a failing key
+//!   blocks no other. The bound is 100 s for a consumer that backs off for up to 40 s, 30 s for a handoff or
+//!   a reactor, and 70 s for a saga with a lease of 10 s.
+//! - *Bounds:* the server and the process each hold at most twice the waiting and recently finished work,
+//!   plus a constant. Events and parked sagas are never removed.
+//! - *Health:* if work is due and none succeeds, `health` fails and names the cause, whether calls fail, hang
+//!   or are never made. It does so within 30 s plus one retry delay, or 10 s if a consumer's backend fails.
+//!   It passes while work progresses or is postponed, even if one key among many keeps failing.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

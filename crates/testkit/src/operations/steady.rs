@@ -3,6 +3,9 @@
 //! Such a history is a series of *ticks*. Each submits some items, waits, and observes the service. The trouble
 //! begins after a few ticks. The last `CALM_TICKS` have none, so that the service has to recover while traffic
 //! goes on.
+//!
+//! The troubles are one failing key, 1,200 failing keys, a handler that always fails, an outage, a full
+//! server, a restore and a deployment.
 
 use std::time::Duration;
 

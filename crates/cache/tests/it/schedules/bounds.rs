@@ -1,5 +1,8 @@
 //! Seeded schedules for progress and bounds: how long a read waits, how many loads of a key run, and how many
 //! values are held. Time is the paused clock of Tokio.
+//!
+//! Within a process, a read waits for at most two loads, plus one `load_timeout` if they take longer than
+//! that. The cache holds at most twice as many values as are valid.
 
 use std::{
     sync::{
