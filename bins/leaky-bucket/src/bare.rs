@@ -1,6 +1,9 @@
 //! `--compare`: how fast a [`Consumer`] takes and acknowledges entries without a rate, next to a *bare* loop
 //! that does the same with the driver alone. This file has the parts that all backends share, and the
 //! comparison in memory.
+//!
+//! Unlike the bare loop, a consumer orders records by key, tracks ack timeouts and lost replies, and deletes
+//! handled entries.
 
 use std::collections::VecDeque;
 

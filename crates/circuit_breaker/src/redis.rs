@@ -42,6 +42,8 @@ use crate::{Capability, FleetRules, Outcome, SharedState, State, Store, SyncRequ
 /// # Ok(())
 /// # }
 /// ```
+///
+/// If the server is more than 250 ms away, a fleet makes extra probes.
 #[derive(Clone)]
 pub struct RedisStore {
     inner: Arc<Inner>,

@@ -193,6 +193,9 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
     /// During an outage, this default lets one request every 5 s wait for the full 500 ms, to detect a store
     /// that is slow rather than down. If the store has not responded even once, the first four retries may also
     /// wait for 500 ms.
+    ///
+    /// Raise the deadline if PostgreSQL is more than 250 ms away, because many requests for a busy key are
+    /// otherwise decided locally.
     #[must_use]
     pub fn deadline(self, deadline: Duration) -> Self {
         Self {

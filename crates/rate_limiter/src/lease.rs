@@ -133,6 +133,9 @@ impl<S: Store> PermitSource for S {
 /// is below 200 a second.
 ///
 /// To combine leasing with a fallback, wrap the store in `Fallback`, and wrap the result in `Leased`.
+///
+/// **Distant sources.** One round trip fetches at most 10 ms of the quota. If a key needs more, its calls can
+/// be slower than without leases.
 pub struct Leased<S, C = PreciseClock> {
     shared: Arc<Inner<S, C>>,
 }

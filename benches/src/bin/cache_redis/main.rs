@@ -1,5 +1,8 @@
 //! Compares cache hits on a Redis server with redis-benchmark and a plain loop with the driver. All of them
 //! read the same keys.
+//!
+//! A read of 64 keys decodes each entry and checks its type and expiry time, whereas redis-benchmark discards
+//! the replies.
 
 use std::process::ExitCode;
 

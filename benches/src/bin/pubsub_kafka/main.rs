@@ -1,5 +1,8 @@
 //! Compares the bus on Kafka with plain loops with the same driver, and with the load tools of Kafka. All of
 //! them use the same settings.
+//!
+//! The bus does extra work: it returns a result for each message, which the bare loop does not. Kafka's load
+//! tool also sends no headers.
 
 use std::{process::ExitCode, sync::Arc, time::Duration};
 

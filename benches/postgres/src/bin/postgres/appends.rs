@@ -1,4 +1,7 @@
 //! Events of 100 bytes, and the same rows by a bare statement into a table with the same indexes.
+//!
+//! Unlike a bare insert, an append locks its shard to assign positions without gaps, checks the stream's
+//! version, and stores each event's kind.
 
 use std::time::Duration;
 
