@@ -16,6 +16,17 @@ Examples:
   bench calibrate              measure the overhead of the load runner
   bench noop --duration 1s     run operations that do nothing";
 
+/// The text below the flags in `compare --help`.
+const METHOD: &str = "\
+Method:
+  - One figure is tested for a significant difference: latency if the runs had --rate, work per CPU
+    second if both were CPU-bound, and otherwise throughput. Runs with different batch sizes are
+    compared per request.
+  - With eight or more runs on each side, each run is one sample, so the test can see how much runs
+    vary. A fivefold difference is always significant, even with few samples.
+  - If B failed or broke an invariant, it is a regression whatever its speed. If A did, the result
+    is inconclusive.";
+
 /// Compare load test reports, or render them as HTML
 #[derive(Debug, Parser)]
 #[command(name = "bench", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
@@ -42,6 +53,7 @@ enum Command {
 }
 
 #[derive(clap::Args, Debug)]
+#[command(after_help = METHOD)]
 struct CompareArgs {
     /// JSON reports to compare: A B, or A B A B ... for runs taken in turn
     #[arg(required = true, num_args = 2.., value_name = "REPORT")]

@@ -56,7 +56,8 @@ pub struct Args {
     /// starts]
     #[arg(long)]
     pub(crate) url: Option<String>,
-    /// URL of the database, with its keyspace [default: the one that scripts/backends starts]
+    /// URL of the database, with its keyspace. Runs on CQL reuse the same table, so give each concurrent run
+    /// its own keyspace [default: the one that scripts/backends starts]
     #[arg(long, value_name = "URL")]
     pub(crate) db_url: Option<String>,
     #[command(flatten)]

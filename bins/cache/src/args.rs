@@ -60,7 +60,8 @@ pub struct Args {
     /// URL of the server for cache entries [default: the one that scripts/backends starts]
     #[arg(long)]
     pub(crate) url: Option<String>,
-    /// URL of the database, for CQL with its keyspace [default: the one that scripts/backends starts]
+    /// URL of the database, for CQL with its keyspace. Runs on CQL reuse the same table, so give each
+    /// concurrent run its own keyspace [default: the one that scripts/backends starts]
     #[arg(long, value_name = "URL")]
     pub(crate) db_url: Option<String>,
     /// Consistency level of loads and writes in the database [default: quorum]

@@ -24,6 +24,14 @@ Examples:
                                                an HTML page with the timeline
   circuit-breaker --virtual-time --seed 7      one call after the other: the same outcome each time";
 
+/// What the figures of a run mean, for `--help`.
+const FIGURES: &str = "\
+Figures:
+  - With --fleet, throughput counts outages, and latency lasts from the start of an outage until all
+    processes stop calling.
+  - If its threads far outnumber the free CPUs, a short run can fail its checks that the circuit
+    opens and closes.";
+
 const SCRIPT_HELP: &str = "\
 The simulated service is healthy, slow, healthy, failing, healthy, flapping, recovering and healthy again. Slow calls \
 take 300 to 800 ms. Failing ones return an error at once or time out after 1 s, and a few hang until long \
@@ -32,7 +40,11 @@ would have succeeded.";
 
 /// Load test a circuit breaker in front of a failing or slow service
 #[derive(Debug, Parser)]
-#[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{SCRIPT_HELP}\n\n{}", ExitStatus::HELP))]
+#[command(
+    name = NAME,
+    version,
+    after_help = format!("{EXAMPLES}\n\n{SCRIPT_HELP}\n\n{FIGURES}\n\n{}", ExitStatus::HELP),
+)]
 #[command(mut_args(bench::in_summary(&["consecutive", "failures", "window", "open-for", "fleet"])))]
 pub struct Args {
     // Must be the first field.

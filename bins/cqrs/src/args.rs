@@ -24,9 +24,17 @@ Examples:
   cqrs --rate 100k --arrivals poisson    latency at a given load
   cqrs --report out/cqrs.html            a report as one HTML page with plots";
 
+/// What the figures of a run mean, for `--help`.
+const FIGURES: &str = "\
+Figures:
+  - Throughput counts commands whose events have reached the read models. Rejected commands count
+    too but store nothing, so the report shows their share.
+  - Latency lasts until the event is stored.
+  - A run of 10M commands on a server needs about 450 MB.";
+
 /// Load test event sourcing and CQRS with an event store and read models
 #[derive(Clone, Debug, Parser)]
-#[command(name = "cqrs", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(name = "cqrs", version, after_help = format!("{EXAMPLES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP))]
 #[command(mut_args(bench::in_summary(&["folder", "accounts", "shards", "rate"])))]
 pub struct Args {
     #[command(flatten)]
@@ -61,7 +69,8 @@ pub(crate) struct ShopArgs {
     /// Feed the read models over Kafka, at this URL, instead of from the event store
     #[arg(long, value_name = "URL")]
     pub(crate) feed: Option<String>,
-    /// Store events in this directory; a later run continues with them
+    /// Store events in this directory; a later run continues with them. Runs with the same directory wait for
+    /// each other
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) folder: Option<PathBuf>,
     /// Number of accounts, which get six of ten commands; the others go to new orders

@@ -27,6 +27,16 @@ Examples:
   hinted-handoff --backend kafka             hints in Apache Kafka; needs cargo's --features kafka
   hinted-handoff --backend postgres          hints in PostgreSQL; needs cargo's --features postgres";
 
+/// What the figures of a run mean, for `--help`.
+const FIGURES: &str = "\
+Figures:
+  - Throughput counts handled requests, most of which never reach the backend. If the backend
+    rejects a hint, the request counts as failed even if a retry succeeds.
+  - Latency lasts until the target handles the request, including any outage.
+  - With --all-hints, latency lasts until the hint is stored, and throughput excludes the wait for
+    the probe that detects recovery.
+  - Long, fast runs time only a sample of the messages, so they may miss the slowest ones.";
+
 const BACKENDS: [&str; 7] = [
     "memory",
     "disk",
@@ -44,7 +54,7 @@ const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
 #[command(
     name = "hinted-handoff",
     version,
-    after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP),
+    after_help = format!("{EXAMPLES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP),
     mut_arg("requests", |arg| arg.default_value("100k")),
     mut_arg("concurrency", |arg| arg.help("Requests in flight [default: 64, or 256 with --all-hints]")),
 )]

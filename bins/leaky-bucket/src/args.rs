@@ -24,6 +24,19 @@ Examples:
   leaky-bucket --backend postgres              entries in PostgreSQL; needs cargo's --features postgres
   leaky-bucket --backend redis --compare       the same without a rate, next to a plain loop";
 
+/// What the figures of a run mean, for `--help`.
+const FIGURES: &str = "\
+Figures:
+  - Throughput counts departures, which --rate limits. The flooding publisher's records leave one
+    round trip apart, so use --flood 0 --rate 1M to find the backend's limit.
+  - Latency lasts from sending until departure, including the wait in the bucket.
+  - With --compare, throughput counts the records that a consumer takes per second of its own time,
+    and latency is the consumer's whole round.
+  - The bucket never catches up, so it misses a high rate if it shares a few CPUs with its
+    publishers and servers. It also runs below its rate while partitions move, so the run first
+    waits a few seconds for them.
+  - Long, fast runs time only a sample of the messages, so they may miss the slowest ones.";
+
 const BACKENDS: [&str; 6] = [
     "memory",
     "redis",
@@ -39,7 +52,11 @@ const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
 
 /// Load test a traffic shaper that smooths bursts to a constant rate
 #[derive(Clone, Debug, Parser)]
-#[command(name = "leaky-bucket", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(
+    name = "leaky-bucket",
+    version,
+    after_help = format!("{EXAMPLES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP),
+)]
 #[command(mut_args(bench::in_summary(&["publishers", "burst", "rate", "consumers"])))]
 pub struct Args {
     // Must be the first field.

@@ -31,6 +31,13 @@ Examples:
   pubsub --rate 100k --arrivals poisson   latency at 100k messages per second
   pubsub --report out/pubsub.html         a report as one HTML page with plots";
 
+/// What the figures of a run mean, for `--help`.
+const FIGURES: &str = "\
+Figures:
+  - Throughput counts deliveries, one per matching subscription, whereas --requests counts messages.
+  - Messages that a slow subscriber loses appear as dropped, not as failed.
+  - Long, fast runs time only a sample of the messages, so they may miss the slowest ones.";
+
 const TIMES: &str = "\
 --requests counts messages, and --rate calls. The throughput counts deliveries: one for each subscription that a message matches.
 
@@ -41,7 +48,11 @@ Times:
 
 /// Load test publish/subscribe with wildcards and queue groups
 #[derive(Clone, Debug, Parser)]
-#[command(name = "pubsub", version, after_help = format!("{EXAMPLES}\n\n{TIMES}\n\n{}", ExitStatus::HELP))]
+#[command(
+    name = "pubsub",
+    version,
+    after_help = format!("{EXAMPLES}\n\n{TIMES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP),
+)]
 #[command(mut_args(bench::in_summary(&["subscribers", "patterns", "overflow", "rate"])))]
 pub struct Args {
     /// Message broker, or memory

@@ -31,9 +31,21 @@ Times:
   to open page  from the previous read of the board until a page has the next one, so no update took longer;
                 on Kafka, updates are on their way to the board before that";
 
+/// What the figures of a run mean, for `--help`.
+const FIGURES: &str = "\
+Figures:
+  - Throughput counts updates applied to the board. Latency lasts until the update is applied, which
+    on Kafka is after the acknowledgement.
+  - The load test pauses updates for up to half of the time, to compare each board with a recount.";
+
 /// Run or load test a real-time leaderboard
 #[derive(Debug, Parser)]
-#[command(name = "realtime-dashboard", version, args_conflicts_with_subcommands = true, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(
+    name = "realtime-dashboard",
+    version,
+    args_conflicts_with_subcommands = true,
+    after_help = format!("{EXAMPLES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP),
+)]
 #[command(mut_args(bench::in_summary(&["participants", "k"])))]
 pub struct Args {
     #[command(subcommand)]

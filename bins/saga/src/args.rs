@@ -43,15 +43,23 @@ Examples:
                                            the same in ScyllaDB or Cassandra
   saga --report out/saga.html              an HTML page with plots and the timeline of a saga";
 
+/// What the figures of a run mean, for `--help`.
+const FIGURES: &str = "\
+Figures:
+  - Throughput counts finished sagas, and latency lasts until the saga finishes.
+  - The stock lasts for 20M orders, and later ones are compensated. Raise --pieces for a longer run.
+  - The shop remembers the last 2M steps, which takes 500 MB.";
+
 /// Load test sagas (transactions with compensation), or manage stored sagas
 #[derive(Clone, Debug, Parser)]
-#[command(name = "saga", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(name = "saga", version, after_help = format!("{EXAMPLES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP))]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(mut_args(bench::in_summary(&[])))]
 pub struct Args {
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
-    /// Store sagas, balances and stock in this directory; unfinished sagas in it are finished first
+    /// Store sagas, balances and stock in this directory; unfinished sagas in it are finished first. Runs
+    /// with the same directory wait for each other
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) folder: Option<PathBuf>,
     /// With --folder, store only a new saga log there, and keep balances and stock in memory, as a run on a

@@ -42,9 +42,19 @@ Examples of load runs, which need no service:
                                              the engine stops, and is restored from its journal
   stock-exchange --rate 50k --duration 20s   latency at a given load";
 
+/// What the figures of a run mean, for `--help`.
+const FIGURES: &str = "\
+Figures:
+  - Throughput counts answered orders, and the report shows how many share a round trip. Latency
+    lasts until the response.";
+
 /// Run a stock exchange, or load test its matching engine
 #[derive(Debug, Parser)]
-#[command(name = "stock-exchange", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(
+    name = "stock-exchange",
+    version,
+    after_help = format!("{EXAMPLES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP),
+)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(mut_args(bench::in_summary(&["traders", "symbols"])))]
 pub struct Args {

@@ -42,10 +42,12 @@ pub struct RunArgs {
     /// server]
     #[arg(long, value_name = "N", value_parser = parse_concurrency)]
     pub concurrency: Option<usize>,
-    /// Run for this time before measuring
+    /// Run for this time before measuring. Only the checks and running totals, such as points or prices read,
+    /// include the warm-up
     #[arg(long, value_name = "TIME", value_parser = positive_duration)]
     pub warmup: Option<Duration>,
-    /// Seed of all inputs and arrival times
+    /// Seed of all inputs and arrival times. The same seed gives the same operations, with any number of
+    /// workers
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
     /// Time only one operation in N. On Apple Silicon, the clock has steps of 41 ns, so a faster operation may
@@ -62,17 +64,21 @@ pub struct RunArgs {
     /// Profile of --rate: flat, ramp:SECONDS or sine:SWING:SECONDS
     #[arg(long, value_name = "SHAPE", default_value = "flat", requires = "rate")]
     pub rate_shape: Shape,
-    /// Drop operations that cannot start within 1 ms of when they are due, instead of queueing them
+    /// Drop operations that cannot start within 1 ms of when they are due, instead of queueing them. Far
+    /// above capacity, few operations may start at all, because dropping takes time too
     #[arg(long, requires = "rate", conflicts_with = "virtual_time")]
     pub drop_late: bool,
-    /// Exit with 5 unless this share of the operations starts within 10 ms of when it is due
+    /// Exit with 5 unless this share of the operations starts within 10 ms of when it is due. Even without
+    /// this flag, the report says that the rate was not sustained if over 1 % of the calls never started, or
+    /// most started over 10 ms late
     #[arg(long, value_name = "SHARE", num_args = 0..=1, default_missing_value = "0.99", value_parser = parse_share, requires = "rate", conflicts_with = "virtual_time")]
     pub hold_rate: Option<f64>,
     /// Use a simulated clock and run operations one by one, at --rate or 10M per second. The same seed gives
     /// the same outcomes
     #[arg(long)]
     pub virtual_time: bool,
-    /// Exit with 3 unless these bounds hold, like p99<5ms,error_rate<0.001,throughput>1M
+    /// Exit with 3 unless these bounds hold, like p99<5ms,error_rate<0.001,throughput>1M. A failed run meets
+    /// no bound on throughput or latency
     #[arg(long, value_name = "BOUNDS", value_delimiter = ',')]
     pub fail_on: Vec<Threshold>,
     /// Show no progress
