@@ -60,6 +60,9 @@ pub mod script;
 ///
 /// Lua cannot count more than 2^52 tokens per window, or a refill time of over 285 years, so such a quota is a
 /// `Config` error.
+///
+/// The server's CPU limits the throughput. A single server decides on 64 keys in one call of the script, but
+/// a cluster needs a call for each key, which takes more CPU time.
 #[derive(Clone)]
 pub struct RedisStore {
     redis: Redis,

@@ -1,4 +1,6 @@
 //! Measures all algorithms of this workspace with 100,000 keys, beside the token bucket.
+//!
+//! The sliding window log is slower than the token bucket, because it has more cache misses and takes a lock.
 
 use std::time::Duration;
 

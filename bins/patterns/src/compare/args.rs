@@ -45,6 +45,60 @@ Examples:
       although durable queues and logs, and limits in a database, get a hundredth of the requests
 ";
 
+/// How the figures are measured and exported, for `--help`.
+const METHOD: &str = "\
+Method:
+  - Each run is a separate process with the same seed. It begins with a warm-up, except for the
+    leaky bucket and the circuit breaker. Cassandra takes millions of requests to warm up and can
+    use two CPUs by itself, so short runs understate it.
+  - Each call carries one request, unless you append -- --batch N. A timed run stores less data than
+    a run of 10M requests, which can make it faster.
+  - Latencies come from a second run at half the throughput of the slowest row, or at your --
+    --rate. That run is skipped if there is only one row, or if all rows are in memory. For hinted
+    handoff, latency is the time to store a hint.
+  - Errors are those of the worst round. Server memory is what the first run had added on all Redis
+    nodes when it ended, so if keys expire, the peak is higher.
+  - What writes survive is read from the settings of Redis, PostgreSQL and Cassandra, and is unknown
+    if a server hides them. Kafka is assumed to have its default settings. If no other backend is
+    known to keep its data, a private Redis syncs every write of a pattern that stores.
+  - A variant that allows stale reads or lost messages, and had some, is marked STALE or LOSSY. If a
+    run fails or breaks an invariant, its row shows no figure and sets the exit code.
+  - The data of a run is removed even after Ctrl-C or SIGTERM. On Redis, that takes a SCAN over all
+    keys. On PostgreSQL, the tables stay.
+  - With all, a hundredth of --requests goes to the leaky bucket, hinted handoff and rate limits in
+    a database. So it does to sagas, CQRS, the URL shortener and notifications, except in memory.
+
+A latency goal (--slo):
+  - The goal is a bound on one percentile from p50 to p99.99, or on max. Each row runs at full load,
+    then at five fixed rates up to that throughput. A binary search then refines the best rate that
+    held. Calls arrive evenly, unless you append -- --arrivals poisson.
+  - A rate holds if the latency is below the bound, at most 0.1 % of the work failed or was dropped,
+    and the backend kept up. Latency counts from when the work was due.
+  - To keep up, at least 97 % of the scheduled calls must be made, and the work left at the end must
+    finish within a grace period. That period is 3 % of the run, plus 0.1 s, plus the median p99 of
+    this run and of the earlier runs that held.
+  - One stall of the machine can make a run miss the goal. If a rate below the reported one missed
+    it, the row is marked unsteady, and you should use a longer --duration.
+  - The exit code is 0 even if no rate meets the goal. If a run fails, the lowest rate is repeated
+    at the end, and the row counts as failed only if that run fails too.
+
+Sweeps (--vary):
+  - The HTML report plots each column against the value, with lines for numbers and bars for other
+    values.
+  - The baseline of caches and filters ignores settings such as capacity, so its rows differ only by
+    noise.
+
+Files:
+  - The file - is standard output. The files of --json and --report are saved after each pattern,
+    and after Ctrl-C or SIGTERM. To keep a comparison running after you log out on Linux, use nohup.
+  - The JSON has the medians and the command of each row. The figures of the table are in completed
+    (full load), at_equal_rate and slo. The other fields count calls rather than completed work. In
+    a sweep, each comparison also has vary, and each row has value.
+  - The CSV has one header line, which names the units, as in commands_per_s and p99_ns. Numbers are
+    not rounded, shares range from 0 to 1, and a missing figure is an empty cell. Text that a
+    spreadsheet would run as a formula gets a leading apostrophe. If a varied value is text such as
+    2kB, its number is in value_bytes, value_share or value_per_s.";
+
 #[derive(Debug, clap::Args)]
 #[command(mut_args(bench::in_summary(&["only", "vary", "slo", "trace"])))]
 pub(super) struct Args {
@@ -264,7 +318,7 @@ pub(super) fn help() -> String {
         let _ = writeln!(help, "  {:<20}{choices}", pattern.name);
     }
 
-    format!("{help}\n{EXAMPLES}\n{}", ExitStatus::HELP)
+    format!("{help}\n{EXAMPLES}\n{METHOD}\n\n{}", ExitStatus::HELP)
 }
 
 fn positive_count(text: &str) -> Result<u64, String> {

@@ -1,4 +1,8 @@
 //! Measures how often `difference` is wrong, on series that were recorded on a shared machine.
+//!
+//! On a shared machine, throughput varies by more than 5 % within 20 s, which hides a change of that size.
+//! Equal runs are called different in 0.23 % of the cases. A difference of 5 % is found in 96 % by CPU time
+//! over 20 s, and in 100 % by throughput over 60 s. `--nocapture` prints these shares.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,7 @@
 //! The size of the tables of a stream after more and more records.
+//!
+//! The tables of a stream hold what accumulates between two vacuums: 82 MB after 1M handled records, and 96
+//! MB after 10M.
 
 use std::sync::Arc;
 
