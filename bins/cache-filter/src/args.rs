@@ -131,7 +131,9 @@ pub(crate) struct RowArgs {
     /// Number of rows at the start
     #[arg(long, default_value = "1M", value_name = "N", value_parser = parse_count)]
     pub(crate) items: u64,
-    /// Share of the reads that ask for existing rows
+    /// Share of the reads that ask for existing rows. With --trace, the share of keys that exist. It
+    /// overrides the file's status field, so pass it if that field is missing or has your application's own
+    /// codes
     #[arg(long, value_name = "SHARE", default_value = "10%", value_parser = parse_share)]
     pub(crate) present_share: f64,
     /// Key distribution of these reads: uniform, zipf:EXPONENT or hotspot:FRACTION:SHARE

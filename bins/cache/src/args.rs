@@ -44,9 +44,16 @@ Examples:
                                                 rows in PostgreSQL; needs cargo's --features postgres
   cache --report out/cache.html                 a report as one HTML page with plots";
 
+/// The flags that have another meaning in a replay, for `--help`.
+const REPLAYS: &str = "\
+Replays (--trace):
+  - The report has the hit rate of each policy, or of --policy, at up to 12 sizes. --capacity adds a
+    size.
+  - Nothing expires unless you pass --ttl.";
+
 /// Load test cache-aside in memory or on Redis, and check for stale entries
 #[derive(Debug, Parser)]
-#[command(name = "cache", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(name = "cache", version, after_help = format!("{EXAMPLES}\n\n{REPLAYS}\n\n{}", ExitStatus::HELP))]
 #[command(mut_args(bench::in_summary(&["db", "protocol", "capacity", "policy", "ttl", "rows", "trace"])))]
 pub struct Args {
     #[command(flatten)]

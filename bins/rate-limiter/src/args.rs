@@ -34,12 +34,22 @@ Examples:
   rate-limiter --report out/rate-limiter.html   a report as one HTML page with plots
   rate-limiter --virtual-time --seed 7          a simulated clock: the same outcome each time";
 
+/// The flags that have another meaning in a replay, for `--help`.
+const REPLAYS: &str = "\
+Replays (--trace):
+  - --algorithm applies to the quotas that name no algorithm.
+  - If the file has no times, --rate spaces the requests evenly.";
+
 /// The backends that can store limits.
 const BACKENDS: [&str; 5] = ["memory", "redis", "redis-cluster", "scylla", "postgres"];
 
 /// Load test a rate limiter (token bucket, GCRA, leaky bucket, windows)
 #[derive(Clone, Debug, Parser)]
-#[command(name = "rate-limiter", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(
+    name = "rate-limiter",
+    version,
+    after_help = format!("{EXAMPLES}\n\n{REPLAYS}\n\n{}", ExitStatus::HELP),
+)]
 #[command(mut_args(bench::in_summary(&["algorithm", "quota", "keys", "trace"])))]
 pub struct Args {
     #[command(flatten)]

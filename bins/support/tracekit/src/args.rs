@@ -20,11 +20,18 @@ pub struct TraceArgs {
     /// lines, CSV, or one key a line; plain or gzip; - is standard input
     #[arg(long, value_name = "FILE")]
     pub(crate) trace: Option<PathBuf>,
-    /// Field that has the key: a name, the number of a column, or several like ip,path [default: the client
-    /// for a limiter, the URL or key for a cache]
+    /// Field that has the key: a name, the number of a column, or several like ip,path. A limiter ignores the
+    /// port, and uses the first 64 bits of an IPv6 address. A header such as X-Forwarded-For,
+    /// CF-Connecting-IP or X-Real-IP gives its first address, also from a JSON list. Lines without
+    /// X-Forwarded-For use the connection's address, but lines that lack another header are left out. In an
+    /// access log, the address counts as the client even if a host name follows it. If you join the logs of
+    /// several hosts, add the host's field yourself, because fields are chosen from the first 1,000 lines
+    /// [default: the client for a limiter, the URL or key for a cache]
     #[arg(long, value_name = "FIELD", requires = "trace")]
     pub(crate) trace_key: Option<String>,
-    /// Field that has the time, or several like date,time [default: found by its name]
+    /// Field that has the time, or several like date,time. A time without a zone counts as UTC, so the hour
+    /// that repeats when summer time ends gets twice its traffic. Numbers that would fall before 1990 count
+    /// as seconds since an arbitrary start [default: found by its name]
     #[arg(long, value_name = "FIELD", requires = "trace")]
     pub(crate) trace_time: Option<String>,
     /// How times are written: s, ms, us, ns, days (of a spreadsheet), iso, day-first, month-first, or a
@@ -35,7 +42,9 @@ pub struct TraceArgs {
     /// column [default: found by its name]
     #[arg(long, value_name = "FIELD", requires = "trace")]
     pub(crate) trace_status: Option<String>,
-    /// Format of the file [default: found from the first lines]
+    /// Format of the file. It may be encoded as UTF-8, UTF-16 or Windows-1252. Joined CSV files need the same
+    /// columns. If the file has HTTP methods, a cache sees only the GET and HEAD requests [default: found
+    /// from the first lines]
     #[arg(long, value_name = "FORMAT", requires = "trace")]
     pub(crate) trace_format: Option<Format>,
     /// Replay only this day, in the time zone of the file: yesterday, today, or a date like 2026-12-31
