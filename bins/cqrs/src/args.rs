@@ -30,7 +30,8 @@ Figures:
   - Throughput counts commands whose events have reached the read models. Rejected commands count
     too but store nothing, so the report shows their share.
   - Latency lasts until the event is stored.
-  - A run of 10M commands on a server needs about 450 MB.";
+  - A run of 10M commands on a server needs about 450 MB.
+  - Runs with the same --folder wait for each other.";
 
 /// Load test event sourcing and CQRS with an event store and read models
 #[derive(Clone, Debug, Parser)]
@@ -69,8 +70,7 @@ pub(crate) struct ShopArgs {
     /// Feed the read models over Kafka, at this URL, instead of from the event store
     #[arg(long, value_name = "URL")]
     pub(crate) feed: Option<String>,
-    /// Store events in this directory; a later run continues with them. Runs with the same directory wait for
-    /// each other
+    /// Store events in this directory; a later run continues with them
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) folder: Option<PathBuf>,
     /// Number of accounts, which get six of ten commands; the others go to new orders

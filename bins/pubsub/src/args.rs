@@ -34,7 +34,6 @@ Examples:
 /// What the figures of a run mean, for `--help`.
 const FIGURES: &str = "\
 Figures:
-  - Throughput counts deliveries, one per matching subscription, whereas --requests counts messages.
   - Messages that a slow subscriber loses appear as dropped, not as failed.
   - Long, fast runs time only a sample of the messages, so they may miss the slowest ones.";
 

@@ -4,7 +4,6 @@
 //! [`Queue`]: crate::Queue
 //! [`Recipients`]: crate::Recipients
 //! [`Schedule`]: crate::Schedule
-//! [`Memory`]: crate::Memory
 //! [`RecipientStore`]: crate::backend::RecipientStore
 //! [`open`]: crate::open()
 //! [`provider.rs`]: ../src/notification/provider.rs.html
