@@ -26,6 +26,8 @@ pub type SharedBus = Arc<dyn DynBus>;
 /// Opens the bus `name` on `backend`, which can be Redis, Kafka or memory. There is no on-disk bus, so a disk backend
 /// gives you an in-memory bus, which is not shared between processes.
 ///
+/// There is no bus on CQL, because a table cannot notify subscribers.
+///
 /// Buses with different names, or on different Redis databases, never receive each other's messages. You get the same
 /// bus as from `RedisBus::with_prefix(redis, "name:")` or `KafkaBus::builder().prefix("name.")`. If `name` is not
 /// allowed on the backend, the bus uses a [substitute name](Name::or_substitute) that is derived from it.
