@@ -158,7 +158,7 @@ use node::Node;
 /// - Requests share one connection, so a large reply delays the small ones behind it, and you cannot send
 ///   blocking commands. Subscriptions, and writes that wait for replicas or disks, use separate connections.
 /// - The client does not read from replicas.
-/// - On a cluster, cache reads also give up after eight redirects.
+/// - On a cluster, cache reads give up after eight redirects, as the commands of a batch do.
 /// - While a sentinel promotes a replica, writes to the old master would be lost. So the client holds back new
 ///   requests, usually for 1 s and at most for 3 s. When it moves to the new master, requests in flight fail as
 ///   `Retry::Ambiguous`, and subscriptions report a gap.
@@ -311,11 +311,10 @@ impl Redis {
     /// connections do so within a second.
     ///
     /// If the URL gives the sentinels the same credentials as the server, new sentinel connections try the new
-    /// credentials first, and then the ones in the URL.
+    /// credentials first, and then the ones in the URL. If the sentinels have their own login, you have to
+    /// connect again with a new URL to change it.
     ///
     /// Cancel safe: a dropped call may or may not have changed the login.
-    ///
-    /// If the sentinels have another login, this does not change it, so connect again with a new URL.
     ///
     /// # Errors
     ///

@@ -61,6 +61,8 @@ const BACKEND: &str = Scheme::Scylla.as_str();
 ///
 /// - Transactions need a majority of the replicas across all datacenters. If two collide on a partition,
 ///   Cassandra may fail one with `Timeout` even though all nodes are healthy.
+/// - If a pattern's transaction fails for lack of replicas, the error is `Retry::Ambiguous`, because some of
+///   them may have applied it.
 /// - On ScyllaDB, a table's first transaction can exceed the default `cas_contention_timeout_in_ms` of 1 s.
 /// - If you prepare statements directly with the driver, set Cassandra's
 ///   `force_new_prepared_statement_behaviour: true`. Otherwise, after the whole cluster restarts with a node
@@ -96,12 +98,10 @@ impl Cql {
     ///
     /// The driver connects to the addresses that the nodes advertise, unless the `translate` option overrides
     /// them. For a single-node cluster, it falls back to the URL's host if the advertised address does not
-    /// reach the node.
+    /// reach the node. That fallback can take `connect_timeout`. With several nodes, those without a `translate`
+    /// rule keep their advertised address. The call returns once one node has replied.
     ///
     /// Cancel safe: a dropped call leaves no connection.
-    ///
-    /// That fallback can take `connect_timeout`. With several nodes, those without a `translate` rule keep
-    /// their advertised address. The call returns once one node has replied.
     ///
     /// # Errors
     ///

@@ -42,11 +42,11 @@ backends::contract! {
         /// Publishes a message, and returns when the backend has accepted it. The call succeeds even if there are no
         /// subscribers.
         ///
+        /// In memory, a message is accepted once all subscriptions have queued or dropped it. On Redis, the server has
+        /// it (in a cluster, the master of its channel), and on Kafka, all in-sync replicas have it.
+        ///
         /// If several tasks publish through one handle, messages are numbered in call order but may arrive in a
         /// different order.
-        ///
-        /// In memory, that means that all subscriptions have queued or dropped the message. On Redis, the server or
-        /// its master has it, and on Kafka, all in-sync replicas have it.
         ///
         /// # Errors
         ///
