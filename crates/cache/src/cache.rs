@@ -62,11 +62,13 @@ use crate::{
 /// # }
 /// ```
 ///
+/// To share entries between processes, get the store from `cache::open`. `Tiered` adds local copies in front
+/// of Redis. For read-only rows, `ReadOnly` makes a source from a function.
+///
 /// # Defaults
 ///
 /// An entry stays fresh for a minute, and a missing row is cached for five seconds. Leases and floors last
-/// three seconds. To share entries between processes, get the store from `cache::open`. `Tiered` adds local
-/// copies in front of Redis.
+/// three seconds.
 pub struct Cache<K: Key, V, S, T> {
     pub(crate) inner: Arc<Inner<K, V, S, T>>,
 }

@@ -269,8 +269,8 @@ impl Builder {
     /// # }
     /// ```
     ///
-    /// On a server, put the timeout inside `CircuitBreakerLayer::http`, and have it respond with a 5xx
-    /// status, so that it counts as a failure.
+    /// On a server, put the timeout layer inside `CircuitBreakerLayer::http`, and have it respond with a 5xx
+    /// status, so that a timeout counts as a failure.
     pub fn on_drop(self, dropped: Dropped) -> Self {
         Self {
             on_drop: Some(dropped),

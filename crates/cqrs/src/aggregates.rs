@@ -75,10 +75,12 @@ const EVENTS_PER_READ: usize = 1_024;
 /// If the store has lost events, an aggregate is reloaded before a command takes effect, even if it was
 /// cached or came from a snapshot.
 ///
+/// To use less memory, lower `AggregatesBuilder::capacity`.
+///
+/// # Limits
+///
 /// A process that sends an aggregate a command in every round trip starves other processes, so send a busy
 /// aggregate's commands to one process.
-///
-/// To use less memory, lower `AggregatesBuilder::capacity`.
 pub struct Aggregates<A: Aggregate, S = Memory> {
     inner: Arc<Inner<A, S>>,
     /// The encoded metadata to store with new events.

@@ -52,6 +52,9 @@ pub trait Filter: fmt::Debug + Send + Sync + 'static {
     ///
     /// Other threads may add keys during the call. The output contains at least the keys that were added before the
     /// call.
+    ///
+    /// To restore the filter, call its type's `decode`. Invalid bytes cause an error, never a panic, and decoding
+    /// needs no more memory than the length of the input.
     fn encode(&self, hasher: u64) -> Vec<u8>;
 }
 

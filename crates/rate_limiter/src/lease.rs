@@ -127,15 +127,15 @@ impl<S: Store> PermitSource for S {
 /// }
 /// ```
 ///
+/// To combine leasing with a fallback, wrap the store in `Fallback`, and wrap the result in `Leased`.
+///
 /// # Limits
 ///
 /// A batch is at most 1 % of what the quota grants per second, so leasing saves no round trips if the quota
 /// is below 200 a second.
 ///
-/// To combine leasing with a fallback, wrap the store in `Fallback`, and wrap the result in `Leased`.
-///
-/// **Distant sources.** One round trip fetches at most 10 ms of the quota. If a key needs more, its calls can
-/// be slower than without leases.
+/// One round trip therefore fetches at most 10 ms of the quota. If the source is far away and a key needs
+/// more than that, its calls can be slower than without leases.
 pub struct Leased<S, C = PreciseClock> {
     shared: Arc<Inner<S, C>>,
 }

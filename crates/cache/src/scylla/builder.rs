@@ -84,6 +84,9 @@ impl<V> CqlSourceBuilder<V> {
     /// same guarantee if the keyspace is in a single one. If the keyspace spans several datacentres, use
     /// `LocalQuorum` for reads and [`EachQuorum`](Consistency::EachQuorum) for writes, so that loads stay local and
     /// still see every write.
+    ///
+    /// With weaker levels, such as `One` for both, a load may miss a write, and `Cache::stale_risks` reports
+    /// `StaleRisk::ReplicaLag`.
     #[must_use]
     pub fn consistency(mut self, reads: Consistency, writes: Consistency) -> Self {
         self.read_consistency = reads;
