@@ -38,18 +38,14 @@ Examples:
   url-shortener bench --data out/bench --requests 100k --concurrency 256
                                                links on disk, which survive kill -9";
 
-/// What the figures of a run mean, for `--help`.
+/// What the figures of a run mean, for `bench --help`.
 const FIGURES: &str = "\
 Figures:
-  - In bench, throughput counts links created or followed, and latency lasts until the response.";
+  - Throughput counts links created or followed, and latency lasts until the response.";
 
 /// Run or load test a URL shortener
 #[derive(Debug, Parser)]
-#[command(
-    name = "url-shortener",
-    version,
-    after_help = format!("{EXAMPLES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP),
-)]
+#[command(name = "url-shortener", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
 pub struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -67,6 +63,7 @@ pub(crate) enum Command {
     /// Transfer one owner's links, or all links without an owner, to another owner
     Reassign(transfer::ReassignArgs),
     /// Create and follow links at full speed, and check every redirect
+    #[command(after_help = FIGURES)]
     Bench(BenchArgs),
 }
 
