@@ -39,9 +39,18 @@ Examples:
   cache-filter --compare-filters --items 10M    all kinds of filters on the same keys
   cache-filter --report out/cache-filter.html   a report as one HTML page with plots";
 
+/// What a replay does with the flags and the file, for `--help`.
+const REPLAYS: &str = "\
+Replays (--trace):
+  - The report has the database calls without a filter and with each kind, or with --filter. --items
+    is the number of rows in your database. The filter's size, --capacity, --ttl and --negative-ttl
+    apply too.
+  - The status of a request is found under common names such as status, response_code and
+    EdgeResponseStatus.";
+
 /// Load test a Bloom filter or a similar filter in front of a cache
 #[derive(Debug, Parser)]
-#[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{REPLAYS}\n\n{}", ExitStatus::HELP))]
 #[command(mut_args(bench::in_summary(&["db", "filter", "bits", "items", "compare-filters", "trace"])))]
 pub struct Args {
     #[command(flatten)]

@@ -47,6 +47,9 @@ const NOTES: &str = "\
 Providers:
   - Once any channel has a provider, the channels without one reach nobody, so a notification falls
     back to the next of its channels.
+  - A message is retried after a temporary failure, after no reply, and if the provider rejects your
+    account. If the address is gone (SMTP 5.1.x, or 404 or 410 from a push service), it is not used
+    until you save it again. Any other rejection makes a dead letter.
   - Ten consecutive failures stop a channel for ten seconds. Rejections that concern only one
     recipient (SMTP 4.1.x, 4.2.x, or a reply about the mailbox) do not count.
   - Some mail servers reject the default greeting, EHLO [127.0.0.1]. To send your own host name, add

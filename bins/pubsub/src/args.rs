@@ -92,8 +92,8 @@ pub(crate) struct BusArgs {
     /// Size of a message in bytes
     #[arg(long, default_value = "100", value_name = "BYTES", value_parser = parse_count)]
     pub(crate) payload: u64,
-    /// Publish this many messages with one call [default: what loads a server; 1 in memory, and with
-    /// --publishers or --rate]
+    /// Publish this many messages with one call; --requests is rounded up to whole calls [default: what loads
+    /// a server; 1 in memory, and with --publishers or --rate]
     #[arg(long, value_name = "N", value_parser = count_in::<usize>(1..=1_000_000))]
     pub(crate) batch: Option<usize>,
     /// What happens when the queue of a subscriber is full: block, drop-oldest, drop-newest, conflate or

@@ -98,7 +98,8 @@ pub(crate) struct ServerArgs {
     /// that scripts/backends starts]
     #[arg(long)]
     pub(crate) url: Option<String>,
-    /// Decisions in one round trip to Redis [default: enough to saturate it; 1 with --concurrency or --rate]
+    /// Decisions in one round trip to Redis; --requests is rounded up to whole batches [default: enough to
+    /// saturate it; 1 with --concurrency or --rate]
     #[arg(long, value_name = "N")]
     pub(crate) batch: Option<usize>,
     /// Take permits from the server in batches of up to N, and decide in memory; a batch is at most 10 ms

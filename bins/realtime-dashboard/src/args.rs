@@ -62,7 +62,8 @@ pub struct Args {
     /// Number of leaders to show
     #[arg(long, default_value = "20", value_name = "K", value_parser = count_in::<usize>(1..=1_000))]
     pub(crate) k: usize,
-    /// Score updates per operation [default: 1 in memory or with --rate, else 512]
+    /// Score updates per operation; --requests is rounded up to whole operations [default: 1 in memory or
+    /// with --rate, else 512]
     #[arg(long, value_name = "N", value_parser = count_in::<usize>(1..=8_192))]
     pub(crate) batch: Option<usize>,
     /// Share of the operations that read the rank of a participant

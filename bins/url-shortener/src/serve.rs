@@ -25,7 +25,9 @@ pub(crate) struct Args {
         long,
         value_name = "URL",
         requires = "backend",
-        help = "Send clicks over this Kafka, like kafka://127.0.0.1:9092, and store them from there in batches"
+        help = "Send clicks over this Kafka, like kafka://127.0.0.1:9092, and store them from there in \
+                batches. The topic's retention must be longer than any outage of the store, and at most a \
+                month. Add partitions only while no clicks are waiting"
     )]
     clicks: Option<String>,
     /// Quota of new links per owner; without tokens, per client address

@@ -19,7 +19,8 @@ const STDOUT: &str = "-";
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Report")]
 pub struct Output {
-    /// Write the report as JSON (its schema is crates/bench/report.schema.json)
+    /// Write the report as JSON (its schema is crates/bench/report.schema.json). Here and for the other
+    /// files, - is standard output, and the text report then goes to standard error
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
     /// Write the report as one HTML page with plots

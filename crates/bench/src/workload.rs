@@ -26,6 +26,8 @@ pub type BoxError = Box<dyn error::Error + Send + Sync>;
 /// | print one screen that leads with your own results | `Highlight`, `ExtendedReport::short_text`, `Output::write_with_text` |
 /// | time something that outlasts an operation, such as a delivery | `Stage`, `Report::stages`, and [`due`](Self::due) in an open loop |
 ///
+/// # Memory
+///
 /// The runner stores nothing per operation, so its memory is constant: 7.1 MiB after 100M operations
 /// (`scripts/bars runner`). Latencies go into HDR histograms with three significant digits.
 pub trait Workload: Send + Sync + 'static {

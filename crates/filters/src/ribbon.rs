@@ -45,7 +45,7 @@ const SLOTS_PER_KEY: f64 = 1.02;
 
 /// An immutable filter (Dillinger and Walzer, 2021) whose size is close to the theoretical minimum of
 /// `log2(1 / rate)` bits per key. It needs 7.4 bits per key for a false-positive rate of 0.78 %, whereas
-/// [`Bloom`](crate::Bloom) needs 10 for 0.82 %.
+/// [`Bloom`](crate::Bloom) needs 10 for 0.82 %. In return, it takes longer to build.
 ///
 /// ```
 /// use filters::{Filter, KeyHasher, Plan, Ribbon, Xxh3};

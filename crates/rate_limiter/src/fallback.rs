@@ -84,6 +84,9 @@ impl OnStoreError {
 /// A request that times out but still reaches the store counts both there and locally. If it was a reservation, the
 /// store keeps the whole reserved amount, however little you commit.
 ///
+/// Once a request has detected an outage, later ones do not wait for the store. Only one at a time does, as a
+/// probe.
+///
 /// Only timeouts and an unavailable or overloaded store count as an outage. Other errors are returned to you,
 /// for example [`Config`](crate::ErrorKind::Config) for a missing permission.
 ///

@@ -53,20 +53,23 @@ Method:
     use two CPUs by itself, so short runs understate it.
   - Each call carries one request, unless you append -- --batch N. A timed run stores less data than
     a run of 10M requests, which can make it faster.
-  - Latencies come from a second run at half the throughput of the slowest row, or at your --
-    --rate. That run is skipped if there is only one row, or if all rows are in memory. For hinted
-    handoff, latency is the time to store a hint.
+  - Latencies come from a second run at half the throughput of the slowest row, unless you
+    append -- --rate N. That run is skipped if there is only one row, or if all rows are in memory.
+    For hinted handoff, latency is the time to store a hint.
   - Errors are those of the worst round. Server memory is what the first run had added on all Redis
     nodes when it ended, so if keys expire, the peak is higher.
   - What writes survive is read from the settings of Redis, PostgreSQL and Cassandra, and is unknown
-    if a server hides them. Kafka is assumed to have its default settings. If no other backend is
-    known to keep its data, a private Redis syncs every write of a pattern that stores.
+    if a server hides them. Kafka is assumed to have its default settings.
+  - Sagas, CQRS, hinted handoff, the leaky bucket, the URL shortener and notifications store data.
+    For these, a private Redis syncs every write if no other backend is known to keep its data. For
+    the other patterns, it has no persistence.
   - A variant that allows stale reads or lost messages, and had some, is marked STALE or LOSSY. If a
     run fails or breaks an invariant, its row shows no figure and sets the exit code.
   - The data of a run is removed even after Ctrl-C or SIGTERM. On Redis, that takes a SCAN over all
     keys. On PostgreSQL, the tables stay.
-  - With all, a hundredth of --requests goes to the leaky bucket, hinted handoff and rate limits in
-    a database. So it does to sagas, CQRS, the URL shortener and notifications, except in memory.
+  - With all, slow rows get a hundredth of --requests: the leaky bucket (where it counts publishers),
+    hinted handoff, and rate limits in a database. So do sagas, CQRS, the URL shortener and
+    notifications, except in memory.
 
 A latency goal (--slo):
   - The goal is a bound on one percentile from p50 to p99.99, or on max. Each row runs at full load,
@@ -79,8 +82,11 @@ A latency goal (--slo):
     this run and of the earlier runs that held.
   - One stall of the machine can make a run miss the goal. If a rate below the reported one missed
     it, the row is marked unsteady, and you should use a longer --duration.
-  - The exit code is 0 even if no rate meets the goal. If a run fails, the lowest rate is repeated
-    at the end, and the row counts as failed only if that run fails too.
+  - The exit code is 0 even if no rate meets the goal. A run can fail because the backend is broken,
+    or only overloaded. To tell which, the lowest rate is repeated at the end, and the row counts as
+    failed only if that run fails too.
+  - The leaky bucket, the circuit breaker and hinted handoff take no goal, because their work waits
+    by design or their time is simulated.
 
 Sweeps (--vary):
   - The HTML report plots each column against the value, with lines for numbers and bars for other

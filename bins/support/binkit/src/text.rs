@@ -9,8 +9,8 @@ use crate::Measured;
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[command(next_help_heading = "Report")]
 pub struct TextArgs {
-    /// Print the full report instead of one screen. With --batch, its outcomes and latencies describe whole
-    /// batches, except that rate-limiter counts the outcome of each request
+    /// Print the full report instead of one screen. With --batch, outcomes and all latencies except the
+    /// headline describe whole batches. Only rate-limiter counts the outcome of each request
     #[arg(long)]
     pub details: bool,
     #[arg(skip)]

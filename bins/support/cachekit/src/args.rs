@@ -41,7 +41,7 @@ pub struct EntryArgs {
 /// The sizes of operations and of rows.
 #[derive(Args, Clone, Debug)]
 pub struct SizeArgs {
-    /// Read this many keys at once
+    /// Read this many keys at once; --requests is rounded up to whole batches
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub batch: usize,
     /// Size of a row in bytes

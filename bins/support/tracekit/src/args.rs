@@ -24,9 +24,9 @@ pub struct TraceArgs {
     /// port, and uses the first 64 bits of an IPv6 address. A header such as X-Forwarded-For,
     /// CF-Connecting-IP or X-Real-IP gives its first address, also from a JSON list. Lines without
     /// X-Forwarded-For use the connection's address, but lines that lack another header are left out. In an
-    /// access log, the address counts as the client even if a host name follows it. If you join the logs of
-    /// several hosts, add the host's field yourself, because fields are chosen from the first 1,000 lines
-    /// [default: the client for a limiter, the URL or key for a cache]
+    /// access log, the address counts as the client even if a host name follows it, so pass host if that name
+    /// is the client. If you join the logs of several hosts, add the host's field yourself, because fields
+    /// are chosen from the first 1,000 lines [default: the client for a limiter, the URL or key for a cache]
     #[arg(long, value_name = "FIELD", requires = "trace")]
     pub(crate) trace_key: Option<String>,
     /// Field that has the time, or several like date,time. A time without a zone counts as UTC, so the hour

@@ -159,12 +159,14 @@ impl Shortener {
     /// Creates a short URL, or finds the one that the owner has for this URL. The URL itself is never
     /// fetched.
     ///
+    /// Codes cannot collide, because each one encodes a different number. Owners never share a code, so only
+    /// a link's owner and operators can see its clicks.
+    ///
     /// Not cancel safe: a dropped call may have created the link. Repeating a request gives the same code.
     /// With `unique` or `lifetime`, that requires an idempotency key in the field `request`.
     ///
-    /// Codes cannot collide, because each one encodes a different number. Owners never share a code, so only
-    /// a link's owner and operators can see its clicks. If the process crashes during the call, it leaves
-    /// nothing behind on disk or in PostgreSQL, but may leave an unused code on Redis and CQL.
+    /// If the process crashes during the call, it may leave an unused code on Redis and CQL, but not on disk
+    /// or in PostgreSQL.
     ///
     /// # Errors
     ///
