@@ -4,7 +4,10 @@ use std::{fmt::Display, fs};
 
 use backends::{
     Config, Error, ErrorKind, Postgres, Retry,
-    tokio_postgres_0_7::{column, migration, postgres_error, tokio_postgres::types::Type},
+    tokio_postgres_0_7::{
+        column, migration, postgres_error,
+        tokio_postgres::{self, NoTls, types::Type},
+    },
 };
 use testkit::{Direction, Failed, FaultProxy, PostgresServer, Scratch, unique};
 use tokio::task::JoinSet;
@@ -190,6 +193,15 @@ pub(crate) async fn a_refused_login_is_not_worth_repeating(url: &str) -> Result<
         ("options=-c%20no_such_setting%3D1", ErrorKind::Invalid),
     ] {
         let refused = connect(&format!("{url}?{option}")).await;
+        assert_eq!(kind_and_retry(refused), (kind, Retry::Never), "{option}");
+
+        // Users also convert the errors of their own connections.
+        let mut config: tokio_postgres::Config = format!("{url}?{option}").parse()?;
+        if config.get_user().is_none() {
+            config.user("postgres");
+        }
+        let own = config.connect(NoTls).await;
+        let refused = own.map_err(|error| postgres_error("connect", error));
         assert_eq!(kind_and_retry(refused), (kind, Retry::Never), "{option}");
     }
     Ok(())
