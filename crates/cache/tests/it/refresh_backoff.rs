@@ -83,6 +83,27 @@ async fn the_pauses_stay_long_throughout_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_few_keys_keep_their_long_pauses_between_bursts_of_reads() {
+    let failing = Arc::default();
+    let read = reader(&failing);
+    read(20).await;
+    sleep(2 * MINUTE).await;
+
+    failing.store(20, Relaxed);
+    for burst in 0..10 {
+        let mut loads = 0;
+        for _ in 0..3 {
+            loads += read(20).await;
+            sleep(Duration::from_secs(1)).await;
+        }
+
+        // From the fourth failure on, a pause outlasts the burst.
+        assert!(burst < 3 || loads == 20, "{loads} loads in burst {burst}");
+        sleep(MINUTE).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_memory_of_an_outage_is_freed_even_if_its_keys_are_not_read_again() {
     for (seconds_later, keys_read_again) in [(2, KEYS), (20, 1)] {
         let failing = Arc::default();
