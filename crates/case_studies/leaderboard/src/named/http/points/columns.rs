@@ -141,10 +141,14 @@ fn only_other_column(table: &Table<'_>) -> Option<usize> {
     (is_pair && !is_rank(table, 0)).then_some(0)
 }
 
-/// The column with a label like `Team Name`, unless there are several, or one like `Driver` is beside it.
+/// The column with a label like `Team Name`, unless one like `Driver`, `First Name` or `Student ID` is beside it.
 fn fallback_id(table: &Table<'_>) -> Option<usize> {
     let is_fallback = |position: &usize| table.has_label(*position, FALLBACK_ID_LABELS);
-    let is_rival = |position: &usize| is_fallback(position) || table.has_label(*position, MEMBER_LABELS);
+    let is_rival = |&position: &usize| {
+        let label = table.header()[position].to_lowercase();
+        let may_be_person = label.contains("name") || label.contains("mail") || has_id_label(table, position);
+        table.has_label(position, MEMBER_LABELS) || (may_be_person && may_be_id(table, position))
+    };
     table
         .unnamed()
         .find(is_fallback)

@@ -121,12 +121,25 @@ fn a_label_like_team_name_is_the_id_only_if_the_table_has_no_other() {
         ("player,team_name,score\nann,Red,5\nben,Red,7", Ok("ann=5 ben=7")),
         ("team_name,name,score\nRed,Ann,5\nRed,Ben,7", Ok("Ann=5 Ben=7")),
         ("team_name,team,score\nThe Reds,RED,5", Ok("RED=5")),
-        ("team_name,email,score\nRed,a@x,5\nRed,b@x,7", Err("ambiguous")),
+        (
+            "team_name,email,score\nRed,a@x,5\nBlue,b@x,7",
+            Err("there is no column id"),
+        ),
+        ("team_name,pilot,score\nRed,Ann,5\nRed,Ben,7", Err("ambiguous")),
         ("team_name,driver,score\nRed,Ann,5", Err("there is no column id")),
         (
             "team_name,member_name,score\nRed,Ann,5",
             Err("there is no column id"),
         ),
+        (
+            "team_name,student_id,score\nRed,7,5\nBlue,8,7",
+            Err("there is no column id"),
+        ),
+        (
+            "team_name,First Name,score\nRed,Ann,5\nBlue,Ben,7",
+            Err("there is no column id"),
+        ),
+        ("no,team_name,match_id,score\n1,Red,9,5", Ok("Red=5")),
         ("rank,file_name,score\n1,a.txt,5", Err("there is no column id")),
     ] {
         check_table(file, "", 0, expected);
