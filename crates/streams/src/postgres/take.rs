@@ -84,11 +84,15 @@ impl Inner {
 
 /// Stores the progress and reads. If too many records are pending, it reads nothing, and adds a row for
 /// [`BACKLOG`]. Like the confirmations of progress, that row has the position -1.
+///
+/// The count uses a bitmap scan, which would read the index entries of dead rows again for each fetch. The `EXISTS`
+/// uses a plain index scan, which marks them as dead.
 fn fetch_sql() -> String {
     format!(
         "WITH pending AS MATERIALIZED (
             SELECT count(*) > {MAX_PENDING} AS is_backlog, count(*) = 0 AND cardinality($4) = 0 AS is_idle
-            FROM (SELECT FROM patterns.stream_pending2 WHERE stream = $1 LIMIT {MAX_PENDING} + 1) n
+            FROM (SELECT FROM patterns.stream_pending2 WHERE stream = $1
+                AND EXISTS (SELECT FROM patterns.stream_pending2 WHERE stream = $1) LIMIT {MAX_PENDING} + 1) n
         )
         SELECT * FROM patterns.stream_take1($1, $2, $3, $4, $5, $6,
             (SELECT CASE WHEN is_backlog OR is_idle THEN '{{}}' ELSE $7 END FROM pending), $8, $9, $10)

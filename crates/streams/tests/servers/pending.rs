@@ -37,6 +37,7 @@ pub(crate) fn trials() -> Trials {
         a_backlog_needs_no_permission_for_plpgsql,
         a_few_pending_records_cost_no_further_request,
         a_count_fails_if_the_pending_records_cannot_be_read,
+        idle_fetches_do_not_keep_reading_a_backlog_that_was_rolled_back,
     ];
     let slow = tests![|test, program| block_on_cores(test(program))?;
         half_a_million_records_arrive_before_their_table_is_analyzed,
@@ -236,5 +237,35 @@ async fn a_count_fails_if_the_pending_records_cannot_be_read(program: &str) -> R
         ErrorKind::Config
     );
     assert_eq!(jobs.groups().await.unwrap_err().kind(), ErrorKind::Config);
+    Ok(())
+}
+
+async fn idle_fetches_do_not_keep_reading_a_backlog_that_was_rolled_back(
+    program: &str,
+) -> Result<(), Failed> {
+    const ROLLED_BACK: usize = 40_000;
+
+    let queue = Queue::start(program).await?;
+    queue.server.sql("VACUUM ANALYZE patterns.stream_pending2")?;
+    let mut member = join(&queue.jobs).await?;
+    queue
+        .server
+        .sql(&format!("BEGIN; {}; ROLLBACK", fill_sql(ROLLED_BACK)))?;
+
+    for _ in 0..20 {
+        assert!(fetch(&mut *member, &[]).await?.is_empty());
+    }
+
+    // A session reports its statistics when it ends.
+    queue.server.sql(
+        "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity
+         WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()",
+    )?;
+    let read = "SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE relname = 'stream_pending2'";
+    let read: usize = queue.server.sql(read)?.trim().parse()?;
+    assert!(
+        (1..=3 * ROLLED_BACK).contains(&read),
+        "{read} index entries were read"
+    );
     Ok(())
 }
