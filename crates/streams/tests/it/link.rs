@@ -40,6 +40,8 @@ pub(crate) struct Faults {
     pub(crate) entry_delay: Duration,
     /// A request for more than this many entries takes 5 s, and then has this result.
     pub(crate) times_out_above: Option<(usize, Result<(), ErrorKind>)>,
+    /// The number of exchanges so far.
+    pub(crate) exchanges: u32,
 }
 
 #[derive(Clone, Debug)]
@@ -129,6 +131,7 @@ impl Member for LinkedMember {
     fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async move {
             self.link.check_up()?;
+            self.link.faults(|faults| faults.exchanges += 1);
             pass(self.link.faults(|faults| faults.exchange_delay)).await;
 
             let mut request = request.clone();

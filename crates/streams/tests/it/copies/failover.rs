@@ -179,3 +179,25 @@ async fn a_copy_that_arrives_after_the_outage_releases_all_originals() {
     append(&worker.jobs, "aa").await;
     assert_eq!(worker.waiting().await, 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_is_idle_while_it_holds_an_original_whose_acknowledgement_was_lingering() {
+    let jobs = Memory::new("jobs");
+    let link = Link::to(&jobs);
+    let options = Options::new().skip_copies().lease(LEASE).linger(LEASE);
+    let consumer = Consumer::join(&link, "indexers", options).await.unwrap();
+    append(&jobs, "aa").await;
+    let _running = consumer.take(1).await.unwrap();
+    pass(LEASE / 10).await;
+
+    let worker = Worker { jobs, link, consumer };
+    worker.fail_briefly().await;
+    worker.link.faults(|faults| faults.exchanges = 0);
+
+    // A paused clock does not advance by itself while a task is busy.
+    for _ in 0..1_000 {
+        tokio::time::advance(LEASE / 500).await;
+    }
+    let exchanges = worker.link.faults(|faults| faults.exchanges);
+    assert!(exchanges < 100, "{exchanges} exchanges");
+}
