@@ -7,6 +7,7 @@ use clap::Parser;
 use peers::{Effort, Report, Verdict};
 use serde::Serialize;
 
+mod evicting;
 mod hits;
 mod rates;
 mod reads;
@@ -63,6 +64,7 @@ fn run(args: &Args) -> Result<Verdict, BoxError> {
     reads::cases(effort, &wanted, &mut times.cases)?;
     simple::cases(effort, &wanted, &mut times.cases)?;
     sync::cases(effort, &wanted, &mut times.cases)?;
+    evicting::cases(effort, &wanted, &mut times.cases)?;
     times.end();
     let rates = rates::measure(requests * 1_000_000, &wanted)?;
     let measured = Measured { times, rates };

@@ -58,11 +58,27 @@ fn subjects(choose: impl Fn(u64) -> u64 + Copy + Sync + 'static) -> Result<Vec<S
     let ours = Cache::builder(source, Memory::builder().max_capacity(CAPACITY).build()?)
         .time_to_live(TTL)
         .build()?;
-    let peer = quick_cache::sync::Cache::<u64, u64>::new(CAPACITY);
+    let [peer, with_get] = [CAPACITY; 2].map(quick_cache::sync::Cache::<u64, u64>::new);
     Ok(vec![
         Subject::new("Cache::get", Role::Ours, move |key| {
             let key = choose(*key);
             matches!(poll_once(ours.get(&key)), Poll::Ready(Ok(Some(value))) if value == key)
+        }),
+        // A hit of `get_or_insert_async` is slower than one of `get`, and a miss is slower after `get`. The faster
+        // of the two ways counts.
+        Subject::new("quick_cache, get first", Role::Rival, move |key| {
+            let key = choose(*key);
+            let read = async {
+                match with_get.get(&key) {
+                    Some(value) => Ok(value),
+                    None => {
+                        with_get
+                            .get_or_insert_async(&key, ready(Ok::<u64, Infallible>(key)))
+                            .await
+                    }
+                }
+            };
+            poll_once(read) == Poll::Ready(Ok(key))
         }),
         Subject::new("quick_cache", Role::Rival, move |key| {
             let key = choose(*key);

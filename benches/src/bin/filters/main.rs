@@ -17,7 +17,7 @@ mod table;
 
 use measure::Inputs;
 use subjects::Who;
-use table::{rate_bar, table, time_bars};
+use table::{extend_bar, rate_bar, table, time_bars};
 
 /// Keys of the filter that fits into a second-level cache.
 const SMALL: u64 = 64_000;
@@ -85,6 +85,7 @@ fn run(args: &Args) -> Result<bool, BoxError> {
     bench::print(&table(&format!("{} keys", args.keys), &rows))?;
     bench::print("No key was missed: each was asked for, one by one and batched.\n")?;
     bars.extend(time_bars("large", &rows, true));
+    bars.push(extend_bar(measure::extend_ratios(args.keys, rounds)?));
 
     for bits in [8.0, 10.0, 12.0, 16.0] {
         let rows = measure::rates(&large, bits, trials)?;

@@ -170,6 +170,24 @@ fn ask(op: Op, subject: &dyn Subject, inputs: &Inputs, found: &mut Vec<bool>) ->
     Some((cpu_nanos() - begun) / (repeats * inputs.hits.len()) as f64)
 }
 
+/// Returns the time of `BloomFilter::extend` in each round, as a multiple of fastbloom's. Both filters are sized
+/// for 1 % of false positives. fastbloom gets hashes of XXH3, because its own hasher is slower.
+pub(crate) fn extend_ratios(keys: u64, rounds: usize) -> Result<Vec<f64>, BoxError> {
+    let round = |_| {
+        let begun = cpu_nanos();
+        let mut ours = filters::BloomFilter::new(keys, 0.01)?;
+        ours.extend(0..keys);
+        black_box(&ours);
+        let ours_ended = cpu_nanos();
+
+        let mut peer = fastbloom::BloomFilter::with_false_pos(0.01).expected_items(keys as usize);
+        (0..keys).for_each(|key| _ = peer.insert_hash(hash(key)));
+        black_box(&peer);
+        Ok((ours_ended - begun) / (cpu_nanos() - ours_ended))
+    };
+    (0..rounds).map(round).collect()
+}
+
 /// Measures only the false-positive rates of the classical filter, of this workspace and of fastbloom.
 pub(crate) fn rates(inputs: &Inputs, bits: f64, trials: u64) -> Result<Vec<Row>, BoxError> {
     times(

@@ -13,6 +13,7 @@ use crate::{
 const QUERY: f64 = 0.9;
 const BATCHED: f64 = 0.5;
 const BUILD: f64 = 1.0;
+const EXTEND: f64 = 0.588;
 /// The targets for the ribbon filter: two times, the bits per key, and the false-positive rate.
 const RIBBON_BUILD: f64 = 4.0;
 const RIBBON_QUERY: f64 = 1.5;
@@ -120,6 +121,15 @@ pub(crate) fn time_bars(title: &str, rows: &[Row], is_large: bool) -> Vec<Bar> {
         }
     }
     bars
+}
+
+/// The target for the time of `BloomFilter::extend`.
+pub(crate) fn extend_bar(ratios: Vec<f64>) -> Bar {
+    Bar::at_most(
+        "large: BloomFilter::extend",
+        median(ratios).unwrap_or(f64::NAN),
+        EXTEND,
+    )
 }
 
 /// The target that the rate of a classical filter equals the theoretical one.
