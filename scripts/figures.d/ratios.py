@@ -54,7 +54,8 @@ BENCHMARKS = [
     Benchmark("rate_limiter", "scripts/peers rate_limiter --only precise", None, [
         Ratio("decision, 100k text keys", "governor 0.10", case("String, ", "RateLimiter")),
         Ratio("decision, 100k integer keys", "governor 0.10", case("u64, ", "RateLimiter")),
-        Ratio("decision without a key, 2 threads", "governor 0.10", case(r"direct, precise, \w+, 2 thr")),
+        Ratio("allowed without a key, 2 threads", "governor 0.10", case("direct, precise, allow, 2 thr")),
+        Ratio("denied without a key, 2 threads", "governor 0.10", case("direct, precise, deny, 2 thr")),
     ]),
     Benchmark("circuit_breaker", "scripts/peers circuit_breaker", None, [
         Ratio("call, counting failures", "failsafe or recloser", case("failures in a row, 1 thr")),
@@ -72,9 +73,16 @@ BENCHMARKS = [
         Ratio("hit of Cache", "quick_cache", case("read-through hit")),
         Ratio("miss of Cache", "quick_cache", case("read-through miss")),
     ]),
+    Benchmark("evicting_cache", "scripts/peers cache_local --only evicting", None, [
+        Ratio("read through SyncCache, 90 % hits", "moka", column(5, "evicting", "", "", "moka")),
+        Ratio("read through SyncCache, 90 % hits", "quick_cache", column(5, "evicting", "", "", "quick_cache")),
+    ]),
     Benchmark("filters", "scripts/peers filters --trials 1M", None, [
         Ratio("Bloom with 10M keys, present key", "fastbloom 0.17", column(1, "large: bloom, hit, xxh3")),
         Ratio("Bloom with 10M keys, absent key", "fastbloom 0.17", column(1, "large: bloom, miss, xxh3")),
+        Ratio("Bloom with 10M keys, batch of present keys", "fastbloom 0.17", column(1, "large: bloom, batched hit")),
+        Ratio("Bloom with 10M keys, batch of absent keys", "fastbloom 0.17", column(1, "large: bloom, batched miss")),
+        Ratio("Bloom, extend with 10M keys", "fastbloom 0.17", column(1, "large: BloomFilter::extend")),
         Ratio("split Bloom with 10M keys, present key", "sbbf-rs-safe 0.3", LARGE_FILTERS + column(5, "split"), LARGE_FILTERS + column(5, r"\(sbbf")),
     ]),
     Benchmark("pubsub", "scripts/peers pubsub --only task", None, [
