@@ -95,8 +95,9 @@ impl<'e, T, S, L: SagaLog> Journal<'e, T, S, L> {
             .await?;
         self.progress.advance(state, event, self.plan);
 
-        // Steps of other branches may be waiting for a retry that is no longer needed.
-        if state.is_undoing {
+        // Steps of other branches may be waiting for a retry that is no longer needed. Only the first owner can
+        // know that: if the log has lost records, an earlier owner may have called a step that seems to be new.
+        if state.is_undoing && !self.owned.is_recovered() {
             _ = self.owned.turned_back.set(());
         }
         Ok(at)

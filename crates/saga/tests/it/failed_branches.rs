@@ -101,6 +101,20 @@ async fn a_new_owner_compensates_the_step_unless_the_log_says_that_it_had_no_eff
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_new_owner_keeps_retrying_a_step_that_the_log_has_not_reached() {
+    // The log looks the same after a failover has lost the record of the seat, although the first owner went on to
+    // charge the card. Only a repeated charge leads to the refund then.
+    let log = Memory::new();
+    let dying = engine(sold_out(), Leaves::new(log.clone(), 1));
+    dying.execute("x", vec![]).await.unwrap_err();
+
+    let successor = engine(sold_out(), log);
+    assert_eq!(successor.take_over().await.unwrap().undone, 1);
+    let outcome = successor.outcome("x", SECOND).await.unwrap().unwrap();
+    assert_eq!(outcome.value(), &["reserve", "charge", "refund", "release"]);
+}
+
 /// The effects of one engine, which the last compensation copies from the shop.
 type Effects = Vec<String>;
 
