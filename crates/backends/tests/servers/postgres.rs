@@ -191,6 +191,12 @@ pub(crate) async fn a_refused_login_is_not_worth_repeating(url: &str) -> Result<
     for (option, kind) in [
         ("dbname=no_such_database", ErrorKind::Config),
         ("options=-c%20no_such_setting%3D1", ErrorKind::Invalid),
+        ("options=-c%20a..b%3D1", ErrorKind::Invalid),
+        ("options=-c%20default_with_oids%3Don", ErrorKind::Invalid),
+        (
+            "options=-c%20transaction_isolation%3Dserializable",
+            ErrorKind::Invalid,
+        ),
     ] {
         let refused = connect(&format!("{url}?{option}")).await;
         assert_eq!(kind_and_retry(refused), (kind, Retry::Never), "{option}");
