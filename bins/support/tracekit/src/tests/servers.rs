@@ -118,21 +118,22 @@ fn a_parameter_wins_over_a_field_with_few_values_if_it_has_over_twice_as_many() 
 }
 
 #[test]
-fn only_a_header_wins_over_the_addresses_of_a_few_clients() {
-    for (object, member, expected) in [
-        ("query", "ip", 5),
-        ("params", "client_ip", 5),
-        ("req_body", "client_ip", 5),
-        ("headers", "client-ip", 100),
+fn only_a_header_wins_over_a_field_with_a_few_clients() {
+    for (own, object, member, expected) in [
+        ("source_ip", "query", "ip", 5),
+        ("ip", "req_body", "client_ip", 5),
+        ("user", "params", "user_id", 5),
+        ("ip", "headers", "client-ip", 100),
+        ("user", "headers", "api-key", 100),
     ] {
         let line = |n| {
             let (client, other) = (format!("192.0.2.{}", n % 5), format!("198.51.100.{n}"));
-            format!(r#"{{"ts":1,"ip":"{client}","{object}":{{"{member}":"{other}"}}}}"#) + "\n"
+            format!(r#"{{"ts":1,"{own}":"{client}","{object}":{{"{member}":"{other}"}}}}"#) + "\n"
         };
         let file: String = (0..100).map(line).collect();
 
         let trace = read(file, &[], CLIENTS).unwrap();
-        assert_eq!(trace.key_count(), expected, "{object}.{member}");
+        assert_eq!(trace.key_count(), expected, "{own} beside {object}.{member}");
     }
 }
 
