@@ -639,6 +639,24 @@ fn a_flag_names_a_status_that_has_no_usual_name() {
 }
 
 #[test]
+fn the_reason_after_a_named_status_may_have_several_words() {
+    let line = |url, end| format!("INFO: 192.0.2.1:4001 - \"GET {url} HTTP/1.1\" {end}\n");
+    let found = |end, flags: &[&str]| {
+        let file = line("/a", "200 OK").repeat(30) + &line("/b", end);
+        let trace = read(file, flags, OBJECTS).unwrap();
+        (trace.key_count(), trace.found_keys().map(<[bool]>::to_vec))
+    };
+    let flags = ["--trace-key=4", "--trace-status=5"];
+
+    assert_eq!(found("404 Not Found", &flags), (2, Some(vec![true, false])));
+
+    // The cells of these lines may have been shifted, so they are left out.
+    assert_eq!(found("404 200 OK", &flags), (1, Some(vec![true])));
+    assert_eq!(found("- Not Found", &flags), (1, Some(vec![true])));
+    assert_eq!(found("404 Not Found", &flags[..1]), (1, None));
+}
+
+#[test]
 fn the_flags_can_be_passed_on() {
     let given = args(&[
         "--trace-key=-a",

@@ -17,6 +17,7 @@ use super::{Cells, is_comment};
 use crate::{
     TraceArgs,
     fields::is_known_name,
+    http::is_status,
     lines::{Line, Lines},
     text::{counted, trim},
 };
@@ -42,6 +43,8 @@ pub(crate) struct Table {
     /// The number of columns.
     width: usize,
     header: Option<Header>,
+    /// The column that `--trace-status` names by its number, from 0.
+    status: Option<usize>,
 }
 
 struct Header {
@@ -112,11 +115,16 @@ impl Table {
             lines_without_quotes: rows.len() - with_quotes.count(),
         };
         let header = known_header.or_else(|| find_words_above_numbers(first_rows, width));
+        let status_number = args
+            .trace_status
+            .as_ref()
+            .and_then(|flag| flag.trim().parse::<usize>().ok());
         let table = Self {
             separator,
             separator_name,
             width: header.as_ref().map_or(width, |header| header.cells.len()),
             header,
+            status: status_number.and_then(|number| number.checked_sub(1)),
         };
         Some((table, fit))
     }
@@ -197,10 +205,20 @@ impl Table {
         }
 
         // A separator in a cell without quotes has shifted the cells after it.
-        if cells.iter().skip(self.width).any(|cell| !cell.is_empty()) {
+        if cells.iter().skip(self.width).any(|cell| !cell.is_empty()) && !self.ends_with_reason(&cells) {
             return Err(format!("{} cells instead of {}", cells.len(), self.width));
         }
         Ok(Some(cells))
+    }
+
+    /// Whether only words follow the status. `404 Not Found` has one cell more than `200 OK`, but none is shifted.
+    fn ends_with_reason(&self, cells: &Cells<'_>) -> bool {
+        match self.status.and_then(|column| cells.get(column..)) {
+            Some([status, reason @ ..]) if self.separator == b' ' => {
+                is_status(status) && reason.iter().all(|word| word.chars().all(char::is_alphabetic))
+            }
+            _ => false,
+        }
     }
 }
 
