@@ -649,11 +649,20 @@ fn the_reason_after_a_named_status_may_have_several_words() {
     let flags = ["--trace-key=4", "--trace-status=5"];
 
     assert_eq!(found("404 Not Found", &flags), (2, Some(vec![true, false])));
+    assert_eq!(found("203 Non-Authoritative Information", &flags).0, 2);
 
     // The cells of these lines may have been shifted, so they are left out.
     assert_eq!(found("404 200 OK", &flags), (1, Some(vec![true])));
     assert_eq!(found("- Not Found", &flags), (1, Some(vec![true])));
     assert_eq!(found("404 Not Found", &flags[..1]), (1, None));
+
+    let key_count = |file: String, flags: &[&str]| read(file, flags, OBJECTS).unwrap().key_count();
+    let named = format!("url code reason\n{}/b 404 Not Found\n", "/a 200 OK\n".repeat(30));
+    assert_eq!(key_count(named, &["--trace-status=code"]), 2);
+
+    // `Found` would be the key here.
+    let key_last = "200 OK ann\n".repeat(30) + "404 Not Found ben\n";
+    assert_eq!(key_count(key_last, &["--trace-key=3", "--trace-status=1"]), 1);
 }
 
 #[test]

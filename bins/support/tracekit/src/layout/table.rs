@@ -43,8 +43,8 @@ pub(crate) struct Table {
     /// The number of columns.
     width: usize,
     header: Option<Header>,
-    /// The column that `--trace-status` names by its number, from 0.
-    status: Option<usize>,
+    /// Whether a line may end with a status and its reason, which can contain the separator.
+    may_have_reasons: bool,
 }
 
 struct Header {
@@ -115,16 +115,12 @@ impl Table {
             lines_without_quotes: rows.len() - with_quotes.count(),
         };
         let header = known_header.or_else(|| find_words_above_numbers(first_rows, width));
-        let status_number = args
-            .trace_status
-            .as_ref()
-            .and_then(|flag| flag.trim().parse::<usize>().ok());
         let table = Self {
             separator,
             separator_name,
             width: header.as_ref().map_or(width, |header| header.cells.len()),
             header,
-            status: status_number.and_then(|number| number.checked_sub(1)),
+            may_have_reasons: separator == b' ' && args.trace_status.is_some(),
         };
         Some((table, fit))
     }
@@ -211,11 +207,13 @@ impl Table {
         Ok(Some(cells))
     }
 
-    /// Whether only words follow the status. `404 Not Found` has one cell more than `200 OK`, but none is shifted.
+    /// Whether the last two columns are a status and its reason. `404 Not Found` has one cell more than `200 OK`, but
+    /// shifts no other column.
     fn ends_with_reason(&self, cells: &Cells<'_>) -> bool {
-        match self.status.and_then(|column| cells.get(column..)) {
-            Some([status, reason @ ..]) if self.separator == b' ' => {
-                is_status(status) && reason.iter().all(|word| word.chars().all(char::is_alphabetic))
+        let is_word = |cell: &Cow<'_, str>| cell.starts_with(char::is_alphabetic);
+        match cells.get(self.width.saturating_sub(2)..) {
+            Some([status, reason @ ..]) => {
+                self.may_have_reasons && is_status(status) && reason.iter().all(is_word)
             }
             _ => false,
         }
