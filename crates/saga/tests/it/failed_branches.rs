@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use clock::ManualClock;
 use parking_lot::Mutex;
 use saga::{
-    Backoff, Call, Cause, Engine, HandlerError, HandlerResult, Memory, Saga, SagaLog, SagaOutcome, Step,
-    TokioClock, branch, nothing, parallel,
+    Backoff, Call, Cause, Engine, EngineBuilder, HandlerError, HandlerResult, Memory, Saga, SagaLog,
+    SagaOutcome, Step, TokioClock, branch, nothing, parallel,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -115,10 +116,34 @@ async fn a_new_owner_keeps_retrying_a_step_that_the_log_has_not_reached() {
     assert_eq!(outcome.value(), &["reserve", "charge", "refund", "release"]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_owner_whose_lease_has_ended_keeps_retrying() {
+    // Another owner may have charged the card meanwhile, and a failover may have lost its claim.
+    for (stall, effects) in [
+        (9 * SECOND, "reserve release"),
+        (11 * SECOND, "reserve charge refund release"),
+    ] {
+        let clock = ManualClock::new();
+        let builder = builder(sold_out(), Memory::new()).lease(10 * SECOND);
+        let engine = builder.clock(clock.clone()).build().unwrap();
+
+        let stall_before_the_refusal = async {
+            sleep(SECOND / 2).await;
+            clock.advance(stall);
+        };
+        let (outcome, ()) = tokio::join!(engine.execute("x", vec![]), stall_before_the_refusal);
+        assert_eq!(outcome.unwrap().value().join(" "), effects);
+    }
+}
+
 /// The effects of one engine, which the last compensation copies from the shop.
 type Effects = Vec<String>;
 
 fn engine<L: SagaLog>(shop: Shop, log: L) -> Engine<Effects, Shop, L> {
+    builder(shop, log).clock(TokioClock::new()).build().unwrap()
+}
+
+fn builder<L: SagaLog>(shop: Shop, log: L) -> EngineBuilder<Effects, Shop, L> {
     let charge = Step::new("charge", charge).undo(refund).retry(Backoff::forever());
     let saga = Saga::new([
         Step::new("seat", reserve).undo(release),
@@ -128,8 +153,7 @@ fn engine<L: SagaLog>(shop: Shop, log: L) -> Engine<Effects, Shop, L> {
         ]),
     ]);
 
-    let builder = Engine::builder(saga, shop, log);
-    builder.clock(TokioClock::new()).build().unwrap()
+    Engine::builder(saga, shop, log)
 }
 
 fn sold_out() -> Shop {
