@@ -94,12 +94,6 @@ impl<'e, T, S, L: SagaLog> Journal<'e, T, S, L> {
             .append(self.engine, Some(&self.record), phase, at)
             .await?;
         self.progress.advance(state, event, self.plan);
-
-        // Steps of other branches may be waiting for a retry that is no longer needed. They keep waiting if
-        // another owner may have called them, because the log may have lost every trace of that.
-        if state.is_undoing && !self.owned.may_be_shared() {
-            _ = self.owned.turned_back.set(());
-        }
         Ok(at)
     }
 

@@ -138,7 +138,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             }
 
             let is_retried = match self.pause_after(class, call.attempt) {
-                Some(pause) => self.wait_for_retry(pause, may_have_effect).await,
+                Some(pause) => self.wait_for_retry(pause).await,
                 None => false,
             };
             if !is_retried {
@@ -207,11 +207,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
     }
 
     /// Waits for the next attempt. Returns `false` if there is none, because the saga has to turn back.
-    async fn wait_for_retry(&self, pause: Duration, may_have_effect: bool) -> bool {
+    async fn wait_for_retry(&self, pause: Duration) -> bool {
         // Another saga may be recovered while this one waits.
         self.owned.release_recovery_permit(self.engine);
 
-        // Only an ordinary step can be cut short by the deadline, by a cancel, or by another branch.
+        // Only an ordinary step can be cut short by the deadline or by a cancel.
         if self.kind != Kind::Step {
             sleep(pause).await;
             return true;
@@ -234,18 +234,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             return false;
         }
 
-        // If another branch has failed, the effect of this step would only be undone. A step that may already
-        // have had one keeps its retries, because its compensation may need its result.
-        let mut turned_back = pin!(self.owned.turned_back.wait());
-        let interrupted = poll_fn(|cx| {
-            if !may_have_effect && turned_back.as_mut().poll(cx).is_ready() {
-                return Poll::Ready(());
-            }
-            cancelled.as_mut().poll(cx)
-        });
-
-        let is_interrupted = timeout(pause, interrupted).await.is_ok();
-        !is_interrupted
+        let is_cancelled_in_pause = timeout(pause, cancelled).await.is_ok();
+        !is_cancelled_in_pause
     }
 }
 
