@@ -663,6 +663,13 @@ fn the_reason_after_a_named_status_may_have_several_words() {
     // `Found` would be the key here.
     let key_last = "200 OK ann\n".repeat(30) + "404 Not Found ben\n";
     assert_eq!(key_count(key_last, &["--trace-key=3", "--trace-status=1"]), 1);
+
+    // The last column is the key and not a reason, so `my` would be only a part of it.
+    let key_after_status = "200 index\n".repeat(30) + "200 my page\n";
+    assert_eq!(
+        key_count(key_after_status, &["--trace-key=2", "--trace-status=1"]),
+        1
+    );
 }
 
 #[test]

@@ -181,7 +181,7 @@ impl Trace {
 /// Finds the format and the fields from the first lines.
 fn examine(sample: &[Line], args: &TraceArgs, needs: Needs) -> anyhow::Result<(Layout, Fields)> {
     ensure!(!sample.is_empty(), "it is empty");
-    let layout = Layout::detect(sample, args)?;
+    let mut layout = Layout::detect(sample, args)?;
 
     let rows: Vec<Cells<'_>> = sample
         .iter()
@@ -200,6 +200,9 @@ fn examine(sample: &[Line], args: &TraceArgs, needs: Needs) -> anyhow::Result<(L
     }
 
     let fields = Fields::choose(&layout, &rows, args, needs)?;
+    if let Layout::Table(table) = &mut layout {
+        table.set_key(&fields.key);
+    }
     Ok((layout, fields))
 }
 

@@ -207,6 +207,11 @@ impl Table {
         Ok(Some(cells))
     }
 
+    /// Notes which columns hold the key. If the last one does, it is no reason, and a further cell would cut the key short.
+    pub(crate) fn set_key(&mut self, columns: &[usize]) {
+        self.may_have_reasons &= columns.iter().all(|column| column + 1 < self.width);
+    }
+
     /// Whether the last two columns are a status and its reason. `404 Not Found` has one cell more than `200 OK`, but
     /// shifts no other column.
     fn ends_with_reason(&self, cells: &Cells<'_>) -> bool {
