@@ -193,6 +193,8 @@ pub(crate) async fn a_refused_login_is_not_worth_repeating(url: &str) -> Result<
         ("options=-c%20no_such_setting%3D1", ErrorKind::Invalid),
         ("options=-c%20a..b%3D1", ErrorKind::Invalid),
         ("options=-c%20default_with_oids%3Don", ErrorKind::Invalid),
+        ("options=-c%20timezone%3Dinterval%27x%27", ErrorKind::Invalid),
+        ("options=-c%20timezone%3Dinterval%271:99%27", ErrorKind::Invalid),
         (
             "options=-c%20transaction_isolation%3Dserializable",
             ErrorKind::Invalid,
