@@ -196,6 +196,10 @@ pub(crate) async fn a_refused_login_is_not_worth_repeating(url: &str) -> Result<
         ("options=-c%20timezone%3Dinterval%27x%27", ErrorKind::Invalid),
         ("options=-c%20timezone%3Dinterval%271:99%27", ErrorKind::Invalid),
         (
+            "options=-c%20timezone%3Dinterval%27178956971years%27",
+            ErrorKind::Invalid,
+        ),
+        (
             "options=-c%20transaction_isolation%3Dserializable",
             ErrorKind::Invalid,
         ),

@@ -66,16 +66,18 @@ pub(super) async fn an_idle_timeout_can_be_retried(shop: &Shop) -> Result<(), Fa
     Ok(())
 }
 
-pub(super) async fn an_error_can_be_retried_if_it_ends_the_connection(shop: &Shop) -> Result<(), Failed> {
+pub(super) async fn a_rejection_is_permanent_even_if_it_ends_the_connection(
+    shop: &Shop,
+) -> Result<(), Failed> {
     shop.run("DROP TABLE patterns.stream_pending2").await?;
 
-    for (ends_connection, expected) in [(false, REJECTED), (true, BROKEN)] {
+    for ends_connection in [false, true] {
         let mut tx = shop.begin().await?;
         tx.run(&format!("SET LOCAL exit_on_error = {ends_connection}"))
             .await?;
 
         let error = tx.enqueue(&[job("ann", 0)]).await.unwrap_err();
-        assert_eq!(class(&error), expected, "{error}");
+        assert_eq!(class(&error), REJECTED, "{error}");
     }
     Ok(())
 }
