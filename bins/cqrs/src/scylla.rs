@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use ::scylla::{client::session::Session, statement::prepared::PreparedStatement};
-use backends::{Cql, scylla_1::kit};
+use backends::{__private::cql, Cql};
 use bench::{Config, Label, Rng};
 use binkit::{Ceiling, Part, Target};
 use cqrs::CqlStore;
@@ -31,7 +31,7 @@ impl Part for Rows {
     }
 
     async fn op(&self, key: &i64) -> bool {
-        kit::execute_unpaged(&self.session, &self.insert, (key, &[0_u8; 32][..]))
+        cql::execute_unpaged(&self.session, &self.insert, (key, &[0_u8; 32][..]))
             .await
             .is_ok()
     }
@@ -44,7 +44,7 @@ fn ceiling(target: &Target, cql: &Cql, config: &Config) -> anyhow::Result<Ceilin
             .await?;
         let session = cql.session()?;
         let insert = format!("INSERT INTO {table} (key, row) VALUES (?, ?)");
-        let insert = kit::prepare(&session, insert.into()).await?;
+        let insert = cql::prepare(&session, insert.into()).await?;
 
         anyhow::Ok(Rows { session, insert })
     })?;

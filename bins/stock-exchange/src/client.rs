@@ -178,7 +178,7 @@ async fn open(
     }
 
     let connect = async {
-        let host = backends::text::without_brackets(service.host_str().unwrap_or_default());
+        let host = backends::__private::without_brackets(service.host_str().unwrap_or_default());
         let port = service.port_or_known_default().unwrap_or(80);
 
         let stream = TcpStream::connect((host, port)).await?;

@@ -7,8 +7,9 @@ use ::scylla::{
     value::{CqlValue, Row},
 };
 use backends::{
+    __private::cql,
     Config, Cql,
-    scylla_1::{kit, prepare, rows},
+    scylla_1::{prepare, rows},
 };
 
 pub(crate) async fn remove(server: &Config, name: &str) -> anyhow::Result<()> {
@@ -45,7 +46,7 @@ async fn delete_partitions(cql: &Cql, table: &str, key_columns: &[&str], name: &
     let own_name = Some(CqlValue::Text(name.to_owned()));
     let mut position = PagingState::start();
     loop {
-        let (page, next) = kit::execute_single_page(&session, &select, (), position).await?;
+        let (page, next) = cql::execute_single_page(&session, &select, (), position).await?;
 
         let mut deletions = tokio::task::JoinSet::new();
         for Row { columns } in rows("remove", Ok(page))? {

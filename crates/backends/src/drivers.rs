@@ -3,8 +3,6 @@
 /// Types for sending your own commands with version 1 of the `redis` crate. Requires the `redis-1` feature.
 #[cfg(feature = "redis-1")]
 pub mod redis_1 {
-    #[doc(hidden)]
-    pub use crate::redis::kit;
     pub use crate::redis::{
         Acknowledged, Batch, Integers, KeyedCommand, RedisConnection, Reply, Script, Wait, is_slot_moving,
         is_unknown_script, redis_error,
@@ -15,11 +13,6 @@ pub mod redis_1 {
 /// `rdkafka-0_39` feature.
 #[cfg(feature = "rdkafka-0_39")]
 pub mod rdkafka_0_39 {
-    #[doc(hidden)]
-    #[expect(deprecated, reason = "the old paths")]
-    pub use crate::deprecated::rdkafka::{Fetched, Taken, confirmed};
-    #[doc(hidden)]
-    pub use crate::kafka::kit;
     pub use crate::kafka::{
         Producer, Record, RecordBatch, RecordQueue, TopicInfo, confirmed_offset, kafka_error,
     };
@@ -29,8 +22,6 @@ pub mod rdkafka_0_39 {
 /// feature.
 #[cfg(feature = "scylla-1")]
 pub mod scylla_1 {
-    #[doc(hidden)]
-    pub use crate::scylla::kit;
     pub use crate::scylla::{TransactionRetryPolicy, cql_error, prepare, rows, was_applied};
 }
 
@@ -46,11 +37,6 @@ pub mod rusqlite_0_39 {
 /// `tokio-postgres-0_7` feature.
 #[cfg(feature = "tokio-postgres-0_7")]
 pub mod tokio_postgres_0_7 {
-    #[doc(hidden)]
-    #[expect(deprecated, reason = "the old path")]
-    pub use crate::deprecated::part_of;
-    #[doc(hidden)]
-    pub use crate::postgres::batches;
     pub use crate::postgres::{Connection, Value, column, migration, postgres_error, shard_of};
     pub use tokio_postgres;
 }

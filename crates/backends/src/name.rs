@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use crate::{Error, ErrorKind, Result, text::check_name};
+use crate::{__private::quote, Error, ErrorKind, Result, text::check_name};
 
 /// The maximum length of a name, in bytes.
 const MAX_LEN: usize = 200;
@@ -46,8 +46,10 @@ impl<'a> Name<'a> {
             return Ok(Self(name));
         }
 
-        let text =
-            format!("{name:?} is not a valid name: use 1 to {MAX_LEN} bytes without control characters");
+        let text = format!(
+            "{} is not a valid name: use 1 to {MAX_LEN} bytes without control characters",
+            quote(name)
+        );
         Err(Error::new(ErrorKind::Invalid, "backends", "open", text))
     }
 

@@ -444,7 +444,7 @@ fn nodes_of(config: &Config) -> Vec<Address> {
     let to_address = |(host, port): &(String, u16)| {
         // The URL contains IPv6 addresses in brackets.
         Address {
-            host: crate::text::without_brackets(host).into(),
+            host: crate::__private::without_brackets(host).into(),
             port: *port,
         }
     };

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 #[cfg(feature = "scylla-1")]
 use scylla::client::session::Session;
 
-use crate::{Config, Error, ErrorKind, Result, Scheme, compile_once};
+use crate::{__private::compile_once, Config, Error, ErrorKind, Result, Scheme};
 
 mod connect;
 mod error;

@@ -64,8 +64,3 @@ pub const OUTCOME: &str = "outcome";
 /// The metric label for the name of a rate limit, circuit breaker, cache, stream or saga. It is omitted if
 /// there is no name.
 pub const NAME: &str = "name";
-
-/// Internal functions that the crates of this workspace share. They may change with any release.
-#[cfg(feature = "metrics")]
-#[doc(hidden)]
-pub mod kit;

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "the old path")]
-pub use crate::deprecated::two_readings;
+use crate::__private::quote;
 
 /// Up to this count, an `f64` holds every whole number exactly.
 const MAX_COUNT: u64 = 1 << 53;
@@ -191,15 +189,9 @@ pub fn check_name(what: &str, name: &str) -> Result<(), String> {
     }
 
     Err(format!(
-        "{name:?} is not a valid name of {what}: use 1 to 200 letters, digits, dots, dashes, colons or _"
+        "{} is not a valid name of {what}: use 1 to 200 letters, digits, dots, dashes, colons or _",
+        quote(name)
     ))
-}
-
-/// Removes the brackets around an IPv6 address, because resolvers and certificates do not use them.
-#[doc(hidden)]
-#[must_use]
-pub fn without_brackets(host: &str) -> &str {
-    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 #[cfg(test)]

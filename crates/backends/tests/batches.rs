@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use backends::tokio_postgres_0_7::batches::{BatchQueue, Executor};
+use backends::__private::postgres::batches::{BatchQueue, Executor};
 use tokio::{
     sync::oneshot,
     task::JoinSet,

@@ -339,7 +339,7 @@ pub fn matches(
     command: Command,
     arguments: impl IntoIterator<Item = OsString>,
 ) -> Result<ArgMatches, ExitStatus> {
-    backends::warning::set_fallback(crate::output::print_warning_once);
+    backends::__private::warning::set_fallback(crate::output::print_warning_once);
 
     let arguments: Vec<_> = arguments.into_iter().collect();
     let command = help::with_leading_example(ignore_case_of_values(short_flags::add(command)));

@@ -2,10 +2,6 @@
 
 use std::time::Duration;
 
-// The former name of `describe_ambiguity`.
-#[doc(hidden)]
-#[allow(deprecated, reason = "the name of 0.1.0 stays")]
-pub use backends::text::two_readings;
 pub use backends::text::{describe_ambiguity, is_name, parse_count, parse_duration};
 
 mod shell;

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Config, Scheme};
+use backends::{__private::login, Config, Scheme};
 use clock::{Clock, PreciseClock};
 
 use crate::Ceiling;
@@ -43,7 +43,7 @@ pub fn publishes(url: &str, payload: usize, in_flight: usize, batch: usize) -> O
 /// If the server is not reached by plain TCP, or refuses the login or a command.
 pub fn try_gets(config: &Config, payload: usize, in_flight: usize, batch: usize) -> io::Result<Ceiling> {
     let server = Server::first_in(config)?;
-    let mut connection = Connection::open(&server.address, config.login())?;
+    let mut connection = Connection::open(&server.address, login(config))?;
 
     // `send_to_local_name` tries `SET` on one key after the other, so the value is stored under the key that
     // it returns.
@@ -72,7 +72,7 @@ pub fn try_publishes(config: &Config, payload: usize, in_flight: usize, batch: u
     const REPLY: &str = ":0\r\n";
 
     let server = Server::first_in(config)?;
-    let mut connection = Connection::open(&server.address, config.login())?;
+    let mut connection = Connection::open(&server.address, login(config))?;
 
     let command = if server.is_cluster_node {
         "SPUBLISH"

@@ -155,14 +155,14 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {
     }
 
     fn encode(&self, value: &V, out: &mut Vec<u8>) -> Result<()> {
-        backends::json::write_checked(out, value).map_err(|error| {
+        backends::__private::json::write_checked(out, value).map_err(|error| {
             let message = format!("the value cannot be stored as JSON: {error}");
             crate::Error::new(crate::ErrorKind::Invalid, "json", "encode", message)
         })
     }
 
     fn decode(&self, bytes: Bytes) -> Option<V> {
-        let value = backends::json::from_slice(&bytes).ok()?;
+        let value = backends::__private::json::from_slice(&bytes).ok()?;
         // With a name and a version, the user decides which entries are valid.
         (self.fingerprint.is_some() || fields::are_complete(&bytes, &value)).then_some(value)
     }

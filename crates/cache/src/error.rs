@@ -91,9 +91,9 @@ impl std::error::Error for WriteError {
 /// Converts the error into an axum response. If the database did not confirm the write, the status comes from the
 /// inner [`Error`]. If the row was written, the status is 500, so that the client is not encouraged to retry.
 #[cfg(feature = "http")]
-impl backends::http::IntoResponse for WriteError {
-    fn into_response(self) -> backends::http::Response {
-        use backends::http::{StatusCode, error_response};
+impl backends::__private::http::IntoResponse for WriteError {
+    fn into_response(self) -> backends::__private::http::Response {
+        use backends::__private::http::{StatusCode, error_response};
 
         match self {
             Self::Source(error) | Self::Closed(error) | Self::NotAnnounced(error) => error.into_response(),
@@ -107,7 +107,7 @@ impl backends::http::IntoResponse for WriteError {
 #[cfg(feature = "http")]
 #[test]
 fn a_client_is_not_invited_to_repeat_a_write_that_is_in_the_database() {
-    use backends::http::IntoResponse;
+    use backends::__private::http::IntoResponse;
 
     let down = || Error::transient("down");
     assert_eq!(WriteError::Source(down()).into_response().status(), 503);

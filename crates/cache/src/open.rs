@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backends::{Backend, Name, Result, Storage};
+use backends::{__private::in_memory, Backend, Name, Result, Storage};
 
 #[cfg(feature = "redis")]
 use crate::RedisStore;
@@ -86,7 +86,7 @@ where
             let check_health = async |store: Arc<dyn DynStore<K, V>>| store.as_ref().health().await;
             let create =
                 || Ok(Arc::new(Memory::builder().build::<K, V>()?.named()) as Arc<dyn DynStore<K, V>>);
-            backend.in_memory(name, check_health, create).await?
+            in_memory(backend, name, check_health, create).await?
         }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => Arc::new(

@@ -10,7 +10,8 @@ use std::{
 };
 
 use backends::{
-    Error, ErrorKind, Postgres, Result, Retry, json,
+    __private::{json, postgres::query_prepared},
+    Error, ErrorKind, Postgres, Result, Retry,
     tokio_postgres_0_7::{Value, column, migration, tokio_postgres::types::Type},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -370,7 +371,7 @@ where
         let sql = self.table.select();
         let values: [Value<'_>; 1] = [(&key, Type::TEXT)];
         let rows = if self.table.is_plain {
-            self.postgres.query_prepared("load", &sql, &values).await
+            query_prepared(&self.postgres, "load", &sql, &values).await
         } else {
             self.postgres.query("load", &sql, &values).await
         };

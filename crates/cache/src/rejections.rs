@@ -9,7 +9,7 @@ use std::{
 };
 
 #[cfg(feature = "tracing")]
-use backends::outage::Throttle;
+use backends::__private::outage::Throttle;
 use backends::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -90,7 +90,7 @@ impl Rejections {
             .filter(|last| last.hits == hits)
             .map_or(0, |last| last.streak);
         *last = Some(Rejection {
-            error: error.clone_without_source(),
+            error: error.clone(),
             time,
             hits,
             streak: earlier_streak + 1,

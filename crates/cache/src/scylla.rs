@@ -40,10 +40,7 @@
 use std::{fmt, marker::PhantomData, sync::Arc};
 
 use ::scylla::{errors::ExecutionError, statement::prepared::PreparedStatement};
-use backends::{
-    Cql, Error, ErrorKind, Result, Retry,
-    scylla_1::{cql_error, kit},
-};
+use backends::{__private::cql, Cql, Error, ErrorKind, Result, Retry, scylla_1::cql_error};
 use bytes::Bytes;
 
 mod builder;
@@ -154,7 +151,7 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
     async fn load(&self, key: &K) -> Result<Row<V>> {
         let session = self.cql.session()?;
         let key = encode_key(key, "load")?;
-        let rows = kit::execute_unpaged(&session, &self.select, (key,))
+        let rows = cql::execute_unpaged(&session, &self.select, (key,))
             .await
             .map_err(read_error)?;
 
@@ -191,8 +188,8 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
         // The cast is lossless: a version is at most 2^53 - 1.
         let timestamp = version.get() as i64;
         let written = match value {
-            Some(value) => kit::execute_unpaged(&session, &self.insert, (key, value, timestamp)).await,
-            None => kit::execute_unpaged(&session, &self.delete, (timestamp, key)).await,
+            Some(value) => cql::execute_unpaged(&session, &self.insert, (key, value, timestamp)).await,
+            None => cql::execute_unpaged(&session, &self.delete, (timestamp, key)).await,
         };
 
         match written {

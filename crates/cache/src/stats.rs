@@ -25,7 +25,7 @@ macro_rules! counters {
         impl Counters {
             pub(crate) fn new(backend: &'static str, cache: &str) -> Self {
                 #[cfg(feature = "metrics")]
-                backends::telemetry::kit::describe_counter(METRIC, "Reads, loads and invalidations of a cache, by outcome.");
+                backends::__private::telemetry::describe_counter(METRIC, "Reads, loads and invalidations of a cache, by outcome.");
 
                 Self { $($name: StripedCounter::new(backend, cache, stringify!($name)),)* }
             }
@@ -101,7 +101,7 @@ const STRIPES: usize = 8;
 pub(crate) struct StripedCounter {
     stripes: [Stripe; STRIPES],
     #[cfg(feature = "metrics")]
-    metric: backends::telemetry::kit::Counter,
+    metric: backends::__private::telemetry::Counter,
 }
 
 #[derive(Debug, Default)]
@@ -126,7 +126,10 @@ impl StripedCounter {
             stripes: Default::default(),
             #[cfg(feature = "metrics")]
             metric: {
-                use backends::telemetry::{BACKEND, NAME, OUTCOME, kit::Counter};
+                use backends::{
+                    __private::telemetry::Counter,
+                    telemetry::{BACKEND, NAME, OUTCOME},
+                };
                 Counter::new(METRIC, &[(BACKEND, backend), (OUTCOME, event), (NAME, cache)])
             },
         }

@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 #[cfg(feature = "tracing")]
-use backends::outage::{Outage, Report, Throttle};
+use backends::__private::outage::{Outage, Report, Throttle};
 use backends::{Backoff, Error, Retry};
 use tokio::runtime::Handle;
 

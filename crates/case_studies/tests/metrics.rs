@@ -59,10 +59,10 @@ async fn metrics_show_what_a_service_did() {
 
     #[cfg(feature = "metrics-0_25")]
     {
-        use backends::telemetry::kit;
+        use backends::__private::telemetry::count_static;
 
         // The example has no counter of this kind, which pub/sub and CQRS use.
-        kit::count_static("requests", &[("outcome", "ok"), ("name", "")], 2);
+        count_static("requests", &[("outcome", "ok"), ("name", "")], 2);
         let (_, metrics) = get(&mut service, "/metrics").await;
         assert!(
             metrics.contains("requests{outcome=\"ok\"} 2") && metrics.contains("# HELP"),

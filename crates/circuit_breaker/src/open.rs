@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use backends::{Backend, Name, Result, Storage, compile_once};
+use backends::{
+    __private::{compile_once, in_memory},
+    Backend, Name, Result, Storage,
+};
 
 #[cfg(feature = "redis")]
 use crate::RedisStore;
@@ -59,9 +62,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
             // `in_memory` returns the same store for each call with this name. It uses `health` to replace
             // one that was closed.
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
-            backend
-                .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))
-                .await?
+            in_memory(backend, name.as_str(), health, || Ok(Arc::new(Memory::new()))).await?
         }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => Arc::new(RedisStore::new(redis.clone(), &name.portable_without_colons())?),

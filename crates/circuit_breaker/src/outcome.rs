@@ -2,7 +2,7 @@
 
 use std::{error::Error, fmt, time::Duration};
 
-use backends::RetryAfter;
+use backends::{HandlerError, RetryClass};
 
 use crate::State;
 
@@ -72,10 +72,10 @@ pub enum Dropped {
 
 /// The error returned when the circuit rejects a call. It tells you when to retry.
 ///
-/// Its [source](Error::source) is a [`RetryAfter`] that holds the retry delay. If your handler in a stream
+/// Its [source](Error::source) is a [`RetryClass`] that holds the retry delay. If your handler in a stream
 /// consumer, a saga or a CQRS reactor returns this error, the handler is retried after that delay, without
 /// using up an attempt. If a saga gives up on the step, it compensates it, because the step may have sent other
-/// requests. See [`HandlerError::not_sent`](backends::HandlerError::not_sent) for a step that has not.
+/// requests. See [`HandlerError::not_sent`] for a step that has not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Rejection {
@@ -87,8 +87,8 @@ pub struct Rejection {
     /// a retry may get through sooner. A circuit that was forced open has no known closing time, so it reports
     /// its usual [open interval](crate::Builder::open_for).
     pub retry_after: Duration,
-    /// A copy of `retry_after`, because a source is borrowed from its error.
-    delay: RetryAfter,
+    /// Has a copy of `retry_after`, because a source is borrowed from its error.
+    class: RetryClass,
 }
 
 impl Rejection {
@@ -96,7 +96,11 @@ impl Rejection {
         Self {
             state,
             retry_after,
-            delay: RetryAfter(retry_after),
+            // The circuit knows only about this request. The handler may have sent others before it.
+            class: RetryClass::NotSent {
+                delay: retry_after,
+                after_effect: true,
+            },
         }
     }
 }
@@ -106,17 +110,13 @@ impl fmt::Display for Rejection {
         let Self {
             state, retry_after, ..
         } = self;
-        // Pass the delay to a caller of `Error::describe`, which finds it even if this error is wrapped in
-        // another. A handler then waits for the circuit, without using an attempt.
-        backends::Error::note_displayed(backends::ErrorKind::Unavailable, Some(*retry_after));
-
         write!(f, "the circuit is {state}; retry after {retry_after:?}")
     }
 }
 
 impl Error for Rejection {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
-        Some(&self.delay)
+        Some(&self.class)
     }
 }
 
@@ -160,6 +160,31 @@ impl<E> CallError<E> {
     }
 }
 
+impl<E: Into<HandlerError>> CallError<E> {
+    /// Converts the error for the handler of a stream consumer, a saga or a reactor, and keeps its [`RetryClass`].
+    ///
+    /// `?` does that by itself if `E` implements [`Error`]. Use this method for an `anyhow::Error`, a box or a
+    /// [`HandlerError`].
+    ///
+    /// ```
+    /// use backends::{HandlerError, HandlerResult};
+    /// use circuit_breaker::{CallError, CircuitBreaker};
+    ///
+    /// fn charge(bank: &CircuitBreaker) -> HandlerResult {
+    ///     bank.call(|| Err(HandlerError::permanent("the card was declined")))
+    ///         .map_err(CallError::into_handler_error)
+    /// }
+    /// # let bank = CircuitBreaker::new(1, std::time::Duration::from_secs(30));
+    /// assert!(charge(&bank).is_err_and(|error| error.is_permanent()));
+    /// ```
+    pub fn into_handler_error(self) -> HandlerError {
+        match self {
+            Self::Open(rejection) => rejection.into(),
+            Self::Failed(error) => error.into(),
+        }
+    }
+}
+
 impl<E> From<Rejection> for CallError<E> {
     fn from(rejection: Rejection) -> Self {
         Self::Open(rejection)
@@ -179,27 +204,15 @@ impl<E: Error + 'static> Error for CallError<E> {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match self {
             Self::Open(rejection) => rejection.source(),
-            // Expose this error as the source, because its kind and delay determine how a handler is retried.
-            Self::Failed(error) if (error as &dyn Error).is::<backends::Error>() => Some(error),
             // `Display` already shows the message of `error`, so returning it here would print it twice in an error
             // chain.
             Self::Failed(error) => error.source(),
-        }
-    }
-
-    #[expect(deprecated, reason = "a saga recognises a refusal by it")]
-    fn description(&self) -> &str {
-        match self {
-            Self::Open(_) => "open",
-            Self::Failed(error) => error.description(),
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use backends::HandlerError;
-
     use super::*;
 
     #[test]
@@ -227,10 +240,10 @@ mod tests {
         let delay = Duration::from_secs(30);
         let rejection = Rejection::new(State::Open, delay);
         let open = CallError::<fmt::Error>::Open(rejection);
-        assert_eq!(
-            rejection.source().unwrap().downcast_ref(),
-            Some(&RetryAfter(delay))
-        );
+        let not_sent = RetryClass::NotSent {
+            delay,
+            after_effect: true,
+        };
 
         for error in [
             HandlerError::from(rejection),
@@ -238,14 +251,10 @@ mod tests {
             Box::new(open).into(),
             Box::<dyn Error + Send + Sync>::from(open).into(),
             std::io::Error::other(open).into(),
-            HandlerError::from_ref(&open),
+            HandlerError::from_box(open.into()),
+            CallError::<HandlerError>::Open(rejection).into_handler_error(),
         ] {
-            assert_eq!(
-                (error.is_not_sent(), error.retry_after()),
-                (true, Some(delay)),
-                "{error:?}"
-            );
-            assert!(error.is_after_effect(), "{error:?}");
+            assert_eq!(error.class(), not_sent, "{error:?}");
         }
 
         let busy = backends::Error::transient("429").with_retry_after(delay);
@@ -253,23 +262,7 @@ mod tests {
             HandlerError::from(CallError::Failed(busy)),
             backends::Error::transient("no receipt").with_source(open).into(),
         ] {
-            assert!(!error.is_not_sent(), "{error:?}");
+            assert!(!matches!(error.class(), RetryClass::NotSent { .. }), "{error:?}");
         }
-    }
-
-    #[test]
-    fn a_rejection_tells_a_consumer_when_to_try_again() {
-        let retry_after = Duration::from_secs(30);
-        let delay_of = |error: CallError<fmt::Error>| {
-            let boxed: Box<dyn Error> = error.into();
-            backends::Error::describe(&boxed).1.and_then(|(_, delay)| delay)
-        };
-
-        assert_eq!(
-            delay_of(Rejection::new(State::Open, retry_after).into()),
-            Some(retry_after)
-        );
-
-        assert_eq!(delay_of(CallError::Failed(fmt::Error)), None);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use backends::http::{IntoResponse, Response, StatusCode, error_response};
+use backends::__private::http::{IntoResponse, Response, StatusCode, error_response};
 
 use crate::{CallError, Error, Rejection};
 

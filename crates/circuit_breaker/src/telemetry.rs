@@ -21,12 +21,12 @@ pub(crate) struct Telemetry {
     name: std::sync::Arc<str>,
     /// A counter for each variant of `CallEnd`, in the same order.
     #[cfg(feature = "metrics")]
-    calls: [backends::telemetry::kit::Counter; 5],
+    calls: [backends::__private::telemetry::Counter; 5],
     /// The probes that were dropped since the circuit was last closed.
     #[cfg(feature = "tracing")]
     dropped_probes: AtomicU64,
     #[cfg(feature = "tracing")]
-    warnings: backends::outage::Throttle,
+    warnings: backends::__private::outage::Throttle,
 }
 
 /// How a call ended.
@@ -61,7 +61,7 @@ impl Telemetry {
             #[cfg(feature = "tracing")]
             dropped_probes: AtomicU64::new(0),
             #[cfg(feature = "tracing")]
-            warnings: backends::outage::Throttle::default(),
+            warnings: backends::__private::outage::Throttle::default(),
         }
     }
 
@@ -146,7 +146,7 @@ impl Telemetry {
 /// Describes the metrics, and starts the changes at zero so that an alert sees the first time a circuit opens.
 #[cfg(feature = "metrics")]
 fn register(name: &str) {
-    use backends::telemetry::kit::{describe_counter, describe_gauge};
+    use backends::__private::telemetry::{describe_counter, describe_gauge};
 
     use crate::State;
 
@@ -167,7 +167,10 @@ fn register(name: &str) {
 
 #[cfg(feature = "metrics")]
 fn count_changes(name: &str, to: crate::State, changes: u64) {
-    use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::count};
+    use backends::{
+        __private::telemetry::count,
+        telemetry::{BACKEND, NAME, OP, OUTCOME},
+    };
 
     let labels = [
         (BACKEND, "memory"),
@@ -180,8 +183,11 @@ fn count_changes(name: &str, to: crate::State, changes: u64) {
 
 /// The counter of the calls with this outcome through the circuits called `name`.
 #[cfg(feature = "metrics")]
-fn call_counter(name: &str, outcome: &'static str) -> backends::telemetry::kit::Counter {
-    use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::Counter};
+fn call_counter(name: &str, outcome: &'static str) -> backends::__private::telemetry::Counter {
+    use backends::{
+        __private::telemetry::Counter,
+        telemetry::{BACKEND, NAME, OP, OUTCOME},
+    };
 
     let labels = [
         (BACKEND, "memory"),
@@ -210,7 +216,7 @@ pub(crate) fn fleet_unreachable(circuit: &str, error: &backends::Error) {
 mod states {
     use std::{collections::HashMap, sync::Arc};
 
-    use backends::telemetry::{NAME, kit::gauge};
+    use backends::{__private::telemetry::gauge, telemetry::NAME};
     use parking_lot::Mutex;
 
     use crate::State;

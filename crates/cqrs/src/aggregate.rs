@@ -202,9 +202,6 @@ impl<E> From<Error> for CommandError<E> {
 impl<E: fmt::Display> fmt::Display for CommandError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // A saga recognises a refusal by its `description`. `anyhow` hides that method but passes the
-            // formatter on, so a flag of the formatter requests the same text.
-            Self::Refused(_) if Error::wants_description(f) => f.write_str(Error::REFUSAL),
             Self::Refused(error) => error.fmt(f),
             Self::Failed(error) => error.fmt(f),
         }
@@ -215,19 +212,8 @@ impl<E: fmt::Display> fmt::Display for CommandError<E> {
 impl<E: fmt::Debug + fmt::Display> error::Error for CommandError<E> {
     fn source(&self) -> Option<&(dyn error::Error + 'static)> {
         match self {
-            Self::Refused(_) => None,
-            // The error itself, so that the outcome of a handler follows its kind and its delay.
-            Self::Failed(error) => Some(error),
-        }
-    }
-
-    #[expect(deprecated, reason = "a saga recognises a refusal by it")]
-    fn description(&self) -> &str {
-        match self {
-            Self::Refused(_) => Error::REFUSAL,
-            // A delay takes precedence over the kind, so such an error must not pass for a refusal.
-            Self::Failed(error) if error.retry_after().is_some() => error.kind().as_str(),
-            Self::Failed(error) => error::Error::description(error),
+            Self::Refused(_) => Some(&backends::RetryClass::Refused),
+            Self::Failed(error) => error.source(),
         }
     }
 }

@@ -4,8 +4,8 @@
 //! The first caller starts a worker task, which takes batches from the queue until it is empty.
 
 use backends::{
+    __private::queue::{Queue, Worker, abandoned},
     Error, ErrorKind, Result,
-    queue::{Queue, Worker, abandoned},
 };
 use tokio::sync::oneshot;
 
@@ -70,6 +70,6 @@ pub(crate) fn push(
 pub(crate) fn fail(jobs: Vec<PendingAppend>, error: &Error) {
     for job in jobs {
         // A caller that is gone needs no response.
-        let _ = job.response.send(Err(error.clone_without_source().into()));
+        let _ = job.response.send(Err(error.clone().into()));
     }
 }

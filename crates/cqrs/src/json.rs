@@ -12,7 +12,7 @@ mod rename;
 ///
 /// Returns an error if JSON cannot represent the value, for example NaN, infinity, or a map whose keys are structs.
 pub fn encode<T: Serialize>(value: &T, payload: &mut Vec<u8>) -> Result<(), EventError> {
-    backends::json::write(payload, value).map_err(EventError::new)
+    backends::__private::json::write(payload, value).map_err(EventError::new)
 }
 
 /// Deserializes a value from JSON that was written by [`encode`].
@@ -21,7 +21,7 @@ pub fn encode<T: Serialize>(value: &T, payload: &mut Vec<u8>) -> Result<(), Even
 ///
 /// Returns an error if the payload is not valid JSON for a `T`.
 pub fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, EventError> {
-    backends::json::from_slice(payload).map_err(EventError::new)
+    backends::__private::json::from_slice(payload).map_err(EventError::new)
 }
 
 /// Appends an event, and fails if it could not be read back. For [`json_event!`](crate::json_event).
@@ -30,7 +30,7 @@ pub fn encode_event<E>(event: &E, payload: &mut Vec<u8>) -> Result<(), EventErro
 where
     E: Event + Serialize + DeserializeOwned,
 {
-    backends::json::write_readable(payload, event).map_err(EventError::new)
+    backends::__private::json::write_readable(payload, event).map_err(EventError::new)
 }
 
 /// Decodes an event of the kind `name` and `version`, whatever its variant was called when it was stored.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backends::{Backend, BoxFuture, Error, ErrorKind, Name, Result, Storage};
+use backends::{__private::in_memory, Backend, BoxFuture, Error, ErrorKind, Name, Result, Storage};
 
 #[cfg(feature = "scylla")]
 use crate::CqlStore;
@@ -70,9 +70,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
             // The backend keeps one store for each name. It calls `health` to replace a store that was
             // closed.
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
-            backend
-                .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))
-                .await?
+            in_memory(backend, name.as_str(), health, || Ok(Arc::new(Memory::new()))).await?
         }
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => Arc::new(DiskStore::open(disk, name.as_str()).await?),

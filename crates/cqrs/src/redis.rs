@@ -28,8 +28,9 @@ use std::{
 
 use ::redis::{Cmd, RedisWrite, ToRedisArgs, Value, cmd};
 use backends::{
+    __private::redis::number,
     Error, ErrorKind, Redis, Result, Retry,
-    redis_1::{Batch as Commands, Script, kit::number, redis_error},
+    redis_1::{Batch as Commands, Script, redis_error},
 };
 
 use crate::{

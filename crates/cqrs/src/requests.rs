@@ -1,6 +1,9 @@
 //! Tracks the results of a reader's requests, for its health check and for the log.
 
-use backends::{Error, Result, health::Refusal, outage::Outage};
+use backends::{
+    __private::{health::Refusal, outage::Outage},
+    Error, Result,
+};
 use tokio::time::Instant;
 
 use crate::telemetry;

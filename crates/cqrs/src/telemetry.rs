@@ -6,11 +6,12 @@ use std::fmt::Display;
 #[cfg(feature = "metrics")]
 use std::time::Duration;
 
-use backends::{Error, outage::Report};
+use backends::{__private::outage::Report, Error};
 #[cfg(feature = "metrics")]
 use backends::{
+    __private::telemetry::{count, count_static, describe_counter, describe_gauge, gauge},
     ErrorKind,
-    telemetry::{BACKEND, OP, OUTCOME, kit},
+    telemetry::{BACKEND, OP, OUTCOME},
 };
 
 use crate::{CommandError, CommandResult, Position, Recorded, StreamId};
@@ -21,7 +22,7 @@ pub(crate) fn register_aggregates(backend: &'static str) {
     {
         use ErrorKind::{Closed, Conflict, Corrupt, Invalid, Overloaded, Timeout, Unavailable};
 
-        kit::describe_counter("patterns.cqrs.commands", "Commands, by outcome");
+        describe_counter("patterns.cqrs.commands", "Commands, by outcome");
         let failures = [
             Invalid,
             Unavailable,
@@ -34,7 +35,7 @@ pub(crate) fn register_aggregates(backend: &'static str) {
         .map(ErrorKind::as_str);
         for outcome in ["ok", "repeated", "refused"].into_iter().chain(failures) {
             let labels = [(BACKEND, backend), (OP, "execute"), (OUTCOME, outcome)];
-            kit::count("patterns.cqrs.commands", &labels, 0);
+            count("patterns.cqrs.commands", &labels, 0);
         }
 
         let help = "Cached states and snapshots that included lost events";
@@ -59,12 +60,12 @@ pub(crate) fn register_reader(reader: &str) {
         );
         register_upkeep();
 
-        kit::describe_gauge("patterns.cqrs.parked_now", "Streams that are parked now");
-        kit::describe_gauge(
+        describe_gauge("patterns.cqrs.parked_now", "Streams that are parked now");
+        describe_gauge(
             "patterns.cqrs.lag",
             "Events between the oldest unhandled event and the end of its log",
         );
-        kit::describe_gauge(
+        describe_gauge(
             "patterns.cqrs.oldest_waiting_seconds",
             "The longest time that a reactor has been waiting on a single event",
         );
@@ -99,7 +100,7 @@ pub(crate) fn command<E, R>(backend: &'static str, response: &Result<CommandResu
             Err(CommandError::Failed(error)) => error.kind().as_str(),
         };
         let labels = [(BACKEND, backend), (OP, "execute"), (OUTCOME, outcome)];
-        kit::count_static("patterns.cqrs.commands", &labels, 1);
+        count_static("patterns.cqrs.commands", &labels, 1);
     }
 
     let _ = (backend, response);
@@ -108,7 +109,7 @@ pub(crate) fn command<E, R>(backend: &'static str, response: &Result<CommandResu
 /// Reports a cached state or a snapshot that includes events which the store no longer has.
 pub(crate) fn state_discarded(backend: &'static str, stream: &StreamId, version: u64) {
     #[cfg(feature = "metrics")]
-    kit::count("patterns.cqrs.discarded", &[(BACKEND, backend)], 1);
+    count("patterns.cqrs.discarded", &[(BACKEND, backend)], 1);
     #[cfg(feature = "tracing")]
     tracing::error!(backend, %stream, version, "the store has lost events of an aggregate: reloading its state");
     let _ = (backend, stream, version);
@@ -117,7 +118,7 @@ pub(crate) fn state_discarded(backend: &'static str, stream: &StreamId, version:
 /// Reports failed work in the background that no caller waits for. `op` names the work, and `of` its object.
 pub(crate) fn upkeep_failed(op: &'static str, of: &str, error: &Error) {
     #[cfg(feature = "metrics")]
-    kit::count("patterns.cqrs.upkeep_failed", &[(OP, op)], 1);
+    count("patterns.cqrs.upkeep_failed", &[(OP, op)], 1);
     #[cfg(feature = "tracing")]
     tracing::warn!(op, of, %error, "a background task failed");
     let _ = (op, of, error);
@@ -126,7 +127,7 @@ pub(crate) fn upkeep_failed(op: &'static str, of: &str, error: &Error) {
 /// Reports that a store has lost events or progress that a reader had seen.
 pub(crate) fn lost(reader: &str, cause: &dyn Display) {
     #[cfg(feature = "metrics")]
-    kit::count("patterns.cqrs.lost", &[("reader", reader)], 1);
+    count("patterns.cqrs.lost", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
     tracing::error!(reader, %cause, "the store has lost data that a reader had already read");
     let _ = (reader, cause);
@@ -136,13 +137,13 @@ pub(crate) fn lost(reader: &str, cause: &dyn Display) {
 #[cfg(feature = "metrics")]
 pub(crate) fn set_gauges(reader: &str, parked: usize, lag: u64, oldest: Duration) {
     let seconds = oldest.as_secs_f64();
-    kit::gauge(
+    gauge(
         "patterns.cqrs.oldest_waiting_seconds",
         &[("reader", reader)],
         seconds,
     );
-    kit::gauge("patterns.cqrs.parked_now", &[("reader", reader)], parked as f64);
-    kit::gauge("patterns.cqrs.lag", &[("reader", reader)], lag as f64);
+    gauge("patterns.cqrs.parked_now", &[("reader", reader)], parked as f64);
+    gauge("patterns.cqrs.lag", &[("reader", reader)], lag as f64);
 }
 
 /// Runs a call of a handler in a span, which has the metadata `traceparent` of the event as a field.
@@ -169,7 +170,7 @@ pub(crate) fn in_react_span<F: Future>(
 /// Reports an event that could not be applied, and whose stream is parked.
 pub(crate) fn parked(reader: &str, event: &Recorded<'_>, attempt: u32, why: &dyn Display) {
     #[cfg(feature = "metrics")]
-    kit::count("patterns.cqrs.parked", &[("reader", reader)], 1);
+    count("patterns.cqrs.parked", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
     tracing::error!(
         reader, stream = event.stream(), position = %event.position(), attempt, %why,
@@ -181,7 +182,7 @@ pub(crate) fn parked(reader: &str, event: &Recorded<'_>, attempt: u32, why: &dyn
 /// Reports a failed attempt at a reaction that is retried.
 pub(crate) fn failed(reader: &str, event: &Recorded<'_>, attempt: u32, error: &str) {
     #[cfg(feature = "metrics")]
-    kit::count("patterns.cqrs.held_up", &[("reader", reader)], 1);
+    count("patterns.cqrs.held_up", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
     tracing::warn!(
         reader, stream = event.stream(), position = %event.position(), attempt, %error,
@@ -193,7 +194,7 @@ pub(crate) fn failed(reader: &str, event: &Recorded<'_>, attempt: u32, error: &s
 /// Reports an event that an operator has given up.
 pub(crate) fn skipped(reader: &str, stream: &str, position: Position) {
     #[cfg(feature = "metrics")]
-    kit::count("patterns.cqrs.skipped", &[("reader", reader)], 1);
+    count("patterns.cqrs.skipped", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
     tracing::warn!(reader, stream, %position, "an event was skipped at an operator's request");
     let _ = (reader, stream, position);
@@ -212,7 +213,7 @@ pub(crate) fn role_changed(lease: &str, is_owner: bool) {
 /// Counts a failed request for a lease, and logs it if there is a `report`.
 pub(crate) fn lease_failed(lease: &str, error: &Error, report: Option<Report>) {
     #[cfg(feature = "metrics")]
-    kit::count("patterns.cqrs.upkeep_failed", &[(OP, "lease")], 1);
+    count("patterns.cqrs.upkeep_failed", &[(OP, "lease")], 1);
     #[cfg(feature = "tracing")]
     if let Some(Report { seconds, failures }) = report {
         tracing::warn!(lease, %error, seconds, failures, "a reactor cannot acquire or renew its lease");
@@ -234,7 +235,7 @@ pub(crate) fn lease_recovered(lease: &str, Report { seconds, failures }: Report)
 /// Counts an error that delays a reader, and logs it if there is a `report`.
 pub(crate) fn held_up(reader: &str, error: &Error, report: Option<Report>) {
     #[cfg(feature = "metrics")]
-    kit::count("patterns.cqrs.held_up", &[("reader", reader)], 1);
+    count("patterns.cqrs.held_up", &[("reader", reader)], 1);
     #[cfg(feature = "tracing")]
     if let Some(Report { seconds, failures }) = report {
         tracing::warn!(reader, %error, seconds, failures, "a reader failed and will retry");
@@ -263,6 +264,6 @@ fn register_upkeep() {
 /// Gives a counter its help text, and makes it visible at zero.
 #[cfg(feature = "metrics")]
 fn register(counter: &'static str, help: &'static str, label: (&'static str, &str)) {
-    kit::describe_counter(counter, help);
-    kit::count(counter, &[label], 0);
+    describe_counter(counter, help);
+    count(counter, &[label], 0);
 }

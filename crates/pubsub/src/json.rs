@@ -2,7 +2,7 @@
 
 use std::any::type_name;
 
-use backends::{Error, ErrorKind, Result, json};
+use backends::{__private::json, Error, ErrorKind, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::{Message, Topic};

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use backends::{Backend, Name, Result, Storage, compile_once};
+use backends::{
+    __private::{compile_once, in_memory},
+    Backend, Name, Result, Storage,
+};
 
 #[cfg(feature = "kafka")]
 use crate::KafkaBus;
@@ -74,9 +77,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<SharedBus> {
             // The backend keeps one bus for each name, so that all callers share it. It calls `health` to replace a
             // bus that was closed.
             let health = async |bus: Arc<dyn DynBus>| bus.as_ref().health().await;
-            backend
-                .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))
-                .await?
+            in_memory(backend, name.as_str(), health, || Ok(Arc::new(Memory::new()))).await?
         }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => {

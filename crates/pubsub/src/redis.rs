@@ -37,10 +37,7 @@
 
 use std::sync::Arc;
 
-use backends::{
-    Channels, Error, ErrorKind, Redis, Result,
-    redis_1::{Batch, kit::slot_map_epoch},
-};
+use backends::{__private::redis::slot_map_epoch, Channels, Error, ErrorKind, Redis, Result, redis_1::Batch};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 

@@ -6,9 +6,9 @@
 //! calls of the same names. All carry the labels of [`backends::telemetry`]. Losses are also logged as
 //! errors. Without the features, this module compiles to nothing.
 
-use backends::Result;
 #[cfg(feature = "tracing")]
-use backends::outage::Throttle;
+use backends::__private::outage::Throttle;
+use backends::Result;
 #[cfg(feature = "tracing")]
 use tokio::time::Instant;
 
@@ -25,7 +25,7 @@ const RECEIVED: &str = "patterns.pubsub.received";
 pub(crate) fn register(backend: &'static str) {
     #[cfg(feature = "metrics")]
     {
-        use backends::{ErrorKind as Kind, telemetry::kit::describe_counter};
+        use backends::{__private::telemetry::describe_counter, ErrorKind as Kind};
 
         describe_counter(PUBLISHED, "Messages that were published, by outcome");
         describe_counter(
@@ -197,8 +197,11 @@ impl LossLog {
 
 #[cfg(feature = "metrics")]
 fn count(metric: &'static str, backend: &'static str, op: &'static str, outcome: &'static str, count: u64) {
-    use backends::telemetry::{BACKEND, OP, OUTCOME, kit};
+    use backends::{
+        __private::telemetry::count_static,
+        telemetry::{BACKEND, OP, OUTCOME},
+    };
 
     let labels = [(BACKEND, backend), (OP, op), (OUTCOME, outcome)];
-    kit::count_static(metric, &labels, count);
+    count_static(metric, &labels, count);
 }

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, ErrorKind, Result, outage::Throttle};
+use backends::{__private::outage::Throttle, Error, ErrorKind, Result};
 use clock::{Clock, PreciseClock};
 use tokio::time::{Instant, timeout};
 

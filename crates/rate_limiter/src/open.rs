@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use backends::{Backend, Name, Result, Storage, compile_once};
+use backends::{
+    __private::{compile_once, in_memory},
+    Backend, Name, Result, Storage,
+};
 
 #[cfg(feature = "scylla")]
 use crate::CqlStore;
@@ -68,7 +71,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
             // one that was closed.
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
             let create = || Ok(Arc::new(Memory::builder().build::<Vec<u8>, Limit>()?) as Arc<dyn DynStore>);
-            backend.in_memory(name.as_str(), health, create).await?
+            in_memory(backend, name.as_str(), health, create).await?
         }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => Arc::new(RedisStore::builder().prefix(name.as_str()).build(redis.clone())),

@@ -21,10 +21,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{
-    Error, ErrorKind, Redis, Result, Retry,
-    redis_1::{Wait, kit::Coalescer},
-};
+use backends::{__private::redis::Coalescer, Error, ErrorKind, Redis, Result, Retry, redis_1::Wait};
 
 use self::{
     client::{Client, TimeSource},
@@ -362,7 +359,7 @@ impl RedisStore {
                 Ok(decided) => decided,
                 // The server has refused the whole call, so no key is decided.
                 Err(error) if error.retry() == Retry::Never => Vec::new(),
-                Err(error) => call.iter().map(|_| Err(error.clone_without_source())).collect(),
+                Err(error) => call.iter().map(|_| Err(error.clone())).collect(),
             };
 
             // The server has refused the call, or one of its keys, and has changed nothing for the remaining

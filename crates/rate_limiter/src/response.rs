@@ -1,6 +1,6 @@
 //! Errors as responses of axum.
 
-use backends::http::{IntoResponse, Response, StatusCode, with_retry_after};
+use backends::__private::http::{IntoResponse, Response, StatusCode, with_retry_after};
 
 use crate::Refusal;
 

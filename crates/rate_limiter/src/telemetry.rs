@@ -13,7 +13,7 @@ use crate::{Decision, Limit, Response};
 #[derive(Debug, Default)]
 pub(crate) struct Decisions {
     #[cfg(feature = "metrics")]
-    counters: std::sync::OnceLock<[backends::telemetry::kit::Counter; 3]>,
+    counters: std::sync::OnceLock<[backends::__private::telemetry::Counter; 3]>,
 }
 
 /// A clone prepares its own labels, since it may get another limit.
@@ -28,7 +28,7 @@ impl Decisions {
     pub(crate) fn count(&self, backend: &'static str, limit: &Limit, decision: Decision) {
         #[cfg(feature = "metrics")]
         {
-            use backends::telemetry::kit::Counter;
+            use backends::__private::telemetry::Counter;
 
             let new_counter = |outcome| Counter::new(DECISIONS, &labels(backend, limit, outcome));
             let [allowed, denied, never_fits] = self.counters.get_or_init(|| {
@@ -54,7 +54,11 @@ impl Decisions {
             Ok(response) => self.count(backend, limit, response.decision),
             #[cfg(feature = "metrics")]
             Err(error) => {
-                backends::telemetry::kit::count(DECISIONS, &labels(backend, limit, error.kind().as_str()), 1);
+                backends::__private::telemetry::count(
+                    DECISIONS,
+                    &labels(backend, limit, error.kind().as_str()),
+                    1,
+                );
             }
             #[cfg(not(feature = "metrics"))]
             Err(_) => {}
@@ -82,17 +86,17 @@ pub(crate) fn register_failures(backend: &'static str, limit: &Limit) {
     #[cfg(feature = "metrics")]
     {
         use backends::{
+            __private::telemetry::{count, describe_counter},
             ErrorKind::{Config, Overloaded, Timeout, Unavailable},
-            telemetry::kit,
         };
 
-        kit::describe_counter(
+        describe_counter(
             DECISIONS,
             "Requests to a rate limiter, by their decision or error",
         );
         if backend != crate::memory::BACKEND {
             for kind in [Unavailable, Timeout, Overloaded, Config] {
-                kit::count(DECISIONS, &labels(backend, limit, kind.as_str()), 0);
+                count(DECISIONS, &labels(backend, limit, kind.as_str()), 0);
             }
         }
     }
@@ -104,48 +108,54 @@ pub(crate) fn register_failures(backend: &'static str, limit: &Limit) {
 /// Counts requests that were decided by `policy`, because the store on `backend` has failed. A count of zero
 /// registers the counter.
 #[cfg(any(feature = "fallback", feature = "tower"))]
-pub(crate) fn count_local_decisions(backend: &'static str, policy: &'static str, count: u64) {
+pub(crate) fn count_local_decisions(backend: &'static str, policy: &'static str, amount: u64) {
     #[cfg(feature = "metrics")]
     {
-        use backends::telemetry::{BACKEND, OP, kit};
+        use backends::{
+            __private::telemetry::{count, describe_counter},
+            telemetry::{BACKEND, OP},
+        };
         const METRIC: &str = "patterns.rate_limiter.decided_here";
 
-        if count == 0 {
-            kit::describe_counter(
+        if amount == 0 {
+            describe_counter(
                 METRIC,
                 "Requests that were decided without the store, because it failed",
             );
         }
-        kit::count(
+        count(
             METRIC,
             &[(BACKEND, backend), (OP, "acquire"), ("policy", policy)],
-            count,
+            amount,
         );
     }
 
     // Unused without the feature.
-    let _ = (backend, policy, count);
+    let _ = (backend, policy, amount);
 }
 
 /// Counts failed calls of the store behind a fallback. A count of zero registers the counter.
 #[cfg(feature = "fallback")]
-pub(crate) fn count_store_errors(backend: &'static str, count: u64) {
+pub(crate) fn count_store_errors(backend: &'static str, amount: u64) {
     #[cfg(feature = "metrics")]
     {
-        use backends::telemetry::{BACKEND, kit};
+        use backends::{
+            __private::telemetry::{count, describe_counter},
+            telemetry::BACKEND,
+        };
         const METRIC: &str = "patterns.rate_limiter.store_errors";
 
-        if count == 0 {
-            kit::describe_counter(
+        if amount == 0 {
+            describe_counter(
                 METRIC,
                 "Calls of the store behind a fallback that failed or timed out",
             );
         }
-        kit::count(METRIC, &[(BACKEND, backend)], count);
+        count(METRIC, &[(BACKEND, backend)], amount);
     }
 
     // Unused without the feature.
-    let _ = (backend, count);
+    let _ = (backend, amount);
 }
 
 /// Covers a call of `acquire` on `backend` by a span.

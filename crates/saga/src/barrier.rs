@@ -187,7 +187,7 @@ pub(crate) fn encode_response<R: serde::Serialize + serde::de::DeserializeOwned>
     response: &R,
 ) -> Result<String, StepError> {
     let mut json = Vec::new();
-    backends::json::write_readable(&mut json, response)
+    backends::__private::json::write_readable(&mut json, response)
         .map_err(|error| StepError::Unknown(format!("the response cannot be stored: {error}")))?;
     Ok(String::from_utf8(json)?)
 }

@@ -60,7 +60,11 @@
 
 use std::sync::Arc;
 
-use backends::{Error, ErrorKind, Kafka, Result, compile_once, rdkafka_0_39::kit::Topic, text::check_name};
+use backends::{
+    __private::{compile_once, kafka::Topic},
+    Error, ErrorKind, Kafka, Result,
+    text::check_name,
+};
 use tokio::time::Instant;
 
 use crate::{Append, Capability, Head, Lease, ListFilter, SagaId, SagaLog, Stored, store::taken_over_error};

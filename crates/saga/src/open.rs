@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backends::{Backend, BoxFuture, Name, Result, Storage};
+use backends::{__private::in_memory, Backend, BoxFuture, Name, Result, Storage};
 
 #[cfg(feature = "scylla")]
 use crate::CqlLog;
@@ -84,9 +84,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSag
             // The backend keeps one log for each name, so opening a name again finds the same sagas. It uses
             // `health` to replace a log that was closed.
             let health = async |log: Arc<dyn DynSagaLog>| log.as_ref().health().await;
-            backend
-                .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new())))
-                .await?
+            in_memory(backend, name.as_str(), health, || Ok(Arc::new(Memory::new()))).await?
         }
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => Arc::new(DiskLog::open(disk.clone(), name.as_str()).await?),

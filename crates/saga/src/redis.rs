@@ -22,9 +22,7 @@ use std::sync::{
 
 use ::redis::Value;
 use backends::{
-    Error, ErrorKind, Redis, Result,
-    redis_1::{Script, kit::run_each},
-    text::check_name,
+    __private::redis::run_each, Error, ErrorKind, Redis, Result, redis_1::Script, text::check_name,
 };
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use backends::{Error, ErrorKind, Result, outage::Outage};
+use backends::{__private::outage::Outage, Error, ErrorKind, Result};
 
 use crate::{Call, SagaId, SagaOutcome};
 
@@ -76,7 +76,7 @@ pub(crate) fn register_metrics(backend: &'static str, name: &str, is_long_lived:
     #[cfg(feature = "metrics")]
     {
         use ErrorKind::{Conflict, Corrupt, Overloaded, Timeout, Unavailable, Unsupported};
-        use backends::telemetry::kit::{describe_counter, describe_gauge};
+        use backends::__private::telemetry::{describe_counter, describe_gauge};
 
         describe_counter(
             "patterns.saga.ended",
@@ -128,7 +128,10 @@ pub(crate) fn executed<T>(backend: &'static str, name: &str, result: Result<&Sag
 pub(crate) fn parked_now(backend: &'static str, name: &str, sagas: usize) {
     #[cfg(feature = "metrics")]
     {
-        use backends::telemetry::{BACKEND, NAME, kit::gauge};
+        use backends::{
+            __private::telemetry::gauge,
+            telemetry::{BACKEND, NAME},
+        };
         gauge(
             "patterns.saga.parked_now",
             &[(BACKEND, backend), (NAME, name)],
@@ -226,7 +229,10 @@ pub(crate) fn not_started(backend: &'static str, name: &str, saga: &SagaId, erro
 fn count_trouble(backend: &str, name: &str, outcome: &str, troubles: u64) {
     #[cfg(feature = "metrics")]
     {
-        use backends::telemetry::{BACKEND, NAME, OUTCOME, kit::count};
+        use backends::{
+            __private::telemetry::count,
+            telemetry::{BACKEND, NAME, OUTCOME},
+        };
         let labels = [(BACKEND, backend), (OUTCOME, outcome), (NAME, name)];
         count("patterns.saga.troubles", &labels, troubles);
     }
@@ -258,7 +264,10 @@ fn count_outcome<T>(
 
 #[cfg(feature = "metrics")]
 fn add_to_counter(backend: &str, name: &str, op: &str, outcome: &str, sagas: u64) {
-    use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::count};
+    use backends::{
+        __private::telemetry::count,
+        telemetry::{BACKEND, NAME, OP, OUTCOME},
+    };
     let labels = [(BACKEND, backend), (OP, op), (OUTCOME, outcome), (NAME, name)];
     count("patterns.saga.ended", &labels, sagas);
 }

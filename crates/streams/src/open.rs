@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use backends::{Backend, BoxFuture, Name, Result, Storage, compile_once};
+use backends::{
+    __private::{compile_once, in_memory},
+    Backend, BoxFuture, Name, Result, Storage,
+};
 
 #[cfg(feature = "redis")]
 use self::redis::check_separate;
@@ -151,9 +154,10 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<SharedStream> 
             // The backend keeps streams in memory by their names, so that two calls get the same
             // one. It uses `health` to replace a stream that was closed.
             let health = async |stream: Arc<dyn DynStream>| stream.as_ref().health().await;
-            backend
-                .in_memory(name.as_str(), health, || Ok(Arc::new(Memory::new(name.as_str()))))
-                .await?
+            in_memory(backend, name.as_str(), health, || {
+                Ok(Arc::new(Memory::new(name.as_str())))
+            })
+            .await?
         }
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => Arc::new(DiskStream::open(disk.clone(), &name.portable()).await?),

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use backends::{Config, Cql, scylla_1::kit};
+use backends::{__private::cql, Config, Cql};
 use bench::{BoxError, Machine, format};
 use bytes::Bytes;
 use cache::{CqlSource, Source};
@@ -185,7 +185,7 @@ impl Subjects {
     async fn new(source: CqlSource<u64, Bytes>, url: &str) -> Result<Self, BoxError> {
         let session = connect(url).await?.session()?;
         let prepare = async |statement: &str| {
-            let mut prepared = kit::prepare(&session, statement.into()).await?;
+            let mut prepared = cql::prepare(&session, statement.into()).await?;
             prepared.set_consistency(Consistency::Quorum);
             prepared.set_is_idempotent(true);
             Ok::<PreparedStatement, BoxError>(prepared)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use backends::{Config, Cql, ErrorKind, scylla_1::kit};
+use backends::{__private::cql, Config, Cql, ErrorKind};
 use bench::{Usage, print_error};
 
 use crate::{Keyspace, Target, TargetBuilder, servers};
@@ -89,7 +89,7 @@ fn create_temporary(target: &mut Target, server: &str) -> anyhow::Result<String>
     target.temporary_keyspace = Some(name.clone());
     target.defer(async move {
         let statement = format!("DROP KEYSPACE {name}");
-        let dropped = kit::query_unpaged(&*cql.session()?, statement.into()).await;
+        let dropped = cql::query_unpaged(&*cql.session()?, statement.into()).await;
         dropped.with_context(|| format!("the keyspace {name} was not dropped"))
     });
     Ok(url)

@@ -5,10 +5,7 @@
 use std::time::Duration;
 
 use super::{Config, Sasl, Scheme, Sentinel, TlsFiles, Translation, UNIX_SOCKET_PORT, kafka};
-use crate::{
-    Error, ErrorKind,
-    text::{parse_duration, without_brackets},
-};
+use crate::{__private::without_brackets, Error, ErrorKind, text::parse_duration};
 
 /// The default port of a Redis Sentinel.
 const SENTINEL_PORT: u16 = 26_379;

@@ -23,7 +23,7 @@ use rdkafka::{
 use tokio::{select, task::spawn_blocking, time::Instant};
 
 use super::{BACKEND, client_config, drop_later};
-use crate::{Config, Error, ErrorKind, Result, reach, warning::warn};
+use crate::{__private::warning::warn, Config, Error, ErrorKind, Result, reach};
 
 /// A reply is late after this time, or after half of the request timeout.
 const LATE: Duration = Duration::from_secs(2);

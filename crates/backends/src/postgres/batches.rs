@@ -28,8 +28,8 @@ use tokio::{
 use tokio_postgres::error::{Error as DriverError, SqlState};
 
 use crate::{
+    __private::queue::{Full, Queue, Worker},
     Error, ErrorKind,
-    queue::{Full, Queue, Worker},
 };
 
 /// The least interval between batches that overlap. On a server nearby, fewer and larger ones are cheaper.
@@ -259,8 +259,9 @@ pub fn batch_size(sizes: impl Iterator<Item = usize>) -> usize {
 /// `duration` is how long the batch's statement ran before it failed.
 #[must_use]
 pub fn may_be_caused_by_one_job(error: &Error, duration: Duration) -> bool {
-    let driver_error =
-        std::error::Error::source(error).and_then(|source| source.downcast_ref::<DriverError>());
+    let driver_error = error
+        .cause()
+        .and_then(|source| source.downcast_ref::<DriverError>());
     let Some(code) = driver_error.and_then(DriverError::code) else {
         return false;
     };

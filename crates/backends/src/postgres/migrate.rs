@@ -13,7 +13,7 @@ use tokio_postgres::{
 };
 
 use super::{BACKEND, Postgres, column, pool::Pool, postgres_error, schema};
-use crate::{Backoff, Error, ErrorKind, Result, compile_once};
+use crate::{__private::compile_once, Backoff, Error, ErrorKind, Result};
 
 /// How long the steps may take. They wait for other processes that apply them.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);

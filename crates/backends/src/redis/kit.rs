@@ -1,5 +1,5 @@
 //! Helpers for this workspace's Redis stores, to combine concurrent requests, run scripts in batches and parse
-//! replies. They may change in any release.
+//! replies.
 
 use redis::{ToRedisArgs, Value};
 

@@ -21,7 +21,7 @@ use super::{
     resp::Reply,
     route::{SLOTS, hash_slot},
 };
-use crate::{Error, ErrorKind, Result, Retry, compile_once};
+use crate::{__private::compile_once, Error, ErrorKind, Result, Retry};
 
 const OP: &str = "probe_fsync";
 /// How long the key of a probe is kept, in milliseconds.

@@ -7,7 +7,7 @@ use redis::{Value, cmd};
 use tokio::time::Instant;
 
 use super::{Redis, cluster::Cluster, connection::Server, node::Node, redis_error};
-use crate::{Error, ErrorKind, Result, compile_once};
+use crate::{__private::compile_once, Error, ErrorKind, Result};
 
 const OP: &str = "scan";
 /// Number of keys that a server examines before it serves other clients.

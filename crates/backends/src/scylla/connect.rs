@@ -21,7 +21,7 @@ use super::{
     error::{ConnectFailure, classify_connection},
     translate::{Translator, resolve},
 };
-use crate::{Config, Error, ErrorKind, Result, Scheme, reach, warning::warn};
+use crate::{__private::warning::warn, Config, Error, ErrorKind, Result, Scheme, reach};
 
 /// How long a statement that changes the schema waits until the nodes agree on it. A node of Cassandra that
 /// missed a change queries the others for it after a minute.

@@ -11,7 +11,7 @@ use scylla::{
 };
 
 use super::{BACKEND, Cql, cql_error, table};
-use crate::{Error, ErrorKind, Result, compile_once};
+use crate::{__private::compile_once, Error, ErrorKind, Result};
 
 const OP: &str = "create_keyspace";
 /// The longest name of a keyspace in CQL.

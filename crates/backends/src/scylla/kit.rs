@@ -1,4 +1,4 @@
-//! The requests of a [`Session`], for the crates of this workspace. They may change with any release.
+//! The requests of a [`Session`], for the crates of this workspace.
 //!
 //! Each request has the results, errors and cancel safety of the driver's method of the same name. Calling that method
 //! directly would compile the driver's request path again in the calling crate.
@@ -17,7 +17,7 @@ use scylla::{
 
 use super::Cql;
 pub use super::index_sync::{prepare_synced, warn_of_commit_log};
-use crate::compile_once;
+use crate::__private::compile_once;
 
 type Reply = Result<QueryResult, ExecutionError>;
 type Page = Result<(QueryResult, PagingStateResponse), ExecutionError>;

@@ -19,7 +19,7 @@ use scylla::{
 use tokio::time::{Instant, sleep};
 
 use super::{BACKEND, cql_error, kit};
-use crate::{Error, ErrorKind, Result, compile_once};
+use crate::{__private::compile_once, Error, ErrorKind, Result};
 
 /// The longest name of a table in CQL.
 const MAX_NAME_LEN: usize = 48;

@@ -24,7 +24,7 @@ impl Postgres {
     ///
     /// ```no_run
     /// # #[cfg(feature = "sqlx-0_8")] mod example {
-    /// # use backends::transaction::kit::sqlx;
+    /// # use backends::__private::transaction::sqlx;
     /// use backends::{HandlerResult, Postgres};
     ///
     /// async fn pay(pool: &sqlx::PgPool, postgres: &Postgres) -> HandlerResult {

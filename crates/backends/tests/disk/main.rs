@@ -293,7 +293,7 @@ async fn two_handles_on_one_folder_see_each_others_writes() {
 #[tokio::test]
 async fn a_directory_warns_once_about_each_pattern_that_it_keeps_in_memory() {
     static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
-    backends::warning::set_fallback(|warning| WARNINGS.lock().unwrap().push(warning.to_owned()));
+    backends::__private::warning::set_fallback(|warning| WARNINGS.lock().unwrap().push(warning.to_owned()));
 
     let scratch = Scratch::new().unwrap();
     let disk = Disk::open(scratch.path()).await.unwrap();

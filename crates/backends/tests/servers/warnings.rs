@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 static WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 pub(crate) fn collect() {
-    backends::warning::set_fallback(|warning| {
+    backends::__private::warning::set_fallback(|warning| {
         let mut warnings = WARNINGS.lock().unwrap_or_else(PoisonError::into_inner);
         warnings.push(warning.to_owned());
     });

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use backends::{Error, ErrorKind, Redis, Result, Scheme, redis_1::kit::Coalescer};
+use backends::{__private::redis::Coalescer, Error, ErrorKind, Redis, Result, Scheme};
 
 use super::{
     RedisStore, lease_read::LeaseReads, own_fills::OwnFills, same_key::SameKeyReads, script::Script,

@@ -3,12 +3,9 @@
 
 use ::redis::{Cmd, RedisError, Value};
 use backends::{
+    __private::redis::{Eval, by_hash_then_text, with_few_redirects},
     Error, ErrorKind, Result,
-    redis_1::{
-        Batch, RedisConnection, Wait, is_unknown_script,
-        kit::{Eval, by_hash_then_text, with_few_redirects},
-        redis_error,
-    },
+    redis_1::{Batch, RedisConnection, Wait, is_unknown_script, redis_error},
 };
 
 use super::{

@@ -1,6 +1,6 @@
 //! Lets concurrent reads share one `MGET`, which saves work on the server and in this process.
 //!
-//! A [`Coalescer`](backends::redis_1::kit::Coalescer) collects the keys, and this file reads them. On a
+//! A [`Coalescer`](backends::__private::redis::Coalescer) collects the keys, and this file reads them. On a
 //! cluster, they lie in different slots, so they are sent as a pipeline of `GET`s. That is also the fallback
 //! for a server that refuses `MGET`.
 
@@ -11,11 +11,9 @@ use std::sync::{
 
 use ::redis::{RedisError, Value};
 use backends::{
+    __private::redis::{RequestGuard, SharedCall},
     Error, Result,
-    redis_1::{
-        Batch, KeyedCommand, RedisConnection, Reply,
-        kit::{RequestGuard, SharedCall},
-    },
+    redis_1::{Batch, KeyedCommand, RedisConnection, Reply},
 };
 use tokio::sync::oneshot;
 
@@ -43,7 +41,7 @@ impl SharedCall for SharedRead {
             }
             // The connection has failed or timed out, as it would have for each key alone.
             Some(Err(error)) if server_code(&error).is_none() => {
-                return keys.iter().map(|_| Err(error.clone_without_source())).collect();
+                return keys.iter().map(|_| Err(error.clone())).collect();
             }
             Some(Err(error)) if is_permanent(&error) => self.uses_mget.store(false, Relaxed),
             // Any other refusal, or a reply of an unexpected form, affects only this read.

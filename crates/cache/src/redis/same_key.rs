@@ -16,7 +16,8 @@ use std::{
 
 use ::redis::{Cmd, Value};
 use backends::{
-    Error, Result, compile_once,
+    __private::compile_once,
+    Error, Result,
     redis_1::{RedisConnection, redis_error},
 };
 use bytes::Bytes;

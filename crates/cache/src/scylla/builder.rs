@@ -6,10 +6,7 @@
 use std::{marker::PhantomData, sync::Arc};
 
 use ::scylla::{client::session::Session, statement::prepared::PreparedStatement};
-use backends::{
-    Cql, Error, ErrorKind, Result,
-    scylla_1::{cql_error, kit},
-};
+use backends::{__private::cql, Cql, Error, ErrorKind, Result, scylla_1::cql_error};
 use bytes::Bytes;
 
 use super::{
@@ -172,7 +169,7 @@ async fn prepare(
     statement: String,
     consistency: Consistency,
 ) -> Result<PreparedStatement> {
-    let mut prepared = kit::prepare(session, statement.into())
+    let mut prepared = cql::prepare(session, statement.into())
         .await
         .map_err(|error| cql_error("create", error))?;
     prepared.set_consistency(consistency.to_driver());

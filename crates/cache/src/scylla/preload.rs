@@ -30,7 +30,7 @@ impl<K: Key, V: Send + Sync + 'static> CqlSource<K, V> {
         // All tasks take their rows from one iterator. It is fused, because each of them calls it after its
         // end.
         let rows = Arc::new(Mutex::new(rows.into_iter().fuse()));
-        let mut writers = JoinSet::new();
+        let mut writers = JoinSet::<Result<u64>>::new();
         for _ in 0..in_flight.max(1) {
             let source = Arc::clone(self);
             let rows = Arc::clone(&rows);

@@ -3,10 +3,7 @@
 use std::{ops::ControlFlow, sync::Arc};
 
 use ::scylla::{client::session::Session, response::PagingState, statement::prepared::PreparedStatement};
-use backends::{
-    Result,
-    scylla_1::{cql_error, kit},
-};
+use backends::{__private::cql, Result, scylla_1::cql_error};
 use bytes::Bytes;
 use filters::{BoxFuture, KeyHasher, Scan};
 
@@ -42,7 +39,7 @@ impl<K, V> CqlSource<K, V> {
     pub async fn scan<H: KeyHasher>(&self, hasher: H) -> Result<KeyScan<H>> {
         let session = self.cql.session()?;
         let select = format!("SELECT key FROM \"{}\"", self.table);
-        let mut select = kit::prepare(&session, select.into())
+        let mut select = cql::prepare(&session, select.into())
             .await
             .map_err(|error| cql_error("scan", error))?;
 
@@ -69,7 +66,7 @@ impl<H: KeyHasher> Scan for KeyScan<H> {
         Box::pin(async move {
             // A page may be empty without being the last one.
             while let Some(next_page) = self.next_page.clone() {
-                let page = kit::execute_single_page(&self.session, &self.select, (), next_page).await;
+                let page = cql::execute_single_page(&self.session, &self.select, (), next_page).await;
                 let (rows, next) = page.map_err(read_error)?;
                 let rows = rows.into_rows_result().map_err(corrupt)?;
                 let len_before = hashes.len();

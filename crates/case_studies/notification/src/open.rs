@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use backends::{Backend, Result, Storage, compile_once};
+use backends::{
+    __private::{compile_once, in_memory},
+    Backend, Result, Storage,
+};
 use parking_lot::Mutex;
 
 #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
@@ -93,19 +96,17 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue
 /// that was closed fails an empty `put`, and is then replaced by a new one.
 async fn open_in_memory(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>, Arc<dyn RecipientStore>)> {
     let check_queue = async |queue: Arc<dyn Queue>| queue.put(&[]).await.map(drop);
-    let queue = backend
-        .in_memory(
-            name,
-            check_queue,
-            || Ok(Arc::new(Memory::new()) as Arc<dyn Queue>),
-        )
-        .await?;
+    let queue = in_memory(backend, name, check_queue, || {
+        Ok(Arc::new(Memory::new()) as Arc<dyn Queue>)
+    })
+    .await?;
 
     // The store of recipients cannot be closed, so it is never replaced.
     let check_store = async |_: Arc<MemoryRecipientStore>| Ok(());
-    let store = backend
-        .in_memory(name, check_store, || Ok(Arc::<MemoryRecipientStore>::default()))
-        .await?;
+    let store = in_memory(backend, name, check_store, || {
+        Ok(Arc::<MemoryRecipientStore>::default())
+    })
+    .await?;
 
     Ok((queue, store))
 }

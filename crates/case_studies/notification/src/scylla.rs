@@ -20,7 +20,7 @@
 use std::ops::RangeInclusive;
 
 use ::scylla::statement::{Consistency, prepared::PreparedStatement};
-use backends::{Cql, Error, ErrorKind, Result, compile_once, scylla_1::prepare, text::check_name};
+use backends::{__private::compile_once, Cql, Error, ErrorKind, Result, scylla_1::prepare, text::check_name};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 

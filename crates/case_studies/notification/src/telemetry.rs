@@ -30,7 +30,7 @@ const EVICTED: &str = "patterns.notification.evicted";
 pub(super) fn register_counters(channel: Channel) {
     #[cfg(feature = "metrics")]
     {
-        use backends::telemetry::kit::{count, describe_counter};
+        use backends::__private::telemetry::{count, describe_counter};
 
         describe_counter(
             MESSAGES,
@@ -51,7 +51,10 @@ pub(super) fn register_counters(channel: Channel) {
 
 #[cfg(feature = "metrics")]
 fn count_messages(channel: Channel, outcome: &str, messages: u64) {
-    use backends::telemetry::{OP, OUTCOME, kit::count};
+    use backends::{
+        __private::telemetry::count,
+        telemetry::{OP, OUTCOME},
+    };
     let labels = [(OP, "send"), (OUTCOME, outcome), ("channel", channel.as_str())];
     count(MESSAGES, &labels, messages);
 }
@@ -145,7 +148,7 @@ pub(super) fn provider_missing(id: u64, channel: Channel, has_other_channel: boo
 /// A dead letter was dropped for newer ones.
 pub(super) fn dead_letter_evicted(id: u64, channel: Channel, attempt: u8) {
     #[cfg(feature = "metrics")]
-    backends::telemetry::kit::count(EVICTED, &[("channel", channel.as_str())], 1);
+    backends::__private::telemetry::count(EVICTED, &[("channel", channel.as_str())], 1);
     #[cfg(feature = "tracing")]
     tracing::error!(target: TARGET, id, %channel, attempt, reason = "this dead letter was dropped because there are too many dead letters", "a message is lost");
     let _ = (id, channel, attempt);

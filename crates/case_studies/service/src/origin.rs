@@ -62,7 +62,7 @@ pub(crate) fn check_host(public: &PublicUrl, headers: &HeaderMap) -> Result<(), 
 fn is_trusted_host(public: &PublicUrl, host: &str) -> bool {
     let (name, _) = split_port(host);
     let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
-    let address = backends::text::without_brackets(&name);
+    let address = backends::__private::without_brackets(&name);
 
     let is_local_name = !name.contains('.') || LOCAL_DOMAINS.iter().any(|domain| name.ends_with(domain));
     let is_ip_address = address.parse::<IpAddr>().is_ok();

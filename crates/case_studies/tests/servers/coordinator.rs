@@ -22,7 +22,7 @@ pub(crate) fn trials() -> Trials {
 }
 
 async fn consumers_warn_only_if_they_have_no_coordinator(jars: &str) -> Outcome {
-    backends::warning::set_fallback(|text| WARNINGS.lock().unwrap().push(text.to_owned()));
+    backends::__private::warning::set_fallback(|text| WARNINGS.lock().unwrap().push(text.to_owned()));
     let healthy_broker = KafkaServer::start(jars, "", &[])?;
     let broken_broker = KafkaServer::start(jars, "offsets.topic.replication.factor=3\n", &[])?;
     let slow_broker = KafkaServer::start(jars, "group.initial.rebalance.delay.ms=300000\n", &[])?;

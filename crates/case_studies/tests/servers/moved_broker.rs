@@ -4,8 +4,8 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::{
+    __private::kafka::{Rebalances, fetching_consumer},
     Config, Kafka,
-    rdkafka_0_39::kit::{Rebalances, fetching_consumer},
 };
 use pubsub::{Acks, Bus, Event, KafkaBus};
 use rdkafka::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backends::{Backend, BoxFuture, Result, Storage};
+use backends::{__private::in_memory, Backend, BoxFuture, Result, Storage};
 
 #[cfg(feature = "scylla")]
 use super::CqlStore;
@@ -66,7 +66,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
             let create_store =
                 || Ok(Arc::new(Memory::new(Numbering::Scattered(Key::random()))) as Arc<dyn DynStore>);
-            backend.in_memory(name, health, create_store).await?
+            in_memory(backend, name, health, create_store).await?
         }
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => Arc::new(Cached::new(

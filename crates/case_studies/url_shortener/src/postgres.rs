@@ -11,6 +11,7 @@
 use std::{ops::Range, sync::Arc};
 
 use backends::{
+    __private::postgres::query_prepared,
     Error, ErrorKind, Postgres, Result,
     text::check_name,
     tokio_postgres_0_7::{
@@ -138,9 +139,7 @@ impl PostgresStore {
         other_values: &[Value<'_>],
     ) -> Result<Vec<Row>> {
         let store: [Value<'_>; 1] = [(&self.store_id, Type::INT4)];
-        self.postgres
-            .query_prepared(op, sql, &[&store, other_values].concat())
-            .await
+        query_prepared(&self.postgres, op, sql, &[&store, other_values].concat()).await
     }
 
     /// Executes a `WITH` clause, and returns the number of rows of its part `changed`.

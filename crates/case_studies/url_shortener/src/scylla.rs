@@ -13,7 +13,7 @@
 
 use std::sync::Arc;
 
-use backends::{Cql, Error, ErrorKind, Result, compile_once, text::check_name};
+use backends::{__private::compile_once, Cql, Error, ErrorKind, Result, text::check_name};
 use clock::Time;
 
 use self::{

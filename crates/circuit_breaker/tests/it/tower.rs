@@ -377,7 +377,13 @@ async fn clients_judge_responses_and_retry_them() {
 
         let error = backends::HandlerError::from(rejection);
         assert_eq!(error.retry_after(), Some(rejection.retry_after));
-        assert!(error.is_not_sent() && error.is_after_effect());
+        assert!(matches!(
+            error.class(),
+            backends::RetryClass::NotSent {
+                after_effect: true,
+                ..
+            }
+        ));
     }
 }
 

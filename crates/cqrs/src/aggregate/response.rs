@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use backends::http::{IntoResponse, Response, StatusCode};
+use backends::__private::http::{IntoResponse, Response, StatusCode};
 
 use crate::{AppendError, CommandError};
 

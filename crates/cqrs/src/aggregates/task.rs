@@ -473,6 +473,6 @@ impl<A: Aggregate> Round<A> {
 /// Responds to all commands with the same error.
 fn fail<A: Aggregate>(jobs: Vec<QueuedCommand<A>>, error: &Error) {
     for job in jobs {
-        job.respond(Err(error.clone_without_source().into()));
+        job.respond(Err(error.clone().into()));
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn decode_renamed<E: DeserializeOwned>(
     // An attribute such as `rename_all` may give the variant another tag than its name, so each is tried.
     let tags = untagged.known_tags.iter().copied().chain([variant]);
     let mut events = tags
-        .filter_map(|tag| backends::json::from_slice(untagged.with_tag(tag).as_bytes()).ok())
+        .filter_map(|tag| backends::__private::json::from_slice(untagged.with_tag(tag).as_bytes()).ok())
         .filter(has_kind);
 
     // If several variants of one kind accept the content, any choice could be a misreading.
@@ -51,8 +51,8 @@ struct Untagged {
 impl Untagged {
     fn parse<E: DeserializeOwned>(payload: &[u8]) -> Option<Self> {
         let outer_tags = known_tags(&E::deserialize(StrDeserializer::new(UNKNOWN_TAG)));
-        let Ok(fields) = backends::json::from_slice::<BTreeMap<String, &RawValue>>(payload) else {
-            backends::json::from_slice::<String>(payload).ok()?;
+        let Ok(fields) = backends::__private::json::from_slice::<BTreeMap<String, &RawValue>>(payload) else {
+            backends::__private::json::from_slice::<String>(payload).ok()?;
             return Some(Self {
                 before: String::new(),
                 after: String::new(),

@@ -7,7 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{Result, compile_once};
+use backends::{__private::compile_once, Result};
 use parking_lot::Mutex;
 use rdkafka::ClientConfig;
 

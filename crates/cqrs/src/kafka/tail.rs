@@ -6,10 +6,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use backends::{
-    Error, Result,
-    rdkafka_0_39::{kafka_error, kit::is_connected},
-};
+use backends::{__private::kafka::is_connected, Error, Result, rdkafka_0_39::kafka_error};
 use parking_lot::Mutex;
 use rdkafka::{
     Message as _, consumer::StreamConsumer, error::KafkaError, message::BorrowedMessage,

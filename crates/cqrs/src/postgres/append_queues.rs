@@ -13,8 +13,8 @@
 use std::{collections::VecDeque, hash::Hash, sync::Arc, time::Duration};
 
 use backends::{
+    __private::postgres::batches::{self, BatchQueue, Executor, may_be_caused_by_one_job},
     Error, ErrorKind, Result,
-    tokio_postgres_0_7::batches::{self, BatchQueue, Executor, may_be_caused_by_one_job},
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -9,6 +9,7 @@
 use std::{num::NonZeroU64, sync::atomic::Ordering};
 
 use backends::{
+    __private::postgres::query_prepared,
     Error, ErrorKind, Result,
     tokio_postgres_0_7::{Value, column, tokio_postgres::types::Type},
 };
@@ -99,10 +100,7 @@ impl Inner {
              FROM patterns.event_shards1 s WHERE s.store = $1"
         );
 
-        let rows = self
-            .postgres
-            .query_prepared("news", &sql, &[(&self.store, Type::INT4)])
-            .await;
+        let rows = query_prepared(&self.postgres, "news", &sql, &[(&self.store, Type::INT4)]).await;
 
         // The columns are the shard, the number of its last event, and the id of the server's run.
         for row in rows.map_err(Error::mark_idempotent)? {

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use backends::{Result, health};
+use backends::{__private::health, Result};
 use tokio::{
     sync::{Notify, SemaphorePermit, oneshot},
     task::coop::consume_budget,

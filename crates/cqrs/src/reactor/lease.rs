@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{Backoff, Error, ErrorKind, Result, outage::Outage};
+use backends::{__private::outage::Outage, Backoff, Error, ErrorKind, Result};
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,

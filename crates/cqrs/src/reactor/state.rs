@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use backends::{Error, ErrorKind, Result, health};
+use backends::{__private::health, Error, ErrorKind, Result};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore},
@@ -116,7 +116,7 @@ impl ReactorState {
 
     pub(super) fn close_result(&self) -> Result<()> {
         match &*self.close_result.lock() {
-            Some(Err(error)) => Err(error.clone_without_source()),
+            Some(Err(error)) => Err(error.clone()),
             _ => Ok(()),
         }
     }

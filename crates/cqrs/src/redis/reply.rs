@@ -4,7 +4,7 @@
 //! An event has a *number* in the log of its shard, and a *version* in its stream.
 
 use ::redis::Value;
-use backends::redis_1::kit::{number, numbers, text};
+use backends::__private::redis::{number, numbers, text};
 
 use crate::{Appended, Batch, Checkpoint, Position, Register};
 

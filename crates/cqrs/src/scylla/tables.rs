@@ -12,7 +12,7 @@
 //! The registers of a reserved store form the *catalogue*, which maps the name of each store to its number.
 
 use ::scylla::statement::{Consistency, prepared::PreparedStatement};
-use backends::{Cql, Error, ErrorKind, Result, scylla_1};
+use backends::{__private::cql, Cql, Error, ErrorKind, Result, scylla_1};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{BACKEND, registers};
@@ -173,7 +173,7 @@ impl Statements {
             entries: prepare(format!("SELECT place, number, lot {index} AND place >= ? LIMIT ?")).await?,
             last_entry: prepare(format!("SELECT place, number {index} ORDER BY place DESC LIMIT 1")).await?,
             add_entry: prepare(add.to_owned()).await?,
-            add_entry_synced: scylla_1::kit::prepare_synced(cql, "open", add).await?,
+            add_entry_synced: cql::prepare_synced(cql, "open", add).await?,
             add_entry_with_timestamp: prepare(format!("{add} USING TIMESTAMP ?")).await?,
             drop_entries: prepare(format!("DELETE {index}")).await?,
             read_register,

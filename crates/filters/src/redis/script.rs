@@ -3,11 +3,9 @@
 
 use ::redis::{Cmd, Value};
 use backends::{
+    __private::redis::{Eval, by_hash_then_text, resend, unknown_script_indices},
     Redis, Result,
-    redis_1::{
-        Acknowledged, Batch, Reply, Wait,
-        kit::{Eval, by_hash_then_text, resend, unknown_script_indices},
-    },
+    redis_1::{Acknowledged, Batch, Reply, Wait},
 };
 
 /// A Lua script.

@@ -17,8 +17,9 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use backends::{
+    __private::kafka::drop_later,
     Error, ErrorKind, Result,
-    rdkafka_0_39::{confirmed_offset, kafka_error, kit::drop_later},
+    rdkafka_0_39::{confirmed_offset, kafka_error},
 };
 use parking_lot::Mutex;
 use rdkafka::{

@@ -10,8 +10,8 @@ use std::{
 };
 
 use backends::{
+    __private::kafka::{Rebalances, fetching_consumer},
     Result,
-    rdkafka_0_39::kit::{Rebalances, fetching_consumer},
 };
 use hashbrown::HashMap;
 use parking_lot::Mutex;

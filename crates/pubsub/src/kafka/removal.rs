@@ -1,6 +1,6 @@
 //! Deletes the Kafka topics of a bus.
 
-use backends::{Error, ErrorKind, Result, rdkafka_0_39::kit::remove_topics};
+use backends::{__private::kafka::remove_topics, Error, ErrorKind, Result};
 
 use super::{BACKEND, KafkaBus};
 

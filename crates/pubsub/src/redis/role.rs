@@ -9,10 +9,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{
-    Error, ErrorKind, Result,
-    redis_1::{RedisConnection, kit::leave_replica},
-};
+use backends::{__private::redis::leave_replica, Error, ErrorKind, Result, redis_1::RedisConnection};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use ::redis::Value;
 use backends::{
+    __private::redis::{Eval, by_hash_then_text, resend, unknown_script_indices},
     Error, ErrorKind, Redis, Result,
-    redis_1::{
-        Batch, KeyedCommand, RedisConnection, Reply, Wait,
-        kit::{Eval, by_hash_then_text, resend, unknown_script_indices},
-    },
+    redis_1::{Batch, KeyedCommand, RedisConnection, Reply, Wait},
 };
 
 use super::script::{self, Operation, Source, Sources};

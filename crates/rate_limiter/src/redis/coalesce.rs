@@ -1,16 +1,14 @@
 //! Lets concurrent requests share a call of the Lua script, which halves the work of the server.
 //!
-//! A [`Coalescer`](backends::redis_1::kit::Coalescer) collects the keys. This file says which requests can
+//! A [`Coalescer`](backends::__private::redis::Coalescer) collects the keys. This file says which requests can
 //! share a call, and how it is made.
 
 use std::sync::Arc;
 
 use backends::{
+    __private::redis::{RequestGuard, SharedCall},
     Error, ErrorKind, Result, Retry,
-    redis_1::{
-        RedisConnection,
-        kit::{RequestGuard, SharedCall},
-    },
+    redis_1::RedisConnection,
 };
 
 use super::{client::Client, many};

@@ -4,11 +4,9 @@
 //! This needs a single server. On a cluster, the keys of a call would have to be in one slot.
 
 use backends::{
+    __private::redis::{resend, unknown_script_indices},
     Result, Retry,
-    redis_1::{
-        Batch, KeyedCommand, RedisConnection, Reply, is_unknown_script,
-        kit::{resend, unknown_script_indices},
-    },
+    redis_1::{Batch, KeyedCommand, RedisConnection, Reply, is_unknown_script},
 };
 
 use super::{
@@ -91,7 +89,7 @@ fn push_results(results: &mut Vec<Result<Response>>, call: Call<'_>, reply: Resu
         // The server has refused the whole call, perhaps because of one key.
         Err(error) if error.retry() == Retry::Never || is_unknown_script(&error) => {}
         // The call may have been executed, so it must not be repeated.
-        Err(error) => results.extend(call.iter().map(|_| Err(error.clone_without_source()))),
+        Err(error) => results.extend(call.iter().map(|_| Err(error.clone()))),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use backends::{Error, outage::Throttle};
+use backends::{__private::outage::Throttle, Error};
 use clock::{Clock as _, Time, WallClock};
 
 use super::{OnStoreError, denial::Denial};

@@ -8,7 +8,8 @@
 use std::sync::Arc;
 
 use backends::{
-    Disk, Result, json,
+    __private::json,
+    Disk, Result,
     rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension, params},
 };
 use clock::{Clock, WallClock};

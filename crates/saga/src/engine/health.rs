@@ -1,4 +1,4 @@
-//! Tells whether an engine makes progress, and why not, by the rule in `backends::health`.
+//! Tells whether an engine makes progress, and why not, by the rule in `backends::__private::health`.
 #![expect(
     clippy::manual_async_fn,
     reason = "an `async fn` is not provably `Send` with a `dyn` log"
@@ -10,8 +10,8 @@ use std::{
 };
 
 use backends::{
+    __private::health::{PERIOD, Progress, Refusal},
     Error, ErrorKind, Result,
-    health::{PERIOD, Progress, Refusal},
 };
 
 use super::{Engine, Inner, Value, micros, recover::assess};

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Backoff, Error, ErrorKind, Result, Retry, json};
+use backends::{__private::json, Backoff, Error, ErrorKind, Result, Retry};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
 

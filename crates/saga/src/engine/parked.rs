@@ -5,7 +5,7 @@
 
 use std::{collections::HashSet, mem};
 
-use backends::{ErrorKind, Result, json};
+use backends::{__private::json, ErrorKind, Result};
 
 use super::{Inner, Value, listing::PAGE_SIZE, owned_saga::with_retries, recover::release_of};
 use crate::{

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Result, json};
+use backends::{__private::json, Result};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Inner, micros, owned_saga::OwnedSaga};

@@ -3,7 +3,7 @@
 //! A *mark* record fixes an offset. A snapshot of all sagas at that offset follows in parts,
 //! and a last record declares it complete. The records before the mark can then be deleted.
 
-use backends::{Error, Result, rdkafka_0_39::kit::Topic};
+use backends::{__private::kafka::Topic, Error, Result};
 
 use super::{
     BACKEND,

@@ -6,8 +6,9 @@
 use std::{ops::ControlFlow, sync::Arc, thread, time::Duration};
 
 use backends::{
+    __private::kafka::Topic,
     ErrorKind, Result,
-    rdkafka_0_39::{Record, RecordQueue, kit::Topic},
+    rdkafka_0_39::{Record, RecordQueue},
 };
 use rdkafka::{Offset, consumer::DefaultConsumerContext, types::RDKafkaErrorCode as Code};
 use tokio::{sync::watch, time::Instant};

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use backends::rdkafka_0_39::kit::ask_leader;
+use backends::__private::kafka::ask_leader;
 use rdkafka::{
     Offset, TopicPartitionList,
     consumer::{BaseConsumer, Consumer as _},

@@ -16,7 +16,8 @@ use std::{
 };
 
 use backends::{
-    Error, ErrorKind, Kafka, Result, Retry, compile_once,
+    __private::compile_once,
+    Error, ErrorKind, Kafka, Result, Retry,
     rdkafka_0_39::{Producer, confirmed_offset, kafka_error},
 };
 use parking_lot::Mutex;

@@ -6,14 +6,15 @@
 use std::{hash::Hash, sync::Arc};
 
 use backends::{
-    Error, ErrorKind, Postgres, Result, Retry,
-    queue::abandoned,
-    tokio_postgres_0_7::{
-        Value,
-        batches::{BatchQueue, Executor, may_be_caused_by_one_job},
-        column,
-        tokio_postgres::types::Type,
+    __private::{
+        postgres::{
+            batches::{BatchQueue, Executor, may_be_caused_by_one_job},
+            query_prepared,
+        },
+        queue::abandoned,
     },
+    Error, ErrorKind, Postgres, Result, Retry,
+    tokio_postgres_0_7::{Value, column, tokio_postgres::types::Type},
 };
 use tokio::{sync::oneshot, time::Instant};
 
@@ -165,7 +166,7 @@ impl Writer {
             (&lock_timeout, Type::TEXT),
         ];
 
-        let rows = self.postgres.query_prepared(op, WRITE, &values).await?;
+        let rows = query_prepared(&self.postgres, op, WRITE, &values).await?;
         let Some(last_row) = rows.last().filter(|_| rows.len() == writes.len()) else {
             return Err(Error::unexpected_reply(BACKEND, op).with_retry(Retry::Ambiguous));
         };
@@ -225,7 +226,7 @@ impl Executor for Writer {
                 let mut jobs = jobs.into_iter();
                 let first = jobs.next();
                 for job in jobs {
-                    let _ = job.reply.send(Reply::Done(Err(error.clone_without_source())));
+                    let _ = job.reply.send(Reply::Done(Err(error.clone())));
                 }
                 if let Some(job) = first {
                     let _ = job.reply.send(Reply::Done(Err(error)));

@@ -3,7 +3,7 @@
 //! The ids are spread over the partitions of the log. Each round queries every partition for its next ids,
 //! merges the replies, and drops the partitions that cannot contribute to the page any more.
 
-use backends::{Result, redis_1::kit::run_each};
+use backends::{__private::redis::run_each, Result};
 
 use super::{Inner, keys::Keys, reply};
 use crate::{Head, ListFilter, SagaId};

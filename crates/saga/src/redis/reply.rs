@@ -1,7 +1,7 @@
 //! Parses the replies of the scripts. Returns `None` for a reply of another form.
 
 use ::redis::Value;
-use backends::redis_1::kit::text;
+use backends::__private::redis::text;
 
 use crate::{Head, Lease, Phase, SagaId, Stored};
 

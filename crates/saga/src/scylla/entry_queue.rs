@@ -4,10 +4,7 @@
 use std::{mem, sync::Arc};
 
 use ::scylla::{client::session::Session, statement::prepared::PreparedStatement};
-use backends::{
-    Cql, Error, ErrorKind, Result,
-    scylla_1::{cql_error, kit},
-};
+use backends::{__private::cql, Cql, Error, ErrorKind, Result, scylla_1::cql_error};
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::timeout};
 
@@ -36,10 +33,10 @@ impl EntryQueue {
         let (reply, written) = oneshot::channel();
         self.waiting.lock().push((row, reply));
         // A task does the work, so that a call that is dropped, or no longer polled, holds up no other.
-        kit::spawn(cql, flush);
+        cql::spawn(cql, flush);
 
         // The wait for an earlier transaction counts towards the timeout.
-        match timeout(kit::request_timeout(cql), written).await {
+        match timeout(cql::request_timeout(cql), written).await {
             Ok(Ok(result)) => result,
             _ => Err(Error::new(ErrorKind::Timeout, BACKEND, "begin", "no reply in time").mark_idempotent()),
         }
@@ -57,7 +54,7 @@ impl EntryQueue {
         let mut batch = transaction(vec![insert.clone().into(); entries.len()]);
         batch.set_retry_policy(insert.get_retry_policy().cloned());
         let values: Vec<_> = entries.iter().map(|(row, _)| row as _).collect();
-        let result = kit::batch(&session, &batch, &values).await.map(drop);
+        let result = cql::batch(&session, &batch, &values).await.map(drop);
 
         let to_error = |error| cql_error("begin", error).mark_idempotent();
         for (_, reply) in entries {

@@ -10,8 +10,9 @@
 use std::sync::Arc;
 
 use backends::{
-    Result, compile_once,
-    scylla_1::{kit, was_applied},
+    __private::{compile_once, cql},
+    Result,
+    scylla_1::was_applied,
 };
 
 use super::{
@@ -131,7 +132,7 @@ async fn remove_saga(inner: Arc<Inner>, part: Arc<str>, row: IndexRow) -> Result
     // deletion.
     let condition_values = (log, saga, &*entry.part, entry.number);
     let delete_values = (log, saga);
-    let response = kit::batch(
+    let response = cql::batch(
         &context.session,
         &context.statements.remove,
         &[&condition_values, &delete_values],

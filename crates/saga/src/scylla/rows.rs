@@ -9,10 +9,7 @@ use std::sync::Arc;
 use ::scylla::{
     response::query_result::QueryRowsResult, statement::prepared::PreparedStatement, value::CqlTimestamp,
 };
-use backends::{
-    Error, ErrorKind, Result,
-    scylla_1::{cql_error, kit},
-};
+use backends::{__private::cql, Error, ErrorKind, Result, scylla_1::cql_error};
 
 use super::{BACKEND, CallContext, Inner};
 use crate::{Head, Lease, Phase, SagaId, Stored};
@@ -206,7 +203,7 @@ impl CallContext<'_> {
         statement: &PreparedStatement,
         values: impl ::scylla::serialize::row::SerializeRow,
     ) -> Result<QueryRowsResult> {
-        let rows = kit::execute_unpaged(&self.session, statement, values).await;
+        let rows = cql::execute_unpaged(&self.session, statement, values).await;
         let rows = rows.map_err(|error| cql_error(self.op, error).mark_idempotent())?;
         rows.into_rows_result().map_err(|_| self.unexpected_reply())
     }

@@ -15,8 +15,9 @@ use ::scylla::statement::{
     prepared::PreparedStatement,
 };
 use backends::{
+    __private::cql,
     Cql, Result,
-    scylla_1::{TransactionRetryPolicy, kit, prepare},
+    scylla_1::{TransactionRetryPolicy, prepare},
 };
 
 const SAGAS_SCHEMA: &str = "(log text, saga text, place bigint, phase tinyint static, epoch bigint static, \
@@ -120,7 +121,7 @@ impl Statements {
             first_record_serial: serial(&first_record),
             load_serial: serial(&load),
             load,
-            add_entry_synced: kit::prepare_synced(cql, op, &add).await?,
+            add_entry_synced: cql::prepare_synced(cql, op, &add).await?,
             add_entry: prepare(add).await?,
             remove_entry: prepare(format!(
                 "DELETE FROM {index_table} WHERE log = ? AND part = ? AND name = ? AND entry = ?"

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
 
-use backends::health::PERIOD;
+use backends::__private::health::PERIOD;
 use clock::Clock;
 use parking_lot::Mutex;
 use saga::{

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use backends::{Backend, Name, Result, Storage, compile_once};
+use backends::{
+    __private::{compile_once, in_memory},
+    Backend, Name, Result, Storage,
+};
 
 use super::{Claim, Id, InboxStore, MemoryInbox};
 
@@ -48,9 +51,8 @@ impl SharedInboxStore {
             match backend.choose("inboxes", &["memory", "disk", "redis", "postgres"])? {
                 Storage::Memory => {
                     let store = MemoryInbox::new(retention)?;
-                    let first = backend
-                        .in_memory(name.as_str(), |_| async { Ok(()) }, || Ok(store.clone()))
-                        .await?;
+                    let first =
+                        in_memory(backend, name.as_str(), |_| async { Ok(()) }, || Ok(store.clone())).await?;
                     Store::Memory(store.sharing(first))
                 }
                 #[cfg(feature = "disk")]

@@ -7,8 +7,9 @@ use std::{sync::Arc, time::Duration};
 
 use ::redis::cmd;
 use backends::{
+    __private::redis::text,
     Error, ErrorKind, Redis, Result,
-    redis_1::{Script, kit, redis_error},
+    redis_1::{Script, redis_error},
 };
 
 use super::{
@@ -82,7 +83,7 @@ impl InboxStore for RedisInbox {
         let reply = cmd("GET").arg(self.key(id)).query_async(&mut connection).await;
         let value =
             reply.map_err(|error| redis_error(redis.backend(), "contains", error).mark_idempotent())?;
-        Ok(kit::text(&value) == Some("handled"))
+        Ok(text(&value) == Some("handled"))
     }
 
     async fn insert(&self, id: Id) -> Result<()> {
@@ -122,7 +123,7 @@ impl InboxStore for RedisInbox {
         let Inner { redis, claim, .. } = &*self.0;
         let reply = claim.run(redis, &[self.key(id)], &(owner, millis(lease))).await?;
 
-        kit::text(&reply)
+        text(&reply)
             .and_then(Claim::from_reply)
             .ok_or_else(|| Error::unexpected_reply(redis.backend(), "claim"))
     }
@@ -139,7 +140,7 @@ impl InboxStore for RedisInbox {
         redis.health_for_writes().await?;
 
         let reply = self.0.eviction.run(redis, &[self.key(Id::default())], &0).await?;
-        let Some(policy) = kit::text(&reply) else {
+        let Some(policy) = text(&reply) else {
             return Ok(());
         };
 

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use backends::rdkafka_0_39::kit::drop_later;
+use backends::__private::kafka::drop_later;
 
 /// Like an `Arc`, but dropping the last reference blocks for at most `max_wait`.
 ///

@@ -7,11 +7,9 @@
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
 use backends::{
+    __private::kafka::{PartitionReader, Rebalances},
     Error, ErrorKind,
-    rdkafka_0_39::{
-        Record, RecordQueue,
-        kit::{PartitionReader, Rebalances},
-    },
+    rdkafka_0_39::{Record, RecordQueue},
 };
 use rdkafka::consumer::{BaseConsumer, base_consumer::PartitionQueue};
 use tokio::time::Instant;

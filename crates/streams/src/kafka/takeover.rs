@@ -7,8 +7,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use backends::{
+    __private::kafka::{committed_offsets, leader_epochs, list_offsets_or_errors, set_leader_epochs},
     Error,
-    rdkafka_0_39::kit::{committed_offsets, leader_epochs, list_offsets_or_errors, set_leader_epochs},
 };
 use rdkafka::{Offset, TopicPartitionList, consumer::Consumer as _, error::KafkaResult};
 

@@ -6,8 +6,8 @@
 use std::{sync::Arc, thread, time::Duration};
 
 use backends::{
+    __private::kafka::{blocking, list_offsets},
     Error, ErrorKind, Result,
-    rdkafka_0_39::kit::{blocking, list_offsets},
 };
 use rdkafka::{Offset, consumer::BaseConsumer, error::KafkaResult};
 use tokio::time::Instant;

@@ -2,13 +2,14 @@
 //!
 //! The records are *pending*: they get their positions after the commit, from the next fetch or append.
 
+#[cfg(feature = "tokio-postgres-0_7")]
+use backends::{__private::transaction::Native, tokio_postgres_0_7::tokio_postgres::GenericClient};
 use backends::{
+    __private::transaction::Session,
     Error, ErrorKind, Result,
     tokio_postgres_0_7::{shard_of, tokio_postgres::types::Type},
-    transaction::{Transaction, kit::Session},
+    transaction::Transaction,
 };
-#[cfg(feature = "tokio-postgres-0_7")]
-use backends::{tokio_postgres_0_7::tokio_postgres::GenericClient, transaction::kit::Native};
 
 use super::{BACKEND, Inner, PostgresStream, append::Batch};
 use crate::Record;
@@ -35,7 +36,7 @@ impl PostgresStream {
     ///
     /// ```no_run
     /// # #[cfg(feature = "sqlx-0_8")] mod example {
-    /// # use backends::transaction::kit::sqlx;
+    /// # use backends::__private::transaction::sqlx;
     /// use streams::{HandlerResult, PostgresStream, Record};
     ///
     /// async fn order(pool: &sqlx::PgPool, jobs: &PostgresStream) -> HandlerResult {

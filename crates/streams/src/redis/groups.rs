@@ -7,8 +7,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use ::redis::{Value, cmd};
 use backends::{
+    __private::redis::run_each,
     Error, ErrorKind, Result,
-    redis_1::{Batch, Script, kit::run_each},
+    redis_1::{Batch, Script},
 };
 use tokio::time::Instant;
 

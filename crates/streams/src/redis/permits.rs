@@ -6,10 +6,7 @@
 
 use std::{cmp::Ordering, sync::Arc, time::Duration};
 
-use backends::{
-    Error, Redis, Result,
-    redis_1::{Script, kit},
-};
+use backends::{__private::redis::numbers, Error, Redis, Result, redis_1::Script};
 use clock::{Clock as _, PreciseClock, Time};
 use parking_lot::Mutex;
 
@@ -102,7 +99,7 @@ impl Permits for RedisPermits {
 
         // The reply has the server's time and the start of the window. Any other reply fails the pattern
         // below.
-        let numbers = kit::numbers(&reply).unwrap_or_default();
+        let numbers = numbers(&reply).unwrap_or_default();
         let [server_micros, start_micros] = numbers[..] else {
             return Err(Error::unexpected_reply(self.redis.backend(), "lease"));
         };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backends::{ErrorKind, Result, outage::Outage};
+use backends::{__private::outage::Outage, ErrorKind, Result};
 use tokio::time::{Instant, sleep};
 
 use super::{DEAD_NOW, describe, set_gauge};

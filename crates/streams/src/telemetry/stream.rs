@@ -18,7 +18,7 @@ pub(crate) struct StreamTelemetry {
     name: Box<str>,
     /// In the order of the counts of [`Append`].
     #[cfg(feature = "metrics")]
-    appends: [backends::telemetry::kit::Counter; 3],
+    appends: [backends::__private::telemetry::Counter; 3],
     /// By the name of the group.
     sightings: Mutex<BTreeMap<String, Sightings>>,
 }
@@ -39,7 +39,10 @@ impl StreamTelemetry {
             name: name.into(),
             #[cfg(feature = "metrics")]
             appends: ["appended", "append_failed", "append_cancelled"].map(|outcome| {
-                use backends::telemetry::{BACKEND, NAME, OP, OUTCOME, kit::Counter};
+                use backends::{
+                    __private::telemetry::Counter,
+                    telemetry::{BACKEND, NAME, OP, OUTCOME},
+                };
 
                 let labels = [
                     (BACKEND, backend),

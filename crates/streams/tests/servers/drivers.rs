@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use backends::{
+    __private::transaction::sqlx,
     Config, Postgres,
     tokio_postgres_0_7::{Connection, column},
-    transaction::kit::sqlx,
 };
 use sqlx::PgPool;
 use streams::{Consumer, Options, PostgresStream, Record, Result};

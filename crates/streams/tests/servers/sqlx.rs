@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, error::Error as _, time::Duration};
 
-use backends::{Config, Postgres, transaction::kit::sqlx};
+use backends::{__private::transaction::sqlx, Config, Postgres};
 use sqlx::{Connection as _, PgPool, postgres::PgPoolOptions};
 use streams::{
     Consumer, ErrorKind, HandlerError, HandlerResult, Options, PostgresStream, Record, Retry, Stream as _,

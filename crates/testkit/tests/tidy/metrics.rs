@@ -160,7 +160,7 @@ fn every_metric_reaches_both_versions_of_the_facade() {
         if source.path.contains("/src/") && uses_macro && !is_exempt {
             findings.push(source.at(
                 1,
-                "a macro of `metrics` reaches one version only: use `telemetry::kit`",
+                "a macro of `metrics` reaches one version only: use `backends::__private::telemetry`",
             ));
         }
     }

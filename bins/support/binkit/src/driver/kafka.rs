@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use backends::{
+    __private::kafka::{Topic, TopicSpec},
     Config, Kafka, Storage,
-    rdkafka_0_39::kit::{Topic, TopicSpec},
 };
 use bench::{Durability, Label, Survives};
 use clock::{Clock, PreciseClock};

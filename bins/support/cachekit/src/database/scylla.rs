@@ -12,7 +12,7 @@ use std::{
 };
 
 use anyhow::Context;
-use backends::{Cql, scylla_1::kit};
+use backends::{__private::cql, Cql};
 use bench::{Label, format::grouped};
 use binkit::{Ceiling, measuring_time};
 use bytes::Bytes;
@@ -156,7 +156,7 @@ impl CqlTable {
     async fn measure_selects(&self, in_flight: usize, duration: Duration) -> anyhow::Result<f64> {
         let session = self.cql.session()?;
         let select = format!("SELECT value FROM {} WHERE key = ?", self.name);
-        let select = kit::prepare(&session, select.into()).await?;
+        let select = cql::prepare(&session, select.into()).await?;
         let select_count = Arc::new(AtomicU64::new(0));
         let clock = PreciseClock::new();
         let began = clock.now();
@@ -173,7 +173,7 @@ impl CqlTable {
                 while clock.now().since(began) < duration {
                     let key = select_count.fetch_add(1, Ordering::Relaxed) % rows;
                     // The table stores a key as its decimal digits.
-                    kit::execute_unpaged(&session, &select, (key.to_string().into_bytes(),)).await?;
+                    cql::execute_unpaged(&session, &select, (key.to_string().into_bytes(),)).await?;
                 }
 
                 anyhow::Ok(())

@@ -15,6 +15,7 @@ use super::{
     reports::{Report, Reports},
 };
 use crate::{
+    __private::warning::warn,
     ErrorKind, Retry,
     redis::{
         endpoint::{Address, GreetingStep, Settings, auth_command, greet, not_reachable},
@@ -25,7 +26,6 @@ use crate::{
         replies::field,
         resp::Reply,
     },
-    warning::warn,
 };
 
 /// The pause between two queries. Events may be lost, or forbidden to the user.

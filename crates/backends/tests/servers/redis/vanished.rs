@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use backends::{
-    Config, Error, Redis,
-    redis_1::{Wait, kit::slot_map_epoch},
-};
+use backends::{__private::redis::slot_map_epoch, Config, Error, Redis, redis_1::Wait};
 use testkit::{Failed, FaultProxy, RedisServer};
 use tokio::time::{Instant, timeout};
 

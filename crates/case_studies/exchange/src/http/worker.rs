@@ -121,7 +121,7 @@ impl Worker {
         max_open_orders: Arc<AtomicUsize>,
     ) -> Self {
         #[cfg(feature = "metrics")]
-        backends::telemetry::kit::describe_counter(
+        backends::__private::telemetry::describe_counter(
             "patterns.exchange.requests",
             "Orders, changes and cancellations, by outcome.",
         );
@@ -440,6 +440,6 @@ fn count_outcomes(notifications: &[Notification]) {
 
     for (outcome, requests) in [("accepted", accepted), ("refused", refused)] {
         let labels = [(backends::telemetry::OUTCOME, outcome)];
-        backends::telemetry::kit::count("patterns.exchange.requests", &labels, requests);
+        backends::__private::telemetry::count("patterns.exchange.requests", &labels, requests);
     }
 }

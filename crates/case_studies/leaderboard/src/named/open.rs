@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backends::{Backend, BoxFuture, Result, Storage};
+use backends::{__private::in_memory, Backend, BoxFuture, Result, Storage};
 
 #[cfg(feature = "disk")]
 use crate::DiskStore;
@@ -79,5 +79,5 @@ async fn open_in_memory(backend: &Backend, name: &str) -> Result<MemoryStore> {
     // `in_memory` uses this to replace a store that was closed.
     let check_health = async |store: MemoryStore| Store::health(&store).await;
     let create = || Ok(MemoryStore::default());
-    backend.in_memory(name, check_health, create).await
+    in_memory(backend, name, check_health, create).await
 }

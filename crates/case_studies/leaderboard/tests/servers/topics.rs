@@ -1,8 +1,8 @@
 //! Boards on Kafka: several processes with one topic, and what others may do to it.
 
 use backends::{
+    __private::kafka::{Topic, TopicSpec},
     Backend, ErrorKind, Kafka, Result, Retry, Storage,
-    rdkafka_0_39::kit::{Topic, TopicSpec},
 };
 use leaderboard::{KafkaStore, Reported, Row, Scoring, Settings, Store as _};
 use testkit::{Failed, unique};

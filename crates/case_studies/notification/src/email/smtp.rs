@@ -136,7 +136,7 @@ impl Server {
             .filter(|url| url.fragment().is_none())
             .ok_or(NOT_A_URL)?;
         let host = url.host_str().filter(|host| !host.is_empty()).ok_or(NOT_A_URL)?;
-        let host = backends::text::without_brackets(host);
+        let host = backends::__private::without_brackets(host);
 
         let credentials = parse_credentials(&url)?;
 

@@ -10,6 +10,7 @@ use std::{
 };
 
 use backends::{
+    __private::postgres::query_prepared,
     Error, ErrorKind, Postgres, Result,
     tokio_postgres_0_7::{
         Value, column, migration,
@@ -62,9 +63,7 @@ impl PostgresStorage {
     async fn query_queue(&self, op: &'static str, sql: &str, other_values: &[Value<'_>]) -> Result<Vec<Row>> {
         let number = self.queue_number.load(Ordering::Relaxed);
         let first_value: [Value<'_>; 1] = [(&number, Type::INT4)];
-        self.postgres
-            .query_prepared(op, sql, &[&first_value, other_values].concat())
-            .await
+        query_prepared(&self.postgres, op, sql, &[&first_value, other_values].concat()).await
     }
 
     /// Adds a row of the query in `load`.

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, ErrorKind, Result, Retry, lease::usable_until};
+use backends::{__private::lease::usable_until, Error, ErrorKind, Result, Retry};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},

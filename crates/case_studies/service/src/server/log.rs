@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use backends::outage;
+use backends::__private::outage;
 use tokio::time::Instant;
 use tracing::{Level, level_filters::LevelFilter};
 use tracing_subscriber::{Layer, filter::Targets, fmt, layer::SubscriberExt, util::SubscriberInitExt};

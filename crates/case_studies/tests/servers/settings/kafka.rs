@@ -1,8 +1,8 @@
 //! Topics that an operator has created, and brokers with unusual defaults.
 
 use backends::{
+    __private::kafka::{Topic, TopicSpec},
     Config, Kafka,
-    rdkafka_0_39::kit::{Topic, TopicSpec},
 };
 use cqrs::KafkaRelay;
 use notification::ServerQueue;

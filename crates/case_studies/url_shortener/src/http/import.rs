@@ -15,7 +15,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use axum::http::StatusCode;
-use backends::compile_once;
+use backends::__private::compile_once;
 use futures_util::future::try_join_all;
 use service::{
     Permit, Problem,

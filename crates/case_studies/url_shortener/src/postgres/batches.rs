@@ -12,11 +12,16 @@ use std::{
 };
 
 use backends::{
+    __private::{
+        postgres::{
+            batches::{BatchQueue, Executor, may_be_caused_by_one_job},
+            query_prepared,
+        },
+        queue::abandoned,
+    },
     Error, ErrorKind, Postgres, Result, Retry,
-    queue::abandoned,
     tokio_postgres_0_7::{
         Value,
-        batches::{BatchQueue, Executor, may_be_caused_by_one_job},
         tokio_postgres::{Row, types::Type},
     },
 };
@@ -133,7 +138,7 @@ impl Executor for Writer {
                 jobs.iter().map(|_| Ok(None)).collect()
             }
             Err(error) => {
-                let mut errors: Vec<_> = jobs.iter().map(|_| Err(error.clone_without_source())).collect();
+                let mut errors: Vec<_> = jobs.iter().map(|_| Err(error.clone())).collect();
                 errors[0] = Err(error);
                 errors
             }
@@ -175,7 +180,7 @@ impl Writer {
              WHERE (SELECT set_config('lock_timeout', '{LOCK_TIMEOUT}', true)) IS NOT NULL
              ORDER BY l.place"
         );
-        self.postgres.query_prepared(OP, &sql, &values).await
+        query_prepared(&self.postgres, OP, &sql, &values).await
     }
 }
 

@@ -15,8 +15,9 @@ use std::{
 
 use ::scylla::{response::PagingState, value::CqlTimestamp};
 use backends::{
+    __private::cql,
     Error, Result,
-    scylla_1::{self, cql_error, kit},
+    scylla_1::{self, cql_error},
 };
 
 use super::client::{BACKEND, Client, from_timestamp};
@@ -211,7 +212,7 @@ impl Client {
         let mut next_page = ControlFlow::Continue(PagingState::start());
         while let ControlFlow::Continue(position) = next_page {
             let reply =
-                kit::execute_single_page(&session, &self.statements.select_part_keys, key, position).await;
+                cql::execute_single_page(&session, &self.statements.select_part_keys, key, position).await;
             let (page, paging) = reply.map_err(|error| cql_error("owners", error).mark_idempotent())?;
 
             let rows = scylla_1::rows::<(String,)>("owners", Ok(page))?;

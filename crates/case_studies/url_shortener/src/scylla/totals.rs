@@ -7,10 +7,7 @@
 
 use std::ops::Add;
 
-use backends::{
-    Result,
-    scylla_1::{kit, was_applied},
-};
+use backends::{__private::cql, Result, scylla_1::was_applied};
 
 use super::client::Client;
 use crate::{Batch, ClickTotals};
@@ -161,7 +158,7 @@ impl Client {
             let delete = (&*self.name, ended.writer);
 
             // If another process was faster, this changes nothing, and the loop reads the totals again.
-            let reply = kit::batch(
+            let reply = cql::batch(
                 &*self.cql.session()?,
                 &self.statements.fold_writer,
                 &[&update, &delete],

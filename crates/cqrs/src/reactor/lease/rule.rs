@@ -10,7 +10,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::lease::usable_until;
+use backends::__private::lease::usable_until;
 use tokio::time::Instant;
 
 use crate::{Register, parts::take};

@@ -3,7 +3,7 @@
 use std::{fmt::Debug, sync::Arc};
 
 #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
-use backends::transaction::kit::sqlx;
+use backends::__private::transaction::sqlx;
 use backends::{ErrorKind, Postgres, tokio_postgres_0_7::postgres_error};
 use cqrs::{
     AppendError, Appended, Batch, Capability, Checkpoint, CommandId, DynCheckpointStore, EventStore, Feed,

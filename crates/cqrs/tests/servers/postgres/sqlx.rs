@@ -1,8 +1,9 @@
 //! Events, checkpoints and read models in transactions of `sqlx`. The conformance suite covers single appends.
 
 use backends::{
+    __private::transaction::sqlx,
     Error, ErrorKind, Postgres,
-    transaction::{DriverError, Row, Statement, Transaction, kit::sqlx},
+    transaction::{DriverError, Row, Statement, Transaction},
 };
 use cqrs::{
     AppendError, Batch, CheckpointStore as _, CommandId, EventStore, NewEvents, PostgresStore, Retry,

@@ -14,8 +14,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use backends::{
+    __private::kafka::list_offsets_or_errors,
     Result,
-    rdkafka_0_39::{Record, kafka_error, kit::list_offsets_or_errors},
+    rdkafka_0_39::{Record, kafka_error},
 };
 use rdkafka::{
     Offset, TopicPartitionList,

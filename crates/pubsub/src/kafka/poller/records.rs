@@ -20,9 +20,9 @@ use std::{
     time::Duration,
 };
 
-use backends::rdkafka_0_39::{
-    Record,
-    kit::{Continuity, queued_events},
+use backends::{
+    __private::kafka::{Continuity, queued_events},
+    rdkafka_0_39::Record,
 };
 use rdkafka::{consumer::Consumer as _, error::KafkaError};
 use tokio::time::Instant;

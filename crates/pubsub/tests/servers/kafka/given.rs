@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use backends::{Config, Kafka, rdkafka_0_39::kit};
+use backends::{__private::kafka, Config, Kafka};
 use pubsub::{Bus, Compression, ErrorKind, Event, KafkaBus, Message, Options, Start, Topic};
 use rdkafka::{
     admin::{AdminClient, AdminOptions, AlterConfig, NewTopic, ResourceSpecifier, TopicReplication},
@@ -319,7 +319,7 @@ pub(crate) async fn a_topic_made_anew_is_read_from_its_beginning(url: &str) -> R
 /// still accept messages for the old topic, and then delete them with it.
 async fn recreate(url: &str, name: &str) -> Result<(), Failed> {
     let kafka = Kafka::connect(&Config::parse(url)?.request_timeout(TIMEOUT)).await?;
-    let topic = kit::Topic {
+    let topic = kafka::Topic {
         kafka: &kafka,
         op: "test",
         name,

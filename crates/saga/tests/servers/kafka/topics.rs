@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backends::{ErrorKind, rdkafka_0_39::kit::Topic};
+use backends::{__private::kafka::Topic, ErrorKind};
 use rdkafka::{
     Offset, TopicPartitionList,
     admin::{AdminClient, AdminOptions, NewTopic, TopicReplication},

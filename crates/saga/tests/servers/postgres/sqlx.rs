@@ -1,6 +1,6 @@
 //! Repeats tests of the barrier with a bank that uses transactions of `sqlx`.
 
-use backends::transaction::kit::sqlx;
+use backends::__private::transaction::sqlx;
 use saga::{Key, PostgresBarrier, StepError, StepResult};
 use sqlx::{PgPool, postgres::PgPoolOptions};
 use testkit::{Backend, Failed, PostgresServer, Test, Trials, block_on_cores, tests, with_postgres_user};

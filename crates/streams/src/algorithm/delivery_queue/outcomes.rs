@@ -1,10 +1,10 @@
-//! Tells the [health rule](backends::health) how attempts end, and since when entries have been waiting.
+//! Tells the [health rule](backends::__private::health) how attempts end, and since when entries have been waiting.
 
 use std::time::Duration;
 
 use backends::{
+    __private::health::{PERIOD, Progress},
     Result,
-    health::{PERIOD, Progress},
 };
 use clock::Time;
 

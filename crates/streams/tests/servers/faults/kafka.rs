@@ -8,8 +8,8 @@ use std::{
 };
 
 use backends::{
+    __private::kafka::{Topic, TopicSpec, admin},
     Config, Kafka,
-    rdkafka_0_39::kit::{Topic, TopicSpec, admin},
 };
 use rdkafka::{
     Offset, TopicPartitionList,

@@ -4,7 +4,7 @@
 use std::{fmt::Debug, sync::Arc, time::Duration};
 
 #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
-use backends::transaction::kit::sqlx;
+use backends::__private::transaction::sqlx;
 use backends::{Config, ErrorKind, Postgres, tokio_postgres_0_7::postgres_error};
 use streams::{
     Capability, EntryId, Group, PostgresStream, Record, Result, Stream,
@@ -129,10 +129,7 @@ impl<P: Pool> Stream for InTransaction<P> {
             match self.pool.try_append(&self.stream, &records).await {
                 Ok(Some(places)) => return places.into_iter().map(Ok).collect(),
                 Err(error) if error.kind() != ErrorKind::Conflict => {
-                    return records
-                        .iter()
-                        .map(|_| Err(error.clone_without_source()))
-                        .collect();
+                    return records.iter().map(|_| Err(error.clone())).collect();
                 }
                 _ => {}
             }

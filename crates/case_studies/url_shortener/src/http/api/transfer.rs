@@ -8,7 +8,7 @@ use axum::{
     http::{StatusCode, Uri, header},
     response::Response,
 };
-use backends::compile_once;
+use backends::__private::compile_once;
 use futures_util::stream::{self, StreamExt, try_unfold};
 use serde::{Deserialize, Serialize};
 use service::{

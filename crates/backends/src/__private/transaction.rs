@@ -1,4 +1,4 @@
-//! What lets a pattern have one implementation for all drivers. Internal to the crates of this workspace.
+//! What lets a pattern have one implementation for all drivers.
 
 // For the tests of the patterns. As their dev-dependency, `sqlx` would be compiled without these features too.
 #[cfg(feature = "sqlx-0_8")]
@@ -10,10 +10,10 @@ use tokio_postgres::{
     types::{FromSql, Type},
 };
 
-use super::{Row, Statement, Transaction};
 use crate::{
     Error, ErrorKind, Postgres, Result,
     postgres::{self, BACKEND, Value, column_error},
+    transaction::{Row, Statement, Transaction},
 };
 
 /// A transaction of the user, of any driver.

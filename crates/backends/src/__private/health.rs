@@ -84,7 +84,7 @@ impl Refusal {
     /// errors that the health check detects by querying the backend itself.
     pub fn refused(&self, now: Duration, error: &Error) {
         let mut latest = lock(&self.latest);
-        *latest = Some((now, error.clone_without_source()));
+        *latest = Some((now, error.clone()));
         self.is_set.store(true, Ordering::Relaxed);
     }
 
@@ -96,7 +96,7 @@ impl Refusal {
     /// Returns the latest request's error if it was rejected.
     pub fn check(&self, now: Duration) -> Result<()> {
         match &*lock(&self.latest) {
-            Some((at, error)) if now.abs_diff(*at) < PERIOD => Err(error.clone_without_source()),
+            Some((at, error)) if now.abs_diff(*at) < PERIOD => Err(error.clone()),
             _ => Ok(()),
         }
     }

@@ -1,5 +1,4 @@
-//! A bounded queue of jobs that one task executes in batches. Internal to the crates of this workspace: it
-//! may change with any release.
+//! A bounded queue of jobs that one task executes in batches.
 //!
 //! No task runs while the queue is empty. If the queue has no [`Worker`] when you add a job, you get a new one
 //! and must spawn it.

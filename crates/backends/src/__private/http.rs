@@ -1,4 +1,4 @@
-//! Converts errors to HTTP responses. This module is internal to the workspace, and may change in any release.
+//! Converts errors to HTTP responses.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,0 +1,66 @@
+//! Limits how much of a user's input an error repeats. Errors end up in logs, dead letters and HTTP responses, and
+//! the input can have megabytes.
+
+use std::{borrow::Cow, fmt::Display};
+
+/// How many characters of a name, an id or a payload an error quotes.
+const MAX_QUOTED_CHARS: usize = 100;
+/// How many characters remain of what a parser has expected, which can be a list of all variants of an enum.
+const MAX_EXPECTED_CHARS: usize = 300;
+
+/// Returns `text` in quotation marks, with control characters escaped, and cut after 100 characters.
+#[must_use]
+pub fn quote(text: &str) -> String {
+    format!("{:?}", cut(text, MAX_QUOTED_CHARS))
+}
+
+/// Returns `text` cut after 100 characters. Use it for input that needs no quotation marks, and for another library's
+/// error that may repeat the input.
+///
+/// An error of `serde` also keeps its end, which says what was expected and where.
+#[must_use]
+pub fn excerpt(text: impl Display) -> String {
+    let text = text.to_string();
+    let (found, expected) = text.split_at(text.rfind(", expected ").unwrap_or(text.len()));
+    cut(found, MAX_QUOTED_CHARS).into_owned() + &cut(expected, MAX_EXPECTED_CHARS)
+}
+
+fn cut(text: &str, max_chars: usize) -> Cow<'_, str> {
+    match text.char_indices().nth(max_chars) {
+        Some((end, _)) => format!("{}…", &text[..end]).into(),
+        None => text.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn input_is_cut_only_after_100_characters() {
+        let longest = "é".repeat(100);
+        assert_eq!(quote(&longest), format!("\"{longest}\""));
+        assert_eq!(excerpt(&longest), longest);
+
+        let too_long = format!("{longest}x");
+        assert_eq!(quote(&too_long), format!("\"{longest}…\""));
+        assert_eq!(excerpt(&too_long), format!("{longest}…"));
+    }
+
+    #[test]
+    fn a_quoted_line_break_starts_no_line_in_a_log() {
+        assert_eq!(quote("a\nb"), r#""a\nb""#);
+    }
+
+    #[test]
+    fn an_error_of_a_parser_keeps_what_it_has_expected() {
+        let payload = "x".repeat(1 << 20);
+        let text = excerpt(format!(
+            "invalid type: string {payload:?}, expected u64 at line 1 column 9"
+        ));
+
+        assert!(text.starts_with("invalid type: string \"xxx"), "{text}");
+        assert!(text.ends_with("x…, expected u64 at line 1 column 9"), "{text}");
+        assert!(text.matches('x').count() <= 100, "{text}");
+    }
+}
