@@ -14,7 +14,7 @@ concurrency:
 
 env:
   CARGO_INCREMENTAL: "0"
-  # A newer compiler has new lints, and may write documentation that cargo-semver-checks cannot read.
+  # A newer compiler has new lints.
   RUSTUP_TOOLCHAIN: 1.95.0
   CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
 
@@ -42,12 +42,13 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [packages, docs, archive, caller-size, examples, laptop, models, windows, fuzz, benches, allocations, distance, churn, sqlx, oldest-rust, oldest-dependencies, install, released, peer-benches, features, platforms, semver, fresh, tests]
+        step: [packages, docs, archive, caller-size, documented, examples, laptop, models, windows, fuzz, benches, allocations, distance, churn, sqlx, oldest-rust, oldest-dependencies, install, peer-benches, features, platforms, fresh, tests]
     env:
       BACKENDS_NATIVE: "1"
     steps:
       - uses: actions/checkout@v5
         with:
+          # `documented` reads the last release, and the checks of benches read CI_BASE.
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
       # Ubuntu denies the user namespaces that the sandbox of Chromium needs.

@@ -42,9 +42,9 @@ def build_directory() -> Path:
     return Path(metadata.get("build_directory", metadata["target_directory"]))
 
 
-def parse_package(package: dict[str, Any], root: Path = ROOT) -> Package:
+def parse_package(package: dict[str, Any]) -> Package:
     return Package(
-        directory=Path(package["manifest_path"]).resolve().parent.relative_to(root),
+        directory=Path(package["manifest_path"]).resolve().parent.relative_to(ROOT),
         has_library=any("lib" in target["kind"] for target in package["targets"]),
         features=package["features"],
         dependencies={dependency["name"] for dependency in package["dependencies"] if dependency["kind"] != "dev"},

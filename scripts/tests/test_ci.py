@@ -25,7 +25,7 @@ case $call in
     "test ") mkdir -p "$CARGO_TARGET_DIR" "$BACKENDS_HOME" && echo run | tee -a "$CARGO_TARGET_DIR/runs" "$BACKENDS_HOME/runs" ;;
 esac
 '''
-SCRIPTS = ["backends", "check", "lint", "package", "test", "tool"]
+SCRIPTS = ["backends", "check", "documented", "lint", "package", "test", "tool"]
 COMMANDS = ["apt-get", "cargo", "rustc"]
 
 
@@ -113,9 +113,8 @@ class Full(Case):
         status, calls = self.run_script(".ci/full", "archive", FAIL="cargo build")
         self.assertEqual((status, len(calls)), (1, 1))
 
-    def test_the_public_api_is_compared_with_the_last_release(self) -> None:
-        self.repository.write(".ci/released.txt", "# After 0123abcd\n4567cdef\n\nsaga/it a_test -- text: reworded\n")
-        self.assertEqual(self.run_script(".ci/full", "semver", "allocations"), (0, ["check semver 4567cdef", "check allocations"]))
+    def test_the_documented_programs_are_checked_by_their_own_script(self) -> None:
+        self.assertEqual(self.run_script(".ci/full", "documented", "docs", FAIL="documented"), (1, ["documented", "check docs"]))
 
     def test_an_unknown_step_is_refused_before_any_runs(self) -> None:
         self.assertEqual(self.run_script(".ci/full", "docs", "doc"), (2, []))
