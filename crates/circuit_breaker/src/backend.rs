@@ -6,8 +6,10 @@
 //! See `tests/conformance.rs` in this crate's source for how to run the conformance cases. If `Case::needs`
 //! returns an error for your backend's `Capability`, report the case as skipped.
 
+pub use backends::BoxFuture;
+
 #[doc(inline)]
 pub use crate::{
     fleet::{SharedState, SyncRequest},
-    store::{BoxFuture, Capability, DynStore, Store},
+    store::{Capability, Store},
 };

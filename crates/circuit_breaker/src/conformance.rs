@@ -1,4 +1,4 @@
-//! A test suite that every [`Store`](crate::Store) implementation must pass. Run it if you write your own.
+//! A test suite that every [`Store`](crate::backend::Store) implementation must pass. Run it if you write your own.
 //!
 //! Call [`cases`] to get the tests, and run each one with a new [`Fixture`], which holds an empty store and a
 //! way to advance its clock. A test panics if the store violates the contract.
@@ -16,7 +16,8 @@ use std::{sync::Arc, time::Duration};
 use backends::conformance::done as expect_ok;
 
 use crate::{
-    BoxFuture, Capability, DynStore, ErrorKind, FleetRules, Outcome, SharedState, State, SyncRequest,
+    DynStore, ErrorKind, FleetRules, Outcome, State,
+    backend::{BoxFuture, Capability, SharedState, SyncRequest},
 };
 
 /// The store that a test case runs on, and a way to advance its time.

@@ -23,7 +23,6 @@ mod builder;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 pub mod connection;
-mod deprecated;
 mod event;
 mod fleet;
 #[cfg(feature = "fleet")]
@@ -49,15 +48,8 @@ pub mod tower;
 
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisStore;
-#[doc(hidden)]
-pub use backend::{BoxFuture, Capability, SharedState, SyncRequest};
 pub use breaker::CircuitBreaker;
 pub use builder::Builder;
-#[doc(hidden)]
-pub use connection::*;
-#[doc(hidden)]
-#[expect(deprecated, reason = "the former names stay at their paths")]
-pub use deprecated::{Answer, Ask};
 pub use event::{Cause, Event, Mode, Stats};
 pub use fleet::FleetRules;
 #[cfg(feature = "fleet")]
@@ -69,5 +61,4 @@ pub use permit::{OwnedPermit, Permit};
 pub use reexports::*;
 pub use registry::Registry;
 pub use rule::{State, window::Counts};
-#[doc(hidden)]
-pub use store::{DynStore, Store};
+pub use store::DynStore;

@@ -9,7 +9,12 @@ use std::{collections::HashMap, fmt, sync::Arc};
 use backends::{Error, ErrorKind, Result};
 use clock::{Clock, PreciseClock};
 
-use crate::{Capability, FleetRules, SharedState, Store, SyncRequest, fleet::FleetCircuit, sync::Mutex};
+use crate::{
+    FleetRules,
+    backend::{Capability, SharedState, Store, SyncRequest},
+    fleet::FleetCircuit,
+    sync::Mutex,
+};
 
 /// An in-memory store of shared circuits, for breakers within one process. Clones share the same circuits.
 ///

@@ -13,10 +13,13 @@ use std::sync::{
 };
 
 use ::redis::Value;
-use backends::{Error, ErrorKind, Redis, Result, redis_1::Script};
+use backends::{__private::quote, Error, ErrorKind, Redis, Result, redis_1::Script};
 use clock::Clock;
 
-use crate::{Capability, FleetRules, Outcome, SharedState, State, Store, SyncRequest};
+use crate::{
+    FleetRules, Outcome, State,
+    backend::{Capability, SharedState, Store, SyncRequest},
+};
 
 /// Stores shared circuits on Redis. Clones share the same circuits.
 ///
@@ -82,7 +85,8 @@ impl RedisStore {
         let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
         if !(1..=200).contains(&name.len()) || !name.chars().all(is_legal) {
             let text = format!(
-                "{name:?} is not a valid name for a store: use 1 to 200 letters, digits, dots, dashes or _"
+                "{} is not a valid name for a store: use 1 to 200 letters, digits, dots, dashes or _",
+                quote(name)
             );
             return Err(Error::new(ErrorKind::Invalid, redis.backend(), "open", text));
         }

@@ -1,13 +1,13 @@
 //! The contract of a backend that shares circuits between processes.
 
-use std::{fmt, pin::Pin, sync::Arc};
+use std::{fmt, sync::Arc};
 
-use backends::Result;
+use backends::{BoxFuture, Result};
 
-use crate::{FleetRules, SharedState, SyncRequest};
-
-/// A boxed future, as returned by the methods of the object-safe traits.
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+use crate::{
+    FleetRules,
+    backend::{SharedState, SyncRequest},
+};
 
 backends::contract! {
     /// A backend that stores the circuits that a fleet of processes shares.

@@ -64,9 +64,6 @@ pub use self::{
     retry::{Retry, RetryFuture, RetryLayer},
     service::CircuitBreakerService,
 };
-#[doc(hidden)]
-#[expect(deprecated, reason = "the former names stay at their paths")]
-pub use crate::deprecated::tower::{Guarded, Judge, MadeCalls};
 use crate::{CircuitBreaker, Dropped};
 pub(crate) use waiting::ReadinessWaiters;
 

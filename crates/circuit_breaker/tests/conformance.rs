@@ -3,7 +3,8 @@
 use std::{future::ready, process::ExitCode, sync::Arc};
 
 use circuit_breaker::{
-    Memory, Store,
+    Memory,
+    backend::Store,
     conformance::{self, Case, Fixture},
 };
 use clock::ManualClock;

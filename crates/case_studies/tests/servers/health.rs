@@ -113,7 +113,7 @@ async fn limiter(backend: &Backend) -> Result<Probe> {
 }
 
 async fn sagas(backend: &Backend) -> Result<Probe> {
-    use saga::{Lease, SagaLog};
+    use saga::{SagaLog, backend::Lease};
 
     let log = saga::open(backend, NAME).await?;
     let lease = Lease {
@@ -136,7 +136,10 @@ async fn events(backend: &Backend) -> Result<Probe> {
 }
 
 async fn breaker(backend: &Backend) -> Result<Probe> {
-    use circuit_breaker::{FleetRules, Store, SyncRequest};
+    use circuit_breaker::{
+        FleetRules,
+        backend::{Store, SyncRequest},
+    };
 
     let store = circuit_breaker::open(backend, NAME).await?;
     let rules = FleetRules::new(1, LONG);

@@ -9,8 +9,8 @@ use std::{
 };
 
 use circuit_breaker::{
-    Capability, Cause, CircuitBreaker, FleetMember, FleetRules, Memory, Result, SharedState, State, Store,
-    SyncRequest,
+    Cause, CircuitBreaker, FleetMember, FleetRules, Memory, Result, State,
+    backend::{Capability, SharedState, Store, SyncRequest},
 };
 use testkit::eventually;
 

@@ -3,7 +3,9 @@
 #[path = "../../../backends/tests/shared/heap.rs"]
 mod heap;
 
-use circuit_breaker::{CircuitBreaker, FleetRules, ManualClock, Memory, Outcome, Registry, SyncRequest};
+use circuit_breaker::{
+    CircuitBreaker, FleetRules, ManualClock, Memory, Outcome, Registry, backend::SyncRequest,
+};
 use heap::assert_no_leak;
 
 use crate::{SECOND, build, end};

@@ -2,7 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a test panics when something is wrong")]
 
-mod deprecated;
 #[cfg(feature = "tracing")]
 mod dropped_probes;
 #[cfg(feature = "fleet")]

@@ -13,8 +13,8 @@ use std::{
 
 use axum::{Router, body::Body, extract::State as Shared, http::Request, response::Response, routing::get};
 use circuit_breaker::{
-    CallError, CircuitBreaker, Dropped, DynStore, FleetRules, Memory, Mode, Outcome, State, Store,
-    SyncRequest,
+    CallError, CircuitBreaker, Dropped, DynStore, FleetRules, Memory, Mode, Outcome, State,
+    backend::{Store, SyncRequest},
     tower::{
         AsError, Budget, ByResult, ByStatus, CircuitBreakerLayer, CircuitBreakerService, IgnoreRejections,
         RetryLayer,

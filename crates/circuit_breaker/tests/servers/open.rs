@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use backends::{Backend, Storage, conformance::names_separate};
-use circuit_breaker::{CircuitBreaker, FleetMember, FleetRules, State, Store, SyncRequest};
+use circuit_breaker::{
+    CircuitBreaker, FleetMember, FleetRules, State,
+    backend::{Store, SyncRequest},
+};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
 pub(crate) fn trials() -> Trials {

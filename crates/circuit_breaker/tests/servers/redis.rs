@@ -4,7 +4,10 @@
 use std::time::Duration;
 
 use backends::{Config, Redis};
-use circuit_breaker::{FleetRules, Memory, Outcome, RedisStore, SharedState, State, Store, SyncRequest};
+use circuit_breaker::{
+    FleetRules, Memory, Outcome, RedisStore, State,
+    backend::{SharedState, Store, SyncRequest},
+};
 use clock::{ManualClock, Time};
 use testkit::{Backend, Failed, RedisServer, Setup, SplitMix64, Suite, Trials};
 
