@@ -22,7 +22,7 @@ pub(crate) async fn add(queue: &ServerQueue) -> backends::Result<()> {
 
     let due = Schedule::at(PreciseClock::new().now() + DELAY);
     let probe = Notification::new(RecipientId(0)).at(due);
-    queue.put(&vec![probe; COUNT as usize]).await.map(drop)
+    queue.put(&vec![probe; COUNT as usize], &[]).await.map(drop)
 }
 
 /// Hands `queue` over to a second owner. `waiting` is the number of other notifications that the first owner
@@ -40,7 +40,7 @@ pub(crate) async fn check(server: &RemoteQueue, queue: &ServerQueue, waiting: Op
             found == expected || (waiting.is_none() && found > expected),
             format!("{} found, {} expected", grouped(found), grouped(expected)),
         ),
-        Err(error) => Check::new(name, false, format!("{error:#}")),
+        Err(error) => Check::new(name, false, bench::describe_error(&error)),
     }
 }
 

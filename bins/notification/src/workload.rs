@@ -224,7 +224,7 @@ impl RunState {
                 .map(|number| TOGGLING_RECIPIENTS as u64 + number % self.load.people)
                 .map(|to| Notification::new(RecipientId(to as u32)))
                 .collect();
-            self.queue.put(&notifications).await?;
+            self.queue.put(&notifications, &[]).await?;
             yield_now().await;
         }
     }

@@ -99,7 +99,6 @@ pub(crate) enum Command {
     /// Run the leaderboard service until Ctrl-C
     Serve(ServeArgs),
     /// Send points to a running service at full speed, and check that each is counted once
-    #[command(alias = "load")]
     Bench(Box<BenchArgs>),
 }
 

@@ -22,7 +22,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--k 3 serve", "cannot be used"),
         ("serve --name a/b", "--name"),
         ("bench --batch 0", "use from 1 to"),
-        ("load --url ftp://127.0.0.1", "begins neither with http"),
+        ("bench --url ftp://127.0.0.1", "begins neither with http"),
     ] {
         BINARY.refuses(args, 2, why);
     }

@@ -271,7 +271,7 @@ impl Workload for TradeWorkload {
         ended.unwrap_or_else(|error| {
             let name = Label::new("exchange_finished", "the exchange came to its end")
                 .shown_as("the exchange shut down cleanly");
-            vec![Check::new(name, false, format!("{error:#}"))]
+            vec![Check::new(name, false, bench::describe_error(&error))]
         })
     }
 }

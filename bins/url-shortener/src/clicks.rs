@@ -7,7 +7,10 @@ use bench::Usage;
 use binkit::servers;
 use pubsub::{KafkaBus, Topic};
 use tokio::time::sleep;
-use url_shortener::{Builder, Cached, ClickStore, ClickWorker, Relay, Shortener, Store};
+use url_shortener::{
+    Builder, Cached, ClickWorker, Relay, Shortener,
+    backend::{ClickStore, Store},
+};
 
 /// The timeout of an attempt. Requests for totals and the shutdown of the service wait for it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

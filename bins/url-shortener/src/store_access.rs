@@ -6,7 +6,8 @@ use backends::{Disk, Result, Storage};
 use bench::{Durability, Survives};
 use clock::{Clock, Time, WallClock};
 use url_shortener::{
-    Cached, Change, Code, Created, DetailedLink, DiskStore, DynStore, Key, Memory, NewLink, Numbering, Target,
+    Cached, Code, Created, DetailedLink, DiskStore, DynStore, Key, Memory, Numbering, Target,
+    backend::{Change, NewLink},
 };
 
 use crate::args::BenchArgs;
@@ -124,7 +125,9 @@ impl StoreAccess {
         };
 
         match self {
-            Self::Memory(store) => url_shortener::Store::change(&**store, code, owner, &change).await,
+            Self::Memory(store) => {
+                url_shortener::backend::Store::change(&**store, code, owner, &change).await
+            }
             Self::Stored { store, .. } => DynStore::change(&**store, code, owner, &change).await,
         }
     }
@@ -137,7 +140,9 @@ impl StoreAccess {
         limit: usize,
     ) -> Result<Vec<Arc<DetailedLink>>> {
         match self {
-            Self::Memory(store) => url_shortener::Store::search(&**store, owner, text, None, limit).await,
+            Self::Memory(store) => {
+                url_shortener::backend::Store::search(&**store, owner, text, None, limit).await
+            }
             Self::Stored { store, .. } => DynStore::search(&**store, owner, text, None, limit).await,
         }
     }

@@ -7,8 +7,6 @@
 #![doc = include_str!("../README.md")]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-#[doc(hidden)]
-pub use ::service::News;
 #[cfg(feature = "http")]
 pub use ::service::{self, page};
 pub use ::service::{Followed, Follower, Update};

@@ -57,7 +57,7 @@ pub(crate) struct Service(Child, pub(crate) SocketAddr);
 
 impl Service {
     fn start(folder: &Path, gateway: &Gateway) -> Self {
-        Waiting::start(&format!("--folder '{}'", folder.display()), gateway).answers()
+        Waiting::start(&format!("--data '{}'", folder.display()), gateway).answers()
     }
 }
 
@@ -117,7 +117,7 @@ impl Waiting {
 /// Two services with one server: the second takes over when the first is killed.
 fn a_service_that_stands_by_takes_over_with_all_that_was_accepted(program: &str) {
     let server = RedisServer::builder(program).start().unwrap();
-    takes_over(&format!("--url {} --lease 6s", server.url()));
+    takes_over(&format!("--backend {} --lease 6s", server.url()));
 }
 
 fn a_second_service_in_a_folder_stands_by_and_takes_over() {
@@ -128,7 +128,7 @@ fn a_second_service_in_a_folder_stands_by_and_takes_over() {
 fn a_service_is_not_ready_while_its_server_is_down(program: &str) {
     let mut server = RedisServer::builder(program).start().unwrap();
     // The service may send for this long without a sign of the server.
-    let place = format!("--url {} --lease 10min", server.url());
+    let place = format!("--backend {} --lease 10min", server.url());
     let service = Waiting::start(&place, &Gateway::start()).answers();
     let status = || ask(service.1, "GET", "/readyz", &Value::Null).unwrap().0;
     assert_eq!(status(), 200);

@@ -63,8 +63,8 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("bench --reminders --duration 1s", "no --duration"),
         ("bench --virtual-time", "leave it out"),
         ("bench --faults 'often 10%'", "the faults are later"),
-        ("serve --memory --folder x", "cannot be used with"),
-        ("serve --url scylla://127.0.0.1", "--backend takes redis://"),
+        ("serve --memory --data x", "cannot be used with"),
+        ("serve --backend scylla://127.0.0.1", "--backend takes redis://"),
         (
             "serve --memory --listen 127.0.0.1:0 --public-url example.com",
             "--public-url",

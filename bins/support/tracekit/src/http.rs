@@ -5,7 +5,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use rate_limiter::tower::ClientIp;
+use rate_limiter::{__private::identify, tower::ClientIp};
 
 const READ_METHODS: [&str; 2] = ["GET", "HEAD"];
 const OTHER_METHODS: [&str; 7] = ["POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE"];
@@ -54,8 +54,7 @@ pub(crate) fn client_key(cell: &str) -> Option<Cow<'_, str>> {
     let first = list.next()??;
     let is_list = list.next_back().is_none_or(|last| last.is_some());
     is_list.then(|| {
-        ClientIp::direct()
-            .identify(first.to_canonical())
+        identify(&ClientIp::direct(), first.to_canonical())
             .to_string()
             .into()
     })

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, bail};
 use encoding_rs::{Decoder, UTF_16BE, UTF_16LE};
 use flate2::read::MultiGzDecoder;
-use service::table::parts::encoding_of;
+use service::__private::encoding_of;
 
 use crate::text::{counted, trim};
 

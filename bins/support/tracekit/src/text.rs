@@ -2,7 +2,7 @@
 //! command.
 
 use bench::format::grouped;
-use service::table::parts::is_padding;
+use service::__private::is_padding;
 
 /// The most characters of a key or a line that are shown.
 const MAX_SHOWN: usize = 60;

@@ -8,7 +8,7 @@ use jiff::{
     fmt::strtime,
     tz::{Offset, TimeZone},
 };
-use service::table::{DateOrder, parts::DateFormat};
+use service::{__private::DateFormat, table::DateOrder};
 
 use crate::text::quoted;
 

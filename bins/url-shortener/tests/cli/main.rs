@@ -48,7 +48,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("bench --distribution hot", "zipf:EXPONENT"),
         ("serve --listen here", "--listen"),
         (
-            "serve --memory --listen 127.0.0.1:0 --base-url ftp://sho.rt",
+            "serve --memory --listen 127.0.0.1:0 --public-url ftp://sho.rt",
             "write it like https://example.com",
         ),
         ("serve --memory --listen 127.0.0.1:0 --create-quota many", "100/s"),
@@ -58,11 +58,11 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ),
         ("serve --memory --data x", "cannot be used with"),
         (
-            "serve --listen 127.0.0.1:0 --url kafka://127.0.0.1",
+            "serve --listen 127.0.0.1:0 --backend kafka://127.0.0.1",
             "takes clicks, by --clicks",
         ),
         (
-            "serve --listen 127.0.0.1:0 --url redis://127.0.0.1 --name 'a b'",
+            "serve --listen 127.0.0.1:0 --backend redis://127.0.0.1 --name 'a b'",
             "is not a valid name of links",
         ),
         (
@@ -78,7 +78,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
     }
 
     BINARY.refuses(
-        "serve --memory --listen 127.0.0.1:0 --owners /nowhere",
+        "serve --memory --listen 127.0.0.1:0 --tokens /nowhere",
         1,
         "/nowhere",
     );

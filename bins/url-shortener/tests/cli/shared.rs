@@ -40,7 +40,7 @@ fn services_share_links_and_count_each_click_once_though_one_is_killed(urls: &st
     let name = unique("links");
     let start = || {
         start_with(|_| {
-            ["--url", redis, "--name", &name, "--clicks", kafka]
+            ["--backend", redis, "--name", &name, "--clicks", kafka]
                 .map(str::to_owned)
                 .to_vec()
         })

@@ -36,10 +36,6 @@ use frame::{Content, FRAMES_MARKER, SNAPSHOT_MARKER, corrupt, read_entries, read
 pub use setup::header;
 use setup::read_header;
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "the old names stay at their paths")]
-pub use crate::deprecated::{begin, note};
-
 /// Rebuilds an exchange from its journal, which is read in pieces.
 ///
 /// ```

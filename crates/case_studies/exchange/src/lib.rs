@@ -19,7 +19,6 @@
 mod accounts;
 mod book;
 mod command;
-mod deprecated;
 mod engine;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -43,9 +42,6 @@ mod wire;
 pub use accounts::{Accounts, Balance};
 pub use book::{Book, MatchEvent};
 pub use command::{Action, Command, Outcome, Reply, Response, Trade};
-#[doc(hidden)]
-#[expect(deprecated, reason = "the old names stay at their paths")]
-pub use deprecated::{Answer, Met};
 pub use engine::{Exchange, Setup};
 pub use gateway::{Gateway, Trader};
 pub use market::{CancelReason, ClientOrder, Market, PastTrade, Rejection, Status};

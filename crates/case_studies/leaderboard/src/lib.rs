@@ -1,5 +1,5 @@
 //! [open]: crate::open
-//! [store]: crate::Store
+//! [store]: crate::backend::Store
 //! [single]: crate::Leaderboard
 //! [podium]: crate::Podium
 //! [backend]: crate::backend
@@ -9,10 +9,10 @@
 //!
 //! # How a report travels
 //!
-//! The service reads the body of a request into a [`Batch`], and calls [`Store::report`]. A store in memory,
-//! on disk or on Kafka encodes the batch as a command, writes that to its journal or topic, and applies it to
-//! the boards in memory, which are a pure function of all commands. The table of the present season stores
-//! the points, and sorts them when it is read next. The store on Redis runs a script that does the same in a
+//! The service reads the body of a request into a [`Batch`], and calls [`Store::report`](backend::Store::report).
+//! A store in memory, on disk or on Kafka encodes the batch as a command, writes that to its journal or topic, and
+//! applies it to the boards in memory, which are a pure function of all commands. The table of the present season
+//! stores the points, and sorts them when it is read next. The store on Redis runs a script that does the same in a
 //! sorted set. All stores share the rules for seasons, settings and ranks.
 //!
 //! On the single board, [`Leaderboard::raise`] stores the points of a participant, updates counters by points
@@ -21,7 +21,6 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod backend;
-mod deprecated;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod named;
@@ -30,9 +29,6 @@ mod single;
 use std::fmt;
 
 use backends::Result;
-#[doc(hidden)]
-#[expect(deprecated, reason = "the former names stay at their paths")]
-pub use deprecated::{HIGHEST_TOTAL, Shape};
 #[cfg(feature = "redis")]
 pub use named::RedisStore;
 #[cfg(feature = "disk")]
@@ -41,8 +37,6 @@ pub use named::disk::DiskStore;
 pub use named::http;
 #[cfg(feature = "kafka")]
 pub use named::kafka::KafkaStore;
-#[doc(hidden)]
-pub use named::store::Capability;
 pub use named::{
     batch::{Batch, Entry, MAX_POINTS},
     calendar::{Calendar, Period},
@@ -51,7 +45,7 @@ pub use named::{
     search::{Matches, search},
     season::Season,
     settings::{Options, Scoring, Settings, Ties},
-    store::{BoardDetails, BoardInfo, DynStore, Reported, Row, Store},
+    store::{BoardInfo, DynStore, Reported, Row},
 };
 #[cfg(feature = "redis")]
 pub use single::RedisBoard;

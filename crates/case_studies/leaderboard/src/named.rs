@@ -1,5 +1,5 @@
 //! Named boards: participants with ids, seasons and settings, as the service offers them. They are in memory,
-//! on disk, on Redis or on Kafka. Their contract is [`Store`](crate::Store).
+//! on disk, on Redis or on Kafka. Their contract is [`Store`](crate::backend::Store).
 
 pub(crate) mod batch;
 pub(crate) mod calendar;

@@ -124,18 +124,17 @@ impl Center {
     /// A dropped call has accepted everything or nothing. It is safe to repeat with a
     /// [key](Notification::key).
     pub async fn send_all(&self, notifications: &[Notification]) -> Result<Vec<Receipt>> {
-        self.queue().put(&self.prepare(notifications)?).await
+        self.send_with_fingerprints(notifications, &[]).await
     }
 
-    /// Accepts notifications by [`Queue::put_with_fingerprints`].
-    #[cfg(feature = "http")]
+    /// Accepts notifications with the fingerprints of their requests; see [`Queue::put`].
     pub(crate) async fn send_with_fingerprints(
         &self,
         notifications: &[Notification],
         fingerprints: &[u64],
     ) -> Result<Vec<Receipt>> {
         let prepared = self.prepare(notifications)?;
-        self.queue().put_with_fingerprints(&prepared, fingerprints).await
+        self.queue().put(&prepared, fingerprints).await
     }
 
     /// Checks new notifications, and returns them as they go into the queue.
@@ -259,7 +258,7 @@ impl Center {
             );
 
             // The next provider is tried only if this one cannot take the message now.
-            if !matches!(outcome, Outcome::Later { .. }) {
+            if !matches!(outcome, Outcome::Later { .. } | Outcome::RecipientDeferred { .. }) {
                 break;
             }
         }

@@ -45,7 +45,6 @@ mod timers;
 mod waiting;
 
 pub(crate) use changes::Change;
-pub(crate) use completion::ProviderKind;
 use dead_letters::{DeadEntry, EvictedLetter};
 use entry::Handle;
 pub(crate) use entry::{Delivery, Entry, Progress, Report};

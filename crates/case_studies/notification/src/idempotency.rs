@@ -19,7 +19,7 @@ pub(crate) struct IdempotencyKeys {
 pub(crate) struct Claim {
     pub(crate) id: u64,
     pub(crate) at: Time,
-    /// See [`Queue::put_with_fingerprints`](crate::Queue::put_with_fingerprints).
+    /// See [`Queue::put`](crate::Queue::put).
     pub(crate) fingerprint: Option<u64>,
 }
 

@@ -17,10 +17,13 @@ use backends::{Error, ErrorKind, Result};
 use clock::{Clock, Time};
 
 use crate::{
-    delivery_queue::{Change, Delivery, DeliveryQueue, Entry, ProviderKind},
+    delivery_queue::{Change, Delivery, DeliveryQueue, Entry},
     notification::{Channel, Channels, Notification, RecipientId},
     provider::{BoxFuture, OutgoingMessage},
-    queue::{Counts, DeadLetter, Queue, Receipt, Recurring, Settings, Settled, Status, Throttle, Verdict},
+    queue::{
+        Counts, DeadLetter, ProviderKind, Queue, Receipt, Recurring, Settings, Settled, Status, Throttle,
+        Verdict,
+    },
     shared_queue::SharedQueue,
     zone::Zone,
 };
@@ -328,11 +331,7 @@ impl Drop for TakenMessages<'_> {
 }
 
 impl<J: Journal> Queue for JournaledQueue<J> {
-    fn put<'a>(&'a self, notifications: &'a [Notification]) -> BoxFuture<'a, Result<Vec<Receipt>>> {
-        self.put_with_fingerprints(notifications, &[])
-    }
-
-    fn put_with_fingerprints<'a>(
+    fn put<'a>(
         &'a self,
         notifications: &'a [Notification],
         fingerprints: &'a [u64],
@@ -355,23 +354,14 @@ impl<J: Journal> Queue for JournaledQueue<J> {
         Box::pin(self.queue.wait_for_capacity())
     }
 
-    fn take(
-        &self,
-        channel: Channel,
-        reserved: bool,
-        max: usize,
-    ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>> {
-        Box::pin(self.take_batch(channel, reserved, max, None))
-    }
-
-    fn take_throttled<'a>(
+    fn take<'a>(
         &'a self,
         channel: Channel,
         reserved: bool,
         max: usize,
-        throttle: &'a dyn Throttle,
+        throttle: Option<&'a dyn Throttle>,
     ) -> BoxFuture<'a, Result<Vec<OutgoingMessage>>> {
-        Box::pin(self.take_batch(channel, reserved, max, Some(throttle)))
+        Box::pin(self.take_batch(channel, reserved, max, throttle))
     }
 
     fn set_waiting(&self, message: &OutgoingMessage, is_waiting: bool) -> bool {
@@ -382,16 +372,8 @@ impl<J: Journal> Queue for JournaledQueue<J> {
         self.journal.has_valid_lease()
     }
 
-    fn settle(&self, batch: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.change("settle", |queue, now| {
-            queue.settle(now, batch, ProviderKind::Sending);
-        }))
-    }
-
-    fn settle_recorded(&self, batch: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.change("settle", |queue, now| {
-            queue.settle(now, batch, ProviderKind::Recording);
-        }))
+    fn settle(&self, batch: Vec<Settled>, provider: ProviderKind) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.change("settle", move |queue, now| queue.settle(now, batch, provider)))
     }
 
     fn was_recorded(&self, id: u64) -> BoxFuture<'_, Result<[Option<bool>; 3]>> {
@@ -469,16 +451,12 @@ impl<J: Journal> Queue for JournaledQueue<J> {
 macro_rules! delegate_queue {
     ($name:ty) => {
         impl Queue for $name {
-            fn put<'a>(&'a self, notifications: &'a [Notification]) -> BoxFuture<'a, Result<Vec<Receipt>>> {
-                self.0.put(notifications)
-            }
-
-            fn put_with_fingerprints<'a>(
+            fn put<'a>(
                 &'a self,
                 notifications: &'a [Notification],
                 fingerprints: &'a [u64],
             ) -> BoxFuture<'a, Result<Vec<Receipt>>> {
-                self.0.put_with_fingerprints(notifications, fingerprints)
+                self.0.put(notifications, fingerprints)
             }
 
             fn fingerprints<'a>(&'a self, keys: &'a [Box<str>]) -> BoxFuture<'a, Result<Vec<Option<u64>>>> {
@@ -489,23 +467,14 @@ macro_rules! delegate_queue {
                 self.0.room()
             }
 
-            fn take(
-                &self,
-                channel: Channel,
-                reserved: bool,
-                max: usize,
-            ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>> {
-                self.0.take(channel, reserved, max)
-            }
-
-            fn take_throttled<'a>(
+            fn take<'a>(
                 &'a self,
                 channel: Channel,
                 reserved: bool,
                 max: usize,
-                throttle: &'a dyn $crate::queue::Throttle,
+                throttle: Option<&'a dyn Throttle>,
             ) -> BoxFuture<'a, Result<Vec<OutgoingMessage>>> {
-                self.0.take_throttled(channel, reserved, max, throttle)
+                self.0.take(channel, reserved, max, throttle)
             }
 
             fn set_waiting(&self, message: &OutgoingMessage, is_waiting: bool) -> bool {
@@ -516,12 +485,8 @@ macro_rules! delegate_queue {
                 self.0.may_send()
             }
 
-            fn settle(&self, batch: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
-                self.0.settle(batch)
-            }
-
-            fn settle_recorded(&self, batch: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
-                self.0.settle_recorded(batch)
+            fn settle(&self, batch: Vec<Settled>, provider: ProviderKind) -> BoxFuture<'_, Result<()>> {
+                self.0.settle(batch, provider)
             }
 
             fn was_recorded(&self, id: u64) -> BoxFuture<'_, Result<[Option<bool>; 3]>> {

@@ -35,7 +35,6 @@ mod content;
     allow(dead_code, reason = "queues on servers use all of it")
 )]
 mod delivery_queue;
-mod deprecated;
 #[cfg(feature = "disk")]
 mod disk;
 #[cfg(feature = "channels")]
@@ -130,9 +129,6 @@ pub use zone::Zone;
 
 #[cfg(feature = "scylla")]
 pub use self::scylla::CqlRecipientStore;
-
-#[doc(hidden)]
-pub use self::{backend::Settled, deprecated::*};
 
 /// The longest start of `text` that has at most `max_bytes`.
 fn truncate(text: &str, max_bytes: usize) -> &str {

@@ -8,11 +8,12 @@ use clock::{Clock, WallClock};
 use parking_lot::Mutex;
 
 use crate::{
-    delivery_queue::ProviderKind,
     idempotency::{Claim, IdempotencyKeys},
     notification::{Channel, Channels, Notification, RecipientId},
     provider::{BoxFuture, MAX_WORKER_WAIT, OutgoingMessage},
-    queue::{Counts, DeadLetter, Queue, Receipt, Recurring, Settings, Settled, Status, Throttle},
+    queue::{
+        Counts, DeadLetter, ProviderKind, Queue, Receipt, Recurring, Settings, Settled, Status, Throttle,
+    },
     shared_queue::SharedQueue,
     zone::Zone,
 };
@@ -104,11 +105,7 @@ impl Default for Memory {
 }
 
 impl Queue for Memory {
-    fn put<'a>(&'a self, notifications: &'a [Notification]) -> BoxFuture<'a, Result<Vec<Receipt>>> {
-        self.put_with_fingerprints(notifications, &[])
-    }
-
-    fn put_with_fingerprints<'a>(
+    fn put<'a>(
         &'a self,
         notifications: &'a [Notification],
         fingerprints: &'a [u64],
@@ -127,33 +124,17 @@ impl Queue for Memory {
         Box::pin(self.queue.wait_for_capacity())
     }
 
-    fn take(
-        &self,
-        channel: Channel,
-        reserved: bool,
-        max: usize,
-    ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>> {
-        Box::pin(async move {
-            // Nothing is stored, so the changes are dropped.
-            let (batch, ()) = self.queue.take(channel, reserved, max, None, drop).await?;
-            Ok(batch)
-        })
-    }
-
-    fn take_throttled<'a>(
+    fn take<'a>(
         &'a self,
         channel: Channel,
         reserved: bool,
         max: usize,
-        throttle: &'a dyn Throttle,
+        throttle: Option<&'a dyn Throttle>,
     ) -> BoxFuture<'a, Result<Vec<OutgoingMessage>>> {
         Box::pin(async move {
             self.queue.check_open("take")?;
-            let error = match self
-                .queue
-                .take(channel, reserved, max, Some(throttle), drop)
-                .await
-            {
+            // Nothing is stored, so the changes are dropped.
+            let error = match self.queue.take(channel, reserved, max, throttle, drop).await {
                 Ok((batch, ())) => return Ok(batch),
                 Err(error) => error,
             };
@@ -161,7 +142,7 @@ impl Queue for Memory {
             // What is left after `close` is lost, so a worker that has only waited for a permit sends one more batch.
             let mut batch = Vec::new();
             self.queue.with(|queue, now| {
-                if throttle.delay(1) <= MAX_WORKER_WAIT {
+                if throttle.is_some_and(|throttle| throttle.delay(1) <= MAX_WORKER_WAIT) {
                     queue.take(now, channel, reserved, max, &mut batch);
                 }
             });
@@ -178,16 +159,8 @@ impl Queue for Memory {
         true
     }
 
-    fn settle(&self, settled: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
-        self.queue
-            .with(|queue, now| queue.settle(now, settled, ProviderKind::Sending));
-        Box::pin(async { Ok(()) })
-    }
-
-    /// As `settle`, for messages that a provider has only recorded instead of sending them.
-    fn settle_recorded(&self, settled: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
-        self.queue
-            .with(|queue, now| queue.settle(now, settled, ProviderKind::Recording));
+    fn settle(&self, settled: Vec<Settled>, provider: ProviderKind) -> BoxFuture<'_, Result<()>> {
+        self.queue.with(|queue, now| queue.settle(now, settled, provider));
         Box::pin(async { Ok(()) })
     }
 

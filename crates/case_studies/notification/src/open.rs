@@ -95,7 +95,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue
 /// Returns the queue and the store that `backend` keeps under `name`, so that all callers share them. A queue
 /// that was closed fails an empty `put`, and is then replaced by a new one.
 async fn open_in_memory(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>, Arc<dyn RecipientStore>)> {
-    let check_queue = async |queue: Arc<dyn Queue>| queue.put(&[]).await.map(drop);
+    let check_queue = async |queue: Arc<dyn Queue>| queue.put(&[], &[]).await.map(drop);
     let queue = in_memory(backend, name, check_queue, || {
         Ok(Arc::new(Memory::new()) as Arc<dyn Queue>)
     })

@@ -15,9 +15,6 @@ use crate::{
 /// A boxed future, as the methods of object-safe traits return it.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// The reason of an [`Outcome::Later`] for a mail that has only waited for its turn, which is no attempt.
-pub(crate) const CONNECTIONS_BUSY: &str = "all connections that the mail server allows are busy";
-
 /// The longest that a worker waits for a guard with a message in hand. For a longer wait, it postpones the message.
 pub(crate) const MAX_WORKER_WAIT: Duration = Duration::from_secs(1);
 
@@ -70,6 +67,7 @@ impl OutgoingMessage {
 /// | reply | outcome |
 /// |---|---|
 /// | temporary: SMTP 4xx, HTTP 425, 429, 503, or any rejection with `Retry-After` | `Later` |
+/// | SMTP 4.1.x or 4.2.x for the recipient, such as a full mailbox | `RecipientDeferred` |
 /// | your account is rejected: SMTP 530, 534, 535, 538, or HTTP 401, 402, 403, 407 | `Later` |
 /// | HTTP 408, 500, 502, 504, or no reply | `Unknown`, so the retry is marked as a duplicate |
 /// | SMTP 5.1.x for the recipient, or HTTP 404, 410 from a push service | `Gone` |
@@ -86,6 +84,17 @@ pub enum Outcome {
         /// The reason, in the provider's words.
         why: Box<str>,
     },
+    /// Like `Later`, for a cause that concerns only this recipient, such as a full mailbox. [Guards](Guard) are told
+    /// that the provider works, so a circuit breaker does not stop the messages to others.
+    RecipientDeferred {
+        /// The pause that the provider requested, if any.
+        after: Option<Duration>,
+        /// The reason, in the provider's words.
+        why: Box<str>,
+    },
+    /// The message has waited in vain for its turn, such as for a free connection, and nothing of it was sent. This
+    /// counts as no attempt and no failure: the next provider is tried, and then this one again without a backoff.
+    Busy,
     /// It is unknown whether the provider has the message: the connection broke, or no reply came.
     Unknown {
         /// What was observed.
@@ -146,12 +155,6 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
     /// called under the lock of the queue, so it should not block.
     fn can_reach(&self, _profile: &Profile) -> bool {
         true
-    }
-
-    /// Whether a failed attempt with this outcome concerns only its recipient, as a full mailbox does. Guards
-    /// are then told that the provider works, so a circuit breaker does not stop the messages to others.
-    fn is_recipient_failure(&self, _outcome: &Outcome) -> bool {
-        false
     }
 
     /// The workers that the provider needs.

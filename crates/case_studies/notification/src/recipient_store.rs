@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use backends::{Error, ErrorKind, Result};
+use backends::Result;
 
 use crate::{notification::RecipientId, profile::Profile, provider::BoxFuture};
 
@@ -40,23 +40,14 @@ pub trait RecipientStore: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Errors of the backend. The default returns [`Unsupported`](ErrorKind::Unsupported).
-    fn load_category_names(&self) -> BoxFuture<'_, Result<Option<String>>> {
-        Box::pin(async { Err(keeps_no_names()) })
-    }
+    /// Errors of the backend.
+    fn load_category_names(&self) -> BoxFuture<'_, Result<Option<String>>>;
 
     /// Stores a text in which [`Recipients::open_by_name`](crate::Recipients::open_by_name) has the names of
     /// the categories.
     ///
     /// # Errors
     ///
-    /// Errors of the backend. The default returns [`Unsupported`](ErrorKind::Unsupported).
-    fn save_category_names(&self, _names: String) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async { Err(keeps_no_names()) })
-    }
-}
-
-fn keeps_no_names() -> Error {
-    let text = "this recipient store does not support category names";
-    Error::new(ErrorKind::Unsupported, "notification", "open", text)
+    /// Errors of the backend.
+    fn save_category_names(&self, names: String) -> BoxFuture<'_, Result<()>>;
 }

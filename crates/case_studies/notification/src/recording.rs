@@ -4,6 +4,7 @@ use std::{collections::VecDeque, future::pending, str::FromStr};
 
 use backends::{Error, Result};
 use parking_lot::Mutex;
+use service::quote;
 
 use crate::{
     backoff::mix,
@@ -68,7 +69,7 @@ impl FromStr for Faults {
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             faults.set(part).ok_or_else(|| {
                 let text = format!(
-                    "{part:?} is not a valid fault: write a name and a percentage, like \"later 10%\"; the faults are {FAULTS}"
+                    "{} is not a valid fault: write a name and a percentage, like \"later 10%\"; the faults are {FAULTS}", quote(part)
                 );
                 invalid("parse", text)
             })?;

@@ -145,7 +145,10 @@ impl ServerQueue {
         const BACKEND: &str = "kafka";
 
         if name.contains(':') {
-            let text = format!("{name:?} is not a valid name for a Kafka topic, because it contains a colon");
+            let text = format!(
+                "{} is not a valid name for a Kafka topic, because it contains a colon",
+                service::quote(name)
+            );
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "open", text));
         }
 

@@ -95,7 +95,10 @@ pub(super) fn attempt_failed(
     outcome: &Outcome,
 ) {
     #[cfg(feature = "tracing")]
-    if let Outcome::Later { why: reason, .. } | Outcome::Unknown { why: reason } = outcome {
+    if let Outcome::Later { why: reason, .. }
+    | Outcome::RecipientDeferred { why: reason, .. }
+    | Outcome::Unknown { why: reason } = outcome
+    {
         let &OutgoingMessage {
             id, channel, attempt, ..
         } = message;

@@ -85,7 +85,7 @@ impl Templates {
             if templates.iter().any(|known| known.name == *name) {
                 return Err(invalid(
                     "read templates",
-                    format!("two templates are called {name:?}"),
+                    format!("two templates are called {}", quote(name)),
                 ));
             }
 
@@ -97,7 +97,7 @@ impl Templates {
             if texts.into_iter().any(|text| parse(text).is_none()) {
                 return Err(invalid(
                     "read templates",
-                    format!("template {name:?}: {{{{ without }}}}"),
+                    format!("template {}: {{{{ without }}}}", quote(name)),
                 ));
             }
 
@@ -201,7 +201,9 @@ fn fill(text: &str, content: &Content, format: Format) -> Result<String> {
             // In Mustache, three braces insert HTML. Here they do not, so this use of them is refused.
             Token::Field { name, is_raw: true } if writer.is_in_html_content() => {
                 let text = format!(
-                    "template {template:?} cannot insert {name:?} as HTML; use two braces, not three"
+                    "template {} cannot insert {} as HTML; use two braces, not three",
+                    quote(template),
+                    quote(name)
                 );
                 return Err(invalid("render", text));
             }
@@ -209,7 +211,7 @@ fn fill(text: &str, content: &Content, format: Format) -> Result<String> {
                 let Some(value) = content.field(name) else {
                     return Err(invalid(
                         "render",
-                        format!("template {template:?} needs the field {name:?}"),
+                        format!("template {} needs the field {}", quote(template), quote(name)),
                     ));
                 };
                 writer.push_value(value, is_raw);

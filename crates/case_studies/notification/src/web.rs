@@ -59,10 +59,6 @@ pub(crate) use json::bare_message;
 pub use new_notification::NewNotification;
 use state::AppState;
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "the names of 0.1.0 stay at their paths")]
-pub use crate::deprecated::http::{Order, Reach};
-
 const OPENAPI: &str = include_str!("web/api.json");
 const MAX_BODY_BYTES: usize = 64 << 10;
 

@@ -1,30 +1,25 @@
 //! Keeps error messages short, however long the input is that they repeat.
 
-use std::fmt;
-
-/// How many characters of its input [`quote`] shows.
-const MAX_QUOTED_CHARS: usize = 60;
 /// How many characters of one word [`shorten`] keeps.
-#[cfg(any(feature = "http", feature = "table"))]
 const MAX_WORD_CHARS: usize = 200;
 
-/// Displays input in a message: in quotation marks, with control characters escaped, and cut after 60
-/// characters.
-///
-/// ```
-/// assert_eq!(format!("there is no board {}", service::quote("a\tb")), r#"there is no board "a\tb""#);
-/// ```
+/// Returns the text of an error of the JSON parser, with at most 100 characters of the input.
+#[cfg(feature = "http")]
 #[must_use]
-pub fn quote(text: &str) -> impl fmt::Display {
-    match text.char_indices().nth(MAX_QUOTED_CHARS) {
-        Some((end, _)) => format!("{:?}", format!("{}…", &text[..end])),
-        None => format!("{text:?}"),
+pub fn json_reason(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+
+    // Serde repeats the whole input before what it has expected. The messages of our own types have already cut
+    // theirs, and go on with an explanation that has to stay.
+    if text.contains(", expected ") {
+        backends::__private::excerpt(text)
+    } else {
+        text
     }
 }
 
 /// Cuts very long words, and then the middle of a message that has more than `max_length` bytes. Its
 /// beginning says what is wrong, and its end often what to do.
-#[cfg(any(feature = "http", feature = "table"))]
 pub(crate) fn shorten(message: Box<str>, max_length: usize) -> Box<str> {
     // Such a message is neither too long, nor can it contain a word that is.
     if message.len() <= max_length.min(MAX_WORD_CHARS) {
@@ -39,7 +34,6 @@ pub(crate) fn shorten(message: Box<str>, max_length: usize) -> Box<str> {
 }
 
 /// Replaces the end of each word of more than [`MAX_WORD_CHARS`] characters by an ellipsis.
-#[cfg(any(feature = "http", feature = "table"))]
 fn cut_long_words(text: &str) -> String {
     let mut shortened = String::new();
     let mut word_chars = 0;
@@ -56,7 +50,6 @@ fn cut_long_words(text: &str) -> String {
 }
 
 /// Replaces the middle of a longer text by an ellipsis, so that it has at most `max_length` bytes.
-#[cfg(any(feature = "http", feature = "table"))]
 fn cut_middle(text: &mut String, max_length: usize) {
     let bytes_per_side = (max_length - '…'.len_utf8()) / 2;
 

@@ -16,9 +16,11 @@
 )]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+#[doc(hidden)]
+pub mod __private;
 #[cfg(feature = "http")]
 mod access;
-mod deprecated;
+#[cfg(any(feature = "http", feature = "table"))]
 mod excerpt;
 mod followed;
 #[cfg(feature = "http")]
@@ -47,9 +49,8 @@ mod tokens;
 
 #[cfg(feature = "http")]
 pub use access::{Access, Permit};
-#[doc(hidden)]
-pub use deprecated::News;
-pub use excerpt::quote;
+#[doc(inline)]
+pub use backends::__private::quote;
 pub use followed::{Followed, Follower, Update};
 #[cfg(feature = "http")]
 pub use problem::Problem;

@@ -118,7 +118,7 @@ fn invalid(text: &str, reason: &str) -> Error {
     let subject = if text.contains(['@', '?']) {
         "the URL".to_owned()
     } else {
-        quote(text).to_string()
+        quote(text)
     };
     let message = format!("{subject} {reason}; write it like https://example.com or https://example.com/go");
     Error::new(ErrorKind::Config, "any", "public_url", message)

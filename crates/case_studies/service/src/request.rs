@@ -9,7 +9,7 @@ use axum::{
 };
 use serde::de::DeserializeOwned;
 
-use crate::{Problem, excerpt::shorten, quote};
+use crate::{Problem, excerpt::json_reason, quote};
 
 /// Extracts the parameters of a path like [`Path`], but rejects a request with a [`Problem`].
 #[derive(Debug)]
@@ -88,11 +88,8 @@ fn format_size(bytes: usize) -> String {
 ///
 /// Returns a 400 with the line and the column if the body is not JSON, or does not fit `T`.
 pub fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
-    const MAX_REASON_LENGTH: usize = 400;
-
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-    serde_json::from_slice(body)
-        .map_err(|error| Problem::bad_request(shorten(error.to_string().into(), MAX_REASON_LENGTH)))
+    serde_json::from_slice(body).map_err(|error| Problem::bad_request(json_reason(&error)))
 }
 
 /// Parses a submitted form that may have these `fields`, and returns their values by name.

@@ -32,14 +32,14 @@
 
 mod choice;
 mod column;
-mod encoding;
-mod error;
+pub(crate) mod encoding;
+pub(crate) mod error;
 mod formula;
 mod layout;
 mod number;
 mod reader;
-mod records;
-mod time;
+pub(crate) mod records;
+pub(crate) mod time;
 mod writer;
 
 pub use choice::ColumnChoice;
@@ -49,14 +49,3 @@ pub use number::{Decimal, DecimalMark};
 pub use reader::{Row, Table};
 pub use time::DateOrder;
 pub use writer::Writer;
-
-/// The parts of the reader for the replay of traces, which reads a file line by line. They are not a stable API.
-#[doc(hidden)]
-pub mod parts {
-    pub use super::{
-        encoding::encoding_of,
-        error::list_choices,
-        records::{is_padding, split_row},
-        time::DateFormat,
-    };
-}

@@ -178,7 +178,10 @@ impl FromStr for Role {
             "write" | "send" => Ok(Self::Write),
             "operate" => Ok(Self::Operate),
             _ => {
-                let message = format!("{text:?} is not one of the roles read, write and operate");
+                let message = format!(
+                    "{} is not one of the roles read, write and operate",
+                    crate::quote(text)
+                );
                 Err(Error::new(ErrorKind::Config, "any", "role", message))
             }
         }

@@ -255,7 +255,12 @@ async fn leaderboard(backend: &Backend) -> Outcome {
 
     let boards = leaderboard::open(backend, NAME).await?;
     boards
-        .save("sprint", &Settings::default(), WallClock.now())
+        .save_with_options(
+            "sprint",
+            &Settings::default(),
+            &leaderboard::Options::default(),
+            WallClock.now(),
+        )
         .await?;
 
     let mut points = Batch::default();

@@ -10,8 +10,9 @@ use tokio::runtime::Handle;
 
 use self::texts::{LinkText, Texts};
 use super::{
-    Batch, Capability, Change, ClickStore, ClickTotals, Clicks, Code, Created, DetailedLink, Link, NewLink,
-    Store, details::Pattern,
+    ClickTotals, Clicks, Code, Created, DetailedLink, Link,
+    backend::{Batch, Capability, Change, ClickStore, NewLink, Store},
+    details::Pattern,
 };
 
 mod texts;

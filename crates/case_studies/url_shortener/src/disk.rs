@@ -21,8 +21,10 @@ use self::{
     schema::MIGRATIONS,
 };
 use super::{
-    Batch, Capability, Change, ClickStore, ClickTotals, Clicks, Code, Created, DetailedLink, Key, Link,
-    NewLink, Numbering, Store, details::Pattern, store::full,
+    ClickTotals, Clicks, Code, Created, DetailedLink, Key, Link, Numbering,
+    backend::{Batch, Capability, Change, ClickStore, NewLink, Store},
+    details::Pattern,
+    store::full,
 };
 
 mod clicks;
@@ -283,6 +285,10 @@ impl Store for DiskStore {
         });
 
         Ok(moved.await? as u64)
+    }
+
+    fn identity(&self) -> Option<u32> {
+        None
     }
 
     async fn health(&self) -> Result<()> {

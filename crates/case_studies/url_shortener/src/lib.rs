@@ -21,7 +21,6 @@ pub mod backend;
 mod cached;
 mod clicks;
 mod code;
-mod deprecated;
 mod details;
 #[cfg(feature = "disk")]
 mod disk;
@@ -46,15 +45,10 @@ mod target;
 mod thread_shard;
 mod words;
 
-#[doc(hidden)]
-pub use backend::{Batch, BoxFuture, Capability, Change, Click, ClickStore, NewLink, Store};
 #[cfg(feature = "cache")]
 pub use cached::Cached;
 pub use clicks::{ClickTotals, Clicks, Referrer};
 pub use code::Code;
-#[doc(hidden)]
-#[expect(deprecated, reason = "the names of version 0.1.0 stay at their paths")]
-pub use deprecated::{Request, Unfit, Wish};
 pub use details::{DetailedLink, Details};
 #[cfg(feature = "disk")]
 pub use disk::DiskStore;

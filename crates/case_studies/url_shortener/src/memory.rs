@@ -33,8 +33,12 @@ use self::{
     slot::{ListEntry, Slot, to_stored},
 };
 use super::{
-    Batch, Capability, Change, ClickStore, ClickTotals, Clicks, Code, Created, DetailedLink, Details, Link,
-    NewLink, Numbering, Store, Target, details::Pattern, store::full, system::from_seconds, words::is_barred,
+    ClickTotals, Clicks, Code, Created, DetailedLink, Details, Link, Numbering, Target,
+    backend::{Batch, Capability, Change, ClickStore, NewLink, Store},
+    details::Pattern,
+    store::full,
+    system::from_seconds,
+    words::is_barred,
 };
 
 mod aliases;
@@ -605,6 +609,10 @@ impl Store for Memory {
         }
 
         Ok(moved.len() as u64)
+    }
+
+    fn identity(&self) -> Option<u32> {
+        None
     }
 
     async fn health(&self) -> Result<()> {

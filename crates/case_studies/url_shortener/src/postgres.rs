@@ -24,8 +24,9 @@ use tokio::sync::Mutex;
 
 use self::batches::Batches;
 use super::{
-    Batch, Capability, Change, ClickStore, ClickTotals, Clicks, Code, Created, DetailedLink, Details,
-    IdempotencyKey, Key, Link, NewLink, Numbering, Referrer, Store, Target,
+    ClickTotals, Clicks, Code, Created, DetailedLink, Details, IdempotencyKey, Key, Link, Numbering,
+    Referrer, Target,
+    backend::{Batch, Capability, Change, ClickStore, NewLink, Store},
     details::Pattern,
     store::full,
     system::{from_seconds, seconds},

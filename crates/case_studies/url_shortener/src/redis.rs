@@ -8,8 +8,9 @@ use clock::Time;
 
 use self::client::Client;
 use super::{
-    Batch, Capability, Change, ClickStore, ClickTotals, Clicks, Code, Created, DetailedLink, Link, NewLink,
-    Store, details::Pattern,
+    ClickTotals, Clicks, Code, Created, DetailedLink, Link,
+    backend::{Batch, Capability, Change, ClickStore, NewLink, Store},
+    details::Pattern,
 };
 
 mod change;

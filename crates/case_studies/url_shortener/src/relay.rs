@@ -23,8 +23,8 @@ use pubsub::{Bus, Cause, Event, Message, Options, Start, Subscription, Topic};
 use tokio::time::sleep;
 
 use super::{
-    Batch, Capability, Change, Click, ClickStore, ClickTotals, Clicks, Code, Created, DetailedLink, Link,
-    NewLink, Referrer, Store,
+    ClickTotals, Clicks, Code, Created, DetailedLink, Link, Referrer,
+    backend::{Batch, Capability, Change, Click, ClickStore, NewLink, Store},
 };
 
 /// A store that sends its clicks over a bus.

@@ -21,8 +21,9 @@ use self::{
     read::PAGE_SIZE,
 };
 use super::{
-    Batch, Capability, Change, ClickStore, ClickTotals, Clicks, Code, Created, DetailedLink, Details, Link,
-    NewLink, Store, details::Pattern,
+    ClickTotals, Clicks, Code, Created, DetailedLink, Details, Link,
+    backend::{Batch, Capability, Change, ClickStore, NewLink, Store},
+    details::Pattern,
 };
 
 mod change;

@@ -5,20 +5,21 @@
 
 use std::{error, fmt, sync::Arc, time::Duration};
 
-use backends::{Error, Result};
+use backends::{__private::excerpt, Error, Result, RetryClass};
 use clock::{Clock, Time, WallClock};
 use url::Host;
 
-#[cfg(feature = "http")]
-use super::{Batch, clicks::new_writer_id};
 use super::{
-    Change, ClickTotals, Clicks, Code, Created, DetailedLink, Details, DynStore, IdempotencyKey, InvalidUrl,
-    Link, NewLink, Referrer, Target,
+    ClickTotals, Clicks, Code, Created, DetailedLink, Details, DynStore, IdempotencyKey, InvalidUrl, Link,
+    Referrer, Target,
+    backend::{Change, NewLink},
     clicks::{Click, ClickQueue},
     details::normalize_title,
     system::seconds,
     words::is_reserved,
 };
+#[cfg(feature = "http")]
+use super::{backend::Batch, clicks::new_writer_id};
 
 /// Creates short URLs, resolves them, and counts their clicks.
 ///
@@ -657,6 +658,7 @@ impl fmt::Display for CreateError {
         match self {
             Self::Unfit(invalid) => invalid.fmt(f),
             Self::RefusedHost(host) => {
+                let host = excerpt(host);
                 write!(
                     f,
                     "links to {host} are refused because that host is treated as a URL shortener, and a short URL cannot lead to another one"
@@ -678,7 +680,11 @@ impl error::Error for CreateError {
         match self {
             Self::Unfit(error) => Some(error),
             Self::Store(error) => Some(error),
-            _ => None,
+            Self::RefusedHost(_)
+            | Self::BadAlias
+            | Self::ReservedAlias
+            | Self::AliasTaken
+            | Self::RequestDiffers => Some(&RetryClass::Refused),
         }
     }
 }

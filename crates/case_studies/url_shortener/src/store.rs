@@ -10,7 +10,9 @@ use backends::{Error, ErrorKind, Result};
 use clock::Time;
 
 use super::{
-    Batch, Change, ClickTotals, Clicks, Code, DetailedLink, Target, details::Pattern, system::seconds,
+    ClickTotals, Clicks, Code, DetailedLink, Target,
+    backend::{Batch, Change},
+    system::seconds,
     target::renormalize,
 };
 
@@ -205,14 +207,10 @@ backends::contract! {
 
         /// The link of a code with its details, even if it has expired or was removed. Cancel safe.
         ///
-        /// By default, no link has details.
-        ///
         /// # Errors
         ///
         /// Fails if the backend is not available, or was closed.
-        fn find_detailed(&self, code: &Code) -> impl Future<Output = Result<Option<Arc<DetailedLink>>>> + Send {
-            async move { Ok(self.find(code).await?.map(|link| Arc::new(link.into()))) }
-        }
+        fn find_detailed(&self, code: &Code) -> impl Future<Output = Result<Option<Arc<DetailedLink>>>> + Send;
 
         /// Changes a link; returns `false` if `owner` has no link with this code. From then on, a link with
         /// another URL is separate: a request for the old or the new URL gets another code.
@@ -221,18 +219,14 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Unsupported`](ErrorKind::Unsupported) by default; otherwise if the backend is not available.
+        /// Fails if the backend is not available, or was closed; with [`Unsupported`](ErrorKind::Unsupported) on
+        /// CQL if the table for details is missing, and the user may not create it.
         fn change(
             &self,
             code: &Code,
             owner: &str,
             change: &Change<'_>,
-        ) -> impl Future<Output = Result<bool>> + Send {
-            async move {
-                let _ = (code, owner, change);
-                Err(unsupported(self.capability(), "change"))
-            }
-        }
+        ) -> impl Future<Output = Result<bool>> + Send;
 
         /// Makes the alias of a removed link available again; returns `false` if `owner` has removed no link
         /// with this alias. Codes stay assigned for ever.
@@ -241,19 +235,12 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Unsupported`](ErrorKind::Unsupported) by default; otherwise if the backend is not available.
-        fn free(&self, alias: &Code, owner: &str) -> impl Future<Output = Result<bool>> + Send {
-            async move {
-                let _ = (alias, owner);
-                Err(unsupported(self.capability(), "free"))
-            }
-        }
+        /// Fails if the backend is not available, or was closed.
+        fn free(&self, alias: &Code, owner: &str) -> impl Future<Output = Result<bool>> + Send;
 
         /// Lists up to `limit` links of `owner` whose code, URL or title contains `text` ignoring case, the
         /// newest first, without removed ones. With `after`, the list continues behind that code. Cancel
         /// safe.
-        ///
-        /// By default, this reads all links from [`list`](Self::list).
         ///
         /// # Errors
         ///
@@ -264,37 +251,15 @@ backends::contract! {
             text: &str,
             after: Option<&Code>,
             limit: usize,
-        ) -> impl Future<Output = Result<Vec<Arc<DetailedLink>>>> + Send {
-            async move {
-                let pattern = Pattern::new(text);
-                let mut last = after.copied();
-                let mut found = Vec::new();
-
-                while found.len() < limit {
-                    let page = self.list(owner, last.as_ref(), 1_000).await?;
-                    let Some(end) = page.last() else { break };
-                    last = Some(end.code);
-
-                    // The empty text is the title, which links do not have by default.
-                    let matching = page
-                        .into_iter()
-                        .filter(|link| pattern.is_in(&link.url, "") || pattern.is_in_code(&link.code));
-                    found.extend(matching.take(limit - found.len()).map(|link| Arc::new(link.into())));
-                }
-
-                Ok(found)
-            }
-        }
+        ) -> impl Future<Output = Result<Vec<Arc<DetailedLink>>>> + Send;
 
         /// The names of all owners that have links, in any order; it may include owners that have none left.
         /// This may read all keys of the backend. Cancel safe.
         ///
         /// # Errors
         ///
-        /// [`Unsupported`](ErrorKind::Unsupported) by default; otherwise if the backend is not available.
-        fn owners(&self) -> impl Future<Output = Result<Vec<Box<str>>>> + Send {
-            async move { Err(unsupported(self.capability(), "owners")) }
-        }
+        /// Fails if the backend is not available, or was closed.
+        fn owners(&self) -> impl Future<Output = Result<Vec<Box<str>>>> + Send;
 
         /// Gives all links of `from` that were not removed to `to`, which is another owner, and returns their
         /// number. They keep their codes, details and clicks, and their order among themselves. They are
@@ -304,19 +269,12 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Unsupported`](ErrorKind::Unsupported) by default; otherwise if the backend is not available.
-        fn reassign(&self, from: &str, to: &str) -> impl Future<Output = Result<u64>> + Send {
-            async move {
-                let _ = (from, to);
-                Err(unsupported(self.capability(), "reassign"))
-            }
-        }
+        /// Fails if the backend is not available, or was closed.
+        fn reassign(&self, from: &str, to: &str) -> impl Future<Output = Result<u64>> + Send;
 
         /// Identifies these links among all others, including those with the same name on another server;
         /// `None` if they are not on a server.
-        fn identity(&self) -> Option<u32> {
-            None
-        }
+        fn identity(&self) -> Option<u32>;
 
         /// Checks that the backend is available. Cancel safe.
         ///
@@ -382,16 +340,6 @@ impl Store for Arc<dyn DynStore> {
 
 impl ClickStore for Arc<dyn DynStore> {
     ClickStore!(forwarded);
-}
-
-#[cold]
-fn unsupported(capability: Capability, op: &'static str) -> Error {
-    Error::new(
-        ErrorKind::Unsupported,
-        capability.backend,
-        op,
-        "this store does not support the operation",
-    )
 }
 
 /// The error for a store that has no code left for another link.

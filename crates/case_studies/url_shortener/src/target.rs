@@ -5,6 +5,7 @@
 
 use std::{borrow::Cow, error, fmt};
 
+use backends::{__private::excerpt, RetryClass};
 use url::{ParseError, Url};
 
 /// A URL that a link may lead to, in the form that browsers give it: `http` or `https`, the host in lower
@@ -241,7 +242,8 @@ impl fmt::Display for InvalidUrl {
             Self::Malformed(reason) => write!(f, "this is not a URL that a browser can open: {reason}"),
             Self::Scheme(scheme) => write!(
                 f,
-                "a link leads to http or https URLs only; the scheme {scheme} is not allowed"
+                "a link leads to http or https URLs only; the scheme {} is not allowed",
+                excerpt(scheme)
             ),
             Self::Credentials => f.write_str("a URL must not contain a user name or password"),
             Self::TooLong => write!(f, "a URL must be at most {} bytes long", Target::MAX_LEN),
@@ -249,7 +251,11 @@ impl fmt::Display for InvalidUrl {
     }
 }
 
-impl error::Error for InvalidUrl {}
+impl error::Error for InvalidUrl {
+    fn source(&self) -> Option<&(dyn error::Error + 'static)> {
+        Some(&RetryClass::Refused)
+    }
+}
 
 #[cfg(test)]
 mod tests {

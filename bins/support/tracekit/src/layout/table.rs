@@ -11,7 +11,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use service::table::parts::split_row;
+use service::__private::split_row;
 
 use super::{Cells, is_comment};
 use crate::{

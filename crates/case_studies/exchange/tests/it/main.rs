@@ -3,8 +3,6 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 mod bugs;
-#[cfg(feature = "journal")]
-mod deprecated;
 mod engine;
 mod fills;
 #[cfg(feature = "http")]

@@ -13,7 +13,7 @@ use exchange::{
     Action, Exchange, Gateway, Kind, Order, Outcome, Prices, Side, Venue,
     journal::{Replay, header},
 };
-use pubsub::{Bus, Capability, Memory, Message, Options, Pattern, Subscription};
+use pubsub::{Bus, Memory, Message, Options, Pattern, Subscription, backend::Capability};
 use testkit::SplitMix64;
 use tokio::time::timeout;
 

@@ -318,7 +318,7 @@ mod tests {
     use clock::Time;
 
     use super::*;
-    use crate::{Batch, Entry, Options, Row, Scoring, Settings, Store, Ties};
+    use crate::{Batch, Entry, Options, Row, Scoring, Settings, Ties, backend::Store};
 
     async fn open(directory: &testkit::Scratch) -> DiskStore {
         let backend = Backend::open(&directory.path().to_string_lossy()).await.unwrap();

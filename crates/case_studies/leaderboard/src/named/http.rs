@@ -51,7 +51,7 @@ use clock::{Clock, Time, WallClock};
 use parking_lot::Mutex;
 use service::{Access, Problem, Role, openapi::refuse_misleading_parameters, page::Live};
 
-use crate::{BoardDetails, DynStore};
+use crate::{BoardInfo, DynStore};
 
 mod api;
 mod changes;
@@ -157,8 +157,8 @@ impl Service {
     }
 
     /// The board with this name, or a 404.
-    async fn board(&self, name: &str) -> Result<BoardDetails, Problem> {
-        let board = self.boards.details(name, self.now()).await;
+    async fn board(&self, name: &str) -> Result<BoardInfo, Problem> {
+        let board = self.boards.board(name, self.now()).await;
         board
             .map_err(problems::from_store)?
             .ok_or_else(|| problems::no_board(name))

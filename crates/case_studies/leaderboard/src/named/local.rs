@@ -26,7 +26,7 @@ use super::{
     state::{Outcome, State},
     store::{Capability, Store, check_board_name},
 };
-use crate::{Batch, BoardDetails, BoardInfo, Options, Reported, Row, Settings};
+use crate::{Batch, BoardInfo, Options, Reported, Row, Settings};
 
 /// Applies commands to a [`State`] in their order.
 pub(super) trait Journal: fmt::Debug + Send + Sync + 'static {
@@ -48,10 +48,6 @@ impl<J: Journal> Store for J {
         Journal::capability(self)
     }
 
-    async fn save(&self, board: &str, settings: &Settings, now: Time) -> Result<bool> {
-        Store::save_with_options(self, board, settings, &Options::default(), now).await
-    }
-
     async fn save_with_options(
         &self,
         board: &str,
@@ -69,19 +65,10 @@ impl<J: Journal> Store for J {
     }
 
     async fn boards(&self, after: &str, max: usize, now: Time) -> Result<Vec<BoardInfo>> {
-        let boards = self.read(|state| state.boards(after, max, now))?;
-        Ok(boards.into_iter().map(|board| board.info).collect())
-    }
-
-    async fn list_details(&self, after: &str, max: usize, now: Time) -> Result<Vec<BoardDetails>> {
         self.read(|state| state.boards(after, max, now))
     }
 
     async fn board(&self, board: &str, now: Time) -> Result<Option<BoardInfo>> {
-        self.read(|state| state.board(board, now).map(|board| board.info))
-    }
-
-    async fn details(&self, board: &str, now: Time) -> Result<Option<BoardDetails>> {
         self.read(|state| state.board(board, now))
     }
 

@@ -10,7 +10,7 @@ use crate::DiskStore;
 use crate::KafkaStore;
 #[cfg(feature = "redis")]
 use crate::RedisStore;
-use crate::{DynStore, MemoryStore, Store};
+use crate::{DynStore, MemoryStore, backend::Store};
 
 /// Opens the boards `name` where `backend` says: in memory, in a directory, on Redis, or on Kafka.
 ///
@@ -19,7 +19,7 @@ use crate::{DynStore, MemoryStore, Store};
 /// process.
 ///
 /// ```
-/// use leaderboard::{Batch, Entry, Reported, Settings};
+/// use leaderboard::{Batch, Entry, Options, Reported, Settings};
 /// use clock::{Clock, WallClock};
 ///
 /// # #[tokio::main(flavor = "current_thread")]
@@ -27,7 +27,7 @@ use crate::{DynStore, MemoryStore, Store};
 /// // Or "./data", "redis://10.0.0.1", ..
 /// let backend = backends::Backend::open("memory:").await?;
 /// let boards = leaderboard::open(&backend, "game").await?;
-/// boards.save("high-scores", &Settings::default(), WallClock.now()).await?;
+/// boards.save_with_options("high-scores", &Settings::default(), &Options::default(), WallClock.now()).await?;
 ///
 /// let mut points = Batch::default();
 /// points.push(Entry { id: "ann", points: 300, name: Some("Ann") })?;

@@ -36,7 +36,7 @@ use super::{
     store::{Capability, Store, check_board_name},
     stored_settings::StoredSettings,
 };
-use crate::{Batch, BoardDetails, BoardInfo, MAX_POINTS, Options, Reported, Row, Scoring, Settings, Ties};
+use crate::{Batch, BoardInfo, MAX_POINTS, Options, Reported, Row, Scoring, Settings, Ties};
 
 mod keys;
 
@@ -131,11 +131,6 @@ impl Store for RedisStore {
         Capability::new(self.0.redis.backend()).durable().shared()
     }
 
-    async fn save(&self, board: &str, settings: &Settings, now: Time) -> Result<bool> {
-        self.save_with_options(board, settings, &Options::default(), now)
-            .await
-    }
-
     async fn save_with_options(
         &self,
         board: &str,
@@ -217,11 +212,6 @@ impl Store for RedisStore {
     }
 
     async fn boards(&self, after: &str, max: usize, now: Time) -> Result<Vec<BoardInfo>> {
-        let boards = self.list_details(after, max, now).await?;
-        Ok(boards.into_iter().map(|board| board.info).collect())
-    }
-
-    async fn list_details(&self, after: &str, max: usize, now: Time) -> Result<Vec<BoardDetails>> {
         let inner = &*self.0;
         let mut boards = Vec::new();
         let mut after = after.to_owned();
@@ -250,10 +240,6 @@ impl Store for RedisStore {
     }
 
     async fn board(&self, board: &str, now: Time) -> Result<Option<BoardInfo>> {
-        Ok(self.details(board, now).await?.map(|board| board.info))
-    }
-
-    async fn details(&self, board: &str, now: Time) -> Result<Option<BoardDetails>> {
         let mut boards = self
             .0
             .describe(&[board.to_owned()], now)
@@ -451,7 +437,7 @@ impl Inner {
     }
 
     /// The details of those of the named boards that exist.
-    async fn describe(&self, names: &[String], now: Time) -> Result<Vec<BoardDetails>> {
+    async fn describe(&self, names: &[String], now: Time) -> Result<Vec<BoardInfo>> {
         let gets: Vec<Cmd> = names.iter().map(|name| self.settings_command(name)).collect();
         let replies = self.pipeline("boards", &gets).await?;
 
@@ -472,7 +458,7 @@ impl Inner {
             .iter_mut()
             .zip(self.pipeline("boards", &count_commands).await?)
         {
-            board.info.participants = self.parse("boards", count)?;
+            board.participants = self.parse("boards", count)?;
         }
         Ok(boards)
     }

@@ -30,7 +30,7 @@ pub struct Matches {
 ///
 /// # Errors
 ///
-/// Fails if [`Store::rows`](crate::Store::rows) does.
+/// Fails if [`Store::rows`](crate::backend::Store::rows) does.
 pub async fn search(
     boards: &dyn DynStore,
     board: &str,

@@ -60,7 +60,7 @@ pub struct Settings {
     pub season_length: Option<Duration>,
 }
 
-/// Further settings of a board; see [`Store::save_with_options`](crate::Store::save_with_options).
+/// Further settings of a board; see [`Store::save_with_options`](crate::backend::Store::save_with_options).
 ///
 /// `decimals` and `ties` can change only while no season of the board has points.
 ///

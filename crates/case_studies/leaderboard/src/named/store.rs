@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use backends::{BoxFuture, Error, ErrorKind, Result};
+use backends::{BoxFuture, Error, Result};
 use clock::Time;
 use service::quote;
 
@@ -23,24 +23,8 @@ pub struct BoardInfo {
     pub season_length: Option<Duration>,
     /// The number of participants in the present season.
     pub participants: u64,
-}
-
-/// A board with its [`Options`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct BoardDetails {
-    /// The board and its present season.
-    pub info: BoardInfo,
     /// Its options.
     pub options: Options,
-}
-
-impl BoardDetails {
-    /// Joins the two parts.
-    #[must_use]
-    pub const fn new(info: BoardInfo, options: Options) -> Self {
-        Self { info, options }
-    }
 }
 
 /// A participant on a board.
@@ -91,30 +75,35 @@ backends::contract! {
     /// Stores named boards.
     ///
     /// The name of a board is part of its URL: 1 to 64 letters, digits, dots, dashes or `_`, with a letter or
-    /// a digit first. Methods that change a board return [`Invalid`](ErrorKind::Invalid) for a name or an id
+    /// a digit first. Methods that change a board return [`Invalid`](backends::ErrorKind::Invalid) for a name or an id
     /// that cannot exist.
     ///
-    /// *The errors of the backend* are [`Unavailable`](ErrorKind::Unavailable),
-    /// [`Timeout`](ErrorKind::Timeout) or [`Overloaded`](ErrorKind::Overloaded) if the storage does not
-    /// respond, [`Corrupt`](ErrorKind::Corrupt) for data that this release cannot read, and
-    /// [`Closed`](ErrorKind::Closed) after [`close`](Self::close).
+    /// *The errors of the backend* are [`Unavailable`](backends::ErrorKind::Unavailable),
+    /// [`Timeout`](backends::ErrorKind::Timeout) or [`Overloaded`](backends::ErrorKind::Overloaded) if the storage does not
+    /// respond, [`Corrupt`](backends::ErrorKind::Corrupt) for data that this release cannot read, and
+    /// [`Closed`](backends::ErrorKind::Closed) after [`close`](Self::close).
     ///
     /// [`open`](crate::open) has an example.
     pub trait Store: fmt::Debug + Send + Sync + 'static {
         /// Describes how the backend differs from others.
         fn capability(&self) -> Capability;
 
-        /// Creates a board, or replaces its settings; returns whether it is new. The board then has the
-        /// default [`Options`].
+        /// Creates a board, or replaces its settings and options; returns whether it is new.
         ///
         /// Not cancel safe, but safe to repeat.
         ///
         /// # Errors
         ///
-        /// [`Invalid`](ErrorKind::Invalid) for a wrong name, and for an end of the season before `now`;
-        /// [`Conflict`](ErrorKind::Conflict) if the board has had points, and their order or their decimals
-        /// would change; the errors of the backend.
-        fn save(&self, board: &str, settings: &Settings, now: Time) -> impl Future<Output = Result<bool>> + Send;
+        /// [`Invalid`](backends::ErrorKind::Invalid) for a wrong name, for an end of the season before `now`, for too many
+        /// decimals, and for both a calendar and a length of seasons; [`Conflict`](backends::ErrorKind::Conflict) if the board
+        /// has had points, and their order or their decimals would change; the errors of the backend.
+        fn save_with_options(
+            &self,
+            board: &str,
+            settings: &Settings,
+            options: &Options,
+            now: Time,
+        ) -> impl Future<Output = Result<bool>> + Send;
 
         /// Removes a board with all its seasons; returns whether it was there.
         ///
@@ -154,7 +143,7 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Conflict`](ErrorKind::Conflict) if the batch has other decimals than the board; the errors of
+        /// [`Conflict`](backends::ErrorKind::Conflict) if the batch has other decimals than the board; the errors of
         /// the backend.
         fn report(
             &self,
@@ -206,57 +195,6 @@ backends::contract! {
             neighbours: usize,
         ) -> impl Future<Output = Result<Vec<Row>>> + Send;
 
-        /// Creates a board, or replaces its settings and options; returns whether it is new.
-        ///
-        /// Not cancel safe, but safe to repeat.
-        ///
-        /// # Errors
-        ///
-        /// Those of [`save`](Self::save); [`Invalid`](ErrorKind::Invalid) for too many decimals, and for both
-        /// a calendar and a length of seasons; [`Unsupported`](ErrorKind::Unsupported) from a backend without
-        /// options.
-        fn save_with_options(
-            &self,
-            board: &str,
-            settings: &Settings,
-            options: &Options,
-            now: Time,
-        ) -> impl Future<Output = Result<bool>> + Send {
-            async move {
-                // This default is for a backend without options: it accepts only what `save` can store.
-                if !settings.is_basic(options) {
-                    return Err(unsupported(self.capability(), "save_with_options"));
-                }
-                self.save(board, settings, now).await
-            }
-        }
-
-        /// A board with its options. Cancel safe.
-        ///
-        /// # Errors
-        ///
-        /// The errors of the backend.
-        fn details(&self, board: &str, now: Time) -> impl Future<Output = Result<Option<BoardDetails>>> + Send {
-            async move { Ok(self.board(board, now).await?.map(with_default_options)) }
-        }
-
-        /// Lists [`boards`](Self::boards) with their options. Cancel safe.
-        ///
-        /// # Errors
-        ///
-        /// The errors of the backend.
-        fn list_details(
-            &self,
-            after: &str,
-            max: usize,
-            now: Time,
-        ) -> impl Future<Output = Result<Vec<BoardDetails>>> + Send {
-            async move {
-                let boards = self.boards(after, max, now).await?;
-                Ok(boards.into_iter().map(with_default_options).collect())
-            }
-        }
-
         /// Removes the table of a season; returns whether it has had points. All seasons keep their numbers,
         /// and the present one goes on.
         ///
@@ -264,14 +202,8 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Unsupported`](ErrorKind::Unsupported) from a backend that cannot do this; the errors of the
-        /// backend.
-        fn remove_season(&self, board: &str, season: u32) -> impl Future<Output = Result<bool>> + Send {
-            async move {
-                let _ = (board, season);
-                Err(unsupported(self.capability(), "remove_season"))
-            }
-        }
+        /// The errors of the backend.
+        fn remove_season(&self, board: &str, season: u32) -> impl Future<Output = Result<bool>> + Send;
 
         /// Removes the points and the name of a participant from one season or, with `None`, from all seasons
         /// of a board; returns whether there were any.
@@ -280,19 +212,13 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Unsupported`](ErrorKind::Unsupported) from a backend that cannot do this; the errors of the
-        /// backend.
+        /// The errors of the backend.
         fn remove_participant_from(
             &self,
             board: &str,
             season: Option<u32>,
             id: &str,
-        ) -> impl Future<Output = Result<bool>> + Send {
-            async move {
-                let _ = (board, season, id);
-                Err(unsupported(self.capability(), "remove_participant_from"))
-            }
-        }
+        ) -> impl Future<Output = Result<bool>> + Send;
 
         /// Checks that the backend responds. Cancel safe.
         ///
@@ -301,7 +227,7 @@ backends::contract! {
         /// Returns an error if the backend cannot serve requests now.
         fn health(&self) -> impl Future<Output = Result<()>> + Send;
 
-        /// Closes the store: later calls return [`Closed`](ErrorKind::Closed). Cancel safe.
+        /// Closes the store: later calls return [`Closed`](backends::ErrorKind::Closed). Cancel safe.
         ///
         /// # Errors
         ///
@@ -340,17 +266,4 @@ pub(super) fn check_board_name(name: &str) -> Result<()> {
         quote(name)
     );
     Err(Error::permanent(text))
-}
-
-fn with_default_options(info: BoardInfo) -> BoardDetails {
-    BoardDetails::new(info, Options::default())
-}
-
-fn unsupported(capability: Capability, op: &'static str) -> Error {
-    Error::new(
-        ErrorKind::Unsupported,
-        capability.backend,
-        op,
-        "this store does not support the operation",
-    )
 }

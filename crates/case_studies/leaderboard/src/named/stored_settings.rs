@@ -7,7 +7,7 @@ use super::{
     ranking::Ranking,
     season::Schedule,
 };
-use crate::{BoardDetails, BoardInfo, Options, Scoring, Season, Settings};
+use crate::{BoardInfo, Options, Scoring, Season, Settings};
 
 #[derive(Clone, Debug)]
 pub(crate) struct StoredSettings {
@@ -49,17 +49,16 @@ impl StoredSettings {
     }
 
     /// Describes the board `name` in a season with this many participants.
-    pub(crate) fn details(&self, name: &str, season: Season, participants: u64) -> BoardDetails {
-        let info = BoardInfo {
+    pub(crate) fn details(&self, name: &str, season: Season, participants: u64) -> BoardInfo {
+        BoardInfo {
             name: name.into(),
             title: self.settings.title.clone(),
             scoring: self.settings.scoring,
             season,
             season_length: self.settings.season_length,
             participants,
-        };
-
-        BoardDetails::new(info, self.options.clone())
+            options: self.options.clone(),
+        }
     }
 
     pub(crate) fn write(&self, writer: &mut Writer) {

@@ -9,7 +9,7 @@ use axum::{
 };
 use backends::ErrorKind;
 use clock::{ManualClock, Time};
-use leaderboard::{MemoryStore, Store, http::Service};
+use leaderboard::{MemoryStore, backend::Store, http::Service};
 use serde_json::{Value, json};
 use service::{Access, PublicUrl, Tokens};
 use tower_service::Service as _;

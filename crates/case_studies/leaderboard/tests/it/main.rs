@@ -2,7 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
-mod deprecated;
 #[cfg(feature = "http")]
 mod http;
 mod memory;

@@ -123,7 +123,9 @@ pub(crate) async fn orders(boards: &Boards) -> Result<()> {
 pub(crate) async fn fixed_meaning(boards: &Boards) -> Result<()> {
     let sum = scored(Scoring::Sum);
     let cents = options(2, Ties::Shared);
-    boards.save("game", &scored(Scoring::Lowest), at(0)).await?;
+    boards
+        .save_with_options("game", &scored(Scoring::Lowest), &Options::default(), at(0))
+        .await?;
     assert!(!boards.save_with_options("game", &sum, &cents, at(0)).await?);
 
     // The refused request is not remembered.
@@ -158,13 +160,15 @@ pub(crate) async fn fixed_meaning(boards: &Boards) -> Result<()> {
     boards
         .save_with_options("game", &scored(Scoring::Highest), &cents, at(2))
         .await?;
-    assert_eq!(boards.list_details("", 9, at(2)).await?[0].options, cents);
+    assert_eq!(boards.boards("", 9, at(2)).await?[0].options, cents);
     assert_eq!(short(&boards.rows("game", 1, 0, 9).await?), [(1, 1, "ann", 958)]);
 
     boards.remove_season("game", 1).await?;
-    boards.save("game", &scored(Scoring::Lowest), at(3)).await?;
+    boards
+        .save_with_options("game", &scored(Scoring::Lowest), &Options::default(), at(3))
+        .await?;
     assert_eq!(
-        boards.details("game", at(3)).await?.unwrap().options,
+        boards.board("game", at(3)).await?.unwrap().options,
         Options::default()
     );
     Ok(())
@@ -193,9 +197,9 @@ pub(crate) async fn calendar_and_removals(boards: &Boards) -> Result<()> {
     }
 
     let now = at(midnight + DAY);
-    let board = boards.details("game", now).await?.unwrap();
+    let board = boards.board("game", now).await?.unwrap();
     assert_eq!(board.options, daily);
-    assert_eq!(board.info.season.ends, Some(at(midnight + 2 * DAY)));
+    assert_eq!(board.season.ends, Some(at(midnight + 2 * DAY)));
 
     assert!(boards.remove_participant_from("game", Some(1), "ben").await?);
     assert!(boards.remove_season("game", 2).await?);
@@ -218,7 +222,9 @@ pub(crate) async fn calendar_and_removals(boards: &Boards) -> Result<()> {
 }
 
 pub(crate) async fn searched(boards: &Boards) -> Result<()> {
-    boards.save("game", &Settings::default(), at(0)).await?;
+    boards
+        .save_with_options("game", &Settings::default(), &Options::default(), at(0))
+        .await?;
     let mut points = Batch::default();
     for place in 1..=2_100 {
         let name = (place % 1_000 == 1).then_some("Jürgen Groß");

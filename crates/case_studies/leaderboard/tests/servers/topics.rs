@@ -4,7 +4,7 @@ use backends::{
     __private::kafka::{Topic, TopicSpec},
     Backend, ErrorKind, Kafka, Result, Retry, Storage,
 };
-use leaderboard::{KafkaStore, Reported, Row, Scoring, Settings, Store as _};
+use leaderboard::{KafkaStore, Options, Reported, Row, Scoring, Settings, backend::Store as _};
 use testkit::{Failed, unique};
 
 use crate::named::{at, batch};
@@ -41,12 +41,13 @@ async fn shared(kafka: &Kafka, name: &str) -> Result<()> {
     let one = open().await?;
     let other = open().await?;
 
-    one.save(
+    one.save_with_options(
         "game",
         &Settings {
             scoring: Scoring::Sum,
             ..Settings::default()
         },
+        &Options::default(),
         at(0),
     )
     .await?;
@@ -180,7 +181,9 @@ async fn refused(kafka: &Kafka) -> Result<()> {
 async fn missing(kafka: &Kafka, name: &str) -> Result<()> {
     let boards = KafkaStore::open(kafka.clone(), name).await?;
     for board in ["game", "cup"] {
-        boards.save(board, &Settings::default(), at(0)).await?;
+        boards
+            .save_with_options(board, &Settings::default(), &Options::default(), at(0))
+            .await?;
     }
 
     let topic = Topic {

@@ -16,16 +16,8 @@ use clock::Time;
 use super::{Change, Delivery, DeliveryQueue, Handle, Report, Timer, plans};
 use crate::{
     notification::{Channel, Channels},
-    queue::{DropReason, Settled, State, Verdict},
+    queue::{DropReason, ProviderKind, Settled, State, Verdict},
 };
-
-/// What the provider of a channel does with a message that it accepts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ProviderKind {
-    Sending,
-    /// It only records the message, which reaches nobody.
-    Recording,
-}
 
 impl DeliveryQueue {
     /// Applies the verdicts of a worker: what has become of each message of its batch.

@@ -20,11 +20,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use url::Url;
 
 use super::connection_limit::ConnectionLimit;
-use crate::{
-    idn,
-    notification::Priority,
-    provider::{CONNECTIONS_BUSY, Wait},
-};
+use crate::{idn, notification::Priority, provider::Wait};
 
 const NOT_A_URL: &str = "this is not a URL like smtp://127.0.0.1:25";
 const NO_TLS: &str = "TLS cannot be set up for the mail server";
@@ -53,6 +49,8 @@ pub(super) struct Server {
 /// The command at which sending a mail failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
+    /// The wait for a free connection. The server was not asked.
+    Waiting,
     /// There is no connection, or the login failed.
     Connection,
     /// `MAIL FROM`.
@@ -177,7 +175,7 @@ impl Server {
             let acquired = timeout_at(deadline, self.limit.acquire(priority)).await;
             let is_wanted = wait.is_none_or(Wait::end);
             let (Ok(Some(permit)), true) = (acquired, is_wanted) else {
-                return Err(Failure::local(Stage::Connection, None, CONNECTIONS_BUSY));
+                return Err(Failure::local(Stage::Waiting, None, "all connections are busy"));
             };
 
             let Err(failure) = self.send_now(from, to, mail).await else {

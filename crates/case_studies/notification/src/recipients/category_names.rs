@@ -13,7 +13,7 @@
 //! opted out of it. It has position 0, or else a `+` before its position, which is `+20` if it is retired.
 //! Version 0.1.2 reads these as plain numbers.
 
-use backends::{Error, ErrorKind, Result};
+use backends::{__private::excerpt, Error, ErrorKind, Result};
 use service::quote;
 
 use super::Category;
@@ -138,7 +138,7 @@ impl CategoryNames {
                 && is_gone
                 && self.index_of(new).is_none()
             {
-                let old = &category.name;
+                let (old, new) = (excerpt(&category.name), excerpt(new));
                 let text = format!(
                     "cannot tell whether the category {new} is a new name for {old}, which it replaces \
                      in the list. To rename {old} and keep its opt-outs, write {new}={old}. To add \

@@ -17,8 +17,7 @@ use crate::{
 
 /// The addresses and the quiet hours of a recipient, as a service posts them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-// Some formats store the name of a struct, so it stays that of 0.1.0.
-#[serde(rename = "Reach", deny_unknown_fields, default)]
+#[serde(deny_unknown_fields, default)]
 pub struct ContactDetails {
     /// The e-mail address, like `ada@example.com` or `Ada <ada@example.com>`.
     pub email: Option<Box<str>>,

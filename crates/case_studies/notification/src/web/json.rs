@@ -8,7 +8,7 @@ use axum::{
 use backends::{Error, ErrorKind};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};
-use service::{Problem, quote, request::has_type};
+use service::{__private::json_reason, Problem, quote, request::has_type};
 
 use crate::{invalid, truncate};
 
@@ -32,7 +32,7 @@ pub(super) fn not_found(what: &str) -> Response {
 /// Parses the body of a request. A byte order mark is skipped.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> backends::Result<T> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-    serde_json::from_slice(body).map_err(|error| invalid("read", error.to_string()))
+    serde_json::from_slice(body).map_err(|error| invalid("read", json_reason(&error)))
 }
 
 /// Parses the members of an object, all of which are optional in `T`. Unlike serde, an error names the member
@@ -42,10 +42,10 @@ pub(super) fn parse_members<T: DeserializeOwned>(members: &Map<String, Value>) -
         // Parsing each member alone finds the wrong one.
         for (name, value) in members {
             if let Err(cause) = T::deserialize(json!({ name: value })) {
-                return invalid("read", format!("{}: {cause}", quote(name)));
+                return invalid("read", format!("{}: {}", quote(name), json_reason(&cause)));
             }
         }
-        invalid("read", error.to_string())
+        invalid("read", json_reason(&error))
     })
 }
 
@@ -95,7 +95,7 @@ impl IntoResponse for ErrorResponse {
 }
 
 /// Makes a problem document (RFC 9457) of an error response, whatever part of the service it is from. The
-/// members that it has remain, and `error` is there in any case, since clients of version 0.1.0 read it.
+/// members that it has remain, and `error` is there in any case, since the API description promises it.
 /// Pages remain as they are.
 pub(super) async fn as_problem(response: Response) -> Response {
     /// An error may quote a whole request, and escape it twice.

@@ -37,8 +37,7 @@ const MAX_QUEUE_BYTES: usize = 256 << 20;
 /// be numbers and booleans, and there are the members `repeat`, `until` and `digest_s`. The
 /// [overview](crate#as-a-service) describes them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-// Some formats store the name of a struct, so it stays that of 0.1.0.
-#[serde(rename = "Order", deny_unknown_fields, default)]
+#[serde(deny_unknown_fields, default)]
 pub struct NewNotification {
     /// The name of the recipient, who is added if the name is new. If that is an e-mail address like
     /// `ada@example.com`, or a phone number like `+493012345678`, messages go there until the recipient gets

@@ -81,7 +81,10 @@ async fn send_to(app: &AppState, to: RecipientId, channel: Channel) -> Result<Te
             outcome: "sent",
             reason: None,
         },
-        Outcome::Later { why, .. } => TestResult::not_sent("failed", why),
+        Outcome::Later { why, .. } | Outcome::RecipientDeferred { why, .. } => {
+            TestResult::not_sent("failed", why)
+        }
+        Outcome::Busy => TestResult::not_sent("failed", "the provider is busy"),
         Outcome::Unknown { why } => TestResult::not_sent("unknown", why),
         Outcome::Refused { why } => TestResult::not_sent("refused", why),
         Outcome::Gone { why } => TestResult::not_sent("unreachable", why),

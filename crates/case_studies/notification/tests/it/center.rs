@@ -22,6 +22,7 @@ use crate::world::{ADA, LONG, SECOND, Scripted, later, look, noon, recipients, u
 
 #[cfg(feature = "tracing")]
 mod log;
+mod outcomes;
 mod skipped;
 mod slots;
 mod waiting;

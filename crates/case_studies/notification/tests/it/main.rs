@@ -6,7 +6,6 @@
 mod center;
 #[cfg(feature = "channels")]
 mod channels;
-mod deprecated;
 mod quiet;
 #[cfg(feature = "http")]
 mod web;

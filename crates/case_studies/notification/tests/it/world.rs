@@ -12,7 +12,8 @@ use std::{
 use clock::{ManualClock, Time};
 use notification::{
     BoxFuture, Category, Channel, Outcome, OutgoingMessage, Provider, Queue, RecipientId, Recipients,
-    Verdict, WorkerConfig, backend::Settled,
+    Verdict, WorkerConfig,
+    backend::{ProviderKind, Settled},
 };
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
@@ -60,7 +61,7 @@ pub(crate) async fn take(queue: &dyn Queue, channel: Channel) -> Vec<OutgoingMes
     if queued == 0 {
         Vec::new()
     } else {
-        queue.take(channel, false, 1_000).await.unwrap()
+        queue.take(channel, false, 1_000, None).await.unwrap()
     }
 }
 
@@ -71,7 +72,7 @@ pub(crate) async fn settle(queue: &dyn Queue, message: &OutgoingMessage, verdict
         channel: message.channel,
         verdict,
     };
-    queue.settle(vec![settled]).await.unwrap();
+    queue.settle(vec![settled], ProviderKind::Sending).await.unwrap();
 }
 
 type Answer = dyn Fn(&OutgoingMessage) -> Option<Outcome> + Send + Sync;

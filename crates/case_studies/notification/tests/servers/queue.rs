@@ -73,7 +73,7 @@ fn only(channel: Channel) -> Notification {
 }
 
 async fn put(queue: &dyn Queue, notification: Notification) -> u64 {
-    queue.put(&[notification]).await.unwrap()[0].id
+    queue.put(&[notification], &[]).await.unwrap()[0].id
 }
 
 async fn state(queue: &dyn Queue, id: u64) -> [State; 3] {
@@ -97,7 +97,7 @@ fn again(clock: &ManualClock, after: Duration) -> Verdict {
 cases! {
     async fn a_mixed_batch_goes_by_the_priority_of_each(queue, _clock) => {
         let notifications = [Priority::Low, Priority::Critical, Priority::Normal, Priority::Critical, Priority::High];
-        queue.put(&notifications.map(|priority| only(Email).priority(priority))).await.unwrap();
+        queue.put(&notifications.map(|priority| only(Email).priority(priority)), &[]).await.unwrap();
         let mut order = Vec::new();
         for _ in 0..4 {
             order.extend(take(queue, Email).await.iter().map(|message| message.priority));
@@ -183,12 +183,12 @@ cases! {
     }
 
     async fn the_same_key_is_the_same_notice(queue, clock) with Settings { keys_for: LONG, ..Settings::default() } => {
-        let first = queue.put(&[only(Email).key("order 7"), only(Email).key("order 8")]).await.unwrap();
-        let again = queue.put(&[only(Email).key("order 8"), only(Email).key("order 9")]).await.unwrap();
+        let first = queue.put(&[only(Email).key("order 7"), only(Email).key("order 8")], &[]).await.unwrap();
+        let again = queue.put(&[only(Email).key("order 8"), only(Email).key("order 9")], &[]).await.unwrap();
         assert_eq!((again[0].id, again[0].known, again[1].known), (first[1].id, true, false));
         assert_eq!(take(queue, Email).await.len(), 3);
         clock.advance(LONG + SECOND);
-        assert!(!queue.put(&[only(Email).key("order 8")]).await.unwrap()[0].known);
+        assert!(!queue.put(&[only(Email).key("order 8")], &[]).await.unwrap()[0].known);
     }
 
     async fn a_dead_letter_starts_anew_under_another_name(queue, clock) => {
@@ -210,11 +210,11 @@ cases! {
 
     async fn there_is_only_so_much_room(queue, _clock) with Settings { capacity: 4, ..Settings::default() } => {
         // No wait would make room for five.
-        let error = queue.put(&vec![only(Email); 5]).await.unwrap_err();
+        let error = queue.put(&vec![only(Email); 5], &[]).await.unwrap_err();
         assert_eq!(error.kind(), backends::ErrorKind::Invalid);
         let four = vec![only(Email); 4];
-        queue.put(&four).await.unwrap();
-        let error = queue.put(&four[..1]).await.unwrap_err();
+        queue.put(&four, &[]).await.unwrap();
+        let error = queue.put(&four[..1], &[]).await.unwrap_err();
         assert_eq!(error.kind(), backends::ErrorKind::Overloaded);
         let messages = take(queue, Email).await;
         let settling = async {
@@ -223,14 +223,14 @@ cases! {
             }
         };
         tokio::join!(queue.room(), settling);
-        queue.put(&four).await.unwrap();
+        queue.put(&four, &[]).await.unwrap();
     }
 
     async fn a_caller_that_needs_more_than_a_quarter_lets_the_workers_make_room(queue, _clock) with Settings { capacity: 4, ..Settings::default() } => {
         let four = vec![only(Email); 4];
-        queue.put(&four[..1]).await.unwrap();
+        queue.put(&four[..1], &[]).await.unwrap();
         let retrying = async {
-            while queue.put(&four).await.is_err() {
+            while queue.put(&four, &[]).await.is_err() {
                 queue.room().await;
             }
         };
@@ -240,7 +240,7 @@ cases! {
     }
 
     async fn dead_letters_for_which_there_is_no_room_are_counted(queue, _clock) with Settings { dead_letters: 2, ..Settings::default() } => {
-        queue.put(&vec![only(Email); 3]).await.unwrap();
+        queue.put(&vec![only(Email); 3], &[]).await.unwrap();
         for message in take(queue, Email).await {
             settle(queue, &message, dead()).await;
         }
@@ -306,7 +306,7 @@ cases! {
 
     async fn a_digest_is_one_message_with_all_that_came(queue, clock) => {
         let text = |text: &str| only(Email).at(Schedule::digest(HOUR)).content(Content::message(text, "..."));
-        let ids: Vec<u64> = queue.put(&[text("one"), text("two")]).await.unwrap().iter().map(|new| new.id).collect();
+        let ids: Vec<u64> = queue.put(&[text("one"), text("two")], &[]).await.unwrap().iter().map(|new| new.id).collect();
         let other = Notification { to: RecipientId(7), ..text("other") };
         put(queue, other).await;
         clock.advance(HOUR / 2);
@@ -343,7 +343,7 @@ cases! {
     async fn what_is_too_much_for_one_digest_is_in_the_next(queue, clock) => {
         let long = "x".repeat(150_000);
         let notification = |subject| only(Email).at(Schedule::digest(HOUR)).content(Content::message(subject, &long));
-        queue.put(&["one", "two", "three"].map(notification)).await.unwrap();
+        queue.put(&["one", "two", "three"].map(notification), &[]).await.unwrap();
         for subject in ["one (+1)", "three"] {
             clock.advance(HOUR);
             look(queue).await;
@@ -357,8 +357,8 @@ cases! {
         let id = put(queue, only(Email)).await;
         let message = take(queue, Email).await.remove(0);
         queue.close();
-        assert_eq!(queue.take(Email, false, 1).await.unwrap_err().kind(), backends::ErrorKind::Closed);
-        assert_eq!(queue.put(&[only(Email)]).await.unwrap_err().kind(), backends::ErrorKind::Closed);
+        assert_eq!(queue.take(Email, false, 1, None).await.unwrap_err().kind(), backends::ErrorKind::Closed);
+        assert_eq!(queue.put(&[only(Email)], &[]).await.unwrap_err().kind(), backends::ErrorKind::Closed);
         settle(queue, &message, SENT).await;
         assert_eq!(state(queue, id).await[Email as usize], State::Sent);
     }
@@ -375,7 +375,7 @@ async fn a_hundred_thousand_reminders_due_in_one_second_all_leave() {
     for lot in 0..COUNT / 1_000 {
         let due = |place: u64| Schedule::at(start + LONG + Duration::from_micros(lot * 1_000 + place) * 10);
         let notifications: Vec<Notification> = (0..1_000).map(|place| only(Push).at(due(place))).collect();
-        queue.put(&notifications).await.unwrap();
+        queue.put(&notifications, &[]).await.unwrap();
     }
 
     clock.advance(LONG + SECOND);
@@ -384,7 +384,7 @@ async fn a_hundred_thousand_reminders_due_in_one_second_all_leave() {
         while taken.len() < COUNT as usize {
             taken.extend(
                 queue
-                    .take(Push, false, 256)
+                    .take(Push, false, 256, None)
                     .await
                     .unwrap()
                     .into_iter()

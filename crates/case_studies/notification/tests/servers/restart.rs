@@ -8,6 +8,7 @@ use notification::{
     Channel::{Email, Push, Sms},
     Channels, Content, Notification, Profile, Quiet, Recipients, Recurrence, Route, Schedule, Settings,
     State, Subscription, Verdict, Zone,
+    backend::{ProviderKind, Settled},
 };
 use testkit::Trials;
 
@@ -55,10 +56,10 @@ async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(
     let before = open(place, &clock).await;
     let hello = Content::message("Hello", "Ada");
     let receipts = before
-        .put(&vec![only(Email).content(hello.clone()); 5])
+        .put(&vec![only(Email).content(hello.clone()); 5], &[])
         .await
         .unwrap();
-    let first = before.take(Email, false, 3).await.unwrap();
+    let first = before.take(Email, false, 3, None).await.unwrap();
 
     settle(&*before, &first[0], Verdict::Sent).await;
 
@@ -106,7 +107,7 @@ async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(
     );
 
     // The name of a message is never used again.
-    assert!(after.put(&[only(Email)]).await.unwrap()[0].id > id(4));
+    assert!(after.put(&[only(Email)], &[]).await.unwrap()[0].id > id(4));
 }
 
 async fn what_became_due_meanwhile_comes_once_and_the_oldest_first(place: &Place) {
@@ -114,8 +115,8 @@ async fn what_became_due_meanwhile_comes_once_and_the_oldest_first(place: &Place
     let before = open(place, &clock).await;
     let at = |seconds: u32| Schedule::at(clock.now() + seconds * SECOND);
     let notifications = [9, 3, 6, 40].map(|seconds| only(Push).at(at(seconds)));
-    let receipts = before.put(&notifications).await.unwrap();
-    let cancelled = before.put(&[only(Push).at(at(4))]).await.unwrap()[0].id;
+    let receipts = before.put(&notifications, &[]).await.unwrap();
+    let cancelled = before.put(&[only(Push).at(at(4))], &[]).await.unwrap()[0].id;
     assert_eq!(before.cancel(cancelled).await.unwrap(), Push.into());
     clock.advance(LONG);
     drop(before);
@@ -154,7 +155,7 @@ async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
 
     recipients.update(ada, profile.clone()).await.unwrap();
     recipients.opt_out(bert, 1, Channels::from(Sms)).await.unwrap();
-    let id = before.put(&[only(Email).key("k")]).await.unwrap()[0].id;
+    let id = before.put(&[only(Email).key("k")], &[]).await.unwrap()[0].id;
 
     settle(
         &*before,
@@ -182,7 +183,7 @@ async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
     );
     assert_eq!(recipients.find_or_add("cora").await.unwrap().0, 2);
 
-    let again = after.put(&[only(Email).key("k")]).await.unwrap()[0];
+    let again = after.put(&[only(Email).key("k")], &[]).await.unwrap()[0];
     assert_eq!((again.id, again.known), (id, true));
 
     let messages = after.dead_letters(9).await.unwrap();
@@ -200,13 +201,10 @@ async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
 async fn a_key_keeps_its_fingerprint_until_it_expires(place: &Place) {
     let clock = noon();
     let before = open(place, &clock).await;
-    before.put(&[only(Email).key("plain")]).await.unwrap();
+    before.put(&[only(Email).key("plain")], &[]).await.unwrap();
     for fingerprint in [u64::MAX, 7] {
         let notifications = [only(Email).key("k")];
-        before
-            .put_with_fingerprints(&notifications, &[fingerprint])
-            .await
-            .unwrap();
+        before.put(&notifications, &[fingerprint]).await.unwrap();
     }
     drop(before);
 
@@ -260,7 +258,7 @@ async fn a_key_has_any_length_and_any_characters(place: &Place) {
 
     let notifications = keys.map(|key| only(Email).key(key));
     let known = async |queue: &Opened, notifications: &[Notification]| {
-        let receipts = queue.put(notifications).await.unwrap();
+        let receipts = queue.put(notifications, &[]).await.unwrap();
         receipts.iter().map(|receipt| receipt.known).collect::<Vec<_>>()
     };
 
@@ -287,7 +285,7 @@ async fn a_notice_that_was_replaced_stays_replaced(place: &Place) {
     let at = |seconds: u32| Schedule::at(clock.now() + seconds * SECOND);
 
     let id = before
-        .put(&[only(Email).at(at(5)).content(Content::message("", "old"))])
+        .put(&[only(Email).at(at(5)).content(Content::message("", "old"))], &[])
         .await
         .unwrap()[0]
         .id;
@@ -319,14 +317,14 @@ async fn what_was_sent_just_before_is_still_known(place: &Place) {
 
     let before = place.open(settings, &clock).await;
     let ids: Vec<u64> = before
-        .put(&vec![only(Email); 4])
+        .put(&vec![only(Email); 4], &[])
         .await
         .unwrap()
         .iter()
         .map(|new| new.id)
         .collect();
 
-    for message in before.take(Email, false, 3).await.unwrap() {
+    for message in before.take(Email, false, 3, None).await.unwrap() {
         settle(&*before, &message, Verdict::Sent).await;
     }
 
@@ -368,7 +366,7 @@ async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(pla
             .content(Content::message("one", "...")),
     ];
 
-    before.put(&notifications).await.unwrap();
+    before.put(&notifications, &[]).await.unwrap();
     drop(before);
 
     let after = open(place, &clock).await;
@@ -404,7 +402,7 @@ async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
     };
 
     let ids: Vec<u64> = before
-        .put(&[repeated, digest("one"), digest("two")])
+        .put(&[repeated, digest("one"), digest("two")], &[])
         .await
         .unwrap()
         .iter()
@@ -414,7 +412,7 @@ async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
     drop(before);
 
     let after = open(place, &clock).await;
-    let last = after.put(&[digest("three")]).await.unwrap()[0].id;
+    let last = after.put(&[digest("three")], &[]).await.unwrap()[0].id;
     clock.advance(HOUR);
     look(&*after).await;
 
@@ -467,19 +465,19 @@ async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
 async fn what_was_only_recorded_stays_so(place: &Place) {
     let clock = noon();
     let before = open(place, &clock).await;
-    let id = before.put(&[Notification::new(ADA)]).await.unwrap()[0].id;
+    let id = before.put(&[Notification::new(ADA)], &[]).await.unwrap()[0].id;
 
     for channel in [Email, Sms, Push] {
         let handle = take(&*before, channel).await[0].handle;
-        let settled = vec![notification::backend::Settled {
+        let settled = vec![Settled {
             handle,
             channel,
             verdict: Verdict::Sent,
         }];
         let settling = if channel == Sms {
-            before.settle(settled)
+            before.settle(settled, ProviderKind::Sending)
         } else {
-            before.settle_recorded(settled)
+            before.settle(settled, ProviderKind::Recording)
         };
         settling.await.unwrap();
     }
@@ -500,7 +498,7 @@ async fn a_move_to_another_zone_holds_and_leaves_fixed_zones_alone(place: &Place
 
     let queue = open(place, &clock).await;
     queue
-        .put(&[only(Sms).at(fixed.clone()), only(Sms).at(following)])
+        .put(&[only(Sms).at(fixed.clone()), only(Sms).at(following)], &[])
         .await
         .unwrap();
     drop(queue);

@@ -18,7 +18,7 @@ async fn one_free_worker_sends_the_backlog_while_the_others_hang(place: &Place) 
     let clock = noon();
     let queue = place.open(Settings::default(), &clock).await.into_queue();
     let mail = Notification::new(ADA).route(Route::all(Email.into()));
-    let receipts = queue.put(&vec![mail; 10]).await.unwrap();
+    let receipts = queue.put(&vec![mail; 10], &[]).await.unwrap();
 
     let config = WorkerConfig {
         general: 4,

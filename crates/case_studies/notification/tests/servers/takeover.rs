@@ -13,8 +13,11 @@ use std::{
 
 use backends::ErrorKind;
 use notification::{
-    BoxFuture, Category, Center, Channel::Email, Notification, Outcome, OutgoingMessage, Provider, Queue,
-    Recipients, Recording, Route, ServerQueue, ServerQueueOptions, Verdict, WorkerConfig,
+    BoxFuture, Category, Center,
+    Channel::Email,
+    Notification, Outcome, OutgoingMessage, Provider, Queue, Recipients, Recording, Route, ServerQueue,
+    ServerQueueOptions, Verdict, WorkerConfig,
+    backend::{ProviderKind, Settled},
 };
 use testkit::Trials;
 
@@ -120,7 +123,7 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place:
             recipients.opt_in(ada, 0, Email.into()).await.unwrap_err().kind(),
             center.send_all(&mails(1)).await.unwrap_err().kind(),
             queue.counts().await.unwrap_err().kind(),
-            queue.take(Email, false, 1).await.unwrap_err().kind(),
+            queue.take(Email, false, 1, None).await.unwrap_err().kind(),
         ];
         assert_eq!(kinds, [ErrorKind::Closed; 4]);
     };
@@ -217,15 +220,15 @@ where
     S: Send + 'static,
     R: FnOnce() -> S + Send + 'static,
 {
-    queue.put(&mails(3)).await.unwrap();
-    let message = queue.take(Email, false, 1).await.unwrap().remove(0);
+    queue.put(&mails(3), &[]).await.unwrap();
+    let message = queue.take(Email, false, 1, None).await.unwrap().remove(0);
     let restart = stop();
     until("the owner of the queue is unknown", || !queue.may_send()).await;
 
     let restarting = tokio::task::spawn_blocking(restart);
     let (server, ()) = tokio::join!(restarting, settle(&queue, &message, Verdict::Sent));
     until("the lease is renewed", || queue.may_send()).await;
-    queue.put(&mails(1)).await.unwrap();
+    queue.put(&mails(1), &[]).await.unwrap();
     server.unwrap()
 }
 
@@ -320,11 +323,11 @@ mod own_redis {
         let server = start(program);
         let proxy = FaultProxy::start(server.addr()).unwrap();
         let first = open(proxy.addr()).await.open().await.unwrap();
-        let ids = first.put(&mails(3)).await.unwrap();
-        let message = first.take(Email, false, 1).await.unwrap().remove(0);
+        let ids = first.put(&mails(3), &[]).await.unwrap();
+        let message = first.take(Email, false, 1, None).await.unwrap().remove(0);
 
         proxy.accept_only();
-        let error = first.put(&mails(1)).await.unwrap_err();
+        let error = first.put(&mails(1), &[]).await.unwrap_err();
 
         assert_eq!(
             (error.kind(), error.retry()),
@@ -332,7 +335,7 @@ mod own_redis {
             "{error}"
         );
 
-        let error = first.put(&mails(1)).await.unwrap_err();
+        let error = first.put(&mails(1), &[]).await.unwrap_err();
         assert_eq!(
             (error.kind(), error.retry()),
             (ErrorKind::Unavailable, Retry::Safe),
@@ -345,14 +348,18 @@ mod own_redis {
         proxy.heal();
         tokio::time::timeout(LONG, first.lost()).await.unwrap();
 
-        let settled = notification::backend::Settled {
+        let settled = Settled {
             handle: message.handle,
             channel: Email,
             verdict: Verdict::Sent,
         };
 
         assert_eq!(
-            first.settle(vec![settled]).await.unwrap_err().kind(),
+            first
+                .settle(vec![settled], ProviderKind::Sending)
+                .await
+                .unwrap_err()
+                .kind(),
             ErrorKind::Closed
         );
 
@@ -387,7 +394,7 @@ mod own_redis {
         let server = start(program);
         let proxy = FaultProxy::start(server.addr()).unwrap();
         let queue = open(proxy.addr()).await.open().await.unwrap();
-        let id = queue.put(&mails(1)).await.unwrap()[0].id;
+        let id = queue.put(&mails(1), &[]).await.unwrap()[0].id;
 
         proxy.delay(Direction::ToServer, LONG);
         for _ in 0..2 {
@@ -402,11 +409,11 @@ mod own_redis {
         let queue = open(proxy.addr()).await.open().await.unwrap();
         proxy.drop_bytes(Direction::ToClient);
 
-        let error = queue.put(&mails(1)).await.unwrap_err();
+        let error = queue.put(&mails(1), &[]).await.unwrap_err();
         assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
         proxy.heal();
 
-        let messages = tokio::time::timeout(LONG, queue.take(Email, false, 9))
+        let messages = tokio::time::timeout(LONG, queue.take(Email, false, 9, None))
             .await
             .unwrap()
             .unwrap();
@@ -454,7 +461,7 @@ mod own_redis {
             .await
             .unwrap();
         recipients.find_or_add("ada").await.unwrap();
-        queue.put(&mails(2)).await.unwrap();
+        queue.put(&mails(2), &[]).await.unwrap();
 
         for (message, verdict) in take(&queue, Email)
             .await
@@ -505,10 +512,10 @@ mod own_kafka {
         let config = Config::parse(&format!("kafka://{}?timeout=3s", broker.addr())).unwrap();
         let options = ServerQueue::kafka(Kafka::connect_later(&config).unwrap(), "main").unwrap();
         let queue = options.lease(Duration::from_secs(3)).stand_by().await.unwrap();
-        queue.put(&mails(3)).await.unwrap();
+        queue.put(&mails(3), &[]).await.unwrap();
         broker.server().freeze().unwrap();
 
-        let error = queue.put(&mails(1)).await.unwrap_err();
+        let error = queue.put(&mails(1), &[]).await.unwrap_err();
         assert_eq!(
             (error.kind(), error.retry()),
             (ErrorKind::Unavailable, Retry::Ambiguous),
@@ -519,7 +526,7 @@ mod own_kafka {
         broker.server().thaw().unwrap();
 
         // The first write that succeeds contains everything that was waiting.
-        let first = tokio::time::timeout(LONG, queue.take(Email, false, 1))
+        let first = tokio::time::timeout(LONG, queue.take(Email, false, 1, None))
             .await
             .unwrap()
             .unwrap();

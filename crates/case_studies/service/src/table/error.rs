@@ -2,6 +2,8 @@
 
 use std::{error::Error, fmt};
 
+use backends::RetryClass;
+
 use crate::excerpt::shorten;
 
 /// The max length of the message about one line, in bytes.
@@ -58,7 +60,11 @@ impl fmt::Display for LineError {
     }
 }
 
-impl Error for LineError {}
+impl Error for LineError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        Some(&RetryClass::Refused)
+    }
+}
 
 /// Collects the errors of a file, so that its author can mend all lines at once.
 ///
@@ -157,7 +163,11 @@ impl fmt::Display for Errors {
     }
 }
 
-impl Error for Errors {}
+impl Error for Errors {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        Some(&RetryClass::Refused)
+    }
+}
 
 /// Returns `question`, followed by the `choices` on one line each. Every request for a column or a field has this
 /// form.

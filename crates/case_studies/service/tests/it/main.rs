@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 mod access;
-mod deprecated;
+mod errors;
 mod response;
 mod server;
 mod table;

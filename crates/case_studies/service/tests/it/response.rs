@@ -6,7 +6,7 @@ use axum::{
     body::to_bytes,
     http::{StatusCode, header::CONTENT_TYPE},
 };
-use service::response::json;
+use service::response::{json, typed};
 
 #[tokio::test]
 async fn a_value_is_sent_as_json_with_the_given_status() {
@@ -14,6 +14,12 @@ async fn a_value_is_sent_as_json_with_the_given_status() {
 
     assert_eq!(response.status(), StatusCode::CREATED);
     assert_eq!(to_bytes(response.into_body(), 100).await.unwrap(), r#"{"a":1}"#);
+}
+
+#[test]
+fn a_body_is_sent_with_the_given_type() {
+    let response = typed(StatusCode::OK, "text/csv", "".into());
+    assert_eq!(response.headers()[CONTENT_TYPE], "text/csv");
 }
 
 #[test]

@@ -4,7 +4,10 @@
 use backends::rusqlite_0_39::rusqlite::{self, Connection, params};
 
 use super::rows::unsigned;
-use crate::{Batch, Click, ClickTotals, Clicks, Code, Referrer};
+use crate::{
+    ClickTotals, Clicks, Code, Referrer,
+    backend::{Batch, Click},
+};
 
 /// Adds a batch, unless it was added before. Runs in one write transaction.
 pub(super) fn add(connection: &Connection, batch: &Batch) -> rusqlite::Result<()> {

@@ -7,7 +7,7 @@ use backends::rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension, par
 use clock::Time;
 
 use super::rows::{invalid_code, unsigned};
-use crate::{Code, Created, IdempotencyKey, NewLink, Numbering, system::seconds, words::is_barred};
+use crate::{Code, Created, IdempotencyKey, Numbering, backend::NewLink, system::seconds, words::is_barred};
 
 /// The contents of a new link, owned for the writer thread.
 pub(super) struct OwnedNewLink {

@@ -26,7 +26,7 @@ use tokio::task::{coop::unconstrained, yield_now};
 use self::plan::{Plan, PlannedLink};
 use super::{Service, statistics::ClickCounts};
 use crate::{
-    Code, CreateError, Created, Details, Edit, Link, NewLink, Numbering, Referrer, Target,
+    Code, CreateError, Created, Details, Edit, Link, Numbering, Referrer, Target, backend::NewLink,
     target::renormalize,
 };
 

@@ -8,7 +8,7 @@ use std::{
 
 use parking_lot::RwLock;
 
-use crate::{Change, Details};
+use crate::{Details, backend::Change};
 
 /// The links that were changed after they were created, by number.
 #[derive(Debug, Default)]

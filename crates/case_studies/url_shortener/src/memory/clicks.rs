@@ -3,7 +3,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::{Batch, Click, ClickTotals, Clicks, Code, Referrer};
+use crate::{
+    ClickTotals, Clicks, Code, Referrer,
+    backend::{Batch, Click},
+};
 
 #[derive(Debug, Default)]
 pub(super) struct ClickTable {

@@ -15,7 +15,7 @@ use backends::{
     __private::{
         postgres::{
             batches::{BatchQueue, Executor, may_be_caused_by_one_job},
-            query_prepared,
+            is_forbidden, query_prepared,
         },
         queue::abandoned,
     },
@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{BACKEND, WAIT_FOR_STANDBYS};
-use crate::{Code, NewLink, system::seconds};
+use crate::{Code, backend::NewLink, system::seconds};
 
 const OP: &str = "create";
 /// The maximum number of links that wait for a batch.
@@ -130,7 +130,7 @@ impl Executor for Writer {
         let started = Instant::now();
         let replies: Vec<_> = match self.send(&jobs).await {
             Ok(rows) => rows.into_iter().map(|row| Ok(Some(row))).collect(),
-            Err(error) if error.kind() == ErrorKind::Config => {
+            Err(error) if is_forbidden(&error) => {
                 self.is_forbidden.store(true, Ordering::Relaxed);
                 jobs.iter().map(|_| Ok(None)).collect()
             }

@@ -16,7 +16,7 @@ use super::{
     keys::field,
     read::{Cursor, StoredLink},
 };
-use crate::{Change, Code, Target};
+use crate::{Code, Target, backend::Change};
 
 /// The number of links that are reassigned in one round trip.
 const REASSIGN_BATCH: usize = 500;

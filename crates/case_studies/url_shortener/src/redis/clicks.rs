@@ -8,7 +8,7 @@ use ::redis::{Cmd, cmd};
 use backends::{Error, Result};
 
 use super::client::Client;
-use crate::{Batch, ClickTotals, Clicks, Code, Referrer};
+use crate::{ClickTotals, Clicks, Code, Referrer, backend::Batch};
 
 /// The maximum number of rows in one call of the script, since the server blocks other clients meanwhile. A
 /// larger batch is added in *parts*.

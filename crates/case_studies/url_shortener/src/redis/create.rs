@@ -15,7 +15,9 @@ use backends::Result;
 use clock::Time;
 
 use super::{client::Client, read::StoredLink};
-use crate::{Code, Created, IdempotencyKey, NewLink, store::full, system::seconds, words::is_barred};
+use crate::{
+    Code, Created, IdempotencyKey, backend::NewLink, store::full, system::seconds, words::is_barred,
+};
 
 impl Client {
     pub(super) async fn create(&self, new: &NewLink<'_>, now: Time) -> Result<Created> {

@@ -13,7 +13,7 @@ use super::{
     client::{BACKEND, Client, unset_if_none},
     read::{PAGE_SIZE, StoredLink, part_of},
 };
-use crate::{Change, Code, Link, Target};
+use crate::{Code, Link, Target, backend::Change};
 
 impl Client {
     /// Changes the URL or the details of a link. Returns `false` if the owner has no such link, or it was

@@ -13,7 +13,7 @@ use backends::{Error, ErrorKind, Result};
 use tokio::task::JoinSet;
 
 use super::client::{BACKEND, Client};
-use crate::{Batch, Clicks, Code, Referrer};
+use crate::{Clicks, Code, Referrer, backend::Batch};
 
 /// The kind, in `short1_parts`, of the partitions of clicks.
 const CLICK_PARTS: &str = "clicks";

@@ -20,7 +20,9 @@ use super::{
     client::{BACKEND, Client, to_timestamp, unset_if_none},
     read::{LIST_PARTS, part_of},
 };
-use crate::{Code, Created, IdempotencyKey, NewLink, store::full, system::seconds, words::is_barred};
+use crate::{
+    Code, Created, IdempotencyKey, backend::NewLink, store::full, system::seconds, words::is_barred,
+};
 
 /// The row of an idempotency key.
 #[derive(Default)]

@@ -31,7 +31,7 @@ use ::scylla::{
         prepared::PreparedStatement,
     },
 };
-use backends::{Cql, ErrorKind, Result, scylla_1};
+use backends::{__private::cql::is_forbidden, Cql, Result, scylla_1};
 
 /// Format version 1. Later releases must be able to open these tables.
 ///
@@ -159,7 +159,7 @@ impl Statements {
         let has_details = match cql.table("open", details_table, details_definition).await {
             Ok(_) => true,
             // The user may not create the table.
-            Err(error) if error.kind() == ErrorKind::Config => false,
+            Err(error) if is_forbidden(&error) => false,
             Err(error) => return Err(error),
         };
 

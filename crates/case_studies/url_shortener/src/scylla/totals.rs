@@ -10,7 +10,7 @@ use std::ops::Add;
 use backends::{__private::cql, Result, scylla_1::was_applied};
 
 use super::client::Client;
-use crate::{Batch, ClickTotals};
+use crate::{ClickTotals, backend::Batch};
 
 /// Numbers of clicks, as the database stores them. Each click that was offered was either counted or dropped.
 #[derive(Clone, Copy, Default)]

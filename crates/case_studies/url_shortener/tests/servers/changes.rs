@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use testkit::Trials;
-use url_shortener::{Batch, Change, Click, Code, Created, Details, DynStore, NewLink, Referrer, Target};
+use url_shortener::{
+    Code, Created, Details, DynStore, Referrer, Target,
+    backend::{Batch, Change, Click, NewLink},
+};
 
 use super::{
     store::new,

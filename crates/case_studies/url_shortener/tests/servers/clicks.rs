@@ -5,7 +5,8 @@ use std::sync::Arc;
 use clock::ManualClock;
 use testkit::{Backend, Test, Trials, block_on, tests};
 use url_shortener::{
-    Batch, Click, ClickTotals, Code, CreateRequest, DynStore, Key, Memory, Numbering, Referrer, Shortener,
+    ClickTotals, Code, CreateRequest, DynStore, Key, Memory, Numbering, Referrer, Shortener,
+    backend::{Batch, Click},
 };
 
 use super::stores::{at, on_every_store};

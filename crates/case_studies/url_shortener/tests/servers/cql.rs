@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use backends::{Config, Cql, ErrorKind};
 use testkit::{Backend, Suite, Test, Trials, block_on, block_on_threads, tests, unique};
 use tokio::{sync::Mutex, task::JoinSet};
-use url_shortener::{Batch, Click, ClickStore, Code, CqlStore, Created, Link, Referrer, Store, Target};
+use url_shortener::{
+    Code, CqlStore, Created, Link, Referrer, Target,
+    backend::{Batch, Click, ClickStore, Store},
+};
 
 use super::{store::new, stores::at};
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use testkit::{Trials, tests};
-use url_shortener::{Code, Created, DynStore, Key, Memory, NewLink, Numbering, Target};
+use url_shortener::{Code, Created, DynStore, Key, Memory, Numbering, Target, backend::NewLink};
 
 use super::{
     store::new,

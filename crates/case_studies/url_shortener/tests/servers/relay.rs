@@ -11,12 +11,13 @@ use std::{
 
 use backends::{Config, Error, ErrorKind, Kafka, Result};
 use clock::ManualClock;
-use pubsub::{Bus, Capability, KafkaBus, Message, Options, Pattern, Subscription, Topic};
+use pubsub::{Bus, KafkaBus, Message, Options, Pattern, Subscription, Topic, backend::Capability};
 use testkit::{Backend, SplitMix64, Suite, Test, Trials, block_on, block_on_threads, tests, unique};
 use tokio::{sync::Notify, time::timeout};
 use url_shortener::{
-    Batch, Click, ClickStore, ClickTotals, ClickWorker, Clicks, Code, CreateRequest, Key, Memory, Numbering,
-    Referrer, Relay, Shortener,
+    ClickTotals, ClickWorker, Clicks, Code, CreateRequest, Key, Memory, Numbering, Referrer, Relay,
+    Shortener,
+    backend::{Batch, Click, ClickStore},
 };
 
 use super::stores::{at, with_stores};

@@ -3,7 +3,7 @@
 use std::{collections::HashSet, future::poll_fn, pin::pin, sync::Arc, task::Poll};
 
 use testkit::{Backend, Test, Trials, block_on, tests};
-use url_shortener::{Code, Created, DynStore, IdempotencyKey, Memory, NewLink, Numbering, Target};
+use url_shortener::{Code, Created, DynStore, IdempotencyKey, Memory, Numbering, Target, backend::NewLink};
 
 use super::stores::{DAY, at, on_every_store};
 
@@ -243,7 +243,7 @@ async fn many_codes_at_once_lead_where_each_does() {
         .collect();
 
     assert!(
-        url_shortener::Store::remove(&store, &codes[20], "ann")
+        url_shortener::backend::Store::remove(&store, &codes[20], "ann")
             .await
             .unwrap()
     );

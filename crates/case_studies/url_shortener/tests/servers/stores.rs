@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use clock::Time;
 use testkit::{Backend, Suite, Test};
-use url_shortener::{BoxFuture, DynStore, Key, Memory, Numbering};
+use url_shortener::{DynStore, Key, Memory, Numbering, backend::BoxFuture};
 
 pub(crate) const DAY: u64 = 86_400;
 

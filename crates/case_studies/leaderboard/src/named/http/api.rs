@@ -27,7 +27,7 @@ use super::{
     points::{Format, Layout, parse_choice},
     problems::{from_store, no_board, no_points},
 };
-use crate::{BoardDetails, Matches, Reported, named::batch::check_id, search};
+use crate::{BoardInfo, Matches, Reported, named::batch::check_id, search};
 
 const MAX_BODY_BYTES: usize = 8 << 20;
 /// The boards or rows in a response, unless the parameter `limit` is given.
@@ -60,12 +60,12 @@ pub(super) async fn list(State(service): State<Arc<Service>>, headers: HeaderMap
     // One more shows whether there is a next page.
     let boards = service
         .boards
-        .list_details(&after, limit + 1, service.now())
+        .boards(&after, limit + 1, service.now())
         .await
         .map_err(from_store)?;
     let body = Body {
         boards: boards.iter().take(limit).map(BoardJson::new).collect(),
-        next: (boards.len() > limit).then(|| &*boards[limit - 1].info.name),
+        next: (boards.len() > limit).then(|| &*boards[limit - 1].name),
     };
     Ok(json(StatusCode::OK, &body))
 }
@@ -170,7 +170,7 @@ async fn save(service: &Service, name: &str, request: Request, if_missing: IfMis
     service.catch_up().await?;
 
     let now = service.now();
-    let old = service.boards.details(name, now).await.map_err(from_store)?;
+    let old = service.boards.board(name, now).await.map_err(from_store)?;
     if old.is_none() && if_missing == IfMissing::Refuse {
         return Err(no_board(name));
     }
@@ -215,7 +215,7 @@ pub(super) async fn remove_season(
     refuse_body(request).await?;
     service.catch_up().await?;
 
-    let present = service.board(&name).await?.info.season.number;
+    let present = service.board(&name).await?.season.number;
     if !(1..=present).contains(&season) {
         return Err(Problem::not_found(format!(
             "there is no such season; the board has seasons 1 to {present}"
@@ -272,9 +272,9 @@ async fn receive_points(
         result => return result,
     };
 
-    let details = service.boards.details(board, service.now()).await;
+    let details = service.boards.board(board, service.now()).await;
     match details.map_err(from_store)? {
-        Some(BoardDetails { options, .. }) if options.decimals > 0 => {
+        Some(BoardInfo { options, .. }) if options.decimals > 0 => {
             count_points(service, board, &upload, options.decimals).await
         }
         _ => Err(problem),
@@ -467,8 +467,8 @@ async fn refuse_body(request: Request) -> Result<(), Problem> {
 }
 
 /// The season that the parameter `season` names, or else the present one.
-fn requested_season(uri: &Uri, board: &BoardDetails) -> Result<u32, Problem> {
-    let present = u64::from(board.info.season.number);
+fn requested_season(uri: &Uri, board: &BoardInfo) -> Result<u32, Problem> {
+    let present = u64::from(board.season.number);
     Ok(request::number(uri, "season", present, 1..=present)? as u32)
 }
 

@@ -19,7 +19,7 @@ use super::{
     json::{PeriodJson, ScoringJson, TiesJson},
     problems::from_store,
 };
-use crate::{BoardDetails, Calendar, Options, Season, Settings};
+use crate::{BoardInfo, Calendar, Options, Season, Settings};
 
 /// Ten years.
 const MAX_SEASON_SECONDS: u64 = 3_653 * 86_400;
@@ -115,7 +115,7 @@ impl Changes {
     pub(super) fn apply(
         self,
         name: &str,
-        old: Option<&BoardDetails>,
+        old: Option<&BoardInfo>,
         now: Time,
     ) -> Result<(Settings, Options), Problem> {
         if let Some(new_name) = self.name.as_deref()
@@ -133,7 +133,7 @@ impl Changes {
         self.apply_schedule(&mut settings, &mut options)?;
 
         // The present season keeps its end, unless it gets a new one or a new schedule.
-        if let Some(ends) = self.new_end(old.map(|old| old.info.season), now)? {
+        if let Some(ends) = self.new_end(old.map(|old| old.season), now)? {
             settings.season_ends = ends.time();
         } else if (settings.season_length, options.calendar.clone()) != old_schedule {
             // Without an end of its own, the season ends by the new schedule.
@@ -262,14 +262,14 @@ impl SeasonEnd {
 }
 
 /// The settings that would leave a board as it is.
-fn present_settings(BoardDetails { info, options }: &BoardDetails) -> (Settings, Options) {
+fn present_settings(info: &BoardInfo) -> (Settings, Options) {
     let settings = Settings {
         title: info.title.clone(),
         scoring: info.scoring,
         season_ends: info.season.ends,
         season_length: info.season_length,
     };
-    (settings, options.clone())
+    (settings, info.options.clone())
 }
 
 /// The value of a member that takes a whole number or `null`. In JSON, `60.0` is one.

@@ -4,7 +4,7 @@ use clock::Time;
 use jiff::{Timestamp, tz::TimeZone};
 use service::page::grouped;
 
-use crate::{BoardDetails, BoardInfo, Calendar};
+use crate::{BoardInfo, Calendar};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
@@ -35,8 +35,8 @@ pub(super) fn utc(time: Time) -> String {
 }
 
 /// The end of the present season as `1 Jan 2027, 00:00 CET`, in the time zone of the board.
-pub(super) fn season_end(board: &BoardDetails) -> String {
-    let Some(ends) = board.info.season.ends else {
+pub(super) fn season_end(board: &BoardInfo) -> String {
+    let Some(ends) = board.season.ends else {
         return "never".to_owned();
     };
 

@@ -13,7 +13,7 @@ use super::{
     format::{grouped_points, plain_points, season_end, title},
     points,
 };
-use crate::{BoardDetails, Row};
+use crate::{BoardInfo, Row};
 
 /// The number of rows on a page.
 pub(super) const PAGE_ROWS: usize = 50;
@@ -24,7 +24,7 @@ pub(super) const STYLE: &str = "<style>td.name { overflow-wrap: anywhere; width:
     @media (max-width: 30rem) { th, td { padding-inline: .3rem; } }</style>\n";
 
 /// The table of all boards.
-pub(super) fn board_list(boards: &[BoardDetails], has_more: bool) -> String {
+pub(super) fn board_list(boards: &[BoardInfo], has_more: bool) -> String {
     let Some(last) = boards.last() else {
         return "<p class=\"card soft\">No boards yet.</p>\n".to_owned();
     };
@@ -37,10 +37,10 @@ pub(super) fn board_list(boards: &[BoardDetails], has_more: bool) -> String {
             html,
             "<tr><td class=\"name\"><a href=\"boards/{}\">{}</a></td><td class=\"number\">{}</td><td>{}</td>\
              <td style=\"min-width: min(12rem, 15vw)\">{}</td></tr>",
-            board.info.name,
-            Text(title(&board.info)),
-            grouped(board.info.participants),
-            board.info.season.number,
+            board.name,
+            Text(title(board)),
+            grouped(board.participants),
+            board.season.number,
             season_end(board),
         );
     }
@@ -50,7 +50,7 @@ pub(super) fn board_list(boards: &[BoardDetails], has_more: bool) -> String {
         let _ = write!(
             html,
             "<p><a href=\"boards?after={}\">More boards</a></p>",
-            last.info.name
+            last.name
         );
     }
     html + "</section>\n"
@@ -67,9 +67,9 @@ pub(super) fn api_card(public_url: impl std::fmt::Display) -> String {
 }
 
 /// What stands above the table of a season.
-pub(super) fn season_summary(board: &BoardDetails, season: u32) -> String {
-    if season != board.info.season.number {
-        let name = &board.info.name;
+pub(super) fn season_summary(board: &BoardInfo, season: u32) -> String {
+    if season != board.season.number {
+        let name = &board.name;
         return format!(
             "<p>Final table of season {season}. <a href=\"boards/{name}\">Present season</a></p>\n"
         );
@@ -78,13 +78,13 @@ pub(super) fn season_summary(board: &BoardDetails, season: u32) -> String {
     format!(
         "<dl class=\"figures\"><div><dt>Participants</dt><dd id=\"participants\">{}</dd></div>\
          <div><dt>Season</dt><dd>{season}</dd></div><div><dt>Ends</dt><dd>{}</dd></div></dl>\n",
-        grouped(board.info.participants),
+        grouped(board.participants),
         season_end(board),
     )
 }
 
 /// The rows of a table. That of the participant `highlighted` is bold.
-pub(super) fn rows(board: &BoardDetails, rows: &[Row], highlighted: Option<&str>) -> String {
+pub(super) fn rows(board: &BoardInfo, rows: &[Row], highlighted: Option<&str>) -> String {
     let mut html = String::new();
     for row in rows {
         let mut name = Text(row.name.as_deref().unwrap_or(&row.id)).to_string();
@@ -109,7 +109,7 @@ pub(super) fn warning(rows: &[Row]) -> &'static str {
 }
 
 /// What follows the rows after the place `after`: links to other pages, or a note that there are no rows.
-pub(super) fn paging(board: &BoardDetails, season: u32, after: u64, rows: &[Row]) -> String {
+pub(super) fn paging(board: &BoardInfo, season: u32, after: u64, rows: &[Row]) -> String {
     let mut html = if after > 0 {
         first_page_link(board, season)
     } else {
@@ -122,11 +122,7 @@ pub(super) fn paging(board: &BoardDetails, season: u32, after: u64, rows: &[Row]
             let _ = write!(html, "<a href=\"{path}&amp;after={}\">Next page</a>", last.place);
         }
         None if after == 0 => {
-            let yet = if season == board.info.season.number {
-                " yet"
-            } else {
-                ""
-            };
+            let yet = if season == board.season.number { " yet" } else { "" };
             let _ = write!(html, "<p class=\"soft\">No points{yet}.</p>");
         }
         // The last page has no link to a next one.
@@ -136,12 +132,12 @@ pub(super) fn paging(board: &BoardDetails, season: u32, after: u64, rows: &[Row]
     html
 }
 
-pub(super) fn first_page_link(board: &BoardDetails, season: u32) -> String {
+pub(super) fn first_page_link(board: &BoardInfo, season: u32) -> String {
     format!("<a href=\"{}\">First page</a> ", season_path(board, season))
 }
 
 /// The link that continues a search for `text` after a place.
-pub(super) fn search_link(board: &BoardDetails, season: u32, text: &str, after: u64) -> String {
+pub(super) fn search_link(board: &BoardInfo, season: u32, text: &str, after: u64) -> String {
     let path = season_path(board, season);
     let text: String = byte_serialize(text.as_bytes()).collect();
     format!(
@@ -150,31 +146,31 @@ pub(super) fn search_link(board: &BoardDetails, season: u32, text: &str, after: 
     )
 }
 
-pub(super) fn search_form(board: &BoardDetails, season: u32) -> String {
+pub(super) fn search_form(board: &BoardInfo, season: u32) -> String {
     format!(
         "<form class=\"card\" action=\"boards/{}\"><h2>Find a participant</h2>\
          <input type=\"hidden\" name=\"season\" value=\"{season}\">\
          <label for=\"participant\">Name or id</label><input id=\"participant\" name=\"q\" required autocomplete=\"off\">\
          <p><button>Find</button></p></form>\n",
-        board.info.name
+        board.name
     )
 }
 
-pub(super) fn report_form(board: &BoardDetails) -> String {
+pub(super) fn report_form(board: &BoardInfo) -> String {
     format!(
         "<form class=\"card\" id=\"report\" method=\"post\" action=\"boards/{}/points\"><h2>Report points</h2>\
          <label for=\"id\">Id</label><input id=\"id\" name=\"id\" required maxlength=\"128\" autocomplete=\"off\">\
          <label for=\"points\">Points</label><input id=\"points\" name=\"points\" type=\"number\" step=\"{}\" required>\
          <label for=\"shown\">Name</label><input id=\"shown\" name=\"name\" maxlength=\"100\" autocomplete=\"off\">\
          <p><button>Report</button></p></form>\n",
-        board.info.name,
+        board.name,
         // The `step` of the input: the smallest amount that the board stores, such as 0.01.
         plain_points(1, board.options.decimals),
     )
 }
 
 /// The link to the season before `season`.
-pub(super) fn earlier_season_card(board: &BoardDetails, season: u32) -> String {
+pub(super) fn earlier_season_card(board: &BoardInfo, season: u32) -> String {
     let earlier = season - 1;
     format!(
         "<section class=\"card\"><h2>Earlier seasons</h2><p><a href=\"{}\">Final table of season {earlier}</a></p></section>\n",
@@ -182,6 +178,6 @@ pub(super) fn earlier_season_card(board: &BoardDetails, season: u32) -> String {
     )
 }
 
-fn season_path(board: &BoardDetails, season: u32) -> String {
-    format!("boards/{}?season={season}", board.info.name)
+fn season_path(board: &BoardInfo, season: u32) -> String {
+    format!("boards/{}?season={season}", board.name)
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::format::{plain_points, title, utc};
-use crate::{BoardDetails, Calendar, Period, Row, Scoring, Ties};
+use crate::{BoardInfo, Calendar, Period, Row, Scoring, Ties};
 
 #[derive(Clone, Copy, Deserialize, Serialize)]
 #[serde(remote = "Scoring", rename_all = "lowercase")]
@@ -63,7 +63,8 @@ struct SeasonJson {
 }
 
 impl<'a> BoardJson<'a> {
-    pub(super) fn new(BoardDetails { info, options }: &'a BoardDetails) -> Self {
+    pub(super) fn new(info: &'a BoardInfo) -> Self {
+        let options = &info.options;
         let calendar = options.calendar.as_ref();
 
         Self {
@@ -96,7 +97,7 @@ pub(super) struct RowJson<'a> {
 }
 
 impl<'a> RowJson<'a> {
-    pub(super) fn new(row: &'a Row, board: &BoardDetails) -> Self {
+    pub(super) fn new(row: &'a Row, board: &BoardInfo) -> Self {
         let points = plain_points(row.points, board.options.decimals);
 
         Self {

@@ -32,7 +32,7 @@ struct Update {
 
 /// `GET /boards/NAME/events`
 pub(super) async fn events(State(service): State<Arc<Service>>, Names(name): Names<String>) -> HandlerResult {
-    let name = service.board(&name).await?.info.name;
+    let name = service.board(&name).await?.name;
 
     let mut streams = service.live.lock();
     if let Some(live) = streams.get(&name) {
@@ -85,15 +85,15 @@ async fn refresh(service: Weak<Service>, board: Box<str>, live: Live) {
 
 /// `None` if the board does not exist.
 async fn read_update(service: &Service, name: &str) -> backends::Result<Option<Update>> {
-    let Some(board) = service.boards.details(name, service.now()).await? else {
+    let Some(board) = service.boards.board(name, service.now()).await? else {
         return Ok(None);
     };
-    let season = board.info.season.number;
+    let season = board.season.number;
     let rows = service.boards.rows(name, season, 0, html::PAGE_ROWS).await?;
 
     Ok(Some(Update {
         season,
-        participants: grouped(board.info.participants),
+        participants: grouped(board.participants),
         rows: html::rows(&board, &rows, None),
         more: html::paging(&board, season, 0, &rows),
         warning: html::warning(&rows),

@@ -20,7 +20,7 @@ use service::{
 };
 
 use super::{Service, changes::Changes, format::title, html, problems::from_store};
-use crate::{BoardDetails, Row, search};
+use crate::{BoardInfo, Row, search};
 
 const SCRIPT: &str = include_str!("script.js");
 const NEW_BOARD_FORM: &str = include_str!("new_board.html");
@@ -77,7 +77,7 @@ pub(super) async fn home(State(service): State<Arc<Service>>, headers: HeaderMap
     let after = parameter(&uri, "after").unwrap_or_default();
     let result = service
         .boards
-        .list_details(&after, BOARDS_PER_PAGE, service.now())
+        .boards(&after, BOARDS_PER_PAGE, service.now())
         .await;
     let boards = match result {
         Ok(boards) => boards,
@@ -171,11 +171,11 @@ fn form_as_json(fields: HashMap<String, String>) -> String {
 pub(super) async fn board(
     service: &Service,
     headers: &HeaderMap,
-    board: &BoardDetails,
+    board: &BoardInfo,
     season: u32,
     selection: Selection,
 ) -> HandlerResult {
-    let is_present_season = season == board.info.season.number;
+    let is_present_season = season == board.season.number;
     // Only the first page of the present leaders is updated by the script.
     let is_live = is_present_season && matches!(selection, Selection::Leaders { after: 0 });
     let listing = read_listing(service, board, season, selection)
@@ -184,7 +184,7 @@ pub(super) async fn board(
 
     let mut body = format!(
         "<header><h1>{}</h1><span id=\"link\" class=\"soft\" role=\"status\"></span><a href=\"./\">All boards</a>{}</header>\n",
-        Text(title(&board.info)),
+        Text(title(board)),
         session_control(service, headers),
     );
     body += &html::season_summary(board, season);
@@ -207,17 +207,17 @@ pub(super) async fn board(
     }
     body += "</div>\n<script src=\"boards.js\"></script>";
 
-    Ok(page(service, title(&board.info), &body))
+    Ok(page(service, title(board), &body))
 }
 
 /// The HTML of a listing. The script keeps it up to date if it `is_live`.
-fn table_card(board: &BoardDetails, season: u32, listing: &Listing, is_live: bool) -> String {
+fn table_card(board: &BoardInfo, season: u32, listing: &Listing, is_live: bool) -> String {
     let Listing { heading, footer, .. } = listing;
     let rows = html::rows(board, &listing.rows, listing.highlighted_id.as_deref());
 
     // The script follows the events that this attribute names.
     let events = if is_live {
-        format!(" data-events=\"boards/{}/events\"", board.info.name)
+        format!(" data-events=\"boards/{}/events\"", board.name)
     } else {
         String::new()
     };
@@ -232,11 +232,11 @@ fn table_card(board: &BoardDetails, season: u32, listing: &Listing, is_live: boo
 
 async fn read_listing(
     service: &Service,
-    board: &BoardDetails,
+    board: &BoardInfo,
     season: u32,
     selection: Selection,
 ) -> backends::Result<Listing> {
-    let name = &board.info.name;
+    let name = &board.name;
 
     match selection {
         Selection::Leaders { after } => {
@@ -256,13 +256,13 @@ async fn read_listing(
 
 async fn read_neighbours(
     service: &Service,
-    board: &BoardDetails,
+    board: &BoardInfo,
     season: u32,
     id: String,
 ) -> backends::Result<Listing> {
     let rows = service
         .boards
-        .around(&board.info.name, season, &id, NEIGHBOURS)
+        .around(&board.name, season, &id, NEIGHBOURS)
         .await?;
     let footer = if rows.is_empty() {
         format!("<p>{} has no points.</p>", Text(&id))
@@ -281,12 +281,12 @@ async fn read_neighbours(
 /// The participants who match a search. If it finds only one, the neighbours are shown too.
 async fn read_matches(
     service: &Service,
-    board: &BoardDetails,
+    board: &BoardInfo,
     season: u32,
     text: String,
     after: u64,
 ) -> backends::Result<Listing> {
-    let name = &board.info.name;
+    let name = &board.name;
     let mut matches = search(&*service.boards, name, season, &text, after, html::PAGE_ROWS).await?;
 
     // A search covers only so many rows. The participant with exactly this id is looked up directly, and so

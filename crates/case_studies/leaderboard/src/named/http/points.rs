@@ -1,7 +1,7 @@
 //! Reads points from the body of a request, in any of its formats.
 
 use axum::http::StatusCode;
-use service::{Problem, request, table::ColumnChoice};
+use service::{__private::json_reason, Problem, request, table::ColumnChoice};
 
 pub(super) use self::{csv::Layout, order::warning};
 use crate::Batch;
@@ -67,7 +67,8 @@ impl Format {
         let mut layout = None;
 
         match self {
-            Self::Json => json::read(without_byte_order_mark(body), &mut batch).map_err(invalid)?,
+            Self::Json => json::read(without_byte_order_mark(body), &mut batch)
+                .map_err(|error| invalid(json_reason(&error)))?,
             Self::JsonLines => {
                 json::read_lines(without_byte_order_mark(body), &mut batch).map_err(Problem::from)?;
             }
@@ -105,9 +106,5 @@ fn without_byte_order_mark(body: &[u8]) -> &[u8] {
 }
 
 fn invalid(reason: impl std::fmt::Display) -> Problem {
-    // The reason is cut, because the JSON parser quotes an unknown member in full, however long it is.
-    const MAX_CHARS: usize = 300;
-
-    let reason: String = reason.to_string().chars().take(MAX_CHARS).collect();
     Problem::bad_request(format!("these points are not valid: {reason}"))
 }

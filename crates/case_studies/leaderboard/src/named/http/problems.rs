@@ -40,7 +40,9 @@ mod tests {
 
     #[test]
     fn a_reason_is_the_displayed_error_without_its_kind() {
-        for backend in ["", "any", "redis"] {
+        assert_eq!(reason(&Error::permanent("too many points")), "too many points");
+
+        for backend in ["any", "redis"] {
             let error = Error::new(ErrorKind::Invalid, backend, "add", "too many points");
             assert_eq!(format!("{} (invalid)", reason(&error)), error.to_string());
         }

@@ -5,7 +5,7 @@ use rdkafka::mocking::MockCluster;
 use tokio::time::Instant;
 
 use super::*;
-use crate::{Batch, Entry, Reported, Settings, Store as _};
+use crate::{Batch, Entry, Options, Reported, Settings, backend::Store as _};
 
 /// A limit that also holds on a loaded machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,7 +36,10 @@ async fn boards_stay_readable_during_a_broker_outage_and_accept_reports_after_it
         })
         .unwrap();
 
-    boards.save("game", &Settings::default(), now).await.unwrap();
+    boards
+        .save_with_options("game", &Settings::default(), &Options::default(), now)
+        .await
+        .unwrap();
     let report = async |request| boards.report("game", &points, Some(request), now).await;
     assert_eq!(report("one").await.unwrap(), Reported::Counted(1));
     Journal::health(&boards).await.unwrap();

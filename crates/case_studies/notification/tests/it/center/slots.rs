@@ -10,8 +10,8 @@ use notification::{
     BoxFuture, Center, Channel,
     Channel::Email,
     Channels, Counts, DeadLetter, Memory, Notification, Outcome, OutgoingMessage, Provider, Queue, Receipt,
-    Settings, Status, WorkerConfig,
-    backend::{Settled, Throttle},
+    RecipientId, Recurring, Settings, Status, WorkerConfig, Zone,
+    backend::{ProviderKind, Settled, Throttle},
 };
 use tokio::{
     sync::Semaphore,
@@ -130,31 +130,50 @@ impl SlowQueue {
 }
 
 impl Queue for SlowQueue {
-    fn take(
-        &self,
-        channel: Channel,
-        reserved: bool,
-        max: usize,
-    ) -> BoxFuture<'_, Result<Vec<OutgoingMessage>>> {
-        self.written(self.memory.take(channel, reserved, max))
-    }
-
-    fn take_throttled<'a>(
+    fn take<'a>(
         &'a self,
         channel: Channel,
         reserved: bool,
         max: usize,
-        throttle: &'a dyn Throttle,
+        throttle: Option<&'a dyn Throttle>,
     ) -> BoxFuture<'a, Result<Vec<OutgoingMessage>>> {
-        self.written(self.memory.take_throttled(channel, reserved, max, throttle))
+        self.written(self.memory.take(channel, reserved, max, throttle))
     }
 
-    fn settle(&self, settled: Vec<Settled>) -> BoxFuture<'_, Result<()>> {
-        self.written(self.memory.settle(settled))
+    fn settle(&self, settled: Vec<Settled>, provider: ProviderKind) -> BoxFuture<'_, Result<()>> {
+        self.written(self.memory.settle(settled, provider))
     }
 
-    fn put<'a>(&'a self, notifications: &'a [Notification]) -> BoxFuture<'a, Result<Vec<Receipt>>> {
-        self.memory.put(notifications)
+    fn put<'a>(
+        &'a self,
+        notifications: &'a [Notification],
+        fingerprints: &'a [u64],
+    ) -> BoxFuture<'a, Result<Vec<Receipt>>> {
+        self.memory.put(notifications, fingerprints)
+    }
+
+    fn fingerprints<'a>(&'a self, keys: &'a [Box<str>]) -> BoxFuture<'a, Result<Vec<Option<u64>>>> {
+        self.memory.fingerprints(keys)
+    }
+
+    fn set_waiting(&self, message: &OutgoingMessage, is_waiting: bool) -> bool {
+        self.memory.set_waiting(message, is_waiting)
+    }
+
+    fn was_recorded(&self, id: u64) -> BoxFuture<'_, Result<[Option<bool>; 3]>> {
+        self.memory.was_recorded(id)
+    }
+
+    fn change_zone(&self, recipient: RecipientId, old: Zone, new: Zone) -> BoxFuture<'_, Result<()>> {
+        self.memory.change_zone(recipient, old, new)
+    }
+
+    fn content_bytes(&self) -> usize {
+        self.memory.content_bytes()
+    }
+
+    fn recurring(&self, max: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
+        self.memory.recurring(max)
     }
 
     fn room(&self) -> BoxFuture<'_, ()> {

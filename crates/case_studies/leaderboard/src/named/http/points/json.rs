@@ -8,7 +8,10 @@ use serde::{
     de::{Error as _, MapAccess, SeqAccess, Visitor, value::MapAccessDeserializer},
 };
 use serde_json::value::RawValue;
-use service::table::{Errors, LineError};
+use service::{
+    __private::json_reason,
+    table::{Errors, LineError},
+};
 
 use super::entry;
 use crate::Batch;
@@ -38,7 +41,7 @@ pub(super) fn read_lines(body: &[u8], batch: &mut Batch) -> Result<(), Errors> {
             break;
         }
 
-        let item = serde_json::from_slice::<Item<'_>>(line).map_err(|error| error.to_string());
+        let item = serde_json::from_slice::<Item<'_>>(line).map_err(|error| json_reason(&error));
         if let Err(reason) = item.and_then(|item| item.push_to(batch)) {
             errors.push(LineError::new(line_number, reason));
         }

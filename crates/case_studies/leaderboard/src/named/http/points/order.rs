@@ -3,7 +3,7 @@
 //! Such a table is still read in that order, because a name may be a number. The client only gets a warning.
 
 use jiff::tz::TimeZone;
-use service::table::{DateOrder, parts::DateFormat};
+use service::{__private::DateFormat, table::DateOrder};
 
 const WARNING: &str = "All names are dates, times or numbers, or all ids are dates. A table without a header is read as \
     id, points, name. If yours has another order, remove its participants and send it again with the numbers of its \

@@ -1,4 +1,0 @@
-//! Former names, which keep working.
-
-#[doc(hidden)]
-pub use crate::Update as News;
