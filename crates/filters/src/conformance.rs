@@ -12,8 +12,8 @@ use std::{collections::VecDeque, sync::Arc};
 use backends::conformance::{done as expect_ok, kind_of};
 
 use crate::{
-    Announced, Answer, BoxFuture, Capability, DynMembership, Error, ErrorKind, Plan, Rebuilt, Result, Scan,
-    State,
+    Announced, Answer, DynMembership, Error, ErrorKind, Plan, Rebuilt, Result, Scan, State,
+    backend::{BoxFuture, Capability},
 };
 
 mod checks;

@@ -219,7 +219,8 @@ impl FromStr for Kind {
 
         let names: Vec<_> = Self::all().iter().map(|kind| kind.as_str()).collect();
         let message = format!(
-            "unknown filter kind {name:?}: expected one of {}",
+            "unknown filter kind {}: expected one of {}",
+            backends::__private::quote(name),
             names.join(", ")
         );
         Err(Error::new(ErrorKind::Invalid, "filters", "parse", message))

@@ -25,7 +25,6 @@ mod bloom_filter;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 mod counting;
-mod deprecated;
 mod filter;
 mod format;
 mod fuse;
@@ -52,9 +51,7 @@ mod union;
 
 #[cfg(feature = "redis")]
 pub use crate::redis::HostedBloom;
-pub use any::AnyFilter;
-#[doc(hidden)]
-pub use any::Visitor;
+pub use any::{AnyFilter, Visitor};
 pub use backends::{self, Backend, Error, ErrorKind, Result, Retry};
 pub use blocked::Blocked;
 pub use bloom::Bloom;
@@ -62,11 +59,8 @@ pub use bloom_filter::BloomFilter;
 // The crate itself, because a module of this name would be ambiguous with it after a glob import.
 #[doc(inline)]
 pub use clock;
-#[doc(hidden)]
 pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time, WallClock};
 pub use counting::Counting;
-#[doc(hidden)]
-pub use deprecated::*;
 pub use filter::{Filter, Insert, Kind, Merge, Remove};
 pub use fuse::{Fuse8, Fuse16};
 pub use hash::{KeyHasher, Std, Xxh3, fingerprint};
@@ -74,8 +68,6 @@ pub use key::BloomKey;
 pub use keyed::Keyed;
 pub use local::{Local, LocalBuilder};
 pub use membership::{Announced, Answer, DynMembership, Membership, Rebuilt, Scan, State};
-#[doc(hidden)]
-pub use membership::{BoxFuture, Capability, PendingWrite};
 pub use plan::{MAX_BITS, MAX_POSITIONS, Plan};
 pub use rfilter::RFilter;
 pub use ribbon::Ribbon;

@@ -42,7 +42,9 @@ use self::{
     ledger::Ledger,
     pending_writes::PendingWrites,
 };
-use crate::{Announced, Answer, Capability, Kind, Membership, Plan, Rebuilt, Scan, State, Xxh3, fingerprint};
+use crate::{
+    Announced, Answer, Kind, Membership, Plan, Rebuilt, Scan, State, Xxh3, backend::Capability, fingerprint,
+};
 
 const BACKEND: &str = "memory";
 

@@ -1,11 +1,8 @@
 //! The interface of a filter in front of a database whose rows change.
 
-use std::{fmt, pin::Pin, sync::Arc};
+use std::{fmt, sync::Arc};
 
-use backends::Result;
-
-/// A boxed future, as returned by the methods of the object-safe traits.
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+use backends::{BoxFuture, Result};
 
 // This declares the trait as written, and also a macro `Membership!` that repeats its methods: as object-safe
 // signatures (`required`), as calls that box the futures (`boxed`), or as calls on the pointee (`forwarded`).
@@ -150,11 +147,7 @@ backends::contract! {
         /// [`Config`](crate::ErrorKind::Config) if the filter was built with a different hasher, because it
         /// would report existing keys as absent.
         #[doc(alias = "check_hasher")]
-        fn asked_with(&self, hasher: u64) -> Result<()> {
-            // By default, every hasher is accepted.
-            let _ = hasher;
-            Ok(())
-        }
+        fn asked_with(&self, hasher: u64) -> Result<()>;
     }
 }
 

@@ -69,7 +69,8 @@ use self::{
     stats::{Counters, increment},
 };
 use crate::{
-    Announced, Answer, Capability, Membership, Plan, Rebuilt, Scan, State, blocked::rule, probes::reduce,
+    Announced, Answer, Membership, Plan, Rebuilt, Scan, State, backend::Capability, blocked::rule,
+    probes::reduce,
 };
 
 mod announce;
@@ -110,6 +111,8 @@ pub use stats::HostedStats;
 pub struct HostedBloom {
     redis: Redis,
     settings: FilterSettings,
+    /// Whether the user has set the hasher in `settings`. If not, it says nothing about the stored keys.
+    is_hasher_configured: bool,
     /// The Redis keys of each segment.
     segment_keys: Box<[SegmentKeys]>,
     /// The head of a segment without a filter.
@@ -257,6 +260,22 @@ impl Membership for HostedBloom {
     /// Always returns `None`, because every answer needs a round trip. Use `check` instead.
     fn look(&self, _: u64) -> Option<Answer> {
         None
+    }
+
+    /// Compares `hasher` with [`HostedBuilder::hasher`]. If you have not set that, every hasher is accepted.
+    fn asked_with(&self, hasher: u64) -> Result<()> {
+        if !self.is_hasher_configured || hasher == self.settings.hasher {
+            return Ok(());
+        }
+
+        let message = "HostedBuilder::hasher names another hasher or seed, so the filter would report existing rows \
+                       as absent";
+        Err(Error::new(
+            ErrorKind::Config,
+            self.redis.backend(),
+            "build",
+            message,
+        ))
     }
 
     async fn check(&self, hashes: &[u64]) -> Result<Vec<Answer>> {

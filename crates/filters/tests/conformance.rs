@@ -5,7 +5,8 @@ use std::time::Duration;
 use std::{process::ExitCode, sync::Arc};
 
 use filters::{
-    Capability, Local,
+    Local,
+    backend::Capability,
     conformance::{self, Case, Fixture},
 };
 use testkit::{Backend, Setup, Suite, block_on_cores};

@@ -11,7 +11,6 @@
 //! | [`poll`] | repeats a step until it succeeds, with a deadline |
 
 mod cluster;
-mod deprecated;
 mod poll;
 mod port;
 mod programs;

@@ -21,7 +21,7 @@ use std::{
 };
 
 use super::{Case, Fixture, ScriptedScan, absent_keys, expect_ok, keys, kind_of, plan};
-use crate::{BoxFuture, ErrorKind, Result, Scan};
+use crate::{ErrorKind, Result, Scan, backend::BoxFuture};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

@@ -9,7 +9,7 @@
 //! `assert_maybe` asserts that all keys are found, and `assert_absent` that nearly none is.
 
 use super::{Case, Fixture, ScriptedScan, absent_keys, expect_ok, keys, kind_of};
-use crate::{Capability, ErrorKind};
+use crate::{ErrorKind, backend::Capability};
 
 pub(super) fn cases() -> Vec<Case> {
     let mut cases = backends::cases![

@@ -29,7 +29,7 @@ const MIN_LEASE_MS: u32 = 10;
 pub struct HostedBuilder {
     prefix: String,
     segments: u16,
-    hasher: u64,
+    hasher: Option<u64>,
     in_doubt: Duration,
     max_unsettled: u64,
     lease: Duration,
@@ -43,7 +43,7 @@ impl HostedBuilder {
         Self {
             prefix: "filter".to_owned(),
             segments: 64,
-            hasher: fingerprint(&Xxh3::default()),
+            hasher: None,
             in_doubt: Duration::from_secs(60),
             max_unsettled: 8_000_000,
             lease: Duration::from_secs(15),
@@ -73,10 +73,13 @@ impl HostedBuilder {
 
     /// Sets the [`fingerprint`] of the hasher that you use for the keys. The default is the fingerprint of [`Xxh3`]
     /// without a seed. All users of a filter must use the same hasher.
+    ///
+    /// Set this whenever you use another hasher or a seed. Only then can the filter refuse a process or a cache that
+    /// uses a different one.
     #[must_use]
     pub fn hasher(self, fingerprint: u64) -> Self {
         Self {
-            hasher: fingerprint,
+            hasher: Some(fingerprint),
             ..self
         }
     }
@@ -213,7 +216,7 @@ impl HostedBuilder {
         let settings = FilterSettings {
             segments: self.segments,
             in_doubt_ms,
-            hasher: self.hasher,
+            hasher: self.hasher.unwrap_or_else(|| fingerprint(&Xxh3::default())),
         };
 
         let segment_keys: Box<[_]> = (0..self.segments)
@@ -231,6 +234,7 @@ impl HostedBuilder {
             id: RandomState::new().hash_one(&self.prefix),
             is_rebuilding: AtomicBool::new(false),
             counters: Counters::default(),
+            is_hasher_configured: self.hasher.is_some(),
             ack: self.ack,
             ack_timeout: self.ack_timeout,
             redis,

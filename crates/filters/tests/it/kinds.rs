@@ -228,3 +228,10 @@ fn damaged_bytes_are_refused() {
         assert!(AnyFilter::decode(&[], 7).is_err());
     }
 }
+
+#[test]
+fn an_unknown_kind_is_refused_and_only_its_start_is_quoted() {
+    let error = "x".repeat(4 << 20).parse::<Kind>().unwrap_err();
+    assert_eq!(error.class(), backends::RetryClass::Refused);
+    assert!(error.to_string().len() < 300, "{:.300}", error.to_string());
+}

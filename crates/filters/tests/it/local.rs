@@ -16,7 +16,8 @@ use std::{
 use clock::ManualClock;
 use filters::{
     Answer::{Absent, Maybe},
-    BoxFuture, Error, ErrorKind, Kind, Local, Membership, Plan, Result, Scan,
+    Error, ErrorKind, Kind, Local, Membership, Plan, Result, Scan,
+    backend::BoxFuture,
 };
 use testkit::Scratch;
 

@@ -3,7 +3,6 @@
 mod bloom_filter;
 mod common;
 mod counting;
-mod deprecated;
 mod golden;
 mod kinds;
 mod leaks;

@@ -48,6 +48,7 @@ pub(crate) fn trials() -> Trials {
         handles::too_many_keys_in_doubt_are_overload,
         handles::an_announcement_that_can_never_fit_is_invalid,
         handles::handles_of_another_shape_are_refused,
+        handles::only_a_configured_hasher_rules_out_others,
         handles::what_others_wrote_is_told_apart,
         handles::nothing_is_left_of_a_filter_that_was_removed,
     ];

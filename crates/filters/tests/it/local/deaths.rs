@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-use filters::{Answer, BoxFuture, Local, Membership, Result, Scan};
+use filters::{Answer, Local, Membership, Result, Scan, backend::BoxFuture};
 use testkit::Scratch;
 
 use super::{hashes, plan};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clock::ManualClock;
-use filters::{Announced, Answer, BoxFuture, Kind, Local, Membership, Plan, Result, Scan};
+use filters::{Announced, Answer, Kind, Local, Membership, Plan, Result, Scan, backend::BoxFuture};
 use testkit::{Scratch, SplitMix64};
 
 use super::{KINDS, plan};

@@ -5,7 +5,8 @@
 use std::{env, sync::Arc, time::Duration};
 
 use filters::{
-    Answer, Blocked, BoxFuture, Error, ErrorKind, Filter, HostedBloom, Insert, Membership, Plan, Result, Scan,
+    Answer, Blocked, Error, ErrorKind, Filter, HostedBloom, Insert, Membership, Plan, Result, Scan,
+    backend::BoxFuture,
 };
 use redis::{FromRedisValue, cmd};
 use testkit::{Failed, SplitMix64};

@@ -10,7 +10,8 @@ use std::{
 };
 
 use filters::{
-    BoxFuture, ErrorKind, Membership as _, Plan, Retry, Scan,
+    ErrorKind, Membership as _, Plan, Retry, Scan,
+    backend::BoxFuture,
     redis::{Ack, HostedBloom},
 };
 use redis::cmd;

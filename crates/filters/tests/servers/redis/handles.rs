@@ -12,7 +12,9 @@ use std::{
 };
 
 use filters::{
-    Answer, BoxFuture, ErrorKind, Membership as _, Plan, Rebuilt, Result, Scan, Xxh3, fingerprint,
+    Answer, ErrorKind, Membership as _, Plan, Rebuilt, Result, Scan, Xxh3,
+    backend::BoxFuture,
+    fingerprint,
     redis::{Ack, HostedBloom, HostedBuilder},
 };
 use redis::cmd;
@@ -685,5 +687,17 @@ pub(crate) async fn nothing_is_left_of_a_filter_that_was_removed(own: &Own) -> R
     rebuild(&filter, 1_000, keys(1, 1_000)).await?;
     assert_eq!(found(&filter, &keys(3, 100)).await?, 100);
     assert!(found(&filter, &keys(2, 1_000)[100..]).await? < 60);
+    Ok(())
+}
+
+pub(crate) async fn only_a_configured_hasher_rules_out_others(own: &Own) -> Result<(), Failed> {
+    let [ours, other] = [7, 8].map(|seed| fingerprint(&Xxh3::seeded(seed)));
+
+    let filter = own.with(|builder| builder.hasher(ours)).await?;
+    filter.asked_with(ours)?;
+    assert_eq!(filter.asked_with(other).unwrap_err().kind(), ErrorKind::Config);
+
+    // A stored filter has the default fingerprint, whichever hasher its users have agreed on.
+    own.handle().await?.asked_with(other)?;
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use filters::{BoxFuture, ErrorKind, Membership as _, Result, Scan, redis::HostedBloom};
+use filters::{ErrorKind, Membership as _, Result, Scan, backend::BoxFuture, redis::HostedBloom};
 use testkit::{Failed, SplitMix64};
 use tokio::task::JoinSet;
 
