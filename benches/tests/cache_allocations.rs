@@ -9,7 +9,7 @@ use std::{
 };
 
 use allocation_counter::measure;
-use cache::{Fill, Memory, Policy, SimpleCache, Version};
+use cache::{Memory, Policy, SimpleCache, Version, backend::Fill};
 
 const KEYS: u64 = 1_000;
 const MINUTE: Duration = Duration::from_secs(60);

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use cache::{Fill, Version};
+use cache::{Version, backend::Fill};
 use filters::{Answer, Bloom, Keyed, Local, Membership as _, Plan, Xxh3};
 use pubsub::{Bus as _, Event, Message, Topic};
 use rate_limiter::Limit;

@@ -7,10 +7,12 @@
 //! See `tests/conformance.rs` in this crate's source for how to run the conformance cases. If `Case::needs`
 //! returns an error for your backend's `Capability`, report the case as skipped.
 
+pub use backends::BoxFuture;
+
 pub use crate::{
     slot::{FillResponse, LeaseResponse, LeaseToken, Refusal},
     store::{
-        BoxFuture, Capability, Entry, Fill, InvalidationEvent, InvalidationSource, InvalidationStream,
-        LeaseRequest,
+        Capability, Entry, Fill, InvalidationEvent, InvalidationSource, InvalidationStream, LeaseRequest,
+        Namespace,
     },
 };

@@ -17,7 +17,8 @@ use backends::{Error, ErrorKind, Result};
 use tokio::{sync::Semaphore, task::JoinSet};
 
 use crate::{
-    Ack, Acks, Entry, Key, Protocol, Reads, Source, StaleRisk, Stats, Store, WriteError,
+    Ack, Acks, Key, Protocol, Reads, Source, StaleRisk, Stats, Store, WriteError,
+    backend::Entry,
     builder::{Builder, Settings},
     cooldown::Cooldowns,
     deadlock,
@@ -140,8 +141,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     ///
     /// # Errors
     ///
-    /// - The database's error if the load fails. If this read waited for another caller's load, it gets an error
-    ///   whose `source()` is the original error.
+    /// - The database's error if the load fails. Every read that has waited for that load gets a clone of it.
     /// - [`Unavailable`](ErrorKind::Unavailable) if this read waited for a load that panicked.
     /// - [`Timeout`](ErrorKind::Timeout) if the load exceeds [`Builder::load_timeout`].
     /// - [`Invalid`](ErrorKind::Invalid) if the load reads from the cache and would deadlock by waiting for its own

@@ -156,6 +156,7 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {
 
     fn encode(&self, value: &V, out: &mut Vec<u8>) -> Result<()> {
         backends::__private::json::write_checked(out, value).map_err(|error| {
+            let error = backends::__private::excerpt(error);
             let message = format!("the value cannot be stored as JSON: {error}");
             crate::Error::new(crate::ErrorKind::Invalid, "json", "encode", message)
         })

@@ -13,8 +13,8 @@ use std::{num::NonZeroU64, sync::Arc, time::Duration};
 use backends::conformance::{done as expect_ok, kind_of};
 
 use crate::{
-    Ack, BoxFuture, Capability, DynStore, Entry, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse,
-    LeaseToken, Result, Version,
+    Ack, DynStore, Floor, Result, Version,
+    backend::{BoxFuture, Capability, Entry, Fill, FillResponse, LeaseRequest, LeaseResponse, LeaseToken},
 };
 
 mod fills;
@@ -141,6 +141,10 @@ impl Fixture {
 
     async fn renew(&self, key: &str, token_id: u64, ttl: Duration) -> bool {
         expect_ok(self.store.renew(&self.key(key), token(token_id), ttl).await)
+    }
+
+    async fn current_lease(&self, key: &str) -> Option<LeaseToken> {
+        expect_ok(self.store.current_lease(&self.key(key)).await)
     }
 
     async fn release(&self, key: &str, token_id: u64) {

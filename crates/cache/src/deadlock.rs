@@ -62,7 +62,7 @@ pub(crate) fn begin_wait(awaited: u64, key: &impl fmt::Debug) -> Result<Option<W
         return Ok(None);
     };
 
-    let key = format!("{key:?}");
+    let key = backends::__private::excerpt(format_args!("{key:?}"));
     let mut waits = WAITS.lock();
     let graph = waits.get_or_insert_default();
 

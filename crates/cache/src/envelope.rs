@@ -94,14 +94,17 @@ pub(crate) fn read<V, C: Codec<V>>(mut bytes: Bytes, codec: &C) -> Envelope<V> {
 
 /// Returns the token of the lease in a header, if it has one. The lease may have expired.
 #[cfg(feature = "redis")]
-pub(crate) fn lease_token(bytes: &[u8]) -> Option<crate::LeaseToken> {
+pub(crate) fn lease_token(bytes: &[u8]) -> Option<crate::backend::LeaseToken> {
     let header = bytes.first_chunk().filter(|header| header.starts_with(&FORMAT))?;
-    u64_at(header, TOKEN).try_into().ok().map(crate::LeaseToken)
+    u64_at(header, TOKEN)
+        .try_into()
+        .ok()
+        .map(crate::backend::LeaseToken)
 }
 
 /// Returns a value that holds only the lease of `token`, which lasts until the key expires.
 #[cfg(feature = "redis")]
-pub(crate) fn bare_lease(token: crate::LeaseToken) -> [u8; HEADER_LEN] {
+pub(crate) fn bare_lease(token: crate::backend::LeaseToken) -> [u8; HEADER_LEN] {
     /// Later than every real time, and still an exact number in Lua.
     const UNTIL_EXPIRY: u64 = 1 << 52;
 

@@ -11,7 +11,11 @@ use crate::{Ack, Acks};
 ///
 /// After [`Closed`](Self::Closed) and [`NotAnnounced`](Self::NotAnnounced), nothing was written. After
 /// [`Source`](Self::Source), the row may or may not have been written. In the other cases, it was written.
-#[derive(Debug)]
+///
+/// If a handler returns this error, it has the [`RetryClass`](backends::RetryClass) of the inner error, and
+/// [`Under`](Self::Under) is transient. The error of a row that was written is never a
+/// [refusal](backends::RetryClass::Refused), so a saga still compensates the step.
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum WriteError {
     /// The database rejected the write, or its response was lost ([`Retry::Ambiguous`](crate::Retry::Ambiguous)).

@@ -78,7 +78,7 @@ pub(crate) enum FlightResult<V> {
     /// after the step began must try again.
     Value(Option<V>, Step),
     /// The load failed.
-    Failed(Arc<Error>),
+    Failed(Error),
     /// The load of a caller failed, with an error of the caller's type if that can be shared.
     CallerFailed(Option<AnyError>),
     /// The load panicked.

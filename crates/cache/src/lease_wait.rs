@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::LeaseToken;
+use crate::backend::LeaseToken;
 
 /// The number of holders that a caller waits for. On a key that keeps failing or being written, no holder fills
 /// the entry, and another process may be first to take each lease. With only one, a single invalidation would

@@ -8,13 +8,14 @@
 //! The leader starts a new numbered *step* before each read. Followers use that number to tell whether a value was
 //! read after they joined, and so is recent enough for them. See [`crate::flights`].
 
-use std::{fmt, future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Duration};
+use std::{future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Duration};
 
 use backends::{Backoff, BoxFuture, Error, ErrorKind, Result};
 use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
-    Fill, FillResponse, Key, LeaseRequest, LeaseResponse, LeaseToken, Protocol, Refusal, Row, Source, Store,
+    Key, Protocol, Row, Source, Store,
+    backend::{Fill, FillResponse, LeaseRequest, LeaseResponse, LeaseToken, Refusal},
     cache::{Inner, RUNTIME_ENDED},
     deadlock::{self, WaitGuard},
     flights::{Arrival, FlightResult, Leader, Role, Step},
@@ -61,7 +62,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
                     match follower.wait().await {
                         FlightResult::Value(value, _) => return Ok(value),
-                        FlightResult::Failed(error) => return Err(error_for_caller(&error)),
+                        FlightResult::Failed(error) => return Err(error),
                         FlightResult::Panicked => return Err(self.leader_panic_error()),
                         // The value was read before this caller arrived, or nothing was loaded.
                         FlightResult::Retry | FlightResult::CallerFailed(_) => {}
@@ -113,10 +114,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 Ok(loaded.value.clone()),
                 FlightResult::Value(loaded.value, loaded.step),
             ),
-            Err(error) => {
-                let error = Arc::new(error);
-                (Err(error_for_caller(&error)), FlightResult::Failed(error))
-            }
+            Err(error) => (Err(error.clone()), FlightResult::Failed(error)),
         }
     }
 
@@ -395,7 +393,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 }
                 Err(error) => {
                     self.cooldowns.record_failure(key, self.rng.next());
-                    FlightResult::Failed(Arc::new(error))
+                    FlightResult::Failed(error)
                 }
             };
 
@@ -590,29 +588,5 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 async move { drop(inner.store.release(&key, token).await) },
             );
         }
-    }
-}
-
-/// Creates an error for one caller of a flight from the shared `error`.
-fn error_for_caller(error: &Arc<Error>) -> Error {
-    let message = format!("the load failed: {error}");
-    Error::new(error.kind(), error.backend(), "load", message)
-        .with_retry(error.retry())
-        .with_source(SharedError(Arc::clone(error)))
-}
-
-/// Wraps a shared error, so that all callers of a flight can report it as their error's source.
-#[derive(Debug)]
-struct SharedError(Arc<Error>);
-
-impl fmt::Display for SharedError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl std::error::Error for SharedError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        std::error::Error::source(&*self.0)
     }
 }

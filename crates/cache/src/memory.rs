@@ -20,7 +20,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, ErrorKind, Result, text::is_name};
+use backends::{__private::quote, Error, ErrorKind, Result, text::is_name};
 use clock::{Clock, CoarseClock};
 use parking_lot::Mutex;
 
@@ -31,7 +31,8 @@ use self::{
     shard::{Group, Lookup, Miss, Shard},
 };
 use crate::{
-    Ack, Acks, Capability, Entry, Fill, Floor, LeaseRequest, Store,
+    Ack, Acks, Floor, Store,
+    backend::{Capability, Entry, Fill, LeaseRequest, Namespace},
     slot::{Content, FillResponse, LeaseResponse, LeaseToken, Refusal},
 };
 
@@ -152,7 +153,7 @@ impl FromStr for Policy {
     fn from_str(name: &str) -> Result<Self> {
         let known = Self::ALL.iter().find(|policy| is_name(name, policy.as_str()));
         known.copied().ok_or_else(|| {
-            let message = format!("unknown policy {name:?}: use lru or s3-fifo");
+            let message = format!("unknown policy {}: use lru or s3-fifo", quote(name));
             Error::new(ErrorKind::Invalid, BACKEND, "parse", message)
         })
     }
@@ -636,7 +637,7 @@ where
     C: Clock,
 {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND).max_entries(self.capacity).renews()
+        Capability::new(BACKEND).max_entries(self.capacity)
     }
 
     fn get(&self, key: &K) -> impl Future<Output = Result<Option<Entry<V>>>> + Send {
@@ -674,10 +675,16 @@ where
         Ok(self.shard(lookup).lock().current_lease(lookup, key))
     }
 
+    fn unreadable_entries(&self) -> u64 {
+        0
+    }
+
     /// Returns the namespace of a store that caches share by name. The address of its shards identifies it.
-    fn namespace(&self) -> Option<String> {
-        self.is_named
-            .then(|| format!("{BACKEND} {:p}\n", self.shards.as_ptr()))
+    fn namespace(&self) -> Option<Namespace> {
+        self.is_named.then(|| Namespace {
+            path: format!("{BACKEND} {:p}\n", self.shards.as_ptr()),
+            default_server: None,
+        })
     }
 
     async fn release(&self, key: &K, token: LeaseToken) -> Result<()> {

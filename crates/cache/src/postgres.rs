@@ -10,6 +10,7 @@ use std::{
 };
 
 use backends::{
+    __private::{excerpt, quote},
     __private::{json, postgres::query_prepared},
     Error, ErrorKind, Postgres, Result, Retry,
     tokio_postgres_0_7::{Value, column, migration, tokio_postgres::types::Type},
@@ -233,7 +234,9 @@ END $changes$;
         Err(invalid(
             op,
             format!(
-                "the key {key:?} has to be spelled {stored:?}, as it is stored in {}",
+                "the key {} has to be spelled {}, as it is stored in {}",
+                quote(key),
+                quote(stored),
                 self.name
             ),
         ))
@@ -246,7 +249,7 @@ END $changes$;
         value: &(impl Serialize + DeserializeOwned),
     ) -> Result<Map<String, Json>> {
         let value = to_json(value)
-            .map_err(|error| invalid("store", format!("the row cannot be written: {error}")))?;
+            .map_err(|error| invalid("store", format!("the row cannot be written: {}", excerpt(error))))?;
         let Json::Object(all_fields) = value else {
             return Err(invalid(
                 "store",
@@ -257,7 +260,8 @@ END $changes$;
         let mut fields = Map::new();
         for (name, value) in all_fields {
             let Some(column) = self.table.columns.get(&name) else {
-                return Err(invalid("store", format!("{} has no column {name}", self.name)));
+                let message = format!("{} has no column {}", self.name, excerpt(name));
+                return Err(invalid("store", message));
             };
 
             match column.set_by {
@@ -384,8 +388,9 @@ where
                 let value = row::decode(column("load", row, 1)?, &self.table.columns);
                 let value = value.map_err(|error| {
                     corrupt(format!(
-                        "a row of {} does not match the value type: {error}",
-                        self.name
+                        "a row of {} does not match the value type: {}",
+                        self.name,
+                        excerpt(error)
                     ))
                 })?;
                 Ok(Row::new(value, to_version(column("load", row, 0)?)?))

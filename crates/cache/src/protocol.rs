@@ -54,7 +54,11 @@ impl fmt::Display for UnknownProtocol {
     }
 }
 
-impl std::error::Error for UnknownProtocol {}
+impl std::error::Error for UnknownProtocol {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        Some(&backends::RetryClass::Refused)
+    }
+}
 
 impl FromStr for Protocol {
     type Err = UnknownProtocol;

@@ -10,15 +10,12 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::Source;
+use crate::{Source, backend::Namespace};
 
 static CACHES: Mutex<Vec<Registration>> = Mutex::new(Vec::new());
 
 struct Registration {
-    /// Where the entries are stored, and in which format. `None` if the store reports no namespace.
-    namespace: Option<String>,
-    /// The URL of the server, if the cache uses the default prefix for its keys.
-    default_server: Option<String>,
+    namespace: Namespace,
     source_id: SourceId,
     /// Has no strong references once the cache is dropped.
     cache: Weak<()>,
@@ -49,20 +46,9 @@ impl SourceId {
 
 /// Reserves the namespace of a cache for its rows, for as long as `cache` exists. Returns `false` if a cache
 /// that may have other rows uses it.
-pub(crate) fn register(
-    cache: &Arc<()>,
-    namespace: Option<String>,
-    default_server: Option<String>,
-    source_id: SourceId,
-) -> bool {
-    // The cache has nothing by which it could overlap with another.
-    if namespace.is_none() && default_server.is_none() {
-        return true;
-    }
-
+pub(crate) fn register(cache: &Arc<()>, namespace: Namespace, source_id: SourceId) -> bool {
     let new = Registration {
         namespace,
-        default_server,
         source_id,
         cache: Arc::downgrade(cache),
     };
@@ -82,10 +68,8 @@ pub(crate) fn register(
 impl Registration {
     /// Returns whether `other` lies inside of this namespace, as the name `shop:eu` does in `shop`.
     fn contains(&self, other: &Self) -> bool {
-        match (&self.namespace, &other.namespace) {
-            (Some(outer), Some(inner)) => outer != inner && inner.starts_with(outer),
-            _ => false,
-        }
+        let (outer, inner) = (&self.namespace.path, &other.namespace.path);
+        outer != inner && inner.starts_with(outer)
     }
 
     /// Returns whether the two caches could read each other's entries although their rows may differ.
@@ -95,9 +79,10 @@ impl Registration {
             return true;
         }
 
+        let default_server = &self.namespace.default_server;
         let share_default_prefix =
-            self.default_server.is_some() && self.default_server == other.default_server;
-        let share_namespace = self.namespace.is_some() && self.namespace == other.namespace;
+            default_server.is_some() && *default_server == other.namespace.default_server;
+        let share_namespace = self.namespace.path == other.namespace.path;
         if !share_default_prefix && !share_namespace {
             return false;
         }
@@ -136,8 +121,13 @@ mod tests {
                 declared_table: None,
             };
 
+            let namespace = Namespace {
+                path: format!("{server}\n"),
+                default_server: Some(server.to_owned()),
+            };
+
             let cache = Arc::new(());
-            register(&cache, None, Some(server.to_owned()), source_id).then_some(cache)
+            register(&cache, namespace, source_id).then_some(cache)
         };
 
         let server = "a server that only this test has";

@@ -6,7 +6,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use crate::LeaseToken;
+use crate::backend::LeaseToken;
 
 /// A pseudorandom sequence of 64-bit numbers (SplitMix64; Steele, Lea and Flood, OOPSLA 2014).
 ///

@@ -21,8 +21,6 @@
 
 use std::num::NonZeroU64;
 
-#[doc(hidden)]
-pub use crate::deprecated::{Filled, Leased, Token};
 use crate::{Floor, Version};
 
 /// The state of one cache key: its cached content, its [lease](crate::slot) and its [`Floor`].

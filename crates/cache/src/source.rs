@@ -7,7 +7,7 @@ use std::{any::TypeId, fmt, sync::Arc};
 
 use backends::{Error, ErrorKind, Result};
 
-use crate::{BoxFuture, Floor, Version};
+use crate::{Floor, Version, backend::BoxFuture};
 
 backends::contract! {
     /// The source of truth behind a cache, usually a database.

@@ -5,7 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-use crate::Refusal;
+use crate::backend::Refusal;
 
 /// Declares the public snapshot [`Stats`] and the live `Counters`, with the same fields.
 macro_rules! counters {

@@ -4,17 +4,14 @@
 //! A key has up to three things: its *content* (the cached row), a *lease* (the right to fill it, which an
 //! invalidation revokes), and a *floor* (the version that a fill must exceed after an invalidation).
 
-use std::{fmt, pin::Pin, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
-use backends::{Ack, Result};
+use backends::{Ack, BoxFuture, Result};
 
 use crate::{
     Floor, Version,
     slot::{FillResponse, LeaseResponse, LeaseToken},
 };
-
-/// A boxed future, as returned by the methods of the object-safe traits.
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 // `contract!` declares the trait as it is written, and a macro of the same name. `DynStore` below uses that
 // macro to repeat the methods: `declared` with boxed futures, `boxed` to implement these, and `forwarded` to
@@ -86,9 +83,6 @@ backends::contract! {
         /// Extends the lease identified by `token` to at least `ttl` from now. Returns whether the lease was still
         /// valid. A revoked or expired lease cannot be extended.
         ///
-        /// The default implementation returns `false`, which means that a load that outlasts its lease is not
-        /// cached. If you override this method, set `renews` in the store's [`Capability`].
-        ///
         /// # Errors
         ///
         /// Returns connection errors, or [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
@@ -96,41 +90,30 @@ backends::contract! {
         /// # Cancel safety
         ///
         /// A dropped call may or may not have taken effect.
-        fn renew(&self, key: &K, token: LeaseToken, ttl: Duration) -> impl Future<Output = Result<bool>> + Send {
-            let _ = (key, token, ttl);
-            async { Ok(false) }
-        }
+        fn renew(&self, key: &K, token: LeaseToken, ttl: Duration) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Returns the token of the current lease on `key`, no matter who holds it.
+        /// Returns the token of the current lease on `key`, no matter who holds it. The lease may have expired.
         ///
         /// A caller that has waited too long for the holder loads the row itself, and fills the entry with this
         /// token. This is as safe as holding the lease: if the token is valid both before and after a load, no
         /// invalidation happened in between.
-        #[doc(hidden)]
-        fn current_lease(&self, key: &K) -> impl Future<Output = Result<Option<LeaseToken>>> + Send {
-            let _ = key;
-            async { Ok(None) }
-        }
+        ///
+        /// # Errors
+        ///
+        /// Returns connection errors, or [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
+        ///
+        /// # Cancel safety
+        ///
+        /// Cancel-safe.
+        fn current_lease(&self, key: &K) -> impl Future<Output = Result<Option<LeaseToken>>> + Send;
 
-        /// Returns how many times this store could not decode an entry that it had filled itself.
-        #[doc(hidden)]
-        fn unreadable_entries(&self) -> u64 {
-            0
-        }
+        /// Returns how many times this store could not decode an entry that it had filled itself, so that the cache
+        /// can report values that are never cached. A store that does not encode its values returns 0.
+        fn unreadable_entries(&self) -> u64;
 
-        /// Identifies the server if this store uses the default key prefix, so that caches that share it by mistake
-        /// can be detected. Returns `None` if the store has a name, or if no other store can reach its entries.
-        #[doc(hidden)]
-        fn unnamed(&self) -> Option<String> {
-            None
-        }
-
-        /// Returns a string that identifies the server, format and prefix of the entries, if other stores in this
-        /// process can read them too. Two namespaces overlap if one is a prefix of the other.
-        #[doc(hidden)]
-        fn namespace(&self) -> Option<String> {
-            None
-        }
+        /// Returns where the entries are, so that [`Builder::build`](crate::Builder::build) can refuse two caches that
+        /// would read each other's entries. Returns `None` if no other store in this process can reach them.
+        fn namespace(&self) -> Option<Namespace>;
 
         /// Releases a lease. It is not an error if the lease is no longer valid.
         ///
@@ -299,6 +282,17 @@ impl Acks {
     }
 }
 
+/// Identifies the entries of a store that other stores can reach too. See [`Store::namespace`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Namespace {
+    /// Identifies the server, the format and the prefix of the entries. Two namespaces overlap if the path of one
+    /// starts with that of the other.
+    pub path: String,
+    /// Identifies the server if the store uses the default prefix, which two caches may share by mistake. It is `None`
+    /// if the user has named the store.
+    pub default_server: Option<String>,
+}
+
 backends::capability! {
     /// Describes what a store supports.
     pub struct Capability {
@@ -313,8 +307,6 @@ backends::capability! {
         pub replicas: bool = false,
         /// Whether [`Ack::Fsync`] is supported.
         pub fsync: bool = false,
-        /// Whether the store implements [`Store::renew`], which extends a lease.
-        pub renews: bool = false,
     }
 }
 

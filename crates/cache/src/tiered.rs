@@ -28,9 +28,13 @@ use tokio::{runtime::Handle, task::JoinHandle};
 
 pub use self::builder::TieredBuilder;
 use crate::{
-    Ack, Acks, Capability, Entry, ErrorKind, Fill, FillResponse, Floor, InvalidationEvent,
-    InvalidationSource, InvalidationStream, Key, LeaseRequest, LeaseResponse, LeaseToken, Memory,
-    MemoryStats, Store, memory::millis_rounded_down, rng::SeededRng,
+    Ack, Acks, ErrorKind, Floor, Key, Memory, MemoryStats, Store,
+    backend::{
+        Capability, Entry, Fill, FillResponse, InvalidationEvent, InvalidationSource, InvalidationStream,
+        LeaseRequest, LeaseResponse, LeaseToken, Namespace,
+    },
+    memory::millis_rounded_down,
+    rng::SeededRng,
 };
 
 mod builder;
@@ -454,11 +458,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
         self.shared.unreadable_entries()
     }
 
-    fn unnamed(&self) -> Option<String> {
-        self.shared.unnamed()
-    }
-
-    fn namespace(&self) -> Option<String> {
+    fn namespace(&self) -> Option<Namespace> {
         self.shared.namespace()
     }
 

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 #[cfg(feature = "tracing")]
 use backends::__private::outage::{Outage, Report, Throttle};
-use backends::{Backoff, Error, Retry};
+use backends::{Backoff, Error, HandlerError, Retry};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -143,6 +143,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             self.counters.store_errors.increment();
         }
         let queued = self.queue_invalidation(key, floor, &error);
+
+        // The row has changed. A saga that took this error for a refusal would not undo the write.
+        let error = HandlerError::from(error).after_effect().into();
         WriteError::NotInvalidated { error, queued }
     }
 

@@ -3,7 +3,8 @@
 use std::{process::ExitCode, sync::Arc, time::Duration};
 
 use cache::{
-    BoxFuture, Memory, Policy, Result, Store,
+    Memory, Policy, Result, Store,
+    backend::BoxFuture,
     conformance::{self, Case, Fixture, Time},
 };
 use clock::ManualClock;
@@ -52,7 +53,7 @@ fn redis() -> Setup<Case> {
 
 #[cfg(feature = "redis")]
 fn redis() -> Setup<Case> {
-    let capability = cache::Capability::new("redis").shared().replicas().renews();
+    let capability = cache::backend::Capability::new("redis").shared().replicas();
     Setup::compiled(|case: &Case, url| {
         // Each case has a clock of its own. It uses the shipped scripts, which take the time from this clock.
         let clock = ManualClock::at(clock::Time::ZERO + Duration::from_secs(1_700_000_000));

@@ -3,7 +3,7 @@
 use std::{hash::Hash, time::Duration};
 
 use bench::{BoxError, KeyDistribution};
-use cache::{Fill, Memory, Policy, Version};
+use cache::{Memory, Policy, Version, backend::Fill};
 use peers::{Case, CaseReport, Effort, Inputs, Outcome, Role, Subject, SubjectReport};
 
 /// The maximum time of a read, as a multiple of the time of `quick_cache`, which does not support a time to

@@ -11,7 +11,10 @@ use std::{
 };
 
 use bench::{BoxError, KeyDistribution, Keys, Rng};
-use cache::{LeaseRequest, LeaseResponse, LeaseToken, Memory, Policy};
+use cache::{
+    Memory, Policy,
+    backend::{LeaseRequest, LeaseResponse, LeaseToken},
+};
 use peers::Broken;
 use serde::Serialize;
 

@@ -4,7 +4,7 @@
 use std::{marker::PhantomData, time::Duration};
 
 use bench::Rng;
-use cache::{Fill, Store, Version};
+use cache::{Store, Version, backend::Fill};
 
 use binkit::Part;
 

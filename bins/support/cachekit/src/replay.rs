@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use cache::{Fill, Memory, Policy, Version};
+use cache::{Memory, Policy, Version, backend::Fill};
 use clock::{ManualClock, Time};
 use tracekit::Request;
 

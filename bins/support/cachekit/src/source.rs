@@ -79,6 +79,14 @@ impl<V: Send + Sync + 'static, S: Source<u64, V>> Source<u64, V> for TimedSource
                 self.failed_writes.fetch_add(1, Ordering::Relaxed);
             })
     }
+
+    fn table(&self) -> Option<String> {
+        self.inner.table()
+    }
+
+    fn canonical_key(&self, key: &u64) -> Option<u64> {
+        self.inner.canonical_key(key)
+    }
 }
 
 /// Waits until all writes have ended, all invalidations are delivered, and the store responds.

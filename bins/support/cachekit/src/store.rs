@@ -11,8 +11,8 @@ use std::{
 use bench::{BoxError, Label, Rng, Stage};
 use binkit::Fact;
 use cache::{
-    Ack, Acks, Capability, Entry, Error, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken,
-    Result, Store,
+    Ack, Acks, Error, Floor, Result, Store,
+    backend::{Capability, Entry, Fill, FillResponse, LeaseRequest, LeaseResponse, LeaseToken, Namespace},
 };
 
 /// A store whose calls are timed. On request, it loses some of the invalidations.
@@ -174,6 +174,10 @@ impl<V: Send + Sync + 'static, T: Store<u64, V>> Store<u64, V> for TimedStore<T>
 
     fn unreadable_entries(&self) -> u64 {
         self.inner.unreadable_entries()
+    }
+
+    fn namespace(&self) -> Option<Namespace> {
+        self.inner.namespace()
     }
 
     async fn release(&self, key: &u64, token: LeaseToken) -> Result<()> {

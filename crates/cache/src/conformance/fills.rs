@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use super::{Case, Fixture, MINUTE, SECOND, no_row, row, version};
-use crate::{FillResponse, LeaseResponse, Refusal};
+use crate::backend::{FillResponse, LeaseResponse, Refusal};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

@@ -10,7 +10,10 @@
 use std::time::Duration;
 
 use super::{Case, Fixture, MINUTE, SECOND, no_row, row, version};
-use crate::{FillResponse, Floor, LeaseResponse, Refusal, Version};
+use crate::{
+    Floor, Version,
+    backend::{FillResponse, LeaseResponse, Refusal},
+};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

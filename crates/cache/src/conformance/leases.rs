@@ -5,8 +5,11 @@
 //! refresh. `f.load` takes a lease and fills the entry. `row(value, version)` is fresh for 30 seconds and
 //! expires after 60.
 
-use super::{Case, Fixture, MINUTE, SECOND, row};
-use crate::{Capability, FillResponse, Floor, LeaseResponse, Refusal};
+use super::{Case, Fixture, MINUTE, SECOND, row, token};
+use crate::{
+    Floor,
+    backend::{FillResponse, LeaseResponse, Refusal},
+};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
@@ -25,23 +28,16 @@ pub(super) fn cases() -> Vec<Case> {
         an_entry_is_served_while_it_is_being_replaced,
         a_refresh_is_granted_to_one_at_a_time,
         of_64_requests_at_once_one_is_granted,
-        a_renewed_lease_holds_for_longer.needs(renews),
-        a_renewed_lease_never_ends_sooner.needs(renews),
-        a_lease_that_was_revoked_or_ran_out_is_not_renewed.needs(renews),
+        a_renewed_lease_holds_for_longer,
+        a_renewed_lease_never_ends_sooner,
+        a_lease_that_was_revoked_or_ran_out_is_not_renewed,
+        the_current_lease_is_known_until_it_is_revoked,
         a_released_lease_is_granted_to_the_next,
         releasing_with_another_token_changes_nothing,
         releasing_what_is_not_held_is_no_error,
         releasing_a_refresh_keeps_the_entry,
         releasing_after_the_fill_keeps_the_entry,
     ]
-}
-
-fn renews(capability: &Capability) -> Result<(), &'static str> {
-    if capability.renews {
-        Ok(())
-    } else {
-        Err("leases that can be renewed")
-    }
 }
 
 async fn a_renewed_lease_holds_for_longer(f: Fixture) {
@@ -92,6 +88,17 @@ async fn a_lease_that_was_revoked_or_ran_out_is_not_renewed(f: Fixture) {
     f.advance(20 * SECOND).await;
     assert!(!f.renew("late", 1, MINUTE).await);
     assert_eq!(f.lease("late", 2).await, LeaseResponse::Granted);
+}
+
+async fn the_current_lease_is_known_until_it_is_revoked(f: Fixture) {
+    assert_eq!(f.current_lease("k").await, None);
+
+    f.lease("k", 1).await;
+    f.lease("k", 2).await;
+    assert_eq!(f.current_lease("k").await, Some(token(1)));
+
+    f.invalidate("k", Floor::UNKNOWN, SECOND).await;
+    assert_eq!(f.current_lease("k").await, None);
 }
 
 async fn a_miss_grants_a_lease(f: Fixture) {

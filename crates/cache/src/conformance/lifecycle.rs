@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::{Case, Fixture, MINUTE, SECOND, kind_of, no_row, row, token, version};
 use crate::{
-    Ack, Capability, Entry, ErrorKind, Fill, Floor, LeaseRequest,
+    Ack, ErrorKind, Floor,
+    backend::{Capability, Entry, Fill, LeaseRequest},
     slot::{Content, Slot},
 };
 

@@ -7,7 +7,10 @@
 use std::time::Duration;
 
 use super::{Case, Fixture, MINUTE, SECOND, expect_ok, no_row, row, version};
-use crate::{Fill, FillResponse, Floor, Version};
+use crate::{
+    Floor, Version,
+    backend::{Fill, FillResponse},
+};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

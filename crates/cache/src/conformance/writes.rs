@@ -6,7 +6,10 @@
 //! seconds and expires after 60.
 
 use super::{Case, Fixture, MINUTE, no_row, row, version};
-use crate::{FillResponse, Floor, LeaseResponse, Refusal};
+use crate::{
+    Floor,
+    backend::{FillResponse, LeaseResponse, Refusal},
+};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

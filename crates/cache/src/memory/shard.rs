@@ -34,7 +34,8 @@ use super::{
     weight::WeightLimit,
 };
 use crate::{
-    Entry, Floor,
+    Floor,
+    backend::Entry,
     slot::{Admission, Content, FillResponse, LeaseResponse, LeaseToken, Slot},
 };
 

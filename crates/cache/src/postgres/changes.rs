@@ -5,9 +5,10 @@
 //! ids, so it cannot simply continue after the highest id. It polls the server's *snapshot*, which says which
 //! transactions have ended, and reads the changes of those that have ended since the last poll, page by page.
 
-use std::{collections::BTreeMap, error::Error as _, ops::Range, str::FromStr, time::Duration};
+use std::{collections::BTreeMap, ops::Range, str::FromStr, time::Duration};
 
 use backends::{
+    __private::quote,
     Backoff, Error, ErrorKind, Result,
     tokio_postgres_0_7::{
         Value, column,
@@ -231,8 +232,8 @@ where
             }
 
             let text = format!(
-                "cannot invalidate a changed row: its key {:?} cannot be parsed as the key type of the cache",
-                change.key
+                "cannot invalidate a changed row: its key {} cannot be parsed as the key type of the cache",
+                quote(&change.key)
             );
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, OP, text));
         };
@@ -461,8 +462,8 @@ fn is_permanent(error: &Error) -> bool {
     const INVALID_SCHEMA: &str = "3F";
 
     let driver_error = error
-        .source()
-        .and_then(|source| source.downcast_ref::<DriverError>());
+        .cause()
+        .and_then(|cause| cause.downcast_ref::<DriverError>());
     let Some(driver_error) = driver_error else {
         // Of the other errors, only those of this source are permanent, such as a missing trigger or an
         // invalid key.

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use backends::{
+    __private::excerpt,
     Error, ErrorKind, Postgres, Result,
     tokio_postgres_0_7::{
         column,
@@ -154,7 +155,7 @@ impl Table {
             .map_err(Error::mark_idempotent)?;
         let relation = relations
             .first()
-            .ok_or_else(|| config_error(format!("there is no table {name}")))?;
+            .ok_or_else(|| config_error(format!("there is no table {}", excerpt(name))))?;
         let oid: u32 = column(OP, relation, table_field::OID)?;
 
         let function_schema: String = column(OP, relation, table_field::FUNCTION_SCHEMA)?;
@@ -167,7 +168,8 @@ impl Table {
         let columns = read_columns(postgres, oid).await?;
         let Some(key_column) = columns.get(key).filter(|column| column.set_by != SetBy::Database) else {
             return Err(config_error(format!(
-                "invalid key column: {name} has no column {key} that can be written"
+                "invalid key column: {name} has no column {} that can be written",
+                excerpt(key)
             )));
         };
 

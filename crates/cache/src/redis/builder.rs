@@ -132,8 +132,8 @@ impl<C> RedisBuilder<C> {
     }
 
     /// Replaces both the client's and the server's clock, for tests. `now` returns milliseconds, and must never
-    /// return 0.
-    #[doc(hidden)]
+    /// return 0. Requires the `conformance` feature.
+    #[cfg(feature = "conformance")]
     #[must_use]
     pub fn time(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self {

@@ -130,5 +130,5 @@ impl<K, V, C> RedisStore<K, V, C> {
 
 /// Returns the error of the `redis` crate that has caused `error`, if there is one.
 pub(super) fn driver_error(error: &Error) -> Option<&RedisError> {
-    std::error::Error::source(error)?.downcast_ref()
+    error.cause()?.downcast_ref()
 }

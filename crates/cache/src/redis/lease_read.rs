@@ -19,7 +19,7 @@ use backends::{
 };
 
 use super::{RedisStore, millis_rounded_up, script::is_wrong_type};
-use crate::{LeaseToken, envelope};
+use crate::{backend::LeaseToken, envelope};
 
 /// For how long reads take no lease after a refusal, in milliseconds.
 const PAUSE_MS: u64 = 10_000;

@@ -104,7 +104,7 @@ impl SameKeyReads {
         connection: RedisConnection,
         backend: &'static str,
         name: Vec<u8>,
-    ) -> impl Future<Output = Result<Option<Bytes>, Arc<Error>>> {
+    ) -> impl Future<Output = Result<Option<Bytes>>> {
         compile_once(self.follow_or_lead(connection, backend, name))
     }
 
@@ -113,7 +113,7 @@ impl SameKeyReads {
         connection: RedisConnection,
         backend: &'static str,
         name: Vec<u8>,
-    ) -> Result<Option<Bytes>, Arc<Error>> {
+    ) -> Result<Option<Bytes>> {
         let runtime = Handle::current();
         let key = (runtime.id(), name);
         let mut arrival = Arrival::default();
@@ -139,7 +139,7 @@ impl SameKeyReads {
             }
         }
 
-        Err(Arc::new(runtime_ended(backend)))
+        Err(runtime_ended(backend))
     }
 
     /// Sends the `GET` of a flight, once the lone read of its key has ended.
@@ -159,8 +159,8 @@ impl SameKeyReads {
         leader.finish(match get.query_async::<Value>(&mut connection).await {
             Ok(Value::Nil) => FlightResult::Value(None, step),
             Ok(Value::BulkString(bytes)) => FlightResult::Value(Some(bytes.into()), step),
-            Ok(_) => FlightResult::Failed(Arc::new(Error::unexpected_reply(backend, "get"))),
-            Err(error) => FlightResult::Failed(Arc::new(redis_error(backend, "get", error))),
+            Ok(_) => FlightResult::Failed(Error::unexpected_reply(backend, "get")),
+            Err(error) => FlightResult::Failed(redis_error(backend, "get", error)),
         });
     }
 

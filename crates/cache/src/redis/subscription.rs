@@ -6,7 +6,10 @@
 use backends::{Error, ErrorKind, Result, Subscription, SubscriptionEvent};
 
 use super::{RedisStore, message::decode_invalidation};
-use crate::{BoxFuture, Codec, InvalidationEvent, InvalidationSource, InvalidationStream, Key};
+use crate::{
+    Codec, Key,
+    backend::{BoxFuture, InvalidationEvent, InvalidationSource, InvalidationStream},
+};
 
 /// The maximum number of queued invalidations.
 const QUEUE_CAPACITY: usize = 10_000;

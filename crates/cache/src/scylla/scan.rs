@@ -5,7 +5,7 @@ use std::{ops::ControlFlow, sync::Arc};
 use ::scylla::{client::session::Session, response::PagingState, statement::prepared::PreparedStatement};
 use backends::{__private::cql, Result, scylla_1::cql_error};
 use bytes::Bytes;
-use filters::{BoxFuture, KeyHasher, Scan};
+use filters::{KeyHasher, Scan, backend::BoxFuture};
 
 use super::{CqlSource, corrupt, read_error};
 

@@ -9,7 +9,7 @@ use backends::Result;
 
 use super::watches::Watches;
 use crate::{
-    BoxFuture,
+    backend::BoxFuture,
     flights::{Flights, Leader},
     load::LeaseOutcome,
     rejections::Rejections,

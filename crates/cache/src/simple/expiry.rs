@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::{Fill, Version, memory::millis_rounded_down};
+use crate::{Version, backend::Fill, memory::millis_rounded_down};
 
 /// Returns the lifetime of an entry.
 pub(super) type Lifetime<K, V> = Arc<dyn Fn(&K, &V) -> Duration + Send + Sync>;
@@ -34,7 +34,7 @@ impl<K, V> Expiry<K, V> {
             && self.negative_ttl.is_none()
     }
 
-    /// Returns the [`fresh_ms`](crate::Entry::fresh_ms) up to which an entry has outlived its lifetime, and is
+    /// Returns the [`fresh_ms`](crate::backend::Entry::fresh_ms) up to which an entry has outlived its lifetime, and is
     /// kept only for failed loads.
     pub(super) fn stale_ms(&self) -> i64 {
         millis_rounded_down(self.stale_if_error).cast_signed()

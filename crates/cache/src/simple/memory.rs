@@ -27,7 +27,8 @@ use super::{
     watches::Watches,
 };
 use crate::{
-    BoxFuture, Fill, FillResponse, LeaseToken, Memory,
+    Memory,
+    backend::{BoxFuture, Fill, FillResponse, LeaseToken},
     flights::{self, Flights, Leader},
     load::LeaseOutcome,
     memory::{BACKEND, NO_IDLE_TIME, millis_rounded_down},

@@ -14,7 +14,8 @@ use super::{
     watches::Watches,
 };
 use crate::{
-    BoxFuture, Cache, Codec, Entry, Floor, Key, Reads, RedisStore, Row, Source, Store, Tiered, WriteError,
+    Cache, Codec, Floor, Key, Reads, RedisStore, Row, Source, Store, Tiered, WriteError,
+    backend::{BoxFuture, Entry},
     builder::MAX_DURATION,
     cache::{Inner, RUNTIME_ENDED},
     flights::{Flights, Leader},

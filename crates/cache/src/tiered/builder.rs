@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use backends::Result;
 
 use super::{LocalCopy, Tiered};
-use crate::{InvalidationSource, Key, Memory, Store, builder::MAX_DURATION, memory::WeightLimit};
+use crate::{Key, Memory, Store, backend::InvalidationSource, builder::MAX_DURATION, memory::WeightLimit};
 
 /// Builds a [`Tiered`] store.
 ///

@@ -2,8 +2,8 @@
 #![expect(clippy::unwrap_used, reason = "a test panics when something is wrong")]
 
 mod all_entries;
-mod deprecated;
 mod engine;
+mod errors;
 #[cfg(feature = "filters")]
 mod filter;
 mod keys;

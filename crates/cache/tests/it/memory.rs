@@ -3,8 +3,8 @@
 use std::{num::NonZeroU64, time::Duration};
 
 use cache::{
-    ErrorKind, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken, Memory, Policy, Refusal,
-    Version,
+    ErrorKind, Floor, Memory, Policy, Version,
+    backend::{Fill, FillResponse, LeaseRequest, LeaseResponse, LeaseToken, Refusal},
 };
 use clock::{ManualClock, Time};
 

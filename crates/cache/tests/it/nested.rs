@@ -6,7 +6,9 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use cache::{BoxFuture, Cache, ErrorKind, Floor, Memory, Reads, Result, Row, Source, SourceError, Version};
+use cache::{
+    Cache, ErrorKind, Floor, Memory, Reads, Result, Row, Source, SourceError, Version, backend::BoxFuture,
+};
 
 type Chiefs = Cache<u64, String, &'static Staff, Memory<u64, String>>;
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use cache::{Fill, ManualClock, Memory, Policy, SimpleCache, Version};
+use cache::{ManualClock, Memory, Policy, SimpleCache, Version, backend::Fill};
 use testkit::SplitMix64;
 use textbook_cache_aside::{Database, Lru};
 

@@ -6,9 +6,11 @@ use std::{
 };
 
 use cache::{
-    Ack, Acks, BoxFuture, Capability, Entry, Error, Fill, FillResponse, Floor, InvalidationEvent,
-    InvalidationSource, InvalidationStream, LeaseRequest, LeaseResponse, LeaseToken, Memory, Result, Store,
-    Tiered, TieredBuilder, Version,
+    Ack, Acks, Error, Floor, Memory, Result, Store, Tiered, TieredBuilder, Version,
+    backend::{
+        BoxFuture, Capability, Entry, Fill, FillResponse, InvalidationEvent, InvalidationSource,
+        InvalidationStream, LeaseRequest, LeaseResponse, LeaseToken, Namespace,
+    },
 };
 use parking_lot::Mutex;
 use testkit::SplitMix64;
@@ -65,6 +67,22 @@ impl Store<u64, String> for Shared {
 
     async fn fill(&self, key: &u64, token: LeaseToken, fill: Fill<String>) -> Result<FillResponse> {
         self.store.fill(key, token, fill).await
+    }
+
+    async fn renew(&self, key: &u64, token: LeaseToken, ttl: Duration) -> Result<bool> {
+        self.store.renew(key, token, ttl).await
+    }
+
+    async fn current_lease(&self, key: &u64) -> Result<Option<LeaseToken>> {
+        self.store.current_lease(key).await
+    }
+
+    fn unreadable_entries(&self) -> u64 {
+        self.store.unreadable_entries()
+    }
+
+    fn namespace(&self) -> Option<Namespace> {
+        self.store.namespace()
     }
 
     async fn release(&self, key: &u64, token: LeaseToken) -> Result<()> {

@@ -6,8 +6,8 @@ use std::{
 };
 
 use cache::{
-    Ack, Acks, Capability, Entry, Error, ErrorKind, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse,
-    LeaseToken, Result, Store,
+    Ack, Acks, Error, ErrorKind, Floor, Result, Store,
+    backend::{Capability, Entry, Fill, FillResponse, LeaseRequest, LeaseResponse, LeaseToken, Namespace},
 };
 
 #[derive(Debug)]
@@ -15,20 +15,31 @@ pub(crate) struct Unreliable<T> {
     store: T,
     everything: AtomicBool,
     invalidations: AtomicBool,
+    invalidation_error: Error,
     fills: AtomicBool,
     lease_requests: AtomicU64,
     releases: AtomicU64,
 }
 
 impl<T> Unreliable<T> {
-    pub(crate) const fn new(store: T) -> Self {
+    pub(crate) fn new(store: T) -> Self {
         Self {
             store,
             everything: AtomicBool::new(false),
             invalidations: AtomicBool::new(false),
+            invalidation_error: down(),
             fills: AtomicBool::new(false),
             lease_requests: AtomicU64::new(0),
             releases: AtomicU64::new(0),
+        }
+    }
+
+    /// Creates a store whose invalidations fail with `error`.
+    pub(crate) fn without_invalidations(store: T, error: Error) -> Self {
+        Self {
+            invalidations: AtomicBool::new(true),
+            invalidation_error: error,
+            ..Self::new(store)
         }
     }
 
@@ -96,6 +107,24 @@ impl<T: Store<u64, String>> Store<u64, String> for Unreliable<T> {
         self.store.fill(key, token, fill).await
     }
 
+    async fn renew(&self, key: &u64, token: LeaseToken, ttl: Duration) -> Result<bool> {
+        self.works()?;
+        self.store.renew(key, token, ttl).await
+    }
+
+    async fn current_lease(&self, key: &u64) -> Result<Option<LeaseToken>> {
+        self.works()?;
+        self.store.current_lease(key).await
+    }
+
+    fn unreadable_entries(&self) -> u64 {
+        self.store.unreadable_entries()
+    }
+
+    fn namespace(&self) -> Option<Namespace> {
+        self.store.namespace()
+    }
+
     async fn release(&self, key: &u64, token: LeaseToken) -> Result<()> {
         self.works()?;
         self.releases.fetch_add(1, Relaxed);
@@ -105,7 +134,7 @@ impl<T: Store<u64, String>> Store<u64, String> for Unreliable<T> {
     async fn invalidate(&self, key: &u64, floor: Floor, keep: Duration, ack: Ack) -> Result<Acks> {
         self.works()?;
         if self.invalidations.load(Relaxed) {
-            return Err(down());
+            return Err(self.invalidation_error.clone());
         }
         self.store.invalidate(key, floor, keep, ack).await
     }

@@ -5,9 +5,9 @@
 
 use testkit::{Backend, Setup, Suite, Trials};
 
-#[cfg(feature = "redis")]
+#[cfg(all(feature = "redis", feature = "conformance"))]
 mod differential;
-#[cfg(feature = "redis")]
+#[cfg(all(feature = "redis", feature = "conformance"))]
 mod server;
 
 pub(crate) fn trials() -> Trials {
@@ -26,7 +26,7 @@ pub(crate) fn trials() -> Trials {
         .into()
 }
 
-#[cfg(feature = "redis")]
+#[cfg(all(feature = "redis", feature = "conformance"))]
 fn setup() -> Setup<&'static str> {
     Setup::compiled(|case: &&str, url| {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -39,7 +39,7 @@ fn setup() -> Setup<&'static str> {
     })
 }
 
-#[cfg(not(feature = "redis"))]
+#[cfg(not(all(feature = "redis", feature = "conformance")))]
 fn setup() -> Setup<&'static str> {
-    Setup::not_compiled("redis")
+    Setup::not_compiled("redis,conformance")
 }

@@ -5,7 +5,10 @@ use std::{
     thread,
 };
 
-use cache::{Fill, FillResponse, Floor, LeaseResponse, Memory, Policy};
+use cache::{
+    Floor, Memory, Policy,
+    backend::{Fill, FillResponse, LeaseResponse},
+};
 use clock::{ManualClock, PreciseClock};
 use testkit::SplitMix64;
 

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use cache::{Fill, Floor, Memory, Policy, Version};
+use cache::{Floor, Memory, Policy, Version, backend::Fill};
 use clock::ManualClock;
 use testkit::SplitMix64;
 

@@ -13,7 +13,8 @@ use std::{
 };
 
 use cache::{
-    BoxFuture, Cache, DynStore, Error, Floor, Memory, ReadOnly, Reads, Row, SimpleCache, TokioClock, Version,
+    Cache, DynStore, Error, Floor, Memory, ReadOnly, Reads, Row, SimpleCache, TokioClock, Version,
+    backend::BoxFuture,
 };
 use tokio::{
     task::JoinSet,

@@ -9,8 +9,9 @@ use std::{
 };
 
 use cache::{
-    Ack, Acks, Capability, Entry, Error, ErrorKind, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse,
-    LeaseToken, Memory, Protocol, Reads, Result, Row, Source, SourceError, Store, Version,
+    Ack, Acks, Error, ErrorKind, Floor, Memory, Protocol, Reads, Result, Row, Source, SourceError, Store,
+    Version,
+    backend::{Capability, Entry, Fill, FillResponse, LeaseRequest, LeaseResponse, LeaseToken, Namespace},
 };
 use clock::ManualClock;
 use parking_lot::Mutex;
@@ -251,7 +252,15 @@ macro_rules! far {
     ($($name:ident($($arg:ident: $type:ty),*) -> $output:ty;)*) => {
         impl Store<u64, u64> for Far {
             fn capability(&self) -> Capability {
-                Capability::new("far").shared().renews()
+                Capability::new("far").shared()
+            }
+
+            fn unreadable_entries(&self) -> u64 {
+                0
+            }
+
+            fn namespace(&self) -> Option<Namespace> {
+                None
             }
 
             async fn get_many(&self, keys: &[u64]) -> Vec<Result<Option<Entry<u64>>>> {

@@ -12,7 +12,8 @@ use std::{
 use backends::{Config, Cql};
 use bytes::Bytes;
 use cache::{
-    ErrorKind, FillResponse, Floor, LeaseResponse, LeaseToken, Reads, Refusal, Retry, Row, Source, Version,
+    ErrorKind, Floor, Reads, Retry, Row, Source, Version,
+    backend::{FillResponse, LeaseResponse, LeaseToken, Refusal},
     scylla::{Consistency, CqlSource, CqlSourceBuilder, Timestamps},
     slot::{Content, Slot},
 };

@@ -13,7 +13,8 @@ use std::{
 };
 
 use cache::{
-    Ack, Entry, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken, Refusal, Store, Version,
+    Ack, Floor, Store, Version,
+    backend::{Entry, Fill, FillResponse, LeaseRequest, LeaseResponse, LeaseToken, Refusal},
     redis::RedisStore,
     slot::{Content, Slot},
 };

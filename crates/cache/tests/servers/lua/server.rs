@@ -5,7 +5,8 @@
 use std::{num::NonZeroU64, time::Duration};
 
 use cache::{
-    Ack, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken, Store, Version,
+    Ack, Floor, Store, Version,
+    backend::{Fill, FillResponse, LeaseRequest, LeaseResponse, LeaseToken},
     redis::RedisStore,
 };
 use redis::FromRedisValue;

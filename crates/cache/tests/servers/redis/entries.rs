@@ -13,8 +13,8 @@ use std::{
 
 use bytes::Bytes;
 use cache::{
-    Ack, Cache, Codec, ErrorKind, FillResponse, Floor, LeaseResponse, Raw, ReadOnly, Reads, Refusal, Row,
-    Store, Tiered, Version,
+    Ack, Cache, Codec, ErrorKind, Floor, Raw, ReadOnly, Reads, Row, Store, Tiered, Version,
+    backend::{FillResponse, LeaseResponse, Refusal},
     redis::{RedisBuilder, RedisStore, decode_invalidation},
 };
 use redis::Value;

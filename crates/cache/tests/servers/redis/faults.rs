@@ -13,8 +13,9 @@ use std::{
 };
 
 use cache::{
-    Ack, ErrorKind, Fill, FillResponse, Floor, LeaseRequest, LeaseResponse, LeaseToken, Refusal, Retry,
-    Store, Version, redis::RedisStore,
+    Ack, ErrorKind, Floor, Retry, Store, Version,
+    backend::{Fill, FillResponse, LeaseRequest, LeaseResponse, LeaseToken, Refusal},
+    redis::RedisStore,
 };
 use testkit::{Failed, RedisServer};
 use tokio::time::Instant;
