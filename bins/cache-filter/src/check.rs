@@ -111,7 +111,7 @@ impl<T: Store<u64, Bytes>> RunState<T> {
         wait_on(&self.handle, async {
             let mut result = FinalCheck::default();
             if let Err(error) = self.run_checks(interrupted, &mut result).await {
-                result.check_error = Some(format!("{error:#}"));
+                result.check_error = Some(bench::describe_error(&error));
             }
             result
         })

@@ -18,8 +18,9 @@ use bench::{BoxError, Label, Rng, Stage, Usage};
 use binkit::{Fact, Target};
 use clock::{Clock, PreciseClock};
 use filters::{
-    Announced, Answer, BoxFuture, Capability, HostedBloom, Local, Membership, Plan, Rebuilt, Result, Scan,
-    State, fingerprint,
+    Announced, Answer, HostedBloom, Local, Membership, Plan, Rebuilt, Result, Scan, State,
+    backend::{BoxFuture, Capability},
+    fingerprint,
 };
 
 use crate::{Args, filter_name::FilterName, rows::Rows, trace::Trace};
@@ -259,6 +260,10 @@ impl Membership for TimedFilter {
         let answers = self.queries.time(self.inner.check(hashes)).await?;
         Trace::record_answers(&answers);
         Ok(answers)
+    }
+
+    fn asked_with(&self, hasher: u64) -> Result<()> {
+        self.inner.asked_with(hasher)
     }
 
     async fn announce(&self, hashes: &[u64]) -> Result<Announced> {

@@ -140,7 +140,7 @@ impl Statistics {
             }
             Err(error) => {
                 self.failed += 1;
-                self.error = Some(format!("{error:#}"));
+                self.error = Some(bench::describe_error(&error));
             }
         }
     }

@@ -6,7 +6,7 @@ use anyhow::Context;
 use bytes::Bytes;
 use cache::{Result, Source};
 use cachekit::database::IN_FLIGHT;
-use filters::{BoxFuture, Scan};
+use filters::{Scan, backend::BoxFuture};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 

@@ -6,7 +6,7 @@ use binkit::Ceiling;
 use bytes::Bytes;
 use cache::scylla::{Consistency, CqlSource};
 use cachekit::database::scylla::CqlTable;
-use filters::{BoxFuture, Scan};
+use filters::{Scan, backend::BoxFuture};
 
 use crate::{
     Args, NAME,

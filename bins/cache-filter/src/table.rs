@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use cache::{Error, ErrorKind, Floor, Result, Row, Version};
 use cachekit::Bits;
-use filters::{BoxFuture, Scan};
+use filters::{Scan, backend::BoxFuture};
 
 use crate::{
     hasher::AnyHasher,

@@ -213,7 +213,7 @@ impl Faults {
                 let result = spawn_blocking(move || fault())
                     .await
                     .map_err(|error| error.to_string())?;
-                result.map_err(|error| format!("{error:#}"))?;
+                result.map_err(|error| bench::describe_error(&error))?;
             }
         });
 

@@ -72,7 +72,7 @@ pub struct Args {
     #[arg(long, default_value = "100k", value_name = "N", value_parser = positive)]
     pub(crate) publishers: u64,
     /// Number of entries in all bursts, instead of a number of publishers
-    #[arg(long, value_name = "N", value_parser = positive, conflicts_with = "publishers")]
+    #[arg(short = 'n', long, value_name = "N", value_parser = positive, conflicts_with = "publishers")]
     requests: Option<u64>,
     /// Entries in a burst
     #[arg(long, default_value = "4", value_name = "N", value_parser = positive)]
@@ -102,7 +102,7 @@ pub struct Args {
     #[arg(long, default_value = "100", value_name = "BYTES", value_parser = positive)]
     pub(crate) payload: u64,
     /// Publishers that send at the same time [default: 1 in memory, 64 on Redis and PostgreSQL, else 1024]
-    #[arg(long, value_name = "N", value_parser = positive)]
+    #[arg(short = 'c', long, value_name = "N", value_parser = positive)]
     pub(crate) concurrency: Option<u64>,
     /// Show no progress
     #[arg(long)]

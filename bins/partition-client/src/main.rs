@@ -25,12 +25,13 @@
 use std::{
     convert::Infallible,
     env, io,
+    process::ExitCode,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
 use anyhow::{Result, bail, ensure};
-use backends::Backend;
+use backends::{__private::one_line, Backend};
 use clock::{Clock as _, WallClock};
 use cqrs::{Aggregate, Aggregates, Event, EventError, Kind};
 use saga::{Call, Engine, HandlerResult, Phase, Saga, SagaLog as _, Step};
@@ -48,7 +49,15 @@ const SAGA_LEASE: Duration = Duration::from_secs(3);
 static IS_DRAINING: AtomicBool = AtomicBool::new(false);
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
+async fn main() -> ExitCode {
+    if let Err(error) = run().await {
+        eprintln!("error: {}", one_line(&*error));
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+async fn run() -> Result<()> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     match &arguments[..] {
         [url, client] => serve(&Backend::open(url).await?, client).await,

@@ -28,7 +28,7 @@ const MIGRATIONS: &[(&str, Migration)] = &[
     ("saga", saga::PostgresLog::migration),
     (
         "saga-barrier",
-        saga::tokio_postgres_0_7::PostgresBarrier::migration,
+        saga::PostgresBarrier::migration,
     ),
     ("streams", streams::PostgresStream::migration),
     ("url-shortener", url_shortener::PostgresStore::migration),

@@ -9,10 +9,7 @@ use cache::{PostgresSource, Source as _};
 use cqrs::{EventStore as _, NewEvents, StreamId};
 use notification::ServerQueue;
 use rate_limiter::{Limit, RateLimiter};
-use saga::{
-    Engine, HandlerResult, Key, PostgresLog, Saga, SagaLog as _, SagaOutcome, Step,
-    tokio_postgres_0_7::PostgresBarrier,
-};
+use saga::{Engine, HandlerResult, Key, PostgresBarrier, PostgresLog, Saga, SagaLog as _, SagaOutcome, Step};
 use streams::{Consumer, Options, PostgresStream, Record, Stream as _};
 use testkit::{Backend, Binary, Failed, PostgresServer, Setup, Suite};
 use url_shortener::{CreateRequest, PostgresStore as Links, Shortener};
@@ -63,7 +60,7 @@ async fn run(program: &str) -> Result<(), Failed> {
     events
         .append(&StreamId::new("account", "ann")?, 0, &NewEvents::new())
         .await?;
-    cqrs::CheckpointStore::save(&events, "progress", 0, vec![1]).await?;
+    cqrs::backend::CheckpointStore::save(&events, "progress", 0, vec![1]).await?;
     events.remove().await?;
 
     let orders = PostgresStream::open(app.clone(), "orders").await?;
@@ -107,7 +104,13 @@ async fn run(program: &str) -> Result<(), Failed> {
         is_undo: false,
     };
 
-    assert_eq!(barrier.act_in(&tx, key, async { Ok(7) }).await, Ok(7));
+    assert_eq!(
+        barrier
+            .act_in(&tx, key, async { Ok(7) })
+            .await
+            .map_err(backends::Error::from)?,
+        7
+    );
     tx.commit().await?;
     barrier.forget(u64::MAX).await?;
 

@@ -21,10 +21,10 @@ use crate::{
     format::{describe_ambiguity, parse_count, parse_duration, quantity, seconds, without_credentials},
     go_flags, help, interrupt,
     process::Machine,
-    run, runner, short_flags,
+    run, runner,
 };
 
-/// How to run: flags that every binary has.
+/// How to run: flags that every binary has. They take the letters `-n`, `-c` and `-z`.
 #[expect(
     clippy::doc_markdown,
     reason = "shown as help, where backticks would be noise"
@@ -33,14 +33,14 @@ use crate::{
 #[command(next_help_heading = "Run", allow_negative_numbers = true)]
 pub struct RunArgs {
     /// Number of requests, like 250k or 10M
-    #[arg(long, value_name = "N", default_value = "10M", value_parser = positive_count)]
+    #[arg(short = 'n', long, value_name = "N", default_value = "10M", value_parser = positive_count)]
     pub requests: u64,
     /// Run for this time, like 30s, instead of a number of operations
-    #[arg(long, value_name = "TIME", value_parser = positive_duration, conflicts_with = "requests")]
+    #[arg(short = 'z', long, value_name = "TIME", value_parser = positive_duration, conflicts_with = "requests")]
     pub duration: Option<Duration>,
     /// Number of workers, each with one operation in flight [default: one per CPU in memory, more on a
     /// server]
-    #[arg(long, value_name = "N", value_parser = parse_concurrency)]
+    #[arg(short = 'c', long, value_name = "N", value_parser = parse_concurrency)]
     pub concurrency: Option<usize>,
     /// Run for this time before measuring. Only the checks and running totals, such as points or prices read,
     /// include the warm-up
@@ -342,7 +342,7 @@ pub fn matches(
     backends::__private::warning::set_fallback(crate::output::print_warning_once);
 
     let arguments: Vec<_> = arguments.into_iter().collect();
-    let command = help::with_leading_example(ignore_case_of_values(short_flags::add(command)));
+    let command = help::with_leading_example(ignore_case_of_values(command));
     let command = if arguments.iter().any(|argument| argument == "-h") {
         help::as_summary(backend_flag::extend_summary(command))
     } else {

@@ -1,14 +1,15 @@
 //! The `main` of a binary, and its exit codes.
 
-use std::{error::Error, fmt, iter::successors, process::ExitCode};
+use std::{error::Error, fmt, iter, process::ExitCode};
 
+use backends::__private::causes;
 use clap::Parser;
 
 use crate::{args::parse, print_error};
 
 /// The complete `main` of a binary: parses its flags, calls `drive`, and returns the exit code.
 ///
-/// An error is printed in one line after the name of the binary, with its causes if `{:#}` shows them. The
+/// An error is printed in one line after the name of the binary, as [`describe_error`] writes it. The
 /// exit code is that of [`ExitStatus::Usage`] if the error is or was caused by a [`Usage`], and otherwise
 /// that of [`ExitStatus::Failed`].
 pub fn main<A, E>(drive: impl FnOnce(&A) -> Result<ExitStatus, E>) -> ExitCode
@@ -34,43 +35,45 @@ where
         Err(error) => error,
     };
 
-    let outermost: &(dyn Error + 'static) = error.as_ref();
-    let message = without_repetition(format!("{error:#}"), outermost);
-    print_error(&format!("{name}: {message}"));
+    print_error(&format!("{name}: {}", describe_error(&error)));
 
-    if error_chain(outermost).any(<dyn Error>::is::<Usage>) {
+    if error_chain(error.as_ref()).any(<dyn Error>::is::<Usage>) {
         ExitStatus::Usage
     } else {
         ExitStatus::Failed
     }
 }
 
-/// The error itself, then its source, then the source of that, and so on.
-fn error_chain<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
-    successors(Some(error), |&error| error.source())
-}
+/// Returns `error` in one line for the user, with its causes if `{:#}` shows them, as it does for `anyhow`.
+///
+/// Unlike `{:#}`, this leaves out the error's [`RetryClass`](backends::RetryClass), and the causes that an earlier part
+/// already contains: drivers often quote a cause in the text of their error, and return it as well.
+pub fn describe_error<E>(error: &E) -> String
+where
+    E: fmt::Display + AsRef<dyn Error + Send + Sync>,
+{
+    let text = format!("{error:#}");
+    let outermost: &(dyn Error + 'static) = error.as_ref();
 
-/// Removes the causes from `text`, the message of `error`, that an earlier part already contains: drivers
-/// often quote a cause in the text of their error, and return it as well.
-fn without_repetition(text: String, error: &(dyn Error + 'static)) -> String {
-    let causes: Vec<_> = error_chain(error).map(ToString::to_string).collect();
-
-    // Only a text that consists of exactly the chain of causes is rebuilt.
-    if causes.len() < 2 || causes.join(": ") != text {
+    // Only a text that consists of exactly the chain of sources is rebuilt.
+    let links: Vec<_> = error_chain(outermost).map(ToString::to_string).collect();
+    if links.join(": ") != text {
         return text;
     }
 
-    let mut distinct_causes = Vec::new();
-    let mut lowercase_so_far = String::new();
-    for cause in causes {
-        let lowercase = cause.to_lowercase();
-        if !lowercase_so_far.contains(&lowercase) {
-            lowercase_so_far.push_str(&lowercase);
-            distinct_causes.push(cause);
+    let mut line = outermost.to_string();
+    for cause in causes(outermost).map(ToString::to_string) {
+        if !line.to_lowercase().contains(&cause.to_lowercase()) {
+            line.push_str(": ");
+            line.push_str(&cause);
         }
     }
+    line
+}
 
-    distinct_causes.join(": ")
+/// The error itself, then its source, then the source of that, and so on.
+fn error_chain<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    iter::successors(Some(error), |&error| error.source())
 }
 
 /// How a binary ended. The exit codes are part of its interface.
@@ -135,36 +138,32 @@ impl Error for Usage {}
 
 #[cfg(test)]
 mod tests {
+    use anyhow::anyhow;
+
     use super::*;
 
     #[test]
     fn a_cause_that_was_quoted_is_not_repeated() {
-        #[derive(Debug)]
-        struct Failed(&'static str, Option<Box<Self>>);
-
-        impl fmt::Display for Failed {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(self.0)
-            }
-        }
-
-        impl Error for Failed {
-            fn source(&self) -> Option<&(dyn Error + 'static)> {
-                self.1.as_ref().map(|cause| &**cause as _)
-            }
-        }
-
         // The outermost error quotes the innermost cause, in another letter case.
-        let refused = Failed("Connection refused", None);
-        let driver = Failed("no broker answers", Some(Box::new(refused)));
-        let error = Failed("no server: connection refused", Some(Box::new(driver)));
-        let whole = "no server: connection refused: no broker answers: Connection refused";
+        let error = anyhow!("Connection refused")
+            .context("no broker answers")
+            .context("no server: connection refused");
         assert_eq!(
-            without_repetition(whole.to_owned(), &error),
+            describe_error(&error),
             "no server: connection refused: no broker answers"
         );
+    }
 
-        // An error that shows its causes in its own way.
-        assert_eq!(without_repetition("no server".to_owned(), &error), "no server");
+    #[test]
+    fn an_error_that_does_not_show_its_causes_is_left_as_it_is() {
+        let error: crate::BoxError = anyhow!("Connection refused").context("no server").into();
+        assert_eq!(describe_error(&error), "no server");
+    }
+
+    #[test]
+    fn the_retry_class_is_left_out_but_not_the_cause_behind_it() {
+        let refused = backends::Error::permanent("no such seat").with_source("row 7 is full");
+        let error = anyhow!(refused).context("cannot book");
+        assert_eq!(describe_error(&error), "cannot book: no such seat: row 7 is full");
     }
 }

@@ -2,6 +2,8 @@
 
 use std::{error, fmt, str::FromStr};
 
+use backends::{__private::quote, RetryClass};
+
 use crate::{Rng, format::name_and_numbers, zipf::Zipf};
 
 /// The distribution of keys, written as `uniform`, `zipf:0.99` or `hotspot:0.1:0.9`.
@@ -105,7 +107,8 @@ impl FromStr for KeyDistribution {
                 Ok(Self::Hotspot { fraction, share })
             }
             _ => Err(KeysError(format!(
-                "{text:?} is not a key distribution; use uniform, zipf:EXPONENT (0 to 10) or hotspot:FRACTION:SHARE (0 to 1 each)"
+                "{} is not a key distribution; use uniform, zipf:EXPONENT (0 to 10) or hotspot:FRACTION:SHARE (0 to 1 each)",
+                quote(text)
             ))),
         }
     }
@@ -131,7 +134,11 @@ impl fmt::Display for KeysError {
     }
 }
 
-impl error::Error for KeysError {}
+impl error::Error for KeysError {
+    fn source(&self) -> Option<&(dyn error::Error + 'static)> {
+        Some(&RetryClass::Refused)
+    }
+}
 
 #[cfg(test)]
 mod tests {

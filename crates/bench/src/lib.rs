@@ -7,7 +7,6 @@ pub mod calibrate;
 pub mod compare;
 mod completed;
 mod config;
-mod deprecated;
 mod disk;
 mod durability;
 mod exit;
@@ -45,12 +44,9 @@ mod zipf;
 pub use args::{RunArgs, matches};
 pub use completed::{Completed, Completion};
 pub use config::{Amount, Config, Late, Pacing, Progress};
-#[doc(hidden)]
-#[expect(deprecated, reason = "the names of 0.1.0 keep their paths")]
-pub use deprecated::complain;
 pub use disk::{DiskArgs, StateDirectory};
 pub use durability::{Durability, Survives};
-pub use exit::{ExitStatus, Usage, ended, main};
+pub use exit::{ExitStatus, Usage, describe_error, ended, main};
 pub use extended::ExtendedReport;
 pub use help::in_summary;
 pub use highlight::Highlight;

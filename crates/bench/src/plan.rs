@@ -6,6 +6,8 @@
 
 use std::{error, f64::consts::TAU, fmt, str::FromStr};
 
+use backends::{__private::quote, RetryClass};
+
 use crate::{
     Rng,
     format::{is_name, name_and_numbers},
@@ -154,7 +156,8 @@ impl FromStr for Arrivals {
             Ok(Self::Poisson)
         } else {
             Err(PlanError(format!(
-                "{text:?} is not a distribution of arrivals; use constant or poisson"
+                "{} is not a distribution of arrivals; use constant or poisson",
+                quote(text)
             )))
         }
     }
@@ -174,7 +177,8 @@ impl FromStr for Shape {
                 Ok(Self::Sine { swing, period })
             }
             _ => Err(PlanError(format!(
-                "{text:?} is not a rate profile; use flat, ramp:SECONDS or sine:SWING:SECONDS (swing from 0 to below 1)"
+                "{} is not a rate profile; use flat, ramp:SECONDS or sine:SWING:SECONDS (swing from 0 to below 1)",
+                quote(text)
             ))),
         }
     }
@@ -207,7 +211,11 @@ impl fmt::Display for PlanError {
     }
 }
 
-impl error::Error for PlanError {}
+impl error::Error for PlanError {
+    fn source(&self) -> Option<&(dyn error::Error + 'static)> {
+        Some(&RetryClass::Refused)
+    }
+}
 
 #[cfg(test)]
 mod tests {

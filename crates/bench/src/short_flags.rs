@@ -1,8 +1,6 @@
-//! `-n`, `-c` and `-z`, as in oha.
-//!
-//! `RunArgs` does not declare them, because a program that flattens it may use these letters itself.
+//! Recognizes `-n`, `-c` and `-z`, which are short flags as in oha, in arguments that clap has not parsed.
 
-use clap::{Arg, Command};
+use clap::Command;
 
 const FLAGS: [(char, &str); 3] = [('n', "requests"), ('c', "concurrency"), ('z', "duration")];
 
@@ -18,48 +16,9 @@ pub fn parse_short_flag(flag: &str) -> Option<(&'static str, Option<&str>)> {
     }
 }
 
-/// Adds the letters that the program does not use to `command` and its subcommands.
-pub(crate) fn add(mut command: Command) -> Command {
-    for (letter, long) in FLAGS {
-        if !is_taken(&command, letter) {
-            command = add_alias(command, letter, long);
-        }
-    }
-    command
-}
-
 /// Like [`parse_short_flag`], but only if `command` has that short flag.
 pub(crate) fn parse<'a>(command: &Command, flag: &'a str) -> Option<(&'a str, Option<&'a str>)> {
     let (long, value) = parse_short_flag(flag)?;
     let arg = command.get_arguments().find(|arg| arg.get_long() == Some(long))?;
-    has_alias(arg, flag.chars().next()?).then_some((long, value))
-}
-
-fn add_alias(command: Command, letter: char, long: &str) -> Command {
-    // Such a command may take `-n` as a value. After a long flag, that is unambiguous.
-    let takes_hyphens = command
-        .get_arguments()
-        .filter(|arg| arg.is_positional() || arg.get_short().is_some())
-        .any(|arg| arg.is_allow_hyphen_values_set() || arg.is_trailing_var_arg_set());
-
-    command
-        .mut_subcommands(|command| add_alias(command, letter, long))
-        .mut_args(|arg| match arg.get_long() {
-            Some(name) if name == long && !takes_hyphens => arg.visible_short_alias(letter),
-            _ => arg,
-        })
-}
-
-/// Subcommands count too, because they share global flags with their parent.
-fn is_taken(command: &Command, letter: char) -> bool {
-    command.get_short_flag() == Some(letter)
-        || command.get_all_short_flag_aliases().any(|alias| alias == letter)
-        || command
-            .get_arguments()
-            .any(|arg| arg.get_short() == Some(letter) || has_alias(arg, letter))
-        || command.get_subcommands().any(|command| is_taken(command, letter))
-}
-
-fn has_alias(arg: &Arg, letter: char) -> bool {
-    arg.get_all_short_aliases().unwrap_or_default().contains(&letter)
+    (arg.get_short() == flag.chars().next()).then_some((long, value))
 }

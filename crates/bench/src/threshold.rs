@@ -2,6 +2,8 @@
 
 use std::{error, fmt, str::FromStr};
 
+use backends::{__private::quote, RetryClass};
+
 use crate::{
     Completed, ExitStatus, ExtendedReport, Report, ThresholdResult, Verdict,
     completed::MAX_FAILURE_RATE,
@@ -220,7 +222,7 @@ impl FromStr for Threshold {
 
     fn from_str(text: &str) -> Result<Self, ThresholdError> {
         let text = text.trim();
-        let invalid = |reason: &str| ThresholdError(format!("{text:?}: {reason}"));
+        let invalid = |reason: &str| ThresholdError(format!("{}: {reason}", quote(text)));
 
         let Some(operator_start) = text.find(['<', '>']) else {
             return Err(invalid("no < or > in it; write it like p99<5ms"));
@@ -287,7 +289,11 @@ impl fmt::Display for ThresholdError {
     }
 }
 
-impl error::Error for ThresholdError {}
+impl error::Error for ThresholdError {
+    fn source(&self) -> Option<&(dyn error::Error + 'static)> {
+        Some(&RetryClass::Refused)
+    }
+}
 
 #[cfg(test)]
 mod tests {

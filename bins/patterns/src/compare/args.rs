@@ -131,16 +131,16 @@ pub(super) struct Args {
     pub(super) slo: Option<Goal>,
 
     /// Number of requests in each run, like 250k or 10M
-    #[arg(long, value_name = "N", value_parser = positive_count)]
+    #[arg(short = 'n', long, value_name = "N", value_parser = positive_count)]
     pub(super) requests: Option<u64>,
 
     /// Length of each run, like 5s [default: 1.2s to 3s, so that a pattern takes about a minute; 3s to 5s
     /// with --slo]
-    #[arg(long, value_name = "TIME", value_parser = positive_duration, conflicts_with = "requests")]
+    #[arg(short = 'z', long, value_name = "TIME", value_parser = positive_duration, conflicts_with = "requests")]
     pub(super) duration: Option<Duration>,
 
     /// Number of workers in each run [default: depends on the backend]
-    #[arg(long, value_name = "N", value_parser = positive_count, conflicts_with = "trace")]
+    #[arg(short = 'c', long, value_name = "N", value_parser = positive_count, conflicts_with = "trace")]
     concurrency: Option<u64>,
 
     /// Time that each run works before it measures; 0s for none [default: a third of the run, up to 10s]

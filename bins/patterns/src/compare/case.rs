@@ -91,7 +91,7 @@ impl<'a> RunningCase<'a> {
             return Err(Outcome::NotRun);
         }
         let report = result.map_err(|error| Outcome::Failed {
-            reason: format!("{error:#}"),
+            reason: bench::describe_error(&error),
         })?;
 
         match report.invariants.iter().find(|invariant| !invariant.held) {
@@ -134,7 +134,7 @@ impl<'a> RunningCase<'a> {
             // A run that has failed, as on a server that is down, has the better message.
             && result.is_ok()
         {
-            self.cleanup_error = Some(format!("{error:#}"));
+            self.cleanup_error = Some(bench::describe_error(&error));
         }
 
         let mut report = result?;

@@ -14,7 +14,8 @@ use super::{
     text,
 };
 
-/// Programs may read columns by position, so these come after all columns of release 0.1.6.
+/// Programs may read columns by position, so the order is part of the format. These come after all other columns, and
+/// a new column goes at the end of this list.
 const LAST_COLUMNS: [&str; 5] = [
     "value_bytes",
     "value_share",

@@ -45,6 +45,7 @@ fn main() -> ExitCode {
         the_health_check_of_a_container_passes_only_if_the_service_says_ok,
         an_operator_lists_sends_back_and_deletes_dead_letters,
         an_operator_lists_and_drops_a_blocked_key,
+        an_error_is_printed_without_its_retry_class,
         leaderboard_is_a_name_of_realtime_dashboard,
     ];
 
@@ -519,9 +520,9 @@ async fn write_dead_letters(directory: &str) -> anyhow::Result<()> {
         }
     };
 
-    let refuse = async |order: Delivery| Err(Error::permanent("no\nmailbox")).context(order.id().position.1);
-    #[expect(deprecated, reason = "the old signature is covered, too")]
-    mails.run_until(stop, refuse).await?;
+    let refuse =
+        async |order: Delivery| Ok(Err(Error::permanent("no\nmailbox")).context(order.id().position.1)?);
+    mails.process_until(stop, refuse).await?;
     Ok(())
 }
 
@@ -550,7 +551,7 @@ fn an_operator_lists_sends_back_and_deletes_dead_letters() {
 
     let listed = run("dead orders --limit 2");
     assert!(
-        listed.contains("0/0-1  mails  0/0-1  1         bob  1: no mailbox (invalid)\nThere are more"),
+        listed.contains("0/0-1  mails  0/0-1  1         bob  1: no mailbox\nThere are more"),
         "{listed}"
     );
 
@@ -614,6 +615,25 @@ fn an_operator_lists_and_drops_a_blocked_key() {
     assert_eq!(serve("shipped").unwrap(), "paid");
     assert_eq!(run("drop-key orders --group mails --key ann").code, Some(0));
     assert_eq!(serve("returned").unwrap(), "returned");
+}
+
+fn an_error_is_printed_without_its_retry_class() {
+    let scratch = Scratch::new().unwrap();
+    let directory = scratch.path().display();
+
+    // An error of the kind `Invalid` has its class as its source.
+    for command in [
+        format!("streams --backend {directory} groups no*name"),
+        "cache-filter --filter fuse8 --fpr 0.000001 --items 100 --requests 1".to_owned(),
+    ] {
+        let ended = PATTERNS.run(&command);
+        assert_ne!(ended.code, Some(0), "{command}");
+        assert!(
+            ended.stderr.ends_with("(invalid)\n"),
+            "{command}: {}",
+            ended.stderr
+        );
+    }
 }
 
 fn the_two_cache_tests_can_share_a_keyspace(url: &str) {

@@ -1,8 +1,9 @@
-//! The flags that `bench::matches` adds leave those of a program alone.
+//! The forms of flags that `bench::matches` accepts.
 
 use std::{ffi::OsString, time::Duration};
 
-use bench::{DiskArgs, RunArgs};
+use backends::{HandlerError, RetryClass};
+use bench::{Arrivals, DiskArgs, KeyDistribution, RunArgs, Shape, Threshold};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
 fn load_test() -> Command {
@@ -34,37 +35,9 @@ fn short_flags_take_their_value_in_each_form() {
 }
 
 #[test]
-fn a_program_keeps_its_own_letter_and_gets_the_others() {
-    let own = Arg::new("own");
-    for flag in [
-        own.clone().short('n'),
-        own.clone().long("own").short_alias('n'),
-        own.long("n"),
-    ] {
-        let matches = parse(load_test().arg(flag), "load -n 7 -c 3");
-        let run = RunArgs::from_arg_matches(&matches).unwrap();
-        assert_eq!(text(&matches, "own"), "7");
-        assert_eq!((run.requests, run.concurrency), (10_000_000, Some(3)));
-    }
-}
-
-#[test]
-fn a_global_flag_keeps_its_letter_in_a_subcommand() {
-    let config = Arg::new("config").short('c').global(true);
-    let command = Command::new("tool").arg(config).subcommand(load_test());
-    assert_eq!(text(&parse(command, "tool load -c file"), "config"), "file");
-}
-
-#[test]
-fn a_value_that_looks_like_a_short_flag_stays_a_value() {
-    let own = Arg::new("own").allow_hyphen_values(true);
-    for (flag, line) in [
-        (own.clone(), "load -n"),
-        (own.clone().short('o'), "load -o -n"),
-        (own.long("own"), "load --own -n"),
-    ] {
-        assert_eq!(text(&parse(load_test().arg(flag), line), "own"), "-n", "{line}");
-    }
+fn the_value_of_a_flag_may_look_like_a_short_flag() {
+    let own = Arg::new("own").long("own").allow_hyphen_values(true);
+    assert_eq!(text(&parse(load_test().arg(own), "load --own -n"), "own"), "-n");
 }
 
 #[test]
@@ -85,5 +58,19 @@ fn disk_is_a_temporary_directory_only_for_a_program_that_opts_in() {
         let mut path = None;
         let _directory = disk.create_directory(&mut path).unwrap();
         assert_eq!(path.is_some_and(|path| path.is_dir()), is_on_disk, "{line}");
+    }
+}
+
+#[test]
+fn an_invalid_value_is_refused_and_only_its_start_is_quoted() {
+    let huge = "x".repeat(4 << 20);
+    for error in [
+        HandlerError::from(huge.parse::<Arrivals>().unwrap_err()),
+        huge.parse::<Shape>().unwrap_err().into(),
+        huge.parse::<KeyDistribution>().unwrap_err().into(),
+        huge.parse::<Threshold>().unwrap_err().into(),
+    ] {
+        assert_eq!(error.class(), RetryClass::Refused);
+        assert!(error.to_string().len() < 500, "{:.500}", error.to_string());
     }
 }

@@ -82,9 +82,3 @@ fn operations_of_an_excluded_class_are_not_counted() {
         ExtendedReport::from(full()).with_unit(Unit::new("updates").in_batches_of(10).without_class(0));
     assert_eq!(report.work().count, 10 * (9_000 - report.classes[0].count));
 }
-
-#[test]
-#[expect(deprecated, reason = "the names of 0.1.0 keep compiling")]
-fn the_old_names_remain() {
-    let _: fn(&str) = bench::complain;
-}
