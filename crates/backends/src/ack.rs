@@ -93,7 +93,8 @@ impl FromStr for Ack {
 
         ack.ok_or_else(|| {
             let message = format!(
-                "{text:?} is not an acknowledgement level: use none, replicas:N, fsync:local or fsync:local+N"
+                "{} is not an acknowledgement level: use none, replicas:N, fsync:local or fsync:local+N",
+                crate::__private::quote(text)
             );
             Error::new(ErrorKind::Invalid, "backends", "parse", message)
         })

@@ -37,6 +37,6 @@ pub mod rusqlite_0_39 {
 /// `tokio-postgres-0_7` feature.
 #[cfg(feature = "tokio-postgres-0_7")]
 pub mod tokio_postgres_0_7 {
-    pub use crate::postgres::{Connection, Value, column, migration, postgres_error, shard_of};
+    pub use crate::postgres::{Connection, Phase, Value, column, migration, postgres_error, shard_of};
     pub use tokio_postgres;
 }

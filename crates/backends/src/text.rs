@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::__private::quote;
+use crate::__private::{excerpt, quote};
 
 /// Up to this count, an `f64` holds every whole number exactly.
 const MAX_COUNT: u64 = 1 << 53;
@@ -16,7 +16,7 @@ const MAX_COUNT: u64 = 1 << 53;
 /// comma in any other position, because `0,5` can mean a half, and for an
 /// [ambiguous number](describe_ambiguity) such as `1.000`.
 pub fn parse_count(text: &str) -> Result<u64, String> {
-    let invalid = || format!("{text:?} is not a number; write it like 1000, 250k or 10M");
+    let invalid = || format!("{} is not a number; write it like 1000, 250k or 10M", quote(text));
     let trimmed = text.trim();
     let (number, zeros) = split_suffix(trimmed);
     let digits = without_separators(number).ok_or_else(invalid)?;
@@ -37,7 +37,7 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
     let integer = format!("{whole}{fraction:0<zeros$}");
     match integer.parse() {
         Ok(count) if count <= MAX_COUNT => Ok(count),
-        _ => Err(format!("{text:?} is too large; the maximum is 2^53")),
+        _ => Err(format!("{} is too large; the maximum is 2^53", quote(text))),
     }
 }
 
@@ -77,8 +77,10 @@ pub fn describe_ambiguity(text: &str) -> Option<String> {
         decimals => format!("{whole}.{decimals}"),
     };
 
+    let unit = excerpt(unit);
     Some(format!(
-        "{trimmed:?} can mean {whole}{fraction}{unit} or {as_decimal}{unit}; write the one that you mean"
+        "{} can mean {whole}{fraction}{unit} or {as_decimal}{unit}; write the one that you mean",
+        quote(trimmed)
     ))
 }
 
@@ -139,7 +141,12 @@ const UNITS: [(&[&str], f64); 8] = [
 ///
 /// Fails if `text` is not a duration.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let invalid = || format!("{text:?} is not a duration; write it with a unit: 500us, 20ms, 1.5s, 2min, 1h");
+    let invalid = || {
+        format!(
+            "{} is not a duration; write it with a unit: 500us, 20ms, 1.5s, 2min, 1h",
+            quote(text)
+        )
+    };
     let trimmed = text.trim();
     let unit_start = trimmed
         .find(|c: char| !(c.is_ascii_digit() || c == '.'))

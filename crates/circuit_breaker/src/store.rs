@@ -24,7 +24,7 @@ backends::contract! {
     /// that circuit opens, and polls the shared state.
     ///
     /// ```
-    /// use circuit_breaker::{FleetRules, Memory, State, Store, backend::SyncRequest};
+    /// use circuit_breaker::{FleetRules, Memory, State, backend::{Store, SyncRequest}};
     /// use std::time::Duration;
     ///
     /// # #[tokio::main(flavor = "current_thread")]

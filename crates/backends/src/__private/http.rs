@@ -102,6 +102,6 @@ fn error_kinds_map_to_client_and_server_statuses() {
     let (status, text) = Error::transient("the store is down").into();
     assert_eq!(
         (status, &*text),
-        (StatusCode::SERVICE_UNAVAILABLE, "the store is down (unavailable)")
+        (StatusCode::SERVICE_UNAVAILABLE, "the store is down")
     );
 }

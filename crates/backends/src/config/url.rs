@@ -5,7 +5,11 @@
 use std::time::Duration;
 
 use super::{Config, Sasl, Scheme, Sentinel, TlsFiles, Translation, UNIX_SOCKET_PORT, kafka};
-use crate::{__private::without_brackets, Error, ErrorKind, text::parse_duration};
+use crate::{
+    __private::{excerpt, quote, without_brackets},
+    Error, ErrorKind,
+    text::parse_duration,
+};
 
 /// The default port of a Redis Sentinel.
 const SENTINEL_PORT: u16 = 26_379;
@@ -116,7 +120,7 @@ fn check_consistency(config: &Config, addressing: Addressing) -> Result<(), Stri
 fn set_option(config: &mut Config, option: &str) -> Result<(), String> {
     let (name, value) = option.split_once('=').unwrap_or((option, ""));
     let value = decode(value).filter(|value| !value.is_empty());
-    let value = value.ok_or_else(|| format!("the option {name} has no value"))?;
+    let value = value.ok_or_else(|| format!("the option {} has no value", excerpt(name)))?;
 
     let scheme = config.scheme;
     // CQL has no customary scheme for TLS, so an option of TLS is enough to ask for it.
@@ -160,7 +164,8 @@ fn set_option(config: &mut Config, option: &str) -> Result<(), String> {
         _ => {
             let known = option_names(scheme);
             return Err(format!(
-                "unknown option {name:?} for this kind of url: the options are {known}"
+                "unknown option {} for this kind of url: the options are {known}",
+                quote(name)
             ));
         }
     }
@@ -278,12 +283,13 @@ fn set_nodes_and_path(config: &mut Config, location: &str) -> Result<(), String>
 fn invalid_node_message(node: &str, has_login: bool) -> String {
     match node.split_once(':') {
         Some((host, _)) if !has_login => {
+            let host = excerpt(host);
             format!(
                 "invalid host or port: \"{host}:..\"; the port must be a number from 1 to 65535, and is hidden \
                  in case it is part of a password; in a password, write a space as %20"
             )
         }
-        _ => format!("invalid host or port: {node:?}"),
+        _ => format!("invalid host or port: {}", quote(node)),
     }
 }
 

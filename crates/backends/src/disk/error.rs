@@ -28,7 +28,10 @@ pub fn disk_error(op: &'static str, error: SqliteError) -> Error {
             Retry::Never,
             format!("a stored value cannot be read: {error}"),
         ),
-        _ => (ErrorKind::Invalid, Retry::Never, error.to_string()),
+        SqliteError::ToSqlConversionFailure(_) | SqliteError::NulError(_) => {
+            (ErrorKind::Invalid, Retry::Never, error.to_string())
+        }
+        _ => (ErrorKind::Config, Retry::Never, error.to_string()),
     };
 
     Error::new(kind, BACKEND, op, message)
@@ -69,13 +72,23 @@ fn classify(failure: ffi::Error) -> (ErrorKind, Retry, &'static str) {
         }
         ErrorCode::ConstraintViolation => (ErrorKind::Conflict, Retry::Never, "a constraint was violated"),
         ErrorCode::TooBig => (ErrorKind::Invalid, Retry::Never, "the value is too large"),
-        _ => (ErrorKind::Invalid, Retry::Never, "the statement failed"),
+        // For example, a table is missing. That is no fault of the request.
+        _ => (ErrorKind::Config, Retry::Never, "the statement failed"),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_value_that_cannot_be_stored_is_invalid() {
+        let connection = rusqlite::Connection::open_in_memory().unwrap();
+        let kind_of = |sql| disk_error("append", connection.execute_batch(sql).unwrap_err()).kind();
+
+        assert_eq!(kind_of("SELECT zeroblob(2000000000)"), ErrorKind::Invalid);
+        assert_eq!(kind_of("INSERT INTO missing VALUES (1)"), ErrorKind::Config);
+    }
 
     #[test]
     fn no_space_for_the_index_of_the_journal_is_a_full_disk() {

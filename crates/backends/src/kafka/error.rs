@@ -23,7 +23,8 @@ pub fn kafka_error(op: &'static str, error: KafkaError) -> Error {
             "the driver rejected the configuration",
         ),
         (KafkaError::Canceled, _) => (Kind::Closed, Retry::Ambiguous, "the producer was dropped"),
-        _ => (Kind::Invalid, Retry::Never, "the driver rejected the request"),
+        (KafkaError::Nul(_), _) => (Kind::Invalid, Retry::Never, "a name contains a nul byte"),
+        _ => (Kind::Config, Retry::Never, "the driver rejected the request"),
     };
 
     Error::new(kind, BACKEND, op, text)
@@ -116,13 +117,14 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
         Code::InvalidArgument
         | Code::InvalidTopic
         | Code::InvalidRecord
-        | Code::InvalidReplicationFactor
+        | Code::MessageBatchTooLarge
+        | Code::MessageSizeTooLarge => (Kind::Invalid, Retry::Never, "the request was rejected"),
+        // These depend on the brokers, such as on how many are up, and not on a record.
+        Code::InvalidReplicationFactor
         | Code::InvalidPartitions
         | Code::InvalidConfig
         | Code::InvalidRequest
-        | Code::PolicyViolation
-        | Code::MessageBatchTooLarge
-        | Code::MessageSizeTooLarge => (Kind::Invalid, Retry::Never, "the request was rejected"),
+        | Code::PolicyViolation => (Kind::Config, Retry::Never, "the request was rejected"),
         Code::UnsupportedVersion
         | Code::UnsupportedFeature
         | Code::UnsupportedCompressionType
@@ -145,8 +147,6 @@ fn classify(code: Code) -> (Kind, Retry, &'static str) {
 
 #[cfg(test)]
 mod tests {
-    use std::error::Error as _;
-
     use super::*;
 
     #[test]
@@ -154,7 +154,7 @@ mod tests {
         let check = |code, kind, retry| {
             let error = kafka_error("publish", KafkaError::MessageProduction(code));
             assert_eq!((error.kind(), error.retry()), (kind, retry), "{code:?}");
-            assert!(error.source().is_some());
+            assert!(error.cause().is_some());
         };
 
         check(Code::QueueFull, Kind::Overloaded, Retry::Safe);
@@ -171,6 +171,9 @@ mod tests {
         check(Code::BrokerTransportFailure, Kind::Unavailable, Retry::Ambiguous);
         check(Code::PurgeInflight, Kind::Closed, Retry::Ambiguous);
         check(Code::MessageSizeTooLarge, Kind::Invalid, Retry::Never);
+        check(Code::InvalidReplicationFactor, Kind::Config, Retry::Never);
+        check(Code::PolicyViolation, Kind::Config, Retry::Never);
+        check(Code::Unknown, Kind::Unavailable, Retry::Ambiguous);
         check(Code::ProducerFenced, Kind::Conflict, Retry::Never);
     }
 

@@ -25,8 +25,9 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep_until},
 };
-use tokio_postgres::error::{Error as DriverError, SqlState};
+use tokio_postgres::error::SqlState;
 
+use super::kit::{code_of, is_rejected};
 use crate::{
     __private::queue::{Full, Queue, Worker},
     Error, ErrorKind,
@@ -259,15 +260,12 @@ pub fn batch_size(sizes: impl Iterator<Item = usize>) -> usize {
 /// `duration` is how long the batch's statement ran before it failed.
 #[must_use]
 pub fn may_be_caused_by_one_job(error: &Error, duration: Duration) -> bool {
-    let driver_error = error
-        .cause()
-        .and_then(|source| source.downcast_ref::<DriverError>());
-    let Some(code) = driver_error.and_then(DriverError::code) else {
+    let Some(code) = code_of(error) else {
         return false;
     };
 
     // The server reports a lock timeout as a cancel if it falls between two waits.
     let is_lock_timeout = *code == SqlState::LOCK_NOT_AVAILABLE
         || (*code == SqlState::QUERY_CANCELED && duration < Duration::from_secs(1));
-    is_lock_timeout || matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Conflict)
+    is_lock_timeout || error.kind() == ErrorKind::Conflict || is_rejected(error)
 }

@@ -1,10 +1,10 @@
 //! Helpers for this workspace's PostgreSQL stores.
 
-use tokio_postgres::Row;
+use tokio_postgres::{Row, error::SqlState};
 
 pub use super::batches;
 use super::{Planning, Postgres, Value};
-use crate::Result;
+use crate::{Error, ErrorKind, Result};
 
 /// Like [`Postgres::query`], with the same cancel safety. On a direct connection, the statement is prepared, and
 /// planned without sequential scans.
@@ -38,4 +38,22 @@ pub fn free_connections(postgres: &Postgres) -> usize {
     postgres
         .pool("connection")
         .map_or(0, |pool| pool.free_connections())
+}
+
+/// Returns `true` if the user lacks a privilege for the statement.
+#[must_use]
+pub fn is_forbidden(error: &Error) -> bool {
+    code_of(error) == Some(&SqlState::INSUFFICIENT_PRIVILEGE)
+}
+
+/// Returns `true` if the server may have rejected the statement for one of its values. A user's trigger can do so with
+/// any code, so this includes the codes that do not make an error [`Invalid`](ErrorKind::Invalid).
+#[must_use]
+pub fn is_rejected(error: &Error) -> bool {
+    let is_rejection = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Config);
+    is_rejection && code_of(error).is_some() && !is_forbidden(error)
+}
+
+pub(super) fn code_of(error: &Error) -> Option<&SqlState> {
+    error.cause()?.downcast_ref::<tokio_postgres::Error>()?.code()
 }

@@ -12,7 +12,7 @@ use tokio_postgres::{
     Client, Error as DriverError, IsolationLevel, Transaction, error::SqlState, types::Type,
 };
 
-use super::{BACKEND, Postgres, column, pool::Pool, postgres_error, schema};
+use super::{BACKEND, Phase, Postgres, column, pool::Pool, postgres_error, schema};
 use crate::{__private::compile_once, Backoff, Error, ErrorKind, Result};
 
 /// How long the steps may take. They wait for other processes that apply them.
@@ -233,13 +233,14 @@ fn migration_error(postgres: &Postgres, pattern: &str, error: DriverError) -> Er
         let advice = format!(
             "to create the tables of {pattern}, run the SQL from `patterns migration` or grant the documented privileges"
         );
-        return postgres_error("migrate", error).about(&advice);
+        return postgres_error("migrate", Phase::Statement, error).about(&advice);
     }
 
     if exists_already(&error) {
-        return postgres_error("migrate", error).about(&postgres.with_schema(LOST_ROWS_ADVICE));
+        return postgres_error("migrate", Phase::Statement, error)
+            .about(&postgres.with_schema(LOST_ROWS_ADVICE));
     }
-    postgres_error("migrate", error).mark_idempotent()
+    postgres_error("migrate", Phase::Statement, error).mark_idempotent()
 }
 
 /// Whether a step has failed as it would if it ran twice. The SQL of [`migration`] catches the same errors.

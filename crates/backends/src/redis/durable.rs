@@ -160,7 +160,7 @@ impl Wait {
 /// never safe to repeat.
 pub(super) fn wait_error(backend: &'static str, op: &'static str, error: RedisError) -> Error {
     let detail = error.detail().unwrap_or_default();
-    let (kind, text) = if detail.contains("appendonly is disabled") {
+    let (kind, text) = if lacks_append_only_file(&error) {
         (
             ErrorKind::Config,
             "the write happened, but the server keeps no append-only file",
@@ -182,6 +182,14 @@ pub(super) fn wait_error(backend: &'static str, op: &'static str, error: RedisEr
     Error::new(kind, backend, op, text)
         .with_retry(Retry::Ambiguous)
         .with_source(error)
+}
+
+/// Whether a server refuses to wait for its disk because it keeps no append-only file.
+pub(super) fn lacks_append_only_file(error: &RedisError) -> bool {
+    error
+        .detail()
+        .unwrap_or_default()
+        .contains("appendonly is disabled")
 }
 
 /// Whether a server refuses to wait because it is a replica, or has become one during the wait.

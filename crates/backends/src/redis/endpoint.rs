@@ -386,7 +386,7 @@ pub(super) fn check_greeting_reply(step: GreetingStep, reply: Value) -> Result<(
     if is_tolerated {
         Ok(())
     } else {
-        Err(as_config_error(Failure::from_server(&error.into())))
+        Err(Failure::from_server(&error.into()))
     }
 }
 
@@ -401,15 +401,6 @@ pub(super) fn greeting_failure(failure: Failure, address: &Address) -> Failure {
         _ if failure.is_broken() => not_reachable(address, CLOSED),
         Retry::Ambiguous if failure.kind() == ErrorKind::Timeout => not_reachable(address, NO_REPLY),
         _ => failure.unsent(),
-    }
-}
-
-/// Turns the refusal of a greeting command (`Invalid`) into `Config`, since the URL determines those
-/// commands. Other failures, such as that of a busy server, keep their kind.
-fn as_config_error(failure: Failure) -> Failure {
-    match failure.kind() {
-        ErrorKind::Invalid => Failure::new(ErrorKind::Config, Retry::Never, failure.to_string()),
-        _ => failure,
     }
 }
 

@@ -12,9 +12,36 @@ use crate::{Error, ErrorKind, Retry, Scheme};
 
 const BROKEN: &str = "the connection broke";
 
+/// A reply that we do not know can have any cause, such as a provider's quota or a command that is disabled. As
+/// `Invalid`, it would blame the request, and turn good jobs into dead letters.
+const UNKNOWN_REPLY: Class = Class::never(ErrorKind::Config, "the server rejected the request");
+const FORBIDDEN: Class = Class::never(ErrorKind::Config, "the user does not have permission");
+const TOO_LARGE: Class = Class::never(ErrorKind::Invalid, "a value is too large for the server");
+
+/// The replies that have only the code `ERR`, by a part of their text.
+const BY_TEXT: [(&str, Class); 7] = [
+    (
+        "max number of clients",
+        Class::safe(ErrorKind::Overloaded, "the server has too many clients"),
+    ),
+    // A command that a script may not call. The second text is that of Redis 7.0.
+    ("ACL failure in script", FORBIDDEN),
+    ("The user executing the script can't", FORBIDDEN),
+    ("invalid bulk length", TOO_LARGE),
+    ("string exceeds maximum allowed size", TOO_LARGE),
+    ("Elements are too large to be stored", TOO_LARGE),
+    (
+        "invalid expire time",
+        Class::never(ErrorKind::Invalid, "the time to live is out of range"),
+    ),
+];
+
 /// Converts a driver error from the operation `op`. The error is `Retry::Ambiguous` if the request may have
 /// been executed. It is `Retry::Safe` if the server was never reached, or rejected the request for a temporary
 /// reason.
+///
+/// The kind is [`Invalid`](ErrorKind::Invalid) only if the reply blames the request, for example for a value that is
+/// too large. Any other rejection is [`Config`](ErrorKind::Config).
 pub fn redis_error(backend: &'static str, op: &'static str, error: RedisError) -> Error {
     if let Some(failure) = Failure::find_in(&error) {
         return failure.clone().into_error(backend, op);
@@ -174,10 +201,14 @@ impl fmt::Display for Failure {
 impl error::Error for Failure {}
 
 fn is_caused_by(error: &Error, kind: ServerErrorKind) -> bool {
-    let source = error
-        .source()
-        .and_then(|source| source.downcast_ref::<RedisError>());
-    source.is_some_and(|source| source.kind() == DriverErrorKind::Server(kind))
+    let cause = error.cause().and_then(|cause| cause.downcast_ref::<RedisError>());
+    cause.is_some_and(|cause| cause.kind() == DriverErrorKind::Server(kind))
+}
+
+/// Whether the server has rejected a command for none of the reasons that we know, such as a missing permission or
+/// an outage. That is how it answers a command that it does not support.
+pub(super) fn is_unknown_reply(error: &RedisError) -> bool {
+    classify(error) == UNKNOWN_REPLY
 }
 
 fn is_redirect(error: &RedisError) -> bool {
@@ -197,6 +228,7 @@ fn is_partly_executed_pipeline(error: &RedisError) -> bool {
 }
 
 /// What an error of the driver means for the caller. The constructors are named after the value of `retry`.
+#[derive(Clone, Copy, PartialEq, Eq)]
 struct Class {
     kind: ErrorKind,
     retry: Retry,
@@ -247,17 +279,15 @@ fn classify(error: &RedisError) -> Class {
         DriverErrorKind::InvalidClientConfig | DriverErrorKind::RESP3NotSupported => {
             Class::never(ErrorKind::Config, "the configuration does not match the server")
         }
-        // This error has no code of its own.
-        DriverErrorKind::Server(ServerErrorKind::ResponseError)
-            if error
-                .detail()
-                .is_some_and(|detail| detail.starts_with("max number of clients")) =>
-        {
-            Class::safe(ErrorKind::Overloaded, "the server has too many clients")
+        DriverErrorKind::Server(ServerErrorKind::ResponseError) => {
+            let detail = error.detail().unwrap_or_default();
+            let known = BY_TEXT.iter().find(|(text, _)| detail.contains(text));
+            known.map_or(UNKNOWN_REPLY, |&(_, class)| class)
         }
         DriverErrorKind::Server(server) => classify_server(server),
         DriverErrorKind::Extension => classify_code(error.code().unwrap_or_default()),
-        _ => Class::never(ErrorKind::Invalid, "the request cannot be sent"),
+        DriverErrorKind::Client => Class::never(ErrorKind::Invalid, "the request cannot be sent"),
+        _ => Class::never(ErrorKind::Config, "the driver failed"),
     }
 }
 
@@ -274,13 +304,13 @@ fn classify_server(error: ServerErrorKind) -> Class {
         ServerErrorKind::NoScript => {
             Class::safe(ErrorKind::Unavailable, "the script is not in the server's cache")
         }
-        ServerErrorKind::ExecAbort => Class::never(ErrorKind::Invalid, "the transaction was aborted"),
+        ServerErrorKind::ExecAbort => Class::never(ErrorKind::Config, "the transaction was aborted"),
         ServerErrorKind::CrossSlot => Class::never(
             ErrorKind::Invalid,
             "the keys of the request must be in the same hash slot",
         ),
-        ServerErrorKind::NoPerm => Class::never(ErrorKind::Config, "the user does not have permission"),
-        _ => Class::never(ErrorKind::Invalid, "the server rejected the request"),
+        ServerErrorKind::NoPerm => FORBIDDEN,
+        _ => UNKNOWN_REPLY,
     }
 }
 
@@ -293,7 +323,7 @@ fn classify_code(code: &str) -> Class {
         "MISCONF" => Class::safe(ErrorKind::Unavailable, "the server cannot persist writes to disk"),
         "WRONGTYPE" => Class::never(ErrorKind::Corrupt, "the key holds a value of another type"),
         "NOAUTH" | "WRONGPASS" => Class::never(ErrorKind::Config, "the login was refused"),
-        _ => Class::never(ErrorKind::Invalid, "the server rejected the request"),
+        _ => UNKNOWN_REPLY,
     }
 }
 
@@ -316,7 +346,7 @@ mod tests {
         assert_eq!((mapped.kind(), mapped.retry()), (kind, retry), "{error}");
         let text = mapped.to_string();
         assert!(!text.contains('\n') && text == text.to_lowercase(), "{text}");
-        assert!(mapped.source().is_some() || Failure::find_in(&error).is_some());
+        assert!(mapped.cause().is_some() || Failure::find_in(&error).is_some());
     }
 
     fn reply(line: &str) -> RedisError {
@@ -390,9 +420,22 @@ mod tests {
     }
 
     #[test]
+    fn an_unknown_reply_does_not_blame_the_request() {
+        for line in [
+            "-ERR max requests limit exceeded. Limit: 500000, Usage: 500000",
+            "-ERR unknown command 'XAUTOCLAIM'",
+            "-ERR ACL failure in script: User shop has no permissions to run the 'get' command",
+            "-EXECABORT Transaction discarded because of previous errors.",
+            "-QUOTA of this plan is used up",
+        ] {
+            check(reply(line), ErrorKind::Config, Retry::Never);
+        }
+    }
+
+    #[test]
     fn mistakes_are_never_repeated() {
         check(
-            reply("-ERR wrong number of arguments"),
+            reply("-ERR string exceeds maximum allowed size (proto-max-bulk-len)"),
             ErrorKind::Invalid,
             Retry::Never,
         );

@@ -279,10 +279,14 @@ async fn write_and_wait(
     }
 
     if let Value::ServerError(error) = wait_reply {
-        let error = durable::wait_error(backend, OP, RedisError::from(error));
+        // A user who may not wait for the disk is in the same position as one whose server has no file.
+        let error = RedisError::from(error);
+        if durable::lacks_append_only_file(&error) || error.code() == Some("NOPERM") {
+            return Ok(None);
+        }
+
+        let error = durable::wait_error(backend, OP, error);
         return match error.kind() {
-            // `wait_error` uses this kind for a missing append-only file.
-            ErrorKind::Config => Ok(None),
             ErrorKind::Unsupported => Err(error.with_retry(Retry::Never)),
             _ => Err(error),
         };

@@ -43,7 +43,7 @@ impl Script {
     /// # Errors
     ///
     /// Returns [`Unavailable`](crate::ErrorKind::Unavailable), [`Timeout`](crate::ErrorKind::Timeout) or
-    /// [`Closed`](crate::ErrorKind::Closed) if the request fails, and [`Invalid`](crate::ErrorKind::Invalid) if
+    /// [`Closed`](crate::ErrorKind::Closed) if the request fails, and [`Config`](crate::ErrorKind::Config) if
     /// the script itself fails.
     ///
     /// # Cancel safety

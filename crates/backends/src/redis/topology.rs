@@ -9,7 +9,12 @@ use redis::Value;
 use tokio::{select, task::JoinSet, time::Instant};
 
 use super::{
-    endpoint::Address, error::Failure, node::Node, packed::write_command, replies::field, resp::Reply,
+    endpoint::Address,
+    error::{Failure, is_unknown_reply},
+    node::Node,
+    packed::write_command,
+    replies::field,
+    resp::Reply,
     route::SLOTS,
 };
 use crate::{ErrorKind, Retry};
@@ -123,16 +128,13 @@ async fn fetch_from_node(node: &Arc<Node>, deadline: Instant) -> Result<NodeView
     let slots_reply = replies.next().unwrap_or(Value::Nil);
 
     if let Value::ServerError(error) = slots_reply {
-        let failure = Failure::from_server(&error.into());
-        return Err(match failure.kind() {
-            // A server without cluster support refuses the command.
-            ErrorKind::Invalid => Failure::new(
-                ErrorKind::Config,
-                Retry::Never,
-                "the server is not part of a cluster",
-            ),
-            _ => failure,
-        });
+        let error = error.into();
+        // A server without cluster support refuses the command.
+        if is_unknown_reply(&error) {
+            let text = "the server is not part of a cluster";
+            return Err(Failure::new(ErrorKind::Config, Retry::Never, text));
+        }
+        return Err(Failure::from_server(&error));
     }
 
     // The node may have joined another cluster since the connection was opened.

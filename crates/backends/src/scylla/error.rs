@@ -15,6 +15,9 @@ use crate::{Config, Error, ErrorKind as Kind, Retry, reach};
 /// failed. The error is `Retry::Safe` if the statement was rejected or never sent, and `Retry::Ambiguous` if
 /// the statement may have been applied.
 ///
+/// The kind is [`Invalid`](crate::ErrorKind::Invalid) only if the statement's values are to blame. Any other rejection,
+/// such as that of a missing table, is [`Config`](crate::ErrorKind::Config).
+///
 /// If too few replicas are available, the error is [`Unavailable`](crate::ErrorKind::Unavailable) and `Safe`.
 /// However, a lightweight transaction can fail in this way after some replicas have applied it. For such a
 /// transaction, mark the error as ambiguous yourself, with [`Error::with_retry`].
@@ -153,7 +156,7 @@ fn classify(error: &ExecutionError) -> (Kind, Retry, &'static str) {
         ExecutionError::PrepareError(_) => (Kind::Unavailable, Retry::Safe, "the statement was not prepared"),
         ExecutionError::LastAttemptError(attempt) => classify_attempt(attempt),
         ExecutionError::RequestTimeout(_) => (Kind::Timeout, Retry::Ambiguous, "no reply in time"),
-        ExecutionError::UseKeyspaceError(_) => (Kind::Invalid, Retry::Never, "the keyspace cannot be used"),
+        ExecutionError::UseKeyspaceError(_) => (Kind::Config, Retry::Never, "the keyspace cannot be used"),
         ExecutionError::SchemaAgreementError(_) => (
             Kind::Unavailable,
             Retry::Ambiguous,
@@ -187,12 +190,33 @@ fn classify_attempt(error: &RequestAttemptError) -> (Kind, Retry, &'static str) 
         {
             (Kind::Invalid, Retry::Never, "the key is too long")
         }
+        RequestAttemptError::DbError(DbError::Invalid, text) if blames_value(text) => {
+            (Kind::Invalid, Retry::Never, "a value was rejected")
+        }
         RequestAttemptError::DbError(error, _) => classify_db(error),
         RequestAttemptError::BrokenConnectionError(_) => {
             (Kind::Unavailable, Retry::Ambiguous, "the connection broke")
         }
         _ => (Kind::Corrupt, Retry::Ambiguous, "the reply cannot be parsed"),
     }
+}
+
+/// Whether a rejection is about the statement's values. Servers use the same code for a missing table, and Cassandra
+/// for a disk that is nearly full. As `Invalid`, those would turn good jobs into dead letters.
+fn blames_value(text: &str) -> bool {
+    const PROBLEMS: [&str; 8] = [
+        "may not be empty",
+        "longer than maximum",
+        "too large",
+        "too big",
+        "oversized",
+        "invalid null value",
+        "invalid byte",
+        "marshaling error",
+    ];
+
+    let text = text.to_lowercase();
+    PROBLEMS.iter().any(|problem| text.contains(problem))
 }
 
 fn classify_db(error: &DbError) -> (Kind, Retry, &'static str) {
@@ -231,7 +255,7 @@ fn classify_db(error: &DbError) -> (Kind, Retry, &'static str) {
             (Kind::Config, Retry::Never, "the user does not have permission")
         }
         DbError::SyntaxError | DbError::Invalid | DbError::ConfigError | DbError::FunctionFailure { .. } => {
-            (Kind::Invalid, Retry::Never, "the statement was rejected")
+            (Kind::Config, Retry::Never, "the statement was rejected")
         }
         _ => (Kind::Unavailable, Retry::Ambiguous, "the node failed"),
     }
@@ -239,7 +263,7 @@ fn classify_db(error: &DbError) -> (Kind, Retry, &'static str) {
 
 #[cfg(test)]
 mod tests {
-    use std::{error::Error as _, time::Duration};
+    use std::time::Duration;
 
     use scylla::{errors::WriteType, statement::Consistency};
 
@@ -248,7 +272,7 @@ mod tests {
     fn check(error: impl Into<ExecutionError>, kind: Kind, retry: Retry) {
         let error = cql_error("append", error);
         assert_eq!((error.kind(), error.retry()), (kind, retry), "{error:?}");
-        assert!(error.source().is_some());
+        assert!(error.cause().is_some());
     }
 
     fn reply(error: DbError) -> RequestAttemptError {
@@ -284,6 +308,26 @@ mod tests {
     }
 
     #[test]
+    fn only_a_rejected_value_is_invalid() {
+        for (text, kind) in [
+            ("Key may not be empty", Kind::Invalid),
+            (
+                "Key length of 70000 is longer than maximum of 65535",
+                Kind::Invalid,
+            ),
+            ("Batch too large", Kind::Invalid),
+            ("unconfigured table sagas", Kind::Config),
+            (
+                "Guardrail replica_disk_usage violated: Write request failed",
+                Kind::Config,
+            ),
+        ] {
+            let rejected = RequestAttemptError::DbError(DbError::Invalid, text.to_owned());
+            check(rejected, kind, Retry::Never);
+        }
+    }
+
+    #[test]
     fn a_statement_whose_id_has_changed_was_not_executed() {
         let changed = RequestAttemptError::RepreparedIdChanged {
             statement: String::new(),
@@ -314,7 +358,7 @@ mod tests {
         check(reply(timeout.clone()), Kind::Timeout, Retry::Ambiguous);
         check(reply(DbError::ServerError), Kind::Unavailable, Retry::Ambiguous);
         check(reply(DbError::Overloaded), Kind::Overloaded, Retry::Safe);
-        check(reply(DbError::SyntaxError), Kind::Invalid, Retry::Never);
+        check(reply(DbError::SyntaxError), Kind::Config, Retry::Never);
 
         check(
             ExecutionError::RequestTimeout(Duration::ZERO),

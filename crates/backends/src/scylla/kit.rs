@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use scylla::{
     client::session::Session,
-    errors::{ExecutionError, PrepareError},
+    errors::{DbError, ExecutionError, PrepareError, RequestAttemptError},
     response::{PagingState, PagingStateResponse, query_result::QueryResult},
     serialize::row::SerializeRow,
     statement::{Statement, batch::Batch, bound::BoundStatement, prepared::PreparedStatement},
@@ -17,7 +17,7 @@ use scylla::{
 
 use super::Cql;
 pub use super::index_sync::{prepare_synced, warn_of_commit_log};
-use crate::__private::compile_once;
+use crate::{__private::compile_once, Error};
 
 type Reply = Result<QueryResult, ExecutionError>;
 type Page = Result<(QueryResult, PagingStateResponse), ExecutionError>;
@@ -84,6 +84,18 @@ pub fn spawn(cql: &Cql, task: impl Future<Output = ()> + Send + 'static) {
 #[must_use]
 pub fn request_timeout(cql: &Cql) -> Duration {
     cql.config.effective_request_timeout()
+}
+
+/// Returns `true` if the user lacks a permission for the statement.
+#[must_use]
+pub fn is_forbidden(error: &Error) -> bool {
+    matches!(
+        error.cause().and_then(|cause| cause.downcast_ref()),
+        Some(ExecutionError::LastAttemptError(RequestAttemptError::DbError(
+            DbError::Unauthorized,
+            _
+        )))
+    )
 }
 
 fn execute_bound(session: &Session, bound: &BoundStatement) -> impl Future<Output = Reply> {

@@ -24,7 +24,7 @@ use crate::{Error, ErrorKind, Result, Retry};
 ///
 /// # Errors
 ///
-/// Returns [`Invalid`](crate::ErrorKind::Invalid) if the node rejects the statement, and
+/// Returns [`Config`](crate::ErrorKind::Config) if the node rejects the statement, and
 /// [`Unavailable`](crate::ErrorKind::Unavailable) or [`Timeout`](crate::ErrorKind::Timeout) if the request
 /// fails.
 ///

@@ -2,12 +2,11 @@
 
 #[cfg(feature = "tokio-postgres-0_7")]
 use tokio_postgres::GenericClient;
-use tokio_postgres::error::SqlState;
 
 use super::{Statement, Transaction};
 #[cfg(feature = "tokio-postgres-0_7")]
-use crate::postgres::postgres_error;
-use crate::{Error, ErrorKind, Postgres, Result, postgres::BACKEND};
+use crate::postgres::{Phase, postgres_error};
+use crate::{Postgres, Result};
 
 const OP: &str = "verify";
 /// Unlike a query, this also fails outside a transaction. It needs no permission, and reads no table.
@@ -41,7 +40,7 @@ impl Postgres {
     ///
     /// # Errors
     ///
-    /// Returns [`Unavailable`](ErrorKind::Unavailable) with [`Retry::Safe`](crate::Retry::Safe) if the transaction is
+    /// Returns [`Unavailable`](crate::ErrorKind::Unavailable) with [`Retry::Safe`](crate::Retry::Safe) if the transaction is
     /// aborted or has ended. Roll it back and retry it from the start, because the ignored error may have been a
     /// deadlock. If it has ended, any statements that you ran after its end were committed one by one.
     ///
@@ -51,14 +50,8 @@ impl Postgres {
     ///
     /// If the future is dropped, roll the transaction back.
     pub async fn verify_tx(&self, tx: &mut impl Transaction) -> Result<()> {
-        let Err(error) = tx.run(&Statement::without_parameters(self, SAVEPOINT)).await else {
-            return Ok(());
-        };
-
-        Err(match error.code().and_then(cannot_commit) {
-            Some(failure) => failure.with_source(error.into_source()),
-            None => error.into_error(OP),
-        })
+        let checked = tx.run(&Statement::without_parameters(self, SAVEPOINT)).await;
+        checked.map(drop).map_err(|error| error.into_error(OP))
     }
 
     /// Checks that a transaction of `tokio-postgres` is still open and not aborted. Call this right before you commit.
@@ -73,25 +66,7 @@ impl Postgres {
     /// If the future is dropped, roll the transaction back.
     #[cfg(feature = "tokio-postgres-0_7")]
     pub async fn verify_in(&self, tx: &(impl GenericClient + Sync)) -> Result<()> {
-        let Err(error) = tx.batch_execute(SAVEPOINT).await else {
-            return Ok(());
-        };
-
-        Err(match error.code().and_then(cannot_commit) {
-            Some(failure) => failure.with_source(error),
-            None => postgres_error(OP, error),
-        })
+        let checked = tx.batch_execute(SAVEPOINT).await;
+        checked.map_err(|error| postgres_error(OP, Phase::Statement, error))
     }
-}
-
-/// Returns the error for a code that means that the transaction is aborted or has ended.
-fn cannot_commit(code: &SqlState) -> Option<Error> {
-    let problem = match *code {
-        SqlState::IN_FAILED_SQL_TRANSACTION => "an earlier error has aborted the transaction",
-        SqlState::NO_ACTIVE_SQL_TRANSACTION => "the transaction has already ended",
-        _ => return None,
-    };
-
-    let text = format!("{problem}: return sql errors instead of ignoring them, or use a savepoint");
-    Some(Error::new(ErrorKind::Unavailable, BACKEND, OP, text))
 }

@@ -5,7 +5,7 @@ use std::{fmt::Display, fs};
 use backends::{
     Config, Error, ErrorKind, Postgres, Retry,
     tokio_postgres_0_7::{
-        column, migration, postgres_error,
+        Phase, column, migration, postgres_error,
         tokio_postgres::{self, NoTls, types::Type},
     },
 };
@@ -169,7 +169,11 @@ pub(crate) async fn a_format_table_without_its_rows_is_named_as_the_cause(url: &
         let ran = connection
             .batch_execute(&migration(&schema, pattern, &[step]))
             .await;
-        [opened, postgres_error("migrate", ran.unwrap_err())].map(|error| error.to_string())
+        [
+            opened,
+            postgres_error("migrate", Phase::Statement, ran.unwrap_err()),
+        ]
+        .map(|error| error.to_string())
     };
 
     let (table, column, function) = tokio::join!(messages(steps[0]), messages(steps[1]), messages(steps[2]));
@@ -188,24 +192,19 @@ pub(crate) async fn a_format_table_without_its_rows_is_named_as_the_cause(url: &
 
 /// The server sends these with the same severity as an error that ends an established connection.
 pub(crate) async fn a_refused_login_is_not_worth_repeating(url: &str) -> Result<(), Failed> {
-    for (option, kind) in [
-        ("dbname=no_such_database", ErrorKind::Config),
-        ("options=-c%20no_such_setting%3D1", ErrorKind::Invalid),
-        ("options=-c%20a..b%3D1", ErrorKind::Invalid),
-        ("options=-c%20default_with_oids%3Don", ErrorKind::Invalid),
-        ("options=-c%20timezone%3Dinterval%27x%27", ErrorKind::Invalid),
-        ("options=-c%20timezone%3Dinterval%271:99%27", ErrorKind::Invalid),
-        (
-            "options=-c%20timezone%3Dinterval%27178956971years%27",
-            ErrorKind::Invalid,
-        ),
-        (
-            "options=-c%20transaction_isolation%3Dserializable",
-            ErrorKind::Invalid,
-        ),
+    let needs_repair = (ErrorKind::Config, Retry::Never);
+    for option in [
+        "dbname=no_such_database",
+        "options=-c%20no_such_setting%3D1",
+        "options=-c%20a..b%3D1",
+        "options=-c%20default_with_oids%3Don",
+        "options=-c%20timezone%3Dinterval%27x%27",
+        "options=-c%20timezone%3Dinterval%271:99%27",
+        "options=-c%20timezone%3Dinterval%27178956971years%27",
+        "options=-c%20transaction_isolation%3Dserializable",
     ] {
         let refused = connect(&format!("{url}?{option}")).await;
-        assert_eq!(kind_and_retry(refused), (kind, Retry::Never), "{option}");
+        assert_eq!(kind_and_retry(refused), needs_repair, "{option}");
 
         // Users also convert the errors of their own connections.
         let mut config: tokio_postgres::Config = format!("{url}?{option}").parse()?;
@@ -213,8 +212,8 @@ pub(crate) async fn a_refused_login_is_not_worth_repeating(url: &str) -> Result<
             config.user("postgres");
         }
         let own = config.connect(NoTls).await;
-        let refused = own.map_err(|error| postgres_error("connect", error));
-        assert_eq!(kind_and_retry(refused), (kind, Retry::Never), "{option}");
+        let refused = own.map_err(|error| postgres_error("connect", Phase::Login, error));
+        assert_eq!(kind_and_retry(refused), needs_repair, "{option}");
     }
     Ok(())
 }
@@ -228,6 +227,9 @@ pub(crate) async fn errors_tell_whether_to_repeat(url: &str) -> Result<(), Faile
 
     let refused = postgres.query("add", "SELECT 1/0", &[]).await;
     assert_eq!(kind_and_retry(refused), (ErrorKind::Invalid, Retry::Never));
+
+    let refused = postgres.query("add", "SELECT * FROM patterns.missing", &[]).await;
+    assert_eq!(kind_and_retry(refused), (ErrorKind::Config, Retry::Never));
 
     // Two transactions that read and write the same row, as if each were alone.
     let mut transactions = (postgres.connection().await?, postgres.connection().await?);
@@ -324,7 +326,7 @@ pub(crate) async fn a_lost_answer_is_ambiguous(url: &str) -> Result<(), Failed> 
         proxy.cut();
     });
 
-    let lost = committed.map_err(|error| postgres_error("commit", error));
+    let lost = committed.map_err(|error| postgres_error("commit", Phase::Statement, error));
     assert_eq!(kind_and_retry(lost), (ErrorKind::Unavailable, Retry::Ambiguous));
     drop(connection);
     proxy.heal();

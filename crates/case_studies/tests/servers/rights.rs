@@ -1,11 +1,18 @@
 //! Runs the example of each pattern as a Redis user who has only the permissions that `docs/redis.md` lists.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicU32, Ordering},
+    time::Duration,
+};
 
 use backends::Backend;
 use rate_limiter::{ErrorKind, RateLimiter};
+use streams::{
+    Consumer, Inbox, Memory, Options, Record, Stream,
+    inbox::{Id, SharedInboxStore},
+};
 use testkit::{Failed, RedisServer, Test, Trials, block_on, tests};
-use tokio::time::timeout;
+use tokio::{sync::Notify, time::timeout};
 
 use crate::examples;
 
@@ -21,6 +28,7 @@ pub(crate) fn trials() -> Trials {
         every_example_runs_with_the_documented_permissions,
         a_limiter_without_a_permission_is_not_healthy,
         a_saga_engine_that_may_not_write_is_not_healthy,
+        a_job_waits_for_a_permission_that_its_inbox_lacks,
     ]
     .on_own_redis(Test::setup)
     .into()
@@ -51,10 +59,7 @@ async fn a_limiter_without_a_permission_is_not_healthy(program: &str) -> Result<
         let limiter = RateLimiter::open(&backend, NAME, "5/min").await?;
 
         let refusal = limiter.allow(user).await.unwrap_err();
-        assert!(
-            matches!(refusal.kind(), ErrorKind::Config | ErrorKind::Invalid),
-            "{refusal}"
-        );
+        assert_eq!(refusal.kind(), ErrorKind::Config, "{refusal}");
         assert_eq!(limiter.health().await.unwrap_err().kind(), refusal.kind());
 
         server.command(&["ACL", "SETUSER", user, granted])?;
@@ -80,6 +85,40 @@ async fn a_saga_engine_that_may_not_write_is_not_healthy(program: &str) -> Resul
     server.command(&["ACL", "SETUSER", "ann", "+@write"])?;
     assert!(engine.execute("second", 0).await?.is_completed());
     Ok(engine.health().await?)
+}
+
+async fn a_job_waits_for_a_permission_that_its_inbox_lacks(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+
+    // The server refuses a script before it runs, and one of the script's commands while it does.
+    for (user, denied) in [("ann", "-eval -evalsha"), ("bob", "-get -set")] {
+        let backend = log_in(&server, user, &format!("~* +@all {denied}")).await?;
+        let inbox = Inbox::new(SharedInboxStore::open(&backend, user, DEADLINE).await?);
+
+        let (jobs, dead) = (Memory::new("jobs"), Memory::new("dead"));
+        jobs.append_one(Record::new("job")).await?;
+        let consumer = Consumer::join(&jobs, "workers", Options::new().dead_letters(dead)).await?;
+
+        let is_finished = Notify::new();
+        let failures = AtomicU32::new(0);
+        let handle = async |_| {
+            let handled = inbox.once(Id::from_text("job"), async { Ok(()) }).await;
+            match &handled {
+                Ok(_) => is_finished.notify_one(),
+                Err(error) => {
+                    assert_eq!(error.kind(), ErrorKind::Config, "{denied}: {error}");
+                    failures.fetch_add(1, Ordering::Relaxed);
+                    server.command(&["ACL", "SETUSER", user, "+@all"])?;
+                }
+            }
+            Ok(handled.map(drop)?)
+        };
+        let finished = consumer.process_until(is_finished.notified(), |job| handle(job));
+        timeout(DEADLINE, finished).await??;
+
+        assert_eq!((failures.into_inner(), consumer.stats().dead), (1, 0), "{denied}");
+    }
+    Ok(())
 }
 
 async fn log_in(server: &RedisServer, user: &str, rules: &str) -> Result<Backend, Failed> {

@@ -49,7 +49,7 @@ async fn a_failed_call_is_502_and_a_rejected_one_says_when_to_retry() {
 async fn a_client_reads_its_own_mistakes_but_not_those_of_the_server() {
     let invalid = Error::permanent("no such seat").into_response();
     assert_eq!(invalid.status(), 400);
-    assert_eq!(body(invalid).await, "no such seat (invalid)");
+    assert_eq!(body(invalid).await, "no such seat");
 
     let unavailable = Error::transient("10.0.0.7 is down").into_response();
     assert_eq!(unavailable.status(), 503);

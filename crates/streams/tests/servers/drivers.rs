@@ -51,7 +51,8 @@ fn cases<const USES_SQLX: bool>() -> Trials {
     let own = tests![|test, program| block_on_cores(Shop::on_own_server(program, USES_SQLX, test))?;
         enqueue::a_producer_needs_no_permission_to_read_records,
         failures::an_idle_timeout_can_be_retried,
-        failures::a_rejection_is_permanent_even_if_it_ends_the_connection,
+        failures::the_code_of_an_error_counts_unless_it_ends_the_connection,
+        failures::a_missing_table_is_no_reason_for_a_dead_letter,
     ];
 
     shared

@@ -191,9 +191,7 @@ fn library_features_are_off_by_default_and_drivers_optional() {
                 findings.push(format!("{directory}/Cargo.toml:1: {name}: a driver is `optional = true`, behind the feature of its name"));
             }
 
-            // `backends` can look into the errors of a service's handlers, and returns none of that type.
-            let is_for_handlers = package.name.as_str() == "backends" && dependency.optional;
-            if is_normal && dependency.name == "anyhow" && !is_binary && !is_for_handlers {
+            if is_normal && dependency.name == "anyhow" && !is_binary {
                 findings.push(format!(
                     "{directory}/Cargo.toml:1: anyhow: a library has typed errors"
                 ));

@@ -25,7 +25,7 @@ fn a_bad_job_becomes_a_dead_letter_and_sigterm_lets_the_next_one_finish() {
     let expected = [
         "sending invoice 2",
         "sent invoice 2",
-        r#"dead letter Ok(SendInvoice { order: 1, email: "nowhere" }): not an email address (invalid)"#,
+        r#"dead letter Ok(SendInvoice { order: 1, email: "nowhere" }): not an email address"#,
     ];
     assert_eq!(worker.terminate(), expected);
 }
@@ -104,7 +104,7 @@ async fn the_sender_gives_up_on_410_retries_429_and_follows_no_redirect() -> Res
     let dead = streams::open(&backend, "webhooks.dead").await?;
     let letters = DeadLetters::new(&dead, &webhooks).list(10, |_| true).await?;
     let reasons: Vec<_> = letters.iter().map(|letter| &letter.origin.reason).collect();
-    assert_eq!(reasons, ["410 Gone (invalid)"]);
+    assert_eq!(reasons, ["410 Gone"]);
     Ok(())
 }
 
@@ -190,7 +190,7 @@ mod extended {
         // The recipe lists the dead letters after its worker has stopped.
         let expected = [
             "sending invoice 2",
-            r#"dead letter Ok(SendInvoice { order: 1, email: "nowhere" }): not an email address (invalid)"#,
+            r#"dead letter Ok(SendInvoice { order: 1, email: "nowhere" }): not an email address"#,
         ];
         assert_eq!(worker.finish(), expected);
     }

@@ -12,13 +12,10 @@ use std::{
 
 use redis::Value;
 
-use crate::{
-    ErrorKind,
-    redis::{
-        endpoint::Address,
-        error::Failure,
-        topology::{NodeView, SlotRange, node_ids, parse_ranges},
-    },
+use crate::redis::{
+    endpoint::Address,
+    error::{Failure, is_unknown_reply},
+    topology::{NodeView, SlotRange, node_ids, parse_ranges},
 };
 
 /// The known nodes of a cluster.
@@ -63,9 +60,7 @@ impl Members {
     pub(in crate::redis) fn check(&self, address: &Address, slots: &Value) -> Result<(), Failure> {
         let is_stranger = match slots {
             // A server without cluster support refuses the command.
-            Value::ServerError(error) => {
-                Failure::from_server(&error.clone().into()).kind() == ErrorKind::Invalid
-            }
+            Value::ServerError(error) => is_unknown_reply(&error.clone().into()),
             slots => {
                 // This also fails for a node without any slots, which may yet join another cluster.
                 let ranges = parse_ranges(slots, address)?;

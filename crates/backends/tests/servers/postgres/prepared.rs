@@ -15,7 +15,7 @@ const STATE: &str = "SELECT concat_ws(' ', current_setting('enable_seqscan'), cu
     (SELECT sum(generic_plans + custom_plans) FROM pg_prepared_statements))";
 
 async fn prepared(postgres: &Postgres, sql: &str) -> Result<String, Failed> {
-    let rows = query_prepared(&postgres, "read", sql, &[]).await?;
+    let rows = query_prepared(postgres, "read", sql, &[]).await?;
     Ok(column("read", &rows[0], 0)?)
 }
 
@@ -70,7 +70,7 @@ async fn users_keep_their_settings(postgres: &Postgres) -> Result<(), Failed> {
     postgres.migrate("settings", &[step]).await?;
 
     // The pool may reset the session after an error.
-    let failed = query_prepared(&postgres, "read", "SELECT 1 / 0", &[]).await;
+    let failed = query_prepared(postgres, "read", "SELECT 1 / 0", &[]).await;
     assert_eq!(kind_and_retry(failed), (ErrorKind::Invalid, Retry::Never));
     assert!(prepared(postgres, STATE).await?.starts_with("off off"));
     Ok(())

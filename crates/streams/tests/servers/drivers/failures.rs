@@ -21,10 +21,11 @@ pub(super) async fn an_aborted_or_ended_transaction_fails_the_check(shop: &Shop)
         assert!(!HandlerError::from(error).is_permanent(), "{ignored}");
     }
 
-    // Other calls still reject an aborted transaction for good.
+    // Other calls report an aborted transaction in the same way.
     let mut tx = shop.begin().await?;
     let _ = tx.run("SELECT 1 / 0").await;
-    assert_eq!(class(&tx.append(&[job("ann", 0)]).await.unwrap_err()), REJECTED);
+    let error = tx.append(&[job("ann", 0)]).await.unwrap_err();
+    assert_eq!(class(&error), (ErrorKind::Unavailable, Retry::Safe), "{error}");
     Ok(())
 }
 
@@ -66,19 +67,38 @@ pub(super) async fn an_idle_timeout_can_be_retried(shop: &Shop) -> Result<(), Fa
     Ok(())
 }
 
-pub(super) async fn a_rejection_is_permanent_even_if_it_ends_the_connection(
+pub(super) async fn the_code_of_an_error_counts_unless_it_ends_the_connection(
     shop: &Shop,
 ) -> Result<(), Failed> {
-    shop.run("DROP TABLE patterns.stream_pending2").await?;
+    shop.run(
+        "CREATE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS
+            $$ BEGIN RAISE 'rejected' USING ERRCODE = current_setting('shop.code'); END $$",
+    )
+    .await?;
+    shop.run("CREATE TRIGGER reject BEFORE INSERT ON patterns.stream_pending2 EXECUTE FUNCTION reject()")
+        .await?;
 
-    for ends_connection in [false, true] {
-        let mut tx = shop.begin().await?;
-        tx.run(&format!("SET LOCAL exit_on_error = {ends_connection}"))
+    for (code, by_code) in [("23514", REJECTED), ("XX000", (ErrorKind::Corrupt, Retry::Never))] {
+        for (ends_connection, expected) in [(false, by_code), (true, BROKEN)] {
+            let mut tx = shop.begin().await?;
+            tx.run(&format!(
+                "SET LOCAL shop.code = '{code}'; SET LOCAL exit_on_error = {ends_connection}"
+            ))
             .await?;
 
-        let error = tx.enqueue(&[job("ann", 0)]).await.unwrap_err();
-        assert_eq!(class(&error), REJECTED, "{error}");
+            let error = tx.enqueue(&[job("ann", 0)]).await.unwrap_err();
+            assert_eq!(class(&error), expected, "{error}");
+        }
     }
+    Ok(())
+}
+
+pub(super) async fn a_missing_table_is_no_reason_for_a_dead_letter(shop: &Shop) -> Result<(), Failed> {
+    shop.run("DROP TABLE patterns.stream_pending2").await?;
+
+    let error = shop.begin().await?.enqueue(&[job("ann", 0)]).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Config, "{error}");
+    assert!(!HandlerError::from(error).is_permanent());
     Ok(())
 }
 
