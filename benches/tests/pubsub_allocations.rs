@@ -1,7 +1,10 @@
 //! Checks that matching a topic allocates no memory.
 
 use allocation_counter::measure;
-use pubsub::{Pattern, Routes, Topic, Trie};
+use pubsub::{
+    __private::{Routes, Trie},
+    Pattern, Topic,
+};
 
 const TOPICS: u64 = 1_000;
 

@@ -21,6 +21,6 @@ pub mod frame;
 pub use crate::{
     hub::{Closed, DeliveryBatch, Full, Hub},
     message::{Acknowledge, MessageBuilder, Publisher, Receipt},
-    store::{Capability, DynBus},
+    store::Capability,
     subscription::SubscriptionHook,
 };

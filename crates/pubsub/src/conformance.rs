@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 // `done` unwraps a result that must be `Ok`. `kind_of` returns the kind of an expected error.
 use backends::conformance::{done, kind_of};
 
-use crate::{Capability, DynBus, Event, Message, Options, Pattern, Result, Subscription, Topic};
+use crate::{DynBus, Event, Message, Options, Pattern, Result, Subscription, Topic, backend::Capability};
 
 mod groups;
 mod lifecycle;

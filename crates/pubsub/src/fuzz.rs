@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use crate::frame;
+use crate::backend::frame;
 
 /// A frame is refused, or gives a message that is passed on unchanged.
 pub fn frame(bytes: &[u8]) {

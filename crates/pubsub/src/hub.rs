@@ -6,8 +6,6 @@
 //! - A *ring* is shared by subscriptions with the same pattern and capacity that drop their oldest messages.
 //!   Each reads every message.
 //! - A *queue* serves any other subscription, or a group. Each message is read once.
-//!
-//! This module is public only for backward compatibility. Import its types from [`crate::backend`].
 
 use std::{
     collections::HashMap,
@@ -21,9 +19,6 @@ use std::{
 
 use parking_lot::Mutex;
 
-#[expect(deprecated, reason = "the paths of 0.1.0 keep working")]
-pub use crate::deprecated::{Link, Lot, Received};
-pub use crate::message::{Acknowledge, Publisher, Receipt};
 use crate::{
     Cause, Event, Message, Options, Overflow, Pattern, Stats, Subscription, routes::Routes,
     subscription::SubscriptionHook,

@@ -2,7 +2,10 @@
 
 use std::any::type_name;
 
-use backends::{__private::json, Error, ErrorKind, Result};
+use backends::{
+    __private::{excerpt, json},
+    Error, ErrorKind, Result, RetryClass,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{Message, Topic};
@@ -30,7 +33,11 @@ impl Message {
     /// are tuples.
     pub fn from_json<T: Serialize + ?Sized>(topic: &Topic, value: &T) -> Result<Self> {
         let payload = json::to_vec_lenient(value).map_err(|error| {
-            let text = format!("{} cannot be serialized as JSON: {error}", type_name::<T>());
+            let text = format!(
+                "{} cannot be serialized as JSON: {}",
+                type_name::<T>(),
+                excerpt(error)
+            );
             Error::new(ErrorKind::Invalid, "json", "encode", text)
         })?;
 
@@ -42,15 +49,16 @@ impl Message {
     /// # Errors
     ///
     /// [`Corrupt`](crate::ErrorKind::Corrupt) if the payload cannot be parsed as a `T`. The subscription is not
-    /// affected.
+    /// affected. The error is [permanent](RetryClass::Permanent), so a handler that returns it is not retried.
     pub fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T> {
         json::from_slice(self.payload()).map_err(|error| {
             let text = format!(
-                "cannot parse a message on {} as {}: {error}",
-                self.topic(),
-                type_name::<T>()
+                "cannot parse a message on {} as {}: {}",
+                excerpt(self.topic()),
+                type_name::<T>(),
+                excerpt(error)
             );
-            Error::new(ErrorKind::Corrupt, "json", "decode", text)
+            Error::new(ErrorKind::Corrupt, "json", "decode", text).with_class(RetryClass::Permanent)
         })
     }
 }

@@ -27,13 +27,11 @@ pub mod backend;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 pub mod connection;
-mod deprecated;
 mod event;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod headers;
-#[doc(hidden)]
-pub mod hub;
+mod hub;
 #[cfg(feature = "json")]
 mod json;
 #[cfg(feature = "kafka")]
@@ -57,15 +55,8 @@ mod trie;
 
 #[cfg(feature = "kafka")]
 pub use crate::kafka::KafkaBus;
-#[cfg(feature = "kafka")]
-#[doc(hidden)]
-pub use crate::kafka::{Compression, KafkaBuilder, KafkaStats};
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisBus;
-#[doc(hidden)]
-pub use backend::frame;
-#[doc(hidden)]
-pub use connection::*;
 pub use event::{Cause, Event};
 pub use headers::Headers;
 pub use memory::Memory;
@@ -76,12 +67,12 @@ pub use pattern::Pattern;
 pub use position::Position;
 pub use reexports::*;
 pub use request::{Requester, reply};
-#[doc(hidden)]
-pub use routes::Routes;
-pub use store::Bus;
-#[doc(hidden)]
-pub use store::{BoxFuture, Capability, DynBus};
+pub use store::{Bus, DynBus};
 pub use subscription::{Stats, Subscription};
 pub use topic::Topic;
+
+/// What the benchmarks and tests of this workspace use. None of it is public API, and it may change in any release.
 #[doc(hidden)]
-pub use trie::Trie;
+pub mod __private {
+    pub use crate::{routes::Routes, trie::Trie};
+}

@@ -71,10 +71,7 @@ pub trait Acknowledge: fmt::Debug + Send + Sync {
     /// Called just before the message at `position` is delivered to a subscriber. Return `false` to skip the message,
     /// for example because its partition has been reassigned to another process.
     #[doc(alias = "claim")]
-    fn take(&self, position: u64) -> bool {
-        let _ = position;
-        true
-    }
+    fn take(&self, position: u64) -> bool;
 
     /// Called when the message at this position is acknowledged, possibly more than once and in any order.
     fn acknowledge(&self, position: u64);

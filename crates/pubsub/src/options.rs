@@ -2,9 +2,9 @@
 
 use std::{fmt, str::FromStr, sync::Arc, time::SystemTime};
 
-use backends::{Error, ErrorKind, Result, text::is_name};
+use backends::{__private::quote, Error, ErrorKind, Result, text::is_name};
 
-use crate::{Capability, Position};
+use crate::{Position, backend::Capability};
 
 /// The options of a subscription. By default, up to 1,024 messages are queued.
 ///
@@ -274,7 +274,7 @@ impl FromStr for Overflow {
                     ErrorKind::Invalid,
                     "pubsub",
                     "parse",
-                    format!("unknown overflow policy {name:?}: the choices are {known}"),
+                    format!("unknown overflow policy {}: the choices are {known}", quote(name)),
                 )
             })
     }

@@ -41,7 +41,11 @@ use backends::{__private::redis::slot_map_epoch, Channels, Error, ErrorKind, Red
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use crate::{Bus, Capability, Message, Options, Pattern, Subscription, backend::Publisher, frame, telemetry};
+use crate::{
+    Bus, Message, Options, Pattern, Subscription,
+    backend::{Capability, Publisher, frame},
+    telemetry,
+};
 
 mod channel_hubs;
 mod names;

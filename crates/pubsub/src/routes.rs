@@ -15,7 +15,7 @@ use std::{
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-use crate::{Pattern, Topic, Trie};
+use crate::{__private::Trie, Pattern, Topic};
 
 /// The approximate time to copy a pattern with its value.
 const COPY_TIME_PER_PATTERN: Duration = Duration::from_nanos(100);
@@ -36,7 +36,7 @@ static LAST_VERSION: AtomicU64 = AtomicU64::new(0);
 /// `remove` that returned before the call. The callback of `for_each` may insert and remove patterns.
 ///
 /// ```
-/// let routes = pubsub::Routes::new();
+/// let routes = pubsub::__private::Routes::new();
 /// routes.insert(&"orders.>".parse()?, "audit");
 /// routes.for_each(&"orders.eu.created".parse()?, |name| assert_eq!(*name, "audit"));
 /// # Ok::<(), pubsub::Error>(())

@@ -1,13 +1,10 @@
 //! The interface that every backend implements.
 
-use std::{fmt, pin::Pin, sync::Arc};
+use std::{fmt, sync::Arc};
 
-use backends::Result;
+use backends::{BoxFuture, Result};
 
 use crate::{Message, Options, Pattern, Subscription};
-
-/// A boxed future, as returned by the methods of object-safe traits.
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 backends::contract! {
     /// A publish/subscribe message bus: each published message goes to the subscriptions that match its topic.

@@ -16,7 +16,8 @@ use tokio::task::coop;
 
 use crate::{
     Acks, Event, Options, Position,
-    hub::{ChannelReader, Read, Receipt},
+    backend::Receipt,
+    hub::{ChannelReader, Read},
     telemetry,
 };
 
@@ -77,15 +78,11 @@ pub struct Stats {
 /// The backend's state for a subscription. It is dropped when the subscription is.
 pub trait SubscriptionHook: fmt::Debug + Send + Sync {
     /// Returns the position up to which the subscription has acknowledged messages, if the backend stores messages.
-    fn position(&self) -> Option<Position> {
-        None
-    }
+    fn position(&self) -> Option<Position>;
 
     /// Called to acknowledge the message at `position`, when the subscriber asks for the event after that message.
     #[doc(alias = "advance")]
-    fn pass(&mut self, position: u64) {
-        let _ = position;
-    }
+    fn pass(&mut self, position: u64);
 }
 
 impl Subscription {

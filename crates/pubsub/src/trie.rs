@@ -39,7 +39,7 @@ const NO_STARS: u32 = 0;
 /// patterns, not on the number of patterns.
 ///
 /// ```
-/// let mut trie = pubsub::Trie::new();
+/// let mut trie = pubsub::__private::Trie::new();
 /// trie.insert(&"orders.*".parse()?, "billing");
 ///
 /// let mut found = Vec::new();

@@ -41,7 +41,9 @@ fn redis() -> Setup<Case> {
 /// Connects twice, with a unique prefix.
 #[cfg(feature = "redis")]
 fn redis() -> Setup<Case> {
-    let capability = pubsub::Capability::new("redis").shared().max_bytes(8 << 20);
+    let capability = pubsub::backend::Capability::new("redis")
+        .shared()
+        .max_bytes(8 << 20);
     Setup::compiled(|case: &Case, url| {
         let config = backends::Config::parse(url)?;
         let prefix = testkit::unique("pubsub");

@@ -7,7 +7,7 @@ use std::{fs, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 use bench::BoxError;
 use clap::Parser;
 use peers::{Broken, CaseReport, Effort, Report, Role, SubjectReport, Verdict};
-use pubsub::{Pattern, Routes};
+use pubsub::{__private::Routes, Pattern};
 
 mod measure;
 mod sets;

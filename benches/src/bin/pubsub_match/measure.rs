@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use pubsub::{Result, Routes, Topic};
+use pubsub::{__private::Routes, Result, Topic};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::sets::Set;

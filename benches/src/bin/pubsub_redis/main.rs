@@ -7,7 +7,7 @@ use bench::{BoxError, Machine, format};
 use bytes::Bytes;
 use clap::Parser;
 use peers::server::{self, in_flight, redis_benchmark, row, timed};
-use pubsub::{Bus, Message, RedisBus, Topic, frame};
+use pubsub::{Bus, Message, RedisBus, Topic, backend::frame};
 
 /// Compares publishing on a Redis with redis-benchmark and a bare redis-rs loop, and on a cluster with PUBLISH
 #[derive(Parser)]

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::{Case, Fixture, next_event, next_payload, number_in, require};
-use crate::{Capability, Event, Options, Subscription};
+use crate::{Event, Options, Subscription, backend::Capability};
 
 pub(super) fn cases() -> Vec<Case> {
     let has_groups = |capability: &Capability| require(capability.groups, "groups");

@@ -5,7 +5,7 @@
 //! `needs` skips a case on backends without a capability.
 
 use super::{Case, Fixture, done, expect_numbers, next_message, next_payload, require};
-use crate::{Acks, Capability, Options, Start};
+use crate::{Acks, Options, Start, backend::Capability};
 
 pub(super) fn cases() -> Vec<Case> {
     let can_replay = |capability: &Capability| require(capability.replay, "messages that are kept");

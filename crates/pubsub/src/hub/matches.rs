@@ -8,7 +8,7 @@
 use std::{cell::Cell, sync::Arc};
 
 use super::Channel;
-use crate::{Routes, Topic};
+use crate::{__private::Routes, Topic};
 
 /// The number of topics that a thread remembers.
 const SLOTS: usize = 256;

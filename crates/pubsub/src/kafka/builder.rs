@@ -53,7 +53,7 @@ impl Compression {
 /// Settings of a [`KafkaBus`].
 ///
 /// ```
-/// use pubsub::{Compression, Kafka, KafkaBus, Result};
+/// use pubsub::{KafkaBus, Result, kafka::Compression, connection::Kafka};
 ///
 /// fn bus(kafka: Kafka) -> Result<KafkaBus> {
 ///     KafkaBus::builder().prefix("shop.").compression(Compression::Lz4).build(kafka)

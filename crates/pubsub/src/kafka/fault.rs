@@ -1,6 +1,6 @@
 //! An error that persists, and keeps the records of a Kafka topic from arriving.
 
-use backends::{Error, ErrorKind, rdkafka_0_39::kafka_error};
+use backends::{__private::excerpt, Error, ErrorKind, rdkafka_0_39::kafka_error};
 use rdkafka::{error::KafkaError, types::RDKafkaErrorCode};
 use tokio::time::Instant;
 
@@ -30,8 +30,8 @@ impl Fault {
         };
 
         let text = match self.cause() {
-            Cause::Forbidden => format!("this process is not authorized to read {topic}"),
-            _ => format!("{topic} can't be read"),
+            Cause::Forbidden => format!("this process is not authorized to read {}", excerpt(topic)),
+            _ => format!("{} can't be read", excerpt(topic)),
         };
 
         let source = consumer_error(self.code);

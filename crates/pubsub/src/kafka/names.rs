@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
-use backends::{Error, ErrorKind, Result};
+use backends::{__private::quote, Error, ErrorKind, Result};
 
 use super::BACKEND;
 use crate::{Pattern, Topic};
@@ -69,7 +69,8 @@ impl Names {
     pub(super) fn new(prefix: String) -> Result<Self> {
         if prefix.starts_with(INTERNAL_PREFIX) {
             let text = format!(
-                "the prefix {prefix:?} is reserved for the names of Kafka's internal topics: choose another prefix"
+                "the prefix {} is reserved for the names of Kafka's internal topics: choose another prefix",
+                quote(&prefix)
             );
             return Err(Error::new(ErrorKind::Invalid, BACKEND, "connect", text));
         }

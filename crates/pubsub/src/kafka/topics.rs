@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, ErrorKind, Kafka, Result, Retry, rdkafka_0_39::kafka_error};
+use backends::{__private::quote, Error, ErrorKind, Kafka, Result, Retry, rdkafka_0_39::kafka_error};
 use parking_lot::{Mutex, RwLock};
 use rdkafka::{
     admin::{
@@ -399,7 +399,9 @@ impl Topics {
         };
 
         let text = format!(
-            "the existing Kafka topic {other:?} collides with {name:?}: Kafka does not allow names that differ only in . and _"
+            "the existing Kafka topic {} collides with {}: Kafka does not allow names that differ only in . and _",
+            quote(&other),
+            quote(name)
         );
         Some(Error::new(ErrorKind::Invalid, BACKEND, "publish", text))
     }

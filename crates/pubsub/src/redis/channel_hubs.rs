@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use super::names::ChannelNames;
 use crate::{
-    Cause, Options, Pattern, Subscription,
+    Cause, Options, Pattern, Position, Subscription,
     backend::{Closed, Hub, SubscriptionHook},
 };
 
@@ -248,8 +248,14 @@ struct ChannelGuard {
     server: Weak<Channels>,
 }
 
-// Redis keeps no positions, so the guard needs none of the trait's methods. Its work is done in `drop`.
-impl SubscriptionHook for ChannelGuard {}
+// Redis keeps no positions, so the guard does all of its work in `drop`.
+impl SubscriptionHook for ChannelGuard {
+    fn position(&self) -> Option<Position> {
+        None
+    }
+
+    fn pass(&mut self, _position: u64) {}
+}
 
 impl Drop for ChannelGuard {
     fn drop(&mut self) {

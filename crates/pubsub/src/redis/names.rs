@@ -12,7 +12,7 @@
 use backends::{Channel, ChannelKind, Error, ErrorKind, Redis, Result, hash_slot};
 use bytes::Bytes;
 
-use crate::{Message, Pattern, Topic, frame};
+use crate::{Message, Pattern, Topic, backend::frame};
 
 const SLOTS: usize = 16_384;
 

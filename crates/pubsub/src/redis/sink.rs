@@ -17,8 +17,7 @@ use super::{
 };
 use crate::{
     Cause, Message,
-    backend::{DeliveryBatch, Hub},
-    frame,
+    backend::{DeliveryBatch, Hub, frame},
 };
 
 /// Smaller payloads, in bytes, are copied on arrival.

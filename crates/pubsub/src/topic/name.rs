@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use backends::{Error, ErrorKind, Result};
+use backends::{__private::quote, Error, ErrorKind, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum length in bytes. The end of a token then fits in a byte.
@@ -218,17 +218,10 @@ fn has_space_or_control(text: &str) -> bool {
 
 /// Creates an error that quotes the beginning of `text`.
 pub(crate) fn invalid(text: &str, kind: &'static str, reason: &str) -> Error {
-    const MAX_QUOTED_CHARS: usize = 40;
-
-    let (quoted, ellipsis) = match text.char_indices().nth(MAX_QUOTED_CHARS) {
-        Some((end, _)) => (&text[..end], ".."),
-        None => (text, ""),
-    };
-
     Error::new(
         ErrorKind::Invalid,
         "pubsub",
         kind,
-        format!("{quoted:?}{ellipsis} {reason}"),
+        format!("{} {reason}", quote(text)),
     )
 }

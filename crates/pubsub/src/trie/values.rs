@@ -1,4 +1,4 @@
-//! The values that a [`Trie`](crate::Trie) stores for one pattern.
+//! The values that a [`Trie`](crate::__private::Trie) stores for one pattern.
 
 use std::{mem, slice};
 

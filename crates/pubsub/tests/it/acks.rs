@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use pubsub::{
-    Acks, Event, Memory, Options, Origin, Overflow,
+    Acks, Event, Memory, Options, Origin, Overflow, Position,
     backend::{Acknowledge, DeliveryBatch, Hub, MessageBuilder, Receipt, SubscriptionHook},
 };
 
@@ -12,6 +12,10 @@ use pubsub::{
 struct Log(Mutex<Vec<u64>>);
 
 impl Acknowledge for Log {
+    fn take(&self, _position: u64) -> bool {
+        true
+    }
+
     fn acknowledge(&self, place: u64) {
         self.0.lock().unwrap().push(place);
     }
@@ -20,7 +24,13 @@ impl Acknowledge for Log {
 #[derive(Debug)]
 struct Kept;
 
-impl SubscriptionHook for Kept {}
+impl SubscriptionHook for Kept {
+    fn position(&self) -> Option<Position> {
+        None
+    }
+
+    fn pass(&mut self, _position: u64) {}
+}
 
 /// Messages that are dropped for lack of room are acknowledged automatically. Messages that a subscriber
 /// holds are not.

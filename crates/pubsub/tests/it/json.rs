@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use pubsub::{Bus, ErrorKind, Event, Memory, Message, Options};
+use pubsub::{Bus, ErrorKind, Event, Memory, Message, Options, RetryClass};
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -51,4 +51,17 @@ fn errors_name_their_cause() {
     let error = Message::from_json(&topic, &HashMap::from([((1, 2), 3)])).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
     assert!(error.to_string().contains("key must be a string"), "{error}");
+}
+
+#[test]
+fn a_payload_that_cannot_be_parsed_is_permanent_and_is_not_repeated() {
+    let payload = format!("\"{}\"", "x".repeat(4 << 20));
+    let error = Message::new(&"orders".parse().unwrap(), payload)
+        .json::<u64>()
+        .unwrap_err();
+    assert_eq!(RetryClass::of(&error), Some(RetryClass::Permanent));
+
+    let text = error.to_string();
+    assert!(text.len() < 300, "{} bytes", text.len());
+    assert!(text.contains("expected u64"), "{text}");
 }

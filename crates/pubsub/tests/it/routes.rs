@@ -9,7 +9,7 @@ use std::{
     thread,
 };
 
-use pubsub::{Pattern, Routes, Topic};
+use pubsub::{__private::Routes, Pattern, Topic};
 use testkit::SplitMix64;
 
 const CHANGES: u64 = 5_000;

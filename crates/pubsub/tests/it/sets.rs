@@ -3,7 +3,7 @@
 
 use std::env;
 
-use pubsub::{Pattern, Topic, Trie};
+use pubsub::{__private::Trie, Pattern, Topic};
 use testkit::SplitMix64;
 
 /// The default number of sets.

@@ -99,7 +99,7 @@ fn refused<T: std::fmt::Debug>(result: pubsub::Result<T>, reason: &str) {
 
     let text = error.to_string();
     assert!(
-        text.contains(reason) && !text.contains('\n') && text.len() < 120,
+        text.contains(reason) && !text.contains('\n') && text.len() < 180,
         "{text}"
     );
 }
@@ -145,4 +145,22 @@ fn a_topic_is_the_pattern_of_itself() {
     let own = Pattern::from(name.clone());
     assert!(own.is_literal() && own.matches(&name) && own == pattern("a.b"));
     assert!(!pattern("a.*").is_literal() && !pattern("a.>").is_literal() && pattern("a*.>b").is_literal());
+}
+
+#[test]
+fn an_error_quotes_only_the_beginning_of_huge_input() {
+    for huge in ["x".repeat(4 << 20), "x.".repeat(1 << 20) + "x"] {
+        for error in [
+            huge.parse::<Topic>().unwrap_err(),
+            huge.parse::<Pattern>().unwrap_err(),
+            huge.parse::<pubsub::Overflow>().unwrap_err(),
+        ] {
+            let text = error.to_string();
+            assert!(text.len() < 300, "{} bytes", text.len());
+            assert!(
+                text.contains(&huge[..100]) && !text.contains(&huge[..101]),
+                "{text}"
+            );
+        }
+    }
 }

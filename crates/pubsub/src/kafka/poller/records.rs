@@ -29,8 +29,9 @@ use tokio::time::Instant;
 
 use super::{IDLE_TIMEOUT, Poller};
 use crate::{
-    KafkaStats, Message,
+    Message,
     backend::{DeliveryBatch, Full},
+    kafka::KafkaStats,
 };
 
 /// How many records are polled before they are delivered.

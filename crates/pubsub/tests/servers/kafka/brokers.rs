@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backends::{Config, Kafka};
-use pubsub::{KafkaBuilder, KafkaBus};
+use pubsub::{KafkaBus, kafka::KafkaBuilder};
 use testkit::Failed;
 
 /// Long enough for a busy machine, and for a broker that restarts.

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use backends::{__private::kafka, Config, Kafka};
-use pubsub::{Bus, Compression, ErrorKind, Event, KafkaBus, Message, Options, Start, Topic};
+use pubsub::{Bus, ErrorKind, Event, KafkaBus, Message, Options, Start, Topic, kafka::Compression};
 use rdkafka::{
     admin::{AdminClient, AdminOptions, AlterConfig, NewTopic, ResourceSpecifier, TopicReplication},
     client::DefaultClientContext,

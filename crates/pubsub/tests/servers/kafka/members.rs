@@ -15,7 +15,9 @@ use std::{
     time::Duration,
 };
 
-use pubsub::{Acks, Bus, Cause, Event, KafkaBuilder, KafkaBus, Message, Options, Overflow, Subscription};
+use pubsub::{
+    Acks, Bus, Cause, Event, KafkaBus, Message, Options, Overflow, Subscription, kafka::KafkaBuilder,
+};
 use rdkafka::{
     Offset, TopicPartitionList,
     admin::{AdminClient, AdminOptions},
