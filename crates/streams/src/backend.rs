@@ -15,30 +15,15 @@
 //!
 //! See `tests/conformance.rs` in this crate's source for how to run the conformance cases.
 //!
-//! # Optional parts
+//! # Wrappers
 //!
-//! With `Reread`, a key's backlog stays on the backend instead of in memory. This and other parts of the
-//! contract are optional. To run their cases, set these flags in your `Capability`, or in the one that you
-//! pass to `Fixture::with_capability`:
-//!
-//! | flag | if your backend |
-//! |---|---|
-//! | `tests_blocked_keys` | implements `Stream::blocked_keys` and `Reread` |
-//! | `tests_watchlist` | returns a `Watchlist` from its members, and checks it in `Stream::health` |
-//! | `tests_deletion` | deletes handled records, even behind one that waits, and implements `remove_group` |
-//! | `tests_groups` | implements `groups`, `remove_group` and `create_group_at_end` |
-//! | `tests_retries` | stores the attempt numbers in `FetchRequest::again`, so that a partition's next owner sees them in `Entry::tries` |
-//! | `tests_waiting_records` | implements `Stream::waiting_records`, and the methods for groups |
-//! | `tests_oldest_records` | implements `Stream::oldest_records`, and the methods for groups |
-//! | `tests_purge` | implements the methods for groups, and `Stream::wait_for_transactions` if it has transactions |
-//!
-//! The first four flags count as set if your `Capability::backend` is `memory`, `disk`, `redis`, `valkey` or
-//! `postgres`, as in a wrapper of those. For `kafka`, all of them but `tests_deletion` do.
+//! The methods of `Stream` and `Member` are required, because each one carries a guarantee. If you wrap a stream,
+//! forward all of them, and the [`Capability`], to the stream and the member inside.
 
 #[doc(inline)]
 pub use crate::{
     algorithm::{assignor::Assignor, attempts::Attempts},
     health::Watchlist,
     member::{Assignment, Entry, FetchRequest, FetchResponse, Member, Reread, RereadRecord},
-    store::{BoxFuture, Capability, DynStream},
+    store::{BoxFuture, Capability},
 };

@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
-use backends::Error;
+use backends::{__private::quote, Error};
 
 /// The position of a record in its partition. Later records have greater positions. There are two numbers because
 /// Redis ids have two parts. On other backends, the first is 0.
@@ -88,7 +88,8 @@ impl FromStr for EntryId {
     fn from_str(text: &str) -> Result<Self, Error> {
         parse(text).ok_or_else(|| {
             Error::permanent(format_args!(
-                "{text:?} is not an entry id: expected an id such as 3/0-17"
+                "{} is not an entry id: expected an id such as 3/0-17",
+                quote(text)
             ))
         })
     }

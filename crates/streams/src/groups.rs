@@ -1,7 +1,7 @@
 //! The consumer groups of a stream as an operator sees them, and the health check for a group that keeps too
 //! many records.
 
-use backends::{Error, ErrorKind, Result, Retry};
+use backends::{__private::excerpt, Error, ErrorKind, Result, Retry};
 
 use crate::Stream;
 
@@ -49,7 +49,7 @@ pub(crate) async fn check_backlog(stream: &impl Stream, capacity: usize) -> Resu
             .filter(|group| group.consumers == 0 && group.waiting >= threshold);
         let largest = unused.max_by_key(|group| group.waiting);
         largest.map(|Group { name, waiting, .. }| {
-            format!("{waiting} records are kept for the group {name}, which has no consumers: start a consumer, or remove the group")
+            format!("{waiting} records are kept for the group {}, which has no consumers: start a consumer, or remove the group", excerpt(name))
         })
     };
 
@@ -58,25 +58,16 @@ pub(crate) async fn check_backlog(stream: &impl Stream, capacity: usize) -> Resu
     Err(error.with_retry(Retry::Never))
 }
 
-/// The error of a backend that does not list groups.
-pub(crate) fn unsupported(backend: &'static str, op: &'static str) -> Error {
-    Error::new(
-        ErrorKind::Unsupported,
-        backend,
-        op,
-        "this backend does not support listing or removing groups",
-    )
-}
-
 /// The error of a group that does not exist. It names those that do, because the cause is usually a typo.
 pub(crate) fn missing(stream: &impl Stream, op: &'static str, group: &str, existing: &[Group]) -> Error {
     // Other programs can create groups with any characters in their names.
     let names: Vec<_> = existing
         .iter()
-        .map(|known| known.name.escape_debug().to_string())
+        .map(|known| excerpt(&known.name).escape_debug().to_string())
         .collect();
 
-    let (name, group) = (stream.name(), group.escape_debug());
+    let (name, group) = (excerpt(stream.name()), excerpt(group));
+    let group = group.escape_debug();
     let text = if names.is_empty() {
         format!("the stream {name} has no group {group}, nor any other")
     } else {
@@ -90,7 +81,10 @@ pub(crate) fn missing(stream: &impl Stream, op: &'static str, group: &str, exist
 
 /// The error of a group that is in use.
 pub(crate) fn in_use(backend: &'static str, name: &str) -> Error {
-    let text = format!("cannot remove the group {name} while it has consumers: stop them first");
+    let text = format!(
+        "cannot remove the group {} while it has consumers: stop them first",
+        excerpt(name)
+    );
     Error::new(ErrorKind::Conflict, backend, "remove_group", text)
 }
 

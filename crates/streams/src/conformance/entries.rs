@@ -11,12 +11,12 @@ pub(super) fn cases() -> Vec<Case> {
     backends::cases![
         what_was_appended_comes_whole,
         a_group_gets_what_came_before_it,
-        only_a_new_group_starts_at_the_end.needs(groups),
+        only_a_new_group_starts_at_the_end,
         each_group_gets_everything_and_each_member_a_part,
         each_key_has_one_entry_out_and_keeps_its_order,
         what_is_handled_is_counted_and_stays_handled,
         a_member_that_waits_is_woken,
-        a_group_that_is_not_used_any_more_can_be_removed.needs(groups),
+        a_group_that_is_not_used_any_more_can_be_removed,
         names_that_cannot_be_kept_are_refused,
         a_closed_stream_says_so,
     ]
@@ -28,13 +28,10 @@ async fn only_a_new_group_starts_at_the_end(fixture: Fixture) {
     fixture.append(keys(3, 3)).await;
 
     let at_end = || options().start_at_end();
-    let late = Consumer::join(&fixture.stream, "late", at_end()).await;
-    if fixture.lacks_group_method(&late) {
-        return;
-    }
+    let late = fixture.join_with("late", at_end()).await;
 
     // The start is fixed when `join` returns, also in partitions that were empty or were not read yet.
-    expect_ok(expect_ok(late).close().await);
+    expect_ok(late.close().await);
     assert_eq!(expect_ok(fixture.other.waiting("late").await), 0);
     fixture.append(keys(20, 10)).await;
     assert_eq!(expect_ok(fixture.other.waiting("late").await), 20);
@@ -215,12 +212,8 @@ async fn a_group_that_is_not_used_any_more_can_be_removed(fixture: Fixture) {
     handle(&new, 100).await;
     expect_ok(new.flush().await);
 
-    let mut groups = fixture.other.groups().await;
-    if fixture.lacks_group_method(&groups) {
-        return;
-    }
-
     // Some servers take a while to remove a member.
+    let mut groups = fixture.other.groups().await;
     let has_consumers = |group: &Group| group.name == "billing" && group.consumers > 0;
     while groups
         .as_ref()

@@ -8,27 +8,12 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
-        a_list_has_only_what_its_group_has_not_handled.needs(lists),
-        a_short_list_has_the_oldest_records_of_each_partition.needs(lists),
-        a_list_of_large_records_ends_at_its_size_limit.needs(lists),
-        the_oldest_records_are_listed_before_there_is_a_group.needs(lists_oldest),
-        the_oldest_records_are_those_that_a_new_group_gets.needs(lists_oldest),
+        a_list_has_only_what_its_group_has_not_handled,
+        a_short_list_has_the_oldest_records_of_each_partition,
+        a_list_of_large_records_ends_at_its_size_limit,
+        the_oldest_records_are_listed_before_there_is_a_group,
+        the_oldest_records_are_those_that_a_new_group_gets,
     ]
-}
-
-/// The name of a backend does not count here, because a wrapper may pass that on without forwarding the method.
-fn lists(capability: &Capability) -> Need {
-    need(
-        capability.tests_waiting_records,
-        "Capability::tests_waiting_records",
-    )
-}
-
-fn lists_oldest(capability: &Capability) -> Need {
-    need(
-        capability.tests_oldest_records,
-        "Capability::tests_oldest_records",
-    )
 }
 
 async fn list(fixture: &Fixture, limit: usize) -> WaitingRecords {
@@ -45,10 +30,6 @@ fn numbers(list: &WaitingRecords) -> Vec<usize> {
 }
 
 async fn a_list_has_only_what_its_group_has_not_handled(fixture: Fixture) {
-    if fixture.lacks(lists) {
-        return;
-    }
-
     expect_ok(fixture.stream.create_group_at_end("g").await);
     assert_eq!(list(&fixture, 10).await, WaitingRecords::default());
 
@@ -104,10 +85,6 @@ async fn a_list_has_only_what_its_group_has_not_handled(fixture: Fixture) {
 async fn a_short_list_has_the_oldest_records_of_each_partition(fixture: Fixture) {
     const COUNT: usize = 400;
 
-    if fixture.lacks(lists) {
-        return;
-    }
-
     expect_ok(fixture.stream.create_group_at_end("g").await);
     let ids = fixture.append(keys(COUNT, 100)).await;
 
@@ -133,10 +110,6 @@ async fn a_short_list_has_the_oldest_records_of_each_partition(fixture: Fixture)
 }
 
 async fn a_list_of_large_records_ends_at_its_size_limit(fixture: Fixture) {
-    if fixture.lacks(lists) {
-        return;
-    }
-
     expect_ok(fixture.stream.create_group_at_end("g").await);
     let record = Record::new(vec![7; 512 << 10]).with_key("k0");
     for _ in 0..33 {
@@ -148,10 +121,6 @@ async fn a_list_of_large_records_ends_at_its_size_limit(fixture: Fixture) {
 }
 
 async fn the_oldest_records_are_listed_before_there_is_a_group(fixture: Fixture) {
-    if fixture.lacks(lists_oldest) {
-        return;
-    }
-
     let list = async |limit| expect_ok(fixture.other.oldest_records(limit).await);
     assert_eq!(list(10).await, WaitingRecords::default());
 
@@ -166,10 +135,6 @@ async fn the_oldest_records_are_listed_before_there_is_a_group(fixture: Fixture)
 }
 
 async fn the_oldest_records_are_those_that_a_new_group_gets(fixture: Fixture) {
-    if fixture.lacks(lists_oldest) {
-        return;
-    }
-
     // Record 5 fails, and the backend may delete the others. The command is no record for a new group.
     fixture.append(keys(30, 30)).await;
     let consumer = fixture.join_with("g", options().retry_backoff(HOUR, HOUR)).await;

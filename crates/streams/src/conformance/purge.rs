@@ -7,21 +7,13 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
-        a_purge_discards_only_the_backlog_of_its_group.needs(purges),
-        a_refused_purge_changes_nothing.needs(purges),
-        a_second_purge_finishes_an_interrupted_one.needs(purges),
+        a_purge_discards_only_the_backlog_of_its_group,
+        a_refused_purge_changes_nothing,
+        a_second_purge_finishes_an_interrupted_one,
     ]
 }
 
-fn purges(capability: &Capability) -> Need {
-    need(capability.tests_purge, "Capability::tests_purge")
-}
-
 async fn a_purge_discards_only_the_backlog_of_its_group(fixture: Fixture) {
-    if fixture.lacks(purges) {
-        return;
-    }
-
     expect_ok(fixture.stream.create_group_at_end("audit").await);
     fixture.append(keys(30, 30)).await;
 
@@ -51,10 +43,6 @@ async fn a_purge_discards_only_the_backlog_of_its_group(fixture: Fixture) {
 }
 
 async fn a_refused_purge_changes_nothing(fixture: Fixture) {
-    if fixture.lacks(purges) {
-        return;
-    }
-
     fixture.append(keys(3, 1)).await;
     assert_eq!(kind_of(purge(&fixture.other, "g").await), ErrorKind::Invalid);
 
@@ -71,10 +59,6 @@ async fn a_refused_purge_changes_nothing(fixture: Fixture) {
 }
 
 async fn a_second_purge_finishes_an_interrupted_one(fixture: Fixture) {
-    if fixture.lacks(purges) {
-        return;
-    }
-
     // The first purge has created its marker and removed the group.
     fixture.append(keys(5, 5)).await;
     expect_ok(fixture.stream.create_group_at_end("g.being-purged").await);

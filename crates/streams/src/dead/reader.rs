@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use backends::{Error, ErrorKind, Result, Retry};
+use backends::{__private::excerpt, Error, ErrorKind, Result, Retry};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::GROUP;
@@ -247,7 +247,7 @@ impl<'a> Reader<'a> {
     fn conflict(&self) -> Error {
         let text = format!(
             "the dead letters in {} are locked by another reader, which is a member of the group {GROUP}: try again later",
-            self.stream.name()
+            excerpt(self.stream.name())
         );
 
         Error::new(

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, ErrorKind, Result};
+use backends::{__private::excerpt, Error, ErrorKind, Result};
 use parking_lot::Mutex;
 use rustix::{
     fs::{FlockOperation, flock},
@@ -93,7 +93,8 @@ impl Lock {
                 LockAttempt::Held { .. } if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 LockAttempt::Held { process_id } => {
                     let text = format!(
-                        "the stream {stream} in {} is locked by the process {process_id}",
+                        "the stream {} in {} is locked by the process {process_id}",
+                        excerpt(stream),
                         directory.display()
                     );
                     return Err(Error::new(ErrorKind::Unavailable, BACKEND, "open", text));

@@ -17,6 +17,7 @@ use backends::{
     rusqlite_0_39::rusqlite::{self, Connection, Row, params},
 };
 use bytes::Bytes;
+use clock::{Clock as _, Time, WallClock};
 
 use super::{BACKEND, Inner, from_sql_int, to_sql_int};
 use crate::{
@@ -260,6 +261,22 @@ impl Member for DiskMember {
 
     fn take_cleanup_error(&mut self) -> Option<Error> {
         self.cleanup_error.take()
+    }
+
+    fn set_ack_timeout(&mut self, _timeout: Duration) {}
+
+    fn set_idle_poll_interval(&mut self, _interval: Duration) {}
+
+    fn now(&self) -> Time {
+        WallClock.now()
+    }
+
+    fn fetch_error(&self) -> Option<Error> {
+        None
+    }
+
+    fn has_unstored_attempts(&self) -> bool {
+        false
     }
 
     fn rereader(&self) -> Option<&dyn Reread> {

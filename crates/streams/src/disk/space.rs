@@ -5,7 +5,6 @@
 //! could not delete the records that fill it. So appends are refused a little earlier.
 
 use std::{
-    error::Error as _,
     fs,
     sync::atomic::{AtomicU64, Ordering},
 };
@@ -53,11 +52,11 @@ impl Space {
 
 /// Whether a write was refused, without any effect, because the disk is full.
 pub(super) fn is_full(error: &Error) -> bool {
-    let source = error
-        .source()
-        .and_then(|source| source.downcast_ref::<rusqlite::Error>());
+    let cause = error
+        .cause()
+        .and_then(|cause| cause.downcast_ref::<rusqlite::Error>());
     error.retry() == Retry::Safe
-        && source.and_then(rusqlite::Error::sqlite_error_code) == Some(ErrorCode::DiskFull)
+        && cause.and_then(rusqlite::Error::sqlite_error_code) == Some(ErrorCode::DiskFull)
 }
 
 /// Makes a checkpoint, and returns the space of the journal to the file system.

@@ -9,7 +9,7 @@
 
 use std::{future::pending, mem, sync::Arc, sync::atomic::Ordering, time::Duration};
 
-use backends::{Result, Retry};
+use backends::Result;
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use tokio::{
     select,
@@ -433,7 +433,7 @@ impl<T: Target> Inner<T> {
                 counts.replayed.fetch_add(1, Ordering::Relaxed);
                 telemetry::hint(self.hints.name(), "replayed");
             }
-            Err(error) if error.retry() == Retry::Never => {
+            Err(error) if error.class().is_permanent() => {
                 counts.refused.fetch_add(1, Ordering::Relaxed);
                 telemetry::hint_lost(self.hints.name(), hint.id(), "refused", &error);
             }

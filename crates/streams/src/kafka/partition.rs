@@ -7,7 +7,10 @@
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
 use backends::{
-    __private::kafka::{PartitionReader, Rebalances},
+    __private::{
+        excerpt,
+        kafka::{PartitionReader, Rebalances},
+    },
     Error, ErrorKind,
     rdkafka_0_39::{Record, RecordQueue},
 };
@@ -221,8 +224,9 @@ impl AssignedPartition {
 /// an outdated replica becomes the leader.
 pub(super) fn truncation_error(topic: &str, partition: i32, offset: u64, next: u64) -> Error {
     let text = format!(
-        "the brokers have lost the records at offsets {offset} to {} in partition {partition} of {topic}: the group continues with later records",
-        next - 1
+        "the brokers have lost the records at offsets {offset} to {} in partition {partition} of {}: the group continues with later records",
+        next - 1,
+        excerpt(topic)
     );
     Error::new(ErrorKind::Corrupt, BACKEND, "take", text)
 }

@@ -6,7 +6,10 @@
 use std::{sync::Arc, thread, time::Duration};
 
 use backends::{
-    __private::kafka::{blocking, list_offsets},
+    __private::{
+        excerpt,
+        kafka::{blocking, list_offsets},
+    },
     Error, ErrorKind, Result,
 };
 use rdkafka::{Offset, consumer::BaseConsumer, error::KafkaResult};
@@ -30,7 +33,7 @@ impl Inner {
         let text = format!(
             "a transaction is still open at offset {offset} in partition {partition} of {}, and hides the later \
              records: try again when its producer has ended it, or after its transaction.timeout.ms",
-            self.name
+            excerpt(&self.name)
         );
         Err(Error::new(ErrorKind::Conflict, BACKEND, OP, text))
     }

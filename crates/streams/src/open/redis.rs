@@ -13,6 +13,7 @@
 
 use ::redis::{Value, cmd};
 use backends::{
+    __private::excerpt,
     Error, ErrorKind, Redis, Result, Retry,
     redis_1::{Batch, Reply},
 };
@@ -42,8 +43,11 @@ pub(super) async fn check_separate(redis: &Redis, name: &str) -> Result<()> {
         return Ok(());
     };
 
-    let text =
-        format!("the stream {name} would share a Redis key with the stream {other}: choose another name");
+    let text = format!(
+        "the stream {} would share a Redis key with the stream {}: choose another name",
+        excerpt(name),
+        excerpt(other)
+    );
     Err(Error::new(ErrorKind::Conflict, redis.backend(), "open", text))
 }
 

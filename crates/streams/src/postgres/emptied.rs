@@ -7,7 +7,7 @@
 //! A group's progress is stored after the records that it refers to, and a trim keeps the last row. So in one snapshot,
 //! a group is never ahead of its partition after a failover, a trim or an append.
 
-use backends::{Error, ErrorKind, Result, tokio_postgres_0_7::column};
+use backends::{__private::excerpt, Error, ErrorKind, Result, tokio_postgres_0_7::column};
 
 use super::{BACKEND, Inner, from_sql_int, parse_progress};
 use crate::algorithm::progress::Progress;
@@ -63,8 +63,9 @@ impl Inner {
             return Ok(());
         };
         let text = format!(
-            "rows of partition {partition} were deleted or lost, so the group {group} may skip new records: start its \
-             consumer now, or if this persists, check that those records have run, and restart this process"
+            "rows of partition {partition} were deleted or lost, so the group {} may skip new records: start its \
+             consumer now, or if this persists, check that those records have run, and restart this process",
+            excerpt(group)
         );
         Err(Error::new(ErrorKind::Corrupt, BACKEND, "health", text))
     }

@@ -5,7 +5,7 @@
 #[cfg(feature = "tokio-postgres-0_7")]
 use backends::{__private::transaction::Native, tokio_postgres_0_7::tokio_postgres::GenericClient};
 use backends::{
-    __private::transaction::Session,
+    __private::{excerpt, transaction::Session},
     Error, ErrorKind, Result,
     tokio_postgres_0_7::{shard_of, tokio_postgres::types::Type},
     transaction::Transaction,
@@ -130,7 +130,7 @@ impl Inner {
         values[0] = (&name, Type::TEXT);
 
         if tx.query(&self.postgres, OP, ENQUEUE, &values).await?.is_empty() {
-            let text = format!("the database of the transaction has no stream {name}");
+            let text = format!("the database of the transaction has no stream {}", excerpt(name));
             return Err(Error::new(ErrorKind::Config, BACKEND, OP, text));
         }
         Ok(())

@@ -17,7 +17,8 @@
 //! All statements have the parameters of `stream_take1`, followed by the epoch as `$11`.
 
 use backends::{
-    Error, ErrorKind, Result,
+    __private::postgres::is_forbidden,
+    Error, Result,
     tokio_postgres_0_7::{Value, column, tokio_postgres::Row},
 };
 
@@ -64,7 +65,7 @@ impl Inner {
 
         match self.move_pending(OP, partitions).await {
             // The role may not run a PL/pgSQL block, so only the function is left.
-            Err(error) if error.kind() == ErrorKind::Config => {
+            Err(error) if is_forbidden(&error) => {
                 return self.query_in_epoch(TAKE, values).await;
             }
             moved => moved.map_err(Error::mark_idempotent)?,

@@ -12,8 +12,8 @@ use std::{
 
 use parking_lot::Mutex;
 use streams::{
-    Capability, Consumer, Delivery, EntryId, HandlerError, Memory, Options, Record, Result, Stream,
-    backend::{Assignment, BoxFuture, FetchRequest, FetchResponse, Member, Reread, RereadRecord},
+    Consumer, Delivery, EntryId, HandlerError, Memory, Options, Record, Result, Stream,
+    backend::{Assignment, BoxFuture, FetchRequest, FetchResponse, Member, Reread, RereadRecord, Watchlist},
 };
 use testkit::SplitMix64;
 use tokio::time::{Instant, timeout};
@@ -274,16 +274,9 @@ impl Counted<Memory> {
 }
 
 impl Stream for Counted<Memory> {
-    fn capability(&self) -> Capability {
-        self.inner.capability()
-    }
-
-    fn name(&self) -> &str {
-        self.inner.name()
-    }
-
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
-        self.inner.append(records).await
+    forward! {
+        [inner] capability, name, append, create_group_at_end, waiting, waiting_records, oldest_records,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
@@ -292,21 +285,14 @@ impl Stream for Counted<Memory> {
             rereads: Arc::clone(&self.rereads),
         }))
     }
-
-    async fn waiting(&self, group: &str) -> Result<u64> {
-        self.inner.waiting(group).await
-    }
-
-    async fn health(&self) -> Result<()> {
-        self.inner.health().await
-    }
-
-    async fn close(&self) -> Result<()> {
-        self.inner.close().await
-    }
 }
 
 impl Member for Counted<SharedMember> {
+    forward! {
+        [inner.try_lock().unwrap()] save_attempts, attempts, set_ack_timeout, set_idle_poll_interval, now,
+        take_cleanup_error, fetch_error, has_unstored_attempts,
+    }
+
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
         self.inner.get_mut().beat(given_up)
     }
@@ -325,6 +311,10 @@ impl Member for Counted<SharedMember> {
 
     fn rereader(&self) -> Option<&dyn Reread> {
         Some(self)
+    }
+
+    fn watchlist(&self) -> Option<&Watchlist> {
+        None
     }
 }
 

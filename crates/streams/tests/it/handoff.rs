@@ -35,6 +35,14 @@ impl Target for Shop {
             return Err(Error::new(ErrorKind::Invalid, "shop", "deliver", "not sold here"));
         }
 
+        if text == "locked out" {
+            return Err(Error::new(ErrorKind::Config, "shop", "deliver", "wrong password"));
+        }
+
+        if text == "later" {
+            return Err(Error::permanent("429").with_retry_after(Duration::from_secs(1)));
+        }
+
         if let Some(seconds) = text.strip_prefix("stuck for ") {
             sleep(Duration::from_secs(seconds.parse().unwrap())).await;
             return Err(Error::transient("the shelf is stuck"));
@@ -412,5 +420,26 @@ async fn a_replay_to_a_slow_target_keeps_its_slots_in_use() {
 
         let percent = 100 * samples.iter().sum::<u64>() / (slots * samples.len() as u64);
         assert!((90..=100).contains(&percent), "{percent} % of {slots} slots");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_permanent_error_gives_a_message_up() {
+    for (text, is_kept) in [("bad", false), ("locked out", true), ("later", true)] {
+        let shop = Shop::default();
+        let hints = Memory::new("hints");
+        let handoff = build(Handoff::builder(), &shop, &hints).await;
+        assert_eq!(
+            handoff.send(message("live", text)).await.is_ok(),
+            is_kept,
+            "{text}"
+        );
+
+        shop.close(true);
+        handoff.send(message("replayed", text)).await.unwrap();
+        shop.close(false);
+
+        let is_drained = timeout(Duration::from_secs(60), handoff.drained()).await.is_ok();
+        assert_eq!(is_drained, !is_kept, "{text}");
     }
 }

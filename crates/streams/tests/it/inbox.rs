@@ -22,7 +22,7 @@ async fn each_message_is_handled_once_however_often_and_at_once_it_comes() {
     const MESSAGES: u64 = 2_000;
 
     let plan = Plan::for_bits(100, 2.0).unwrap();
-    let inbox = Arc::new(Inbox::open(plan, Sequences::default()).await.unwrap());
+    let inbox = Arc::new(Inbox::open_exclusive(plan, Sequences::default()).await.unwrap());
     let handled = Arc::new(AtomicU64::new(0));
 
     let senders = (0..4).map(|_| {
@@ -69,7 +69,7 @@ async fn what_was_handled_before_is_known() {
     };
 
     known.insert(id).await.unwrap();
-    let inbox = Inbox::open(Plan::for_rate(100, 0.001).unwrap(), known)
+    let inbox = Inbox::open_exclusive(Plan::for_rate(100, 0.001).unwrap(), known)
         .await
         .unwrap();
     assert_eq!(inbox.once(id, async { Ok(()) }).await.unwrap(), None);
@@ -196,10 +196,9 @@ async fn no_handler_begins_under_a_claim_that_has_ended() {
 fn a_store_of_the_service_decides_for_two_inboxes_and_needs_no_timer() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let store = OwnStore::default();
-    let open = || Inbox::open(Plan::for_rate(100, 0.001).unwrap(), store.clone());
 
     runtime.block_on(async {
-        let (first, second) = (open().await.unwrap(), open().await.unwrap());
+        let (first, second) = (Inbox::new(store.clone()), Inbox::new(store));
         assert_eq!(first.once(ID, async { Ok(50) }).await.unwrap(), Some(50));
         assert_eq!(second.once(ID, async { Ok(50) }).await.unwrap(), None);
     });

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use streams::{
-    Capability, Consumer, EntryId, Error, ErrorKind, Memory, Options, Origin, Record, Result, Stream,
+    Consumer, EntryId, Error, ErrorKind, Memory, Options, Origin, Record, Result, Stream,
     backend::{Assignment, BoxFuture, FetchRequest, FetchResponse, Member},
 };
 use tokio::{select, sync::Semaphore, time::timeout};
@@ -21,59 +21,38 @@ struct Letters {
     refusals: Arc<Semaphore>,
 }
 
-impl streams::DynStream for Letters {
-    fn capability(&self) -> Capability {
-        Stream::capability(&self.letters)
+impl Stream for Letters {
+    forward! {
+        [letters] capability, name, join, create_group_at_end, waiting, waiting_records, oldest_records,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
     }
 
-    fn name(&self) -> &str {
-        Stream::name(&self.letters)
-    }
+    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+        if records.iter().any(|record| record.payload() == "slow") {
+            pass(WRITE_TIME).await;
+        }
 
-    fn append(&self, records: Vec<Record>) -> BoxFuture<'_, Vec<Result<EntryId>>> {
-        Box::pin(async {
-            if records.iter().any(|record| record.payload() == "slow") {
-                pass(WRITE_TIME).await;
+        let mut places = Vec::new();
+        for record in records {
+            if record.payload() == "hangs" {
+                std::future::pending::<()>().await;
             }
 
-            let mut places = Vec::new();
-            for record in records {
-                if record.payload() == "hangs" {
-                    std::future::pending::<()>().await;
-                }
+            if record.payload() == "large" {
+                self.refusals.add_permits(1);
 
-                if record.payload() == "large" {
-                    self.refusals.add_permits(1);
-
-                    places.push(Err(Error::new(
-                        ErrorKind::Invalid,
-                        "test",
-                        "append",
-                        "it is too large",
-                    )));
-                } else {
-                    places.extend(Stream::append(&self.letters, vec![record]).await);
-                }
+                places.push(Err(Error::new(
+                    ErrorKind::Invalid,
+                    "test",
+                    "append",
+                    "it is too large",
+                )));
+            } else {
+                places.extend(Stream::append(&self.letters, vec![record]).await);
             }
+        }
 
-            places
-        })
-    }
-
-    fn join<'a>(&'a self, group: &'a str, lease: Duration) -> BoxFuture<'a, Result<Box<dyn Member>>> {
-        Box::pin(Stream::join(&self.letters, group, lease))
-    }
-
-    fn waiting<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<u64>> {
-        Box::pin(Stream::waiting(&self.letters, group))
-    }
-
-    fn health(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(Stream::health(&self.letters))
-    }
-
-    fn close(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(Stream::close(&self.letters))
+        places
     }
 }
 
@@ -254,36 +233,22 @@ async fn a_long_redrive_sends_each_letter_back_once() {
 struct Slow<T>(T);
 
 impl Stream for Slow<Memory> {
-    fn capability(&self) -> Capability {
-        self.0.capability()
-    }
-
-    fn name(&self) -> &str {
-        self.0.name()
-    }
-
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
-        self.0.append(records).await
+    forward! {
+        [0] capability, name, append, create_group_at_end, waiting, waiting_records, oldest_records,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
         Ok(Box::new(Slow(self.0.join(group, lease).await?)))
     }
-
-    async fn waiting(&self, group: &str) -> Result<u64> {
-        self.0.waiting(group).await
-    }
-
-    async fn health(&self) -> Result<()> {
-        self.0.health().await
-    }
-
-    async fn close(&self) -> Result<()> {
-        self.0.close().await
-    }
 }
 
 impl Member for Slow<Box<dyn Member>> {
+    forward! {
+        [0] wait, leave, save_attempts, attempts, set_ack_timeout, set_idle_poll_interval, now,
+        take_cleanup_error, fetch_error, has_unstored_attempts, rereader, watchlist,
+    }
+
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
         self.0.beat(given_up)
     }
@@ -295,32 +260,4 @@ impl Member for Slow<Box<dyn Member>> {
             self.0.exchange(request).await
         })
     }
-
-    fn wait(&mut self) -> BoxFuture<'_, ()> {
-        self.0.wait()
-    }
-
-    fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
-        self.0.leave()
-    }
-}
-
-/// `Letters` has only the methods that a backend must have.
-#[tokio::test]
-async fn a_backend_that_cannot_start_at_the_end_says_so() {
-    let stream: Arc<dyn streams::DynStream> = Arc::new(Letters {
-        letters: Memory::new("orders"),
-        refusals: Arc::new(Semaphore::new(0)),
-    });
-
-    let error = Consumer::join(&stream, "billing", Options::new().start_at_end())
-        .await
-        .unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::Unsupported);
-    assert!(
-        error
-            .to_string()
-            .contains("cannot start the group billing at the end"),
-        "{error}"
-    );
 }

@@ -8,8 +8,8 @@ use std::{
 };
 
 use streams::{
-    Capability, EntryId, Error, ErrorKind, Memory, Record, Result, Stream, Time,
-    backend::{Assignment, Attempts, BoxFuture, Entry, FetchRequest, FetchResponse, Member, Reread},
+    Error, ErrorKind, Memory, Result, Stream,
+    backend::{Assignment, BoxFuture, Capability, Entry, FetchRequest, FetchResponse, Member, Reread},
 };
 use tokio::time::timeout;
 
@@ -78,18 +78,15 @@ impl Link {
 }
 
 impl Stream for Link {
+    forward! {
+        [stream] name, append, create_group_at_end, waiting_records, oldest_records, wait_for_transactions,
+        groups, remove_group, blocked_keys, health, close,
+    }
+
     fn capability(&self) -> Capability {
         let mut capability = self.stream.capability();
         capability.shared = self.faults(|faults| faults.is_shared);
         capability
-    }
-
-    fn name(&self) -> &str {
-        self.stream.name()
-    }
-
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
-        self.stream.append(records).await
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
@@ -108,17 +105,14 @@ impl Stream for Link {
         }
         self.stream.waiting(group).await
     }
-
-    async fn health(&self) -> Result<()> {
-        self.stream.health().await
-    }
-
-    async fn close(&self) -> Result<()> {
-        self.stream.close().await
-    }
 }
 
 impl Member for LinkedMember {
+    forward! {
+        [inner] wait, leave, save_attempts, attempts, set_ack_timeout, set_idle_poll_interval, now,
+        take_cleanup_error, fetch_error, has_unstored_attempts, watchlist,
+    }
+
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
         Box::pin(async move {
             self.link.check_up()?;
@@ -162,26 +156,6 @@ impl Member for LinkedMember {
             }
             Ok(response)
         })
-    }
-
-    fn wait(&mut self) -> BoxFuture<'_, ()> {
-        self.inner.wait()
-    }
-
-    fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
-        self.inner.leave()
-    }
-
-    fn save_attempts(&mut self, attempts: &[(EntryId, Attempts)]) {
-        self.inner.save_attempts(attempts);
-    }
-
-    fn attempts(&self, id: EntryId) -> Option<Attempts> {
-        self.inner.attempts(id)
-    }
-
-    fn now(&self) -> Time {
-        self.inner.now()
     }
 
     fn rereader(&self) -> Option<&dyn Reread> {

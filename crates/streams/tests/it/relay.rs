@@ -10,10 +10,7 @@ use std::{
     time::Duration,
 };
 
-use streams::{
-    Capability, Consumer, EntryId, Error, ErrorKind, Memory, Options, Record, Result, Retry, Stream,
-    backend::Member, relay,
-};
+use streams::{Consumer, EntryId, Error, ErrorKind, Memory, Options, Record, Result, Retry, Stream, relay};
 use tokio::{sync::oneshot, time::sleep};
 
 /// A stream that is slow, and whose responses get lost.
@@ -21,12 +18,9 @@ use tokio::{sync::oneshot, time::sleep};
 struct Unreliable(Memory, Arc<AtomicU32>);
 
 impl Stream for Unreliable {
-    fn capability(&self) -> Capability {
-        self.0.capability()
-    }
-
-    fn name(&self) -> &str {
-        self.0.name()
+    forward! {
+        [0] capability, name, join, create_group_at_end, waiting, waiting_records, oldest_records,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
     }
 
     async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
@@ -50,22 +44,6 @@ impl Stream for Unreliable {
         } else {
             appended
         }
-    }
-
-    async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
-        self.0.join(group, lease).await
-    }
-
-    async fn waiting(&self, group: &str) -> Result<u64> {
-        self.0.waiting(group).await
-    }
-
-    async fn health(&self) -> Result<()> {
-        self.0.health().await
-    }
-
-    async fn close(&self) -> Result<()> {
-        self.0.close().await
     }
 }
 

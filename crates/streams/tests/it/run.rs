@@ -1,9 +1,8 @@
-//! The loop of a service, `Consumer::process`, which `Consumer::run` shares.
-
-#![expect(deprecated, reason = "these tests also cover `run` and `run_until`")]
+//! The loop of a service, `Consumer::process`.
 
 use std::{
     collections::HashMap,
+    fmt,
     future::pending,
     sync::{
         Arc,
@@ -13,7 +12,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use streams::{Consumer, DeadLetters, Delivery, Error, ErrorKind, Memory, Options, Origin, Record, Stream};
+use streams::{
+    Consumer, DeadLetters, Delivery, Error, ErrorKind, HandlerError, Memory, Options, Origin, Record,
+    RetryClass, Stream,
+};
 use tokio::{
     sync::{Barrier, Notify},
     time::{Instant, timeout},
@@ -54,8 +56,8 @@ async fn each_record_is_acknowledged_or_retried_until_it_is_a_dead_letter() {
             *attempts.lock().entry(key.clone()).or_default() += 1;
 
             match &*key {
-                "bad" => return Err("no such customer"),
-                "flaky" if delivery.attempt() == 1 => return Err("busy"),
+                "bad" => return Err("no such customer".into()),
+                "flaky" if delivery.attempt() == 1 => return Err("busy".into()),
                 "panic" => panic!("a fault of the handler"),
                 "slow" => pending().await,
                 _ => {}
@@ -73,7 +75,7 @@ async fn each_record_is_acknowledged_or_retried_until_it_is_a_dead_letter() {
         }
     };
 
-    consumer.run_until(stop, handle).await.unwrap();
+    consumer.process_until(stop, handle).await.unwrap();
     let expected = [("good", 1), ("flaky", 2), ("bad", 3), ("panic", 3), ("slow", 3)];
     assert_eq!(
         *attempts.lock(),
@@ -124,11 +126,11 @@ async fn a_consumer_that_stops_finishes_what_it_handles() {
     let resume = &resume;
     let count = &count;
 
-    let run = consumer.run_until(begun.wait(), |_| async move {
+    let run = consumer.process_until(begun.wait(), |_| async move {
         count.fetch_add(1, Relaxed);
         begun.wait().await;
         resume.wait().await;
-        Ok::<_, &str>(())
+        Ok(())
     });
 
     let (ended, _) = tokio::join!(run, resume.wait());
@@ -223,24 +225,31 @@ async fn a_loop_may_collect_a_batch_of_any_size() {
     }
 }
 
-/// Only `process` adds jitter.
+/// Records that have failed together must not all come again at the same moment.
 #[tokio::test(start_paused = true)]
-async fn the_pauses_after_run_and_fail_are_exact() {
+async fn the_pauses_after_fail_have_jitter() {
     let orders = Memory::new("orders");
-    orders.append_one(order("a")).await.unwrap();
+    orders
+        .append((0..20).map(|number| order(&number.to_string())).collect())
+        .await;
     let options = Options::new().retry_backoff(Duration::from_secs(100), Duration::from_secs(1_000));
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
 
     let start = Instant::now();
-    consumer.fail(&consumer.take(1).await.unwrap()[0], "down");
+    for _ in 0..20 {
+        consumer.fail(&consumer.take(1).await.unwrap()[0], "down");
+    }
 
-    let seconds = Mutex::new(Vec::new());
-    let handle = async |_| {
-        seconds.lock().push(start.elapsed().as_secs());
-        Err("down")
-    };
-    consumer.run_until(pass(900), handle).await.unwrap();
-    assert_eq!(seconds.into_inner(), [100, 300, 700]);
+    let mut seconds = Vec::new();
+    for _ in 0..20 {
+        consumer.ack(&consumer.take(1).await.unwrap()[0]);
+        seconds.push(start.elapsed().as_secs());
+    }
+    assert!(
+        seconds.iter().all(|second| (100..=125).contains(second)),
+        "{seconds:?}"
+    );
+    assert!(seconds[19] - seconds[0] > 10, "{seconds:?}");
 }
 
 /// One record has one result, also on a backend that is chosen at run time, and in a task.
@@ -259,7 +268,7 @@ async fn one_record_is_appended_anywhere() {
                 }
             };
 
-            consumer.run_until(stop, |_| async { Ok::<_, String>(()) }).await
+            consumer.process_until(stop, |_| async { Ok(()) }).await
         }
     });
 
@@ -311,7 +320,10 @@ async fn errors_say_never_and_later_also_inside_other_errors() {
         }
     };
 
-    consumer.run_until(pass(100), handle).await.unwrap();
+    consumer
+        .process_until(pass(100), async |delivery| Ok(handle(delivery).await?))
+        .await
+        .unwrap();
 
     let calls = calls.into_inner();
     assert_eq!(calls["gone"], [(0, 1)]);
@@ -324,7 +336,67 @@ async fn errors_say_never_and_later_also_inside_other_errors() {
     let gone = DeadLetters::new(&dead, &orders)
         .list(9, |letter| letter.record.payload() == "gone")
         .await;
-    assert_eq!(gone.unwrap()[0].origin.reason, "the endpoint: 410 (invalid)");
+    assert_eq!(gone.unwrap()[0].origin.reason, "the endpoint: 410");
+}
+
+/// What `#[error(transparent)]` of `thiserror` generates.
+#[derive(Debug)]
+struct Transparent(Error);
+
+impl fmt::Display for Transparent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl std::error::Error for Transparent {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        self.0.source()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_class_decides_in_every_wrapper_and_is_no_part_of_the_reason() {
+    let delay = Duration::from_secs(60);
+    let not_sent = RetryClass::NotSent {
+        delay,
+        after_effect: true,
+    };
+    let wrappers: [fn(Error) -> HandlerError; 4] = [
+        HandlerError::from,
+        |error| anyhow::Error::new(error).into(),
+        |error| Transparent(error).into(),
+        |error| anyhow::Error::new(Transparent(error)).into(),
+    ];
+
+    for (class, calls, reason) in [
+        (RetryClass::Transient, 3, Some("no label: no paper")),
+        (RetryClass::Refused, 1, Some("no label: no paper")),
+        (RetryClass::Permanent, 1, Some("no label: no paper")),
+        (RetryClass::Postponed(delay), 5, None),
+        (not_sent, 5, None),
+    ] {
+        for (number, wrap) in wrappers.into_iter().enumerate() {
+            let (orders, dead) = (Memory::new("orders"), Memory::new("dead"));
+            orders.append_one(order("a")).await.unwrap();
+            let options = Options::new().attempts(3).dead_letters(dead.clone());
+            let consumer = Consumer::join(&orders, "g", options).await.unwrap();
+
+            let error = Error::transient("no label")
+                .with_source("no paper")
+                .with_class(class);
+            let handle = async |_| Err(wrap(error.clone()));
+            consumer.process_until(pass(270), handle).await.unwrap();
+
+            let letters = DeadLetters::new(&dead, &orders).list(1, |_| true).await.unwrap();
+            let stored = letters.first().map(|letter| &*letter.origin.reason);
+            assert_eq!(
+                (consumer.stats().delivered, stored),
+                (calls, reason),
+                "{class:?} in wrapper {number}"
+            );
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -333,7 +405,7 @@ async fn a_rejected_record_is_kept_if_there_are_no_dead_letters() {
     orders.append_one(order("a")).await.unwrap();
     let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
     consumer
-        .run_until(pass(1), async |_| Err(Error::permanent("no")))
+        .process_until(pass(1), async |_| Err(HandlerError::permanent("no")))
         .await
         .unwrap();
     assert_eq!(
@@ -360,7 +432,7 @@ async fn retries_and_new_records_take_turns() {
     let handle = async |delivery: Delivery| {
         pass(1).await;
         if delivery.payload() == "down" {
-            Err("no answer")
+            Err("no answer".into())
         } else {
             Ok(())
         }
@@ -372,7 +444,7 @@ async fn retries_and_new_records_take_turns() {
         pass(100).await;
     };
 
-    consumer.run_until(stop, handle).await.unwrap();
+    consumer.process_until(stop, handle).await.unwrap();
 
     let stats = consumer.stats();
     assert!((40..=60).contains(&stats.acked), "{stats:?}");
@@ -385,8 +457,8 @@ async fn the_longest_delay_outlasts_a_restart() {
 
     for expected in [1, 0] {
         let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
-        let handle = async |_| Err(Error::transient("429").with_retry_after(Duration::MAX));
-        consumer.run_until(pass(60), handle).await.unwrap();
+        let handle = async |_| Err(HandlerError::transient("429").with_retry_after(Duration::MAX));
+        consumer.process_until(pass(60), handle).await.unwrap();
         assert_eq!(consumer.stats().delivered, expected);
     }
 }
@@ -414,10 +486,10 @@ async fn a_handler_that_ran_out_of_time_has_ended_before_its_successors_begin() 
         writes
             .lock()
             .push((delivery.payload().clone(), delivery.attempt()));
-        Ok::<_, Error>(())
+        Ok(())
     };
 
-    consumer.run_until(pass(60), handle).await.unwrap();
+    consumer.process_until(pass(60), handle).await.unwrap();
     assert_eq!(writes.into_inner(), [("paid".into(), 2), ("shipped".into(), 1)]);
 }
 
@@ -429,11 +501,11 @@ async fn a_handler_may_extend_its_time_and_a_dropped_loop_returns_its_record() {
 
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
 
-    let run = consumer.run(async |delivery: Delivery| {
+    let run = consumer.process(async |delivery: Delivery| {
         while consumer.extend(&delivery) {
             pass(1).await;
         }
-        Err("it was taken away")
+        Err("it was taken away".into())
     });
 
     assert!(timeout(Duration::from_secs(20), run).await.is_err());
@@ -466,10 +538,10 @@ async fn parallel_handlers_never_share_a_key() {
         let number = delivery.payload()[0];
         pass(5 - u64::from(number)).await;
         order.lock().push(number);
-        Ok::<_, Error>(())
+        Ok(())
     };
 
-    consumer.run_until(pass(30), handle).await.unwrap();
+    consumer.process_until(pass(30), handle).await.unwrap();
     assert_eq!(order.into_inner(), [0, 1, 2, 3]);
 }
 
@@ -488,14 +560,14 @@ async fn handlers_that_never_wait_let_the_consumer_do_its_work() {
         if consumer.stats().delivered == 1_000 {
             last.notify_one();
         }
-        Ok::<_, Error>(())
+        Ok(())
     };
 
     let stop = async {
         last.notified().await;
         assert!(orders.waiting("g").await.unwrap() < 500);
     };
-    consumer.run_until(stop, handle).await.unwrap();
+    consumer.process_until(stop, handle).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -508,7 +580,7 @@ async fn an_idle_loop_says_that_its_stream_was_closed() {
         orders.close().await.unwrap();
     };
 
-    let (ended, ()) = tokio::join!(consumer.run(async |_| Ok::<_, Error>(())), close);
+    let (ended, ()) = tokio::join!(consumer.process(async |_| Ok(())), close);
     assert_eq!(ended.unwrap_err().kind(), ErrorKind::Closed);
 }
 
@@ -531,10 +603,7 @@ async fn a_handover_that_is_called_off_skips_no_record() {
     pass(3).await;
 
     assert_eq!(first.ack_all(&held), 12);
-    first
-        .run_until(pass(20), async |_| Ok::<_, Error>(()))
-        .await
-        .unwrap();
+    first.process_until(pass(20), async |_| Ok(())).await.unwrap();
     assert_eq!(
         (orders.waiting("g").await.unwrap(), first.stats().delivered),
         (0, 20)
@@ -564,10 +633,10 @@ async fn values_travel_as_json_and_other_payloads_are_dead_letters_at_once() {
 
     let handle = async |delivery: Delivery| {
         assert_eq!(delivery.json::<(&str, u32)>()?, ("ann", 7));
-        Ok::<_, Error>(())
+        Ok(())
     };
 
-    consumer.run_until(pass(60), handle).await.unwrap();
+    consumer.process_until(pass(60), handle).await.unwrap();
     let stats = consumer.stats();
     assert_eq!((stats.acked, stats.failed, stats.dead), (1, 1, 1));
 

@@ -136,11 +136,10 @@ async fn handlers_run_in_a_span_with_the_trace_context_of_their_record() {
 
     let consumer = join(vec![Record::new("paid")]).await;
     let handle = |_| {
-        call("run");
-        async { Ok::<_, Error>(()) }
+        call("untraced");
+        async { Ok(()) }
     };
-    #[expect(deprecated, reason = "the old signature is covered, too")]
-    consumer.run_until(called.notified(), handle).await.unwrap();
+    consumer.process_until(called.notified(), handle).await.unwrap();
 
     let handoff = Handoff::builder().build(Flaky(std::sync::Once::new()), Memory::new("hints"));
     let handoff = handoff.await.unwrap();
@@ -166,7 +165,7 @@ async fn handlers_run_in_a_span_with_the_trace_context_of_their_record() {
     shaper.stop().await.unwrap();
 
     let log = log.text();
-    for caller in ["process", "run", "replay", "shaper"] {
+    for caller in ["process", "untraced", "replay", "shaper"] {
         let line = log
             .lines()
             .find(|line| line.ends_with(&format!("called by {caller}")))
@@ -174,7 +173,7 @@ async fn handlers_run_in_a_span_with_the_trace_context_of_their_record() {
         assert!(line.contains("patterns.streams.handle{stream="), "{line}");
         assert_eq!(
             line.contains(&format!("traceparent={TRACEPARENT:?}")),
-            caller != "run",
+            caller != "untraced",
             "{line}"
         );
     }

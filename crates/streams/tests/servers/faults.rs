@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use streams::BoxFuture;
+use streams::backend::BoxFuture;
 use testkit::{Backend, Failed, KafkaServer, Setup, Suite, Trials};
 
 mod kafka;

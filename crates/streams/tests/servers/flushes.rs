@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use backends::{Config, Disk, Kafka, Postgres, Redis};
 use futures_util::FutureExt as _;
 use streams::{
-    BoxFuture, Consumer, Delivery, DiskStream, ErrorKind, KafkaStream, Options, PostgresStream, Record,
-    RedisStream, Stream,
+    Consumer, Delivery, DiskStream, ErrorKind, KafkaStream, Options, PostgresStream, Record, RedisStream,
+    Stream, backend::BoxFuture,
 };
 use testkit::{
     Backend, Failed, FaultProxy, KafkaServer, RedisCluster, RedisServer, Scratch, Test, Trials,

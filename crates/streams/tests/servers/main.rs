@@ -4,6 +4,11 @@ use std::process::ExitCode;
 
 use testkit::Trials;
 
+#[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
+#[macro_use]
+#[path = "../it/forward.rs"]
+mod forward;
+
 #[cfg(feature = "redis")]
 mod claims;
 #[cfg(all(

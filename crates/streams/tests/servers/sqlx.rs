@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
-use std::{collections::BTreeSet, error::Error as _, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use backends::{__private::transaction::sqlx, Config, Postgres};
 use sqlx::{Connection as _, PgPool, postgres::PgPoolOptions};
@@ -171,7 +171,7 @@ async fn errors_mean_the_same_as_with_tokio_postgres(program: &str) -> Result<()
         ),
         ("SET TRANSACTION READ ONLY", ErrorKind::Unavailable, Retry::Safe),
         ("SET LOCAL ROLE guest", ErrorKind::Config, Retry::Never),
-        ("SELECT 1 / 0", ErrorKind::Invalid, Retry::Never),
+        ("SELECT 1 / 0", ErrorKind::Unavailable, Retry::Safe),
         (
             "SELECT pg_terminate_backend(pg_backend_pid())",
             ErrorKind::Unavailable,
@@ -196,7 +196,7 @@ async fn errors_mean_the_same_as_with_tokio_postgres(program: &str) -> Result<()
             (kind, retry),
             "{statement}: {error}"
         );
-        assert!(error.source().unwrap().is::<sqlx::Error>(), "{statement}");
+        assert!(error.cause().unwrap().is::<sqlx::Error>(), "{statement}");
     }
     Ok(())
 }

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use backends::{
-    __private::health::{PERIOD, Progress},
+    __private::{
+        excerpt,
+        health::{PERIOD, Progress},
+    },
     Result,
 };
 use clock::Time;
@@ -36,7 +39,7 @@ impl DeliveryQueue {
             uptime(now),
             waiting_since,
             backend,
-            format_args!("the group {group}"),
+            format_args!("the group {}", excerpt(group)),
         )
     }
 

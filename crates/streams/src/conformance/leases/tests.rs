@@ -53,19 +53,29 @@ async fn the_time_without_a_lease_does_not_count_as_waiting() {
     expect_ok(consumer.health());
 }
 
-/// A target, and a stream, whose every call ends without a response.
-#[derive(Clone, Debug, Default)]
-struct Mute(Arc<AtomicU64>);
+/// A target, and a stream, whose every delivery or append ends without a response.
+#[derive(Clone, Debug)]
+struct Mute {
+    calls: Arc<AtomicU64>,
+    stream: Memory,
+}
 
 impl Mute {
+    fn new() -> Self {
+        Self {
+            calls: Arc::default(),
+            stream: Memory::new("mute"),
+        }
+    }
+
     fn call(&self) -> Error {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.calls.fetch_add(1, Ordering::Relaxed);
         Error::transient("no response").with_retry(Retry::Ambiguous)
     }
 
     /// Checks that it is called while `link` works, and not between the end of the lease and its renewal.
     async fn is_called_only_under_the_lease(&self, link: &Link) {
-        let calls = || self.0.load(Ordering::Relaxed);
+        let calls = || self.calls.load(Ordering::Relaxed);
         sleep(LEASE).await;
         link.cut();
         sleep(5 * LEASE).await;
@@ -88,39 +98,20 @@ impl Target for Mute {
 }
 
 impl Stream for Mute {
-    fn capability(&self) -> Capability {
-        Capability::new("mute", 1)
-    }
-
-    fn name(&self) -> &'static str {
-        "mute"
+    forward! {
+        [stream] capability, name, join, create_group_at_end, waiting, waiting_records, oldest_records,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
     }
 
     async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
         records.iter().map(|_| Err(self.call())).collect()
-    }
-
-    async fn join(&self, _: &str, _: Duration) -> Result<Box<dyn Member>> {
-        Err(self.call())
-    }
-
-    async fn waiting(&self, _: &str) -> Result<u64> {
-        Err(self.call())
-    }
-
-    async fn health(&self) -> Result<()> {
-        Err(self.call())
-    }
-
-    async fn close(&self) -> Result<()> {
-        Ok(())
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_handoff_repeats_no_hint() {
     let link = link_with(0).await;
-    let target = Mute::default();
+    let target = Mute::new();
     let handoff = expect_ok(Handoff::builder().build(target.clone(), link.clone()).await);
     expect_ok(handoff.send(Record::new("paid")).await);
 
@@ -130,7 +121,7 @@ async fn a_handoff_repeats_no_hint() {
 #[tokio::test(start_paused = true)]
 async fn a_relay_repeats_no_append() {
     let link = link_with(1).await;
-    let target = Mute::default();
+    let target = Mute::new();
 
     let stop = target.is_called_only_under_the_lease(&link);
     expect_ok(relay(&link, "g", &target, stop).await);

@@ -6,8 +6,8 @@ use std::{
 };
 
 use streams::{
-    Capability, EntryId, Error, ErrorKind, Memory, Record, Result, Stream, Time,
-    backend::{Assignment, Attempts, BoxFuture, FetchRequest, FetchResponse, Member, Reread},
+    EntryId, Error, ErrorKind, Memory, Record, Result, Stream,
+    backend::{Assignment, BoxFuture, FetchRequest, FetchResponse, Member},
 };
 use testkit::{
     Failed,
@@ -119,8 +119,9 @@ impl Server {
 }
 
 impl Stream for Remote {
-    fn capability(&self) -> Capability {
-        self.server.stream().capability()
+    forward! {
+        [server.stream()] capability, create_group_at_end, waiting_records, oldest_records,
+        wait_for_transactions, groups, remove_group, blocked_keys, close,
     }
 
     fn name(&self) -> &str {
@@ -152,13 +153,14 @@ impl Stream for Remote {
         let stream = self.server.stream();
         self.process.request(stream.health()).await.map_err(error)?
     }
-
-    async fn close(&self) -> Result<()> {
-        self.server.stream().close().await
-    }
 }
 
 impl Member for RemoteMember {
+    forward! {
+        [inner] wait, save_attempts, attempts, set_ack_timeout, set_idle_poll_interval, now,
+        take_cleanup_error, fetch_error, has_unstored_attempts, rereader, watchlist,
+    }
+
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
         Box::pin(async {
             let Remote { server, process, .. } = &self.remote;
@@ -181,10 +183,6 @@ impl Member for RemoteMember {
         })
     }
 
-    fn wait(&mut self) -> BoxFuture<'_, ()> {
-        self.inner.wait()
-    }
-
     fn leave(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
             self.remote
@@ -193,26 +191,6 @@ impl Member for RemoteMember {
                 .await
                 .map_err(error)?
         })
-    }
-
-    fn save_attempts(&mut self, attempts: &[(EntryId, Attempts)]) {
-        self.inner.save_attempts(attempts);
-    }
-
-    fn attempts(&self, id: EntryId) -> Option<Attempts> {
-        self.inner.attempts(id)
-    }
-
-    fn take_cleanup_error(&mut self) -> Option<Error> {
-        self.inner.take_cleanup_error()
-    }
-
-    fn rereader(&self) -> Option<&dyn Reread> {
-        self.inner.rereader()
-    }
-
-    fn now(&self) -> Time {
-        self.inner.now()
     }
 }
 

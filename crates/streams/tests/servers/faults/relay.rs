@@ -8,8 +8,7 @@ use std::{
 
 use backends::{Config, Kafka, Postgres, Redis};
 use streams::{
-    Capability, Consumer, EntryId, KafkaStream, Options, PostgresStream, Record, RedisStream, Result, Stream,
-    backend::Member, relay,
+    Consumer, EntryId, KafkaStream, Options, PostgresStream, Record, RedisStream, Result, Stream, relay,
 };
 use testkit::{Backend, Failed, unique};
 use tokio::sync::Notify;
@@ -112,12 +111,9 @@ struct Dying<'a, S> {
 }
 
 impl<S: Stream> Stream for Dying<'_, S> {
-    fn capability(&self) -> Capability {
-        self.topic.capability()
-    }
-
-    fn name(&self) -> &str {
-        self.topic.name()
+    forward! {
+        [topic] capability, name, join, create_group_at_end, waiting, waiting_records, oldest_records,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
     }
 
     async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
@@ -127,21 +123,5 @@ impl<S: Stream> Stream for Dying<'_, S> {
             pending::<()>().await;
         }
         appended
-    }
-
-    async fn join(&self, group: &str, lease: std::time::Duration) -> Result<Box<dyn Member>> {
-        self.topic.join(group, lease).await
-    }
-
-    async fn waiting(&self, group: &str) -> Result<u64> {
-        self.topic.waiting(group).await
-    }
-
-    async fn health(&self) -> Result<()> {
-        self.topic.health().await
-    }
-
-    async fn close(&self) -> Result<()> {
-        self.topic.close().await
     }
 }

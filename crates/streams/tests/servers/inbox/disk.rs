@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use backends::Disk;
-use filters::Plan;
 use streams::{
     DiskLedger, DiskStream, Inbox,
     inbox::{Id, InboxStore as _},
@@ -36,9 +35,7 @@ fn claims_are_renewed_and_awaited_on_a_runtime_without_timers() {
         let disk = Disk::open(scratch.path()).await.unwrap();
         let open = async || {
             let ledger = DiskLedger::open(disk.clone(), "billing").await.unwrap();
-            Inbox::open(Plan::for_rate(100, 0.001).unwrap(), ledger)
-                .await
-                .unwrap()
+            Inbox::new(ledger)
         };
         let (first, second) = (open().await, open().await);
 
@@ -73,8 +70,7 @@ async fn an_inbox_knows_what_another_handled_after_both_were_opened() {
     let scratch = Scratch::new().unwrap();
     let open = async || {
         let ledger = DiskLedger::open(Disk::open(scratch.path()).await.unwrap(), "billing");
-        let plan = Plan::for_rate(100, 0.001).unwrap();
-        Inbox::open(plan, ledger.await.unwrap()).await.unwrap()
+        Inbox::new(ledger.await.unwrap())
     };
 
     let (first, second) = (open().await, open().await);

@@ -1,14 +1,16 @@
 //! Runs the conformance cases with appends in transactions of the caller, at the default isolation level of
 //! the URL.
 
-use std::{fmt::Debug, sync::Arc, time::Duration};
+use std::{fmt::Debug, sync::Arc};
 
 #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
 use backends::__private::transaction::sqlx;
-use backends::{Config, ErrorKind, Postgres, tokio_postgres_0_7::postgres_error};
+use backends::{
+    Config, ErrorKind, Postgres,
+    tokio_postgres_0_7::{Phase, postgres_error},
+};
 use streams::{
-    Capability, EntryId, Group, PostgresStream, Record, Result, Stream,
-    backend::Member,
+    EntryId, PostgresStream, Record, Result, Stream,
     conformance::{Case, Fixture},
 };
 use testkit::Setup;
@@ -77,7 +79,7 @@ impl Pool for Postgres {
         let tx = connection
             .transaction()
             .await
-            .map_err(|error| postgres_error("begin", error))?;
+            .map_err(|error| postgres_error("begin", Phase::Statement, error))?;
 
         let places = stream.append_in(&tx, records).await?;
         if places.iter().any(EntryId::is_pending) {
@@ -86,7 +88,7 @@ impl Pool for Postgres {
 
         tx.commit()
             .await
-            .map_err(|error| postgres_error("commit", error))?;
+            .map_err(|error| postgres_error("commit", Phase::Statement, error))?;
         Ok(Some(places))
     }
 }
@@ -110,18 +112,9 @@ impl Pool for sqlx::PgPool {
 }
 
 impl<P: Pool> Stream for InTransaction<P> {
-    fn capability(&self) -> Capability {
-        self.stream
-            .capability()
-            .tests_groups()
-            .tests_retries()
-            .tests_waiting_records()
-            .tests_oldest_records()
-            .tests_purge()
-    }
-
-    fn name(&self) -> &str {
-        self.stream.name()
+    forward! {
+        [stream] capability, name, join, create_group_at_end, waiting, waiting_records, oldest_records,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
     }
 
     async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
@@ -134,37 +127,5 @@ impl<P: Pool> Stream for InTransaction<P> {
                 _ => {}
             }
         }
-    }
-
-    async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {
-        self.stream.join(group, lease).await
-    }
-
-    async fn create_group_at_end(&self, group: &str) -> Result<()> {
-        self.stream.create_group_at_end(group).await
-    }
-
-    async fn waiting(&self, group: &str) -> Result<u64> {
-        self.stream.waiting(group).await
-    }
-
-    async fn waiting_records(&self, group: &str, limit: usize) -> Result<streams::WaitingRecords> {
-        self.stream.waiting_records(group, limit).await
-    }
-
-    async fn groups(&self) -> Result<Vec<Group>> {
-        self.stream.groups().await
-    }
-
-    async fn remove_group(&self, name: &str) -> Result<bool> {
-        self.stream.remove_group(name).await
-    }
-
-    async fn health(&self) -> Result<()> {
-        self.stream.health().await
-    }
-
-    async fn close(&self) -> Result<()> {
-        self.stream.close().await
     }
 }
