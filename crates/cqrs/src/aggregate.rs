@@ -2,7 +2,7 @@
 
 use std::{error, fmt};
 
-use backends::Error;
+use backends::{Error, RetryClass};
 
 use crate::{Appended, Event, EventError, Position};
 
@@ -182,6 +182,9 @@ pub struct Current<A> {
 }
 
 /// The error returned when a command is rejected or fails.
+///
+/// If a handler returns it, a rejection is a [refusal](RetryClass::Refused), and a failure has the class of its
+/// [`Error`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum CommandError<E> {
@@ -212,7 +215,7 @@ impl<E: fmt::Display> fmt::Display for CommandError<E> {
 impl<E: fmt::Debug + fmt::Display> error::Error for CommandError<E> {
     fn source(&self) -> Option<&(dyn error::Error + 'static)> {
         match self {
-            Self::Refused(_) => Some(&backends::RetryClass::Refused),
+            Self::Refused(_) => Some(&RetryClass::Refused),
             Self::Failed(error) => error.source(),
         }
     }

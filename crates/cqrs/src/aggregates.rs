@@ -19,8 +19,10 @@ use backends::{Error, ErrorKind, Result, Retry};
 use tokio::{task::coop::consume_budget, time::sleep};
 
 use crate::{
-    Aggregate, Batch, CheckpointStore, CommandError, CommandId, CommandResult, Current, EventStore, Memory,
-    Metadata, Snapshot, StreamId, telemetry,
+    Aggregate, CommandError, CommandId, CommandResult, Current, EventStore, Memory, Metadata, Snapshot,
+    StreamId,
+    backend::{Batch, CheckpointStore},
+    telemetry,
 };
 
 mod immediate;

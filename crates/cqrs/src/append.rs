@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use backends::{Error, ErrorKind, Result};
+use backends::{__private::excerpt, Error, ErrorKind, Result, RetryClass};
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 use crate::{
@@ -136,7 +136,7 @@ impl NewEvents {
     }
 
     /// Like [`add`](Self::add), but also attaches `metadata` to each event. All stores in this crate keep metadata.
-    /// For any other store, check its [`Capability`](crate::Capability).
+    /// For any other store, check its [`Capability`](crate::backend::Capability).
     ///
     /// # Errors
     ///
@@ -213,7 +213,7 @@ impl NewEvents {
                 let max = Self::MAX_BYTES;
                 return Err(format!(
                     "the event `{}` has {} bytes, but the limit is {max}",
-                    kind.name(),
+                    excerpt(kind.name()),
                     end - start
                 ));
             }
@@ -258,7 +258,7 @@ impl NewEvents {
     /// is not enough after the store was restored from a backup, because the stream may have reached the same
     /// version with different events. [`Aggregates`](crate::Aggregates) makes this check for every command.
     ///
-    /// This has no effect if the store does not support [stamps](crate::Capability::stamps).
+    /// This has no effect if the store does not support [stamps](crate::backend::Capability::stamps).
     pub fn build_on(&mut self, last: &Recorded<'_>) {
         let number = last.position().number;
         self.base = last.stamp().map(|stamp| Base { number, stamp });
@@ -274,7 +274,8 @@ impl NewEvents {
     /// Returns a stamp, a random number below 2^63 that identifies this append.
     ///
     /// If you implement a backend, call this once per append and store the result with the events. When you read the
-    /// events back, pass the stamp to [`BatchBuilder::set_stamp`](crate::BatchBuilder::set_stamp) for each event.
+    /// events back, pass the stamp to [`BatchBuilder::set_stamp`](crate::backend::BatchBuilder::set_stamp) for each
+    /// event.
     #[must_use]
     pub fn stamp(&self) -> u64 {
         self.stamp.unwrap_or_else(random_stamp)
@@ -318,7 +319,7 @@ impl NewEvents {
 
     /// Returns an iterator over the encoded metadata of each event, in order. The slice is empty for an event without
     /// metadata. A backend stores these bytes, and passes them unchanged to
-    /// [`BatchBuilder::push_with_metadata`](crate::BatchBuilder::push_with_metadata) when it reads the event.
+    /// [`BatchBuilder::push_with_metadata`](crate::backend::BatchBuilder::push_with_metadata) when it reads the event.
     pub fn raw_metadata(&self) -> impl Iterator<Item = &[u8]> {
         self.events
             .iter()
@@ -391,6 +392,10 @@ pub struct Appended {
 }
 
 /// The error returned when an append fails.
+///
+/// If a handler returns it, a conflict is [transient](RetryClass::Transient), and a failure has the class of its
+/// [`Error`]. A duplicate is [permanent](RetryClass::Permanent) and no refusal, because the first append has had its
+/// effect. Most handlers should treat a duplicate as a success instead.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum AppendError {
@@ -432,8 +437,9 @@ impl fmt::Display for AppendError {
 impl error::Error for AppendError {
     fn source(&self) -> Option<&(dyn error::Error + 'static)> {
         match self {
-            Self::Failed(error) => Some(error),
-            Self::Conflict { .. } | Self::Repeated { .. } => None,
+            Self::Failed(error) => error.source(),
+            Self::Repeated { .. } => Some(&RetryClass::Permanent),
+            Self::Conflict { .. } => None,
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The types that you need to implement [`EventStore`](crate::EventStore), [`Feed`] or [`CheckpointStore`] for your
-//! own backend.
+//! The types that you need to implement [`EventStore`](crate::EventStore), [`Feed`](crate::Feed) or
+//! [`CheckpointStore`] for your own backend.
 //!
 //! Test your implementation with `cqrs::conformance` (feature `conformance`).
 //!
@@ -24,5 +24,5 @@
 pub use crate::{
     batch::{Batch, BatchBuilder},
     stamp::Base,
-    store::{BoxFuture, Capability, CheckpointStore, DynCheckpointStore, DynFeed, Feed, Register},
+    store::{BoxFuture, Capability, CheckpointStore, DynCheckpointStore, DynFeed, Register},
 };

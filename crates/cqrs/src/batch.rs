@@ -559,7 +559,7 @@ impl<'a> Recorded<'a> {
     /// apart.
     ///
     /// The stamp is 0 if the event was stored without one. It can be `None` if the feed does not support
-    /// [stamps](crate::Capability::stamps).
+    /// [stamps](crate::backend::Capability::stamps).
     #[must_use]
     pub const fn stamp(&self) -> Option<u64> {
         self.stamp

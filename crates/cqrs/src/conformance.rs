@@ -10,8 +10,8 @@ use std::{sync::Arc, time::Duration};
 use backends::conformance::{done as expect_ok, kind_of as error_kind};
 
 use crate::{
-    AppendError, Appended, Batch, BoxFuture, Capability, CommandId, DynCheckpointStore, DynStore, Event,
-    EventError, Kind, NewEvents, Result, StreamId,
+    AppendError, Appended, CommandId, DynStore, Event, EventError, Kind, NewEvents, Result, StreamId,
+    backend::{Batch, BoxFuture, Capability, DynCheckpointStore},
 };
 
 mod appends;

@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::{
-    AppendError, Appended, Batch, Capability, Checkpoint, CheckpointStore, CommandId, DynCheckpointStore,
-    EventStore, Feed, NewEvents, Register, StreamId,
+    AppendError, Appended, Checkpoint, CommandId, EventStore, Feed, NewEvents, Polling, StreamId,
+    backend::{Batch, Capability, CheckpointStore, DynCheckpointStore, Register},
     memory::{closed, revision_conflict},
     notifier::Notifier,
 };
@@ -188,7 +188,7 @@ impl Feed for DiskStore {
     }
 
     /// Waits until there are events that `seen` does not cover.
-    async fn news(&self, seen: &Checkpoint) -> Result<()> {
+    async fn news(&self, seen: &Checkpoint, _: Polling) -> Result<()> {
         // The number of the last event that the caller has seen in the only shard.
         let seen = seen.at(0);
         loop {
@@ -203,6 +203,10 @@ impl Feed for DiskStore {
             let last_number = self.query("news", sql::last_number).await?;
             self.observe(last_number);
         }
+    }
+
+    fn known_end(&self, _: u32) -> Option<u64> {
+        None
     }
 
     async fn health(&self) -> Result<()> {

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, error, fmt};
 
-use backends::{Error, ErrorKind};
+use backends::{__private::quote, Error, ErrorKind, RetryClass};
 
 /// An event of an aggregate. Events are kept forever, so each is stored with a name and a schema version.
 ///
@@ -152,8 +152,10 @@ pub fn read_event<E: Event>(name: &str, version: u32, payload: &[u8]) -> Result<
     E::decode(name, version, &payload)
 }
 
-/// The error returned when an event cannot be encoded, decoded or applied. If an [`EventHandler`](crate::EventHandler)
-/// returns it, the event's stream is [parked](crate::Parked).
+/// The error returned when an event cannot be encoded, decoded or applied.
+///
+/// It is [permanent](RetryClass::Permanent). If an [`EventHandler`](crate::EventHandler) returns it, the event's stream
+/// is [parked](crate::Parked).
 ///
 /// ```
 /// use cqrs::EventError;
@@ -174,7 +176,7 @@ impl EventError {
     /// Creates the error for an unknown event name or schema version. Return it from [`Event::decode`].
     #[must_use]
     pub fn unknown(name: &str, version: u32) -> Self {
-        Self::new(format_args!("unknown event {name:?} of version {version}"))
+        Self::new(format_args!("unknown event {} of version {version}", quote(name)))
     }
 }
 
@@ -184,11 +186,15 @@ impl fmt::Display for EventError {
     }
 }
 
-impl error::Error for EventError {}
+impl error::Error for EventError {
+    fn source(&self) -> Option<&(dyn error::Error + 'static)> {
+        Some(&RetryClass::Permanent)
+    }
+}
 
-/// Converts to a [`Corrupt`](crate::ErrorKind::Corrupt) error, which is not retried.
+/// Converts to a [`Corrupt`](crate::ErrorKind::Corrupt) error, which is still [permanent](RetryClass::Permanent).
 impl From<EventError> for Error {
     fn from(error: EventError) -> Self {
-        Self::new(ErrorKind::Corrupt, "event", "read", error.0)
+        Self::new(ErrorKind::Corrupt, "event", "read", error.0).with_class(RetryClass::Permanent)
     }
 }

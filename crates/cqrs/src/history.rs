@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
-    Batch, Checkpoint, DynFeed, Recorded,
+    Checkpoint, Recorded,
+    backend::{Batch, DynFeed},
     stamp::{Fingerprint, short_stamp},
 };
 

@@ -1,10 +1,13 @@
 //! JSON encoding for events and snapshots. Requires the `json` feature.
 
+use std::fmt::Display;
+
+use backends::__private::excerpt;
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{Event, EventError};
+use crate::EventError;
 
-mod rename;
+pub(crate) mod rename;
 
 /// Serializes `value` as JSON and appends it to `payload`.
 ///
@@ -12,7 +15,7 @@ mod rename;
 ///
 /// Returns an error if JSON cannot represent the value, for example NaN, infinity, or a map whose keys are structs.
 pub fn encode<T: Serialize>(value: &T, payload: &mut Vec<u8>) -> Result<(), EventError> {
-    backends::__private::json::write(payload, value).map_err(EventError::new)
+    backends::__private::json::write(payload, value).map_err(json_error)
 }
 
 /// Deserializes a value from JSON that was written by [`encode`].
@@ -21,35 +24,12 @@ pub fn encode<T: Serialize>(value: &T, payload: &mut Vec<u8>) -> Result<(), Even
 ///
 /// Returns an error if the payload is not valid JSON for a `T`.
 pub fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, EventError> {
-    backends::__private::json::from_slice(payload).map_err(EventError::new)
+    backends::__private::json::from_slice(payload).map_err(json_error)
 }
 
-/// Appends an event, and fails if it could not be read back. For [`json_event!`](crate::json_event).
-#[doc(hidden)]
-pub fn encode_event<E>(event: &E, payload: &mut Vec<u8>) -> Result<(), EventError>
-where
-    E: Event + Serialize + DeserializeOwned,
-{
-    backends::__private::json::write_readable(payload, event).map_err(EventError::new)
-}
-
-/// Decodes an event of the kind `name` and `version`, whatever its variant was called when it was stored.
-/// `variant` is what it is called now. For [`json_event!`](crate::json_event).
-#[doc(hidden)]
-pub fn decode_event<E>(name: &str, version: u32, variant: &str, payload: &[u8]) -> Result<E, EventError>
-where
-    E: Event + DeserializeOwned,
-{
-    let has_kind = |event: &E| {
-        let kind = event.kind();
-        kind.name() == name && kind.version() == version
-    };
-
-    // The kind is also checked after a success, because the stored name may now belong to another variant.
-    match decode(payload) {
-        Ok(event) if has_kind(&event) => Ok(event),
-        as_stored => rename::decode_renamed(payload, variant, has_kind).map_or(as_stored, Ok),
-    }
+/// Shortens an error of serde, which may repeat a part of the payload.
+pub(crate) fn json_error(error: impl Display) -> EventError {
+    EventError::new(excerpt(error))
 }
 
 /// Implements [`Event`](crate::Event) for an enum that implements serde's `Serialize` and `Deserialize`, and stores it
@@ -102,7 +82,7 @@ macro_rules! json_event {
             }
 
             fn encode(&self, payload: &mut ::std::vec::Vec<u8>) -> ::std::result::Result<(), $crate::EventError> {
-                $crate::json::encode_event(self, payload)
+                $crate::__private::encode_event(self, payload)
             }
 
             // Several variants may have one kind.
@@ -116,7 +96,7 @@ macro_rules! json_event {
                     $(($name, $version) => ::std::stringify!($variant),)+
                     _ => return ::std::result::Result::Err($crate::EventError::unknown(name, version)),
                 };
-                $crate::json::decode_event(name, version, variant, payload)
+                $crate::__private::decode_event(name, version, variant, payload)
             }
         }
     };

@@ -22,6 +22,9 @@
 //! `crates/cqrs/`. The README in that directory links to all of them.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub mod __private;
 mod aggregate;
 mod aggregates;
 mod append;
@@ -32,7 +35,6 @@ mod batch;
 #[cfg(feature = "conformance")]
 pub mod conformance;
 pub mod connection;
-mod deprecated;
 #[cfg(feature = "disk")]
 mod disk;
 mod event;
@@ -88,14 +90,8 @@ pub use aggregate::{Aggregate, CommandError, CommandResult, Current, Snapshot};
 pub use aggregates::{Aggregates, AggregatesBuilder};
 pub use append::{AppendError, Appended, CommandId, NewEvents};
 pub use batch::Recorded;
-#[doc(hidden)]
-pub use batch::{Batch, BatchBuilder};
-#[doc(hidden)]
-pub use connection::*;
-#[doc(hidden)]
-pub use deprecated::*;
 pub use event::{Event, EventError, Kind, Upcast, read_event};
-pub use follower::{Follower, Status};
+pub use follower::{Follower, Status, idle::Polling};
 pub use memory::Memory;
 pub use metadata::Metadata;
 pub use open::open;
@@ -104,8 +100,6 @@ pub use progress::Parked;
 pub use reactor::{CommandIds, EventHandler, Reactor, ReactorBuilder};
 pub use reexports::*;
 pub use scenario::{Outcome, Scenario};
-#[doc(hidden)]
-pub use store::{BoxFuture, Capability, CheckpointStore, DynCheckpointStore, DynFeed, Feed, Register};
-pub use store::{DynStore, EventStore};
+pub use store::{DynStore, EventStore, Feed};
 pub use stream_id::StreamId;
 pub use view::{Projection, View};

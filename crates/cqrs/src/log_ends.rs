@@ -3,7 +3,7 @@
 use backends::{ErrorKind, Result};
 use futures_util::future::try_join_all;
 
-use crate::{Checkpoint, DynFeed, Position, follower::BATCH_SIZE};
+use crate::{Checkpoint, Position, backend::DynFeed, follower::BATCH_SIZE};
 
 /// Returns the positions of the last events. The search begins at `known`, whose events must exist.
 pub(crate) async fn find_ends(feed: &dyn DynFeed, known: &Checkpoint) -> Result<Checkpoint> {

@@ -12,7 +12,10 @@ use crate::DiskStore;
 use crate::PostgresStore;
 #[cfg(feature = "redis")]
 use crate::RedisStore;
-use crate::{CheckpointStore, DynCheckpointStore, DynStore, Memory, Register};
+use crate::{
+    DynStore, Memory,
+    backend::{CheckpointStore, DynCheckpointStore, Register},
+};
 
 /// Opens the event store `name` on `backend`, which can be memory, a directory, Redis, ScyllaDB, Cassandra or
 /// PostgreSQL. Stores with different names are independent.

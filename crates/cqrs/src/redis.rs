@@ -34,8 +34,8 @@ use backends::{
 };
 
 use crate::{
-    AppendError, Appended, Batch, BatchBuilder, Capability, Checkpoint, CheckpointStore, CommandId,
-    DynCheckpointStore, EventStore, Feed, Memory, NewEvents, Register, StreamId,
+    AppendError, Appended, Checkpoint, CommandId, EventStore, Feed, Memory, NewEvents, Polling, StreamId,
+    backend::{Batch, BatchBuilder, Capability, CheckpointStore, DynCheckpointStore, Register},
     memory::{check_store, closed, revision_conflict},
     notifier::Notifier,
     shard_ends::ShardEnds,
@@ -316,7 +316,7 @@ impl Feed for RedisStore {
 
     /// Waits until there are events that `seen` does not cover. Appends through this handle wake it at once.
     /// Those of other processes are found by polling the ends of the logs.
-    async fn news(&self, seen: &Checkpoint) -> Result<()> {
+    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
         let inner = &*self.0;
         let is_ready = || {
             inner
@@ -327,8 +327,12 @@ impl Feed for RedisStore {
         inner
             .ends
             .throttle
-            .until(&inner.notifier, is_ready, || inner.refresh_ends())
+            .until(polling, &inner.notifier, is_ready, || inner.refresh_ends())
             .await
+    }
+
+    fn known_end(&self, _: u32) -> Option<u64> {
+        None
     }
 
     async fn health(&self) -> Result<()> {

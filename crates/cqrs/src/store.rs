@@ -12,7 +12,7 @@ use std::{fmt, pin::Pin, sync::Arc};
 
 use backends::Result;
 
-use crate::{AppendError, Appended, Batch, Checkpoint, CommandId, NewEvents, StreamId};
+use crate::{AppendError, Appended, Checkpoint, CommandId, NewEvents, Polling, StreamId, backend::Batch};
 
 /// The boxed future that the methods of the object-safe traits return.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -42,20 +42,21 @@ backends::contract! {
 
         /// Waits until there is an event after the checkpoint `seen`. Returns immediately if there already is one.
         ///
+        /// A feed that has to ask its server for the events of other processes does so at the intervals of `polling`.
+        /// Pass `Polling::default()`, or in a wrapper around another feed, the value that you were given.
+        ///
         /// Cancel safe.
         ///
         /// # Errors
         ///
         /// Returns the same errors as [`read_shard`](Self::read_shard).
         #[doc(alias = "wait_for_events")]
-        fn news(&self, seen: &Checkpoint) -> impl Future<Output = Result<()>> + Send;
+        fn news(&self, seen: &Checkpoint, polling: Polling) -> impl Future<Output = Result<()>> + Send;
 
-        /// Returns the number of the last readable event in a shard. Implement this if your feed can always provide
-        /// that number without a request to its server. The default returns `None`, and readers then search for the
-        /// end of the log by reading single events.
-        fn known_end(&self, _shard: u32) -> Option<u64> {
-            None
-        }
+        /// Returns the number of the last readable event in a shard, if the feed can always provide that number without
+        /// a request to its server. Otherwise it returns `None`, and readers search for the end of the log by reading
+        /// single events.
+        fn known_end(&self, shard: u32) -> Option<u64>;
 
         /// Checks that the backend responds. Cancel safe.
         ///
@@ -162,10 +163,8 @@ backends::contract! {
         ) -> impl Future<Output = Result<Option<Appended>>> + Send;
 
         /// Returns this store as a [`CheckpointStore`], so that it can hold checkpoints and snapshots even when it is
-        /// used as an `Arc<dyn DynStore>`. The default returns `None`, which means that the store cannot hold them.
-        fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
-            None
-        }
+        /// used as an `Arc<dyn DynStore>`. Returns `None` if the store cannot hold them.
+        fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>>;
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use backends::{Error, ErrorKind, Result};
+use backends::{__private::quote, Error, ErrorKind, Result};
 use hashbrown::DefaultHashBuilder;
 
 /// Seeded in each process, so that users cannot choose names that collide.
@@ -67,7 +67,8 @@ impl StreamId {
         }
         if category.contains('-') {
             return invalid(format!(
-                "the category {category:?} must not contain `-`, which separates it from the key"
+                "the category {} must not contain `-`, which separates it from the key",
+                quote(category)
             ));
         }
         if length > Self::MAX_BYTES {

@@ -7,11 +7,7 @@ use std::{
 
 use tokio::time::{Instant, timeout};
 
-use crate::{
-    Result,
-    follower::idle::{POLL_INTERVAL, POLLING, Polling},
-    notifier::Notifier,
-};
+use crate::{Polling, Result, notifier::Notifier};
 
 /// Shared by all waiting callers, one of which sends the request.
 #[derive(Debug)]
@@ -37,12 +33,12 @@ impl Throttle {
     /// Cancel safe if `poll_server` is.
     pub(crate) async fn until<PollFuture: Future<Output = Result<()>>>(
         &self,
+        polling: Polling,
         notifier: &Notifier,
         is_ready: impl Fn() -> Result<bool> + Send + Sync,
         poll_server: impl Fn() -> PollFuture,
     ) -> Result<()> {
-        let next_interval = || POLLING.try_with(Polling::interval).unwrap_or(POLL_INTERVAL);
-        let mut interval = next_interval();
+        let mut interval = polling.interval();
 
         while !is_ready()? {
             if self.try_claim_poll(interval)
@@ -54,7 +50,7 @@ impl Throttle {
 
             // The notifier wakes all callers when this process learns of new events. After a timeout, the
             // loop polls again.
-            interval = next_interval();
+            interval = polling.interval();
             if let Ok(result) = timeout(interval, notifier.until_true(&is_ready)).await {
                 return result;
             }
@@ -92,8 +88,9 @@ mod tests {
 
     use super::*;
     use crate::{
-        Batch, Capability, Checkpoint, CommandIds, EventError, EventHandler, Feed, HandlerResult, Position,
-        Projection, Reactor, Recorded, View,
+        Checkpoint, CommandIds, EventError, EventHandler, Feed, HandlerResult, Position, Projection, Reactor,
+        Recorded, View,
+        backend::{Batch, Capability},
     };
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -114,14 +111,18 @@ mod tests {
             Ok(Batch::empty(shard))
         }
 
-        async fn news(&self, _: &Checkpoint) -> Result<()> {
+        async fn news(&self, _: &Checkpoint, polling: Polling) -> Result<()> {
             let poll = || async {
                 *self.polls.lock() += 1;
                 Ok(())
             };
             self.throttle
-                .until(&Notifier::default(), || Ok(false), poll)
+                .until(polling, &Notifier::default(), || Ok(false), poll)
                 .await
+        }
+
+        fn known_end(&self, _: u32) -> Option<u64> {
+            None
         }
 
         async fn health(&self) -> Result<()> {

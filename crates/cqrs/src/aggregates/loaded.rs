@@ -9,7 +9,8 @@ use std::{
 use backends::{Error, ErrorKind, Result};
 
 use crate::{
-    Aggregate, Appended, Batch, Recorded,
+    Aggregate, Appended, Recorded,
+    backend::Batch,
     stamp::{Base, Fingerprint},
 };
 

@@ -11,7 +11,7 @@ use backends::{Error, ErrorKind, Result};
 
 use super::LoadedState;
 use crate::{
-    Aggregate, Appended, DynCheckpointStore, EventError, Position, Snapshot, StreamId, parts::take,
+    Aggregate, Appended, EventError, Position, Snapshot, StreamId, backend::DynCheckpointStore, parts::take,
     stamp::Fingerprint, telemetry,
 };
 

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{Case, Fixture, error_kind, expect_ok, new_events, stream_id, with_timeout};
-use crate::{AppendError, Checkpoint, CommandId, ErrorKind};
+use crate::{AppendError, Checkpoint, CommandId, ErrorKind, Polling};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
@@ -52,7 +52,8 @@ async fn after_the_end_nothing_is_taken(fixture: Fixture) {
 
 async fn closing_reaches_waiting_callers(fixture: Fixture) {
     let store = Arc::clone(&fixture.store);
-    let mut waiting = tokio::spawn(async move { store.news(&Checkpoint::default()).await });
+    let mut waiting =
+        tokio::spawn(async move { store.news(&Checkpoint::default(), Polling::default()).await });
     // The store is empty, so the call is still waiting when the store is closed.
     assert!(
         tokio::time::timeout(Duration::from_millis(10), &mut waiting)

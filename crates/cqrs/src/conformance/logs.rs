@@ -16,7 +16,7 @@ use std::{
 use tokio::{sync::oneshot, task::JoinSet};
 
 use super::{Case, Fixture, LogEntry, TIMEOUT, expect_ok, new_events, stream_id, with_timeout};
-use crate::{Checkpoint, DynStore, Position};
+use crate::{Checkpoint, DynStore, Polling, Position};
 
 /// How long an append is delayed.
 const APPEND_DELAY: Duration = Duration::from_millis(200);
@@ -220,10 +220,20 @@ async fn an_append_that_is_held_open_is_missed_by_no_reader(fixture: Fixture) {
 /// `news` waits until the store has events behind the given checkpoint.
 async fn news_come_at_once_when_there_are_any(fixture: Fixture) {
     let first = fixture.append("a", 0, &["1"]).await.position;
-    expect_ok(with_timeout("news", fixture.store.news(&Checkpoint::default())).await);
+    expect_ok(
+        with_timeout(
+            "news",
+            fixture.store.news(&Checkpoint::default(), Polling::default()),
+        )
+        .await,
+    );
     let last = fixture.append("a", 1, &["2"]).await.position;
-    expect_ok(with_timeout("news", fixture.store.news(&first.into())).await);
-    let none = tokio::time::timeout(Duration::from_millis(20), fixture.store.news(&last.into())).await;
+    expect_ok(with_timeout("news", fixture.store.news(&first.into(), Polling::default())).await);
+    let none = tokio::time::timeout(
+        Duration::from_millis(20),
+        fixture.store.news(&last.into(), Polling::default()),
+    )
+    .await;
     assert!(none.is_err(), "there are no new events");
 }
 
@@ -234,7 +244,7 @@ async fn assert_append_wakes_reader(fixture: &Fixture, writer: &Arc<dyn DynStore
         let store = Arc::clone(&fixture.store);
         let before = seen.clone();
         // The yield lets the reader begin to wait before the append.
-        let waiting = tokio::spawn(async move { store.news(&before).await });
+        let waiting = tokio::spawn(async move { store.news(&before, Polling::default()).await });
         tokio::task::yield_now().await;
 
         // Five streams take turns, so each is at version `round / 5`.

@@ -6,7 +6,10 @@
 use futures_util::future::join_all;
 
 use super::{Case, Fixture, Text, expect_ok, stream_id};
-use crate::{Aggregate, Aggregates, Batch, Capability, CommandId, Metadata, NewEvents};
+use crate::{
+    Aggregate, Aggregates, CommandId, Metadata, NewEvents,
+    backend::{Batch, Capability},
+};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

@@ -12,8 +12,9 @@ use super::{
     writers::{Count, Counted, Counter, LimitReached},
 };
 use crate::{
-    Aggregates, Checkpoint, CheckpointStore, CommandError, CommandIds, DynCheckpointStore, EventError,
-    EventHandler, HandlerError, HandlerResult, Projection, Reactor, Recorded, Register, Result, View,
+    Aggregates, Checkpoint, CommandError, CommandIds, EventError, EventHandler, HandlerError, HandlerResult,
+    Projection, Reactor, Recorded, Result, View,
+    backend::{CheckpointStore, DynCheckpointStore, Register},
 };
 
 pub(super) fn cases() -> Vec<Case> {

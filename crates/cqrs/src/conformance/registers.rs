@@ -6,7 +6,10 @@ use std::sync::Arc;
 use tokio::task::JoinSet;
 
 use super::{Case, Fixture, error_kind, expect_ok, with_timeout};
-use crate::{DynCheckpointStore, ErrorKind, Register, Retry};
+use crate::{
+    ErrorKind, Retry,
+    backend::{DynCheckpointStore, Register},
+};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

@@ -17,10 +17,11 @@ use super::{
     writers::{Counted, LimitReached},
 };
 use crate::{
-    Aggregate, Aggregates, AppendError, Appended, Batch, Capability, Checkpoint, CheckpointStore,
-    CommandError, CommandId, CommandIds, ErrorKind, EventError, EventHandler, EventStore, Feed,
-    HandlerResult, Memory, NewEvents, Position, Projection, Reactor, Recorded, Result, Snapshot, StreamId,
-    View, stamp::Base,
+    Aggregate, Aggregates, AppendError, Appended, Checkpoint, CommandError, CommandId, CommandIds, ErrorKind,
+    EventError, EventHandler, EventStore, Feed, HandlerResult, Memory, NewEvents, Polling, Position,
+    Projection, Reactor, Recorded, Result, Snapshot, StreamId, View,
+    backend::{Batch, Capability, CheckpointStore, DynCheckpointStore},
+    stamp::Base,
 };
 
 pub(super) fn cases() -> Vec<Case> {
@@ -351,10 +352,14 @@ impl Feed for Restorable {
         Ok(batch.build(true))
     }
 
-    async fn news(&self, _: &Checkpoint) -> Result<()> {
+    async fn news(&self, _: &Checkpoint, _: Polling) -> Result<()> {
         // A wait on one of the stores would miss the switch.
         tokio::time::sleep(TIMEOUT / 1_000).await;
         Ok(())
+    }
+
+    fn known_end(&self, _: u32) -> Option<u64> {
+        None
     }
 
     async fn health(&self) -> Result<()> {
@@ -382,5 +387,9 @@ impl EventStore for Restorable {
 
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         self.current().find(stream, command).await
+    }
+
+    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
+        None
     }
 }

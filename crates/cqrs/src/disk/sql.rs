@@ -9,7 +9,11 @@
 
 use backends::rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension as _, Row, params};
 
-use crate::{AppendError, Appended, Batch, CommandId, NewEvents, Position, Register, memory::command_end};
+use crate::{
+    AppendError, Appended, CommandId, NewEvents, Position,
+    backend::{Batch, Register},
+    memory::command_end,
+};
 
 /// The key `event` of a row is `log * LOG_STRIDE + number`, so the events of a log are adjacent. Numbers
 /// count from 1.

@@ -23,7 +23,8 @@ use parking_lot::Mutex;
 
 use super::sql;
 use crate::{
-    Batch, BoxFuture, DiskStore, EventError, Follower, Recorded,
+    DiskStore, EventError, Follower, Recorded,
+    backend::{Batch, BoxFuture},
     follower::{EventSink, Round},
     progress::{Pass, Progress, TooManyParked},
     telemetry,

@@ -17,32 +17,30 @@ const LINGER: Duration = Duration::from_millis(1);
 const AWAITED_STANDBY_POLL: Duration = Duration::from_millis(50);
 const STANDBY_POLL: Duration = Duration::from_secs(1);
 
-tokio::task_local! {
-    /// Tells the store how often the reader that is waiting in `Feed::news` wants it to poll. Unlike an
-    /// argument, this also gets through the wrappers that users have written around a store.
-    pub(crate) static POLLING: Polling;
-}
-
-#[derive(Clone, Copy)]
-pub(crate) struct Polling {
+/// How often [`Feed::news`](crate::Feed::news) asks a server for the events of other processes.
+///
+/// The default is every 50 ms. A view or reactor that has been idle for a while may ask less often, up to its
+/// [`idle_poll_interval`](crate::View::idle_poll_interval).
+#[derive(Clone, Copy, Debug)]
+pub struct Polling {
     idle_since: Instant,
     max_interval: Duration,
 }
 
-impl Polling {
-    pub(super) fn new() -> Self {
+impl Default for Polling {
+    fn default() -> Self {
         Self {
             idle_since: Instant::now(),
             max_interval: POLL_INTERVAL,
         }
     }
+}
 
-    /// The delay before the next poll. It is the time since the last event, so it doubles with each poll.
-    #[cfg_attr(
-        not(any(feature = "redis", feature = "scylla", feature = "postgres")),
-        expect(dead_code, reason = "only these stores poll")
-    )]
-    pub(crate) fn interval(&self) -> Duration {
+impl Polling {
+    /// Returns the delay before the next poll. Call this after each poll, because the delay grows with the time
+    /// since the reader's last event.
+    #[must_use]
+    pub fn interval(&self) -> Duration {
         self.idle_since
             .elapsed()
             .max(POLL_INTERVAL)
@@ -80,9 +78,9 @@ impl Inner {
         let polling = if may_be_idle {
             *self.polling.lock()
         } else {
-            Polling::new()
+            Polling::default()
         };
-        POLLING.scope(polling, self.feed.news(seen)).await
+        self.feed.news(seen, polling).await
     }
 
     /// Returns when a caller starts to wait for a reader that polls less often than usual.

@@ -10,7 +10,8 @@ use backends::Result;
 use tokio::sync::Notify;
 
 use crate::{
-    Batch, BoxFuture, Checkpoint,
+    Checkpoint,
+    backend::{Batch, BoxFuture},
     notifier::Notifier,
     progress::{Pass, Progress},
 };

@@ -21,7 +21,7 @@ use serde_json::value::RawValue;
 const UNKNOWN_TAG: &str = "\0";
 
 /// Decodes `payload` as the only variant for which `has_kind` holds. `variant` is its name in Rust.
-pub(super) fn decode_renamed<E: DeserializeOwned>(
+pub(crate) fn decode_renamed<E: DeserializeOwned>(
     payload: &[u8],
     variant: &str,
     has_kind: impl Fn(&E) -> bool,

@@ -9,7 +9,7 @@
 use rdkafka::message::Headers;
 
 use super::record::{headers, parse, write};
-use crate::{Batch, Recorded};
+use crate::{Recorded, backend::Batch};
 
 /// A record is refused, or gives events that are written again without a change.
 ///

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use rdkafka::ClientConfig;
 
 use super::partition::{Partition, blocking, first_number, last_number};
-use crate::Batch;
+use crate::backend::Batch;
 
 /// The maximum number of idle consumers. A read model that is rebuilt needs one for each shard.
 const MAX_IDLE: usize = 64;

@@ -15,7 +15,7 @@
 use backends::rdkafka_0_39::Record;
 use rdkafka::message::{BorrowedMessage, Header, OwnedHeaders};
 
-use crate::{Batch, Recorded, metadata::list, parts::take};
+use crate::{Recorded, backend::Batch, metadata::list, parts::take};
 
 const FORMAT: u8 = 1;
 const METADATA_HEADER: &str = "metadata1";

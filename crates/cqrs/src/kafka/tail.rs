@@ -18,7 +18,7 @@ use super::{
     partition::{damaged, first_number, is_harmless, last_number},
     record,
 };
-use crate::{Batch, Checkpoint, notifier::Notifier};
+use crate::{Checkpoint, backend::Batch, notifier::Notifier};
 
 /// The size of the events that are kept in memory for each shard, in bytes. The last record is always kept.
 const MAX_KEPT_BYTES: usize = 2 << 20;

@@ -6,7 +6,8 @@
 use std::{mem, sync::Arc};
 
 use crate::{
-    Batch, Kind,
+    Kind,
+    backend::Batch,
     batch::{Chunk, EventPosition, Record},
 };
 

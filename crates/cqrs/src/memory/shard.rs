@@ -13,7 +13,8 @@ use hashbrown::{HashMap, HashTable};
 
 use super::{BACKEND, closed, command_end, log::Log};
 use crate::{
-    AppendError, Appended, Batch, CommandId, NewEvents, Position, StreamId, stamp::Base, stream_id::hash_of,
+    AppendError, Appended, CommandId, NewEvents, Position, StreamId, backend::Batch, stamp::Base,
+    stream_id::hash_of,
 };
 
 /// The distance of the marks in a stream, in versions. Reads of long streams start at a mark.

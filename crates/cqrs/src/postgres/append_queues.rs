@@ -13,7 +13,10 @@
 use std::{collections::VecDeque, hash::Hash, sync::Arc, time::Duration};
 
 use backends::{
-    __private::postgres::batches::{self, BatchQueue, Executor, may_be_caused_by_one_job},
+    __private::postgres::{
+        batches::{self, BatchQueue, Executor, may_be_caused_by_one_job},
+        is_rejected,
+    },
     Error, ErrorKind, Result,
 };
 use parking_lot::Mutex;
@@ -188,7 +191,7 @@ async fn serve(inner: &Inner, shard: u32, jobs: Vec<PendingAppend>) {
                     respond(inner, job, response);
                 }
             }
-            Err(error) if error.kind() == ErrorKind::Invalid && jobs.len() > 1 => {
+            Err(error) if is_rejected(&error) && jobs.len() > 1 => {
                 let second_half = jobs.split_off(jobs.len() / 2);
                 batches.extend([second_half, jobs]);
             }

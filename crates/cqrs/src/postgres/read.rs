@@ -18,7 +18,7 @@ use super::{
     BACKEND, Inner, SERVER_RUN_ID,
     read_query::{ReadQuery, unsigned_column},
 };
-use crate::{Batch, StreamId};
+use crate::{StreamId, backend::Batch};
 
 /// A reader of a shard that is further behind than this many events does not share its statement. Its rows would
 /// delay the others, and the server works on separate statements in parallel.

@@ -136,7 +136,7 @@ impl Term {
             let _permit = self.wait_for_permit(&event).await;
             if let Err(failure) = self.call(&recorded, attempt).await {
                 return self.update(|state| {
-                    if let NextAttempt::After(_) | NextAttempt::NotBefore(_) = failure.next_attempt {
+                    if let NextAttempt::NotBefore(_) = failure.next_attempt {
                         state.postponed_at = Instant::now();
                     }
                     if state.schedule.remove(&event) {
@@ -227,7 +227,7 @@ impl Term {
                 attempt.failures = attempt.failures.saturating_add(1);
                 BACKOFF.after(attempt.failures - 1).pause()
             }
-            NextAttempt::After(delay) | NextAttempt::NotBefore(delay) => {
+            NextAttempt::NotBefore(delay) => {
                 attempt.postponements = attempt.postponements.saturating_add(1);
                 // Without any delay, a handler that always postpones would keep a CPU busy.
                 delay.max(Duration::from_millis(1))
@@ -383,7 +383,7 @@ impl Term {
             return Ok(());
         };
 
-        if let NextAttempt::After(_) | NextAttempt::NotBefore(_) = failure.next_attempt
+        if let NextAttempt::NotBefore(_) = failure.next_attempt
             && let Some(max) = settings.max_postponements
             && attempt.postponements >= max
         {

@@ -1,13 +1,10 @@
 //! What a reactor calls for each event, and what its result means.
 
-use std::{error::Error, fmt::Display, iter, time::Duration};
+use std::{fmt::Display, time::Duration};
 
-use backends::{HandlerError, HandlerResult};
+use backends::{HandlerError, HandlerResult, RetryClass};
 
-use crate::{BoxFuture, CommandId, EventError, Position, Recorded};
-
-/// How many sources of an error are looked at. A faulty error may be its own source.
-const MAX_SOURCES: usize = 64;
+use crate::{CommandId, Position, Recorded, backend::BoxFuture};
 
 /// The side effect that a [`Reactor`](crate::Reactor) runs for each event, such as publishing a message or sending a
 /// command to another aggregate.
@@ -41,7 +38,7 @@ pub trait EventHandler: Send + Sync + 'static {
     /// | if the handler | the event |
     /// |---|---|
     /// | returns an error [with a delay](HandlerError::with_retry_after) | is retried after the delay, even across restarts, [up to an optional limit](crate::ReactorBuilder::max_postponements) |
-    /// | returns a [permanent](HandlerError::permanent) error, a rejected command or an [`EventError`], or panics | [parks](crate::Parked) its stream |
+    /// | returns a [permanent](HandlerError::permanent) error, a rejected command or an [`EventError`](crate::EventError), or panics | [parks](crate::Parked) its stream |
     /// | returns any other error | is retried until it succeeds, with a backoff of up to 5 s |
     fn handle(&self, event: &Recorded<'_>, ids: CommandIds<'_>)
     -> impl Future<Output = HandlerResult> + Send;
@@ -104,24 +101,22 @@ impl CommandIds<'_> {
 }
 
 /// A handler of any type.
-pub(crate) trait DynHandler: Send + Sync + 'static {
+pub(super) trait DynHandler: Send + Sync + 'static {
     fn call<'a>(&'a self, event: &'a Recorded<'a>, ids: CommandIds<'a>)
     -> BoxFuture<'a, Result<(), Failure>>;
 }
 
 /// A failed attempt at an event.
-pub(crate) struct Failure {
-    pub(crate) reason: String,
-    pub(crate) next_attempt: NextAttempt,
+pub(super) struct Failure {
+    pub(super) reason: String,
+    pub(super) next_attempt: NextAttempt,
 }
 
 /// When an event that has failed is handled again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NextAttempt {
+pub(super) enum NextAttempt {
     /// After a pause that grows with each failure.
     AfterBackoff,
-    /// After the delay that the handler has named, or in the next round if that comes first.
-    After(Duration),
     /// After the delay that the handler has named, which is stored and which rounds respect.
     NotBefore(Duration),
     /// When an operator asks for it, or after a start.
@@ -129,7 +124,7 @@ pub(crate) enum NextAttempt {
 }
 
 impl Failure {
-    pub(crate) fn new(reason: impl Display, next_attempt: NextAttempt) -> Self {
+    pub(super) fn new(reason: impl Display, next_attempt: NextAttempt) -> Self {
         Self {
             reason: reason.to_string(),
             next_attempt,
@@ -139,17 +134,10 @@ impl Failure {
 
 impl From<HandlerError> for Failure {
     fn from(error: HandlerError) -> Self {
-        // An event that cannot be read stays so until another release comes.
-        let outermost: &(dyn Error + 'static) = error.get_ref();
-        let is_unreadable = iter::successors(Some(outermost), |&cause| cause.source())
-            .take(MAX_SOURCES)
-            .any(<dyn Error>::is::<EventError>);
-
-        // A delay takes precedence, as for the consumer of a stream.
-        let next_attempt = match error.retry_after() {
-            Some(delay) => NextAttempt::NotBefore(delay),
-            None if error.is_permanent() || is_unreadable => NextAttempt::OnRequest,
-            None => NextAttempt::AfterBackoff,
+        let next_attempt = match error.class() {
+            RetryClass::Postponed(delay) | RetryClass::NotSent { delay, .. } => NextAttempt::NotBefore(delay),
+            RetryClass::Refused | RetryClass::Permanent => NextAttempt::OnRequest,
+            _ => NextAttempt::AfterBackoff,
         };
         Self::new(error, next_attempt)
     }

@@ -3,20 +3,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{__private::outage::Outage, Backoff, Error, ErrorKind, Result};
+use backends::{__private::outage::Outage, Backoff, ErrorKind, Result};
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
     sync::{Notify, watch},
-    time::{Instant, timeout},
+    time::{Instant, sleep},
 };
 
-use crate::{CommandId, DynCheckpointStore, follower::AbortOnDrop, telemetry};
+use crate::{CommandId, backend::DynCheckpointStore, follower::AbortOnDrop, telemetry};
 
 mod rule;
 
-pub(super) use rule::{ALL_REVISIONS, LeaseState, Role};
 use rule::{Decision, Record};
+pub(super) use rule::{LeaseState, Role};
 
 /// The delays between reads. The first is short, because the owner is often about to release the lease.
 const FIRST_DELAY: Duration = Duration::from_millis(5);
@@ -33,7 +33,6 @@ struct Inner {
     name: String,
     checkpoints: Arc<dyn DynCheckpointStore>,
     state: watch::Sender<LeaseState>,
-    claim_changed: Notify,
     /// Notified when the role or the term changes.
     wake: Arc<Notify>,
     /// The failed requests, with times since `started_at`.
@@ -42,22 +41,18 @@ struct Inner {
 }
 
 impl Lease {
-    /// Acquires the lease if it is free, and keeps trying to get or hold it in the background. Read
-    /// `progress_revision` before this call.
+    /// Acquires the lease if it is free, and keeps trying to get or hold it in the background.
     pub(super) async fn start(
         reactor: &str,
         checkpoints: Arc<dyn DynCheckpointStore>,
         duration: Duration,
-        claim: u64,
-        progress_revision: u64,
         wake: Arc<Notify>,
     ) -> Self {
         let id = CommandId::unique().0;
         let inner = Arc::new(Inner {
             name: format!("reactor-lease/{reactor}"),
             checkpoints,
-            state: watch::Sender::new(LeaseState::new(Record { id, duration, claim }, progress_revision)),
-            claim_changed: Notify::new(),
+            state: watch::Sender::new(LeaseState::new(Record { id, duration })),
             wake,
             outage: Outage::default(),
             started_at: Instant::now(),
@@ -69,7 +64,7 @@ impl Lease {
         let shared = Arc::clone(&inner);
         let task = tokio::spawn(async move {
             loop {
-                let _ = timeout(delay, shared.claim_changed.notified()).await;
+                sleep(delay).await;
                 (revision, delay) = shared.step(revision, &mut backoff).await;
             }
         });
@@ -96,33 +91,6 @@ impl Lease {
                 .term()
                 .map(|_| "the lease was not renewed in time".to_owned()),
         }
-    }
-
-    /// Keeps new instances from taking over until the progress has this revision. Fails if `term` is over, or
-    /// if the lease cannot be written. Cancel safe.
-    pub(super) async fn claim(&self, term: u64, revision: u64) -> Result<()> {
-        if self
-            .inner
-            .state
-            .send_if_modified(|state| state.set_claim(revision))
-        {
-            self.inner.claim_changed.notify_one();
-        }
-
-        let is_decided =
-            |state: &LeaseState| state.is_claim_stored || state.error.is_some() || state.term() != Some(term);
-        let _ = self.watch().wait_for(is_decided).await;
-
-        let state = self.state();
-        if state.is_claim_stored && state.term() == Some(term) {
-            return Ok(());
-        }
-        let cause = state
-            .error
-            .as_deref()
-            .unwrap_or("another instance has taken over");
-        let text = format!("cannot renew the lease: {cause}");
-        Err(Error::new(ErrorKind::Unavailable, "reactor", "claim", text))
     }
 
     /// Gives the lease up permanently, so that another instance does not have to wait for it to expire.

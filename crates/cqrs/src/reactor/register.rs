@@ -9,7 +9,8 @@ use std::sync::Arc;
 use backends::{Error, ErrorKind, Result};
 
 use crate::{
-    Checkpoint, DynCheckpointStore, DynFeed, Recorded,
+    Checkpoint, Recorded,
+    backend::{DynCheckpointStore, DynFeed},
     parts::take,
     progress::{Progress, put_text, take_text},
     stamp::short_stamp,

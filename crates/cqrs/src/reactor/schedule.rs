@@ -124,7 +124,7 @@ impl Schedule {
         self.change = self.change.max(change);
     }
 
-    pub(super) fn has_work(&self) -> bool {
+    fn has_work(&self) -> bool {
         !self.new.events.is_empty() || !self.lanes.is_empty()
     }
 

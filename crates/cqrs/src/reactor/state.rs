@@ -8,7 +8,10 @@ use std::{
     },
 };
 
-use backends::{__private::health, Error, ErrorKind, Result};
+use backends::{
+    __private::{excerpt, health},
+    Error, ErrorKind, Result,
+};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore},
@@ -24,7 +27,8 @@ use super::{
     upgrade::find_inherited,
 };
 use crate::{
-    Batch, BoxFuture, Checkpoint, DynFeed,
+    Checkpoint,
+    backend::{Batch, BoxFuture, DynFeed},
     follower::{EventSink, Round, Signals, Turn},
     progress::{Pass, Progress},
     requests::Requests,
@@ -67,16 +71,7 @@ pub(super) struct Context {
 }
 
 impl Context {
-    /// See [`Lease::claim`]. Most owners claim all revisions from the start, which saves these writes.
-    pub(super) async fn claim(&self, term: u64, revision: u64) -> Result<()> {
-        if self.settings.claims_only_for_work {
-            self.lease.claim(term, revision).await?;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn write(&self, term: u64, claim: u64, stored: &mut StoredProgress) -> Result<()> {
-        self.claim(term, claim).await?;
+    pub(super) async fn write(&self, stored: &mut StoredProgress) -> Result<()> {
         self.register.save(stored).await?;
         self.writes.succeeded();
         Ok(())
@@ -101,7 +96,7 @@ impl ReactorState {
     pub(super) fn standby_error(&self) -> Error {
         let text = format!(
             "this instance of the reactor {} is on standby: use the active instance, which holds the lease",
-            self.context.settings.name
+            excerpt(&self.context.settings.name)
         );
         Error::new(ErrorKind::Unavailable, "reactor", "operate", text)
     }
@@ -123,12 +118,15 @@ impl ReactorState {
 
     /// Moves the stored progress back to `seen`. The follower then starts a new term from there.
     pub(super) async fn rewind(&self, seen: &Checkpoint) -> Result<()> {
-        let (context, term) = (&*self.context, self.term()?.number);
+        let context = &*self.context;
+
+        // Only the owner may write the progress.
+        self.term()?;
         self.stop_term();
 
         let mut stored = context.register.load().await?;
         stored.rewind(&*context.feed, seen).await?;
-        context.write(term, stored.revision + 1, &mut stored).await?;
+        context.write(&mut stored).await?;
         *context.published.lock() = stored.progress;
         Ok(())
     }
@@ -188,7 +186,7 @@ impl ReactorState {
         // This is stored before any call starts, so that every later owner gives each event the same ids.
         if stored.is_from_earlier_release {
             stored.inherited = find_inherited(&*context.feed, stored.progress.seen()).await?;
-            context.write(number, stored.revision + 1, &mut stored).await?;
+            context.write(&mut stored).await?;
         }
 
         let (stamps, round) = (stored.stamps.clone(), stored.progress.round());
@@ -216,7 +214,8 @@ impl ReactorState {
         if has_aborted_calls {
             let ReactorBuilder { name, drain, .. } = &context.settings;
             let text = format!(
-                "the reactor {name} aborted handlers that were still running after {drain:?}: their events will be redelivered"
+                "the reactor {} aborted handlers that were still running after {drain:?}: their events will be redelivered",
+                excerpt(name)
             );
             return Err(Error::new(ErrorKind::Timeout, "reactor", "close", text));
         }

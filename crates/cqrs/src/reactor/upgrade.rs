@@ -7,7 +7,7 @@
 
 use backends::{ErrorKind, Result};
 
-use crate::{Checkpoint, DynFeed, follower::BATCH_SIZE, log_ends::find_ends, stamp::marked_stamp};
+use crate::{Checkpoint, backend::DynFeed, follower::BATCH_SIZE, log_ends::find_ends, stamp::marked_stamp};
 
 /// Returns the events that keep ids without a stamp. `seen` is the checkpoint of the earlier release.
 pub(super) async fn find_inherited(feed: &dyn DynFeed, seen: &Checkpoint) -> Result<Checkpoint> {

@@ -6,7 +6,10 @@
 use ::redis::Value;
 use backends::__private::redis::{number, numbers, text};
 
-use crate::{Appended, Batch, Checkpoint, Position, Register};
+use crate::{
+    Appended, Checkpoint, Position,
+    backend::{Batch, Register},
+};
 
 // The first number in a reply of `append.lua`.
 const APPENDED: u64 = 0;

@@ -19,7 +19,7 @@ use super::{
     stored_append::{self, StoredAppend},
     tables::Tables,
 };
-use crate::{Appended, Batch, CommandId, Position};
+use crate::{Appended, CommandId, Position, backend::Batch};
 
 /// The maximum number of concurrent transactions that write the entries of one batch.
 const MAX_TRANSACTIONS: usize = 32;

@@ -10,7 +10,7 @@ use ::scylla::statement::prepared::PreparedStatement;
 use backends::{Error, ErrorKind, Result, Retry};
 
 use super::{BACKEND, tables::Tables};
-use crate::{CommandId, Register, memory::revision_conflict};
+use crate::{CommandId, backend::Register, memory::revision_conflict};
 
 /// The maximum number of attempts at a write whose outcome is unknown.
 const MAX_ATTEMPTS: usize = 4;

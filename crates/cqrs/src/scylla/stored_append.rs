@@ -14,7 +14,7 @@
 //! metadata. Then come [`STAMP_MARKER`] and the stamp (8), if the append has one. All of this is within the
 //! length of the events.
 
-use crate::{BatchBuilder, CommandId, NewEvents, StreamId, metadata::list, parts::take};
+use crate::{CommandId, NewEvents, StreamId, backend::BatchBuilder, metadata::list, parts::take};
 
 const FORMAT: u8 = 1;
 /// The size of a stored command: its id, and the number of events up to its last one.

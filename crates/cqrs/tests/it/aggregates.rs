@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use cqrs::{
-    Aggregate, Aggregates, CheckpointStore, CommandError, CommandId, Error, ErrorKind, EventError, Memory,
-    NewEvents, Scenario, Snapshot, StreamId,
+    Aggregate, Aggregates, CommandError, CommandId, ErrorKind, EventError, Memory, NewEvents, Scenario,
+    Snapshot, StreamId, backend::CheckpointStore,
 };
 
 use crate::{
@@ -92,23 +92,6 @@ async fn a_command_tells_what_happened_and_where() {
 
     let error = accounts.execute("", BankCommand::Deposit(1)).await.unwrap_err();
     assert!(matches!(error, CommandError::Failed(error) if error.kind() == ErrorKind::Invalid));
-}
-
-#[test]
-fn a_refusal_and_a_broken_store_are_told_apart_by_other_crates() {
-    let refused: CommandError<&str> = CommandError::Refused("sold out");
-    assert!(Error::is_refusal(&refused));
-
-    let error = Error::from(refused);
-    assert_eq!(
-        (error.kind(), error.to_string()),
-        (ErrorKind::Invalid, "sold out (invalid)".to_owned())
-    );
-
-    let broken: CommandError<&str> =
-        Error::new(ErrorKind::Unavailable, "redis", "append", "no answer").into();
-    assert!(!Error::is_refusal(&broken));
-    assert_eq!(Error::from(broken).kind(), ErrorKind::Unavailable);
 }
 
 #[tokio::test]

@@ -6,8 +6,9 @@ use std::sync::{
 };
 
 use cqrs::{
-    Aggregates, AppendError, Appended, Batch, Capability, Checkpoint, CommandError, CommandId, Error,
-    ErrorKind, EventStore, Feed, Memory, Metadata, NewEvents, Result, StreamId,
+    Aggregates, AppendError, Appended, Checkpoint, CommandError, CommandId, Error, ErrorKind, EventStore,
+    Feed, Memory, Metadata, NewEvents, Polling, Result, StreamId,
+    backend::{Batch, Capability, DynCheckpointStore},
 };
 use testkit::SplitMix64;
 use tokio::task::JoinSet;
@@ -41,8 +42,12 @@ impl Feed for Doubtful {
         self.store.read_shard(shard, after, limit).await
     }
 
-    async fn news(&self, seen: &Checkpoint) -> Result<()> {
-        self.store.news(seen).await
+    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
+        self.store.news(seen, polling).await
+    }
+
+    fn known_end(&self, _: u32) -> Option<u64> {
+        None
     }
 
     async fn health(&self) -> Result<()> {
@@ -83,6 +88,10 @@ impl EventStore for Doubtful {
         } else {
             self.store.find(stream, command).await
         }
+    }
+
+    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
+        None
     }
 }
 

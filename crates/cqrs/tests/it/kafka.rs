@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backends::{Config, ErrorKind, Kafka};
-use cqrs::{Checkpoint, Feed, KafkaFeed};
+use cqrs::{Checkpoint, Feed, KafkaFeed, Polling};
 use rdkafka::mocking::MockCluster;
 use tokio::time::timeout;
 
@@ -22,12 +22,19 @@ async fn a_feed_reports_an_outage_for_as_long_as_it_lasts() {
 
     brokers.broker_down(1).unwrap();
     for _ in 0..4 {
-        let news = timeout(TIMEOUT, feed.news(&start)).await.unwrap();
+        let news = timeout(TIMEOUT, feed.news(&start, Polling::default()))
+            .await
+            .unwrap();
         assert_eq!(news.unwrap_err().kind(), ErrorKind::Unavailable);
     }
 
     // There are no events, so a call that reports nothing keeps waiting.
     brokers.broker_up(1).unwrap();
-    let silence = async { while timeout(Duration::from_secs(2), feed.news(&start)).await.is_ok() {} };
+    let silence = async {
+        while timeout(Duration::from_secs(2), feed.news(&start, Polling::default()))
+            .await
+            .is_ok()
+        {}
+    };
     timeout(TIMEOUT, silence).await.unwrap();
 }

@@ -9,8 +9,9 @@ use std::{
 };
 
 use cqrs::{
-    Aggregates, AppendError, Appended, Batch, Capability, Checkpoint, CheckpointStore, CommandId, Error,
-    EventStore, Feed, Memory, NewEvents, Position, Register, Result, Retry, StreamId,
+    Aggregates, AppendError, Appended, Checkpoint, CommandId, Error, EventStore, Feed, Memory, NewEvents,
+    Polling, Position, Result, Retry, StreamId,
+    backend::{Batch, Capability, CheckpointStore, Register},
 };
 use parking_lot::Mutex;
 use tokio::time::sleep;
@@ -105,8 +106,12 @@ impl Feed for Link {
         Ok(batch)
     }
 
-    async fn news(&self, seen: &Checkpoint) -> Result<()> {
-        self.store().news(seen).await
+    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
+        self.store().news(seen, polling).await
+    }
+
+    fn known_end(&self, _: u32) -> Option<u64> {
+        None
     }
 
     async fn health(&self) -> Result<()> {
@@ -137,6 +142,10 @@ impl EventStore for Link {
 
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         self.store().find(stream, command).await
+    }
+
+    fn registers(&self) -> Option<Arc<dyn cqrs::backend::DynCheckpointStore>> {
+        None
     }
 }
 

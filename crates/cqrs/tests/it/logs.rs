@@ -1,10 +1,10 @@
 //! The log messages that explain why a message was not sent.
 
-#![expect(deprecated, reason = "these tests also cover `Reaction`")]
-
 use std::sync::atomic::Ordering;
 
-use cqrs::{Aggregates, CommandIds, Error, ErrorKind, Memory, Reaction, Reactor, Recorded, Result, View};
+use cqrs::{
+    Aggregates, CommandIds, Error, ErrorKind, EventHandler, HandlerResult, Memory, Reactor, Recorded, View,
+};
 use parking_lot::Mutex;
 use testkit::Log;
 
@@ -17,8 +17,8 @@ use crate::{
 #[derive(Default)]
 struct Mails(Mutex<u32>);
 
-impl Reaction for Mails {
-    async fn react(&self, _: &Recorded<'_>, _: CommandIds<'_>) -> Result<()> {
+impl EventHandler for Mails {
+    async fn handle(&self, _: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
         *self.0.lock() += 1;
 
         let kind = if *self.0.lock() <= 2 {
@@ -27,7 +27,7 @@ impl Reaction for Mails {
             ErrorKind::Invalid
         };
 
-        Err(Error::new(kind, "mail", "send", "no such mailbox"))
+        Err(Error::new(kind, "mail", "send", "no such mailbox").into())
     }
 }
 
@@ -35,7 +35,8 @@ impl Reaction for Mails {
 async fn failures_are_logged_with_the_stream_the_position_and_the_reason() {
     let log = Log::of("cqrs");
     let store = Memory::new();
-    let reactor = Reactor::start("mails", &store, &store, Mails::default())
+    let reactor = Reactor::builder("mails")
+        .start(&store, &store, Mails::default())
         .await
         .unwrap();
     let accounts = Aggregates::<Account, _>::new(&store);
@@ -66,7 +67,9 @@ async fn each_attempt_runs_in_a_span_with_the_traceparent_of_its_event() {
     let accounts = Aggregates::<Account, _>::new(&store).with_metadata(&metadata);
     let done = accounts.execute("alice", BankCommand::Deposit(1)).await.unwrap();
 
-    let reactor = Reactor::start("mails", &store, &store, Mails::default()).await;
+    let reactor = Reactor::builder("mails")
+        .start(&store, &store, Mails::default())
+        .await;
     reactor.unwrap().wait(done.position, SOON).await.unwrap_err();
 
     let spans = log.spans();
@@ -100,7 +103,9 @@ async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
 
     let link = Link::default();
     let view = View::follow(&link, Balances::default());
-    let reactor = Reactor::start("mails", &link, &link, Mails::default()).await;
+    let reactor = Reactor::builder("mails")
+        .start(&link, &link, Mails::default())
+        .await;
     tokio::time::sleep(MINUTE).await;
     assert!(log.events().is_empty());
 

@@ -4,6 +4,7 @@
 mod aggregates;
 mod bank;
 mod doubt;
+mod errors;
 #[cfg(feature = "rusqlite-0_39")]
 mod extended {
     mod kills;

@@ -1,7 +1,5 @@
 //! Reactions to events: messages that are published in order, and commands that are executed once.
 
-#![expect(deprecated, reason = "these tests also cover `Reaction`")]
-
 use std::{
     collections::HashMap,
     sync::{
@@ -12,8 +10,8 @@ use std::{
 };
 
 use cqrs::{
-    Aggregates, Checkpoint, CommandError, CommandIds, Error, ErrorKind, Memory, Reaction, Reactor, Recorded,
-    Result,
+    Aggregates, Checkpoint, CommandError, CommandIds, Error, ErrorKind, EventHandler, HandlerResult, Memory,
+    Reactor, Recorded,
 };
 use parking_lot::Mutex;
 use testkit::SplitMix64;
@@ -50,11 +48,11 @@ impl Broker {
     }
 }
 
-impl Reaction for Broker {
-    async fn react(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> Result<()> {
+impl EventHandler for Broker {
+    async fn handle(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
         // Stands for a round trip.
         tokio::time::sleep(Duration::from_millis(1)).await;
-        let refused = |kind| Err(Error::new(kind, "broker", "publish", "not now"));
+        let refused = |kind| Err(Error::new(kind, "broker", "publish", "not now").into());
 
         if Instant::now() < self.refuses_until {
             return refused(ErrorKind::Unavailable);
@@ -79,7 +77,8 @@ async fn what_a_broker_refuses_for_a_minute_is_published_in_order() {
     let store = Memory::new();
     let accounts = Aggregates::<Account, _>::new(&store);
     let broker = Broker::new(Duration::from_secs(60));
-    let reactor = Reactor::start("broker", &store, &store, broker.clone())
+    let reactor = Reactor::builder("broker")
+        .start(&store, &store, broker.clone())
         .await
         .unwrap();
 
@@ -117,7 +116,8 @@ async fn a_reactor_goes_on_where_it_was_and_keeps_what_it_has_parked() {
     broker.refuses_b.store(true, Ordering::Relaxed);
 
     for round in 1..=3 {
-        let reactor = Reactor::start("broker", &store, &store, broker.clone())
+        let reactor = Reactor::builder("broker")
+            .start(&store, &store, broker.clone())
             .await
             .unwrap();
 
@@ -142,7 +142,8 @@ async fn a_reactor_goes_on_where_it_was_and_keeps_what_it_has_parked() {
     assert!(broker.versions("account-b").is_empty());
 
     // Parked streams are retried once at each start, and by `replay`.
-    let reactor = Reactor::start("broker", &store, &store, broker.clone())
+    let reactor = Reactor::builder("broker")
+        .start(&store, &store, broker.clone())
         .await
         .unwrap();
     assert_eq!(reactor.replay().await.unwrap(), 1);
@@ -158,7 +159,8 @@ async fn a_start_handles_new_events_before_it_retries_what_is_parked() {
     let broker = Broker::new(Duration::ZERO);
     broker.refuses_b.store(true, Ordering::Relaxed);
 
-    let old = Reactor::start("broker", &store, &store, broker.clone())
+    let old = Reactor::builder("broker")
+        .start(&store, &store, broker.clone())
         .await
         .unwrap();
     let parked = accounts
@@ -173,7 +175,8 @@ async fn a_start_handles_new_events_before_it_retries_what_is_parked() {
     drop(old);
     broker.refuses_b.store(false, Ordering::Relaxed);
 
-    let new = Reactor::start("broker", &store, &store, broker.clone())
+    let new = Reactor::builder("broker")
+        .start(&store, &store, broker.clone())
         .await
         .unwrap();
     let next = accounts
@@ -194,7 +197,8 @@ async fn the_next_release_goes_on_with_what_the_last_one_has_parked() {
     let broker = Broker::new(Duration::ZERO);
     broker.refuses_b.store(true, Ordering::Relaxed);
 
-    let old = Reactor::start("broker", &store, &store, broker.clone())
+    let old = Reactor::builder("broker")
+        .start(&store, &store, broker.clone())
         .await
         .unwrap();
     let mut last = accounts
@@ -214,7 +218,8 @@ async fn the_next_release_goes_on_with_what_the_last_one_has_parked() {
     }
 
     broker.refuses_b.store(false, Ordering::Relaxed);
-    let new = Reactor::start("broker", &store, &store, broker.clone())
+    let new = Reactor::builder("broker")
+        .start(&store, &store, broker.clone())
         .await
         .unwrap();
     new.wait(last, SOON).await.unwrap();
@@ -235,21 +240,16 @@ enum Trouble {
     Hangs,
 }
 
-impl Reaction for Hooks {
-    async fn react(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> Result<()> {
+impl EventHandler for Hooks {
+    async fn handle(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
         let trouble = self.down.lock().get(event.key()).copied();
         match trouble {
             Some(Trouble::Refused) => {
-                return Err(Error::new(
-                    ErrorKind::Unavailable,
-                    "hook",
-                    "post",
-                    "connection refused",
-                ));
+                return Err(Error::new(ErrorKind::Unavailable, "hook", "post", "connection refused").into());
             }
             Some(Trouble::Hangs) => {
                 tokio::time::sleep(Duration::from_secs(60)).await;
-                return Err(Error::new(ErrorKind::Timeout, "hook", "post", "no answer"));
+                return Err(Error::new(ErrorKind::Timeout, "hook", "post", "no answer").into());
             }
             None => {}
         }
@@ -275,7 +275,8 @@ async fn a_stream_that_fails_holds_up_no_other() {
         let acme = format!("acme-{round}");
         hooks.down.lock().insert(acme.clone(), trouble);
 
-        let reactor = Reactor::start("hooks", &store, &store, hooks.clone())
+        let reactor = Reactor::builder("hooks")
+            .start(&store, &store, hooks.clone())
             .await
             .unwrap();
         let first = accounts
@@ -305,7 +306,8 @@ async fn a_stream_that_fails_holds_up_no_other() {
 
         // A restart neither repeats nor skips events.
         drop(reactor);
-        let reactor = Reactor::start("hooks", &store, &store, hooks.clone())
+        let reactor = Reactor::builder("hooks")
+            .start(&store, &store, hooks.clone())
             .await
             .unwrap();
         hooks.down.lock().clear();
@@ -339,8 +341,8 @@ struct Slow {
     calls: Arc<Mutex<Vec<Instant>>>,
 }
 
-impl Reaction for Slow {
-    async fn react(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> Result<()> {
+impl EventHandler for Slow {
+    async fn handle(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
         if event.key().starts_with("hung-") {
             return std::future::pending().await;
         }
@@ -370,7 +372,8 @@ async fn streams_that_start_after_a_timeout_get_their_own_time() {
 
     let start = Instant::now();
     let slow = Slow::default();
-    let reactor = Reactor::start("slow", &store, &store, slow.clone())
+    let reactor = Reactor::builder("slow")
+        .start(&store, &store, slow.clone())
         .await
         .unwrap();
     reactor.wait(last, Duration::from_secs(60)).await.unwrap();
@@ -392,16 +395,16 @@ struct Moody {
     taken: Arc<Mutex<HashMap<String, Vec<u64>>>>,
 }
 
-impl Reaction for Moody {
-    async fn react(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> Result<()> {
+impl EventHandler for Moody {
+    async fn handle(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
         let mood = self.random.lock().below(40);
         if mood == 0 {
             tokio::time::sleep(Duration::from_secs(20)).await;
         }
 
         match mood {
-            1..8 => return Err(Error::new(ErrorKind::Unavailable, "moody", "react", "not now")),
-            8..10 => return Err(Error::new(ErrorKind::Invalid, "moody", "react", "never")),
+            1..8 => return Err(Error::new(ErrorKind::Unavailable, "moody", "react", "not now").into()),
+            8..10 => return Err(Error::new(ErrorKind::Invalid, "moody", "react", "never").into()),
             _ => {}
         }
 
@@ -425,7 +428,10 @@ async fn whatever_fails_each_stream_is_done_once_and_in_its_order() {
             random: Mutex::new(SplitMix64(seed)),
             taken: Arc::clone(&taken),
         };
-        let reactor = Reactor::start("moody", &store, &store, moody).await.unwrap();
+        let reactor = Reactor::builder("moody")
+            .start(&store, &store, moody)
+            .await
+            .unwrap();
 
         let mut random = SplitMix64(!seed);
         let mut all = Checkpoint::default();
@@ -471,8 +477,8 @@ async fn whatever_fails_each_stream_is_done_once_and_in_its_order() {
 /// Reacts to each deposit with deposits to two bonus accounts.
 struct Bonus(Aggregates<Account>);
 
-impl Reaction for Bonus {
-    async fn react(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> Result<()> {
+impl EventHandler for Bonus {
+    async fn handle(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> HandlerResult {
         let Some(account) = event.key().strip_prefix("of-") else {
             return Ok(());
         };
@@ -486,7 +492,7 @@ impl Reaction for Bonus {
                     .await
                 {
                     Ok(_) | Err(CommandError::Refused(_)) => {}
-                    Err(CommandError::Failed(error)) => return Err(error),
+                    Err(CommandError::Failed(error)) => return Err(error.into()),
                     Err(_) => return Ok(()),
                 }
             }
@@ -520,7 +526,8 @@ async fn commands_that_follow_are_done_once_however_often_they_are_sent() {
 
     // Each reactor begins with the first event, as if the progress of the previous one had been lost.
     for _ in 0..3 {
-        let reactor = Reactor::start("bonus", &store, &Memory::new(), Bonus(accounts.clone()))
+        let reactor = Reactor::builder("bonus")
+            .start(&store, &Memory::new(), Bonus(accounts.clone()))
             .await
             .unwrap();
         reactor.wait(all.clone(), SOON).await.unwrap();

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use cqrs::{Aggregates, CommandError, CommandId, DynStore, EventStore, Feed, Memory, StreamId, View};
+use cqrs::{Aggregates, CommandId, DynStore, EventStore, Feed, Memory, StreamId, View};
 use testkit::answered;
 
 use crate::bank::{Account, Balances, BankCommand};
@@ -64,17 +64,4 @@ async fn a_bank_whose_store_is_chosen_at_run_time_serves_requests() {
     });
     assert_eq!(first.await.unwrap(), 1);
     assert_eq!(answered(deposit, bank).await, 7);
-}
-
-#[test]
-fn a_refused_command_stays_a_refusal_inside_of_anyhow() {
-    let is_refusal = |error: CommandError<&'static str>| {
-        let boxed: Box<dyn std::error::Error> = anyhow::Error::from(error).into();
-        cqrs::Error::wraps_refusal(&*boxed)
-    };
-
-    assert!(is_refusal(CommandError::Refused("sold out")));
-    assert!(!is_refusal(CommandError::Failed(cqrs::Error::transient(
-        "the store is down"
-    ))));
 }

@@ -1,7 +1,5 @@
 //! One read model on every storage, which is chosen by a string alone.
 
-#![expect(deprecated, reason = "these tests also cover `Reaction`")]
-
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},
@@ -10,7 +8,8 @@ use std::sync::{
 use backends::{Backend, Storage, conformance::names_separate};
 use bank::{Account, BankCommand, SOON};
 use cqrs::{
-    Aggregates, CommandIds, EventError, EventStore, Projection, Reaction, Reactor, Recorded, StreamId, View,
+    Aggregates, CommandIds, EventError, EventHandler, EventStore, HandlerResult, Projection, Reactor,
+    Recorded, StreamId, View,
 };
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
@@ -50,8 +49,8 @@ impl Projection for Count {
 #[derive(Clone, Default)]
 struct Mails(Arc<AtomicU64>);
 
-impl Reaction for Mails {
-    async fn react(&self, _: &Recorded<'_>, _: CommandIds<'_>) -> cqrs::Result<()> {
+impl EventHandler for Mails {
+    async fn handle(&self, _: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
         self.0.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -114,7 +113,7 @@ async fn records(text: &str) -> Result<(), Failed> {
                 .snapshots(&events, 100)
                 .build();
             let view = View::follow(&events, Count::default());
-            let reactor = Reactor::start("mails", &events, &events, mails).await?;
+            let reactor = Reactor::builder("mails").start(&events, &events, mails).await?;
 
             let Ok(done) = accounts.execute("ann", BankCommand::Deposit(5)).await else {
                 return Ok(0);

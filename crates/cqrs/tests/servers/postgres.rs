@@ -6,13 +6,13 @@
 use backends::{
     Config, Postgres,
     tokio_postgres_0_7::{
-        Value, column, postgres_error,
+        Phase, Value, column, postgres_error,
         tokio_postgres::{IsolationLevel, error::SqlState, types::Type},
     },
 };
 use cqrs::{
-    AppendError, Batch, Checkpoint, CommandId, Event, EventError, EventStore, Feed, Kind, NewEvents,
-    PostgresStore, Retry, StreamId,
+    AppendError, Checkpoint, CommandId, Event, EventError, EventStore, Feed, Kind, NewEvents, Polling,
+    PostgresStore, Retry, StreamId, backend::Batch,
 };
 use testkit::{Backend, Direction, Failed, FaultProxy, PostgresServer, Test, Trials, tests, unique};
 use tokio::{sync::watch, task::JoinSet};
@@ -117,7 +117,7 @@ async fn follow(store: PostgresStore, count: usize) -> Result<Vec<(String, u64)>
     let mut seen = Checkpoint::default();
     let mut events = Vec::new();
     while events.len() < count {
-        if store.news(&seen).await.is_err() {
+        if store.news(&seen, Polling::default()).await.is_err() {
             continue;
         }
 
@@ -171,7 +171,7 @@ async fn no_event_of_a_slow_writer_is_skipped(
                 let tx = connection
                     .transaction()
                     .await
-                    .map_err(|error| postgres_error("begin", error))?;
+                    .map_err(|error| postgres_error("begin", Phase::Statement, error))?;
 
                 // The transaction gets its id before it appends, and others commit meanwhile.
                 postgres
@@ -185,7 +185,7 @@ async fn no_event_of_a_slow_writer_is_skipped(
                 tokio::task::yield_now().await;
                 tx.commit()
                     .await
-                    .map_err(|error| postgres_error("commit", error))?;
+                    .map_err(|error| postgres_error("commit", Phase::Statement, error))?;
             }
 
             Ok::<_, cqrs::Error>(())
@@ -205,7 +205,7 @@ async fn no_event_of_a_slow_writer_is_skipped(
 async fn rows_and_events_commit_together(postgres: &Postgres, store: &PostgresStore) -> Result<(), Failed> {
     let register = async || {
         Ok::<_, Failed>(
-            cqrs::CheckpointStore::load(store, "sum")
+            cqrs::backend::CheckpointStore::load(store, "sum")
                 .await?
                 .map(|it| it.revision),
         )
@@ -279,7 +279,7 @@ async fn a_read_model_in_tables_counts_each_event_once(
                 if checkpoint.total() == STREAMS * EACH {
                     return;
                 }
-                store.news(&checkpoint).await.unwrap();
+                store.news(&checkpoint, Polling::default()).await.unwrap();
             }
         });
     }
@@ -506,7 +506,7 @@ impl Payments for Postgres {
         let tx = connection
             .transaction()
             .await
-            .map_err(|error| postgres_error("begin", error))?;
+            .map_err(|error| postgres_error("begin", Phase::Statement, error))?;
 
         let insert = format!("INSERT INTO payments VALUES ({writer})");
         self.query_in(&tx, "insert", &insert, &[]).await?;
@@ -515,7 +515,7 @@ impl Payments for Postgres {
         Ok(tx
             .commit()
             .await
-            .map_err(|error| postgres_error("commit", error))?)
+            .map_err(|error| postgres_error("commit", Phase::Statement, error))?)
     }
 }
 

@@ -3,20 +3,17 @@
 //! The *owner* rewrites the register at intervals. Another instance takes over if the register is free, or
 //! has not changed for the duration stored in it. No clocks are compared: the owner counts from before it
 //! sent a write, and the others from after they read it, so the owner always stops first.
-//!
-//! The owner also stores a *claim*: the revision that the progress will have when its work is finished. A new
-//! instance that finds the progress at that revision takes over without waiting. That is safe because the
-//! owner has to store a new claim before it starts more work, and that write then fails.
 
 use std::{sync::Arc, time::Duration};
 
 use backends::__private::lease::usable_until;
 use tokio::time::Instant;
 
-use crate::{Register, parts::take};
+use crate::{backend::Register, parts::take};
 
-/// The claim of an owner whose work has no known end.
-pub(crate) const ALL_REVISIONS: u64 = u64::MAX;
+/// The last field of a [`Record`], its *claim*. Version 0.1.12 takes a lease over without waiting if the progress has
+/// reached the revision in this field, so we write one that is never reached.
+const ALL_REVISIONS: u64 = u64::MAX;
 
 const FORMAT: u8 = 1;
 /// The longest lease that an owner asks for because the store is slow.
@@ -26,8 +23,6 @@ const MAX_STRETCHED: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(crate) struct LeaseState {
     pub(crate) role: Role,
-    /// Whether a write of the current claim has succeeded.
-    pub(super) is_claim_stored: bool,
     /// Why the last request failed, if it did.
     pub(super) error: Option<Arc<str>>,
     /// What this instance writes, with the configured duration.
@@ -39,8 +34,6 @@ pub(crate) struct LeaseState {
     write_time: Duration,
     /// The lease of another instance, and when it was first read.
     observed: Option<(Register, Instant)>,
-    /// The revision of the progress at startup. It is used only once, because a restore can set it back.
-    progress_revision: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,19 +55,17 @@ pub(super) enum Decision {
 }
 
 /// The value of the register, unless it is empty and therefore free: [`FORMAT`], the id (16 bytes), the
-/// duration in milliseconds (4) and the claim (8), little-endian. Version 0.1.2 does not know the claim.
+/// duration in milliseconds (4) and the claim (8), little-endian. A stored claim is ignored, and may be missing.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Record {
     pub(super) id: u128,
     pub(super) duration: Duration,
-    pub(super) claim: u64,
 }
 
 impl LeaseState {
-    pub(super) fn new(own: Record, progress_revision: u64) -> Self {
+    pub(super) fn new(own: Record) -> Self {
         Self {
             own,
-            progress_revision: Some(progress_revision),
             ..Self::default()
         }
     }
@@ -93,14 +84,6 @@ impl LeaseState {
             Role::Owner { term, until } if now < until => Some(term),
             _ => None,
         }
-    }
-
-    /// Returns whether the claim has changed, and therefore has to be written.
-    pub(super) const fn set_claim(&mut self, claim: u64) -> bool {
-        let has_changed = self.own.claim != claim;
-        self.own.claim = claim;
-        self.is_claim_stored &= !has_changed;
-        has_changed
     }
 
     /// Returns the record to write. The lease is longer on a slow store, or it would expire before each
@@ -124,12 +107,9 @@ impl LeaseState {
             until: usable_until(sent_at, record.duration),
         };
 
-        // The claim may have changed while the write was in flight.
-        self.is_claim_stored = record.claim == self.own.claim;
         self.written_revision = revision;
         self.write_time = now - sent_at;
         self.observed = None;
-        self.progress_revision = None;
         (record.duration / 3).saturating_sub(self.write_time)
     }
 
@@ -149,12 +129,6 @@ impl LeaseState {
             }
             return Decision::WriteOver { revision };
         }
-
-        let is_idle = |(record, progress): (Record, u64)| record.claim <= progress;
-        if record.zip(self.progress_revision).is_some_and(is_idle) {
-            return Decision::WriteOver { revision };
-        }
-        self.progress_revision = None;
 
         let duration = record.unwrap_or(self.own).duration;
         match duration.saturating_sub(now - self.observe(found, now)) {
@@ -185,7 +159,7 @@ impl Record {
         let mut value = vec![FORMAT];
         value.extend(self.id.to_le_bytes());
         value.extend(millis.to_le_bytes());
-        value.extend(self.claim.to_le_bytes());
+        value.extend(ALL_REVISIONS.to_le_bytes());
         value
     }
 
@@ -195,7 +169,6 @@ impl Record {
         Some(Self {
             id: take(&mut value).map(u128::from_le_bytes)?,
             duration: Duration::from_millis(take(&mut value).map(u32::from_le_bytes)?.into()),
-            claim: take(&mut value).map_or(ALL_REVISIONS, u64::from_le_bytes),
         })
     }
 }
@@ -210,11 +183,10 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// The lease of instance `id` lasts `10 * id` seconds.
-    fn record(id: u32, claim: u64) -> Record {
+    fn record(id: u32) -> Record {
         Record {
             id: id.into(),
             duration: 10 * id * SECOND,
-            claim,
         }
     }
 
@@ -225,9 +197,9 @@ mod tests {
 
     #[test]
     fn another_lease_is_taken_after_its_own_duration_without_a_renewal() {
-        let (mut state, start) = (LeaseState::new(record(1, 0), 0), Instant::now());
+        let (mut state, start) = (LeaseState::new(record(1)), Instant::now());
         let mut read = |revision, seconds: u32| {
-            let decision = state.on_read(stored(revision, record(2, 1)), start + seconds * SECOND);
+            let decision = state.on_read(stored(revision, record(2)), start + seconds * SECOND);
             (decision, state.role)
         };
 
@@ -238,17 +210,9 @@ mod tests {
     }
 
     #[test]
-    fn a_finished_claim_counts_only_at_startup() {
-        let (mut state, now) = (LeaseState::new(record(1, 0), 5), Instant::now());
-        let mut takes_over =
-            |claim| state.on_read(stored(1, record(2, claim)), now) == WriteOver { revision: 1 };
-        assert_eq!([5, 6, 5].map(&mut takes_over), [true, false, false]);
-    }
-
-    #[test]
     fn a_lease_counts_from_the_request_and_a_restore_ends_its_term() {
-        let (mut state, start) = (LeaseState::new(record(1, 0), 0), Instant::now());
-        state.on_write(record(1, 0), 5, start, start + 2 * SECOND);
+        let (mut state, start) = (LeaseState::new(record(1)), Instant::now());
+        state.on_write(record(1), 5, start, start + 2 * SECOND);
         assert_eq!(state.valid_term(start + 8 * SECOND), Some(1));
         assert_eq!(state.valid_term(start + 9 * SECOND), None);
         assert_eq!(state.next_record().duration, 12 * SECOND);
@@ -256,10 +220,10 @@ mod tests {
         // The first revision is from a renewal whose response was lost, and the second from a backup.
         for (revision, term) in [(6, 1), (4, 2)] {
             assert_eq!(
-                state.on_read(stored(revision, record(1, 0)), start),
+                state.on_read(stored(revision, record(1)), start),
                 WriteOver { revision }
             );
-            state.on_write(record(1, 0), revision + 1, start, start);
+            state.on_write(record(1), revision + 1, start, start);
             assert_eq!(state.term(), Some(term));
         }
     }

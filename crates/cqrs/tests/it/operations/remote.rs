@@ -3,8 +3,9 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use cqrs::{
-    AppendError, Appended, Batch, Capability, Checkpoint, CheckpointStore, CommandId, Error, ErrorKind,
-    EventStore, Feed, Memory, NewEvents, Register, Result, StreamId,
+    AppendError, Appended, Checkpoint, CommandId, Error, ErrorKind, EventStore, Feed, Memory, NewEvents,
+    Polling, Result, StreamId,
+    backend::{Batch, Capability, CheckpointStore, Register},
 };
 use parking_lot::Mutex;
 use testkit::{
@@ -115,8 +116,12 @@ impl Feed for Server {
         self.current().read_shard(shard, after, limit).await
     }
 
-    async fn news(&self, seen: &Checkpoint) -> Result<()> {
-        self.current().news(seen).await
+    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
+        self.current().news(seen, polling).await
+    }
+
+    fn known_end(&self, _: u32) -> Option<u64> {
+        None
     }
 
     async fn health(&self) -> Result<()> {
@@ -148,6 +153,10 @@ impl EventStore for Server {
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         self.current().find(stream, command).await
     }
+
+    fn registers(&self) -> Option<Arc<dyn cqrs::backend::DynCheckpointStore>> {
+        None
+    }
 }
 
 impl Feed for Remote {
@@ -160,14 +169,18 @@ impl Feed for Remote {
         self.process.request(read).await.map_err(error)?
     }
 
-    async fn news(&self, seen: &Checkpoint) -> Result<()> {
+    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
         let restored = self.server.restored.notified();
         let store = self.server.current();
 
         tokio::select! {
-            news = self.process.request(store.news(seen)) => news.map_err(error)?,
+            news = self.process.request(store.news(seen, polling)) => news.map_err(error)?,
             () = restored => Err(error(RequestError::Unavailable)),
         }
+    }
+
+    fn known_end(&self, _: u32) -> Option<u64> {
+        None
     }
 
     async fn health(&self) -> Result<()> {

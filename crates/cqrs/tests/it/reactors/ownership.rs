@@ -1,11 +1,11 @@
-//! The order of claims, calls and writes of the progress. Each test holds writes back to force an
+//! The order of leases, calls and writes of the progress. Each test holds writes back to force an
 //! interleaving.
 
 use std::sync::{Arc, atomic::Ordering};
 
 use cqrs::{
-    Checkpoint, CheckpointStore, CommandIds, Error, ErrorKind, EventHandler, HandlerResult, Memory, Reaction,
-    Reactor, Recorded, Register, Result,
+    Checkpoint, CommandIds, Error, ErrorKind, EventHandler, HandlerResult, Memory, Reactor, Recorded, Result,
+    backend::{CheckpointStore, Register},
 };
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::sleep};
@@ -58,12 +58,12 @@ impl CheckpointStore for Registers {
 #[derive(Clone, Default)]
 struct Calls(Arc<Mutex<Vec<String>>>);
 
-impl Reaction for Calls {
-    async fn react(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> Result<()> {
+impl EventHandler for Calls {
+    async fn handle(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
         self.0.lock().push(event.key().to_owned());
         match event.key().trim_end_matches(char::is_numeric) {
-            "gone" => return Err(Error::permanent("no such customer")),
-            "down" => return Err(Error::transient("connection refused")),
+            "gone" => return Err(Error::permanent("no such customer").into()),
+            "down" => return Err(Error::transient("connection refused").into()),
             "long" => sleep(4 * SECOND).await,
             _ => {}
         }
@@ -71,24 +71,7 @@ impl Reaction for Calls {
     }
 }
 
-impl EventHandler for Calls {
-    async fn handle(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> HandlerResult {
-        Ok(self.react(event, ids).await?)
-    }
-}
-
 impl Calls {
-    /// Starts a reactor that claims the lease only while it has work.
-    async fn start_claiming(
-        &self,
-        link: &Link,
-        registers: &(impl CheckpointStore + Clone + 'static),
-    ) -> Reactor {
-        Reactor::start("mails", link, registers, self.clone())
-            .await
-            .unwrap()
-    }
-
     async fn start(&self, link: &Link, registers: &(impl CheckpointStore + Clone + 'static)) -> Reactor {
         Reactor::builder("mails")
             .start(link, registers, self.clone())
@@ -101,22 +84,6 @@ impl Calls {
         sleep(SECOND / 10).await;
         self.0.lock().drain(..).collect()
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_renewal_that_was_sent_before_a_claim_does_not_store_it() {
-    let (link, registers, calls) = (Link::default(), Registers::default(), Calls::default());
-    let _reactor = calls.start_claiming(&link, &registers).await;
-
-    let lease_writes = registers.lease.begin();
-    sleep(SECOND + SECOND / 10).await;
-    link.deposit("ann").await;
-    assert!(calls.take().await.is_empty());
-
-    lease_writes.add_permits(1);
-    assert!(calls.take().await.is_empty());
-    lease_writes.add_permits(1);
-    assert_eq!(calls.take().await, ["ann"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -231,14 +198,14 @@ async fn no_further_events_are_read_while_the_progress_cannot_be_stored() {
 async fn a_new_instance_does_not_take_over_from_one_that_still_has_work() {
     for key in ["long", "down"] {
         let (link, registers, calls) = (Link::default(), Registers::default(), Calls::default());
-        let _old = calls.start_claiming(&link, &registers).await;
+        let _old = calls.start(&link, &registers).await;
         link.deposit(key).await;
         assert!(!calls.take().await.is_empty());
 
-        // The progress is due to be saved in this time, but the claim can no longer change.
+        // The progress is due to be saved in this time, but the lease is not renewed.
         let _lease_writes = registers.lease.begin();
         sleep(2 * SECOND).await;
-        let new = calls.start_claiming(&link, &registers.store).await;
+        let new = calls.start(&link, &registers.store).await;
         assert!(!new.is_owner(), "{key}");
     }
 }

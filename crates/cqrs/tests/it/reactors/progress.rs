@@ -10,8 +10,8 @@ use std::{
 };
 
 use cqrs::{
-    Aggregates, Checkpoint, CheckpointStore, CommandError, CommandIds, Error, ErrorKind, EventError,
-    EventHandler, HandlerError, HandlerResult, Memory, Position, Reaction, Reactor, Recorded, Result, View,
+    Aggregates, Checkpoint, CommandError, CommandIds, Error, ErrorKind, EventError, EventHandler,
+    HandlerError, HandlerResult, Memory, Position, Reactor, Recorded, View, backend::CheckpointStore,
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -110,6 +110,19 @@ async fn the_error_of_a_handler_decides_what_becomes_of_its_event() {
     sleep(MINUTE - SECOND).await;
     let parked: Vec<_> = reactor.parked().into_iter().map(|(stream, _)| stream).collect();
     assert_eq!(parked, ["account-gone", "account-refused", "account-unknown"]);
+    let reasons: Vec<_> = reactor
+        .parked()
+        .iter()
+        .map(|(_, parked)| parked.reason().to_owned())
+        .collect();
+    assert_eq!(
+        reasons,
+        [
+            "no such customer",
+            "sold out",
+            r#"unknown event "paid" of version 9"#
+        ]
+    );
     assert!(mailer.versions("down").len() > 10);
     assert_eq!(mailer.versions("busy"), [1]);
 
@@ -144,12 +157,7 @@ async fn an_event_that_is_postponed_too_often_is_parked_also_across_restarts() {
 
     let reactor = start().await;
     reactor.ready(SOON).await.unwrap();
-    assert!(
-        reactor.waiting()[0]
-            .1
-            .reason()
-            .ends_with("too many requests (invalid)")
-    );
+    assert_eq!(reactor.waiting()[0].1.reason(), "too many requests");
     sleep(10 * MINUTE).await;
     assert_eq!(mailer.versions("busy").len(), 4);
 
@@ -218,21 +226,26 @@ async fn a_reactor_that_began_at_the_end_notices_a_loss_of_earlier_events() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reaction_can_name_a_delay_too() {
+async fn a_delay_of_the_crates_own_error_postpones_an_event() {
     #[derive(Clone, Default)]
     struct Busy(Arc<Mutex<u32>>);
 
-    impl Reaction for Busy {
-        async fn react(&self, _: &Recorded<'_>, _: CommandIds<'_>) -> Result<()> {
+    impl EventHandler for Busy {
+        async fn handle(&self, _: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
             *self.0.lock() += 1;
-            Err(Error::transient("too many requests").with_retry_after(MINUTE))
+            Err(Error::transient("too many requests")
+                .with_retry_after(MINUTE)
+                .into())
         }
     }
 
     let link = Link::default();
     let busy = Busy::default();
     link.deposit("ann").await;
-    let _reactor = Reactor::start("mails", &link, &link, busy.clone()).await.unwrap();
+    let _reactor = Reactor::builder("mails")
+        .start(&link, &link, busy.clone())
+        .await
+        .unwrap();
 
     sleep(MINUTE + SECOND).await;
     assert_eq!(*busy.0.lock(), 2);

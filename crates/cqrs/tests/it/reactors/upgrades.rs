@@ -1,4 +1,4 @@
-//! Programs and data of earlier releases keep their meaning.
+//! The data of earlier releases keeps its meaning, and the previous release can run beside this one.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -6,8 +6,9 @@ use std::{
 };
 
 use cqrs::{
-    Batch, Capability, Checkpoint, CheckpointStore, CommandId, CommandIds, Error, Feed, Memory, Position,
-    Reaction, Reactor, Recorded, Result,
+    Checkpoint, CommandId, CommandIds, Error, EventHandler, Feed, HandlerResult, Memory, Polling, Position,
+    Reactor, Recorded, Result,
+    backend::{Batch, Capability, CheckpointStore},
 };
 use parking_lot::Mutex;
 use testkit::SplitMix64;
@@ -22,13 +23,16 @@ use crate::{
 #[derive(Clone, Default)]
 struct Calls(Arc<Mutex<Vec<(Position, CommandId)>>>);
 
-impl Reaction for Calls {
-    async fn react(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> Result<()> {
+impl EventHandler for Calls {
+    async fn handle(&self, event: &Recorded<'_>, ids: CommandIds<'_>) -> HandlerResult {
         self.0.lock().push((event.position(), ids.command(0)));
 
         match event.key().trim_end_matches(char::is_numeric) {
-            "busy" => return Err(Error::transient("the circuit is open").with_retry_after(MINUTE)),
-            "gone" => return Err(Error::permanent("no such customer").with_retry_after(SECOND)),
+            "busy" => {
+                return Err(Error::transient("the circuit is open")
+                    .with_retry_after(MINUTE)
+                    .into());
+            }
             "slow" => sleep(SECOND / 5).await,
             "long" => sleep(7 * SECOND).await,
             _ => {}
@@ -39,7 +43,10 @@ impl Reaction for Calls {
 
 impl Calls {
     async fn start(&self, link: &Link) -> Reactor {
-        Reactor::start("mails", link, link, self.clone()).await.unwrap()
+        Reactor::builder("mails")
+            .start(link, link, self.clone())
+            .await
+            .unwrap()
     }
 
     fn count(&self) -> usize {
@@ -67,28 +74,41 @@ async fn save_earlier_progress(link: &Link, seen: Position) {
     link.save("reactor/mails", 0, progress).await.unwrap();
 }
 
-#[test]
-fn a_job_that_ends_without_closing_does_not_delay_its_next_run() {
-    let link = Link::default();
-    let calls = Calls::default();
+/// The lease of an instance of 0.1.12: the format 1, an id, the duration in milliseconds, and a claim.
+fn earlier_lease(claim: u64) -> Vec<u8> {
+    [&[1][..], &[7; 16], &3_000_u32.to_le_bytes(), &claim.to_le_bytes()].concat()
+}
 
-    // Some runs have no event. The end of a runtime ends its tasks, so nothing releases the lease.
-    for events in [1, 0, 3, 1] {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+#[tokio::test(start_paused = true)]
+async fn a_takeover_waits_for_the_lease_of_an_earlier_release_whatever_it_claims() {
+    // The first owner has no work in progress. The last is 0.1.2, which stores no claim.
+    let without_claim = earlier_lease(0)[..21].to_vec();
+    for lease in [earlier_lease(0), earlier_lease(u64::MAX), without_claim] {
+        let (link, calls) = (Link::default(), Calls::default());
+        link.save("reactor-lease/mails", 0, lease).await.unwrap();
+        let written = link.deposit("ann").await;
 
-        let reactor = runtime.block_on(async {
-            let reactor = calls.start(&link).await;
-            for _ in 0..events {
-                let written = link.deposit("ann").await;
-                reactor.wait(written, SECOND / 10).await.unwrap();
-            }
-            reactor
-        });
-        drop((runtime, reactor));
+        // The stored duration counts, not the shorter one of this instance.
+        let builder = Reactor::builder("mails").lease(SECOND);
+        let reactor = builder.start(&link, &link, calls.clone()).await.unwrap();
+        sleep(SECOND * 29 / 10).await;
+        assert_eq!((reactor.is_owner(), calls.count()), (false, 0));
+
+        reactor.wait(written, SECOND).await.unwrap();
+        assert_eq!((reactor.is_owner(), calls.count()), (true, 1));
     }
+}
 
-    assert_eq!(calls.count(), 5);
+#[tokio::test(start_paused = true)]
+async fn an_idle_owner_stores_a_lease_that_an_earlier_release_waits_for() {
+    let link = Link::default();
+    let reactor = Calls::default().start(&link).await;
+    reactor.wait(link.deposit("ann").await, SOON).await.unwrap();
+    sleep(MINUTE).await;
+
+    let stored = link.load("reactor-lease/mails").await.unwrap().unwrap().value;
+    let expected = earlier_lease(u64::MAX);
+    assert_eq!((stored[0], &stored[17..]), (expected[0], &expected[17..]));
 }
 
 #[tokio::test(start_paused = true)]
@@ -116,38 +136,6 @@ async fn replicas_that_start_at_any_time_handle_no_event_twice() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_replay_and_a_start_retry_a_reaction_that_has_named_a_delay() {
-    let link = Link::default();
-    let calls = Calls::default();
-    link.deposit("busy").await;
-
-    let reactor = calls.start(&link).await;
-    sleep(10 * SECOND).await;
-    assert_eq!(calls.count(), 1);
-    assert_eq!((reactor.replay().await.unwrap(), calls.count()), (1, 2));
-
-    drop(reactor);
-    let _reactor = calls.start(&link).await;
-    sleep(2 * SECOND).await;
-    assert_eq!(calls.count(), 3);
-
-    sleep(MINUTE).await;
-    assert_eq!(calls.count(), 4);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_permanent_error_of_a_reaction_parks_its_stream_despite_a_delay() {
-    let link = Link::default();
-    let calls = Calls::default();
-    let reactor = calls.start(&link).await;
-    reactor.ready(SOON).await.unwrap();
-
-    link.deposit("gone").await;
-    sleep(MINUTE).await;
-    assert_eq!((reactor.parked().len(), calls.count()), (1, 1));
-}
-
 /// One event with this stamp.
 #[derive(Clone, Debug)]
 struct OneEvent(u64);
@@ -166,8 +154,12 @@ impl Feed for OneEvent {
         Ok(batch.build(true))
     }
 
-    async fn news(&self, _: &Checkpoint) -> Result<()> {
+    async fn news(&self, _: &Checkpoint, _: Polling) -> Result<()> {
         std::future::pending().await
+    }
+
+    fn known_end(&self, _: u32) -> Option<u64> {
+        None
     }
 
     async fn health(&self) -> Result<()> {
@@ -187,7 +179,9 @@ async fn events_that_earlier_releases_wrote_keep_their_ids() {
     // 0.1.1 wrote no stamps, and 0.1.2 any number below 2^63.
     for stamp in (0..100).map(|_| random.below(1 << 63)).chain([0]) {
         let calls = Calls::default();
-        let reactor = Reactor::start("mails", &OneEvent(stamp), &Memory::new(), calls.clone()).await;
+        let reactor = Reactor::builder("mails")
+            .start(&OneEvent(stamp), &Memory::new(), calls.clone())
+            .await;
         reactor.unwrap().wait(first, SOON).await.unwrap();
         assert_eq!(calls.ids(first), [earlier_id(first)]);
     }
@@ -200,7 +194,9 @@ async fn the_id_for_a_stamp_never_changes() {
     let calls = Calls::default();
     let feed = OneEvent(0x7fa5_c3e1_0000_0007);
 
-    let reactor = Reactor::start("mails", &feed, &Memory::new(), calls.clone()).await;
+    let reactor = Reactor::builder("mails")
+        .start(&feed, &Memory::new(), calls.clone())
+        .await;
     reactor.unwrap().wait(first, SOON).await.unwrap();
     let id = CommandId(178_000_982_949_428_080_585_314_917_752_671_699_697);
     assert_eq!(calls.ids(first), [id]);
@@ -243,7 +239,9 @@ async fn a_reactor_that_begins_anew_after_an_upgrade_repeats_the_same_ids() {
     let written = link.deposit_stamped("bob").await;
     calls.start(&link).await.wait(written, SOON).await.unwrap();
 
-    let anew = Reactor::start("mails", &link, &Memory::new(), calls.clone()).await;
+    let anew = Reactor::builder("mails")
+        .start(&link, &Memory::new(), calls.clone())
+        .await;
     anew.unwrap().wait(written, SOON).await.unwrap();
 
     let ids = calls.ids(written);

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use cqrs::{
-    Aggregates, Capability, Checkpoint, CheckpointStore as _, CqlStore, ErrorKind, EventStore as _,
-    Feed as _, NewEvents, StreamId, View,
+    Aggregates, Checkpoint, CqlStore, ErrorKind, EventStore as _, Feed as _, NewEvents, StreamId, View,
+    backend::{Capability, CheckpointStore as _},
 };
 use testkit::{Failed, SplitMix64, unique};
 use tokio::task::JoinSet;

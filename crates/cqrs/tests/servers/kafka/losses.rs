@@ -6,8 +6,9 @@ use std::sync::{
 };
 
 use cqrs::{
-    Batch, Capability, Checkpoint, CommandIds, ErrorKind, EventHandler, Feed, HandlerResult, KafkaRelay,
-    Memory, Position, Reactor, Recorded,
+    Checkpoint, CommandIds, ErrorKind, EventHandler, Feed, HandlerResult, KafkaRelay, Memory, Polling,
+    Position, Reactor, Recorded,
+    backend::{Batch, Capability},
 };
 use testkit::{Failed, eventually};
 use tokio::{sync::watch, task::block_in_place};
@@ -40,10 +41,14 @@ impl Feed for Log {
         Ok(batch.build(is_end))
     }
 
-    async fn news(&self, seen: &Checkpoint) -> cqrs::Result<()> {
+    async fn news(&self, seen: &Checkpoint, _: Polling) -> cqrs::Result<()> {
         let has_news = |stamps: &Vec<u64>| stamps.len() as u64 > seen.at(0);
         let _ = self.stamps.subscribe().wait_for(has_news).await;
         Ok(())
+    }
+
+    fn known_end(&self, _: u32) -> Option<u64> {
+        None
     }
 
     async fn health(&self) -> cqrs::Result<()> {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use cqrs::{
-    AppendError, Appended, Batch, Capability, Checkpoint, CommandId, EventStore, Feed, KafkaFeed, Memory,
-    NewEvents, Position, Result, StreamId,
+    AppendError, Appended, Checkpoint, CommandId, EventStore, Feed, KafkaFeed, Memory, NewEvents, Polling,
+    Position, Result, StreamId,
+    backend::{Batch, Capability, DynCheckpointStore},
     conformance::{self, Case, Fixture},
 };
 use testkit::Failed;
@@ -61,7 +62,7 @@ pub(crate) async fn run(case: &Case, url: &str) -> std::result::Result<(), Faile
     let other = open().await?;
     let held = store.clone();
 
-    let hold = move |stream, events, wait| -> cqrs::BoxFuture<'static, _> {
+    let hold = move |stream, events, wait| -> cqrs::backend::BoxFuture<'static, _> {
         let store = held.clone();
         let append = tokio::task::spawn_blocking(move || store.append_held(&stream, 0, &events, wait));
         Box::pin(async { append.await.unwrap_or_else(|e| panic!("{e}")) })
@@ -111,13 +112,17 @@ impl Feed for Relayed {
     /// Waits until the relay has copied the stored events.
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         if let Some(before) = self.nearly_all(shard).await? {
-            self.feed.news(&before).await?;
+            self.feed.news(&before, Polling::default()).await?;
         }
         self.feed.read_shard(shard, after, limit).await
     }
 
-    async fn news(&self, seen: &Checkpoint) -> Result<()> {
-        self.feed.news(seen).await
+    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
+        self.feed.news(seen, polling).await
+    }
+
+    fn known_end(&self, _: u32) -> Option<u64> {
+        None
     }
 
     async fn health(&self) -> Result<()> {
@@ -146,5 +151,9 @@ impl EventStore for Relayed {
 
     async fn find(&self, stream: &StreamId, command: CommandId) -> Result<Option<Appended>> {
         self.store.find(stream, command).await
+    }
+
+    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
+        None
     }
 }

@@ -10,8 +10,9 @@ use std::{
 };
 
 use cqrs::{
-    Aggregates, Batch, Capability, Checkpoint, ErrorKind, EventStore as _, Feed, KafkaFeed, Memory,
-    NewEvents, StreamId, View,
+    Aggregates, Checkpoint, ErrorKind, EventStore as _, Feed, KafkaFeed, Memory, NewEvents, Polling,
+    StreamId, View,
+    backend::{Batch, Capability},
 };
 use testkit::{Failed, KafkaServer, SplitMix64};
 use tokio::{
@@ -76,8 +77,12 @@ impl Feed for Source {
         self.store.read_shard(shard, after, limit.min(5)).await
     }
 
-    async fn news(&self, seen: &Checkpoint) -> cqrs::Result<()> {
-        self.store.news(seen).await
+    async fn news(&self, seen: &Checkpoint, polling: Polling) -> cqrs::Result<()> {
+        self.store.news(seen, polling).await
+    }
+
+    fn known_end(&self, _: u32) -> Option<u64> {
+        None
     }
 
     async fn health(&self) -> cqrs::Result<()> {

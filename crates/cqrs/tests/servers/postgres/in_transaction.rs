@@ -4,10 +4,14 @@ use std::{fmt::Debug, sync::Arc};
 
 #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
 use backends::__private::transaction::sqlx;
-use backends::{ErrorKind, Postgres, tokio_postgres_0_7::postgres_error};
+use backends::{
+    ErrorKind, Postgres,
+    tokio_postgres_0_7::{Phase, postgres_error},
+};
 use cqrs::{
-    AppendError, Appended, Batch, Capability, Checkpoint, CommandId, DynCheckpointStore, EventStore, Feed,
-    NewEvents, PostgresStore, Result, Retry, StreamId,
+    AppendError, Appended, Checkpoint, CommandId, EventStore, Feed, NewEvents, Polling, PostgresStore,
+    Result, Retry, StreamId,
+    backend::{Batch, Capability, DynCheckpointStore},
 };
 
 #[derive(Debug)]
@@ -39,12 +43,12 @@ impl Pool for Postgres {
         let tx = connection
             .transaction()
             .await
-            .map_err(|error| postgres_error("begin", error))?;
+            .map_err(|error| postgres_error("begin", Phase::Statement, error))?;
         let appended = store.append_in(&tx, stream, expected, events).await?;
 
         tx.commit()
             .await
-            .map_err(|error| postgres_error("commit", error))?;
+            .map_err(|error| postgres_error("commit", Phase::Statement, error))?;
         Ok(appended)
     }
 }
@@ -82,8 +86,12 @@ impl<P: Pool> Feed for InTransaction<P> {
         self.store.read_shard(shard, after, limit).await
     }
 
-    async fn news(&self, seen: &Checkpoint) -> Result<()> {
-        self.store.news(seen).await
+    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
+        self.store.news(seen, polling).await
+    }
+
+    fn known_end(&self, _: u32) -> Option<u64> {
+        None
     }
 
     async fn health(&self) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Reads that share a statement. On one thread, concurrent reads are all queued before their statement starts.
 
 use backends::{Config, Postgres, tokio_postgres_0_7::tokio_postgres::types::Type};
-use cqrs::{Batch, Event, EventError, EventStore, Feed, Kind, NewEvents, PostgresStore, StreamId};
+use cqrs::{Event, EventError, EventStore, Feed, Kind, NewEvents, PostgresStore, StreamId, backend::Batch};
 use futures_util::future::{join_all, try_join_all};
 use testkit::{Failed, FaultProxy, PostgresServer, unique};
 

@@ -6,8 +6,8 @@ use backends::{
     transaction::{DriverError, Row, Statement, Transaction},
 };
 use cqrs::{
-    AppendError, Batch, CheckpointStore as _, CommandId, EventStore, NewEvents, PostgresStore, Retry,
-    StreamId,
+    AppendError, CommandId, EventStore, NewEvents, PostgresStore, Retry, StreamId,
+    backend::{Batch, CheckpointStore as _},
 };
 use sqlx::{PgPool, Row as _, postgres::PgPoolOptions};
 use testkit::{Backend, Failed, PostgresServer, Test, Trials, block_on_cores, tests, with_postgres_user};

@@ -11,8 +11,8 @@ use std::{
 
 use backends::{Config, Redis};
 use cqrs::{
-    Aggregates, AppendError, CheckpointStore as _, CommandError, CommandId, ErrorKind, EventStore as _,
-    NewEvents, RedisStore, Retry, StreamId, View,
+    Aggregates, AppendError, CommandError, CommandId, ErrorKind, EventStore as _, NewEvents, RedisStore,
+    Retry, StreamId, View, backend::CheckpointStore as _,
 };
 use testkit::{Direction, Failed, FaultProxy, RedisServer, eventually};
 use tokio::{

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use backends::{Config, Redis};
 use cqrs::{
-    Aggregates, Checkpoint, CheckpointStore as _, EventStore as _, Feed as _, NewEvents, RedisStore,
-    StreamId, View,
+    Aggregates, Checkpoint, EventStore as _, Feed as _, NewEvents, RedisStore, StreamId, View,
+    backend::CheckpointStore as _,
 };
 use testkit::Failed;
 use tokio::task::JoinSet;
