@@ -3,7 +3,10 @@
 
 use bench::Rng;
 use binkit::Part;
-use saga::{Append, Lease, Phase, SagaId, SagaLog};
+use saga::{
+    Phase, SagaId, SagaLog,
+    backend::{Append, Lease},
+};
 
 pub(crate) struct Writes<L> {
     pub(crate) log: L,

@@ -11,8 +11,8 @@ use std::sync::{
 
 use parking_lot::Mutex;
 use saga::{
-    Append, Capability, Engine, Error, ErrorKind, Head, Lease, ListFilter, Recovered, Result, SagaId,
-    SagaLog, SagaOutcome, Stored,
+    Engine, Error, ErrorKind, Head, ListFilter, Recovered, Result, SagaId, SagaLog, SagaOutcome,
+    backend::{Append, Capability, Lease, Stored},
 };
 use tokio::task::JoinSet;
 

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
-use backends::Disk;
+use backends::{__private::excerpt, Disk};
 use bench::{
     ExitStatus, Usage,
     format::{grouped, nanos, parse_count},
@@ -162,7 +162,10 @@ impl LogArgs {
             } else {
                 names.join(", ")
             };
-            bail!(Usage(format!("--log {}: the directory has {known}", self.log)));
+            bail!(Usage(format!(
+                "--log {}: the directory has {known}",
+                excerpt(&self.log)
+            )));
         }
 
         Ok(Operator::new(saga::open(&disk.into(), &self.log).await?))
@@ -183,7 +186,7 @@ async fn execute(command: &Command, runtime: &Runtime) -> anyhow::Result<String>
         Command::Show { id, log } => {
             let history = log.open(runtime)?.show(&id.as_str().into()).await?;
             Ok(timeline::text(
-                &history.with_context(|| format!("there is no saga {id}"))?,
+                &history.with_context(|| format!("there is no saga {}", excerpt(id)))?,
             ))
         }
         Command::Retry { id, log } => {

@@ -116,7 +116,7 @@ async fn reserve(order: &mut Order, shop: &Call<Shop>) -> HandlerResult {
 }
 
 async fn release(order: &mut Order, shop: &Call<Shop>) -> HandlerResult {
-    Ok(shop.ledger.release(shop.key(), order.item).await?)
+    shop.ledger.release(shop.key(), order.item).await
 }
 
 async fn charge(order: &mut Order, shop: &Call<Shop>) -> HandlerResult {

@@ -11,7 +11,7 @@ use backends::Storage;
 use bench::{ExitStatus, Usage};
 use binkit::{Backend, Target};
 use clock::{Clock, WallClock};
-use saga::{BoxFuture, DynSagaLog, ListFilter, RedisLog, SagaLog};
+use saga::{DynSagaLog, ListFilter, RedisLog, SagaLog, backend::BoxFuture};
 use tokio::time::interval;
 
 use crate::{

@@ -44,7 +44,7 @@ impl Backoff {
     /// Retries until an attempt succeeds.
     ///
     /// Prefer a limit of some hours, such as `Backoff::times(1_500)`, for compensations and for steps that cannot
-    /// be undone. They are retried even after a [refusal](crate::HandlerError::is_refusal), except for a pivot's
+    /// be undone. They are retried even after a [refusal](crate::RetryClass::Refused), except for a pivot's
     /// first request. Without a limit, such a saga is never parked and raises no alert, until you
     /// [interrupt](crate::Operator::interrupt) it.
     #[must_use]

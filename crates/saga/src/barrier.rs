@@ -6,9 +6,10 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use backends::{HandlerError, HandlerResult};
 use parking_lot::Mutex;
 
-use crate::{Key, StepError, StepResult};
+use crate::Key;
 
 /// What a service stores about a saga step, to recognize duplicate and late calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -41,7 +42,7 @@ pub enum Admission {
 /// `mark` is the step's stored mark, if any. `is_undo` is `true` if the call is the step's compensation.
 ///
 /// ```
-/// use saga::{Admission, Mark, admit};
+/// use saga::backend::{Admission, Mark, admit};
 ///
 /// assert_eq!(admit(None, false), Admission::Run);
 /// assert_eq!(admit(Some(Mark::Undone), false), Admission::Late);
@@ -63,6 +64,9 @@ pub const fn admit(mark: Option<Mark>, is_undo: bool) -> Admission {
 ///
 /// `R` is the step's response, such as a payment id. It is passed to the compensation.
 ///
+/// An error of the effect is returned with its [class](crate::RetryClass) and delay. The barrier then stores nothing,
+/// so a later [`undo`](Self::undo) has nothing to undo. An effect that fails must therefore leave no change behind.
+///
 /// ```
 /// use saga::{Barrier, Key};
 ///
@@ -71,7 +75,7 @@ pub const fn admit(mark: Option<Mark>, is_undo: bool) -> Admission {
 /// let mut charged = 0;
 /// for _ in 0..3 {
 ///     let payment = barrier.act(key, || { charged += 500; Ok("payment-1") });
-///     assert_eq!(payment, Ok("payment-1"));
+///     assert_eq!(payment.ok(), Some("payment-1"));
 /// }
 /// assert_eq!(charged, 500);
 /// ```
@@ -118,7 +122,7 @@ impl<R: Clone> Barrier<R> {
     ///
     /// Returns the error from `effect`, in which case the barrier stores nothing. Returns a refusal if the step
     /// was already undone.
-    pub fn act(&self, key: Key<'_>, effect: impl FnOnce() -> Result<R, StepError>) -> Result<R, StepError> {
+    pub fn act(&self, key: Key<'_>, effect: impl FnOnce() -> HandlerResult<R>) -> HandlerResult<R> {
         let results = &mut *self.results.lock();
         let id = step_id(key);
 
@@ -128,7 +132,7 @@ impl<R: Clone> Barrier<R> {
 
         match (admission, stored) {
             (Admission::Repeat, Some(Some(response))) => Ok(response.clone()),
-            (Admission::Late, _) => Err(StepError::refused(LATE_STEP)),
+            (Admission::Late, _) => Err(HandlerError::permanent(LATE_STEP)),
             _ => {
                 // `Run`: this is the first call of the step.
                 let response = effect()?;
@@ -144,7 +148,7 @@ impl<R: Clone> Barrier<R> {
     /// # Errors
     ///
     /// Returns the error from `effect`, in which case the barrier stores nothing.
-    pub fn undo(&self, key: Key<'_>, effect: impl FnOnce(&R) -> StepResult) -> StepResult {
+    pub fn undo(&self, key: Key<'_>, effect: impl FnOnce(&R) -> HandlerResult) -> HandlerResult {
         let results = &mut *self.results.lock();
         let id = step_id(key);
 
@@ -185,11 +189,24 @@ impl<R> StepResults<R> {
 #[cfg(any(feature = "disk", feature = "postgres"))]
 pub(crate) fn encode_response<R: serde::Serialize + serde::de::DeserializeOwned>(
     response: &R,
-) -> Result<String, StepError> {
+) -> HandlerResult<String> {
     let mut json = Vec::new();
     backends::__private::json::write_readable(&mut json, response)
-        .map_err(|error| StepError::Unknown(format!("the response cannot be stored: {error}")))?;
+        .map_err(|error| response_error("the response cannot be stored", error))?;
     Ok(String::from_utf8(json)?)
+}
+
+/// Reads the stored response of a step that has had its effect.
+#[cfg(any(feature = "disk", feature = "postgres"))]
+pub(crate) fn decode_response<R: serde::de::DeserializeOwned>(json: &str) -> HandlerResult<R> {
+    backends::__private::json::from_slice(json.as_bytes())
+        .map_err(|error| response_error("the stored response cannot be read", error))
+}
+
+/// The effect has run by the time that its response fails, so this is never a refusal.
+#[cfg(any(feature = "disk", feature = "postgres"))]
+fn response_error(what: &str, error: impl std::fmt::Display) -> HandlerError {
+    HandlerError::transient(format_args!("{what}: {}", backends::__private::excerpt(error)))
 }
 
 fn mark_of<R>(stored: &Option<R>) -> Mark {

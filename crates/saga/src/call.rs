@@ -107,7 +107,7 @@ impl<S> Call<S> {
 
     /// Returns `true` if the step has never been called before in this saga, by any process. A call that was
     /// postponed also counts as an earlier call. On the first call, the step cannot have had an effect yet, so
-    /// a [refusal](crate::HandlerError::is_refusal) needs no compensation. This relies on the log: if a failover
+    /// a [refusal](crate::RetryClass::Refused) needs no compensation. This relies on the log: if a failover
     /// loses its last records, the calls of two owners can both count as the first.
     ///
     /// For example, a payment step can fail immediately if its circuit breaker is open on the first call,

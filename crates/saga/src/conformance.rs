@@ -11,7 +11,10 @@
 
 use std::sync::Arc;
 
-use crate::{Append, Capability, DynSagaLog, Head, Lease, ListFilter, Phase, SagaId, Stored};
+use crate::{
+    DynSagaLog, Head, ListFilter, Phase, SagaId,
+    backend::{Append, Capability, Lease, Stored},
+};
 
 mod interrupts;
 mod lists;

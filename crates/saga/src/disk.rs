@@ -20,7 +20,8 @@ use backends::{
 };
 
 use crate::{
-    Append, Capability, Head, Lease, ListFilter, Phase, SagaId, SagaLog, Stored,
+    Head, ListFilter, Phase, SagaId, SagaLog,
+    backend::{Append, Capability, Lease, Stored},
     store::{closed_error, sql_int, taken_over_error},
 };
 

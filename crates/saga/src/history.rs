@@ -3,7 +3,8 @@
 use backends::Result;
 
 use crate::{
-    Cause, Head, Phase, Stored, crashes::without_note, plan::Plan, record::Event, replay::Replay, rule::State,
+    Cause, Head, Phase, backend::Stored, crashes::without_note, plan::Plan, record::Event, replay::Replay,
+    rule::State,
 };
 
 /// What has happened in a saga so far. It comes from the log alone, so you need neither the steps' code nor the

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use backends::{Error, ErrorKind, Result};
+use backends::{__private::quote, Error, ErrorKind, Result};
 
 /// The longest id in bytes.
 const MAX_LEN: usize = 200;
@@ -30,8 +30,10 @@ impl SagaId {
         if (1..=MAX_LEN).contains(&self.0.len()) && !self.0.contains(char::is_control) {
             return Ok(());
         }
-        let message =
-            format!("{self:?} is not a valid id: use 1 to {MAX_LEN} bytes without control characters");
+        let message = format!(
+            "{} is not a valid id: use 1 to {MAX_LEN} bytes without control characters",
+            quote(&self.0)
+        );
         Err(Error::new(ErrorKind::Invalid, backend, op, message))
     }
 }

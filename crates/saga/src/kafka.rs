@@ -67,7 +67,11 @@ use backends::{
 };
 use tokio::time::Instant;
 
-use crate::{Append, Capability, Head, Lease, ListFilter, SagaId, SagaLog, Stored, store::taken_over_error};
+use crate::{
+    Head, ListFilter, SagaId, SagaLog,
+    backend::{Append, Capability, Lease, Stored},
+    store::taken_over_error,
+};
 
 mod command;
 mod compact;

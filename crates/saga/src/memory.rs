@@ -18,7 +18,8 @@ use hashbrown::{DefaultHashBuilder, HashTable, hash_table::Entry as Slot};
 use parking_lot::Mutex;
 
 use crate::{
-    Append, Capability, Head, Lease, ListFilter, Phase, SagaId, SagaLog, Stored,
+    Head, ListFilter, Phase, SagaId, SagaLog,
+    backend::{Append, Capability, Lease, Stored},
     store::{closed_error, taken_over_error},
 };
 

@@ -47,7 +47,7 @@ pub enum SagaOutcome<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cause {
-    /// A step failed without having an effect: its request was [refused](crate::HandlerError::is_refusal), or it
+    /// A step failed without having an effect: its request was [refused](crate::RetryClass::Refused), or it
     /// returned [`HandlerError::not_sent`](crate::HandlerError::not_sent).
     Refused {
         /// The name of the step that failed.

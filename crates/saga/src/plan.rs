@@ -7,6 +7,8 @@
 //! The stored form is the number of steps, and for each a byte of flags, the set of its predecessors, and
 //! its name.
 
+use backends::__private::quote;
+
 use crate::{
     codec::{Reader, put_bytes, put_number},
     step_set::{MAX_STEPS, StepSet},
@@ -158,7 +160,8 @@ fn check_step(step: &PlannedStep, earlier: &[PlannedStep]) -> Result<(), String>
     let has_valid_length = (1..=MAX_NAME_LEN).contains(&name.len());
     if !has_valid_length || name.contains(|c: char| c == '/' || c.is_control()) {
         return Err(format!(
-            "{name:?} is not a valid name for a step: use 1 to {MAX_NAME_LEN} bytes without / or control characters"
+            "{} is not a valid name for a step: use 1 to {MAX_NAME_LEN} bytes without / or control characters",
+            quote(name)
         ));
     }
 

@@ -5,6 +5,8 @@
 //! A saga that may meet an obstacle is left to other releases for a grace period. After that, it runs as far
 //! as it can, and is parked at the obstacle, where a release without obstacles resumes it.
 
+use backends::__private::excerpt;
+
 use crate::{
     Head,
     crashes::{Crashes, is_waiting},
@@ -169,16 +171,16 @@ impl Release<'_> {
 /// Checks that each old name stands for exactly one step of `plan`.
 pub(crate) fn check_renames(plan: &Plan, renames: &[Rename]) -> Result<(), String> {
     for (index, Rename { old, new }) in renames.iter().enumerate() {
+        let renamed = || format!("{} is renamed to {}", excerpt(old), excerpt(new));
+
         if plan.find(new).is_none() {
-            return Err(format!("{old} is renamed to {new}, but no step has that name"));
+            return Err(format!("{}, but no step has that name", renamed()));
         }
         if plan.find(old).is_some() {
-            return Err(format!(
-                "{old} is renamed to {new}, but a step still has that name"
-            ));
+            return Err(format!("{}, but a step still has that name", renamed()));
         }
         if renames[..index].iter().any(|earlier| earlier.old == *old) {
-            return Err(format!("{old} is renamed twice"));
+            return Err(format!("{} is renamed twice", excerpt(old)));
         }
     }
 

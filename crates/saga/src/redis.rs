@@ -27,7 +27,8 @@ use backends::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    Append, Capability, Head, Lease, ListFilter, SagaId, SagaLog, Stored,
+    Head, ListFilter, SagaId, SagaLog,
+    backend::{Append, Capability, Lease, Stored},
     store::{closed_error, taken_over_error},
 };
 

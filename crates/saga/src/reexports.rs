@@ -11,5 +11,4 @@ pub use backends::{Backend, Error, ErrorKind, HandlerError, HandlerResult, Resul
 // The crate itself, because a module of this name would be ambiguous with it after a glob import.
 #[doc(inline)]
 pub use clock;
-#[doc(hidden)]
 pub use clock::{Clock, ManualClock, Time, TokioClock, WallClock};

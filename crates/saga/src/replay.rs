@@ -6,7 +6,8 @@
 use backends::{Error, ErrorKind, Result};
 
 use crate::{
-    Cause, SagaId, Stored,
+    Cause, SagaId,
+    backend::Stored,
     plan::Plan,
     record::{Event, Unreadable},
     rule::State,

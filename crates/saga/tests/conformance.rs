@@ -63,7 +63,7 @@ fn disk() -> Setup<Case> {
     use backends::Disk;
     use saga::DiskLog;
 
-    let capability = saga::Capability::new("disk").durable().shared();
+    let capability = saga::backend::Capability::new("disk").durable().shared();
     Setup::asynchronous(async |case: &Case, _url: &str| {
         let scratch = testkit::Scratch::new()?;
         let one = Disk::open(scratch.path()).await?;
@@ -96,7 +96,7 @@ fn redis() -> Setup<Case> {
     use backends::{Config, Redis};
     use saga::RedisLog;
 
-    let capability = saga::Capability::new("redis").durable().shared();
+    let capability = saga::backend::Capability::new("redis").durable().shared();
     Setup::asynchronous(async |case: &Case, url: &str| {
         let config = Config::parse(url)?;
         let name = testkit::unique("saga");
@@ -128,7 +128,7 @@ fn kafka() -> Setup<Case> {
     use backends::{Config, Kafka};
     use saga::KafkaLog;
 
-    let capability = saga::Capability::new("kafka").durable().shared();
+    let capability = saga::backend::Capability::new("kafka").durable().shared();
     Setup::asynchronous(async |case: &Case, url: &str| {
         let kafka = Arc::new(Kafka::connect(&Config::parse(url)?).await?);
         let name = testkit::unique("saga");
@@ -156,7 +156,7 @@ fn cql(_is_synced: bool) -> Setup<Case> {
 fn cql(is_synced: bool) -> Setup<Case> {
     use saga::CqlLog;
 
-    let capability = saga::Capability::new("scylla").durable().shared();
+    let capability = saga::backend::Capability::new("scylla").durable().shared();
     Setup::asynchronous(async move |case: &Case, url: &str| {
         let url = keyspace::shared(url).await?;
         let name = testkit::unique("saga");
@@ -188,7 +188,7 @@ fn postgres() -> Setup<Case> {
     use backends::{Config, Postgres};
     use saga::PostgresLog;
 
-    let capability = saga::Capability::new("postgres").durable().shared();
+    let capability = saga::backend::Capability::new("postgres").durable().shared();
     Setup::asynchronous(async |case: &Case, url: &str| {
         let config = Config::parse(url)?;
         let name = testkit::unique("saga");

@@ -10,7 +10,7 @@ use backends::{
     Disk,
     rusqlite_0_39::rusqlite::{self, Connection, params},
 };
-use saga::{Key, StepError, StepResult, rusqlite_0_39::DiskBarrier};
+use saga::{HandlerError, HandlerResult, Key, rusqlite_0_39::DiskBarrier};
 
 use super::{INITIAL_BALANCE, Totals};
 use crate::{args::ShopArgs, catalog::price};
@@ -59,12 +59,12 @@ const SPEND: &str = "INSERT INTO shop_spent VALUES (?1, ?2)
 
 impl OnDisk {
     /// Takes one piece of `item` from the stock. `release` undoes that.
-    pub(super) async fn reserve(&self, key: Key<'_>, item: u64) -> StepResult {
+    pub(super) async fn reserve(&self, key: Key<'_>, item: u64) -> HandlerResult {
         let initial_stock = self.initial_stock;
         let reserve = move |connection: &Connection| {
             let sold = add_to_total(connection, SELL, item, 1)?;
             if sold > initial_stock {
-                return Ok(Err(StepError::refused("sold out")));
+                return Ok(Err(HandlerError::permanent("sold out")));
             }
             Ok(Ok(()))
         };
@@ -72,7 +72,7 @@ impl OnDisk {
         self.stock.act(key, reserve).await
     }
 
-    pub(super) async fn release(&self, key: Key<'_>, item: u64) -> StepResult {
+    pub(super) async fn release(&self, key: Key<'_>, item: u64) -> HandlerResult {
         self.stock
             .undo(key, move |connection, ()| {
                 add_to_total(connection, SELL, item, -1)?;
@@ -82,11 +82,11 @@ impl OnDisk {
     }
 
     /// Takes `cents` from the account of a customer, and returns the id of the payment.
-    pub(super) async fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> Result<u64, StepError> {
+    pub(super) async fn charge(&self, key: Key<'_>, customer: u64, cents: u64) -> HandlerResult<u64> {
         let charge = move |connection: &Connection| {
             let spent = add_to_total(connection, SPEND, customer, cents.cast_signed())?;
             if spent > INITIAL_BALANCE.cast_signed() {
-                return Ok(Err(StepError::refused("not enough money")));
+                return Ok(Err(HandlerError::permanent("not enough money")));
             }
 
             let sql = "INSERT INTO shop_payments (cents) VALUES (?1)";
@@ -97,7 +97,7 @@ impl OnDisk {
         self.bank.act(key, charge).await
     }
 
-    pub(super) async fn refund(&self, key: Key<'_>, customer: u64) -> StepResult {
+    pub(super) async fn refund(&self, key: Key<'_>, customer: u64) -> HandlerResult {
         // The barrier passes in what `charge` has returned: the id of the payment.
         let refund = move |connection: &Connection, payment: u64| {
             let sql = "DELETE FROM shop_payments WHERE payment = ?1 RETURNING cents";

@@ -121,7 +121,7 @@ async fn saga(meter: &Meter) -> Outcome {
 }
 
 async fn barrier(meter: &Meter) -> Outcome {
-    use saga::{Key, tokio_postgres_0_7::PostgresBarrier};
+    use saga::{Key, PostgresBarrier};
 
     let postgres = meter.postgres().unwrap();
     let barrier = PostgresBarrier::open(postgres.clone(), meter.name).await?;
@@ -290,7 +290,12 @@ async fn leaderboard(meter: &Meter) -> Outcome {
 
     let boards = leaderboard::open(&meter.backend, meter.name).await?;
     boards
-        .save("sprint", &Settings::default(), WallClock.now())
+        .save_with_options(
+            "sprint",
+            &Settings::default(),
+            &leaderboard::Options::default(),
+            WallClock.now(),
+        )
         .await?;
 
     let report = async |n: u64| {

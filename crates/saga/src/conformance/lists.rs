@@ -7,7 +7,7 @@
 //! counted from 0. `forget(before, limit)` deletes sagas that ended before a time, and returns their number.
 
 use super::{Case, Fixture, append_at, lease, list_ids};
-use crate::{Append, ListFilter, Phase};
+use crate::{ListFilter, Phase, backend::Append};
 
 /// Later than any lease ends.
 const FAR_FUTURE: u64 = 1 << 53;

@@ -10,7 +10,7 @@
 //! returns whether a cancel was requested. An append without a record changes only the phase and the lease.
 
 use super::{Case, Fixture, append_at, lease};
-use crate::{Append, ErrorKind, Phase, Retry};
+use crate::{ErrorKind, Phase, Retry, backend::Append};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

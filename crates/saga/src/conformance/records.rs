@@ -9,7 +9,7 @@
 //! saga with another first record. `append` returns whether a cancel was requested.
 
 use super::{Case, Fixture, append_at, lease};
-use crate::{Append, ErrorKind, Phase, Retry, SagaId};
+use crate::{ErrorKind, Phase, Retry, SagaId, backend::Append};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

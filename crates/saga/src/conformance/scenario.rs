@@ -11,8 +11,9 @@ use tokio::sync::{Semaphore, watch};
 
 use super::Fixture;
 use crate::{
-    Append, BoxFuture, Call, Capability, DynSagaLog, Engine, HandlerResult, Head, History, Lease, ListFilter,
-    ManualClock, Operator, Result, Saga, SagaId, SagaOutcome, Step, Stored, Time,
+    Call, DynSagaLog, Engine, HandlerResult, Head, History, ListFilter, ManualClock, Operator, Result, Saga,
+    SagaId, SagaOutcome, Step, Time,
+    backend::{Append, BoxFuture, Capability, Lease, Stored},
 };
 
 const LEASE: Duration = Duration::from_secs(3_600);

@@ -8,16 +8,16 @@
 use std::sync::Arc;
 
 use backends::{
-    __private::json,
-    Disk, Result,
+    Disk, HandlerError, HandlerResult, Result,
     rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension, params},
 };
 use clock::{Clock, WallClock};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    Admission, Key, Mark, StepError, StepResult, admit,
-    barrier::{LATE_STEP, encode_response},
+    Key,
+    backend::{Admission, Mark, admit},
+    barrier::{LATE_STEP, decode_response, encode_response},
 };
 
 /// The column `answer` has the response of the step as JSON, or null for a step that was undone.
@@ -67,14 +67,14 @@ impl DiskBarrier {
     ///
     /// # Errors
     ///
-    /// Returns the error from `effect`, or a refusal if the step was already undone. Returns
-    /// [`Unknown`](StepError::Unknown) if the disk fails. If the response does not round-trip through JSON
-    /// (NaN, for example), it rolls back the effect and returns `Unknown` too.
+    /// Returns the error from `effect`, or a refusal if the step was already undone. Returns a
+    /// [transient](crate::RetryClass::Transient) error if the disk fails. If the response does not round-trip through
+    /// JSON (NaN, for example), it rolls back the effect and returns a transient error too.
     pub async fn act<R: Serialize + DeserializeOwned + Send + 'static>(
         &self,
         key: Key<'_>,
-        effect: impl FnOnce(&Connection) -> rusqlite::Result<Result<R, StepError>> + Send + 'static,
-    ) -> Result<R, StepError> {
+        effect: impl FnOnce(&Connection) -> rusqlite::Result<HandlerResult<R>> + Send + 'static,
+    ) -> HandlerResult<R> {
         let step = StepKey::new(&self.name, key);
         let written = self.disk.write("act", move |connection| {
             let stored = step.read(connection)?;
@@ -84,7 +84,7 @@ impl DiskBarrier {
             match (admission, stored) {
                 (Admission::Repeat, Some(StepState::Acted(response))) => return Ok(Ok(response)),
                 // The compensation has arrived first.
-                (Admission::Late, _) => return Ok(Err(StepError::refused(LATE_STEP))),
+                (Admission::Late, _) => return Ok(Err(HandlerError::permanent(LATE_STEP))),
                 // The step arrives for the first time, so its effect is applied.
                 _ => {}
             }
@@ -103,9 +103,9 @@ impl DiskBarrier {
         });
 
         // A first call and a repetition both decode the stored JSON, so they return the same response.
-        // The three `?` are for the disk, the step, and the JSON.
+        // The two `?` are for the disk and the step.
         let step_result = written.await?;
-        Ok(json::from_slice(step_result?.as_bytes())?)
+        decode_response(&step_result?)
     }
 
     /// Undoes the effect of a step if it was applied and has not been undone. `effect` receives the response
@@ -115,12 +115,12 @@ impl DiskBarrier {
     ///
     /// # Errors
     ///
-    /// Returns the error from `effect`, or [`Unknown`](StepError::Unknown) if the disk fails.
+    /// Returns the error from `effect`, or a [transient](crate::RetryClass::Transient) error if the disk fails.
     pub async fn undo<R: DeserializeOwned + Send + 'static>(
         &self,
         key: Key<'_>,
-        effect: impl FnOnce(&Connection, R) -> rusqlite::Result<StepResult> + Send + 'static,
-    ) -> StepResult {
+        effect: impl FnOnce(&Connection, R) -> rusqlite::Result<HandlerResult> + Send + 'static,
+    ) -> HandlerResult {
         let step = StepKey::new(&self.name, key);
         let undone = self.disk.write("undo", move |connection| {
             let stored = step.read(connection)?;
@@ -132,9 +132,9 @@ impl DiskBarrier {
                 (Admission::Repeat, _) => Ok(Ok(())),
                 (Admission::Run, Some(StepState::Acted(response))) => {
                     in_savepoint(connection, |connection| {
-                        let undone = match json::from_slice(response.as_bytes()) {
+                        let undone = match decode_response(&response) {
                             Ok(response) => effect(connection, response)?,
-                            Err(error) => Err(error.into()),
+                            Err(error) => Err(error),
                         };
 
                         if undone.is_ok() {
@@ -232,12 +232,12 @@ impl StepState {
     }
 }
 
-/// Runs `effect` in a savepoint. Rolls back its writes if it returns a `StepError`; an error of SQLite is
+/// Runs `effect` in a savepoint. Rolls back its writes if it returns a `HandlerError`; an error of SQLite is
 /// passed on, and fails the whole write.
 fn in_savepoint<R>(
     connection: &Connection,
-    effect: impl FnOnce(&Connection) -> rusqlite::Result<Result<R, StepError>>,
-) -> rusqlite::Result<Result<R, StepError>> {
+    effect: impl FnOnce(&Connection) -> rusqlite::Result<HandlerResult<R>>,
+) -> rusqlite::Result<HandlerResult<R>> {
     let execute = |sql| connection.prepare_cached(sql)?.execute([]).map(|_| ());
     execute("SAVEPOINT effect")?;
 

@@ -3,7 +3,7 @@
 //! A journal knows neither the value nor the code of the steps. So it also serves to park a saga whose value
 //! this release cannot read.
 
-use backends::{Error, ErrorKind, Result};
+use backends::{__private::excerpt, Error, ErrorKind, Result};
 
 use super::{Inner, outcome::outcome_of, owned_saga::OwnedSaga};
 use crate::{
@@ -78,7 +78,8 @@ impl<'e, T, S, L: SagaLog> Journal<'e, T, S, L> {
         let Some(state) = self.progress.state_after(event, self.plan) else {
             let backend = self.engine.log.capability().backend;
             let why = format!(
-                "{event:?} is not valid in the current state of saga {}",
+                "{} is not valid in the current state of saga {}",
+                excerpt(format_args!("{event:?}")),
                 self.owned.saga
             );
             return Err(Error::new(ErrorKind::Corrupt, backend, "append", why));

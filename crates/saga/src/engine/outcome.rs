@@ -16,13 +16,17 @@ use std::{
     time::Duration,
 };
 
-use backends::{__private::json, Backoff, Error, ErrorKind, Result, Retry};
+use backends::{
+    __private::{excerpt, json},
+    Backoff, Error, ErrorKind, Result, Retry,
+};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
 
 use super::{Engine, Inner, Value, owned_saga::with_retries};
 use crate::{
-    Phase, SagaId, SagaLog, SagaOutcome, Stored,
+    Phase, SagaId, SagaLog, SagaOutcome,
+    backend::Stored,
     plan::Plan,
     replay::{Progress, Replay, StuckStep},
 };
@@ -252,8 +256,11 @@ pub(super) fn decode_value<T: Value>(json: &[u8], backend: &'static str) -> Resu
         let why = if json.ends_with(NON_FINITE_MARK) {
             "the stored value cannot be read, because it has NaN or an infinity".to_owned()
         } else {
-            format!("the stored value cannot be read by this version: {error}")
+            format!(
+                "the stored value cannot be read by this version: {}",
+                excerpt(error)
+            )
         };
-        Error::new(ErrorKind::Unsupported, backend, "read", why).with_source(error)
+        Error::new(ErrorKind::Unsupported, backend, "read", why)
     })
 }

@@ -8,7 +8,8 @@ use backends::{Error, ErrorKind, Result, Retry};
 
 use super::{Inner, micros, owned_saga::with_retries};
 use crate::{
-    Append, Lease, Phase, SagaId, SagaLog, Stored,
+    Phase, SagaId, SagaLog,
+    backend::{Append, Lease, Stored},
     codec::{Reader, put_bytes},
     telemetry,
 };

@@ -16,13 +16,13 @@ use std::{
     time::Duration,
 };
 
-use backends::{__private::json, Result};
+use backends::{__private::json, Result, RetryClass};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Inner, micros, owned_saga::OwnedSaga};
 use crate::{
     Backoff, Call, SagaLog, Value,
-    action::{Class, DynAction, Failure},
+    action::{DynAction, Failure},
     rule::{Kind, Refusal},
     step::StepDefinition,
     telemetry,
@@ -99,7 +99,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
 
             // A refusal promises only that this call had no effect. What follows from it depends on the kind
             // of the call, and on whether an earlier call may have had one.
-            if let Class::Refused = class {
+            if class == RetryClass::Refused {
                 match self.kind.refusal(may_have_effect) {
                     Refusal::Refused => return Ok(StepOutcome::Refused(why)),
                     Refusal::Unknown => {
@@ -113,7 +113,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             }
 
             telemetry::attempt_failed(call, &why);
-            may_have_effect |= !class.has_sent_nothing();
+            may_have_effect |= !matches!(class, RetryClass::NotSent { after_effect, .. } if !after_effect);
 
             // Discards what the failed attempt has changed. Only a log in memory can have an unreadable
             // value.
@@ -121,7 +121,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                 *value = stored_value;
             }
 
-            if let Some(delay) = class.delay() {
+            if let Some(delay) = class.retry_after() {
                 postponements.record(class);
                 if let Some((since, limit)) = self.postponement_limit(&postponements)
                     && since.elapsed().saturating_add(delay) > limit
@@ -145,7 +145,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                 return Ok(self.give_up(why, may_have_effect));
             }
 
-            if class.delay().is_some() {
+            if class.retry_after().is_some() {
                 call.is_repeated = true;
             } else {
                 call.attempt = call.attempt.saturating_add(1);
@@ -164,7 +164,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
     }
 
     /// The pause after a failure of this attempt, or `None` if it was the last one.
-    fn pause_after(&self, class: Class, attempt: u32) -> Option<Duration> {
+    fn pause_after(&self, class: RetryClass, attempt: u32) -> Option<Duration> {
         let backoff: &Backoff = if self.kind == Kind::Undo {
             &self.step.undo_backoff
         } else {
@@ -172,9 +172,9 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         };
 
         match class {
-            Class::Postponed(delay) | Class::NotSent { delay, .. } => Some(delay.max(MIN_DELAY)),
-            Class::Permanent => None,
-            Class::Refused | Class::Transient => backoff.pause(attempt),
+            RetryClass::Postponed(delay) | RetryClass::NotSent { delay, .. } => Some(delay.max(MIN_DELAY)),
+            RetryClass::Permanent => None,
+            _ => backoff.pause(attempt),
         }
     }
 
@@ -240,11 +240,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
 }
 
 impl Postponements {
-    fn record(&mut self, class: Class) {
+    fn record(&mut self, class: RetryClass) {
         let now = Instant::now();
         self.first.get_or_insert(now);
         self.first_not_sent = match class {
-            Class::NotSent { .. } => self.first_not_sent.or(Some(now)),
+            RetryClass::NotSent { .. } => self.first_not_sent.or(Some(now)),
             _ => None,
         };
     }

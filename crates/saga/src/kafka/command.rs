@@ -8,7 +8,8 @@
 //! of all sagas. The field `mark` is the offset of the `Mark`.
 
 use crate::{
-    Append, Lease, Phase, SagaId,
+    Phase, SagaId,
+    backend::{Append, Lease},
     codec::{Reader, put_bytes, put_number},
     record::Unreadable,
 };

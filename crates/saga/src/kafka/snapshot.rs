@@ -152,7 +152,10 @@ pub(super) fn read(part: &[u8], sagas: &mut BTreeMap<SagaId, StoredSaga>) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Append, Lease, Phase};
+    use crate::{
+        Phase,
+        backend::{Append, Lease},
+    };
 
     #[test]
     fn sagas_are_restored_from_parts_of_limited_size() {

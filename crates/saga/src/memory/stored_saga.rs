@@ -5,7 +5,10 @@
 //! only appends of the current epoch are accepted. An append names its `place`, the number of records before
 //! it.
 
-use crate::{Append, Head, Lease, Phase, SagaId, Stored};
+use crate::{
+    Head, Phase, SagaId,
+    backend::{Append, Lease, Stored},
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoredSaga {

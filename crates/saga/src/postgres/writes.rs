@@ -19,7 +19,11 @@ use backends::{
 use tokio::{sync::oneshot, time::Instant};
 
 use super::BACKEND;
-use crate::{Append, Lease, SagaId, store::sql_int};
+use crate::{
+    SagaId,
+    backend::{Append, Lease},
+    store::sql_int,
+};
 
 /// The maximum number of writes that wait for their turn.
 const QUEUE_CAPACITY: usize = 65_536;

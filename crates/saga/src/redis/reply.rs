@@ -3,7 +3,10 @@
 use ::redis::Value;
 use backends::__private::redis::text;
 
-use crate::{Head, Lease, Phase, SagaId, Stored};
+use crate::{
+    Head, Phase, SagaId,
+    backend::{Lease, Stored},
+};
 
 /// One page of a partition.
 pub(super) struct Page {

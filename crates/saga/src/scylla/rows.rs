@@ -12,7 +12,10 @@ use ::scylla::{
 use backends::{__private::cql, Error, ErrorKind, Result, scylla_1::cql_error};
 
 use super::{BACKEND, CallContext, Inner};
-use crate::{Head, Lease, Phase, SagaId, Stored};
+use crate::{
+    Head, Phase, SagaId,
+    backend::{Lease, Stored},
+};
 
 /// Identifies the entry of a saga in the index.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! A log on disk that another program has changed.
 
 use backends::{Disk, ErrorKind};
-use saga::{DiskLog, Lease, SagaId, SagaLog as _};
+use saga::{DiskLog, SagaId, SagaLog as _, backend::Lease};
 use testkit::Scratch;
 
 #[tokio::test]

@@ -11,8 +11,9 @@ use std::{
 
 use clock::Clock;
 use saga::{
-    Append, Backoff, Call, Capability, Engine, Error, ErrorKind, HandlerError, HandlerResult, Head, Lease,
-    ListFilter, Phase, Recovered, Result, Saga, SagaId, SagaLog, Step, Stored,
+    Backoff, Call, Engine, Error, ErrorKind, HandlerError, HandlerResult, Head, ListFilter, Phase, Recovered,
+    Result, Saga, SagaId, SagaLog, Step,
+    backend::{Append, Capability, Lease, Stored},
 };
 use tokio::time::Instant;
 

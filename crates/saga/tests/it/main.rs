@@ -2,11 +2,11 @@
 
 #![expect(clippy::unwrap_used, reason = "a test panics when something is wrong")]
 
+mod barriers;
 mod cancels;
 mod crashes;
 #[cfg(feature = "rusqlite-0_39")]
 mod damage;
-mod deprecated;
 mod doubts;
 mod errors;
 #[cfg(feature = "rusqlite-0_39")]
@@ -14,6 +14,7 @@ mod extended {
     mod kills;
 }
 mod failed_branches;
+mod failures;
 mod groups;
 mod health;
 mod interrupts;

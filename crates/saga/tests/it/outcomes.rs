@@ -3,9 +3,7 @@
 use std::{error, fmt, time::Duration};
 
 use parking_lot::Mutex;
-use saga::{
-    Backoff, Call, Engine, Error, HandlerError, HandlerResult, Memory, Saga, SagaOutcome, Step, StepError,
-};
+use saga::{Backoff, Call, Engine, Error, HandlerError, HandlerResult, Memory, Saga, SagaOutcome, Step};
 use tokio::time::{Instant, timeout};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -81,11 +79,11 @@ async fn the_source_of_an_error_decides() {
 
     for (errors, outcome, attempts) in [
         (vec![declined()], "the bank failed: declined", vec![1]),
-        (vec![StepError::refused("sold out").into()], "sold out", vec![1]),
+        (vec![HandlerError::permanent("sold out")], "sold out", vec![1]),
         (vec![declined().after_effect()], "refunded", vec![1]),
         (vec![down()], "completed", vec![1, 2]),
         (
-            vec![down(), StepError::unknown("down").into()],
+            vec![down(), HandlerError::transient("down")],
             "refunded",
             vec![1, 2],
         ),
@@ -117,7 +115,11 @@ async fn the_source_of_an_error_decides() {
 #[tokio::test(start_paused = true)]
 async fn a_postponed_step_waits_and_uses_no_attempt() {
     let start = Instant::now();
-    let errors = vec![busy().into(), Bank(busy()).into(), StepError::from(busy()).into()];
+    let errors = vec![
+        busy().into(),
+        Bank(busy()).into(),
+        anyhow::Error::from(busy()).into(),
+    ];
 
     assert_eq!(run(errors).await, ("completed".to_owned(), vec![1; 4]));
     assert_eq!(start.elapsed().as_secs(), 180);

@@ -48,12 +48,6 @@ async fn minutes_until_undone(saga: Saga<u32>) -> Option<u64> {
     Some(start.elapsed().as_secs() / 60)
 }
 
-#[test]
-fn a_refusal_with_a_delay_converts_to_a_refusal() {
-    let error = saga::StepError::from(Error::permanent("no").with_retry_after(MINUTE));
-    assert!(matches!(error, saga::StepError::Refused(_)), "{error:?}");
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_step_before_the_pivot_is_given_up_after_its_limit() {
     let charge = || Step::new("charge", hold_back);

@@ -258,8 +258,8 @@ async fn a_saga_goes_on_when_its_caller_stops_waiting() {
     assert_eq!(joined.unwrap(), SagaOutcome::Completed(1));
 
     assert_eq!(
-        other.services().barrier.act(KEY, || Ok(7)),
-        Ok(7),
+        other.services().barrier.act(KEY, || Ok(7)).unwrap(),
+        7,
         "it begins nothing"
     );
 

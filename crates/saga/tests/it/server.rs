@@ -12,8 +12,8 @@ use std::{
 
 use parking_lot::Mutex;
 use saga::{
-    Append, BoxFuture, Capability, Error, ErrorKind, Head, Lease, ListFilter, Memory, Phase, Result, SagaId,
-    SagaLog, Stored,
+    Error, ErrorKind, Head, ListFilter, Memory, Phase, Result, SagaId, SagaLog,
+    backend::{Append, BoxFuture, Capability, Lease, Stored},
 };
 
 /// A log on a server that has faults. Its responses to renewals come late.

@@ -7,8 +7,8 @@ use std::{
 
 use parking_lot::Mutex;
 use saga::{
-    Backoff, Call, Engine, ErrorKind, HandlerError, HandlerResult, Lease, ManualClock, Memory, Saga, SagaLog,
-    SagaOutcome, Step, Time, TokioClock, branch, parallel,
+    Backoff, Call, Engine, ErrorKind, HandlerError, HandlerResult, ManualClock, Memory, Saga, SagaLog,
+    SagaOutcome, Step, Time, TokioClock, backend::Lease, branch, parallel,
 };
 use tokio::{
     sync::{Notify, Semaphore},

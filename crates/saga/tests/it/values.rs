@@ -149,18 +149,16 @@ async fn parallel_steps_need_a_readable_value_also_in_memory() {
 #[tokio::test]
 async fn a_barrier_rejects_a_nan_and_accepts_some_null() {
     let scratch = testkit::Scratch::new().unwrap();
-    let disk = saga::Disk::open(scratch.path()).await.unwrap();
+    let disk = saga::connection::Disk::open(scratch.path()).await.unwrap();
     let barrier = saga::rusqlite_0_39::DiskBarrier::open(disk, "bank")
         .await
         .unwrap();
     let key = saga::Key::parse("x/charge/do").unwrap();
 
     let error = barrier.act(key, |_| Ok(Ok(Some(f64::NAN)))).await.unwrap_err();
-    assert!(
-        matches!(&error, saga::StepError::Unknown(why) if why.contains("cannot be stored")),
-        "{error:?}"
-    );
-    assert_eq!(barrier.act(key, |_| Ok(Ok(Some(0.5)))).await, Ok(Some(0.5)));
+    assert_eq!(error.class(), saga::RetryClass::Transient);
+    assert!(error.to_string().contains("cannot be stored"), "{error}");
+    assert_eq!(barrier.act(key, |_| Ok(Ok(Some(0.5)))).await.unwrap(), Some(0.5));
 
     let key = saga::Key::parse("y/charge/do").unwrap();
     let null = Some(serde_json::Value::Null);

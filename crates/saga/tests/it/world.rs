@@ -12,8 +12,9 @@ use std::{
 
 use parking_lot::Mutex;
 use saga::{
-    Append, Backoff, Barrier, Call, Capability, DynSagaLog, Error, ErrorKind, Forward, HandlerError,
-    HandlerResult, Head, Key, Lease, ListFilter, Result, Saga, SagaId, SagaLog, Step, StepResult, Stored,
+    Backoff, Barrier, Call, DynSagaLog, Error, ErrorKind, Forward, HandlerError, HandlerResult, Head, Key,
+    ListFilter, Result, Saga, SagaId, SagaLog, Step,
+    backend::{Append, Capability, Lease, Stored},
     branch, parallel,
 };
 use serde::{Deserialize, Serialize};
@@ -125,8 +126,8 @@ impl<L: SagaLog> SagaLog for Mortal<L> {
 
 /// The services that have the effects.
 pub(crate) trait Participants: Send + Sync + 'static {
-    fn act(&self, key: Key<'_>) -> impl Future<Output = StepResult> + Send;
-    fn undo(&self, key: Key<'_>) -> impl Future<Output = StepResult> + Send;
+    fn act(&self, key: Key<'_>) -> impl Future<Output = HandlerResult> + Send;
+    fn undo(&self, key: Key<'_>) -> impl Future<Output = HandlerResult> + Send;
 }
 
 /// For each `saga/step`, how often it was done, and how often it was undone.
@@ -139,7 +140,7 @@ pub(crate) struct InMemory {
 }
 
 impl Participants for Arc<InMemory> {
-    async fn act(&self, key: Key<'_>) -> StepResult {
+    async fn act(&self, key: Key<'_>) -> HandlerResult {
         self.barrier.act(key, || {
             self.effects
                 .lock()
@@ -150,7 +151,7 @@ impl Participants for Arc<InMemory> {
         })
     }
 
-    async fn undo(&self, key: Key<'_>) -> StepResult {
+    async fn undo(&self, key: Key<'_>) -> HandlerResult {
         self.barrier.undo(key, |()| {
             self.effects
                 .lock()

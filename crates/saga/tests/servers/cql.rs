@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use saga::BoxFuture;
+use saga::backend::BoxFuture;
 use testkit::{Backend, Failed, Setup, Suite, Trials};
 
 mod proxy;

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::{Config, Kafka};
-use saga::{BoxFuture, KafkaLog};
+use saga::{KafkaLog, backend::BoxFuture};
 use testkit::{Backend, Failed, KafkaServer, Setup, Suite, Trials};
 
 use crate::processes;

@@ -17,8 +17,8 @@ use backends::{
     },
 };
 use saga::{
-    Backoff, Call, Engine, HandlerError, HandlerResult, Key, Lease, PostgresLog, Saga, SagaId, SagaLog as _,
-    SagaOutcome, Step, StepError, StepResult, tokio_postgres_0_7::PostgresBarrier,
+    Backoff, Call, Engine, HandlerError, HandlerResult, Key, PostgresBarrier, PostgresLog, RetryClass, Saga,
+    SagaId, SagaLog as _, SagaOutcome, Step, backend::Lease,
 };
 use testkit::{Backend, Direction, Failed, FaultProxy, PostgresServer, Test, Trials, tests, unique};
 use tokio::task::JoinSet;
@@ -38,6 +38,9 @@ pub(crate) fn trials() -> Trials {
         a_saga_in_an_unknown_phase_does_not_count_as_ended,
         an_old_snapshot_repeats_no_effect,
         a_lost_commit_is_found_out,
+        a_barrier_returns_the_error_of_an_effect_unchanged,
+        a_connection_that_ends_inside_a_barrier_is_no_refusal,
+        a_repeated_step_that_fails_is_no_refusal,
     ];
     let on_one_thread = tests![|test, url| testkit::block_on(test(url))?;
         batches::concurrent_writes_share_a_transaction,
@@ -95,7 +98,7 @@ impl Bank {
         })
     }
 
-    async fn charge(&self, key: Key<'_>) -> Result<i64, StepError> {
+    async fn charge(&self, key: Key<'_>) -> HandlerResult<i64> {
         #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
         if let Some(payments) = &self.sqlx {
             return payments.charge(&self.barrier, key).await;
@@ -122,7 +125,7 @@ impl Bank {
         Ok(payment)
     }
 
-    async fn refund(&self, key: Key<'_>) -> StepResult {
+    async fn refund(&self, key: Key<'_>) -> HandlerResult {
         #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
         if let Some(payments) = &self.sqlx {
             return payments.refund(&self.barrier, key).await;
@@ -174,7 +177,7 @@ async fn a_repeated_write_waits_for_the_standby(program: &str) -> Result<(), Fai
         owner: "one".into(),
         until: 100,
     };
-    let append = saga::Append {
+    let append = saga::backend::Append {
         epoch: 1,
         place: 1,
         record: Some(b"second"),
@@ -226,29 +229,25 @@ async fn an_effect_commits_once_with_its_mark(url: &str) -> Result<(), Failed> {
         calls.spawn(async move { bank.charge(key("one", false)).await });
     }
 
-    let payments = calls.join_all().await;
+    let payments: Vec<_> = calls.join_all().await.into_iter().map(Result::unwrap).collect();
     assert!(
-        payments
-            .iter()
-            .all(|payment| payment.is_ok() && *payment == payments[0]),
+        payments.iter().all(|payment| *payment == payments[0]),
         "{payments:?}"
     );
 
     // The compensation comes first, so the step is refused.
     bank.refund(key("two", true)).await.unwrap();
-    assert!(matches!(
-        bank.charge(key("two", false)).await,
-        Err(StepError::Refused(_))
-    ));
+    let late = bank.charge(key("two", false)).await.unwrap_err();
+    assert_eq!(late.class(), RetryClass::Refused);
 
     // An effect that fails leaves no mark.
     let mut connection = bank.postgres.connection().await?;
     let tx = connection.transaction().await?;
     let failed = bank.barrier.act_in::<i64>(&tx, key("three", false), async {
-        Err(StepError::refused("no money"))
+        Err(HandlerError::permanent("no money"))
     });
 
-    assert_eq!(failed.await, Err(StepError::refused("no money")));
+    assert_eq!(failed.await.unwrap_err().to_string(), "no money");
     drop(tx);
     bank.charge(key("three", false)).await.unwrap();
     assert_eq!(bank.payments().await?, (2, 2));
@@ -260,6 +259,78 @@ async fn an_effect_commits_once_with_its_mark(url: &str) -> Result<(), Failed> {
     assert_eq!(bank.payments().await?, (1, 1));
     assert_eq!(bank.barrier.forget(u64::MAX).await?, 3);
     drop(connection);
+    bank.drop_schema().await
+}
+
+const CHARGE: Key<'static> = Key {
+    saga: "order",
+    step: "charge",
+    is_undo: false,
+};
+
+async fn a_barrier_returns_the_error_of_an_effect_unchanged(url: &str) -> Result<(), Failed> {
+    const DELAY: Duration = Duration::from_secs(60);
+    let errors: [fn() -> HandlerError; 4] = [
+        || HandlerError::transient("429").with_retry_after(DELAY),
+        || HandlerError::not_sent("the circuit is open", DELAY),
+        || HandlerError::permanent("declined"),
+        || HandlerError::permanent("no receipt").after_effect(),
+    ];
+    let bank = Bank::open(url, &schema()).await?;
+    let mut connection = bank.postgres.connection().await?;
+
+    for error in errors {
+        let tx = connection.transaction().await?;
+        let acted = bank
+            .barrier
+            .act_in::<()>(&tx, CHARGE, async { Err(error()) })
+            .await;
+        assert_eq!(acted.unwrap_err().class(), error().class());
+        tx.rollback().await?;
+
+        let tx = connection.transaction().await?;
+        bank.barrier.act_in(&tx, CHARGE, async { Ok(()) }).await.unwrap();
+        let undone = bank.barrier.undo_in(&tx, CHARGE, async |()| Err(error())).await;
+        assert_eq!(undone.unwrap_err().class(), error().class());
+        tx.rollback().await?;
+    }
+
+    drop(connection);
+    bank.drop_schema().await
+}
+
+async fn a_connection_that_ends_inside_a_barrier_is_no_refusal(url: &str) -> Result<(), Failed> {
+    let bank = Bank::open(url, &schema()).await?;
+    let mut connection = bank.postgres.connection().await?;
+    let tx = connection.transaction().await?;
+
+    // The effect ends its own connection, so the barrier fails to store the response.
+    let effect = async {
+        tx.batch_execute("SELECT pg_terminate_backend(pg_backend_pid())")
+            .await
+            .unwrap_err();
+        Ok(7)
+    };
+    let acted = bank.barrier.act_in(&tx, CHARGE, effect).await;
+    assert_eq!(acted.unwrap_err().class(), RetryClass::Transient);
+
+    drop(tx);
+    drop(connection);
+    bank.drop_schema().await
+}
+
+async fn a_repeated_step_that_fails_is_no_refusal(url: &str) -> Result<(), Failed> {
+    let bank = Bank::open(url, &schema()).await?;
+    bank.charge(CHARGE).await.unwrap();
+
+    // The server rejects the write by which a repeated call waits for a standby.
+    let constraint = "ALTER TABLE patterns.saga_barriers1 ADD CHECK (answer = 'null') NOT VALID";
+    bank.postgres.query("test", constraint, &[]).await?;
+    assert_eq!(
+        bank.charge(CHARGE).await.unwrap_err().class(),
+        RetryClass::Permanent
+    );
+
     bank.drop_schema().await
 }
 
@@ -288,12 +359,7 @@ async fn an_old_snapshot_repeats_no_effect(url: &str) -> Result<(), Failed> {
         bank.charge(key(false)).await.unwrap();
         let acted = bank.barrier.act_in(&tx, key(false), async { Ok(0) }).await;
 
-        assert!(
-            acted
-                .as_ref()
-                .is_err_and(|fail| !matches!(fail, StepError::Refused(_))),
-            "{acted:?}"
-        );
+        assert_eq!(acted.unwrap_err().class(), RetryClass::Transient);
 
         tx.rollback().await?;
 
@@ -307,12 +373,7 @@ async fn an_old_snapshot_repeats_no_effect(url: &str) -> Result<(), Failed> {
         bank.refund(key(true)).await.unwrap();
         let undone = bank.barrier.undo_in(&tx, key(true), async |_: i64| Ok(())).await;
 
-        assert!(
-            undone
-                .as_ref()
-                .is_err_and(|fail| !matches!(fail, StepError::Refused(_))),
-            "{undone:?}"
-        );
+        assert_eq!(undone.unwrap_err().class(), RetryClass::Transient);
 
         tx.rollback().await?;
     }
@@ -392,8 +453,9 @@ async fn other_drivers_act_by_functions(url: &str) -> Result<(), Failed> {
             step: "charge",
             is_undo: false
         })
-        .await,
-        Ok(42)
+        .await
+        .unwrap(),
+        42
     );
 
     bank.refund(Key {
@@ -441,14 +503,14 @@ async fn a_lost_commit_is_found_out(url: &str) -> Result<(), Failed> {
         proxy.cut();
     });
 
-    assert!(matches!(
-        committed.map_err(StepError::from),
-        Err(StepError::Unknown(_))
-    ));
+    assert_eq!(
+        HandlerError::from(committed.unwrap_err()).class(),
+        RetryClass::Transient
+    );
     proxy.heal();
 
     // The step is called again.
-    assert_eq!(proxied.charge(key).await, Ok(payment));
+    assert_eq!(proxied.charge(key).await.unwrap(), payment);
     assert_eq!(direct.payments().await?, (1, 1));
     direct.drop_schema().await
 }
@@ -459,7 +521,7 @@ async fn charge(payment: &mut i64, bank: &Call<Bank>) -> HandlerResult {
 }
 
 async fn refund(_: &mut i64, bank: &Call<Bank>) -> HandlerResult {
-    Ok(bank.refund(bank.key()).await?)
+    bank.refund(bank.key()).await
 }
 
 /// Refuses every third order.

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use crate::{left, processes};
 use backends::{Config, Redis, Retry};
-use saga::{Append, BoxFuture, ErrorKind, Lease, ListFilter, Phase, RedisLog, SagaId, SagaLog};
+use saga::{
+    ErrorKind, ListFilter, Phase, RedisLog, SagaId, SagaLog,
+    backend::{Append, BoxFuture, Lease},
+};
 use testkit::{Backend, Failed, RedisServer, Setup, Suite, Trials};
 use tokio::{
     sync::mpsc,
@@ -90,7 +93,7 @@ async fn narrow(program: String) -> Result<(), Failed> {
         .begin(&"left".into(), &lease(9), b"refused", 1)
         .await
         .unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
+    assert_eq!(refused.kind(), ErrorKind::Config, "{refused}");
     assert_eq!(log.list(ListFilter::All, None, 10).await?, [], "it has not begun");
     server.command(&["ACL", "SETUSER", "app", "+hset"])?;
 

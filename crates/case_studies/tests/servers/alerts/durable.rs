@@ -8,8 +8,8 @@ use std::{
 use backends::{Error, HandlerError, HandlerResult, Result};
 use cqrs::{Aggregate, Aggregates, CommandIds, EventHandler, Reactor, Recorded};
 use saga::{
-    Append, Backoff, Call, Capability, Engine, Head, Lease, ListFilter, Saga, SagaId, SagaLog, Step, Stored,
-    TokioClock,
+    Backoff, Call, Engine, Head, ListFilter, Saga, SagaId, SagaLog, Step, TokioClock,
+    backend::{Append, Capability, Lease, Stored},
 };
 use streams::{Consumer, Handoff, Options, Record, Stream as _, handoff::Target};
 use tokio::{spawn, time::timeout};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use cqrs::{EventStore as _, Feed as _, PostgresStore, StreamId};
 use futures_util::future::try_join_all;
-use saga::{Key, SagaLog as _, tokio_postgres_0_7::PostgresBarrier};
+use saga::{Key, PostgresBarrier, SagaLog as _};
 use streams::inbox::{Id, InboxStore as _, SharedInboxStore};
 use testkit::PostgresServer;
 use tokio::{task::yield_now, time::timeout};

@@ -7,7 +7,11 @@
 use testkit::SplitMix64;
 
 use super::*;
-use crate::{Append, Lease, Phase, kafka::snapshot::SnapshotParts};
+use crate::{
+    Phase,
+    backend::{Append, Lease},
+    kafka::snapshot::SnapshotParts,
+};
 
 /// The number of writers. Each also reads the topic.
 const WRITERS: u64 = 3;

@@ -14,8 +14,8 @@ use backends::{
 };
 use clock::{Clock, Time, WallClock};
 use saga::{
-    DiskLog, Engine, EngineBuilder, Key, ListFilter, Operator, Phase, Recovered, SagaId, SagaLog, StepResult,
-    rusqlite_0_39::DiskBarrier,
+    DiskLog, Engine, EngineBuilder, HandlerResult, Key, ListFilter, Operator, Phase, Recovered, SagaId,
+    SagaLog, rusqlite_0_39::DiskBarrier,
 };
 use testkit::{Scratch, SplitMix64};
 
@@ -57,7 +57,7 @@ fn count(
     name: &str,
     acted: u32,
     undone: u32,
-) -> rusqlite::Result<StepResult> {
+) -> rusqlite::Result<HandlerResult> {
     let sql = "INSERT INTO effects VALUES (?1, ?2, ?3)
         ON CONFLICT DO UPDATE SET acted = acted + ?2, undone = undone + ?3";
     connection
@@ -67,14 +67,14 @@ fn count(
 }
 
 impl Participants for OnDisk {
-    async fn act(&self, key: Key<'_>) -> StepResult {
+    async fn act(&self, key: Key<'_>) -> HandlerResult {
         let name = format!("{}/{}", key.saga, key.step);
         self.barrier
             .act(key, move |connection| count(connection, &name, 1, 0))
             .await
     }
 
-    async fn undo(&self, key: Key<'_>) -> StepResult {
+    async fn undo(&self, key: Key<'_>) -> HandlerResult {
         let name = format!("{}/{}", key.saga, key.step);
         self.barrier
             .undo(key, move |connection, ()| count(connection, &name, 0, 1))

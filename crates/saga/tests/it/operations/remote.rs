@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use saga::{
-    Append, Capability, Error, ErrorKind, Head, Lease, ListFilter, Memory, Result, SagaId, SagaLog, Stored,
+    Error, ErrorKind, Head, ListFilter, Memory, Result, SagaId, SagaLog,
+    backend::{Append, Capability, Lease, Stored},
 };
 use testkit::{
     Failed,

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use saga::{Append, CqlLog, Engine, Lease, ListFilter, Operator, Phase, Result, SagaId, SagaLog};
+use saga::{
+    CqlLog, Engine, ListFilter, Operator, Phase, Result, SagaId, SagaLog,
+    backend::{Append, Lease},
+};
 use testkit::{Failed, SplitMix64, unique};
 use tokio::task::JoinSet;
 

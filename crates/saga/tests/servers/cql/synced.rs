@@ -12,7 +12,7 @@ use std::{
 };
 
 use backends::{Config, Cql, scylla_1::prepare};
-use saga::{CqlLog, ErrorKind, Lease, ListFilter, Retry, SagaId, SagaLog};
+use saga::{CqlLog, ErrorKind, ListFilter, Retry, SagaId, SagaLog, backend::Lease};
 use testkit::{
     Backend, Failed, Log, Suite, Test, block_on,
     cql_proxy::{self, BATCH, Fate, KIND, as_scylladb, contains},

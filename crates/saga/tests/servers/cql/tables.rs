@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backends::{Config, Cql};
-use saga::{CqlLog, ErrorKind, Lease, ListFilter, Phase, SagaLog};
+use saga::{CqlLog, ErrorKind, ListFilter, Phase, SagaLog, backend::Lease};
 use testkit::{Failed, FaultProxy, eventually, unique};
 
 use super::proxy::Proxy;

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use saga::{Append, ErrorKind, Lease, Phase, SagaId, SagaLog, Stored};
+use saga::{
+    ErrorKind, Phase, SagaId, SagaLog,
+    backend::{Append, Lease, Stored},
+};
 use testkit::{Failed, KafkaServer, eventually};
 use tokio::{
     sync::mpsc,

@@ -9,7 +9,10 @@ use rdkafka::{
     client::DefaultClientContext,
     producer::{FutureRecord, Producer as _},
 };
-use saga::{Append, Head, KafkaLog, Lease, ListFilter, Phase, SagaId, SagaLog, Stored};
+use saga::{
+    Head, KafkaLog, ListFilter, Phase, SagaId, SagaLog,
+    backend::{Append, Lease, Stored},
+};
 use testkit::Failed;
 use tokio::time::Instant;
 

@@ -1,7 +1,10 @@
 //! Writes that share a transaction. On one thread, the calls of a `join!` are all queued before their batch starts.
 
 use backends::{ErrorKind, tokio_postgres_0_7::column};
-use saga::{Append, Lease, Phase, PostgresLog, SagaId, SagaLog as _};
+use saga::{
+    Phase, PostgresLog, SagaId, SagaLog as _,
+    backend::{Append, Lease},
+};
 use testkit::Failed;
 
 use super::{Bank, schema};

@@ -1,7 +1,7 @@
 //! Repeats tests of the barrier with a bank that uses transactions of `sqlx`.
 
 use backends::__private::transaction::sqlx;
-use saga::{Key, PostgresBarrier, StepError, StepResult};
+use saga::{HandlerResult, Key, PostgresBarrier};
 use sqlx::{PgPool, postgres::PgPoolOptions};
 use testkit::{Backend, Failed, PostgresServer, Test, Trials, block_on_cores, tests, with_postgres_user};
 
@@ -34,7 +34,7 @@ impl Payments {
         Ok(Some(Self(PgPoolOptions::new().connect_lazy(&url)?)))
     }
 
-    pub(super) async fn charge(&self, barrier: &PostgresBarrier, key: Key<'_>) -> Result<i64, StepError> {
+    pub(super) async fn charge(&self, barrier: &PostgresBarrier, key: Key<'_>) -> HandlerResult<i64> {
         let mut tx = self.0.begin().await?;
         let payment = barrier.act_tx(&mut tx, key, |tx| async move {
             let insert = sqlx::query_scalar("INSERT INTO payments (saga) VALUES ($1) RETURNING id");
@@ -47,7 +47,7 @@ impl Payments {
         Ok(payment)
     }
 
-    pub(super) async fn refund(&self, barrier: &PostgresBarrier, key: Key<'_>) -> StepResult {
+    pub(super) async fn refund(&self, barrier: &PostgresBarrier, key: Key<'_>) -> HandlerResult {
         let mut tx = self.0.begin().await?;
         let refund = barrier.undo_tx(&mut tx, key, |tx, payment: i64| async move {
             let delete = sqlx::query("DELETE FROM payments WHERE id = $1 AND saga = $2");
