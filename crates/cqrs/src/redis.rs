@@ -28,7 +28,7 @@ use std::{
 
 use ::redis::{Cmd, RedisWrite, ToRedisArgs, Value, cmd};
 use backends::{
-    __private::redis::number,
+    __private::{excerpt, redis::number},
     Error, ErrorKind, Redis, Result, Retry,
     redis_1::{Batch as Commands, Script, redis_error},
 };
@@ -414,11 +414,16 @@ impl EventStore for RedisStore {
 
         let [end, entries] = reply::pair(reply).ok_or_else(|| inner.unexpected_reply("read"))?;
         match reply::stream(&end, &entries, shard, after) {
-            Some((version, _)) if after > version => {
-                Err(inner.lost_events(format_args!("the stream {stream}"), version, after))
-            }
+            Some((version, _)) if after > version => Err(inner.lost_events(
+                format_args!("the stream {stream}", stream = excerpt(stream)),
+                version,
+                after,
+            )),
             Some((_, batch)) => Ok(batch),
-            None => Err(inner.damaged_events(format_args!("the stream {stream}"), after)),
+            None => Err(inner.damaged_events(
+                format_args!("the stream {stream}", stream = excerpt(stream)),
+                after,
+            )),
         }
     }
 

@@ -22,7 +22,10 @@ use std::sync::{
 
 use ::redis::Value;
 use backends::{
-    __private::redis::run_each, Error, ErrorKind, Redis, Result, redis_1::Script, text::check_name,
+    __private::{excerpt, redis::run_each},
+    Error, ErrorKind, Redis, Result,
+    redis_1::Script,
+    text::check_name,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -176,7 +179,8 @@ impl Inner {
         // records.
         if found as u64 != length {
             let text = format!(
-                "saga {saga} has only {found} of its {length} records: check whether the server evicts keys"
+                "saga {saga} has only {found} of its {length} records: check whether the server evicts keys",
+                saga = excerpt(saga)
             );
             return Err(Error::new(ErrorKind::Corrupt, self.backend(), op, text));
         }

@@ -3,7 +3,7 @@
 //! The first record has the *plan*, which is the names and the order of the steps, and the initial *value*,
 //! which is the data that they work on. Later records name a step by its index in the plan.
 
-use backends::{Error, ErrorKind, Result};
+use backends::{__private::excerpt, Error, ErrorKind, Result};
 
 use crate::{
     Cause, SagaId,
@@ -158,6 +158,6 @@ fn unreadable(backend: &'static str, saga: &SagaId, index: usize, why: Unreadabl
         kind,
         backend,
         "read",
-        format!("record {index} of saga {saga} {why}"),
+        format!("record {index} of saga {saga} {why}", saga = excerpt(saga)),
     )
 }

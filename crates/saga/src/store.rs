@@ -5,7 +5,7 @@
 
 use std::{fmt, pin::Pin, sync::Arc};
 
-use backends::{Error, ErrorKind, Result, Retry};
+use backends::{__private::excerpt, Error, ErrorKind, Result, Retry};
 
 use crate::SagaId;
 
@@ -317,6 +317,9 @@ pub(crate) fn closed_error(backend: &'static str, op: &'static str) -> Error {
 /// The error for an append by an engine that no longer owns the saga.
 #[cold]
 pub(crate) fn taken_over_error(backend: &'static str, saga: &SagaId) -> Error {
-    let message = format!("saga {saga} has been taken over by another owner, or interrupted by an operator");
+    let message = format!(
+        "saga {saga} has been taken over by another owner, or interrupted by an operator",
+        saga = excerpt(saga)
+    );
     Error::new(ErrorKind::Conflict, backend, "append", message).with_retry(Retry::Never)
 }

@@ -9,7 +9,7 @@
 use std::{num::NonZeroU64, sync::atomic::Ordering};
 
 use backends::{
-    __private::postgres::query_prepared,
+    __private::{excerpt, postgres::query_prepared},
     Error, ErrorKind, Result,
     tokio_postgres_0_7::{Value, column, tokio_postgres::types::Type},
 };
@@ -65,7 +65,11 @@ impl Inner {
         if batch.is_empty() && after > 0 && has_server_changed {
             let end = self.stream_version(stream).await?;
             if after > end {
-                return Err(lost_events(&format!("the stream {stream}"), end, after));
+                return Err(lost_events(
+                    &format!("the stream {stream}", stream = excerpt(stream)),
+                    end,
+                    after,
+                ));
             }
         }
 

@@ -12,7 +12,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use backends::{__private::health, Result};
+use backends::{
+    __private::{excerpt, health},
+    Result,
+};
 use tokio::{
     sync::{Notify, SemaphorePermit, oneshot},
     task::coop::consume_budget,
@@ -221,7 +224,7 @@ impl Term {
             NextAttempt::AfterBackoff => {
                 let now = self.context.started_at.elapsed();
                 let since = *attempt.failing_since.get_or_insert(now);
-                let cause = format!("{stream} fails at {position}: {reason}");
+                let cause = format!("{stream} fails at {position}: {reason}", stream = excerpt(stream));
                 self.context.health.failed(now, since, &**stream, cause);
 
                 attempt.failures = attempt.failures.saturating_add(1);

@@ -9,7 +9,11 @@ use std::sync::Arc;
 use ::scylla::{
     response::query_result::QueryRowsResult, statement::prepared::PreparedStatement, value::CqlTimestamp,
 };
-use backends::{__private::cql, Error, ErrorKind, Result, scylla_1::cql_error};
+use backends::{
+    __private::{cql, excerpt},
+    Error, ErrorKind, Result,
+    scylla_1::cql_error,
+};
 
 use super::{BACKEND, CallContext, Inner};
 use crate::{
@@ -137,7 +141,8 @@ impl Inner {
             let text = format!(
                 "saga {saga} is incomplete: only {} of its {} records were found",
                 records.len(),
-                head.length
+                head.length,
+                saga = excerpt(saga)
             );
             return Err(Error::new(ErrorKind::Corrupt, BACKEND, context.op, text));
         }
