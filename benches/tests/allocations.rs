@@ -6,7 +6,9 @@ use std::{hint::black_box, time::Duration};
 
 use allocation_counter::measure;
 use clock::ManualClock;
-use rate_limiter::{Algorithm, Direct, Limit, Memory, Quota, RateLimiter, Rule, token_bucket::TokenBucket};
+use rate_limiter::{
+    Algorithm, Direct, Limit, Memory, Quota, RateLimiter, backend::Rule, token_bucket::TokenBucket,
+};
 
 const KEYS: u64 = 1_000;
 const BURST: u32 = 8;

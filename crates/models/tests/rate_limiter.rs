@@ -10,7 +10,7 @@ use std::sync::{
 
 use clock::{Clock, ManualClock, Time};
 use loom::thread;
-use rate_limiter::{Algorithm, Decision, Direct, Limit, Memory, Request};
+use rate_limiter::{Algorithm, Decision, Direct, Limit, Memory, backend::Request};
 
 /// Requests `cost` tokens once in each of three threads, and returns the number of allowed requests.
 fn allowed<C: Clock>(limiter: Direct<C>, cost: u32) -> usize {

@@ -2,6 +2,8 @@
 
 use std::{error, fmt, str::FromStr};
 
+use backends::{__private::excerpt, RetryClass};
+
 /// The algorithm that enforces a quota.
 ///
 /// ```
@@ -85,7 +87,9 @@ impl FromStr for Algorithm {
         let known = Self::ALL
             .into_iter()
             .find(|algorithm| backends::text::is_name(name, algorithm.as_str()));
-        known.ok_or_else(|| UnknownAlgorithm { name: name.into() })
+        known.ok_or_else(|| UnknownAlgorithm {
+            name: excerpt(name).into(),
+        })
     }
 }
 
@@ -102,4 +106,8 @@ impl fmt::Display for UnknownAlgorithm {
     }
 }
 
-impl error::Error for UnknownAlgorithm {}
+impl error::Error for UnknownAlgorithm {
+    fn source(&self) -> Option<&(dyn error::Error + 'static)> {
+        Some(&RetryClass::Permanent)
+    }
+}

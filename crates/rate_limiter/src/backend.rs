@@ -1,6 +1,6 @@
 //! The traits and rules that you need to write your own backend.
 //!
-//! Implement [`Store`], and also [`BatchStore`] if many requests can share a round trip. If your backend only
+//! Implement [`Store`](crate::Store), and also [`BatchStore`] if many requests can share a round trip. If your backend only
 //! stores data and cannot run the algorithm itself, load the key's [`LimitState`], call the [`Rule`] methods of
 //! the [`Limit`](crate::Limit) on it, and write it back atomically. Test your backend with the `conformance`
 //! module (feature `conformance`).
@@ -13,5 +13,5 @@ pub use crate::{
     bucket::BucketState,
     limit::LimitState,
     rule::{Rule, State},
-    store::{BatchStore, BoxFuture, Capability, DynStore, Remaining, Request, Response, Store},
+    store::{BatchStore, BoxFuture, Capability, Remaining, Request, Response},
 };

@@ -21,7 +21,7 @@ pub struct Balance {
     pub tokens: u64,
     /// The tokens left in each of the limit's [quotas](Limit::parts), in the same order. This is empty if the
     /// limit has several quotas and a custom store does not
-    /// [report them separately](crate::Store::ask_by_part).
+    /// [report them separately](crate::Store::decide).
     pub by_part: Vec<u64>,
 }
 

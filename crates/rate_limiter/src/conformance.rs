@@ -8,13 +8,15 @@ use std::{sync::Arc, time::Duration};
 
 use backends::conformance::{done, kind_of};
 
-use crate::{Algorithm, BoxFuture, Capability, Decision, DynStore, Limit, Quota, Request, Response, Result};
+use crate::{
+    Algorithm, Capability, Decision, DynStore, Limit, Quota, Request, Response, Result, store::BoxFuture,
+};
 
 mod every;
+mod migration;
 mod plans;
 mod releases;
 mod single;
-mod unnamed_plans;
 
 /// Lets the tests control the clock of the store under test.
 pub trait Time: Send + Sync {
@@ -45,7 +47,7 @@ pub fn cases() -> Vec<Case> {
         .chain(single::cases())
         .chain(releases::cases())
         .chain(plans::cases())
-        .chain(unnamed_plans::cases())
+        .chain(migration::cases())
         .collect()
 }
 
@@ -98,7 +100,7 @@ impl Fixture {
 
     async fn try_decide(&self, key: &str, limit: &Limit, request: Request) -> Result<Response> {
         let key = format!("{}{key}", self.prefix);
-        self.store.ask(key.as_bytes(), limit, request).await
+        self.store.decide(key.as_bytes(), limit, request, None).await
     }
 
     async fn decide(&self, key: &str, limit: &Limit, request: Request) -> Response {

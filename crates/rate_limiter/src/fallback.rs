@@ -70,7 +70,7 @@ impl OnStoreError {
 /// store has lost its state. This applies to each quota of the limit, and lasts until the key's local share has
 /// refilled. Keys that were granted nothing during the outage keep their whole quota.
 ///
-/// If the store does not [report each quota separately](Store::ask_by_part), the tokens are withheld only from
+/// If the store does not [report each quota separately](Store::decide), the tokens are withheld only from
 /// the quota with the smallest burst.
 ///
 /// **Accuracy.** While the store responds and no tokens are withheld, you get exactly the store's decisions.
@@ -353,7 +353,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
     ) -> Option<Result<Response>> {
         let started = Instant::now();
 
-        match timeout(deadline, self.store.ask_by_part(key, limit, request, parts)).await {
+        match timeout(deadline, self.store.decide(key, limit, request, parts)).await {
             Ok(Ok(response)) => {
                 self.record_response(started.elapsed());
                 return Some(Ok(response));
@@ -581,17 +581,17 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
         self.store.capability()
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
-        self.ask_by_part(key, limit, request, None).await
-    }
-
-    async fn ask_by_part(
+    async fn decide(
         &self,
         key: &[u8],
         limit: &Limit,
         request: Request,
         parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Response> {
+        if limit.is_direct() {
+            return self.store.decide(key, limit, request, parts).await;
+        }
+
         let Some(attempt) = self.claim_attempt() else {
             return self.decide_locally(key, limit, request, parts);
         };

@@ -57,6 +57,23 @@ impl FixedWindow {
         }
     }
 
+    /// Creates the rule that allows `tokens` from the start of the clock until `end`.
+    pub(crate) const fn until(end: u64, tokens: u64) -> Self {
+        Self {
+            tokens,
+            period: Period::new(end),
+        }
+    }
+
+    pub(crate) const fn with_tokens(self, tokens: u64) -> Self {
+        Self { tokens, ..self }
+    }
+
+    /// The end of the window that contains `now`.
+    pub(crate) fn end(&self, now: u64) -> u64 {
+        self.period.end(now.min(MAX_TIME))
+    }
+
     /// The numbers that the Lua script needs.
     #[cfg(feature = "redis")]
     pub(crate) const fn numbers(&self) -> [u64; 2] {

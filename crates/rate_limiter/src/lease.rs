@@ -35,7 +35,8 @@ const LIMIT_ID_LEN: usize = size_of::<u64>();
 /// A backend from which a [`Leased`] store takes batches of permits (tokens). Every [`Store`] implements this
 /// trait.
 pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
-    /// Takes as many permits (tokens) from the quota of `key` as are available, up to `max`.
+    /// Takes as many permits (tokens) from the quota of `key` as are available, up to `max`. Reports in `parts`
+    /// what each quota has left, as [`Store::decide`] does.
     ///
     /// # Errors
     ///
@@ -45,20 +46,13 @@ pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
     ///
     /// If you drop the future, it may have taken permits that nobody can use. The key regains them as its quota
     /// refills.
-    fn lease(&self, key: &[u8], limit: &Limit, max: u32) -> impl Future<Output = Result<Response>> + Send;
-
-    /// Leases as [`lease`](PermitSource::lease) does. `parts` is that of [`Store::ask_by_part`].
-    #[doc(hidden)]
-    fn lease_by_part(
+    fn lease(
         &self,
         key: &[u8],
         limit: &Limit,
         max: u32,
         parts: &mut Vec<Remaining>,
-    ) -> impl Future<Output = Result<Response>> + Send {
-        let _ = parts;
-        self.lease(key, limit, max)
-    }
+    ) -> impl Future<Output = Result<Response>> + Send;
 
     /// Refunds unused permits (tokens) to the quota of `key`. For `taken_at`, pass the [`Response::at`] that
     /// you got when you leased them.
@@ -80,19 +74,14 @@ pub trait PermitSource: fmt::Debug + Send + Sync + 'static {
 }
 
 impl<S: Store> PermitSource for S {
-    async fn lease(&self, key: &[u8], limit: &Limit, max: u32) -> Result<Response> {
-        self.ask(key, limit, Request::TakeUpTo(max)).await
-    }
-
-    async fn lease_by_part(
+    async fn lease(
         &self,
         key: &[u8],
         limit: &Limit,
         max: u32,
         parts: &mut Vec<Remaining>,
     ) -> Result<Response> {
-        self.ask_by_part(key, limit, Request::TakeUpTo(max), Some(parts))
-            .await
+        self.decide(key, limit, Request::TakeUpTo(max), Some(parts)).await
     }
 
     async fn give_back(&self, key: &[u8], limit: &Limit, permits: u32, taken_at: u64) -> Result<()> {
@@ -280,7 +269,7 @@ impl<C: Clock> LeaseBuilder<C> {
 
 impl<S: PermitSource, C: Clock> Leased<S, C> {
     /// Tries to take `cost` tokens from the key's local batch, without I/O. Returns `None` if only the
-    /// underlying store can decide the request. In that case, call [`ask`](Store::ask).
+    /// underlying store can decide the request. In that case, call [`decide`](Store::decide).
     ///
     /// # Errors
     ///
@@ -334,11 +323,7 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
         }
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
-        self.ask_by_part(key, limit, request, None).await
-    }
-
-    async fn ask_by_part(
+    async fn decide(
         &self,
         key: &[u8],
         limit: &Limit,
@@ -360,7 +345,7 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
 
         // Other requests may use up a new batch before this one sees it, so it waits several times. After
         // that, or after a miss, it goes to the source directly.
-        let max_waits = if is_too_large || is_queue {
+        let max_waits = if is_too_large || is_queue || limit.is_direct() {
             0
         } else {
             MAX_BATCH_WAITS
@@ -380,7 +365,7 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
         }
 
         self.shared.leases.check_open("acquire")?;
-        let response = self.shared.source.ask_by_part(key, limit, request, parts).await?;
+        let response = self.shared.source.decide(key, limit, request, parts).await?;
         self.shared.leases.count_direct(response.taken);
         Ok(response)
     }
@@ -391,6 +376,7 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
 
         // More than a batch has come from the source directly, where the next such request looks for it.
         let is_back_in_lease = cost <= self.shared.batch_limit(limit)
+            && !limit.is_direct()
             && with_lease_key(key, limit, |lease_key| {
                 leases.put_back(lease_key, now, cost, taken_at)
             })?;
@@ -475,15 +461,15 @@ fn with_lease_key<T>(key: &[u8], limit: &Limit, f: impl FnOnce(&[u8]) -> T) -> T
     f(&buffer[..len])
 }
 
-/// The name of a limit, or a hash with its quotas if these have separate states.
+/// The name of a limit, or a hash of its quotas if it has none.
 #[inline]
 fn limit_id(limit: &Limit) -> u64 {
     // `name` is the hash of the name, or 0 if there is none.
-    if limit.name() != 0 && !limit.is_sized() {
+    if limit.name() != 0 {
         return limit.name();
     }
 
-    let mut limit_id = limit.name();
+    let mut limit_id = 0;
     for part in limit.parts() {
         let quota = part.quota();
         let algorithm = part.algorithm() as u64;

@@ -23,6 +23,8 @@
 #[doc = include_str!("../../../README.md")]
 mod readme {}
 
+#[doc(hidden)]
+pub mod __private;
 mod algorithm;
 pub mod backend;
 mod balance;
@@ -31,7 +33,6 @@ mod bucket;
 pub mod conformance;
 pub mod connection;
 mod decision;
-mod deprecated;
 mod direct;
 #[cfg(any(test, fuzzing, feature = "scylla", feature = "postgres"))]
 mod encoding;
@@ -50,7 +51,6 @@ mod limiter;
 mod memory;
 mod open;
 mod plan;
-mod plans;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "postgres")]
@@ -77,6 +77,8 @@ pub mod tower;
 mod wait;
 mod window;
 
+use backend::{BatchStore, BucketState, Capability, LimitState, Request, Response, Rule, State};
+
 #[cfg(feature = "postgres")]
 pub use crate::postgres::PostgresStore;
 #[cfg(feature = "redis")]
@@ -84,15 +86,8 @@ pub use crate::redis::RedisStore;
 #[cfg(feature = "scylla")]
 pub use crate::scylla::CqlStore;
 pub use algorithm::{Algorithm, UnknownAlgorithm};
-#[doc(hidden)]
-pub use backend::{BoxFuture, BucketState, LimitState, Rule, State};
 pub use balance::Balance;
-#[doc(hidden)]
-pub use connection::*;
 pub use decision::Decision;
-#[doc(hidden)]
-#[expect(deprecated, reason = "the former names stay at their paths")]
-pub use deprecated::{Answer, Ask, AskMany};
 pub use direct::Direct;
 pub use keyed::{KeyedLimiter, SharedLimiter};
 pub use limit::{Limit, Part};
@@ -104,10 +99,7 @@ pub use quota::{ParseQuotaError, Quota, QuotaError};
 pub use reexports::*;
 #[cfg(feature = "tokio")]
 pub use reservation::AsyncReservation;
-pub use reservation::{Refusal, Reservation};
-
-pub use store::Store;
-#[doc(hidden)]
-pub use store::{BatchStore, Capability, DynStore, Request, Response};
+pub use reservation::{Denied, Refusal, Reservation};
+pub use store::{DynStore, Store};
 #[cfg(feature = "wait")]
 pub use wait::{KeyedWait, KeyedWaitUnder};

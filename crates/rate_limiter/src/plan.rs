@@ -4,7 +4,7 @@ use std::sync::Arc;
 #[cfg(feature = "tower")]
 use std::sync::OnceLock;
 
-use backends::{Error, ErrorKind, Result};
+use backends::{__private::quote, Error, ErrorKind, Result};
 
 use crate::Limit;
 #[cfg(feature = "tower")]
@@ -71,6 +71,9 @@ impl Plan {
     /// replaces any [name](Limit::named) that `limit` has. `name` is only used to label the plan in the
     /// `RateLimit` headers.
     ///
+    /// To keep the usage that `Plan::new` of version 0.1 has stored, call
+    /// [`migrate_usage`](crate::Under::migrate_usage).
+    ///
     /// # Errors
     ///
     /// [`Config`](crate::ErrorKind::Config) if `counted` is empty, or if `name` is not 1 to 64 printable
@@ -80,16 +83,13 @@ impl Plan {
             let message = r#"a plan must name the resource that it counts, such as "calls""#;
             return Err(Error::new(ErrorKind::Config, "any", "build", message));
         }
-        Self::with_limit(name.into(), limit.counting(counted))
-    }
 
-    /// `limit` must already be the limit of a plan.
-    pub(crate) fn with_limit(name: String, limit: Limit) -> Result<Self> {
+        let name = name.into();
         check_name(&name)?;
 
         Ok(Self(Arc::new(Inner {
             name,
-            limit,
+            limit: limit.counting(counted),
             #[cfg(feature = "tower")]
             in_requests: OnceLock::new(),
             #[cfg(feature = "tower")]
@@ -121,11 +121,13 @@ impl Plan {
 
 /// Rejects a name that is not valid in an HTTP header.
 pub(crate) fn check_name(name: &str) -> Result<()> {
-    let is_printable = name.bytes().all(|byte| (b' '..=b'~').contains(&byte));
-    if is_printable && (1..=MAX_NAME_LEN).contains(&name.len()) {
+    let is_printable = |byte| (b' '..=b'~').contains(&byte);
+    if (1..=MAX_NAME_LEN).contains(&name.len()) && name.bytes().all(is_printable) {
         return Ok(());
     }
+
+    let name = quote(name);
     let message =
-        format!("{name:?} is not a valid policy name: use 1 to {MAX_NAME_LEN} printable ASCII characters");
+        format!("{name} is not a valid policy name: use 1 to {MAX_NAME_LEN} printable ASCII characters");
     Err(Error::new(ErrorKind::Config, "any", "build", message))
 }

@@ -3,7 +3,8 @@
 use std::{error, fmt, num::NonZeroU64, str::FromStr, time::Duration};
 
 use backends::{
-    Error, ErrorKind,
+    __private::excerpt,
+    Error, ErrorKind, RetryClass,
     text::{describe_ambiguity, parse_count, unit_seconds},
 };
 
@@ -176,7 +177,7 @@ impl FromStr for Quota {
     /// Parses `100/s`, `5/30s`, `10k/min` and `100/s burst 20`, and common variants from configuration files:
     /// `100/second`, `10 per minute`, `10 requests / 2 seconds`, `100/s, burst 20`.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let malformed = || ParseQuotaError::Malformed(text.into());
+        let malformed = || ParseQuotaError::malformed(text);
         let lowercase = text.to_ascii_lowercase();
 
         // The text is `<rate> [burst <tokens>]`.
@@ -229,7 +230,13 @@ fn parse_period(text: &str) -> Option<(u64, u64)> {
 /// Parses a number of tokens, such as `100` or `10k`. Returns `Ok(None)` if it is not a number. Numbers that
 /// are too large for a quota are accepted here, because they get an error of their own.
 fn parse_tokens(text: &str) -> Result<Option<u64>, ParseQuotaError> {
+    /// Longer than any number. The message about an ambiguous one repeats all of it.
+    const MAX_LEN: usize = 100;
+
     let text = text.trim();
+    if text.len() > MAX_LEN {
+        return Ok(None);
+    }
     if let Some(readings) = describe_ambiguity(text) {
         return Err(ParseQuotaError::Ambiguous(readings.into()));
     }
@@ -287,7 +294,11 @@ impl fmt::Display for QuotaError {
     }
 }
 
-impl error::Error for QuotaError {}
+impl error::Error for QuotaError {
+    fn source(&self) -> Option<&(dyn error::Error + 'static)> {
+        Some(&RetryClass::Permanent)
+    }
+}
 
 impl From<QuotaError> for Error {
     fn from(error: QuotaError) -> Self {
@@ -299,13 +310,19 @@ impl From<QuotaError> for Error {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ParseQuotaError {
-    /// The string does not have the form `100/s` or `100/s burst 20`.
+    /// The string does not have the form `100/s` or `100/s burst 20`. This holds its first 100 characters.
     Malformed(Box<str>),
     /// The string contains a number like `1.000`, which could mean one thousand or one. The error message shows
     /// both interpretations.
     Ambiguous(Box<str>),
     /// The syntax is correct, but the quota is invalid.
     Quota(QuotaError),
+}
+
+impl ParseQuotaError {
+    pub(crate) fn malformed(text: &str) -> Self {
+        Self::Malformed(excerpt(text).into())
+    }
 }
 
 impl fmt::Display for ParseQuotaError {
@@ -324,7 +341,7 @@ impl fmt::Display for ParseQuotaError {
 impl error::Error for ParseQuotaError {
     fn source(&self) -> Option<&(dyn error::Error + 'static)> {
         match self {
-            Self::Malformed(_) | Self::Ambiguous(_) => None,
+            Self::Malformed(_) | Self::Ambiguous(_) => Some(&RetryClass::Permanent),
             Self::Quota(error) => Some(error),
         }
     }

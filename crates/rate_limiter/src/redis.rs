@@ -29,8 +29,6 @@ use self::{
     proxy::Probe,
     script::Operation,
 };
-#[doc(hidden)]
-pub use crate::deprecated::redis::TooFew;
 use crate::{BatchStore, Capability, Limit, Request, Response, Store, store::Remaining};
 
 mod client;
@@ -135,8 +133,8 @@ impl Builder {
         }
     }
 
-    /// Replaces the server's time, in microseconds, in tests.
-    #[doc(hidden)]
+    /// Replaces the server's time, in microseconds, in tests. Requires the `conformance` feature.
+    #[cfg(feature = "conformance")]
     #[must_use]
     pub fn time(self, now: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self {
@@ -179,7 +177,7 @@ impl RedisStore {
         }
     }
 
-    /// Like [`Store::ask`], but then waits for up to `timeout` until `replicas` replicas have received the
+    /// Like [`Store::decide`], but then waits for up to `timeout` until `replicas` replicas have received the
     /// decision. It is not an error if fewer have, so check [`Acknowledged::replicas`].
     ///
     /// It uses a separate connection, so that other requests do not wait.
@@ -213,13 +211,40 @@ impl Store for RedisStore {
             .rolling_updates()
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
-        if let Some(Replication { wait, .. }) = self.replication {
-            let acknowledged = self.decide_and_wait(key, limit, request, wait, None).await?;
-            return self.require_replicas(acknowledged.answer, acknowledged.replicas);
+    async fn decide(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
+        // The decision on a single quota says what remains of it.
+        let mut parts = parts.filter(|_| limit.quota_count() > 1);
+
+        // A query of the balance writes nothing that replicas would have to acknowledge.
+        if let Some(Replication { wait, .. }) = self.replication
+            && !(parts.is_some() && matches!(request, Request::Peek(_)))
+        {
+            let Acknowledged { answer, replicas } = self
+                .decide_and_wait(key, limit, request, wait, parts.as_deref_mut())
+                .await?;
+            let result = self.require_replicas(answer, replicas);
+            if let Some(parts) = parts
+                && result.as_ref().ok() != Some(&answer)
+            {
+                // The parts describe a grant that the caller does not get.
+                parts.clear();
+            }
+            return result;
         }
 
         let connection = self.redis.connection()?;
+        if let Some(parts) = parts {
+            return self
+                .client
+                .decide_by_part(&connection, key, limit, request, parts)
+                .await;
+        }
 
         // On a cluster, the keys of one call would have to be in one slot.
         if self.client.is_cluster {
@@ -240,38 +265,6 @@ impl Store for RedisStore {
         } else {
             self.client.decide(&connection, key, limit, request).await
         }
-    }
-
-    async fn ask_by_part(
-        &self,
-        key: &[u8],
-        limit: &Limit,
-        request: Request,
-        parts: Option<&mut Vec<Remaining>>,
-    ) -> Result<Response> {
-        let Some(parts) = parts.filter(|_| limit.quota_count() > 1) else {
-            return self.ask(key, limit, request).await;
-        };
-
-        // A peek writes nothing that replicas would have to acknowledge.
-        if let Some(Replication { wait, .. }) = self.replication
-            && !matches!(request, Request::Peek(_))
-        {
-            let Acknowledged { answer, replicas } = self
-                .decide_and_wait(key, limit, request, wait, Some(parts))
-                .await?;
-            let result = self.require_replicas(answer, replicas);
-            if result.as_ref().ok() != Some(&answer) {
-                // The parts describe a grant that the caller does not get.
-                parts.clear();
-            }
-            return result;
-        }
-
-        let connection = self.redis.connection()?;
-        self.client
-            .decide_by_part(&connection, key, limit, request, parts)
-            .await
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
@@ -403,7 +396,7 @@ impl RedisStore {
     async fn decide_in_turn(&self, limit: &Limit, requests: &[(&[u8], Request)]) -> Vec<Result<Response>> {
         let mut results = Vec::with_capacity(requests.len());
         for (key, request) in requests {
-            results.push(self.ask(key, limit, *request).await);
+            results.push(self.decide(key, limit, *request, None).await);
         }
         results
     }

@@ -12,7 +12,5 @@ pub use backends::{Backend, Error, ErrorKind, Result, Retry};
 #[doc(inline)]
 pub use clock;
 #[cfg(feature = "tokio")]
-#[doc(hidden)]
 pub use clock::TokioClock;
-#[doc(hidden)]
 pub use clock::{Clock, CoarseClock, ManualClock, PreciseClock, Time, WallClock};

@@ -10,7 +10,7 @@ use crate::Refusal;
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
         match self {
-            Self::Denied(delay) => with_retry_after(too_many_requests(&self), delay),
+            Self::Denied(denied) => with_retry_after(too_many_requests(&self), denied.retry_after()),
             Self::NeverFits(_) => too_many_requests(&self),
             Self::Failed(error) => error.into_response(),
         }
@@ -23,7 +23,7 @@ fn too_many_requests(refusal: &Refusal) -> Response {
 
 #[test]
 fn a_client_is_told_to_retry_only_if_that_can_help() {
-    let denied = Refusal::Denied(std::time::Duration::from_millis(1_001)).into_response();
+    let denied = Refusal::denied(std::time::Duration::from_millis(1_001)).into_response();
     assert_eq!(denied.status(), 429);
     assert_eq!(denied.headers()["retry-after"], "2");
 

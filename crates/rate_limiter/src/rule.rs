@@ -22,8 +22,8 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     /// The state of a key. The default value represents a key that has made no requests.
     type State: State;
 
-    /// Rules with different names have separate states for one key.
-    #[doc(hidden)]
+    /// Returns the hash of the rule's name, or 0 if it has none. In one [`Memory`](crate::Memory), rules with
+    /// different names have separate states for a key. A rule that wraps another one has to forward this.
     #[inline(always)]
     fn name(&self) -> u64 {
         0

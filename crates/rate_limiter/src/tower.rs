@@ -72,7 +72,7 @@
 //!   number of remaining tokens. `t` is the number of seconds that it takes to refill that many, rounded up,
 //!   or the rest of the window if that is longer. A client that spreads `r` requests over `t` seconds is
 //!   therefore never denied, in line with the draft's advice to cap the ratio. If a store does not
-//!   [report its parts](Store::ask_by_part), every line has the `r` of the strictest part.
+//!   [report its parts](Store::decide), every line has the `r` of the strictest part.
 //! - **A denial** has one `RateLimit` line, for the part that denied the request. Sometimes that part is
 //!   unknown, for example with [`SendFields::WhenRefused`] and a layer built with `over_store`. In that case,
 //!   the denial has a line for each part, and names the whole limit.
@@ -119,12 +119,11 @@ pub use self::{
     service::RateLimit,
 };
 use self::{counts::Counters, fields::Policies};
-pub use crate::Plan;
-use crate::{Limit, Memory, RateLimiter, Store};
+use crate::{Limit, Memory, Plan, RateLimiter, Store};
 
 mod builder;
 mod cidr;
-mod client_ip;
+pub(crate) mod client_ip;
 mod counts;
 mod decide;
 mod denial;

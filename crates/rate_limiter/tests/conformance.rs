@@ -4,7 +4,8 @@ use std::{process::ExitCode, sync::Arc, time::Duration};
 
 use clock::{Clock, ManualClock};
 use rate_limiter::{
-    BoxFuture, Memory, Result, Store,
+    Memory, Result, Store,
+    backend::BoxFuture,
     conformance::{self, Case, Fixture, Time},
 };
 use testkit::{Backend, Setup, Suite, block_on_cores};
@@ -50,7 +51,7 @@ fn redis() -> Setup<Case> {
 fn redis() -> Setup<Case> {
     use rate_limiter::redis::RedisStore;
 
-    let capability = rate_limiter::Capability::new("redis")
+    let capability = rate_limiter::backend::Capability::new("redis")
         .server_clock()
         .rolling_updates();
 
@@ -84,7 +85,7 @@ fn postgres() -> Setup<Case> {
 fn postgres() -> Setup<Case> {
     use rate_limiter::PostgresStore;
 
-    let capability = rate_limiter::Capability::new("postgres")
+    let capability = rate_limiter::backend::Capability::new("postgres")
         .server_clock()
         .rolling_updates();
 
@@ -118,7 +119,7 @@ mod scylla {
 mod scylla {
     use std::env;
 
-    use rate_limiter::{Capability, CqlStore};
+    use rate_limiter::{CqlStore, backend::Capability};
     use testkit::unique;
 
     use super::*;

@@ -2,7 +2,10 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rate_limiter::{Decision, Limit, LimitState, Rule, State};
+use rate_limiter::{
+    Decision, Limit,
+    backend::{LimitState, Rule, State},
+};
 
 /// The number of examined states. Only one thread uses it, so plain loads and stores are sufficient.
 static LOOKED_AT: AtomicU64 = AtomicU64::new(0);

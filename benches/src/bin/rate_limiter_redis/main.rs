@@ -9,7 +9,8 @@ use clap::Parser;
 use clock::{Clock, PreciseClock};
 use peers::server::{self, in_flight, median, redis_benchmark};
 use rate_limiter::{
-    Algorithm, Limit, Quota, RateLimiter, RedisStore, Request,
+    Algorithm, Limit, Quota, RateLimiter, RedisStore,
+    backend::Request,
     redis::script::{self, Operation, Script},
 };
 use rustix::time::{ClockId, clock_gettime};

@@ -17,7 +17,8 @@ use binkit::{Fact, Report};
 use clock::{Clock, PreciseClock, Time};
 use parking_lot::Mutex;
 use rate_limiter::{
-    BatchStore, Decision, DynStore, Limit, RedisStore, Request, Result,
+    Decision, DynStore, Limit, RedisStore, Result,
+    backend::{BatchStore, Request},
     lease::{LeaseStats, Leased},
 };
 
@@ -210,7 +211,7 @@ impl RunState {
 /// Takes one token of `key` from `store`.
 #[inline]
 async fn decide_on(store: &(impl DynStore + ?Sized), key: &[u8], limit: &Limit) -> Result<Decision> {
-    let response = store.ask(key, limit, Request::Take(1)).await?;
+    let response = store.decide(key, limit, Request::Take(1), None).await?;
     Ok(response.decision)
 }
 

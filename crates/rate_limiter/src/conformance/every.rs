@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::{Case, Fixture, done, next_random, retry_after};
-use crate::{Algorithm, Decision, ErrorKind, Request, Response};
+use crate::{Algorithm, Decision, Request, Response};
 
 /// Makes a case of each function for each algorithm.
 macro_rules! for_every_algorithm {
@@ -236,12 +236,7 @@ async fn a_reset_key_has_its_whole_quota(f: Fixture) {
         assert!(f.allows("k", &before, 3).await);
         assert!(f.allows("other", &limit, 2).await);
 
-        match f.store.reset_key(key.as_bytes(), &limit).await {
-            // A store need not implement it.
-            Err(error) if error.kind() == ErrorKind::Unsupported => return,
-            result => done(result),
-        }
-
+        done(f.store.reset_key(key.as_bytes(), &limit).await);
         assert_eq!(f.drain("k", &limit).await, 3);
         assert_eq!(f.drain("other", &limit).await, 1);
     }

@@ -7,7 +7,7 @@ use super::{Case, Fixture, done, releases::rolling_updates, retry_after};
 use crate::{Limit, Plan, RateLimiter, Refusal, SharedLimiter};
 
 /// One algorithm for each kind of state.
-const ALGORITHMS: [&str; 4] = [
+pub(super) const ALGORITHMS: [&str; 4] = [
     "gcra",
     "fixed-window",
     "sliding-window-counter",
@@ -24,7 +24,6 @@ pub(super) fn cases() -> Vec<Case> {
         a_plan_with_a_longer_window_keeps_the_count,
         a_reservation_under_a_plan_charges_what_was_used,
         a_plan_reports_what_remains_of_each_part.needs(rolling_updates),
-        usage_can_move_from_a_deprecated_plan,
     ]
 }
 
@@ -210,27 +209,4 @@ async fn a_plan_reports_what_remains_of_each_part(f: Fixture) {
 
     done(customer.limiter.under(&plan).reset(&customer.key).await);
     assert_eq!(customer.remaining(&calls("50/month")).await, 50);
-}
-
-#[expect(deprecated, reason = "the case starts from such plans")]
-async fn usage_can_move_from_a_deprecated_plan(f: Fixture) {
-    let limit: Limit = done("100/month".parse());
-    let new = calls("100/month");
-
-    // If the limit had a name, both plans count together.
-    let customer = Customer::new(&f, "named");
-    let old = done(Plan::new("pro", limit.clone().named("calls")));
-    assert_eq!(customer.take(&old, 30).await, 30);
-    assert_eq!(customer.take(&new, 30).await, 30);
-    assert_eq!(customer.take(&old, 100).await, 40);
-
-    // Otherwise the usage has to be copied.
-    let customer = Customer::new(&f, "unnamed");
-    let old = done(Plan::new("pro", limit));
-    let reservation = done(customer.limiter.under(&old).reserve(&customer.key, 90).await);
-    done(reservation.commit_part(60).await);
-
-    let used = 100 - customer.remaining(&old).await;
-    assert_eq!(customer.take(&new, done(used.try_into())).await, 60);
-    assert_eq!(customer.take(&new, 100).await, 40);
 }

@@ -66,7 +66,7 @@ impl<S: PermitSource, C: Clock> Fetch<S, C> {
         let mut parts = Vec::new();
         let result = shared
             .source
-            .lease_by_part(&self.key, &limit, requested, &mut parts)
+            .lease(&self.key, &limit, requested, &mut parts)
             .await;
 
         // From here on, `store_batch` notifies the waiting callers, not `drop`.

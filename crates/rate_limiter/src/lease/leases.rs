@@ -70,7 +70,7 @@ struct Lease {
     denied_until: u64,
     /// When the source expects to have permits again, which a denial tells its caller.
     retry_at: u64,
-    /// What each part of the limit had left in the source after the last batch, as `Store::ask_by_part` reports it.
+    /// What each part of the limit had left in the source after the last batch, as `Store::decide` reports it.
     in_source: Vec<Remaining>,
     /// The number of permits in a batch, which adapts to the demand.
     batch_size: u32,

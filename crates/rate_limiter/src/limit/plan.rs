@@ -15,44 +15,57 @@ use super::{
     AnyState, Limit, Name, Part, PartId, Parts, Role, Slot,
     stored::{are_alike, tokens_of_rank},
 };
-use crate::BucketState;
+use crate::{BucketState, Store};
 
 /// The limits under which stores keep the state of a plan.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct PlanLimits {
+pub(super) struct PlanLimits {
     /// For a store that keeps slots by itself: see [`rolling_updates`](crate::Capability::rolling_updates).
-    pub(crate) on_server: Limit,
+    on_server: Limit,
     /// For any other store.
-    pub(crate) in_memory: Limit,
+    in_memory: Limit,
 }
 
 impl Limit {
     /// Makes this the limit of a plan that counts `counted`.
     pub(crate) fn counting(self, counted: &str) -> Self {
         let limit = self.named(counted);
-        let quotas = limit.parts().map(|part| Part {
-            role: Role::Counted,
-            ..*part
-        });
-
-        let on_server = limit.with_markers(quotas.collect()).named(counted);
+        let on_server = limit.with_markers(limit.counted_parts()).named(counted);
         limit.stored_as(on_server)
     }
 
-    /// The limits that keep the state, if this is the limit of a plan.
-    pub(crate) fn plan(&self) -> Option<&PlanLimits> {
-        self.plan.as_deref()
+    /// The limit under which `store` keeps the state.
+    #[inline]
+    pub(crate) fn stored_in(&self, store: &impl Store) -> &Self {
+        match &self.plan {
+            None => self,
+            Some(plan) if store.capability().rolling_updates => &plan.on_server,
+            Some(plan) => &plan.in_memory,
+        }
+    }
+
+    /// The hash of the name under which a server keeps the state.
+    pub(crate) fn name_on_server(&self) -> u64 {
+        self.plan.as_ref().map_or(self, |plan| &plan.on_server).name()
     }
 
     /// The limit under which a store in memory keeps the state.
     pub(crate) fn in_memory(&self) -> &Self {
-        self.plan().map_or(self, |plan| &plan.in_memory)
+        self.plan.as_ref().map_or(self, |plan| &plan.in_memory)
     }
 
     /// Whether this limit keeps the state of a plan that was built by [`counting`](Self::counting).
     #[cfg(feature = "redis")]
     pub(crate) fn is_counted(&self) -> bool {
         self.parts().next().is_some_and(|part| part.role == Role::Counted)
+    }
+
+    pub(super) fn counted_parts(&self) -> Vec<Part> {
+        let counted = |part: &Part| Part {
+            role: Role::Counted,
+            ..*part
+        };
+        self.parts().map(counted).collect()
     }
 
     /// An unnamed limit of `parts`, followed by a marker for each bucket of this limit.
@@ -109,7 +122,7 @@ impl Limit {
                 }
 
                 if part.role != Role::Counted {
-                    // The plans of the deprecated constructors start with a full bucket.
+                    // The raised bucket of a former plan is full.
                     *state = AnyState::Fresh;
                 } else if upgraded.whole_at < state.fresh_at() {
                     *state = AnyState::Bucket(upgraded);

@@ -13,7 +13,7 @@ pub(crate) struct Usage {
 }
 
 impl Limit {
-    /// The usage of each part in `state`. It may be empty if there is none.
+    /// The usage of each part in `state`.
     pub(crate) fn usage(&self, state: &LimitState, now: u64) -> Vec<Usage> {
         self.read_parts(state, now, |part, state, now| {
             let left = part.remaining(state, now).tokens;

@@ -56,6 +56,10 @@ impl PartId {
             Role::Plain | Role::Counted => 0,
             Role::Sized => SIZED_BIT | size_code(part.quota.tokens().max(part.quota.burst())),
             Role::Marker => MARKER_BIT | rank(part.quota.tokens()),
+            Role::Receipt(id) => {
+                let variant = u64::from(id) << INDEX_BITS | MARKER_BIT;
+                return Self { period: 0, variant };
+            }
         };
 
         Self {
@@ -200,8 +204,8 @@ impl Limit {
         for (part, id) in self.parts().zip(self.part_ids()) {
             let state = match slots.iter().find(|slot| is_slot_of(slot, part, id)) {
                 Some(slot) => Some(&slot.state),
-                // A marker counts only what was taken under its own quota.
-                None if part.role == Role::Marker => None,
+                // A marker or a receipt counts only what was taken under itself.
+                None if id.marker_rank().is_some() => None,
                 None => self
                     .foreign_states(stored, id, part.role)
                     .into_iter()

@@ -42,12 +42,12 @@ fn parse_part(text: &str) -> Result<Limit, ParseQuotaError> {
         )?);
     };
     if algorithm.is_some_and(|algorithm| algorithm != Algorithm::FixedWindow) {
-        return Err(ParseQuotaError::Malformed(text.into()));
+        return Err(ParseQuotaError::malformed(text));
     }
 
     // The amount is written as that of any other period. A count before `month` makes this fail.
     let quota: Quota = format!("{amount}31day").parse().map_err(|error| match error {
-        ParseQuotaError::Malformed(_) => ParseQuotaError::Malformed(text.into()),
+        ParseQuotaError::Malformed(_) => ParseQuotaError::malformed(text),
         other => other,
     })?;
     Ok(Limit::per_calendar_month(quota.tokens())?)

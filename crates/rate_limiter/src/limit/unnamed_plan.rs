@@ -1,5 +1,5 @@
-//! The state of a plan from a deprecated constructor, which does not say what it counts. See
-//! `deprecated/plans.rs` for how such a plan behaves.
+//! The state of a *former plan*: one from `Plan::new` of version 0.1, which did not say what it counted. Only a
+//! migration (`migration.rs`) reads it.
 //!
 //! The state belongs to the name of the plan. One plan may have several limits, for example for searches and
 //! for exports, so its parts are *sized*: their ids contain the size of their quota, and each quota has its
@@ -10,15 +10,22 @@ use super::{
     Limit, Part, PartId, Role,
     stored::{MARKER_BIT, SIZED_BIT, are_alike},
 };
+use crate::Store;
 
 /// Quotas whose sizes differ by more than this factor are taken for two limits, and not for an edit.
 const MAX_EDIT_FACTOR: u128 = 10;
 
 impl Limit {
-    /// Makes this the limit of the plan `name`. A limit that the user has named keeps its state under that
+    /// Returns the limit of the former plan `name`. A limit that the user has named has its state under that
     /// name instead, and its parts are not sized.
-    pub(crate) fn for_plan(self, name: &str) -> Self {
-        let limit = self.or_named_as(None);
+    pub(crate) fn for_former_plan(&self, name: &str) -> Self {
+        let limit = match self.plan {
+            // The name of a plan's limit is what that plan counts, and was not given to the former one.
+            Some(_) => Self::unnamed(self.parts.clone()),
+            None => self.clone(),
+        };
+        let limit = limit.or_named_as(None);
+
         // The empty name asks for the plain state of the key, which other limits may use, too.
         if limit.name() == 0 {
             return limit;
@@ -33,11 +40,16 @@ impl Limit {
         limit.stored_as(on_server)
     }
 
-    /// Whether the parts are sized, so that other limits of this name have separate states.
-    #[cfg(feature = "lease")]
-    #[inline]
-    pub(crate) fn is_sized(&self) -> bool {
-        self.parts().next().is_some_and(|part| part.role == Role::Sized)
+    /// The limits under which `store` has the usage of this former plan.
+    ///
+    /// Version 0.1.1 kept the state of a limit without a name under its quotas. Later versions counted each request
+    /// there as well, and enforced the higher count.
+    pub(crate) fn former_states_in(&self, store: &impl Store) -> Vec<&Self> {
+        let mut limits = vec![self.stored_in(store)];
+        if store.capability().rolling_updates && !self.has_slots() {
+            limits.push(self);
+        }
+        limits
     }
 
     fn sized_parts(&self) -> Vec<Part> {

@@ -6,8 +6,8 @@ use backends::Result;
 use clock::Clock;
 
 use crate::{
-    Balance, BatchStore, Decision, Limit, Memory, RateLimiter, Request, Response, Store, plans,
-    store::Remaining, telemetry,
+    Balance, BatchStore, Decision, Limit, Memory, RateLimiter, Request, Response, Store, store::Remaining,
+    telemetry,
 };
 
 /// A handle that enforces a [`Plan`](crate::Plan) instead of the limiter's own limit. Create one with
@@ -124,7 +124,12 @@ impl<S: Store> Under<'_, S> {
         cost: u32,
         taken_at: u64,
     ) -> impl Future<Output = Result<()>> + Send {
-        async move { plans::refund(&self.limiter.store, key.as_ref(), self.limit, cost, taken_at).await }
+        let store = &self.limiter.store;
+        async move {
+            store
+                .refund(key.as_ref(), self.limit.stored_in(store), cost, taken_at)
+                .await
+        }
     }
 
     /// Clears the usage of `key` under this plan, and under all other plans that
@@ -134,7 +139,8 @@ impl<S: Store> Under<'_, S> {
     ///
     /// Same as [`RateLimiter::reset`].
     pub fn reset(self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<()>> + Send {
-        async move { plans::reset(&self.limiter.store, key.as_ref(), self.limit).await }
+        let store = &self.limiter.store;
+        async move { store.reset_key(key.as_ref(), self.limit.stored_in(store)).await }
     }
 
     pub(crate) fn decide(
@@ -154,7 +160,8 @@ impl<S: Store> Under<'_, S> {
     ) -> Result<Decision> {
         let Self { limiter, limit } = self;
         let backend = limiter.store.capability().backend;
-        let peek = plans::ask(&limiter.store, key, limit, Request::Peek(cost), parts);
+        let stored = limit.stored_in(&limiter.store);
+        let peek = limiter.store.decide(key, stored, Request::Peek(cost), parts);
         let result = telemetry::in_span(backend, peek).await;
 
         match result {
@@ -175,15 +182,7 @@ impl<S: BatchStore> Under<'_, S> {
     ) -> impl Future<Output = Vec<Result<Decision>>> + Send {
         async move {
             let Self { limiter, limit } = self;
-            let mut decisions = Vec::with_capacity(keys.len());
-
-            let (stored, None) = plans::stored_limits(&limiter.store, limit) else {
-                // A batch has only one limit, and this plan needs two.
-                for key in keys {
-                    decisions.push(self.acquire(key.as_ref(), cost).await);
-                }
-                return decisions;
-            };
+            let stored = limit.stored_in(&limiter.store);
 
             let requests: Vec<_> = keys
                 .iter()
@@ -192,6 +191,7 @@ impl<S: BatchStore> Under<'_, S> {
             let responses = limiter.store.ask_many(stored, &requests).await;
             let backend = limiter.store.capability().backend;
 
+            let mut decisions = Vec::with_capacity(keys.len());
             for (key, response) in keys.iter().zip(responses) {
                 limiter.record(backend, key.as_ref(), cost, &response);
                 decisions.push(response.map(|response| limiter.apply_shadow(response.decision)));

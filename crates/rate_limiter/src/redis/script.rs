@@ -29,12 +29,9 @@
 
 use std::{iter, time::Duration};
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "the former names stay at their paths")]
-pub use crate::deprecated::script::{Request, answer, answers, refunded};
 use crate::{
-    Algorithm, Decision, Error, ErrorKind, Limit, Part, Request as TokenRequest, Response, Result,
-    limit::PartId, store::no_cost,
+    Algorithm, Decision, Error, ErrorKind, Limit, Part, Request, Response, Result, limit::PartId,
+    store::no_cost,
 };
 
 /// The error code that a script returns if the key's value was written by a newer version of this crate.
@@ -334,7 +331,7 @@ impl Script {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Decides a request for tokens.
-    Ask(TokenRequest),
+    Ask(Request),
     /// Refunds `cost` tokens that were taken at `taken_at`.
     Refund {
         /// The number of tokens to refund.
@@ -364,9 +361,9 @@ pub(super) fn arguments_with_ids(
     mut ids: impl Iterator<Item = PartId>,
 ) -> Result<Vec<u64>> {
     let (op, cost, taken_at) = match operation {
-        Operation::Ask(TokenRequest::Take(cost)) => (TAKE, cost, 0),
-        Operation::Ask(TokenRequest::TakeUpTo(cost)) => (TAKE_UP_TO, cost, 0),
-        Operation::Ask(TokenRequest::Peek(cost)) => (PEEK, cost, 0),
+        Operation::Ask(Request::Take(cost)) => (TAKE, cost, 0),
+        Operation::Ask(Request::TakeUpTo(cost)) => (TAKE_UP_TO, cost, 0),
+        Operation::Ask(Request::Peek(cost)) => (PEEK, cost, 0),
         // The cap keeps the time exact in Lua.
         Operation::Refund { cost, taken_at } => (REFUND, cost, taken_at.min(MAX_TOKENS)),
     };
@@ -447,7 +444,7 @@ fn is_bucket_exact(numbers: [u64; 5]) -> bool {
     ticks_to_fill + ticks_per_period < LUA_EXACT_LIMIT
 }
 
-/// Parses a script's reply to a [`Request`](crate::Request).
+/// Parses a script's reply to a [`Request`].
 ///
 /// # Errors
 ///
@@ -674,7 +671,7 @@ mod tests {
     fn arguments_are_the_request_and_the_numbers_of_each_part() {
         // Each list begins with the operation, the cost and the two times. The code of the algorithm and its
         // numbers follow, as in the table at the top of this file.
-        let take = Operation::Ask(TokenRequest::Take(3));
+        let take = Operation::Ask(Request::Take(3));
         let of = |algorithm, quota| arguments(&limit(algorithm, quota), take, None).unwrap();
         assert_eq!(
             of(Algorithm::Gcra, "10/s burst 20"),
@@ -707,7 +704,7 @@ mod tests {
     #[test]
     fn limits_too_large_for_lua_and_a_zero_cost_are_refused() {
         let refused = |limit: &Limit| {
-            arguments(limit, Operation::Ask(TokenRequest::Take(1)), None)
+            arguments(limit, Operation::Ask(Request::Take(1)), None)
                 .unwrap_err()
                 .kind()
         };
@@ -732,7 +729,7 @@ mod tests {
 
         let zero = arguments(
             &limit(Algorithm::Gcra, "1/s"),
-            Operation::Ask(TokenRequest::Peek(0)),
+            Operation::Ask(Request::Peek(0)),
             None,
         );
         assert_eq!(zero.unwrap_err().kind(), ErrorKind::Invalid);

@@ -10,7 +10,7 @@ use std::{fmt, mem};
 use backends::Error;
 use tokio::runtime::Handle;
 
-use crate::{Limit, RateLimiter, Refusal, Request, Store, Under, plans};
+use crate::{Limit, RateLimiter, Refusal, Request, Store, Under};
 
 /// A guard for tokens that you have reserved in any store. Use it for work whose cost is known only once it has
 /// finished.
@@ -55,6 +55,7 @@ use crate::{Limit, RateLimiter, Refusal, Request, Store, Under, plans};
 #[must_use = "the tokens are given back when this is dropped"]
 pub struct AsyncReservation<S: Store + Clone> {
     store: S,
+    /// The limit under which the store keeps the state.
     limit: Limit,
     key: Vec<u8>,
     /// When the tokens were taken, in microseconds. A refund needs it.
@@ -96,7 +97,7 @@ impl<S: Store + Clone> AsyncReservation<S> {
             // The refund may reach the store even if this future is dropped, so `drop` must not send it again.
             match mem::take(&mut self.unspent) {
                 0 => Ok(()),
-                unused => plans::refund(&self.store, &self.key, &self.limit, unused, self.at).await,
+                unused => self.store.refund(&self.key, &self.limit, unused, self.at).await,
             }
         }
     }
@@ -118,7 +119,7 @@ impl<S: Store + Clone> Drop for AsyncReservation<S> {
         let (store, limit, at) = (self.store.clone(), self.limit.clone(), self.at);
         let key = mem::take(&mut self.key);
         runtime.spawn(async move {
-            let refunded = plans::refund(&store, &key, &limit, cost, at).await;
+            let refunded = store.refund(&key, &limit, cost, at).await;
 
             #[cfg(feature = "tracing")]
             if let Err(error) = &refunded {
@@ -172,9 +173,10 @@ impl<S: Store + Clone> Under<'_, S> {
                 .map_err(Refusal::Failed)?;
             Refusal::unless_allowed(self.limiter.apply_shadow(response.decision))?;
 
+            let store = self.limiter.store();
             Ok(AsyncReservation {
-                store: self.limiter.store().clone(),
-                limit: self.limit.clone(),
+                store: store.clone(),
+                limit: self.limit.stored_in(store).clone(),
                 key: key.to_vec(),
                 at: response.at,
                 cost: response.taken,

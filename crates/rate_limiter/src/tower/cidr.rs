@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use backends::__private::quote;
+
 /// A block of addresses, such as `10.0.0.0/8` or `2001:db8::/32`, or a single address.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cidr {
@@ -13,7 +15,8 @@ pub(super) struct Cidr {
 impl Cidr {
     /// Parses a block. The error is a message for the author of the list.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let malformed = || format!("{text:?} is not a valid CIDR block; write it like 10.0.0.0/8");
+        let quoted = quote(text);
+        let malformed = || format!("{quoted} is not a valid CIDR block; write it like 10.0.0.0/8");
         let (address, prefix) = match text.split_once('/') {
             Some((address, prefix)) => (address, Some(prefix)),
             None => (text, None),
@@ -36,14 +39,14 @@ impl Cidr {
 
         if base.to_canonical() != base {
             return Err(format!(
-                "{text:?} is an IPv4 address in IPv6 form: write it as IPv4"
+                "{quoted} is an IPv4 address in IPv6 form: write it as IPv4"
             ));
         }
 
         if masked(base, prefix) != base {
             let meant = masked(base, prefix);
             return Err(format!(
-                "{text:?} has bits set after its prefix: did you mean {meant}/{prefix}?"
+                "{quoted} has bits set after its prefix: did you mean {meant}/{prefix}?"
             ));
         }
 

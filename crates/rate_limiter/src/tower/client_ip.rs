@@ -147,21 +147,7 @@ impl ClientIp {
             }
         }
 
-        Some(self.identify(client))
-    }
-
-    /// The part of an address that stands for one client. The replay of a trace uses it too.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn identify(&self, address: IpAddr) -> IpAddr {
-        let IpAddr::V6(ipv6) = address else { return address };
-        match ipv6.segments() {
-            // RFC 6052: the last 32 bits are the address of an IPv4 client.
-            [0x64, 0xff9b, 0, 0, 0, 0, ..] => Ipv4Addr::from_bits(ipv6.to_bits() as u32).into(),
-            // RFC 8215: each network chooses where the IPv4 address is, so no bits can be left out.
-            [0x64, 0xff9b, 1, ..] => address,
-            _ => masked(address, self.ipv6_prefix),
-        }
+        Some(identify(self, client))
     }
 
     /// Returns the peer address if the peer sent a forwarding header but is not a trusted proxy.
@@ -227,5 +213,18 @@ impl<B> KeyFn<B> for ClientIpText {
 
     fn missing(&self) -> Option<&'static str> {
         Some(NO_ADDRESS)
+    }
+}
+
+/// Returns the part of `address` that stands for one client.
+#[must_use]
+pub fn identify(client_ip: &ClientIp, address: IpAddr) -> IpAddr {
+    let IpAddr::V6(ipv6) = address else { return address };
+    match ipv6.segments() {
+        // RFC 6052: the last 32 bits are the address of an IPv4 client.
+        [0x64, 0xff9b, 0, 0, 0, 0, ..] => Ipv4Addr::from_bits(ipv6.to_bits() as u32).into(),
+        // RFC 8215: each network chooses where the IPv4 address is, so no bits can be left out.
+        [0x64, 0xff9b, 1, ..] => address,
+        _ => masked(address, client_ip.ipv6_prefix),
     }
 }

@@ -1,74 +1,40 @@
 //! What the HTTP layer needs of a limiter: a decision at once if it is in memory, or else a future.
 
-use std::{future::ready, hash::Hash};
+use std::hash::Hash;
 
-use backends::{Error, ErrorKind, Result};
+use backends::Result;
 use clock::Clock;
 
-use crate::{Decision, Limit, Memory, RateLimiter, Request, Store, store::Remaining};
+use super::SendFields;
+use crate::{Decision, Limit, Memory, Plan, RateLimiter, Request, Store, store::Remaining};
 
 /// A limiter that the layer can use: an in-memory [`RateLimiter`], or [`OverStore`] for any [`Store`].
 pub trait Decide<K>: Limited {
     /// Decides synchronously if possible. If this returns `None`, await [`decide`](Decide::decide) instead.
-    fn decide_now(&self, key: &K, cost: u32) -> Option<Result<Decision>>;
+    ///
+    /// `parts` has to be filled only if the response gets headers according to `send_fields`.
+    fn decide_now(
+        &self,
+        key: &K,
+        plan: Option<&Plan>,
+        cost: u32,
+        parts: Option<&mut Vec<Remaining>>,
+        send_fields: SendFields,
+    ) -> Option<Result<Decision>>;
 
-    /// Takes `cost` tokens from `key` if they are available, and returns the decision.
+    /// Takes `cost` tokens from `key` if they are available under `plan`, or without one under the limiter's own
+    /// limit. See [`Store::decide`] for `parts`.
     ///
     /// # Cancel safety
     ///
     /// If you drop the future, it has taken either the whole cost or nothing.
-    fn decide(&self, key: K, cost: u32) -> impl Future<Output = Result<Decision>> + Send;
-
-    /// Like [`decide_now`](Decide::decide_now), but enforces the limit of a [`Plan`](super::Plan).
-    fn decide_now_under(&self, key: &K, limit: &Limit, cost: u32) -> Option<Result<Decision>> {
-        let _ = (key, limit, cost);
-        None
-    }
-
-    /// Like [`decide`](Decide::decide), but enforces the limit of a [`Plan`](super::Plan). The default
-    /// implementation returns [`Unsupported`](crate::ErrorKind::Unsupported).
-    fn decide_under(
+    fn decide(
         &self,
         key: K,
-        limit: &Limit,
-        cost: u32,
-    ) -> impl Future<Output = Result<Decision>> + Send {
-        let _ = (key, limit, cost);
-        ready(Err(Error::new(
-            ErrorKind::Unsupported,
-            "any",
-            "acquire",
-            "this limiter does not support plans",
-        )))
-    }
-
-    /// What remains of each part after a decision that needed no waiting. `plan` is the limit of its plan.
-    #[doc(hidden)]
-    fn remaining_now(&self, key: &K, plan: Option<&Limit>) -> Vec<Remaining> {
-        let _ = (key, plan);
-        Vec::new()
-    }
-
-    /// Decides under the limit of a plan, if there is one. `parts` is that of [`Store::ask_by_part`].
-    #[doc(hidden)]
-    fn decide_by_part(
-        &self,
-        key: K,
-        plan: Option<&Limit>,
+        plan: Option<&Plan>,
         cost: u32,
         parts: Option<&mut Vec<Remaining>>,
-    ) -> impl Future<Output = Result<Decision>> + Send
-    where
-        K: Send,
-    {
-        let _ = parts;
-        async move {
-            match plan {
-                None => self.decide(key, cost).await,
-                Some(limit) => self.decide_under(key, limit, cost).await,
-            }
-        }
-    }
+    ) -> impl Future<Output = Result<Decision>> + Send;
 }
 
 /// A limiter that exposes its [`Limit`].
@@ -76,11 +42,9 @@ pub trait Limited: Send + Sync + 'static {
     /// Returns the limit that applies to each key.
     fn limit(&self) -> &Limit;
 
-    /// The label `backend` in the metrics of a store that can fail.
-    #[doc(hidden)]
-    fn backend(&self) -> Option<&'static str> {
-        None
-    }
+    /// Returns the name of the store's backend, which labels its failures in the metrics. With `None`, each
+    /// failure is labelled with the backend of its error.
+    fn backend(&self) -> Option<&'static str>;
 }
 
 /// Adapts a limiter on any [`Store`] for use in the layer. The store is called asynchronously, with one boxed
@@ -114,26 +78,25 @@ impl<S: Store> Limited for OverStore<S> {
 }
 
 impl<S: Store, K: AsRef<[u8]> + Send> Decide<K> for OverStore<S> {
-    fn decide_now(&self, _key: &K, _cost: u32) -> Option<Result<Decision>> {
+    fn decide_now(
+        &self,
+        _key: &K,
+        _plan: Option<&Plan>,
+        _cost: u32,
+        _parts: Option<&mut Vec<Remaining>>,
+        _send_fields: SendFields,
+    ) -> Option<Result<Decision>> {
         None
     }
 
-    async fn decide(&self, key: K, cost: u32) -> Result<Decision> {
-        self.0.acquire(key, cost).await
-    }
-
-    async fn decide_under(&self, key: K, limit: &Limit, cost: u32) -> Result<Decision> {
-        self.decide_by_part(key, Some(limit), cost, None).await
-    }
-
-    async fn decide_by_part(
+    async fn decide(
         &self,
         key: K,
-        plan: Option<&Limit>,
+        plan: Option<&Plan>,
         cost: u32,
         parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Decision> {
-        let limit = plan.unwrap_or(self.0.limit());
+        let limit = plan.map_or(self.0.limit(), Plan::limit);
         let response = self
             .0
             .decide_with(key.as_ref(), limit, Request::Take(cost), parts)
@@ -146,28 +109,54 @@ impl<K: Send + 'static, C: Clock> Limited for RateLimiter<Memory<K, Limit, C>> {
     fn limit(&self) -> &Limit {
         Self::limit(self)
     }
+
+    fn backend(&self) -> Option<&'static str> {
+        None
+    }
 }
 
 impl<K: Hash + Eq + Clone + Send + 'static, C: Clock> Decide<K> for RateLimiter<Memory<K, Limit, C>> {
     #[inline]
-    fn decide_now(&self, key: &K, cost: u32) -> Option<Result<Decision>> {
-        Some(self.try_acquire(key, cost))
+    fn decide_now(
+        &self,
+        key: &K,
+        plan: Option<&Plan>,
+        cost: u32,
+        parts: Option<&mut Vec<Remaining>>,
+        send_fields: SendFields,
+    ) -> Option<Result<Decision>> {
+        Some(self.take_and_report(key, plan, cost, parts, send_fields))
     }
 
-    async fn decide(&self, key: K, cost: u32) -> Result<Decision> {
-        self.try_acquire(&key, cost)
+    async fn decide(
+        &self,
+        key: K,
+        plan: Option<&Plan>,
+        cost: u32,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Decision> {
+        self.take_and_report(&key, plan, cost, parts, SendFields::Always)
     }
+}
 
-    fn decide_now_under(&self, key: &K, limit: &Limit, cost: u32) -> Option<Result<Decision>> {
-        Some(self.try_take_under(key, limit.in_memory(), cost))
-    }
+impl<K: Hash + Clone, C: Clock> RateLimiter<Memory<K, Limit, C>> {
+    #[inline(always)]
+    fn take_and_report(
+        &self,
+        key: &K,
+        plan: Option<&Plan>,
+        cost: u32,
+        parts: Option<&mut Vec<Remaining>>,
+        send_fields: SendFields,
+    ) -> Result<Decision> {
+        let limit = plan.map_or(self.limit(), |plan| plan.limit().in_memory());
+        let decision = self.try_take_under(key, limit, cost);
 
-    async fn decide_under(&self, key: K, limit: &Limit, cost: u32) -> Result<Decision> {
-        self.try_take_under(&key, limit.in_memory(), cost)
-    }
-
-    fn remaining_now(&self, key: &K, plan: Option<&Limit>) -> Vec<Remaining> {
-        self.store()
-            .remaining(key, plan.map_or(Self::limit(self), Limit::in_memory))
+        if let Some(parts) = parts
+            && (send_fields == SendFields::Always || matches!(decision, Ok(Decision::Denied { .. })))
+        {
+            *parts = self.store().remaining(key, limit);
+        }
+        decision
     }
 }

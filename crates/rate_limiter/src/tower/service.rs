@@ -18,7 +18,7 @@ use http::{Request, Response, header::RETRY_AFTER};
 use tower_service::Service;
 
 use super::{
-    Inner, OnNoKey, OnStoreError, Plan, SendFields,
+    Inner, OnNoKey, OnStoreError, SendFields,
     decide::{Decide, Limited},
     denial::{Denial, OnDenied, ProblemJson},
     fields::Policies,
@@ -94,10 +94,9 @@ where
         }
 
         let limiter = &shared.tiers[tier].limiter;
-        let decision = match &plan {
-            None => limiter.decide_now(&key, cost),
-            Some(plan) => limiter.decide_now_under(&key, plan.limit(), cost),
-        };
+        let mut parts = Vec::new();
+        let wanted = policies.has_several().then_some(&mut parts);
+        let decision = limiter.decide_now(&key, plan.as_ref(), cost, wanted, shared.send_fields);
 
         // `decide_now` returns `None` if the store is not in memory. The decision then has to be awaited.
         let Some(decision) = decision else {
@@ -106,19 +105,9 @@ where
                 let limiter = &shared.tiers[tier].limiter;
                 let mut parts = Vec::new();
                 let wanted = (shared.send_fields == SendFields::Always).then_some(&mut parts);
-                let decision = limiter
-                    .decide_by_part(key, plan.as_ref().map(Plan::limit), cost, wanted)
-                    .await;
+                let decision = limiter.decide(key, plan.as_ref(), cost, wanted).await;
                 shared.verdict(tier, shared.policies(tier, plan.as_ref()), cost, decision, &parts)
             });
-        };
-
-        let parts = if policies.has_several()
-            && (shared.send_fields == SendFields::Always || matches!(decision, Ok(Decision::Denied { .. })))
-        {
-            limiter.remaining_now(&key, plan.as_ref().map(Plan::limit))
-        } else {
-            Vec::new()
         };
 
         match shared.verdict(tier, policies, cost, decision, &parts) {

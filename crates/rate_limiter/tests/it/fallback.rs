@@ -10,13 +10,14 @@ use std::{
 
 use clock::ManualClock;
 use rate_limiter::{
-    Capability, DynStore, Error, ErrorKind, Limit, Memory, RateLimiter, Request, Response, Result, Store,
+    DynStore, Error, ErrorKind, Limit, Memory, RateLimiter, Result, Store,
+    backend::{Capability, Remaining, Request, Response},
     fallback::{Fallback, OnStoreError},
 };
 
 mod distance;
 
-/// A store that can be switched off.
+/// A store that can be switched off, and does not report the parts of a limit.
 #[derive(Clone, Debug)]
 struct Switch {
     store: Arc<dyn DynStore>,
@@ -39,14 +40,25 @@ impl Store for Switch {
         Capability::new("switch")
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, ask: Request) -> Result<Response> {
+    async fn decide(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        _: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
         self.check()?;
-        DynStore::ask(&*self.store, key, limit, ask).await
+        DynStore::decide(&*self.store, key, limit, request, None).await
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         self.check()?;
         DynStore::refund(&*self.store, key, limit, cost, taken_at).await
+    }
+
+    async fn reset_key(&self, key: &[u8], limit: &Limit) -> Result<()> {
+        self.check()?;
+        DynStore::reset_key(&*self.store, key, limit).await
     }
 
     async fn health(&self) -> Result<()> {
@@ -63,7 +75,7 @@ async fn allowed(store: &impl Store, limit: &Limit, times: u32) -> u32 {
     for _ in 0..times {
         allowed += u32::from(
             store
-                .ask(b"k", limit, Request::Take(1))
+                .decide(b"k", limit, Request::Take(1), None)
                 .await
                 .unwrap()
                 .decision
@@ -136,7 +148,7 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
             .build(switch.clone())
             .unwrap();
 
-        let _ = Store::ask(&fallback, b"other", &limit, Request::Take(1))
+        let _ = Store::decide(&fallback, b"other", &limit, Request::Take(1), None)
             .await
             .unwrap();
         assert_eq!(allowed(&fallback, &limit, during).await, during);
@@ -146,7 +158,7 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
         assert_eq!(allowed(&fallback, &limit, after / 2).await, after / 2);
 
         assert_eq!(
-            Store::ask(&fallback, b"k", &limit, Request::TakeUpTo(200))
+            Store::decide(&fallback, b"k", &limit, Request::TakeUpTo(200), None)
                 .await
                 .unwrap()
                 .taken,
@@ -154,7 +166,7 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
         );
 
         assert_eq!(allowed(&fallback, &limit, 5).await, 0);
-        let left = Store::ask(&switch, b"k", &limit, Request::TakeUpTo(200))
+        let left = Store::decide(&switch, b"k", &limit, Request::TakeUpTo(200), None)
             .await
             .unwrap()
             .taken;
@@ -218,11 +230,21 @@ impl Store for Mute {
         Capability::new("mute")
     }
 
-    async fn ask(&self, _: &[u8], _: &Limit, _: Request) -> Result<Response> {
+    async fn decide(
+        &self,
+        _: &[u8],
+        _: &Limit,
+        _: Request,
+        _: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
         std::future::pending().await
     }
 
     async fn refund(&self, _: &[u8], _: &Limit, _: u32, _: u64) -> Result<()> {
+        std::future::pending().await
+    }
+
+    async fn reset_key(&self, _: &[u8], _: &Limit) -> Result<()> {
         std::future::pending().await
     }
 

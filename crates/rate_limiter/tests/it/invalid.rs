@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use rate_limiter::{Algorithm, ErrorKind, Limit, Memory, Quota, QuotaError, RateLimiter};
+use backends::{HandlerError, RetryClass};
+use rate_limiter::{Algorithm, ErrorKind, Limit, Memory, Plan, Quota, QuotaError, RateLimiter};
 
 #[test]
 fn quotas_that_cannot_be() {
@@ -182,5 +183,50 @@ fn quotas_are_read_as_people_write_them() {
 
     for name in ["token_bucket", "Token-Bucket", "TOKEN BUCKET"] {
         assert_eq!(name.parse(), Ok(Algorithm::TokenBucket));
+    }
+}
+
+#[test]
+fn no_retry_can_fix_an_invalid_limit() {
+    let errors: [HandlerError; 5] = [
+        Quota::per_second(0).unwrap_err().into(),
+        "0/s".parse::<Quota>().unwrap_err().into(),
+        "1.000/s".parse::<Quota>().unwrap_err().into(),
+        "fast".parse::<Limit>().unwrap_err().into(),
+        "fast".parse::<Algorithm>().unwrap_err().into(),
+    ];
+
+    for error in errors {
+        assert_eq!(error.class(), RetryClass::Permanent, "{error}");
+        assert!(!error.to_string().contains("retry"), "{error}");
+    }
+}
+
+#[test]
+fn an_error_quotes_only_the_start_of_long_input() {
+    let long = "x".repeat(4_000_000);
+    let limit = |text: String| RateLimiter::<Memory<String>>::keyed(&text).unwrap_err();
+
+    let errors: Vec<Box<dyn std::error::Error>> = vec![
+        long.parse::<Algorithm>().unwrap_err().into(),
+        long.parse::<Quota>().unwrap_err().into(),
+        limit(format!("1.000{long}/s")).into(),
+        limit(format!("{long}/month")).into(),
+        limit(format!("{long}/month gcra")).into(),
+        Plan::counting("calls", &long, "1/s".parse().unwrap())
+            .unwrap_err()
+            .into(),
+        #[cfg(feature = "tower")]
+        rate_limiter::tower::ClientIp::trusting([&long])
+            .unwrap_err()
+            .into(),
+    ];
+
+    for error in errors {
+        let text = format!("{error} {error:?}");
+        assert!(
+            text.contains("xxx…") && !text.contains(&long[..101]),
+            "{text:.500}"
+        );
     }
 }

@@ -74,16 +74,21 @@ async fn limiters_of_one_name_share_the_quota() {
     assert_eq!(allowed, [true, false, true]);
 }
 
-#[expect(deprecated, reason = "these plans keep their behavior")]
 #[test]
 fn a_plan_replaces_the_limit_of_one_call() {
     let limiter = RateLimiter::keyed("1/h").unwrap();
-    let allowed = |limit| {
-        let plan = Plan::parse("pro", limit).unwrap();
-        let is_allowed = || limiter.try_acquire_under("ann", &plan, 1).unwrap().is_allowed();
+    let allowed = |limit: &str| {
+        let plan = Plan::counting("calls", "pro", limit.parse().unwrap()).unwrap();
+        let is_allowed = || limiter.under(&plan).try_allow("ann").unwrap();
         (0..9).filter(|_| is_allowed()).count()
     };
 
-    assert_eq!(["3/h", "100/s and 3/h", "2/h", "5/h"].map(allowed), [3, 0, 0, 5]);
+    assert_eq!(["3/h", "100/s and 3/h", "2/h", "5/h"].map(allowed), [3, 0, 0, 2]);
     assert!(limiter.try_allow("ann").unwrap());
+}
+
+#[test]
+fn a_new_key_has_a_balance_for_each_quota() {
+    let limiter = RateLimiter::keyed("10/h and 1000/month").unwrap();
+    assert_eq!(limiter.try_remaining("ann").unwrap().by_part, [10, 1_000]);
 }

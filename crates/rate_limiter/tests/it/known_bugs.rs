@@ -10,7 +10,7 @@ use std::{
 };
 
 use clock::ManualClock;
-use rate_limiter::{Algorithm, Decision, Limit, Memory, Quota, RateLimiter, Request};
+use rate_limiter::{Algorithm, Decision, Limit, Memory, Quota, RateLimiter, backend::Request};
 
 type Limiter = RateLimiter<Memory<String, Limit, ManualClock>>;
 

@@ -4,7 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use clock::ManualClock;
 use rate_limiter::{
-    Capability, Decision, ErrorKind, Limit, Memory, Request, Response, Result, Store,
+    Decision, ErrorKind, Limit, Memory, Result, Store,
+    backend::{Capability, Remaining, Request, Response},
     lease::{LeaseBuilder, Leased},
 };
 use tokio::sync::Semaphore;
@@ -40,7 +41,7 @@ fn processes(
 
 async fn left(source: &Source, limit: &Limit) -> u32 {
     let clock_stands_still = source
-        .ask(b"k", limit, Request::TakeUpTo(u32::MAX))
+        .decide(b"k", limit, Request::TakeUpTo(u32::MAX), None)
         .await
         .unwrap();
     Store::refund(
@@ -58,7 +59,7 @@ async fn left(source: &Source, limit: &Limit) -> u32 {
 
 async fn allows(process: &Leased<Source, ManualClock>, limit: &Limit, cost: u32) -> bool {
     process
-        .ask(b"k", limit, Request::Take(cost))
+        .decide(b"k", limit, Request::Take(cost), None)
         .await
         .unwrap()
         .decision
@@ -171,7 +172,7 @@ async fn a_cost_above_a_lot_is_taken_from_the_source() {
     assert_eq!(left(&source, &limit).await, 100);
 
     let never = process
-        .ask(b"k", &limit, Request::Take(2_000))
+        .decide(b"k", &limit, Request::Take(2_000), None)
         .await
         .unwrap()
         .decision;
@@ -185,7 +186,12 @@ async fn what_is_refunded_is_given_out_again() {
 
     let mut taken = Vec::new();
     for _ in 0..10 {
-        taken.push(process.ask(b"k", &limit, Request::Take(1)).await.unwrap());
+        taken.push(
+            process
+                .decide(b"k", &limit, Request::Take(1), None)
+                .await
+                .unwrap(),
+        );
     }
 
     assert!(!allows(&process, &limit, 1).await);
@@ -202,7 +208,7 @@ async fn dropped_requests_lose_no_permits() {
 
     let mut admitted = 0;
     for turn in 0..10_000_u32 {
-        let mut ask = Box::pin(process.ask(b"k", &limit, Request::Take(1)));
+        let mut ask = Box::pin(process.decide(b"k", &limit, Request::Take(1), None));
         // Polled once, and dropped if it has to wait.
         let polled = std::future::poll_fn(|context| std::task::Poll::Ready(ask.as_mut().poll(context))).await;
         if let std::task::Poll::Ready(answer) = polled {
@@ -235,8 +241,14 @@ impl Store for Slow {
         self.memory.capability()
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, ask: Request) -> Result<Response> {
-        let answer = self.memory.ask(key, limit, ask).await;
+    async fn decide(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
+        let answer = self.memory.decide(key, limit, request, parts).await;
         self.asked.add_permits(1);
         self.answers.acquire().await.unwrap().forget();
         answer
@@ -244,6 +256,10 @@ impl Store for Slow {
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         self.memory.refund(key, limit, cost, taken_at).await
+    }
+
+    async fn reset_key(&self, key: &[u8], limit: &Limit) -> Result<()> {
+        self.memory.reset_key(key, limit).await
     }
 
     async fn health(&self) -> Result<()> {
@@ -265,7 +281,7 @@ async fn what_arrives_while_it_closes_is_given_back() {
     };
 
     let process = Leased::builder().build(source).unwrap();
-    let (asked, closed, ()) = tokio::join!(biased; process.ask(b"k", &limit, Request::Take(1)), process.close(), async {
+    let (asked, closed, ()) = tokio::join!(biased; process.decide(b"k", &limit, Request::Take(1), None), process.close(), async {
         process.source().asked.acquire().await.unwrap().forget();
         process.source().answers.add_permits(1);
     });
@@ -283,12 +299,12 @@ async fn bad_input_is_refused_and_a_closed_lease_says_so() {
     let limit = limit("1/s");
     let kind = |result: Result<_>| result.map(|_: Response| ()).unwrap_err().kind();
     assert_eq!(
-        kind(process.ask(b"k", &limit, Request::Take(0)).await),
+        kind(process.decide(b"k", &limit, Request::Take(0), None).await),
         ErrorKind::Invalid
     );
     process.close().await.unwrap();
     assert_eq!(
-        kind(process.ask(b"k", &limit, Request::Take(1)).await),
+        kind(process.decide(b"k", &limit, Request::Take(1), None).await),
         ErrorKind::Closed
     );
 
@@ -339,13 +355,20 @@ async fn a_late_refund_reaches_the_other_processes() {
     let limit = limit("1/day burst 1");
     let lasts = Duration::from_secs(1);
     let (_, [process, other], clock) = processes(|builder| builder.lease_duration(lasts));
-    let taken = process.ask(b"k", &limit, Request::Take(1)).await.unwrap();
+    let taken = process
+        .decide(b"k", &limit, Request::Take(1), None)
+        .await
+        .unwrap();
     assert!(taken.decision.is_allowed() && !allows(&other, &limit, 1).await);
     clock.advance(lasts);
     process.refund(b"k", &limit, 1, taken.at).await.unwrap();
 
     // After a denial, the source is not queried again before permits can have flowed in.
-    let answer = other.source().ask(b"k", &limit, Request::Take(1)).await.unwrap();
+    let answer = other
+        .source()
+        .decide(b"k", &limit, Request::Take(1), None)
+        .await
+        .unwrap();
     assert!(answer.decision.is_allowed());
 }
 
@@ -368,12 +391,22 @@ impl Store for AlwaysOpen {
         Capability::new("always-open")
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
-        Store::ask(&self.0, key, limit, request).await
+    async fn decide(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
+        Store::decide(&self.0, key, limit, request, parts).await
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         Store::refund(&self.0, key, limit, cost, taken_at).await
+    }
+
+    async fn reset_key(&self, key: &[u8], limit: &Limit) -> Result<()> {
+        Store::reset_key(&self.0, key, limit).await
     }
 
     async fn health(&self) -> Result<()> {
@@ -394,8 +427,14 @@ async fn a_closed_lease_rejects_calls_even_if_its_source_accepts_them() {
 
     // A cost of 5 is more than a batch, so it would go to the source directly.
     let results = [
-        leased.ask(b"k", &limit, Request::Take(1)).await.map(drop),
-        leased.ask(b"k", &limit, Request::Take(5)).await.map(drop),
+        leased
+            .decide(b"k", &limit, Request::Take(1), None)
+            .await
+            .map(drop),
+        leased
+            .decide(b"k", &limit, Request::Take(5), None)
+            .await
+            .map(drop),
         leased.refund(b"k", &limit, 1, 0).await,
         leased.refund(b"k", &limit, 5, 0).await,
         leased.reset_key(b"k", &limit).await,

@@ -4,7 +4,6 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 mod clock_steps;
-mod deprecated;
 mod direct;
 #[cfg(feature = "fallback")]
 mod fallback;

@@ -5,8 +5,12 @@ use std::{fmt::Debug, time::Duration};
 
 use proptest::prelude::*;
 use rate_limiter::{
-    Decision, Quota, Rule, State, fixed_window::FixedWindow, leaky_bucket::LeakyBucketQueue,
-    sliding_window_counter::SlidingWindowCounter, sliding_window_log::SlidingWindowLog,
+    Decision, Quota,
+    backend::{Rule, State},
+    fixed_window::FixedWindow,
+    leaky_bucket::LeakyBucketQueue,
+    sliding_window_counter::SlidingWindowCounter,
+    sliding_window_log::SlidingWindowLog,
     token_bucket::TokenBucket,
 };
 

@@ -74,7 +74,7 @@ async fn a_name_is_shared_and_keeps_its_state_when_the_quota_changes() {
 #[cfg(feature = "lease")]
 #[tokio::test]
 async fn permits_leased_for_an_unnamed_limit_are_not_granted_under_another() {
-    use rate_limiter::{Request, lease::Leased};
+    use rate_limiter::{backend::Request, lease::Leased};
 
     let clock = ManualClock::new();
     let source = Memory::builder()
@@ -87,9 +87,12 @@ async fn permits_leased_for_an_unnamed_limit_are_not_granted_under_another() {
 
     let mut sum = 0;
     for _ in 0..500 {
-        let _ = leased.ask(b"alice", &calls, Request::Take(2)).await.unwrap();
+        let _ = leased
+            .decide(b"alice", &calls, Request::Take(2), None)
+            .await
+            .unwrap();
         sum += leased
-            .ask(b"alice", &logins, Request::Take(1))
+            .decide(b"alice", &logins, Request::Take(1), None)
             .await
             .unwrap()
             .taken;

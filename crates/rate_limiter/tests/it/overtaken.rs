@@ -10,7 +10,7 @@ use std::{
 };
 
 use clock::{Clock, ManualClock, Time};
-use rate_limiter::{Algorithm, Direct, Limit, Memory, OnFull, Request};
+use rate_limiter::{Algorithm, Direct, Limit, Memory, OnFull, backend::Request};
 
 /// A clock whose next reading is from an earlier time.
 #[derive(Debug, Default)]

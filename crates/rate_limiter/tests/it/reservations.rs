@@ -1,7 +1,10 @@
 //! Reserved tokens are returned unless they are used.
 
+use backends::{Error, HandlerError, RetryClass};
+use std::{io, time::Duration};
+
 use clock::ManualClock;
-use rate_limiter::{Algorithm, ErrorKind, Limit, Memory, RateLimiter, Refusal, Request, Store};
+use rate_limiter::{Algorithm, ErrorKind, Limit, Memory, RateLimiter, Refusal, Store, backend::Request};
 
 fn limiter(algorithm: Algorithm) -> RateLimiter<Memory<String, Limit, ManualClock>> {
     let store = Memory::builder().clock(ManualClock::new()).build().unwrap();
@@ -123,6 +126,38 @@ fn a_refusal_says_why() {
 
     let failed = limiter.try_reserve("k", 0).unwrap_err();
     assert!(matches!(failed, Refusal::Failed(error) if error.kind() == ErrorKind::Invalid));
+}
+
+#[test]
+fn a_refusal_keeps_its_class_in_a_handler() {
+    let limiter = RateLimiter::keyed_with_clock("1/min", ManualClock::new()).unwrap();
+    limiter.try_reserve("k", 1).unwrap().commit();
+    let delay = Duration::from_secs(60);
+
+    let denial = limiter.try_reserve("k", 1).unwrap_err();
+    assert!(matches!(denial, Refusal::Denied(denied) if denied.retry_after() == delay));
+    let not_sent = RetryClass::NotSent {
+        delay,
+        after_effect: true,
+    };
+    let outage = Error::new(ErrorKind::Unavailable, "redis", "acquire", "it is down");
+
+    for (refusal, class) in [
+        (denial, not_sent),
+        (limiter.try_reserve("k", 2).unwrap_err(), RetryClass::Permanent),
+        (limiter.try_reserve("k", 0).unwrap_err(), RetryClass::Refused),
+        (Refusal::Failed(outage), RetryClass::Transient),
+    ] {
+        // `io::Error` skips the error that it wraps, as `#[error(transparent)]` does.
+        for error in [
+            HandlerError::from(refusal.clone()),
+            io::Error::other(refusal.clone()).into(),
+        ] {
+            assert_eq!(error.to_string(), refusal.to_string());
+            assert_eq!(error.class(), class, "{refusal}");
+            assert_eq!(Error::from(error).class(), class, "{refusal}");
+        }
+    }
 }
 
 #[test]

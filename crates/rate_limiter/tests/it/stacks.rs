@@ -1,11 +1,6 @@
 //! Runs the same cases on every stack that a user can build from a store, `Leased`, `Fallback` and the HTTP
 //! layer. A wrapper may differ from the plain store only by the tolerance that its documentation states.
 
-#![allow(
-    deprecated,
-    reason = "plans of the deprecated constructors keep their behavior"
-)]
-
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
@@ -13,12 +8,12 @@ use std::{
 
 use http::Response as HttpResponse;
 use rate_limiter::{
-    Capability, DynStore, Error, ErrorKind, Limit, ManualClock, Memory, RateLimiter, Request, Response,
-    Result, SharedLimiter, Store, Time,
-    backend::Remaining,
+    DynStore, Error, ErrorKind, Limit, ManualClock, Memory, Plan, RateLimiter, Result, SharedLimiter, Store,
+    Time,
+    backend::{Capability, Remaining, Request, Response},
     fallback::{Fallback, OnStoreError},
     lease::Leased,
-    tower::{OverStore, Plan, RateLimitLayer},
+    tower::{OverStore, RateLimitLayer},
 };
 use tower_layer::Layer as _;
 use tower_service::Service as _;
@@ -64,6 +59,8 @@ struct Server {
     memory: Arc<dyn DynStore>,
     failure: Arc<Mutex<Option<ErrorKind>>>,
     reports_parts: bool,
+    /// A clock that passes a second during each decision.
+    slow_clock: Option<ManualClock>,
 }
 
 /// Every shape. If the store is down, the local share is the whole quota, so that the same figures apply.
@@ -89,6 +86,10 @@ fn stacks() -> impl Iterator<Item = Stack> {
     shapes().into_iter().map(Stack::new)
 }
 
+fn plan(counted: &str, name: &str, limit: &str) -> Plan {
+    Plan::counting(counted, name, limit.parse().unwrap()).unwrap()
+}
+
 impl Stack {
     fn new(shape: Shape) -> Self {
         let clock = ManualClock::at(Time::ZERO + Duration::from_secs(NEW_YEAR));
@@ -97,6 +98,7 @@ impl Stack {
             memory: Arc::new(memory.build::<Vec<u8>, Limit>().unwrap()),
             failure: Arc::new(Mutex::new(shape.is_down.then_some(ErrorKind::Unavailable))),
             reports_parts: true,
+            slow_clock: None,
         };
         Self::on(shape, clock, server)
     }
@@ -166,7 +168,7 @@ impl Stack {
         }
 
         let decision = match plan {
-            Some(plan) => limiter.acquire_under("ann", plan, 1).await.unwrap(),
+            Some(plan) => limiter.under(plan).acquire("ann", 1).await.unwrap(),
             None => limiter.acquire("ann", 1).await.unwrap(),
         };
         let wait = (!decision.is_allowed()).then(|| decision.retry_after().unwrap());
@@ -184,7 +186,7 @@ impl Stack {
 
     /// How many of these requests are allowed under the plan `pro` with this limit.
     async fn allowed_as_pro(&self, limit: &str, requests: u32) -> u32 {
-        let plan = Plan::parse("pro", limit).unwrap();
+        let plan = plan("calls", "pro", limit);
         self.allowed(&self.limiter("1/s"), Some(&plan), requests).await
     }
 }
@@ -207,12 +209,7 @@ impl Store for Server {
         Capability::new("server")
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
-        self.check()?;
-        Store::ask(&self.memory, key, limit, request).await
-    }
-
-    async fn ask_by_part(
+    async fn decide(
         &self,
         key: &[u8],
         limit: &Limit,
@@ -220,8 +217,12 @@ impl Store for Server {
         parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Response> {
         self.check()?;
+        if let Some(clock) = &self.slow_clock {
+            clock.advance(Duration::from_secs(1));
+        }
+
         let parts = parts.filter(|_| self.reports_parts);
-        Store::ask_by_part(&self.memory, key, limit, request, parts).await
+        Store::decide(&self.memory, key, limit, request, parts).await
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use rate_limiter::{Capability, DynStore, Limit, Memory, RateLimiter, Request, Response, Result, Store};
+use rate_limiter::{
+    DynStore, Limit, Memory, RateLimiter, Result, Store,
+    backend::{Capability, Remaining, Request, Response},
+};
 
 fn limiter() -> RateLimiter<Arc<dyn DynStore>> {
     let store: Arc<dyn DynStore> = Arc::new(Memory::builder().build::<Vec<u8>, Limit>().unwrap());
@@ -36,12 +39,22 @@ impl Store for Any {
         DynStore::capability(&*self.0)
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, ask: Request) -> Result<Response> {
-        DynStore::ask(&*self.0, key, limit, ask).await
+    async fn decide(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
+        DynStore::decide(&*self.0, key, limit, request, parts).await
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         DynStore::refund(&*self.0, key, limit, cost, taken_at).await
+    }
+
+    async fn reset_key(&self, key: &[u8], limit: &Limit) -> Result<()> {
+        DynStore::reset_key(&*self.0, key, limit).await
     }
 
     async fn health(&self) -> Result<()> {

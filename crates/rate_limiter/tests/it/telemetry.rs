@@ -115,7 +115,8 @@ mod without_the_store {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use rate_limiter::{
-        Capability, Error, ErrorKind, Request, Response, Store,
+        Error, ErrorKind, Store,
+        backend::{Capability, Remaining, Request, Response},
         fallback::{Fallback, OnStoreError},
     };
 
@@ -133,7 +134,13 @@ mod without_the_store {
             Capability::new("fragile")
         }
 
-        async fn ask(&self, key: &[u8], limit: &Limit, ask: Request) -> Result<Response, Error> {
+        async fn decide(
+            &self,
+            key: &[u8],
+            limit: &Limit,
+            request: Request,
+            parts: Option<&mut Vec<Remaining>>,
+        ) -> Result<Response, Error> {
             if self.is_down.load(Ordering::Relaxed) {
                 return Err(Error::new(
                     ErrorKind::Unavailable,
@@ -143,11 +150,15 @@ mod without_the_store {
                 ));
             }
 
-            self.memory.ask(key, limit, ask).await
+            self.memory.decide(key, limit, request, parts).await
         }
 
         async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<(), Error> {
             self.memory.refund(key, limit, cost, taken_at).await
+        }
+
+        async fn reset_key(&self, key: &[u8], limit: &Limit) -> Result<(), Error> {
+            self.memory.reset_key(key, limit).await
         }
 
         async fn health(&self) -> Result<(), Error> {

@@ -14,7 +14,9 @@ use std::{
 
 use http::{Request, Response};
 use parking_lot::Mutex;
-use rate_limiter::{Algorithm, BoxFuture, Limit, Memory, RateLimiter, TokioClock, tower::RateLimitLayer};
+use rate_limiter::{
+    Algorithm, Limit, Memory, RateLimiter, TokioClock, backend::BoxFuture, tower::RateLimitLayer,
+};
 use tasks::{assert_wakes_after_move, pass};
 use tower_layer::Layer;
 use tower_service::Service;

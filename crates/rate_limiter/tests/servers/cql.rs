@@ -48,7 +48,7 @@ mod cases {
         time::Duration,
     };
 
-    use rate_limiter::{Algorithm, CqlStore, ErrorKind, Limit, Request, Store, lease::Leased};
+    use rate_limiter::{Algorithm, CqlStore, ErrorKind, Limit, Store, backend::Request, lease::Leased};
     use testkit::{Failed, eventually, unique};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -97,7 +97,7 @@ mod cases {
 
     async fn takes(store: &impl Store, key: &str, limit: &Limit, cost: u32) -> Result<bool, Failed> {
         Ok(store
-            .ask(key.as_bytes(), limit, Request::Take(cost))
+            .decide(key.as_bytes(), limit, Request::Take(cost), None)
             .await?
             .decision
             .is_allowed())
@@ -115,7 +115,7 @@ mod cases {
             assert!(takes(&other, &key, &limit, 3).await?, "{algorithm}");
             assert!(!takes(store, &key, &limit, 1).await?, "{algorithm}");
 
-            let peeked = store.ask(b"new", &limit, Request::Peek(5)).await?;
+            let peeked = store.decide(b"new", &limit, Request::Peek(5), None).await?;
             assert!(peeked.decision.is_allowed() && peeked.taken == 0);
         }
 
@@ -135,7 +135,7 @@ mod cases {
                 tokio::spawn(async move {
                     let mut granted = 0;
                     for _ in 0..6 {
-                        match store.ask(b"k", &limit, Request::Take(1)).await {
+                        match store.decide(b"k", &limit, Request::Take(1), None).await {
                             Ok(answer) => granted += answer.taken,
                             // Other transactions came first too often, or it is unknown whether the write was
                             // applied.
@@ -162,7 +162,7 @@ mod cases {
 
     async fn given_back(store: &CqlStore) -> Outcome {
         let limit = Limit::token_bucket("1/day burst 3".parse()?)?;
-        let taken = store.ask(b"k", &limit, Request::TakeUpTo(10)).await?;
+        let taken = store.decide(b"k", &limit, Request::TakeUpTo(10), None).await?;
         assert_eq!(taken.taken, 3);
         store.refund(b"k", &limit, 2, taken.at).await?;
         assert!(takes(store, "k", &limit, 2).await? && !takes(store, "k", &limit, 1).await?);
@@ -172,7 +172,7 @@ mod cases {
     /// Cells expire a minute after they are no longer needed. Nothing of the row may remain then.
     async fn ended(url: &str, store: &CqlStore) -> Outcome {
         let limit = limit("1/day burst 3")?;
-        let taken = store.ask(b"k", &limit, Request::Take(3)).await?;
+        let taken = store.decide(b"k", &limit, Request::Take(3), None).await?;
         store.refund(b"k", &limit, 3, taken.at).await?;
 
         let session = connect(url).await?.session()?;
@@ -297,7 +297,10 @@ mod cases {
         let store = CqlStore::builder(cql).create_later("limits");
         let limit = limit("1/day")?;
 
-        let refused = store.ask(b"k", &limit, Request::Take(1)).await.unwrap_err();
+        let refused = store
+            .decide(b"k", &limit, Request::Take(1), None)
+            .await
+            .unwrap_err();
         for error in [refused, store.health().await.unwrap_err()] {
             assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
         }
@@ -341,7 +344,9 @@ mod cases {
         }
 
         for (key, cost) in [("", 1), ("k", 0)] {
-            let refused = store.ask(key.as_bytes(), &limit, Request::Take(cost)).await;
+            let refused = store
+                .decide(key.as_bytes(), &limit, Request::Take(cost), None)
+                .await;
             assert_eq!(refused.unwrap_err().kind(), ErrorKind::Invalid);
         }
         Ok(())

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backends::{Backend, Storage, conformance::names_separate};
-use rate_limiter::{Limit, Quota, RateLimiter, Request, Store};
+use rate_limiter::{Limit, Quota, RateLimiter, Store, backend::Request};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
 pub(crate) fn trials() -> Trials {
@@ -52,7 +52,7 @@ pub(crate) async fn reports_each_part(store: &impl Store) -> Result<(), Failed> 
         ] {
             let mut parts = Vec::new();
             let _ = store
-                .ask_by_part(key.as_bytes(), &limit, request, Some(&mut parts))
+                .decide(key.as_bytes(), &limit, request, Some(&mut parts))
                 .await?;
 
             let tokens: Vec<u64> = parts.iter().map(|part| part.tokens).collect();

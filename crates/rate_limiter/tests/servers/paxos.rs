@@ -12,7 +12,8 @@ use std::{
 use backends::scylla_1::{prepare, rows};
 use parking_lot::Mutex;
 use rate_limiter::{
-    CqlStore, ErrorKind, Limit, RateLimiter, Request, Store,
+    CqlStore, ErrorKind, Limit, RateLimiter, Store,
+    backend::Request,
     fallback::{Fallback, OnStoreError},
     lease::Leased,
 };
@@ -65,7 +66,7 @@ async fn each_decision_takes_exactly_one_round(url: &str) -> Result<(), Failed> 
         (Request::Take(1), 0, Round::SerialRead),
         (Request::Take(1), 0, Round::SerialRead),
     ] {
-        assert_eq!(store.ask(b"rounds", &limit, request).await?.taken, taken);
+        assert_eq!(store.decide(b"rounds", &limit, request, None).await?.taken, taken);
         assert_eq!(mem::take(&mut *rounds.lock()), [round], "{request:?}");
     }
 
@@ -75,7 +76,7 @@ async fn each_decision_takes_exactly_one_round(url: &str) -> Result<(), Failed> 
 async fn a_row_that_expires_before_the_write_is_read_again(url: &str) -> Result<(), Failed> {
     let limit = Limit::token_bucket("1/day burst 5".parse()?)?.named("");
     let other = CqlStore::create(connect(url).await?, "limits").await?;
-    assert_eq!(other.ask(b"e", &limit, Request::Take(3)).await?.taken, 3);
+    assert_eq!(other.decide(b"e", &limit, Request::Take(3), None).await?.taken, 3);
 
     let (direct, has_expired) = (url.to_owned(), AtomicBool::new(false));
     let store = intercepted(url, move |round| {
@@ -87,8 +88,20 @@ async fn a_row_that_expires_before_the_write_is_read_again(url: &str) -> Result<
     .await?;
 
     // The row that was read has only two tokens.
-    assert_eq!(store.ask(b"e", &limit, Request::TakeUpTo(4)).await?.taken, 4);
-    assert_eq!(other.ask(b"e", &limit, Request::TakeUpTo(4)).await?.taken, 1);
+    assert_eq!(
+        store
+            .decide(b"e", &limit, Request::TakeUpTo(4), None)
+            .await?
+            .taken,
+        4
+    );
+    assert_eq!(
+        other
+            .decide(b"e", &limit, Request::TakeUpTo(4), None)
+            .await?
+            .taken,
+        1
+    );
     Ok(())
 }
 

@@ -15,7 +15,8 @@ use notification::{
 };
 use pubsub::{Bus as _, Message};
 use rate_limiter::{
-    Capability, Limit, RateLimiter, Request, Response, Store,
+    Limit, RateLimiter, Store,
+    backend::{Capability, Remaining, Request, Response},
     fallback::{Fallback, OnStoreError},
 };
 use service::{
@@ -104,15 +105,25 @@ impl Store for Unreliable {
         Capability::new("server")
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+    async fn decide(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
         match key {
             b"late" => Err(Error::transient("down")),
-            _ => self.0.ask(key, limit, request).await,
+            _ => self.0.decide(key, limit, request, parts).await,
         }
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         self.0.refund(key, limit, cost, taken_at).await
+    }
+
+    async fn reset_key(&self, key: &[u8], limit: &Limit) -> Result<()> {
+        self.0.reset_key(key, limit).await
     }
 
     async fn health(&self) -> Result<()> {

@@ -149,7 +149,7 @@ if unmatched > 0 and slots > 0 then
       local slot, index = slot_of[part], variant_of[part] - (variant - variant % INDEX_RANGE)
       if slot and slot.letter == BUCKET and period_of[part] == period_of[marker] and index >= 0 and index < MARKER then
         if not IS_PLAN then
-          -- The plans of the deprecated constructors start with a full bucket.
+          -- The raised bucket of a former plan is full; see limit/unnamed_plan.rs.
           is_refilled = is_refilled or {}
           is_refilled[part] = true
         elseif now + refill < read('>I8', front, slot.first + 2) then

@@ -7,7 +7,8 @@ use std::{
 
 use clock::ManualClock;
 use rate_limiter::{
-    Capability, ErrorKind, Limit, Memory, Request, Response, Result, Store,
+    ErrorKind, Limit, Memory, Result, Store,
+    backend::{Capability, Remaining, Request, Response},
     fallback::{Fallback, FallbackBuilder, OnStoreError},
 };
 use tokio::time::{Instant, sleep};
@@ -26,13 +27,23 @@ impl Store for Distant {
         Capability::new("distant")
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+    async fn decide(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        parts: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
         sleep(Duration::from_millis(self.latency_ms.load(SeqCst))).await;
-        self.store.ask(key, limit, request).await
+        self.store.decide(key, limit, request, parts).await
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         self.store.refund(key, limit, cost, taken_at).await
+    }
+
+    async fn reset_key(&self, key: &[u8], limit: &Limit) -> Result<()> {
+        self.store.reset_key(key, limit).await
     }
 
     async fn health(&self) -> Result<()> {
@@ -80,7 +91,11 @@ impl Service {
         let mut waits = Vec::new();
         while Instant::now() < end {
             let started = Instant::now();
-            let _ = self.fallback.ask(b"k", &limit, Request::Take(1)).await.unwrap();
+            let _ = self
+                .fallback
+                .decide(b"k", &limit, Request::Take(1), None)
+                .await
+                .unwrap();
             waits.push(started.elapsed().as_millis());
 
             sleep(PAUSE).await;

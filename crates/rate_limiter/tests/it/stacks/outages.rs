@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use rate_limiter::{Decision, ErrorKind, Limit, Plan, SharedLimiter};
+use rate_limiter::{Decision, ErrorKind, Plan, SharedLimiter};
 
-use super::{Lease, Server, Stack, stacks};
+use super::{Lease, Server, Stack, plan, stacks};
 use crate::tower::remaining;
 
 /// Longer than a lease, and than the pause between two probes.
@@ -76,9 +76,8 @@ async fn a_rate_loses_only_what_was_granted_during_the_outage() {
 #[tokio::test]
 async fn an_outage_counts_against_a_month_next_to_a_rate() {
     const LIMIT: &str = "20/s and 100/month";
-    let named = Plan::new("pro", LIMIT.parse::<Limit>().unwrap().named("calls")).unwrap();
 
-    for plan in [None, Some(&Plan::parse("pro", LIMIT).unwrap()), Some(&named)] {
+    for plan in [None, Some(&plan("calls", "pro", LIMIT))] {
         for stack in stacks_in_an_outage() {
             let (shape, limiter) = (stack.shape, stack.limiter(LIMIT));
             assert_eq!(stack.allowed_over(&limiter, plan, 3, 5).await, 6, "{shape:?}");
@@ -189,7 +188,7 @@ async fn an_outage_counts_in_its_own_month_only() {
 }
 
 #[tokio::test]
-async fn an_outage_counts_only_against_the_limit_of_a_plan_that_was_used() {
+async fn an_outage_counts_only_against_what_the_plan_counts() {
     for stack in stacks_in_an_outage() {
         let shape = stack.shape;
         assert_eq!(stack.allowed_as_pro("20/month", 9).await, 2, "{shape:?}");
@@ -202,7 +201,10 @@ async fn an_outage_counts_only_against_the_limit_of_a_plan_that_was_used() {
         stack.server.fail_with(None);
         stack.clock.advance(RECOVERY);
         assert_eq!(stack.allowed_as_pro("20/month", 30).await, 18, "{shape:?}");
-        assert_eq!(stack.allowed_as_pro("300/month", 310).await, 300, "{shape:?}");
+
+        let searches = plan("searches", "pro", "300/month");
+        let allowed = stack.allowed(&stack.limiter("1/s"), Some(&searches), 310).await;
+        assert_eq!(allowed, 300, "{shape:?}");
     }
 }
 

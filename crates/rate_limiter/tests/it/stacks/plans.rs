@@ -1,6 +1,10 @@
-//! Plans that are edited, and plans with several limits.
+//! Plans that are edited, plans that count different things, and the migration of former plans.
 
-use super::{Stack, shapes, stacks};
+use std::{sync::Arc, time::Duration};
+
+use rate_limiter::{ErrorKind, Limit, RateLimiter};
+
+use super::{Stack, plan, shapes, stacks};
 
 /// The day of the year, the limit of the plan, the number of requests, and how many of them are allowed.
 type Step = (u32, &'static str, u32, u32);
@@ -43,7 +47,6 @@ async fn an_edit_refills_nothing() {
         &[(10, "100/month", 8, 8), (10, "10/month", 9, 2)],
         &[(10, "20/day", 10, 10), (10, "10/day", 9, 5)],
         &[(10, "20/day fixed-window", 30, 20), (10, "30/month", 30, 10)],
-        &[(10, "40/day", 50, 40), (10, "1/h burst 24", 30, 0)],
         &[
             (10, "20/day sliding-window-log", 30, 20),
             (10, "30/day sliding-window-log", 30, 10),
@@ -64,7 +67,7 @@ async fn an_upgrade_is_granted_without_waiting_for_the_period_to_end() {
         &[(10, "20/month", 25, 20), (10, "1000/month", 25, 25)],
         &[
             (10, "20/day", 25, 20),
-            (10, "50/day", 60, 50),
+            (10, "50/day", 60, 30),
             (10, "20/day", 5, 0),
             (10, "50/day", 5, 0),
         ],
@@ -85,46 +88,89 @@ async fn a_day_does_not_take_over_the_count_of_a_month() {
 }
 
 #[tokio::test]
-async fn two_limits_of_one_plan_keep_separate_states() {
-    check(&[
-        &[
-            (10, "200/day", 1, 1),
-            (10, "10/day", 9, 9),
-            (10, "200/day", 210, 199),
-            (10, "10/day", 9, 1),
-        ],
-        // The larger quota is used up before the first request under the smaller one.
-        &[(10, "60/day", 70, 60), (10, "5/day", 9, 5)],
-        &[
-            (10, "60/day fixed-window", 20, 20),
-            (10, "5/day fixed-window", 9, 5),
-            (10, "60/day fixed-window", 50, 40),
-            (11, "5/day fixed-window", 9, 5),
-            (11, "60/day fixed-window", 70, 60),
-        ],
-        // Similar quotas look like an edit at first, and are separate from then on.
-        &[
-            (10, "20/month", 1, 1),
-            (10, "10/month", 20, 9),
-            (10, "20/month", 30, 19),
-        ],
-        // One of the two is edited.
-        &[
-            (10, "200/month", 50, 50),
-            (10, "5/month", 3, 3),
-            (10, "8/month", 9, 5),
-            (10, "200/month", 160, 150),
-        ],
-    ])
-    .await;
+async fn plans_that_count_different_things_keep_separate_states() {
+    let (exports, searches) = (plan("exports", "pro", "2/day"), plan("searches", "pro", "9/day"));
+
+    for stack in stacks() {
+        let limiter = stack.limiter("1/s");
+        for (plan, requests, expected) in [(&searches, 3, 3), (&exports, 3, 2), (&searches, 9, 6)] {
+            let allowed = stack.allowed(&limiter, Some(plan), requests).await;
+            assert_eq!(allowed, expected, "{:?}", stack.shape);
+        }
+    }
 }
 
 #[tokio::test]
-async fn the_denial_of_one_limit_does_not_delay_the_other() {
+async fn a_migration_is_decided_by_the_store_itself() {
+    // At this rate, a batch would have all the tokens that are migrated.
+    const LIMIT: &str = "100000/s fixed-window";
+    // A former plan whose limit has a name shares its state with a plan that counts that name.
+    let former = LIMIT.parse::<Limit>().unwrap().named("old");
+    let (old, new) = (plan("old", "pro", LIMIT), plan("calls", "pro", LIMIT));
+
     for stack in stacks() {
-        assert_eq!(stack.allowed_as_pro("2/day", 3).await, 2, "{:?}", stack.shape);
-        assert_eq!(stack.allowed_as_pro("90/day", 3).await, 3, "{:?}", stack.shape);
+        let (shape, limiter) = (stack.shape, stack.limiter("1/s"));
+        let direct = RateLimiter::new(Arc::clone(&stack.server.memory), former.clone());
+        assert!(direct.under(&old).acquire("ann", 60).await.unwrap().is_allowed());
+        let migrate = || limiter.under(&new).migrate_usage("ann", "pro", &former);
+
+        if shape.is_down {
+            assert_eq!(
+                migrate().await.unwrap_err().kind(),
+                ErrorKind::Unavailable,
+                "{shape:?}"
+            );
+            stack.server.fail_with(None);
+        }
+        for _ in 0..2 {
+            migrate().await.unwrap();
+            let left = direct.under(&new).remaining("ann").await.unwrap().tokens;
+            assert_eq!(left, 99_940, "{shape:?}");
+        }
     }
+}
+
+#[tokio::test]
+async fn a_migration_does_not_carry_usage_into_the_next_window() {
+    const LIMIT: &str = "100/min fixed-window";
+    let former = LIMIT.parse::<Limit>().unwrap().named("old");
+    let (old, new) = (plan("old", "pro", LIMIT), plan("calls", "pro", LIMIT));
+
+    // The migration reads a second after its start, and writes after another.
+    for (start, expected) in [(57, 40), (58, 100)] {
+        let mut stack = stacks().next().unwrap();
+        let direct = stack.limiter("1/s");
+        assert!(direct.under(&old).acquire("ann", 60).await.unwrap().is_allowed());
+
+        stack.clock.advance(Duration::from_secs(start));
+        stack.server.slow_clock = Some(stack.clock);
+        let slow = RateLimiter::new(stack.server, former.clone());
+        slow.under(&new)
+            .migrate_usage("ann", "pro", &former)
+            .await
+            .unwrap();
+
+        let left = direct.under(&new).remaining("ann").await.unwrap().tokens;
+        assert_eq!(left, expected, "from second {start}");
+    }
+}
+
+#[tokio::test]
+async fn a_migration_of_several_quotas_needs_a_store_that_reports_them() {
+    let mut server = stacks().next().unwrap().server;
+    server.reports_parts = false;
+    let limiter = RateLimiter::new(server, "1/s".parse().unwrap());
+
+    let one = plan("calls", "pro", "100/month");
+    limiter
+        .under(&one)
+        .migrate_usage("ann", "pro", one.limit())
+        .await
+        .unwrap();
+
+    let two = plan("calls", "pro", "10/s and 100/month");
+    let result = limiter.under(&two).migrate_usage("ann", "pro", two.limit()).await;
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::Unsupported);
 }
 
 #[tokio::test]

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use rate_limiter::{ErrorKind, tower::Plan};
+use rate_limiter::ErrorKind;
 
-use super::{DAY, LEASE, Stack, stacks};
+use super::{DAY, LEASE, Stack, plan, stacks};
 use crate::tower::remaining;
 
 #[tokio::test]
@@ -105,7 +105,7 @@ async fn the_fields_tell_what_remains_of_each_part() {
 
     for stack in stacks().filter(|stack| stack.shape.has_layer) {
         for (limit, expected) in cases {
-            let plan = Plan::parse("default", limit).unwrap();
+            let plan = plan("calls", "default", limit);
             let stack = Stack::new(stack.shape);
 
             for plan in [None, Some(&plan)] {
@@ -143,8 +143,10 @@ async fn health_fails_while_the_store_refuses_decisions() {
 
 #[tokio::test]
 async fn an_upgrade_keeps_the_usage_and_tells_what_remains() {
-    let plan = |name, limit: &str| Plan::counting("calls", name, limit.parse().unwrap()).unwrap();
-    let (free, pro) = (plan("free", "5/month"), plan("pro", "20/day and 12/month"));
+    let (free, pro) = (
+        plan("calls", "free", "5/month"),
+        plan("calls", "pro", "20/day and 12/month"),
+    );
 
     for stack in stacks() {
         let (shape, limiter) = (stack.shape, stack.limiter("1/s"));

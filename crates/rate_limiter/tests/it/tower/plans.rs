@@ -1,21 +1,20 @@
 //! Limits that are chosen at run time.
 
-#![allow(
-    deprecated,
-    reason = "plans of the deprecated constructors keep their behavior"
-)]
-
 use std::sync::Arc;
 
 use http::{Request, Response};
 use rate_limiter::{
-    Memory, RateLimiter,
-    tower::{OverStore, Plan, RateLimitLayer},
+    Memory, Plan, RateLimiter,
+    tower::{OverStore, RateLimitLayer},
 };
 use tower_layer::Layer as _;
 use tower_service::Service;
 
 use super::{Mock, call, limit, limiter, remaining, request, text, user};
+
+fn calls(name: &str, limit: &str) -> Plan {
+    Plan::counting("calls", name, limit.parse().unwrap()).unwrap()
+}
 
 fn plan(request: &Request<()>) -> Option<Plan> {
     request.extensions().get().cloned()
@@ -41,13 +40,13 @@ fn check(mut service: impl Service<Request<()>, Response = Response<String>, Err
         ("ann", None, "\"default\";q=1;w=3600"),
         ("bob", Some(3), "\"plan 3\";q=3;w=3600"),
         ("eve", Some(3), "\"plan 3\";q=3;w=3600"),
-        ("bob", Some(5), "\"plan 5\";q=5;w=3600"),
+        ("joe", Some(5), "\"plan 5\";q=5;w=3600"),
     ] {
         let mut allowed = 0;
         for _ in 0..9 {
             let mut request = request(customer);
             if let Some(tokens) = tokens {
-                let plan = Plan::parse(format!("plan {tokens}"), &format!("{tokens}/h")).unwrap();
+                let plan = calls(&format!("plan {tokens}"), &format!("{tokens}/h"));
                 request.extensions_mut().insert(plan);
             }
 
@@ -61,7 +60,7 @@ fn check(mut service: impl Service<Request<()>, Response = Response<String>, Err
 }
 
 #[test]
-fn an_edit_refills_only_a_quota_that_it_raises() {
+fn an_edit_grants_only_the_tokens_that_it_adds() {
     let (in_memory, _clock) = limiter::<String>(limit("1/h"));
     let layer = RateLimitLayer::builder(in_memory, user).plan_by(plan);
     let mut service = layer.build().unwrap().layer(Mock::default());
@@ -70,11 +69,11 @@ fn an_edit_refills_only_a_quota_that_it_raises() {
         ("100/s and 5/day", 5),
         ("200/s and 5/day", 0),
         ("4/day", 0),
-        ("7/day", 7),
+        ("7/day", 2),
     ] {
         let mut is_allowed = || {
             let mut request = request("ann");
-            request.extensions_mut().insert(Plan::parse("pro", text).unwrap());
+            request.extensions_mut().insert(calls("pro", text));
             call(&mut service, request).status() == 201
         };
         assert_eq!((0..9).filter(|_| is_allowed()).count(), expected, "{text}");
@@ -88,8 +87,8 @@ fn a_layer_and_a_plain_call_share_the_quota_of_a_plan() {
     let layer = RateLimitLayer::builder(Arc::clone(&in_memory), user).plan_by(plan);
     let mut service = layer.build().unwrap().layer(Mock::default());
 
-    let pro = Plan::parse("pro", "10/s and 24/day fixed-window").unwrap();
-    assert!(in_memory.try_acquire_under("ann", &pro, 3).unwrap().is_allowed());
+    let pro = calls("pro", "10/s and 24/day fixed-window");
+    assert!(in_memory.under(&pro).try_acquire("ann", 3).unwrap().is_allowed());
 
     let mut request = request("ann");
     request.extensions_mut().insert(pro);
@@ -97,9 +96,4 @@ fn a_layer_and_a_plain_call_share_the_quota_of_a_plan() {
         remaining(&call(&mut service, request)),
         r#""pro-10/s";r=6;t=1, "pro-24/day";r=20;t=86400"#
     );
-}
-
-#[test]
-fn a_plan_needs_a_name_that_fits_in_a_field() {
-    assert!(Plan::parse("pro\n", "1/s").is_err());
 }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use rate_limiter::{
-    Capability, Limit, Memory, RateLimiter, Request, Response, Result, SharedLimiter, Store, Time, TokioClock,
+    Limit, Memory, RateLimiter, Result, SharedLimiter, Store, Time, TokioClock,
+    backend::{Capability, Remaining, Request, Response},
 };
 use tokio::{
     sync::Semaphore,
@@ -24,7 +25,13 @@ impl Store for Distant {
         Capability::new("distant")
     }
 
-    async fn ask(&self, key: &[u8], limit: &Limit, request: Request) -> Result<Response> {
+    async fn decide(
+        &self,
+        key: &[u8],
+        limit: &Limit,
+        request: Request,
+        _: Option<&mut Vec<Remaining>>,
+    ) -> Result<Response> {
         let _request = self.1.try_acquire().unwrap();
         let response = self.0.try_decide(key, limit, request);
         sleep_until(Instant::now() + ROUND_TRIP).await;
@@ -33,6 +40,10 @@ impl Store for Distant {
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         self.0.try_refund(key, limit, cost, taken_at)
+    }
+
+    async fn reset_key(&self, key: &[u8], limit: &Limit) -> Result<()> {
+        self.0.try_reset(key, limit)
     }
 
     async fn health(&self) -> Result<()> {

@@ -5,7 +5,8 @@
 use std::{collections::VecDeque, env, io, time::Duration};
 
 use rate_limiter::{
-    Algorithm, BucketState, Decision, Limit, Quota, Request,
+    Algorithm, Decision, Limit, Quota,
+    backend::{BucketState, Request},
     fixed_window::WindowState,
     redis::script::{self, Operation, Script},
 };

@@ -5,7 +5,8 @@
 use std::{collections::VecDeque, time::Duration};
 
 use rate_limiter::{
-    Algorithm, BucketState, Decision, Limit, LimitState, Part, Request, Response, Rule,
+    Algorithm, Decision, Limit, Part,
+    backend::{BucketState, LimitState, Request, Response, Rule},
     fixed_window::{FixedWindow, WindowState},
     leaky_bucket::LeakyBucketQueue,
     redis::script::Operation,

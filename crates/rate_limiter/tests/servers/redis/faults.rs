@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use rate_limiter::{
-    BatchStore, RateLimiter, Request, Store,
+    RateLimiter, Store,
+    backend::{BatchStore, Request},
     fallback::{Fallback, OnStoreError},
 };
 use testkit::{FaultProxy, RedisServer};
@@ -169,7 +170,7 @@ async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_erro
     loop {
         assert!(Instant::now() < deadline, "the server never answered in time");
         let before = store.stats().decided_here;
-        let _ = store.ask(b"before", &limit, Request::Take(1)).await?;
+        let _ = store.decide(b"before", &limit, Request::Take(1), None).await?;
 
         if store.stats().decided_here == before {
             break;
@@ -184,7 +185,7 @@ async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_erro
     let mut allowed = 0;
     for _ in 0..2_000 {
         let start = Instant::now();
-        let answer = store.ask(b"during", &limit, Request::Take(1)).await?;
+        let answer = store.decide(b"during", &limit, Request::Take(1), None).await?;
         longest = longest.max(start.elapsed());
         allowed += u64::from(answer.decision.is_allowed());
     }
@@ -228,12 +229,12 @@ pub(crate) async fn there_is_no_burst_when_the_server_is_back(program: &str) -> 
         assert!(Instant::now() < deadline, "the server was not found again");
         more += u64::from(
             store
-                .ask(b"k", &limit, Request::Take(1))
+                .decide(b"k", &limit, Request::Take(1), None)
                 .await?
                 .decision
                 .is_allowed(),
         );
-        let _ = store.ask(b"other", &limit, Request::Peek(1)).await?;
+        let _ = store.decide(b"other", &limit, Request::Peek(1), None).await?;
         tokio::task::yield_now().await;
     }
 

@@ -4,7 +4,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rate_limiter::{BatchStore, ErrorKind, Limit, RedisStore, Request, Response, Result, Retry, Store};
+use rate_limiter::{
+    ErrorKind, Limit, RedisStore, Result, Retry, Store,
+    backend::{BatchStore, Request, Response},
+};
 use testkit::{Failed, RedisServer};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
@@ -43,7 +46,7 @@ async fn calls_are_shared(server: &RedisServer) -> Outcome {
 
     // A lone caller sends its request itself, without a queue or a task.
     let tasks = alive_tasks();
-    let mut lone = Box::pin(store.ask(b"lone", &limit, Request::Take(1)));
+    let mut lone = Box::pin(store.decide(b"lone", &limit, Request::Take(1), None));
     assert!(std::future::poll_fn(|cx| lone.as_mut().poll(cx).is_pending().into()).await);
     assert!(alive_tasks() <= tasks);
     assert_eq!(lone.await?.taken, 1);
@@ -135,7 +138,7 @@ fn an_idle_runtime_delays_no_other(server: &RedisServer) -> Outcome {
 
     // These calls have begun, and their runtime does not run any more.
     let mut begun: Vec<_> = (0..CALLERS)
-        .map(|_| Box::pin(store.ask(b"idle", &limit, Request::Take(1))))
+        .map(|_| Box::pin(store.decide(b"idle", &limit, Request::Take(1), None)))
         .collect();
     idle.block_on(std::future::poll_fn(|cx| {
         for call in &mut begun {
@@ -168,7 +171,11 @@ async fn probed_store(url: &str) -> Result<Arc<RedisStore>, Failed> {
 fn spawn(store: &Arc<RedisStore>, key: &'static str, limit: &Limit, cost: u32) -> Caller {
     let store = Arc::clone(store);
     let limit = limit.clone();
-    tokio::spawn(async move { store.ask(key.as_bytes(), &limit, Request::Take(cost)).await })
+    tokio::spawn(async move {
+        store
+            .decide(key.as_bytes(), &limit, Request::Take(cost), None)
+            .await
+    })
 }
 
 /// The tokens that `callers` have got together.

@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use rate_limiter::{
-    BatchStore as _, Limit, Request,
+    Limit,
+    backend::{BatchStore as _, Request},
     redis::{OnUnderReplicated, RedisStore},
 };
 use testkit::{Failed, RedisCluster, RedisServer, eventually};

@@ -12,7 +12,11 @@ use std::{
 };
 
 use backends::Retry;
-use rate_limiter::{Decision, Limit, Request, Response, Store, redis::RedisStore};
+use rate_limiter::{
+    Decision, Limit, Store,
+    backend::{Request, Response},
+    redis::RedisStore,
+};
 use tokio::time::Instant;
 
 pub(crate) type Outcome = Result<(), testkit::Failed>;
@@ -37,7 +41,7 @@ pub(crate) async fn connect(url: &str) -> Result<RedisStore, testkit::Failed> {
 pub(crate) async fn granted(store: &impl Store, key: &[u8], limit: &Limit) -> u64 {
     let mut granted = 0;
     while store
-        .ask(key, limit, Request::Take(1))
+        .decide(key, limit, Request::Take(1), None)
         .await
         .unwrap()
         .decision
@@ -52,7 +56,7 @@ pub(crate) async fn granted(store: &impl Store, key: &[u8], limit: &Limit) -> u6
 /// The number of taken tokens of a key, if its limit has one part and nothing has flowed in since.
 pub(crate) async fn taken(store: &impl Store, key: &[u8], limit: &Limit) -> Result<u64, testkit::Failed> {
     let burst = limit.parts().next().map_or(0, |part| part.quota().burst());
-    match store.ask(key, limit, Request::Peek(1)).await?.decision {
+    match store.decide(key, limit, Request::Peek(1), None).await?.decision {
         Decision::Allowed { remaining, .. } => Ok(burst - remaining - 1),
         _ => Ok(burst),
     }
@@ -171,7 +175,7 @@ impl Load {
                         Way::Distinct => format!("{key}:{}", counts.asked.fetch_add(1, Ordering::Relaxed)),
                     };
 
-                    let answer = store.ask(key.as_bytes(), &limit, Request::Take(1)).await;
+                    let answer = store.decide(key.as_bytes(), &limit, Request::Take(1), None).await;
                     counts.count(&answer).fetch_add(1, Ordering::Relaxed);
 
                     if way == Way::Distinct {

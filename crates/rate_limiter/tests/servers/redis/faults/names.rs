@@ -1,6 +1,9 @@
 //! Several limits on one server.
 
-use rate_limiter::{Algorithm, BatchStore, Limit, RateLimiter, Request, Store};
+use rate_limiter::{
+    Algorithm, Limit, RateLimiter, Store,
+    backend::{BatchStore, Request},
+};
 
 use super::load::{Outcome, connect, granted, limit, redis};
 
@@ -34,7 +37,10 @@ pub(crate) async fn state_without_a_name_is_taken_over(program: &str) -> Outcome
         let limit = limit("10/day");
         // Without a name, as in that release.
         assert_eq!(
-            store.ask(key.as_bytes(), &limit, Request::Take(4)).await?.taken,
+            store
+                .decide(key.as_bytes(), &limit, Request::Take(4), None)
+                .await?
+                .taken,
             4
         );
 
@@ -47,7 +53,7 @@ pub(crate) async fn state_without_a_name_is_taken_over(program: &str) -> Outcome
 
         assert_eq!(
             store
-                .ask(key.as_bytes(), &limit, Request::TakeUpTo(10))
+                .decide(key.as_bytes(), &limit, Request::TakeUpTo(10), None)
                 .await?
                 .taken,
             6,
@@ -78,7 +84,9 @@ async fn taken_over_in_one_call(store: &impl BatchStore) -> Outcome {
     ];
     for (index, (old, new)) in releases.into_iter().enumerate() {
         let keys = ["new", "also new", "old"].map(|key| format!("{key} {index}"));
-        let _ = store.ask(keys[2].as_bytes(), old, Request::Take(4)).await?;
+        let _ = store
+            .decide(keys[2].as_bytes(), old, Request::Take(4), None)
+            .await?;
 
         let requests = keys.each_ref().map(|key| (key.as_bytes(), Request::TakeUpTo(10)));
         let mut taken = Vec::new();
@@ -142,12 +150,14 @@ pub(crate) async fn a_user_with_the_rights_of_a_limiter_needs_no_others(program:
     for (place, limit) in limits.into_iter().enumerate() {
         let key = format!("k{place}");
         let other = format!("other{place}");
-        let taken = store.ask(key.as_bytes(), &limit, Request::TakeUpTo(2)).await?;
+        let taken = store
+            .decide(key.as_bytes(), &limit, Request::TakeUpTo(2), None)
+            .await?;
         store.refund(key.as_bytes(), &limit, 1, taken.at).await?;
 
         assert!(
             store
-                .ask(key.as_bytes(), &limit, Request::Peek(1))
+                .decide(key.as_bytes(), &limit, Request::Peek(1), None)
                 .await?
                 .decision
                 .is_allowed(),

@@ -9,7 +9,8 @@ use std::{
 };
 
 use rate_limiter::{
-    BatchStore, Decision, Limit, Request, Response, Store,
+    Decision, Limit, Store,
+    backend::{BatchStore, Request, Response},
     redis::{OnUnderReplicated, RedisStore},
 };
 use testkit::{RedisCluster, RedisServer, eventually};
@@ -93,7 +94,11 @@ async fn ask(
             }
         } else {
             for key in keys {
-                key.decided(store.ask(key.name.as_bytes(), limit, Request::Take(1)).await?);
+                key.decided(
+                    store
+                        .decide(key.name.as_bytes(), limit, Request::Take(1), None)
+                        .await?,
+                );
                 round.fetch_add(1, Ordering::SeqCst);
             }
         }
@@ -202,7 +207,9 @@ pub(crate) async fn a_slot_moves_while_its_limits_are_asked_for(program: &str) -
     assert!(asked > 0 && moved > 0);
 
     for key in &*keys {
-        let answer = plain.ask(key.name.as_bytes(), &limit, Request::Take(1)).await?;
+        let answer = plain
+            .decide(key.name.as_bytes(), &limit, Request::Take(1), None)
+            .await?;
         assert!(!answer.decision.is_allowed(), "{} has forgotten", key.name);
     }
     Ok(())

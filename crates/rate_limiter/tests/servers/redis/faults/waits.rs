@@ -5,7 +5,8 @@
 use std::{sync::Arc, time::Duration};
 
 use rate_limiter::{
-    BatchStore as _, Limit, Request, Store as _,
+    Limit, Store as _,
+    backend::{BatchStore as _, Request},
     redis::{OnUnderReplicated, RedisStore},
 };
 use testkit::{RedisServer, eventually};
@@ -101,7 +102,7 @@ pub(crate) async fn a_decision_that_waits_reports_each_quota(program: &str) -> O
 
         let mut parts = Vec::new();
         let result = store
-            .ask_by_part(b"k", &limit, Request::Take(2), Some(&mut parts))
+            .decide(b"k", &limit, Request::Take(2), Some(&mut parts))
             .await;
         assert_eq!(result.ok().map(|response| response.taken), taken);
         assert_eq!(parts.iter().map(|part| part.tokens).collect::<Vec<_>>(), expected);
