@@ -77,7 +77,9 @@ fn wrong_arrow(from: (&str, &str), to: (&str, &str), kind: DependencyKind) -> Op
     let allowed = match to_name {
         // It names every library, to enable their features in the builds of tests.
         _ if name == "workspace-hack" => kind == DependencyKind::Development,
-        "testkit" => kind == DependencyKind::Development,
+        // Its tests open the data of every library.
+        _ if name == "stored_data" => kind == DependencyKind::Development,
+        "testkit" | "stored_data" => kind == DependencyKind::Development,
         "bench" | "binkit" | "cachekit" | "servicekit" | "tracekit" => is_binary,
         "launcher" => is_binary || name == "testkit",
         // `patterns` includes every binary.
@@ -134,6 +136,10 @@ fn wrong_arrows_are_found() {
     assert!(check(cache, bench, DependencyKind::Development) && check(cache, binary, normal));
     assert!(!check(cache, testkit, DependencyKind::Development) && check(cache, testkit, normal));
     assert!(check(testkit, clock, normal));
+
+    let stored_data = ("stored_data", "crates/dev/stored_data");
+    assert!(!check(stored_data, cache, DependencyKind::Development) && check(stored_data, cache, normal));
+    assert!(!check(binary, stored_data, DependencyKind::Development) && check(binary, stored_data, normal));
 
     let launcher = ("launcher", "crates/launcher");
     assert!(

@@ -43,6 +43,7 @@ fn pattern_crates_have_the_same_files() {
         let own = directory(package);
         let is_pattern = own.starts_with("crates/")
             && !own.starts_with("crates/case_studies")
+            && !own.starts_with("crates/dev/")
             && !OTHERS.contains(&package.name.as_str());
         if !is_pattern {
             continue;

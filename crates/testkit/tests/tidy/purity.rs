@@ -20,6 +20,7 @@ const DRIVERS: [(&str, &str); 5] = [
 fn is_library(source: &Source) -> bool {
     let package = source.package();
     package.starts_with("crates/")
+        && !package.starts_with("crates/dev/")
         && !["crates/bench", "crates/launcher", "crates/testkit"].contains(&package)
 }
 

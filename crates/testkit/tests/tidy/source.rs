@@ -55,7 +55,7 @@ impl Source {
     pub(crate) fn package(&self) -> &str {
         let is_nested = match self.path.split('/').collect::<Vec<_>>()[..] {
             ["crates", "case_studies", "src" | "tests" | "examples", ..] => false,
-            ["crates", "case_studies", _, _, ..] | ["bins", "support", _, _, ..] => true,
+            ["crates", "case_studies" | "dev", _, _, ..] | ["bins", "support", _, _, ..] => true,
             _ => false,
         };
 
@@ -294,6 +294,7 @@ fn a_file_belongs_to_the_innermost_package() {
         ("crates/case_studies", "src/lib.rs"),
         ("crates/case_studies", "README.md"),
         ("crates/case_studies/exchange", "src/lib.rs"),
+        ("crates/dev/stored_data", "src/lib.rs"),
         ("bins/support/binkit", "Cargo.toml"),
     ] {
         assert_eq!(Source::new(&format!("{package}/{file}"), "").package(), package);

@@ -1,0 +1,233 @@
+//! The links of the URL shortener, with their clicks.
+
+use std::sync::Arc;
+
+use clock::{Clock, Time};
+use url_shortener::{
+    ClickTotals, Code, CreateError, CreateRequest, Created, DiskStore, IdempotencyKey, PostgresStore,
+    RedisStore, Referrer, Shortener,
+    backend::{Batch, Click, ClickStore, Store},
+};
+
+use crate::{
+    Result,
+    kind::{Kind, Medium},
+    site::Place,
+    time::{DAY, HOUR, START, manual_clock},
+};
+
+const ALIAS: &str = "spring-sale";
+const REMOVED_ALIAS: &str = "taken-back";
+
+/// The writers of clicks. Only the first one has sent its last batch.
+const ENDED_WRITER: u64 = 7;
+const OPEN_WRITER: u64 = 8;
+
+type Links = Arc<dyn url_shortener::DynStore>;
+
+pub(super) fn kinds() -> Vec<Kind> {
+    // Redis forgets a request after two days, and a batch after a month.
+    let lasting = &[Medium::Disk, Medium::Postgres];
+    vec![
+        Kind::new("links", "fb60be5", Medium::BACKENDS, check).written_by(write),
+        Kind::new("link_idempotency", "fb60be5", lasting, check_idempotency),
+    ]
+}
+
+async fn open(place: &Place) -> Result<Links> {
+    Ok(match place.medium {
+        Medium::Redis => Arc::new(RedisStore::open(place.redis(), "short").await?),
+        Medium::Postgres => Arc::new(PostgresStore::open(place.postgres(), "short").await?),
+        _ => Arc::new(DiskStore::open(place.disk()).await?),
+    })
+}
+
+fn shortener(store: &Links) -> Shortener {
+    Shortener::builder(Arc::clone(store))
+        .clock(manual_clock())
+        .build()
+}
+
+fn code(alias: &str) -> Code {
+    Code::new(alias).unwrap()
+}
+
+fn plain(owner: &str) -> CreateRequest<'_> {
+    CreateRequest {
+        owner,
+        url: "https://example.com/a/long/path?with=everything#here",
+        ..CreateRequest::default()
+    }
+}
+
+fn aliased<'a>(owner: &'a str, alias: &'a str) -> CreateRequest<'a> {
+    CreateRequest {
+        alias: Some(alias),
+        ..plain(owner)
+    }
+}
+
+fn unique() -> CreateRequest<'static> {
+    CreateRequest {
+        unique: true,
+        ..plain("ann")
+    }
+}
+
+fn idempotent(digest: u64) -> CreateRequest<'static> {
+    let key = "request-1";
+    CreateRequest {
+        request: Some(IdempotencyKey { key, digest }),
+        ..unique()
+    }
+}
+
+/// The first batch of a writer, with nine clicks.
+fn first_batch(writer: u64) -> Batch {
+    let click = |hours_later, referrer| Click {
+        code: code(ALIAS),
+        hour: u32::try_from(START / HOUR.as_secs() + hours_later).unwrap(),
+        referrer,
+    };
+    let news = Referrer::from_header("https://www.news.example/today");
+
+    Batch {
+        writer,
+        number: 0,
+        is_last: writer == ENDED_WRITER,
+        offered: 10,
+        dropped: 1,
+        clicks: vec![
+            (click(0, Referrer::direct()), 2),
+            (click(0, news.clone()), 3),
+            (click(30, news), 4),
+        ],
+    }
+}
+
+async fn write(place: &Place) -> Result {
+    let store = open(place).await?;
+    let shortener = shortener(&store);
+    let expiring = CreateRequest {
+        lifetime: Some(30 * DAY),
+        ..plain("ann")
+    };
+
+    for request in [
+        plain("ann"),
+        plain("bob"),
+        aliased("ann", ALIAS),
+        aliased("ann", REMOVED_ALIAS),
+        expiring,
+        unique(),
+        idempotent(u64::MAX),
+    ] {
+        assert!(matches!(shortener.create(request).await?, Created::New(_)));
+    }
+    assert!(shortener.remove(&code(REMOVED_ALIAS), "ann").await?);
+
+    for writer in [ENDED_WRITER, OPEN_WRITER] {
+        store.add(&first_batch(writer)).await?;
+    }
+    Ok(())
+}
+
+async fn check(place: &Place) -> Result {
+    let store = open(place).await?;
+    place.assert_recorded("links", &describe(&store).await?)?;
+
+    let stored = store.list("ann", None, 100).await?;
+    assert_eq!(stored.len(), 5);
+    let expiring = stored
+        .iter()
+        .find(|link| link.expires.is_some())
+        .ok_or("no link expires")?;
+    let start = manual_clock().now();
+    assert!(expiring.is_live(start) && !expiring.is_live(start + 31 * DAY));
+
+    let shortener = shortener(&store);
+    for request in [plain("ann"), plain("bob"), aliased("ann", ALIAS)] {
+        let created = shortener.create(request).await?;
+        assert!(matches!(created, Created::Same(_)), "{created:?}");
+    }
+    for alias in [ALIAS, REMOVED_ALIAS] {
+        let result = shortener.create(aliased("bob", alias)).await;
+        assert!(matches!(result, Err(CreateError::AliasTaken)), "{result:?}");
+    }
+    for _ in 0..20 {
+        let new = shortener.create(unique()).await?.code().unwrap();
+        assert!(
+            stored.iter().all(|link| link.code != new),
+            "{new} was given out twice"
+        );
+    }
+
+    let counted = store.totals().await?.counted;
+    let last_batch = Batch {
+        number: 1,
+        is_last: true,
+        ..first_batch(OPEN_WRITER)
+    };
+    store.add(&last_batch).await?;
+    let totals = store.totals().await?;
+    assert_eq!((totals.counted, totals.open_writers), (counted + 9, 0));
+    Ok(())
+}
+
+/// A request or a batch that [`write`] has sent has no effect if it is sent again.
+async fn check_idempotency(place: &Place) -> Result {
+    let store = open(place).await?;
+    let shortener = shortener(&store);
+
+    let repeated = shortener.create(idempotent(u64::MAX)).await?;
+    assert!(matches!(repeated, Created::New(_)), "{repeated:?}");
+    let changed = shortener.create(idempotent(1)).await;
+    assert!(matches!(changed, Err(CreateError::RequestDiffers)), "{changed:?}");
+    assert_eq!(
+        store.list("ann", None, 100).await?.len(),
+        5,
+        "a link was created twice"
+    );
+
+    for writer in [ENDED_WRITER, OPEN_WRITER] {
+        store.add(&first_batch(writer)).await?;
+    }
+    assert_eq!(store.totals().await?.counted, 18, "clicks were counted twice");
+    Ok(())
+}
+
+async fn describe(store: &Links) -> Result<Vec<String>> {
+    let mut links = store.list("ann", None, 100).await?;
+    links.extend(store.list("bob", None, 100).await?);
+    links.extend(store.find(&code(REMOVED_ALIAS)).await?);
+
+    let mut lines = Vec::new();
+    for link in links {
+        assert_eq!(store.find(&link.code).await?.as_ref(), Some(&link));
+
+        let [created, expires] = [Some(link.created), link.expires].map(|time| time.map(Time::as_nanos));
+        let (code, owner, url) = (link.code, &link.owner, &link.url);
+        lines.push(format!(
+            "{code} of {owner}: {url:?} {created:?} {expires:?} {}",
+            link.is_removed
+        ));
+        for clicks in store.clicks(&code, 0).await? {
+            lines.push(format!(
+                "  {} {} {}",
+                clicks.hour,
+                clicks.referrer.label(),
+                clicks.clicks
+            ));
+        }
+    }
+
+    let ClickTotals {
+        offered,
+        counted,
+        dropped,
+        waiting,
+        open_writers,
+    } = store.totals().await?;
+    lines.push(format!("{offered} {counted} {dropped} {waiting} {open_writers}"));
+    Ok(lines)
+}

@@ -1,0 +1,160 @@
+//! Entries of `SimpleCache` on Redis: values, composite keys, the lease of a load, and a stale value.
+
+use std::{future::pending, time::Duration};
+
+use cache::{Json, JsonKey, SimpleCache};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::cache_entries::Profile;
+use crate::{
+    Result,
+    kind::{Kind, Medium},
+    site::Place,
+    time::{CENTURY, MILLENNIUM, QUIET_PERIOD, SECOND, YEAR},
+};
+
+/// A value of [`rates`] that does not expire.
+const LASTING: u64 = MILLENNIUM.as_secs() * 1_000;
+
+#[derive(Clone, Debug, Hash, PartialEq, Serialize, Deserialize)]
+struct Search {
+    text: String,
+    page: u32,
+}
+
+pub(super) fn kinds() -> Vec<Kind> {
+    let redis = &[Medium::Redis];
+    vec![
+        Kind::new("simple_cache_values", "f462ecbf", redis, check_values).written_by(write_values),
+        Kind::new("simple_cache_keys", "fb6b33f9", redis, check_keys).written_by(write_keys),
+        Kind::new("simple_cache_lease", "fb6b33f9", redis, check_lease).written_by(write_lease),
+        // The cache keeps a stale value for at most a year, whatever `stale_if_error` says.
+        Kind::new("simple_cache_stale_value", "fb6b33f9", redis, check_stale)
+            .written_by(write_stale)
+            .expires(|written| written + YEAR.as_secs()),
+    ]
+}
+
+async fn squares(place: &Place) -> Result<SimpleCache<u64, u64>> {
+    let builder = SimpleCache::builder().time_to_live(MILLENNIUM);
+    Ok(builder.open(&place.backend, "squares").await?)
+}
+
+async fn people(place: &Place) -> Result<SimpleCache<String, Option<Profile>>> {
+    let builder = SimpleCache::builder()
+        .time_to_live(MILLENNIUM)
+        .time_to_idle(CENTURY);
+    let codec = Json::named("profile", 1);
+    Ok(builder.open_with(&place.backend, "people", codec).await?)
+}
+
+async fn write_values(place: &Place) -> Result {
+    let squares = squares(place).await?;
+    squares.insert(7, 49).await?;
+    squares.insert(8, 64).await?;
+    squares.invalidate(&8).await?;
+
+    let people = people(place).await?;
+    people
+        .get_or_insert_with("ann", async { Some(Profile::ann(7)) })
+        .await;
+    people.get_or_insert_with("nobody", async { None }).await;
+    Ok(())
+}
+
+async fn check_values(place: &Place) -> Result {
+    let squares = squares(place).await?;
+    assert_eq!(squares.get(&7).await, Some(49));
+    assert_eq!(squares.get(&8).await, None);
+
+    let people = people(place).await?;
+    assert_eq!(people.get("ann").await, Some(Some(Profile::ann(7))));
+    assert_eq!(people.get("nobody").await, Some(None));
+
+    people.invalidate("ann").await?;
+    let loaded = people.get_or_insert_with("ann", async { Some(Profile::ann(8)) });
+    assert_eq!(loaded.await, Some(Profile::ann(8)));
+    Ok(())
+}
+
+/// A cache whose keys are JSON, and its one key.
+async fn searches(place: &Place) -> Result<(SimpleCache<JsonKey<Search>, u64>, JsonKey<Search>)> {
+    let key = JsonKey::new(Search {
+        text: "tea: \"grün\"".to_owned(),
+        page: 2,
+    })?;
+    let builder = SimpleCache::builder().time_to_live(MILLENNIUM);
+    Ok((builder.open(&place.backend, "searches").await?, key))
+}
+
+/// A cache whose keys are tuples, and its one key.
+async fn seats(place: &Place) -> Result<(SimpleCache<(usize, String), u64>, (usize, String))> {
+    let key = (7, "a,b:c%".to_owned());
+    let builder = SimpleCache::builder().time_to_live(MILLENNIUM);
+    Ok((builder.open(&place.backend, "seats").await?, key))
+}
+
+async fn write_keys(place: &Place) -> Result {
+    let (searches, search) = searches(place).await?;
+    searches.insert(search, 1).await?;
+
+    let (seats, seat) = seats(place).await?;
+    Ok(seats.insert(seat, 2).await?)
+}
+
+async fn check_keys(place: &Place) -> Result {
+    let (searches, search) = searches(place).await?;
+    assert_eq!(searches.get(&search).await, Some(1));
+
+    let (seats, seat) = seats(place).await?;
+    assert_eq!(seats.get(&seat).await, Some(2));
+    Ok(())
+}
+
+/// A cache in which each value is its own lifetime in milliseconds.
+async fn rates(place: &Place) -> Result<SimpleCache<u64, u64>> {
+    let builder = SimpleCache::builder()
+        .expire_after(|_, millis| Duration::from_millis(*millis))
+        .stale_if_error(MILLENNIUM);
+    Ok(builder.open(&place.backend, "rates").await?)
+}
+
+#[expect(clippy::mem_forget, reason = "a load that is dropped releases its lease")]
+async fn write_lease(place: &Place) -> Result {
+    let rates = rates(place).await?;
+    rates.insert(1, LASTING).await?;
+
+    let mut load = Box::pin(async move { rates.get_or_insert_with(&3, pending()).await });
+    assert!(timeout(SECOND / 2, &mut load).await.is_err());
+    std::mem::forget(load);
+    place.keep_forever(b"rates/cache:3").await
+}
+
+async fn check_lease(place: &Place) -> Result {
+    let rates = rates(place).await?;
+    assert_eq!(rates.get(&1).await, Some(LASTING));
+
+    let load = || rates.get_or_insert_with(&3, async { LASTING });
+    assert!(
+        timeout(QUIET_PERIOD, load()).await.is_err(),
+        "the stored lease was ignored"
+    );
+    rates.invalidate(&3).await?;
+    assert_eq!(load().await, LASTING);
+    Ok(())
+}
+
+async fn write_stale(place: &Place) -> Result {
+    Ok(rates(place).await?.insert(2, 1).await?)
+}
+
+async fn check_stale(place: &Place) -> Result {
+    let rates = rates(place).await?;
+    assert_eq!(rates.get(&2).await, None);
+    assert_eq!(
+        rates.get_with(&2, async { Err("the database is down") }).await,
+        Ok(1)
+    );
+    Ok(())
+}
