@@ -20,7 +20,7 @@ use tokio::{
 use super::{
     CREATED_HEADER, Inner, PREFIX, RUN_HEADER, TTL_HEADER, Target, hint_bytes,
     ledger::{Hint, Ledger},
-    millis, monotonic_nanos,
+    millis, monotonic_nanos, rejects_message,
     schedule::{Attempt, Purpose, Schedule},
 };
 use crate::{
@@ -433,7 +433,7 @@ impl<T: Target> Inner<T> {
                 counts.replayed.fetch_add(1, Ordering::Relaxed);
                 telemetry::hint(self.hints.name(), "replayed");
             }
-            Err(error) if error.class().is_permanent() => {
+            Err(error) if rejects_message(&error) => {
                 counts.refused.fetch_add(1, Ordering::Relaxed);
                 telemetry::hint_lost(self.hints.name(), hint.id(), "refused", &error);
             }

@@ -39,6 +39,15 @@ impl Target for Shop {
             return Err(Error::new(ErrorKind::Config, "shop", "deliver", "wrong password"));
         }
 
+        if text == "duplicate" {
+            let conflict = Error::new(ErrorKind::Conflict, "shop", "deliver", "the order exists");
+            return Err(conflict.with_retry(streams::Retry::Never));
+        }
+
+        if text == "contended" {
+            return Err(Error::new(ErrorKind::Conflict, "shop", "deliver", "a deadlock"));
+        }
+
         if text == "later" {
             return Err(Error::permanent("429").with_retry_after(Duration::from_secs(1)));
         }
@@ -424,8 +433,14 @@ async fn a_replay_to_a_slow_target_keeps_its_slots_in_use() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_permanent_error_gives_a_message_up() {
-    for (text, is_kept) in [("bad", false), ("locked out", true), ("later", true)] {
+async fn only_a_rejection_of_the_message_gives_it_up() {
+    for (text, is_kept) in [
+        ("bad", false),
+        ("duplicate", false),
+        ("contended", true),
+        ("locked out", true),
+        ("later", true),
+    ] {
         let shop = Shop::default();
         let hints = Memory::new("hints");
         let handoff = build(Handoff::builder(), &shop, &hints).await;
