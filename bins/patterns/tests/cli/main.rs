@@ -21,6 +21,7 @@ mod queues;
 mod readmes;
 mod reports;
 mod screens;
+mod stored;
 mod sweeps;
 
 const PATTERNS: Binary = Binary::new(env!("CARGO_BIN_EXE_patterns"));
@@ -66,6 +67,7 @@ fn main() -> ExitCode {
     trials.add("queues", queues::trials());
     trials.add("readmes", readmes::trials());
     trials.add("reports", reports::trials());
+    trials.add("stored", stored::trials());
     trials.main()
 }
 
@@ -169,13 +171,13 @@ fn the_summary_of_every_command_fits_one_screen_and_the_help_has_everything() {
         // Every load test has a flag for its length, and one that few people need.
         if help.contains("  --hgrm <") {
             assert!(
-                summary.contains("  --requests <") && !summary.contains("  --hgrm <"),
+                summary.contains("  -n, --requests <") && !summary.contains("  --hgrm <"),
                 "{summary}"
             );
         }
         assert_eq!(
             help.contains("  --hgrm <"),
-            command != " compare" && help.contains("  --requests <"),
+            command != " compare" && help.contains("  -n, --requests <"),
             "{help}"
         );
 
@@ -623,7 +625,7 @@ fn an_error_is_printed_without_its_retry_class() {
 
     // An error of the kind `Invalid` has its class as its source.
     for command in [
-        format!("streams --backend {directory} groups no*name"),
+        format!("streams --backend {directory} groups {}", "x".repeat(300)),
         "cache-filter --filter fuse8 --fpr 0.000001 --items 100 --requests 1".to_owned(),
     ] {
         let ended = PATTERNS.run(&command);
