@@ -271,15 +271,18 @@ fn the_user_can_decide_what_a_column_does_not() {
 
 #[test]
 fn all_wrong_lines_are_counted_and_the_error_stays_short() {
-    let row = format!("ann,{}\n", "x ".repeat(100));
-    let errors = read(format!("id,points\n{}", row.repeat(1500))).unwrap_err();
-    assert_eq!((errors.len(), errors.iter().count()), (1500, 1000));
+    // Fewer messages fit if they quote long cells.
+    for (cell, rest) in [
+        ("x".to_owned(), "and 1480 more, on lines 22, 23"),
+        ("x ".repeat(100), "and 1483 more, on lines 19, 20"),
+    ] {
+        let rows = format!("ann,{cell}\n").repeat(1500);
+        let errors = read(format!("id,points\n{rows}")).unwrap_err();
+        assert_eq!((errors.len(), errors.iter().count()), (1500, 1000));
 
-    let text = errors.to_string();
-    assert!(
-        text.len() < 4096 && text.contains("and 1480 more, on lines 22, 23"),
-        "{text}"
-    );
+        let text = errors.to_string();
+        assert!(text.len() < 4096 && text.contains(rest), "{text}");
+    }
 }
 
 #[test]
