@@ -69,7 +69,9 @@ impl FromStr for Faults {
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             faults.set(part).ok_or_else(|| {
                 let text = format!(
-                    "{} is not a valid fault: write a name and a percentage, like \"later 10%\"; the faults are {FAULTS}", quote(part)
+                    "{} is not a valid fault: write a name and a percentage, like \"later 10%\"; \
+                     the faults are {FAULTS}",
+                    quote(part)
                 );
                 invalid("parse", text)
             })?;

@@ -79,8 +79,8 @@ backends::contract! {
     /// that cannot exist.
     ///
     /// *The errors of the backend* are [`Unavailable`](backends::ErrorKind::Unavailable),
-    /// [`Timeout`](backends::ErrorKind::Timeout) or [`Overloaded`](backends::ErrorKind::Overloaded) if the storage does not
-    /// respond, [`Corrupt`](backends::ErrorKind::Corrupt) for data that this release cannot read, and
+    /// [`Timeout`](backends::ErrorKind::Timeout) or [`Overloaded`](backends::ErrorKind::Overloaded) if the storage
+    /// does not respond, [`Corrupt`](backends::ErrorKind::Corrupt) for data that this release cannot read, and
     /// [`Closed`](backends::ErrorKind::Closed) after [`close`](Self::close).
     ///
     /// [`open`](crate::open) has an example.
@@ -94,9 +94,10 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// [`Invalid`](backends::ErrorKind::Invalid) for a wrong name, for an end of the season before `now`, for too many
-        /// decimals, and for both a calendar and a length of seasons; [`Conflict`](backends::ErrorKind::Conflict) if the board
-        /// has had points, and their order or their decimals would change; the errors of the backend.
+        /// [`Invalid`](backends::ErrorKind::Invalid) for a wrong name, for an end of the season before `now`, for
+        /// too many decimals, and for both a calendar and a length of seasons;
+        /// [`Conflict`](backends::ErrorKind::Conflict) if the board has had points, and their order or their decimals
+        /// would change; the errors of the backend.
         fn save_with_options(
             &self,
             board: &str,

@@ -306,7 +306,8 @@ cases! {
 
     async fn a_digest_is_one_message_with_all_that_came(queue, clock) => {
         let text = |text: &str| only(Email).at(Schedule::digest(HOUR)).content(Content::message(text, "..."));
-        let ids: Vec<u64> = queue.put(&[text("one"), text("two")], &[]).await.unwrap().iter().map(|new| new.id).collect();
+        let receipts = queue.put(&[text("one"), text("two")], &[]).await.unwrap();
+        let ids: Vec<u64> = receipts.iter().map(|new| new.id).collect();
         let other = Notification { to: RecipientId(7), ..text("other") };
         put(queue, other).await;
         clock.advance(HOUR / 2);
