@@ -113,7 +113,7 @@ async fn a_job_waits_for_a_permission_that_its_inbox_lacks(program: &str) -> Res
             }
             Ok(handled.map(drop)?)
         };
-        let finished = consumer.process_until(is_finished.notified(), |job| handle(job));
+        let finished = consumer.process_until(is_finished.notified(), &handle);
         timeout(DEADLINE, finished).await??;
 
         assert_eq!((failures.into_inner(), consumer.stats().dead), (1, 0), "{denied}");

@@ -41,7 +41,7 @@ impl Target for Shop {
 
         if text == "duplicate" {
             let conflict = Error::new(ErrorKind::Conflict, "shop", "deliver", "the order exists");
-            return Err(conflict.with_retry(streams::Retry::Never));
+            return Err(conflict.with_retry(Retry::Never));
         }
 
         if text == "contended" {
