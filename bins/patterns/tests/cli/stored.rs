@@ -63,11 +63,18 @@ fn the_reports_of_every_release_are_rendered_and_compared() {
     }
 }
 
-/// Returns the different lines of a file, without their numbers and spaces.
-fn line_shapes(file: &Path) -> BTreeSet<String> {
-    let text = fs::read_to_string(file).unwrap().replace("inf", "");
-    let is_ignored = |c: char| c.is_ascii_digit() || c == '.' || c == ' ';
-    text.lines().map(|line| line.replace(is_ignored, "")).collect()
+/// Returns the different lines of a file as words, with `N` in place of each number.
+fn line_shapes(file: &Path) -> BTreeSet<Vec<String>> {
+    let shape = |word: &str| match word.trim_end_matches([',', ']']).parse::<f64>() {
+        Ok(_) => "N".to_owned(),
+        Err(_) => word.to_owned(),
+    };
+
+    let text = fs::read_to_string(file).unwrap();
+    let lines = text
+        .lines()
+        .map(|line| line.split_whitespace().map(shape).collect());
+    lines.collect()
 }
 
 fn load_tests_continue_in_the_directories_of_every_release() {

@@ -49,9 +49,10 @@ fn built_in_features(package: &Package) -> Vec<&str> {
 fn every_server_has_its_tls_feature() {
     let mut findings = Vec::new();
     for package in &metadata().packages {
-        // Nobody selects the features of what the binaries share.
+        // Nobody selects the features of what the binaries share, or of a package for tests.
         let directory = directory(package);
-        if directory == "crates/backends" || directory.starts_with("bins/support/") {
+        let is_internal = directory.starts_with("bins/support/") || directory.starts_with("crates/dev/");
+        if directory == "crates/backends" || is_internal {
             continue;
         }
 

@@ -19,7 +19,7 @@ pub(crate) const MILLENNIUM: Duration = Duration::from_secs(1_000 * YEAR.as_secs
 /// How long a check waits for what has to happen.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 /// How long a check watches for what must not happen.
-pub(crate) const QUIET_PERIOD: Duration = Duration::from_millis(200);
+pub(crate) const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
 /// Noon of 17 December 2026 in Unix seconds, shortly before the first archive was written.
 pub(crate) const START: u64 = 1_797_508_800;
