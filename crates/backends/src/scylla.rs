@@ -112,8 +112,7 @@ impl Cql {
     /// includes the addresses and the cause.
     pub async fn connect(config: &Config) -> Result<Self> {
         let connector = Connector::new(config)?;
-        let session = compile_once(connector.connect()).await;
-        let session = session.map_err(|failure| failure.to_error("connect"))?;
+        let session = compile_once(connector.connect()).await?;
         Ok(Self::new(config, LazySession::connected_to(connector, session)))
     }
 

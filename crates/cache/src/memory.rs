@@ -599,8 +599,9 @@ fn to_content<V>(fill: Fill<V>, now: u64) -> Content<V> {
     }
 }
 
-/// The maximum duration in milliseconds, which is 71,000 years. Adding it to a time does not overflow.
-const MAX_MS: u64 = 1 << 51;
+/// The maximum duration in milliseconds, which is 71,000 years. Added to a time, it does not overflow,
+/// and is still an exact number in Lua.
+pub(crate) const MAX_MS: u64 = 1 << 51;
 
 /// Rounds down to milliseconds, so that content is never kept longer than requested.
 #[inline]
@@ -613,7 +614,7 @@ pub(crate) fn millis_rounded_down(duration: Duration) -> u64 {
 
 /// Rounds up to milliseconds, so that leases and floors never end early.
 #[inline]
-fn millis_rounded_up(duration: Duration) -> u64 {
+pub(crate) fn millis_rounded_up(duration: Duration) -> u64 {
     millis_rounded_down(duration.saturating_add(Duration::from_nanos(999_999)))
 }
 

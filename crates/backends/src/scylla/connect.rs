@@ -17,8 +17,7 @@ use tokio::{
 #[cfg(feature = "scylla-tls")]
 use super::tls::Tls;
 use super::{
-    BACKEND,
-    error::{ConnectFailure, classify_connection},
+    error::{classify_connection, connect_error, session_error},
     translate::{Translator, resolve},
 };
 use crate::{__private::warning::warn, Config, Error, ErrorKind, Result, Scheme, reach};
@@ -52,7 +51,7 @@ impl Connector {
         config.check_scheme(&[Scheme::Scylla])?;
         if !cfg!(feature = "scylla-tls") && config.tls().is_some() {
             let text = "tls is not compiled in: backends needs the feature scylla-tls";
-            return Err(Error::new(ErrorKind::Unsupported, BACKEND, "connect", text));
+            return Err(connect_error(ErrorKind::Unsupported, text));
         }
 
         Ok(Self {
@@ -62,12 +61,12 @@ impl Connector {
                 .tls()
                 .map(|files| Tls::new(config, files))
                 .transpose()
-                .map_err(|text| Error::new(ErrorKind::Config, BACKEND, "connect", text))?,
+                .map_err(|text| connect_error(ErrorKind::Config, text))?,
         })
     }
 
     /// Makes one attempt to connect, and selects the keyspace of the URL.
-    pub(super) async fn connect(&self) -> Result<Session, ConnectFailure> {
+    pub(super) async fn connect(&self) -> Result<Session> {
         let config = &self.config;
         // Connecting takes several requests, one after the other. The factor of 4 is an allowance for them.
         let max_wait =
@@ -77,12 +76,18 @@ impl Connector {
             biased;
             result = timeout(max_wait, Box::pin(self.open_checked())) => result,
             failures = self.wait_for_silence() => {
-                return Err(ConnectFailure::unavailable(format!("no node can be reached: {failures}")));
+                return Err(connect_error(ErrorKind::Unavailable, format!("no node can be reached: {failures}")));
             }
         };
 
-        let result = result.unwrap_or_else(|_| Err(ConnectFailure::unavailable("no node replied in time")));
-        result.map_err(|failure| self.with_certificate_refusal(failure).at(config))
+        let result =
+            result.unwrap_or_else(|_| Err(connect_error(ErrorKind::Unavailable, "no node replied in time")));
+        result.map_err(|error| self.with_hosts(self.with_certificate_refusal(error)))
+    }
+
+    /// Begins the message of `error` with the hosts of the URL.
+    pub(super) fn with_hosts(&self, error: Error) -> Error {
+        error.about(&reach::list(self.config.addresses().collect()))
     }
 
     /// Returns if no host of the URL reacts. The driver tries one after the other, and waits for a minute for
@@ -99,7 +104,7 @@ impl Connector {
         }
     }
 
-    async fn open_checked(&self) -> Result<Session, ConnectFailure> {
+    async fn open_checked(&self) -> Result<Session> {
         let mut translator = Arc::new(Translator::new(self.config.translations()));
         let mut session = self.open(&translator).await?;
 
@@ -113,12 +118,12 @@ impl Connector {
 
         if let Some(keyspace) = self.config.path() {
             let used = use_keyspace(&session, keyspace).await;
-            used.map_err(NewSessionError::UseKeyspaceError)?;
+            used.map_err(|error| session_error(NewSessionError::UseKeyspaceError(error)))?;
         }
         Ok(session)
     }
 
-    async fn open(&self, translator: &Arc<Translator>) -> Result<Session, ConnectFailure> {
+    async fn open(&self, translator: &Arc<Translator>) -> Result<Session> {
         let config = &self.config;
         let mut profile =
             ExecutionProfile::builder().request_timeout(Some(config.effective_request_timeout()));
@@ -151,7 +156,7 @@ impl Connector {
             builder = builder.tls_context(Some(tls.context.clone()));
         }
 
-        Ok(builder.build().await?)
+        builder.build().await.map_err(session_error)
     }
 
     /// If the cluster has one node, the host of the URL can only be that node. Returns this as a rule, if the
@@ -170,7 +175,7 @@ impl Connector {
     }
 
     /// Fails if no node is connected, and warns if only some are. The driver does neither.
-    async fn check_nodes(&self, session: &Session, translator: &Translator) -> Result<(), ConnectFailure> {
+    async fn check_nodes(&self, session: &Session, translator: &Translator) -> Result<()> {
         let cluster = session.get_cluster_state();
         let nodes = cluster.get_nodes_info();
         let unreached: Vec<String> = nodes
@@ -205,7 +210,7 @@ impl Connector {
             "cannot connect to any node at its advertised address: {addresses}: {cause}; \
              if you connect through a published port or a tunnel, add translate=REPORTED_IP=HOST:PORT"
         );
-        Err(ConnectFailure::new(kind, text))
+        Err(connect_error(kind, text))
     }
 
     /// Warns of a datacentre without nodes. It is no error, since the other nodes serve the statements.
@@ -230,10 +235,10 @@ impl Connector {
     }
 
     /// Replaces a failure by the refusal of a certificate, if there was one.
-    fn with_certificate_refusal(&self, failure: ConnectFailure) -> ConnectFailure {
+    fn with_certificate_refusal(&self, failure: Error) -> Error {
         #[cfg(feature = "scylla-tls")]
         if let Some(refusal) = self.tls.as_ref().and_then(Tls::take_refusal) {
-            return ConnectFailure::new(ErrorKind::Config, refusal);
+            return connect_error(ErrorKind::Config, refusal);
         }
         failure
     }

@@ -1,7 +1,5 @@
 //! Converts the errors of the CQL driver: decides their kind, and whether the statement may be repeated.
 
-use std::sync::Arc;
-
 use scylla::errors::{
     ConnectionError, ConnectionPoolError, ConnectionSetupRequestErrorKind as SetupError, DbError,
     ExecutionError, MetadataError, NewSessionError, OperationType, PrepareError, RequestAttemptError,
@@ -9,7 +7,7 @@ use scylla::errors::{
 };
 
 use super::BACKEND;
-use crate::{Config, Error, ErrorKind as Kind, Retry, reach};
+use crate::{Error, ErrorKind as Kind, Retry};
 
 /// Converts a driver error, including a prepare or schema error, to an [`Error`]. `op` names the operation that
 /// failed. The error is `Retry::Safe` if the statement was rejected or never sent, and `Retry::Ambiguous` if
@@ -29,70 +27,36 @@ pub fn cql_error(op: &'static str, error: impl Into<ExecutionError>) -> Error {
         .with_source(error)
 }
 
-/// Why an attempt to connect failed. Unlike an [`Error`], it serves each operation that waits for a session.
-#[derive(Clone)]
-pub(super) struct ConnectFailure {
-    kind: Kind,
-    text: String,
-    source: Option<Arc<NewSessionError>>,
+/// The error of an attempt to connect. No statement was sent yet, so it is never ambiguous.
+pub(super) fn connect_error(kind: Kind, text: impl Into<Box<str>>) -> Error {
+    Error::new(kind, BACKEND, "connect", text)
 }
 
-impl ConnectFailure {
-    pub(super) fn new(kind: Kind, text: impl Into<String>) -> Self {
-        Self {
-            kind,
-            text: text.into(),
-            source: None,
+/// Converts the driver's error of an attempt to connect.
+pub(super) fn session_error(error: NewSessionError) -> Error {
+    let converted = match &error {
+        NewSessionError::EmptyKnownNodesList | NewSessionError::IllegalConfig(_) => {
+            connect_error(Kind::Config, "the configuration is invalid")
         }
-    }
-
-    pub(super) fn unavailable(text: impl Into<String>) -> Self {
-        Self::new(Kind::Unavailable, text)
-    }
-
-    /// Begins the text with the hosts of the URL.
-    pub(super) fn at(mut self, config: &Config) -> Self {
-        self.text = format!("{}: {}", reach::list(config.addresses().collect()), self.text);
-        self
-    }
-
-    /// No statement was sent yet, so the error is never ambiguous.
-    pub(super) fn to_error(&self, op: &'static str) -> Error {
-        let error = Error::new(self.kind, BACKEND, op, &*self.text);
-        match &self.source {
-            Some(source) => error.with_source(NewSessionError::clone(source)),
-            None => error,
+        NewSessionError::UseKeyspaceError(UseKeyspaceError::RequestError(RequestAttemptError::DbError(
+            DbError::Invalid,
+            _,
+        ))) => connect_error(Kind::Config, "the keyspace is unknown"),
+        NewSessionError::FailedToResolveAnyHostname(_) => {
+            connect_error(Kind::Unavailable, "the host name is unknown")
         }
-    }
-}
-
-impl From<NewSessionError> for ConnectFailure {
-    fn from(error: NewSessionError) -> Self {
-        let failure = match &error {
-            NewSessionError::EmptyKnownNodesList | NewSessionError::IllegalConfig(_) => {
-                Self::new(Kind::Config, "the configuration is invalid")
+        NewSessionError::MetadataError(MetadataError::ConnectionPoolError(ConnectionPoolError::Broken {
+            last_connection_error,
+        })) => match classify_connection(last_connection_error) {
+            (Kind::Unavailable, cause) => {
+                connect_error(Kind::Unavailable, format!("no node can be reached: {cause}"))
             }
-            NewSessionError::UseKeyspaceError(UseKeyspaceError::RequestError(
-                RequestAttemptError::DbError(DbError::Invalid, _),
-            )) => Self::new(Kind::Config, "the keyspace is unknown"),
-            NewSessionError::FailedToResolveAnyHostname(_) => Self::unavailable("the host name is unknown"),
-            NewSessionError::MetadataError(MetadataError::ConnectionPoolError(
-                ConnectionPoolError::Broken {
-                    last_connection_error,
-                },
-            )) => match classify_connection(last_connection_error) {
-                (Kind::Unavailable, cause) => Self::unavailable(format!("no node can be reached: {cause}")),
-                // The reply to a login repeats the name of the user, so it does not become the source.
-                (kind, cause) => return Self::new(kind, cause),
-            },
-            _ => Self::unavailable("no node can be reached"),
-        };
-
-        Self {
-            source: Some(Arc::new(error)),
-            ..failure
-        }
-    }
+            // The reply to a login repeats the name of the user, so it does not become the source.
+            (kind, cause) => return connect_error(kind, cause),
+        },
+        _ => connect_error(Kind::Unavailable, "no node can be reached"),
+    };
+    converted.with_source(error)
 }
 
 /// The kind and the cause of the failure of one connection.
@@ -204,7 +168,7 @@ fn classify_attempt(error: &RequestAttemptError) -> (Kind, Retry, &'static str) 
 /// Whether a rejection is about the statement's values. Servers use the same code for a missing table, and Cassandra
 /// for a disk that is nearly full. As `Invalid`, those would turn good jobs into dead letters.
 fn blames_value(text: &str) -> bool {
-    const PROBLEMS: [&str; 8] = [
+    const PROBLEMS: [&str; 10] = [
         "may not be empty",
         "longer than maximum",
         "too large",
@@ -212,7 +176,9 @@ fn blames_value(text: &str) -> bool {
         "oversized",
         "invalid null value",
         "invalid byte",
+        "didn't validate",
         "marshaling error",
+        "ttl must be",
     ];
 
     let text = text.to_lowercase();

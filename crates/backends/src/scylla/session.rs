@@ -18,8 +18,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{connect::Connector, error::ConnectFailure};
-use crate::{Backoff, Result};
+use super::{connect::Connector, error::connect_error};
+use crate::{Backoff, Error, ErrorKind, Result};
 
 /// Pause between two attempts to reach a node, at first and at most.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
@@ -46,7 +46,7 @@ struct ConnectState {
     /// Whether the task that connects is running.
     is_connecting: bool,
     /// Why the last attempt failed.
-    last_error: Option<ConnectFailure>,
+    last_error: Option<Error>,
 }
 
 impl LazySession {
@@ -91,10 +91,9 @@ impl LazySession {
         {
             // With a frozen node, an attempt takes longer than that. An error is recorded now, so that
             // later callers fail at once instead of waiting as well.
-            let last_error =
-                ConnectFailure::unavailable("no node has replied yet").at(&self.connector.config);
+            let error = connect_error(ErrorKind::Unavailable, "no node has replied yet");
             self.connect_state.send_modify(|state| {
-                state.last_error.get_or_insert(last_error);
+                state.last_error.get_or_insert(self.connector.with_hosts(error));
             });
         }
 
@@ -110,9 +109,9 @@ impl LazySession {
 
         self.connect_in_background();
         let last_error = self.connect_state.borrow().last_error.clone();
-        let failure =
-            last_error.unwrap_or_else(|| ConnectFailure::unavailable("no node has been reached yet"));
-        Err(failure.to_error(op))
+        let failure = last_error
+            .unwrap_or_else(|| connect_error(ErrorKind::Unavailable, "no node has been reached yet"));
+        Err(failure.with_op(op))
     }
 
     /// Tries to connect in the background until it succeeds, unless such a task is running.

@@ -241,10 +241,7 @@ impl Topics {
     ) -> Result<Arc<PublishTarget>> {
         let name = self.names.kafka_topic(token)?;
         let Some(result) = prepared.results.remove(&name) else {
-            return Err(match &mut prepared.failure {
-                Some(failure) => take_and_copy(failure),
-                None => creation_timeout(),
-            });
+            return Err(prepared.failure.clone().unwrap_or_else(creation_timeout));
         };
 
         let topic = result?;
@@ -488,20 +485,6 @@ fn size_class_of(config: &ConfigResource) -> usize {
         .iter()
         .position(|&bytes| bytes <= max_bytes)
         .unwrap_or(smallest_class)
-}
-
-/// Takes the error, which cannot be cloned, and leaves an equivalent one for later messages.
-pub(super) fn take_and_copy(error: &mut Error) -> Error {
-    let copy = copy_error(error);
-    mem::replace(error, copy)
-}
-
-/// Copies an error for another message.
-fn copy_error(error: &Error) -> Error {
-    let text = "the Kafka topic does not exist, and could not be created";
-    Error::new(error.kind(), BACKEND, error.op(), text)
-        .with_retry(error.retry())
-        .with_source(error.to_string())
 }
 
 fn creation_timeout() -> Error {

@@ -56,7 +56,7 @@ struct WriterStatus {
     /// The number of the last batch that the server has.
     last_written: u64,
     /// Why nothing can be written at the moment.
-    failure: Option<Arc<Error>>,
+    failure: Option<Error>,
     end: Option<OwnershipEnd>,
 }
 
@@ -257,8 +257,7 @@ impl Inner {
                 Err(error) => {
                     // One failure may only be a broken connection, so callers learn of the second in a row.
                     if has_failed_before {
-                        self.status
-                            .send_modify(|status| status.failure = Some(Arc::new(error)));
+                        self.status.send_modify(|status| status.failure = Some(error));
                     }
                     has_failed_before = true;
                 }
@@ -290,9 +289,9 @@ impl Inner {
         self.notify.notify_one();
     }
 
-    fn unavailable(&self, op: &'static str, failure: &Arc<Error>) -> Error {
+    fn unavailable(&self, op: &'static str, failure: &Error) -> Error {
         let text = "the server accepts no writes at the moment";
-        Error::new(ErrorKind::Unavailable, self.storage.backend(), op, text).with_source(Arc::clone(failure))
+        Error::new(ErrorKind::Unavailable, self.storage.backend(), op, text).with_source(failure.clone())
     }
 }
 

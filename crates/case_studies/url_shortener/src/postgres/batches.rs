@@ -137,11 +137,7 @@ impl Executor for Writer {
             Err(error) if may_succeed_alone(&error, jobs.len(), started) => {
                 jobs.iter().map(|_| Ok(None)).collect()
             }
-            Err(error) => {
-                let mut errors: Vec<_> = jobs.iter().map(|_| Err(error.clone())).collect();
-                errors[0] = Err(error);
-                errors
-            }
+            Err(error) => jobs.iter().map(|_| Err(error.clone())).collect(),
         };
 
         for (job, reply) in jobs.into_iter().zip(replies) {
