@@ -15,6 +15,8 @@
 //! Times are microseconds since the Unix epoch. The *plan* is the names and the order of the steps, and the
 //! *value* is the user's data that they work on.
 
+use backends::__private::truncate;
+
 use crate::{
     codec::{Reader, put_bytes, put_number},
     plan::Plan,
@@ -124,7 +126,7 @@ impl<'a> Event<'a> {
             | Self::Halted { step, why }
             | Self::Settled { step, why } => {
                 put_number(out, step as u64);
-                put_bytes(out, truncate_reason(why).as_bytes());
+                put_bytes(out, truncate(why, MAX_REASON_LEN).as_bytes());
             }
             Self::Turned { is_overdue, called } => {
                 out.push(u8::from(is_overdue));
@@ -243,14 +245,6 @@ impl<'a> Event<'a> {
             _ => None,
         }
     }
-}
-
-fn truncate_reason(text: &str) -> &str {
-    let mut end = text.len().min(MAX_REASON_LEN);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
 }
 
 #[test]

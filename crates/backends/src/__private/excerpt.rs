@@ -21,8 +21,21 @@ pub fn quote(text: &str) -> String {
 #[must_use]
 pub fn excerpt(text: impl Display) -> String {
     let text = text.to_string();
-    let (found, expected) = text.split_at(text.rfind(", expected ").unwrap_or(text.len()));
+    let is_of_serde = text.starts_with("invalid ") || text.starts_with("unknown ");
+    let end_of_found = text.rfind(", expected ").filter(|_| is_of_serde);
+
+    let (found, expected) = text.split_at(end_of_found.unwrap_or(text.len()));
     cut(found, MAX_QUOTED_CHARS).into_owned() + &cut(expected, MAX_EXPECTED_CHARS)
+}
+
+/// Returns the longest start of `text` that has at most `max_bytes`, for a text that is stored in limited space.
+#[must_use]
+pub fn truncate(text: &str, max_bytes: usize) -> &str {
+    let mut end = max_bytes.min(text.len());
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    &text[..end]
 }
 
 fn cut(text: &str, max_chars: usize) -> Cow<'_, str> {
@@ -45,6 +58,14 @@ mod tests {
         let too_long = format!("{longest}x");
         assert_eq!(quote(&too_long), format!("\"{longest}…\""));
         assert_eq!(excerpt(&too_long), format!("{longest}…"));
+    }
+
+    #[test]
+    fn truncating_splits_no_character() {
+        assert_eq!(
+            [0, 2, 3, 9].map(|max_bytes| truncate("aéb", max_bytes)),
+            ["", "a", "aé", "aéb"]
+        );
     }
 
     #[test]

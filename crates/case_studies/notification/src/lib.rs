@@ -23,7 +23,7 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-use backends::{Error, ErrorKind};
+use backends::{__private::truncate, Error, ErrorKind};
 
 mod address;
 pub mod backend;
@@ -129,15 +129,6 @@ pub use zone::Zone;
 
 #[cfg(feature = "scylla")]
 pub use self::scylla::CqlRecipientStore;
-
-/// The longest start of `text` that has at most `max_bytes`.
-fn truncate(text: &str, max_bytes: usize) -> &str {
-    let mut end = max_bytes.min(text.len());
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
-}
 
 fn invalid(op: &'static str, message: impl Into<Box<str>>) -> Error {
     Error::new(ErrorKind::Invalid, "notification", op, message)

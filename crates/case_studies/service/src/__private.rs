@@ -2,7 +2,7 @@
 //! is public API, and it may change in any release.
 
 #[cfg(feature = "http")]
-pub use crate::excerpt::json_reason;
+pub use crate::excerpt::{json_reason, shorten};
 #[cfg(feature = "table")]
 pub use crate::table::{
     encoding::encoding_of,

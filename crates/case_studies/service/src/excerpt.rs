@@ -20,7 +20,8 @@ pub fn json_reason(error: &serde_json::Error) -> String {
 
 /// Cuts very long words, and then the middle of a message that has more than `max_length` bytes. Its
 /// beginning says what is wrong, and its end often what to do.
-pub(crate) fn shorten(message: Box<str>, max_length: usize) -> Box<str> {
+#[must_use]
+pub fn shorten(message: Box<str>, max_length: usize) -> Box<str> {
     // Such a message is neither too long, nor can it contain a word that is.
     if message.len() <= max_length.min(MAX_WORD_CHARS) {
         return message;

@@ -6,19 +6,18 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use backends::{Error, ErrorKind};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-use service::{__private::json_reason, Problem, quote, request::has_type};
+pub(super) use service::response::json as response;
+use service::{
+    __private::{json_reason, shorten},
+    Problem, quote,
+    request::has_type,
+};
 
-use crate::{invalid, truncate};
+use crate::invalid;
 
 pub(super) type HandlerResult = Result<Response, ErrorResponse>;
-
-pub(super) fn response(status: StatusCode, body: &impl Serialize) -> Response {
-    // The types of this service's responses can always be written as JSON.
-    let json = serde_json::to_string(body).unwrap_or_default();
-    (status, [(header::CONTENT_TYPE, "application/json")], json).into_response()
-}
 
 /// An error response, which [`as_problem`] completes.
 pub(super) fn error(status: StatusCode, text: &str) -> Response {
@@ -100,6 +99,7 @@ impl IntoResponse for ErrorResponse {
 pub(super) async fn as_problem(response: Response) -> Response {
     /// An error may quote a whole request, and escape it twice.
     const MAX_BODY_BYTES: usize = 1 << 20;
+    const MAX_DETAIL_BYTES: usize = 900;
 
     let status = response.status();
     let is_page = has_type(response.headers(), "text/html");
@@ -120,7 +120,8 @@ pub(super) async fn as_problem(response: Response) -> Response {
         .get("detail")
         .or(members.get("error"))
         .and_then(Value::as_str);
-    let detail = Value::from(shorten(detail.or(plain_text).unwrap_or(title)));
+    let detail = detail.or(plain_text).unwrap_or(title).into();
+    let detail = Value::from(&*shorten(detail, MAX_DETAIL_BYTES));
 
     for (name, value) in [
         ("title", title.into()),
@@ -138,23 +139,6 @@ pub(super) async fn as_problem(response: Response) -> Response {
         HeaderValue::from_static("application/problem+json"),
     );
     Response::from_parts(head, Body::from(Value::from(members).to_string()))
-}
-
-/// Leaves out the middle of a long text. That is where a parser quotes the input, between what is wrong and
-/// what it expects.
-fn shorten(text: &str) -> String {
-    const KEPT_BYTES: usize = 300;
-
-    // The start and the end are kept. A middle that is no longer than these is not worth leaving out.
-    if text.len() <= 3 * KEPT_BYTES {
-        return text.to_owned();
-    }
-
-    // `truncate` cuts between characters.
-    let start = truncate(text, KEPT_BYTES);
-    let before_end = truncate(text, text.len() - KEPT_BYTES);
-    let end = &text[before_end.len()..];
-    format!("{start} .. {end}")
 }
 
 #[cfg(test)]
