@@ -4,8 +4,8 @@
 /// for each property.
 ///
 /// Properties without a default become arguments of `new`. The builder method for a `bool` sets it to `true`,
-/// the method for an `Option` takes the inner value, and any other method takes the value. A property declared
-/// with `= const` has no builder method. The struct is `#[non_exhaustive]`, so you can add properties later.
+/// the method for an `Option` takes the inner value, and any other method takes the value. The struct is
+/// `#[non_exhaustive]`, so you can add properties later.
 ///
 /// ```
 /// backends::capability! {
@@ -61,16 +61,6 @@ macro_rules! capability {
                 pub const fn $property(self, $property: $type) -> Self {
                     Self { $property: Some($property), ..self }
                 }
-            ] $($remaining)*
-        }
-    };
-    // A constant: it has no builder method.
-    (@next $attr:tt $name:ident [$($field:tt)*] $args:tt [$($initializer:tt)*] [$($method:tt)*]
-        $(#[$doc:meta])* pub $property:ident: $type:ty = const $default:expr, $($remaining:tt)*
-    ) => {
-        $crate::capability! {
-            @next $attr $name [$($field)* $(#[$doc])* pub $property: $type,] $args [$($initializer)* $property: $default,] [
-                $($method)*
             ] $($remaining)*
         }
     };

@@ -239,16 +239,9 @@ impl Store for RedisStore {
         }
 
         let connection = self.redis.connection()?;
-        if let Some(parts) = parts {
-            return self
-                .client
-                .decide_by_part(&connection, key, limit, request, parts)
-                .await;
-        }
-
-        // On a cluster, the keys of one call would have to be in one slot.
-        if self.client.is_cluster {
-            return self.client.decide(&connection, key, limit, request).await;
+        // A shared call reports no parts. On a cluster, its keys would have to be in one slot.
+        if parts.is_some() || self.client.is_cluster {
+            return self.client.decide(&connection, key, limit, request, parts).await;
         }
 
         // The guard counts this request as in progress until it has its result, even if it shares no call.
@@ -263,15 +256,20 @@ impl Store for RedisStore {
         if shares_call {
             coalesce::decide(&guard, &self.client, connection, key, limit, request).await
         } else {
-            self.client.decide(&connection, key, limit, request).await
+            self.client.decide(&connection, key, limit, request, None).await
         }
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
         let connection = self.redis.connection()?;
-        let refund = Operation::Refund { cost, taken_at };
+        let arguments = self
+            .client
+            .arguments(limit, Operation::Refund { cost, taken_at })?;
 
-        let reply = self.client.run(&connection, "refund", key, limit, refund).await?;
+        let reply = self
+            .client
+            .run(&connection, "refund", key, limit, &arguments)
+            .await?;
         client::parse(&reply, script::parse_refund)
     }
 
@@ -325,16 +323,10 @@ impl RedisStore {
     ) -> Result<Acknowledged> {
         let script = self.client.scripts.for_one(limit);
         let keys = [self.client.redis_key(key, limit)];
-        let mut arguments = self.client.arguments(limit, Operation::Ask(request))?;
-        if parts.is_some() {
-            arguments[3] = script::REPORT_PARTS;
-        }
+        let arguments = self.client.decision_arguments(limit, request, parts.is_some())?;
 
         let (reply, replicas) = client::run_and_wait(&self.redis, script, &keys, &arguments, wait).await?;
-        let answer = match parts {
-            Some(parts) => client::parse_with_parts(&reply, limit, request, parts)?,
-            None => script::parse_response(&reply)?,
-        };
+        let answer = client::parse_decision(&reply, limit, request, parts)?;
         Ok(Acknowledged { answer, replicas })
     }
 

@@ -38,54 +38,36 @@ impl Client {
         }
     }
 
-    /// Decides on one request, in a call of its own.
+    /// Decides on one request, in a call of its own. A grant or a denial reports to `parts` what remains of each.
     pub(super) async fn decide(
         &self,
         connection: &RedisConnection,
         key: &[u8],
         limit: &Limit,
         request: Request,
+        parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Response> {
-        let reply = self
-            .run(connection, "acquire", key, limit, Operation::Ask(request))
-            .await?;
-        parse(&reply, script::parse_response)
+        let arguments = self.decision_arguments(limit, request, parts.is_some())?;
+        let reply = self.run(connection, "acquire", key, limit, &arguments).await?;
+        parse(&reply, |integers| parse_decision(integers, limit, request, parts))
     }
 
-    /// Decides as `decide` does. A grant or a denial also reports what remains of each part.
-    pub(super) async fn decide_by_part(
+    /// The arguments of the script for `request`. [`parse_decision`] parses the reply.
+    pub(super) fn decision_arguments(
         &self,
-        connection: &RedisConnection,
-        key: &[u8],
         limit: &Limit,
         request: Request,
-        parts: &mut Vec<Remaining>,
-    ) -> Result<Response> {
+        reports_parts: bool,
+    ) -> Result<Vec<u64>> {
         let mut arguments = self.arguments(limit, Operation::Ask(request))?;
-        arguments[3] = script::REPORT_PARTS;
-        let reply = self
-            .run_with(connection, "acquire", key, limit, &arguments)
-            .await?;
-
-        parse(&reply, |integers| {
-            parse_with_parts(integers, limit, request, parts)
-        })
+        if reports_parts {
+            arguments[3] = script::REPORT_PARTS;
+        }
+        Ok(arguments)
     }
 
     /// Runs the script of `limit` on `key`. `op` is used in errors.
     pub(super) async fn run(
-        &self,
-        connection: &RedisConnection,
-        op: &'static str,
-        key: &[u8],
-        limit: &Limit,
-        operation: Operation,
-    ) -> Result<Reply> {
-        let arguments = self.arguments(limit, operation)?;
-        self.run_with(connection, op, key, limit, &arguments).await
-    }
-
-    async fn run_with(
         &self,
         connection: &RedisConnection,
         op: &'static str,
@@ -315,13 +297,17 @@ pub(super) fn parse<T>(reply: &Reply, parser: impl FnOnce(&[i64]) -> Result<T>) 
     }
 }
 
-/// Parses the reply to a call with [`script::REPORT_PARTS`].
-pub(super) fn parse_with_parts(
+/// Parses the reply to a request. Pass `parts` if the call had [`script::REPORT_PARTS`].
+pub(super) fn parse_decision(
     reply: &[i64],
     limit: &Limit,
     request: Request,
-    parts: &mut Vec<Remaining>,
+    parts: Option<&mut Vec<Remaining>>,
 ) -> Result<Response> {
+    let Some(parts) = parts else {
+        return script::parse_response(reply);
+    };
+
     let (response, pairs) = script::split_off_parts(reply);
     let response = script::parse_response(response)?;
 
