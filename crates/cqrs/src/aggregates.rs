@@ -146,8 +146,7 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
     /// metadata set on the current handle. The call is cheap, so you can make it for each request.
     ///
     /// A duplicate command keeps the metadata from its first execution. Commands fail with
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the metadata is larger than [`Metadata::MAX_BYTES`], and with
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if the store does not support metadata.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the metadata is larger than [`Metadata::MAX_BYTES`].
     ///
     /// ```
     /// use cqrs::{Aggregate, Aggregates, Metadata};
@@ -213,10 +212,6 @@ impl<A: Aggregate, S: EventStore + Clone + 'static> Aggregates<A, S> {
         // A future that is always ready would starve the other tasks of its thread.
         consume_budget().await;
         let inner = &self.inner;
-        if self.metadata.is_some() && !inner.store.capability().metadata {
-            let text = "this store does not support event metadata";
-            return inner.fail(Error::new(ErrorKind::Unsupported, inner.backend, "execute", text));
-        }
 
         let mut response = if inner.is_immediate {
             let metadata = self.metadata.as_deref().unwrap_or_default();
@@ -326,7 +321,6 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
             for event in batch.iter() {
                 events.push(event.decode().map_err(|error| {
                     Error::new(ErrorKind::Corrupt, "event", "read", format!("{event:?}: {error}"))
-                        .with_source(error)
                 })?);
             }
 

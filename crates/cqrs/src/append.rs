@@ -135,8 +135,7 @@ impl NewEvents {
         self.add_encoded(events, command, &[])
     }
 
-    /// Like [`add`](Self::add), but also attaches `metadata` to each event. All stores in this crate keep metadata.
-    /// For any other store, check its [`Capability`](crate::backend::Capability).
+    /// Like [`add`](Self::add), but also attaches `metadata` to each event.
     ///
     /// # Errors
     ///
@@ -319,7 +318,7 @@ impl NewEvents {
 
     /// Returns an iterator over the encoded metadata of each event, in order. The slice is empty for an event without
     /// metadata. A backend stores these bytes, and passes them unchanged to
-    /// [`BatchBuilder::push_with_metadata`](crate::backend::BatchBuilder::push_with_metadata) when it reads the event.
+    /// [`BatchBuilder::push`](crate::backend::BatchBuilder::push) when it reads the event.
     pub fn raw_metadata(&self) -> impl Iterator<Item = &[u8]> {
         self.events
             .iter()

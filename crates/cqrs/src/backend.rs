@@ -15,8 +15,7 @@
 //! already stored, check that the stream is at the expected version, and number the events without gaps. You
 //! can use a server-side script, for example, or a conditional insert at the end of a log.
 //!
-//! - To keep metadata, store the bytes of `NewEvents::raw_metadata`, return them with
-//!   `BatchBuilder::push_with_metadata`, and set `Capability::metadata`.
+//! - Store the bytes of `NewEvents::raw_metadata`, and return them with `BatchBuilder::push`.
 //! - To detect lost events, store `NewEvents::stamp`, return it with `BatchBuilder::set_stamp`, check
 //!   `NewEvents::base`, and set `Capability::stamps`.
 

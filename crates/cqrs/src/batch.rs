@@ -236,27 +236,13 @@ impl BatchBuilder {
     pub(crate) const MAX_BYTES: usize = 8 << 20;
 
     /// Adds an event. `number` is its number in the shard's log, `version` is its version in the stream, and `kind` is
-    /// its name and schema version.
+    /// its name and schema version. For `metadata`, pass the bytes that
+    /// [`NewEvents::raw_metadata`](crate::NewEvents::raw_metadata) returned when the event was appended.
     ///
     /// Returns `false` without adding the event if the batch is full. In that case, build this batch, and start the
     /// next one with this event.
     #[must_use]
     pub fn push(
-        &mut self,
-        number: u64,
-        stream: &str,
-        version: u64,
-        kind: (&str, u32),
-        payload: &[u8],
-    ) -> bool {
-        self.push_with_metadata(number, stream, version, kind, payload, &[])
-    }
-
-    /// Like [`push`](Self::push), but also adds the event's metadata. Pass the bytes that
-    /// [`NewEvents::raw_metadata`](crate::NewEvents::raw_metadata) returned when the event was appended. Returns
-    /// `false` if the batch is full.
-    #[must_use]
-    pub fn push_with_metadata(
         &mut self,
         number: u64,
         stream: &str,
@@ -319,7 +305,7 @@ impl BatchBuilder {
         } = *event;
 
         let kind = (kind.name(), kind.version());
-        let fits = self.push_with_metadata(position.number, event.stream(), version, kind, payload, metadata);
+        let fits = self.push(position.number, event.stream(), version, kind, payload, metadata);
         if fits && let Some(stamp) = stamp {
             self.set_stamp(stamp);
         }

@@ -166,7 +166,7 @@ backends::impl_debug!(DiskStore {
 impl Feed for DiskStore {
     fn capability(&self) -> Capability {
         // The 1 is the number of shards.
-        Capability::new(BACKEND, 1).durable().shared().metadata().stamps()
+        Capability::new(BACKEND, 1).durable().shared().stamps()
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
@@ -263,8 +263,8 @@ impl EventStore for DiskStore {
         .await
     }
 
-    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
-        Some(Arc::new(self.clone()))
+    fn registers(&self) -> Arc<dyn DynCheckpointStore> {
+        Arc::new(self.clone())
     }
 }
 

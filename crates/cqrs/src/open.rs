@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backends::{__private::in_memory, Backend, BoxFuture, Error, ErrorKind, Name, Result, Storage};
+use backends::{__private::in_memory, Backend, BoxFuture, Name, Result, Storage};
 
 #[cfg(feature = "scylla")]
 use crate::CqlStore;
@@ -14,7 +14,7 @@ use crate::PostgresStore;
 use crate::RedisStore;
 use crate::{
     DynStore, Memory,
-    backend::{CheckpointStore, DynCheckpointStore, Register},
+    backend::{CheckpointStore, Register},
 };
 
 /// Opens the event store `name` on `backend`, which can be memory, a directory, Redis, ScyllaDB, Cassandra or
@@ -103,26 +103,14 @@ async fn has_store(disk: &backends::Disk, name: &str) -> bool {
     .is_ok()
 }
 
-/// Lets you use the event store to hold reactor checkpoints and aggregate snapshots. Calls fail with
-/// [`Unsupported`](crate::ErrorKind::Unsupported) if the underlying store cannot hold them.
+/// Lets you use the event store to hold reactor checkpoints and aggregate snapshots.
 impl CheckpointStore for Arc<dyn DynStore> {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
-        registers(self, "load")?.load(name).await
+        self.as_ref().registers().load(name).await
     }
 
     async fn save(&self, name: &str, revision: u64, value: Vec<u8>) -> Result<u64> {
-        registers(self, "save")?.save(name, revision, value).await
+        self.as_ref().registers().save(name, revision, value).await
     }
 }
 
-fn registers(store: &Arc<dyn DynStore>, op: &'static str) -> Result<Arc<dyn DynCheckpointStore>> {
-    let store = store.as_ref();
-    store.registers().ok_or_else(|| {
-        Error::new(
-            ErrorKind::Unsupported,
-            store.capability().backend,
-            op,
-            "this store does not support checkpoints or snapshots",
-        )
-    })
-}

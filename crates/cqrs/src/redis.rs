@@ -287,7 +287,6 @@ impl Feed for RedisStore {
         Capability::new(self.0.backend(), self.0.keys.shards())
             .durable()
             .shared()
-            .metadata()
             .stamps()
     }
 
@@ -442,8 +441,8 @@ impl EventStore for RedisStore {
         })
     }
 
-    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
-        Some(Arc::new(self.clone()))
+    fn registers(&self) -> Arc<dyn DynCheckpointStore> {
+        Arc::new(self.clone())
     }
 }
 

@@ -163,8 +163,8 @@ backends::contract! {
         ) -> impl Future<Output = Result<Option<Appended>>> + Send;
 
         /// Returns this store as a [`CheckpointStore`], so that it can hold checkpoints and snapshots even when it is
-        /// used as an `Arc<dyn DynStore>`. Returns `None` if the store cannot hold them.
-        fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>>;
+        /// used as an `Arc<dyn DynStore>`.
+        fn registers(&self) -> Arc<dyn DynCheckpointStore>;
     }
 }
 
@@ -252,8 +252,6 @@ backends::capability! {
         pub durable: bool = false,
         /// Whether other processes can write to the same streams.
         pub shared: bool = false,
-        /// Whether the store keeps each event's [`Metadata`](crate::Metadata) and returns it with the event.
-        pub metadata: bool = false,
         /// Whether the store can detect events that were lost in a restore or a failover, even if new events have
         /// reused their positions. Such a store saves each append's random [stamp](NewEvents::stamp), and returns it
         /// with the events. Before an append, it also checks that the stream still ends with the

@@ -159,7 +159,7 @@ async fn events(meter: &Meter) -> Outcome {
 
     let store = cqrs::open(&meter.backend, meter.name).await?;
     let accounts = Aggregates::<Account, _>::new(&store);
-    let registers = store.registers().unwrap();
+    let registers = store.registers();
 
     let execute = async |n: u64| {
         accounts

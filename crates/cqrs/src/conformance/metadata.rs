@@ -6,26 +6,14 @@
 use futures_util::future::join_all;
 
 use super::{Case, Fixture, Text, expect_ok, stream_id};
-use crate::{
-    Aggregate, Aggregates, CommandId, Metadata, NewEvents,
-    backend::{Batch, Capability},
-};
+use crate::{Aggregate, Aggregates, CommandId, Metadata, NewEvents, backend::Batch};
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
-        metadata_comes_back_with_its_event.needs(metadata),
-        the_largest_metadata_fits_beside_the_largest_event.needs(metadata),
-        concurrent_commands_keep_their_own_metadata.needs(metadata),
+        metadata_comes_back_with_its_event,
+        the_largest_metadata_fits_beside_the_largest_event,
+        concurrent_commands_keep_their_own_metadata,
     ]
-}
-
-/// The requirement of these cases. The error names what a store lacks.
-fn metadata(capability: &Capability) -> Result<(), &'static str> {
-    if capability.metadata {
-        Ok(())
-    } else {
-        Err("metadata of events")
-    }
 }
 
 /// Stores the text of each command twice.

@@ -389,7 +389,7 @@ impl EventStore for Restorable {
         self.current().find(stream, command).await
     }
 
-    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
-        None
+    fn registers(&self) -> Arc<dyn DynCheckpointStore> {
+        self.current().registers()
     }
 }

@@ -352,7 +352,7 @@ fn query_batch(
         }
 
         let version = unsigned_column(row, 2)?;
-        let fits = batch.push_with_metadata(number_in_log, stream, version, kind, payload, metadata);
+        let fits = batch.push(number_in_log, stream, version, kind, payload, metadata);
         if !fits {
             return Ok(batch.build_partial());
         }

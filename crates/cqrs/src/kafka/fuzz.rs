@@ -53,8 +53,8 @@ mod tests {
     #[test]
     fn any_record_is_refused_or_written_again_without_a_change() {
         let mut batch = Batch::builder(0);
-        assert!(batch.push(6, "account-a", 1, ("opened", 1), b""));
-        assert!(batch.push(7, "account-b", 2, ("deposited", 4), b"xyz"));
+        assert!(batch.push(6, "account-a", 1, ("opened", 1), b"", &[]));
+        assert!(batch.push(7, "account-b", 2, ("deposited", 4), b"xyz", &[]));
         let (written, _) = write(&batch.build_partial(), 0);
 
         // No header, and one in which only the second event has metadata.

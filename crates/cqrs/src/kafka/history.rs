@@ -222,7 +222,7 @@ mod tests {
         ] {
             let mut batch = Batch::builder(0);
             for number in first..=last {
-                assert!(batch.push(number, "a-b", number, ("c", 1), b"d"));
+                assert!(batch.push(number, "a-b", number, ("c", 1), b"d", &[]));
             }
             let (payload, count) = record::write(&batch.build_partial(), 0);
             assert_eq!(count as u64, last + 1 - first);

@@ -127,7 +127,7 @@ pub(super) fn parse(
         let kind_name = str::from_utf8(input.split_off(..kind_len)?).ok()?;
         let metadata = list::next(&mut metadata)?;
 
-        let fits = batch.push_with_metadata(
+        let fits = batch.push(
             number,
             stream,
             version,
@@ -158,8 +158,8 @@ mod tests {
     #[test]
     fn the_record_format_is_stable() {
         let mut batch = Batch::builder(3);
-        assert!(batch.push(6, "account-a", 1, ("opened", 1), b""));
-        assert!(batch.push(7, "account-b", 2, ("deposited", 4), b"xyz"));
+        assert!(batch.push(6, "account-a", 1, ("opened", 1), b"", &[]));
+        assert!(batch.push(7, "account-b", 2, ("deposited", 4), b"xyz", &[]));
 
         // The record begins with the second event. `head` and `event` are the fixed fields of the format.
         let (record, count) = write(&batch.build_partial(), 1);
@@ -183,7 +183,7 @@ mod tests {
     fn metadata_does_not_change_what_earlier_releases_read() {
         let batch = |metadata| {
             let mut batch = Batch::builder(3);
-            assert!(batch.push_with_metadata(6, "account-a", 1, ("opened", 1), b"xyz", metadata));
+            assert!(batch.push(6, "account-a", 1, ("opened", 1), b"xyz", metadata));
             batch.build_partial()
         };
 

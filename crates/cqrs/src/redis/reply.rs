@@ -114,7 +114,7 @@ fn events(
             return None;
         }
 
-        if !batch.push_with_metadata(
+        if !batch.push(
             event.number,
             event.stream,
             event.version,

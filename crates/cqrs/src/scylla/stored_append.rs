@@ -133,7 +133,7 @@ pub(super) fn read(batch: &[u8]) -> Option<Vec<StoredAppend<'_>>> {
 impl StoredEvent<'_> {
     /// Adds the event to `batch`. Returns `false` if that is full.
     pub(super) fn push_to(&self, batch: &mut BatchBuilder, number: u64, stream: &str, version: u64) -> bool {
-        let fits = batch.push_with_metadata(number, stream, version, self.kind, self.payload, self.metadata);
+        let fits = batch.push(number, stream, version, self.kind, self.payload, self.metadata);
         if fits {
             batch.set_stamp(self.stamp);
         }

@@ -6,8 +6,8 @@ use std::sync::{
 };
 
 use cqrs::{
-    Aggregates, AppendError, Appended, Checkpoint, CommandError, CommandId, Error, ErrorKind, EventStore,
-    Feed, Memory, Metadata, NewEvents, Polling, Result, StreamId,
+    Aggregates, AppendError, Appended, Checkpoint, CommandId, Error, ErrorKind, EventStore, Feed, Memory,
+    NewEvents, Polling, Result, StreamId,
     backend::{Batch, Capability, DynCheckpointStore},
 };
 use testkit::SplitMix64;
@@ -90,8 +90,8 @@ impl EventStore for Doubtful {
         }
     }
 
-    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
-        None
+    fn registers(&self) -> Arc<dyn DynCheckpointStore> {
+        self.store.registers()
     }
 }
 
@@ -131,21 +131,4 @@ async fn a_lost_answer_is_neither_a_loss_nor_a_repetition() {
     versions.sort_unstable();
     assert!(versions.into_iter().eq(1..=16 * EACH));
     assert_eq!(services[0].current("a").await.unwrap().state.balance, 16 * EACH);
-}
-
-#[tokio::test]
-async fn a_store_that_would_drop_metadata_gets_no_events() {
-    let store = Doubtful {
-        store: Memory::new(),
-        count: Arc::default(),
-    };
-
-    let accounts = Aggregates::<Account, _>::new(&store).with_metadata(&Metadata::new().with("user", "ann"));
-
-    let Err(CommandError::Failed(error)) = accounts.execute("a", BankCommand::Deposit(1)).await else {
-        panic!("it was done")
-    };
-
-    assert_eq!(error.kind(), ErrorKind::Unsupported);
-    assert_eq!(accounts.current("a").await.unwrap().version, 0);
 }

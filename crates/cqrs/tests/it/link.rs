@@ -144,8 +144,8 @@ impl EventStore for Link {
         self.store().find(stream, command).await
     }
 
-    fn registers(&self) -> Option<Arc<dyn cqrs::backend::DynCheckpointStore>> {
-        None
+    fn registers(&self) -> Arc<dyn cqrs::backend::DynCheckpointStore> {
+        self.store().registers()
     }
 }
 

@@ -154,8 +154,8 @@ impl EventStore for Server {
         self.current().find(stream, command).await
     }
 
-    fn registers(&self) -> Option<Arc<dyn cqrs::backend::DynCheckpointStore>> {
-        None
+    fn registers(&self) -> Arc<dyn cqrs::backend::DynCheckpointStore> {
+        self.current().registers()
     }
 }
 

@@ -148,7 +148,7 @@ impl Feed for OneEvent {
     async fn read_shard(&self, shard: u32, after: u64, _: usize) -> Result<Batch> {
         let mut batch = Batch::builder(shard);
         if after == 0 {
-            assert!(batch.push(1, "account-ann", 1, ("deposited", 1), b""));
+            assert!(batch.push(1, "account-ann", 1, ("deposited", 1), b"", &[]));
             batch.set_stamp(self.0);
         }
         Ok(batch.build(true))

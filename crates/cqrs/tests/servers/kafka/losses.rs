@@ -34,7 +34,7 @@ impl Feed for Log {
 
         let mut batch = Batch::builder(shard);
         for (number, stamp) in (1..).zip(stamps).skip(after as usize).take(limit) {
-            assert!(batch.push(number, "counter-a", number, ("counted", 1), b""));
+            assert!(batch.push(number, "counter-a", number, ("counted", 1), b"", &[]));
             batch.set_stamp(stamp);
         }
         self.reads.fetch_add(1, Ordering::SeqCst);

@@ -153,7 +153,7 @@ impl EventStore for Relayed {
         self.store.find(stream, command).await
     }
 
-    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
-        None
+    fn registers(&self) -> Arc<dyn DynCheckpointStore> {
+        self.store.registers()
     }
 }

@@ -128,7 +128,7 @@ impl<P: Pool> EventStore for InTransaction<P> {
         self.store.find(stream, command).await
     }
 
-    fn registers(&self) -> Option<Arc<dyn DynCheckpointStore>> {
+    fn registers(&self) -> Arc<dyn DynCheckpointStore> {
         self.store.registers()
     }
 }
