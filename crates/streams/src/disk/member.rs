@@ -279,12 +279,12 @@ impl Member for DiskMember {
         false
     }
 
-    fn rereader(&self) -> Option<&dyn Reread> {
-        Some(&*self.shared)
+    fn rereader(&self) -> &dyn Reread {
+        &*self.shared
     }
 
-    fn watchlist(&self) -> Option<&Watchlist> {
-        Some(&self.shared.watchlist)
+    fn watchlist(&self) -> &Watchlist {
+        &self.shared.watchlist
     }
 }
 

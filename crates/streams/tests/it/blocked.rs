@@ -259,6 +259,8 @@ async fn the_records_of_a_failing_backlog_are_read_about_twice() {
 struct Counted<T> {
     inner: T,
     rereads: Arc<AtomicUsize>,
+    /// The list of the inner member cannot be borrowed through its lock.
+    watchlist: Watchlist,
 }
 
 /// A member that several threads may refer to.
@@ -269,6 +271,7 @@ impl Counted<Memory> {
         Self {
             inner,
             rereads: Arc::default(),
+            watchlist: Watchlist::default(),
         }
     }
 }
@@ -283,6 +286,7 @@ impl Stream for Counted<Memory> {
         Ok(Box::new(Counted {
             inner: SharedMember::new(self.inner.join(group, lease).await?),
             rereads: Arc::clone(&self.rereads),
+            watchlist: Watchlist::default(),
         }))
     }
 }
@@ -309,12 +313,12 @@ impl Member for Counted<SharedMember> {
         self.inner.get_mut().leave()
     }
 
-    fn rereader(&self) -> Option<&dyn Reread> {
-        Some(self)
+    fn rereader(&self) -> &dyn Reread {
+        self
     }
 
-    fn watchlist(&self) -> Option<&Watchlist> {
-        None
+    fn watchlist(&self) -> &Watchlist {
+        &self.watchlist
     }
 }
 
@@ -322,7 +326,7 @@ impl Reread for Counted<SharedMember> {
     fn reread<'a>(&'a self, ids: &'a [EntryId]) -> BoxFuture<'a, Result<Vec<RereadRecord>>> {
         Box::pin(async move {
             let member = self.inner.lock().await;
-            let reader = member.rereader().unwrap();
+            let reader = member.rereader();
             let records = reader.reread(ids).await?;
             self.rereads.fetch_add(records.len(), Ordering::Relaxed);
             Ok(records)

@@ -140,12 +140,12 @@ macro_rules! forward {
         }
     };
     (@rereader [$($inner:tt)+]) => {
-        fn rereader(&self) -> Option<&dyn streams::backend::Reread> {
+        fn rereader(&self) -> &dyn streams::backend::Reread {
             self.$($inner)+.rereader()
         }
     };
     (@watchlist [$($inner:tt)+]) => {
-        fn watchlist(&self) -> Option<&streams::backend::Watchlist> {
+        fn watchlist(&self) -> &streams::backend::Watchlist {
             self.$($inner)+.watchlist()
         }
     };

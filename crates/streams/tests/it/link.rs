@@ -9,7 +9,7 @@ use std::{
 
 use streams::{
     Error, ErrorKind, Memory, Result, Stream,
-    backend::{Assignment, BoxFuture, Capability, Entry, FetchRequest, FetchResponse, Member, Reread},
+    backend::{Assignment, BoxFuture, Capability, Entry, FetchRequest, FetchResponse, Member},
 };
 use tokio::time::timeout;
 
@@ -32,8 +32,6 @@ pub(crate) struct Faults {
     pub(crate) redelivers_once: bool,
     /// The stream claims to be on a server.
     pub(crate) is_shared: bool,
-    /// Members can read records again. Set this before a consumer joins.
-    pub(crate) can_reread: bool,
     /// This many calls of `waiting` take half a second.
     pub(crate) slow_counts: u32,
     /// How long each fetched entry takes to arrive.
@@ -110,7 +108,7 @@ impl Stream for Link {
 impl Member for LinkedMember {
     forward! {
         [inner] wait, leave, save_attempts, attempts, set_ack_timeout, set_idle_poll_interval, now,
-        take_cleanup_error, fetch_error, has_unstored_attempts, watchlist,
+        take_cleanup_error, fetch_error, has_unstored_attempts, rereader, watchlist,
     }
 
     fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
@@ -156,10 +154,5 @@ impl Member for LinkedMember {
             }
             Ok(response)
         })
-    }
-
-    fn rereader(&self) -> Option<&dyn Reread> {
-        let can_reread = self.link.faults(|faults| faults.can_reread);
-        self.inner.rereader().filter(|_| can_reread)
     }
 }

@@ -21,7 +21,6 @@ impl Worker {
     async fn new() -> Self {
         let jobs = Memory::new("jobs");
         let link = Link::to(&jobs);
-        link.faults(|faults| faults.can_reread = true);
 
         let options = Options::new()
             .skip_copies()
