@@ -138,7 +138,6 @@ impl Args {
             }
             // Any other value of `--backend` is the path of a directory.
             Some(directory) => directory.into(),
-            None if service.memory => return Ok(None),
             None => service.folder(&SERVICE),
         };
 

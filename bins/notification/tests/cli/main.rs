@@ -63,14 +63,17 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("bench --reminders --duration 1s", "no --duration"),
         ("bench --virtual-time", "leave it out"),
         ("bench --faults 'often 10%'", "the faults are later"),
-        ("serve --memory --data x", "cannot be used with"),
+        ("serve --backend memory: --data x", "cannot be used with"),
         ("serve --backend scylla://127.0.0.1", "--backend takes redis://"),
         (
-            "serve --memory --listen 127.0.0.1:0 --public-url example.com",
+            "serve --backend memory: --listen 127.0.0.1:0 --public-url example.com",
             "--public-url",
         ),
-        ("serve --memory --listen 127.0.0.1:0 --categories ''", "category"),
-        ("serve --memory --aging soon", "not a duration"),
+        (
+            "serve --backend memory: --listen 127.0.0.1:0 --categories ''",
+            "category",
+        ),
+        ("serve --backend memory: --aging soon", "not a duration"),
         ("serve --sms-authorization x", "--sms"),
     ] {
         let ended = BINARY.run(args);
@@ -93,7 +96,7 @@ fn a_public_url_that_recipients_cannot_open_is_reported_when_mails_go_out() {
         (&format!("{server} --public-url http://localhost/news"), true),
         (&format!("{server} --public-url https://example.com/news"), false),
     ] {
-        let mut command = BINARY.command(&format!("serve --memory --listen 127.0.0.1:0 {flags}"));
+        let mut command = BINARY.command(&format!("serve --backend memory: --listen 127.0.0.1:0 {flags}"));
         let mut service = command
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -122,7 +125,7 @@ fn a_secret_is_read_without_what_editors_add() {
     let url = format!("\u{feff}smtp://{}\r\n", server.local_addr().unwrap());
     fs::write(folder.path().join("smtp.txt"), url).unwrap();
 
-    assert!(starts_in(&folder, "--memory --smtp @smtp.txt"));
+    assert!(starts_in(&folder, "--backend memory: --smtp @smtp.txt"));
 }
 
 fn a_directory_may_have_a_name_that_begins_with_an_at_sign() {

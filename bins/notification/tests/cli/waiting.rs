@@ -43,7 +43,7 @@ pub(crate) fn trials() -> Trials {
 }
 
 fn by_default_a_priority_has_a_head_start_of_an_hour() {
-    assert_eq!(first_of_low_and_high("--memory"), "high");
+    assert_eq!(first_of_low_and_high("--backend memory:"), "high");
 
     let help = BINARY.run("serve --help").stdout;
     let (_, aging) = help.split_once("--aging").unwrap();

@@ -48,15 +48,18 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("bench --distribution hot", "zipf:EXPONENT"),
         ("serve --listen here", "--listen"),
         (
-            "serve --memory --listen 127.0.0.1:0 --public-url ftp://sho.rt",
+            "serve --backend memory: --listen 127.0.0.1:0 --public-url ftp://sho.rt",
             "write it like https://example.com",
         ),
-        ("serve --memory --listen 127.0.0.1:0 --create-quota many", "100/s"),
         (
-            "serve --memory --listen 127.0.0.1:0 --trust-proxy proxy",
+            "serve --backend memory: --listen 127.0.0.1:0 --create-quota many",
+            "100/s",
+        ),
+        (
+            "serve --backend memory: --listen 127.0.0.1:0 --trust-proxy proxy",
             "10.0.0.0/8",
         ),
-        ("serve --memory --data x", "cannot be used with"),
+        ("serve --backend memory: --data x", "cannot be used with"),
         (
             "serve --listen 127.0.0.1:0 --backend kafka://127.0.0.1",
             "takes clicks, by --clicks",
@@ -78,7 +81,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
     }
 
     BINARY.refuses(
-        "serve --memory --listen 127.0.0.1:0 --tokens /nowhere",
+        "serve --backend memory: --listen 127.0.0.1:0 --tokens /nowhere",
         1,
         "/nowhere",
     );
