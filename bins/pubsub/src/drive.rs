@@ -92,7 +92,7 @@ impl LoadTest<'_> {
             Storage::Redis(redis) => {
                 let bus = RedisBus::with_prefix(redis.clone(), &format!("{}:", target.name()))?;
                 let in_flight = config.concurrency * batch;
-                let measured = resp::try_publishes(target.server()?, payload_bytes, in_flight, batch);
+                let measured = resp::publishes(target.server()?, payload_bytes, in_flight, batch);
                 self.measure(topics, &bus, servers::ceiling_or_note(measured))
             }
             #[cfg(feature = "kafka")]

@@ -60,11 +60,11 @@ fn random_order(setup: &Setup, index: u64) -> Command {
 
 /// Measures bare `PUBLISH` commands. `None` if that fails, as it does if the server needs TLS.
 pub(crate) fn redis(server: &backends::Config, traders: u32) -> Option<Ceiling> {
-    /// Makes `resp::try_publishes` count single messages.
+    /// Makes `resp::publishes` count single messages.
     const BATCH: usize = 1;
 
     let orders = orders_per_message(traders);
-    let measured = resp::try_publishes(server, orders * ORDER_LEN, MESSAGES_IN_FLIGHT, BATCH);
+    let measured = resp::publishes(server, orders * ORDER_LEN, MESSAGES_IN_FLIGHT, BATCH);
     let messages = binkit::servers::ceiling_or_note(measured)?;
     Some(in_orders(&messages, orders))
 }

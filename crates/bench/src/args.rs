@@ -18,7 +18,9 @@ use crate::{
     Progress, Report, Run, Shape, Threshold, Workload, backend_flag, calibrate,
     completed::is_other_unit,
     disk,
-    format::{describe_ambiguity, parse_count, parse_duration, quantity, seconds, without_credentials},
+    format::{
+        describe_ambiguity, parse_count, parse_duration, parse_share, quantity, seconds, without_credentials,
+    },
     go_flags, help, interrupt,
     process::Machine,
     run, runner,
@@ -138,22 +140,6 @@ impl RunArgs {
         } else {
             Ok(())
         }
-    }
-
-    /// Refuses `--json`, `--report`, `--hgrm` and `--fail-on`, for a `mode` that writes no report, such as
-    /// `--fleet`.
-    ///
-    /// # Errors
-    ///
-    /// One line for the user, which names `mode` and the first of these flags that is given.
-    pub fn refuse_report_flags(&self, mode: &str) -> Result<(), String> {
-        let flag = match self.output.files().next() {
-            Some((flag, _)) => flag,
-            None if self.fail_on.is_empty() => return Ok(()),
-            None => "--fail-on",
-        };
-
-        Err(format!("{mode} writes no report, so {flag} has no effect"))
     }
 
     /// The configuration of the run. `virtual_clock` is the result of [`RunArgs::virtual_clock`].
@@ -503,11 +489,6 @@ fn parse_rate(text: &str) -> Result<f64, String> {
             "{text:?} is not a rate from 0.001 to 1,000,000,000 a second"
         ))
     }
-}
-
-fn parse_share(text: &str) -> Result<f64, String> {
-    let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
-    share.ok_or_else(|| format!("{text:?} is not a share from 0 to 1"))
 }
 
 #[test]

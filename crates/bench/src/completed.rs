@@ -53,19 +53,8 @@ impl Completion {
         }
     }
 
-    /// Sets the latency to the effect. It counts from the due time in an open loop, and otherwise from the
-    /// start of the call.
-    #[must_use]
-    pub fn with_latency(self, latency: Option<Latency>) -> Self {
-        Self {
-            latency,
-            histogram: None,
-            ..self
-        }
-    }
-
-    /// Like [`with_latency`](Self::with_latency), but takes the times that `stage` has recorded, so that the
-    /// short report can draw their histogram.
+    /// Sets the latency to the effect, from the times that `stage` has recorded. It counts from the due time in an
+    /// open loop, and otherwise from the start of the call.
     #[must_use]
     pub fn with_latency_of(self, stage: &Stage) -> Self {
         let histogram = stage.merged();

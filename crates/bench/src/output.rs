@@ -105,26 +105,11 @@ impl Output {
     ///
     /// Returns the first error of printing or of writing a file; the latter names the file.
     pub fn write_extended(&self, report: &ExtendedReport, run: &Run) -> Result<(), BoxError> {
-        self.write_with_page(report, run, |page| page)
+        self.write_with_text(report, run, &format!("{report}\n"), |page| page)
     }
 
-    /// Like [`write_extended`](Self::write_extended), but `edit_page` changes the HTML page before it is
-    /// written.
-    ///
-    /// # Errors
-    ///
-    /// As for [`write_extended`](Self::write_extended).
-    pub fn write_with_page(
-        &self,
-        report: &ExtendedReport,
-        run: &Run,
-        edit_page: impl FnOnce(String) -> String,
-    ) -> Result<(), BoxError> {
-        self.write_with_text(report, run, &format!("{report}\n"), edit_page)
-    }
-
-    /// Like [`write_with_page`](Self::write_with_page), but prints `text` in place of the report. Pass the
-    /// result of [`ExtendedReport::short_text`], for example.
+    /// Like [`write_extended`](Self::write_extended), but prints `text` in place of the report, and `edit_page`
+    /// changes the HTML page before it is written. Pass the result of [`ExtendedReport::short_text`], for example.
     ///
     /// # Errors
     ///

@@ -21,27 +21,13 @@ const MAX_IN_FLIGHT: usize = 10_000;
 /// The prefix of the key or channel that is used.
 const NAME_PREFIX: &str = "bench-bare";
 
-/// Measures `GET` of a value of `payload` bytes on the first server of `url` for half a second, with
-/// `in_flight` requests at once. An operation counts `batch` requests. Returns `None` if that fails;
-/// [`try_gets`] says why.
-#[must_use]
-pub fn gets(url: &str, payload: usize, in_flight: usize, batch: usize) -> Option<Ceiling> {
-    try_gets(&Config::parse(url).ok()?, payload, in_flight, batch).ok()
-}
-
-/// Measures `PUBLISH` without subscribers, or `SPUBLISH` in a cluster. The arguments and the result are those
-/// of [`gets`].
-#[must_use]
-pub fn publishes(url: &str, payload: usize, in_flight: usize, batch: usize) -> Option<Ceiling> {
-    try_publishes(&Config::parse(url).ok()?, payload, in_flight, batch).ok()
-}
-
-/// Like [`gets`], for a URL that is parsed already.
+/// Measures `GET` of a value of `payload` bytes on the first server of `config` for half a second, with
+/// `in_flight` requests at once. An operation counts `batch` requests.
 ///
 /// # Errors
 ///
 /// If the server is not reached by plain TCP, or refuses the login or a command.
-pub fn try_gets(config: &Config, payload: usize, in_flight: usize, batch: usize) -> io::Result<Ceiling> {
+pub fn gets(config: &Config, payload: usize, in_flight: usize, batch: usize) -> io::Result<Ceiling> {
     let server = Server::first_in(config)?;
     let mut connection = Connection::open(&server.address, login(config))?;
 
@@ -62,12 +48,13 @@ pub fn try_gets(config: &Config, payload: usize, in_flight: usize, batch: usize)
     })
 }
 
-/// Like [`publishes`], for a URL that is parsed already.
+/// Measures `PUBLISH` without subscribers, or `SPUBLISH` in a cluster. The arguments and the result are those
+/// of [`gets`].
 ///
 /// # Errors
 ///
-/// Those of [`try_gets`].
-pub fn try_publishes(config: &Config, payload: usize, in_flight: usize, batch: usize) -> io::Result<Ceiling> {
+/// Those of [`gets`].
+pub fn publishes(config: &Config, payload: usize, in_flight: usize, batch: usize) -> io::Result<Ceiling> {
     /// The reply is the number of subscribers that received the message.
     const REPLY: &str = ":0\r\n";
 

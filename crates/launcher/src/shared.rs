@@ -116,12 +116,6 @@ impl SharedServer {
         self.addresses
     }
 
-    /// The value of the setting by which the server is recognised.
-    #[must_use]
-    pub const fn mark(self) -> &'static str {
-        self.mark
-    }
-
     /// The name of the Compose file that starts the server.
     #[must_use]
     pub fn compose_file(self) -> String {

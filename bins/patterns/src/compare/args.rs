@@ -10,10 +10,7 @@ use std::{
 };
 
 use anyhow::Context;
-use bench::{
-    ExitStatus, Screen, Survives,
-    format::{parse_count, parse_duration},
-};
+use bench::{ExitStatus, Screen, Survives, format::parse_duration};
 use clap::value_parser;
 use tracekit::TraceArgs;
 
@@ -131,7 +128,7 @@ pub(super) struct Args {
     pub(super) slo: Option<Goal>,
 
     /// Number of requests in each run, like 250k or 10M
-    #[arg(short = 'n', long, value_name = "N", value_parser = positive_count)]
+    #[arg(short = 'n', long, value_name = "N", value_parser = binkit::positive)]
     pub(super) requests: Option<u64>,
 
     /// Length of each run, like 5s [default: 1.2s to 3s, so that a pattern takes about a minute; 3s to 5s
@@ -140,7 +137,7 @@ pub(super) struct Args {
     pub(super) duration: Option<Duration>,
 
     /// Number of workers in each run [default: depends on the backend]
-    #[arg(short = 'c', long, value_name = "N", value_parser = positive_count, conflicts_with = "trace")]
+    #[arg(short = 'c', long, value_name = "N", value_parser = binkit::positive, conflicts_with = "trace")]
     concurrency: Option<u64>,
 
     /// Time that each run works before it measures; 0s for none [default: a third of the run, up to 10s]
@@ -325,13 +322,6 @@ pub(super) fn help() -> String {
     }
 
     format!("{help}\n{EXAMPLES}\n{METHOD}\n\n{}", ExitStatus::HELP)
-}
-
-fn positive_count(text: &str) -> Result<u64, String> {
-    match parse_count(text)? {
-        0 => Err("the number must be at least 1".to_owned()),
-        count => Ok(count),
-    }
 }
 
 fn positive_duration(text: &str) -> Result<Duration, String> {

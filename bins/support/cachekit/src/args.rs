@@ -145,7 +145,7 @@ impl SizeArgs {
     /// Redis server, with one batch in flight for each of `concurrency` workers.
     #[must_use]
     pub fn ceiling(&self, server: &Config, concurrency: usize) -> Option<Ceiling> {
-        let measured = resp::try_gets(server, self.payload, concurrency * self.batch, self.batch);
+        let measured = resp::gets(server, self.payload, concurrency * self.batch, self.batch);
         binkit::servers::ceiling_or_note(measured)
     }
 

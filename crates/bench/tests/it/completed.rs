@@ -92,7 +92,7 @@ impl Workload for Outbox {
 
         let completion = Completion::new("sent letters", self.sent.load(Relaxed))
             .with_failed(self.lost)
-            .with_latency(waits.latency());
+            .with_latency_of(&waits);
         self.counts_effects.then_some(completion)
     }
 

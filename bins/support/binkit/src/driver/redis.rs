@@ -31,7 +31,7 @@ impl Driver for RedisDriver {
         const PAYLOAD: usize = 16;
 
         let in_flight = run.concurrency.saturating_mul(batch);
-        let measured = bench::resp::try_gets(target.server()?, PAYLOAD, in_flight, batch);
+        let measured = bench::resp::gets(target.server()?, PAYLOAD, in_flight, batch);
         Ok(servers::ceiling_or_note(measured))
     }
 }
