@@ -86,18 +86,7 @@ impl ClientOrders {
             return;
         };
 
-        trader_orders
-            .numbers_by_id
-            .insert(Arc::clone(&order.id), order.number);
-        if let Some(resting) = order.resting {
-            self.resting.insert(
-                (order.symbol, resting),
-                OrderKey {
-                    trader,
-                    number: order.number,
-                },
-            );
-        }
+        index(&order, trader, trader_orders, &mut self.resting);
 
         let number = order.number;
         trader_orders.by_number.insert(number, order);
@@ -246,19 +235,7 @@ impl ClientOrders {
                 return Err(DecodeError::Malformed);
             }
 
-            trader_orders
-                .numbers_by_id
-                .insert(Arc::clone(&order.id), order.number);
-
-            if let Some(resting) = order.resting {
-                self.resting.insert(
-                    (order.symbol, resting),
-                    OrderKey {
-                        trader,
-                        number: order.number,
-                    },
-                );
-            }
+            index(&order, trader, &mut trader_orders, &mut self.resting);
             orders.push((order.number, order));
         }
 
@@ -288,5 +265,19 @@ impl TraderOrders {
         {
             self.numbers_by_id.remove(&oldest.id);
         }
+    }
+}
+
+/// Lets `order` of `trader` be found by its id, and by its id in the book if it rests there.
+fn index(
+    order: &ClientOrder,
+    trader: u32,
+    trader_orders: &mut TraderOrders,
+    resting: &mut HashMap<(u32, OrderId), OrderKey>,
+) {
+    let number = order.number;
+    trader_orders.numbers_by_id.insert(Arc::clone(&order.id), number);
+    if let Some(id) = order.resting {
+        resting.insert((order.symbol, id), OrderKey { trader, number });
     }
 }
