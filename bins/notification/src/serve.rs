@@ -399,7 +399,7 @@ impl ServeArgs {
             let backend = backend.clone();
             move || check_health(center.clone(), backend.clone())
         };
-        server.serve(site.guarded(server.access()), health_check);
+        server.serve(site.router(server.access()), health_check);
 
         bench::print(&format!("http://{}\n", server.address()))?;
         if self.demo {

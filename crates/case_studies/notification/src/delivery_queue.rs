@@ -33,7 +33,7 @@ use crate::{
     notification::{Channel, Channels, Notification, Priority, RecipientId},
     priority_queue::{PriorityQueue, QueuedMessage},
     provider::OutgoingMessage,
-    queue::{Counts, Settings, State},
+    queue::{Counts, Settings, State, Status},
 };
 
 mod changes;
@@ -47,7 +47,7 @@ mod waiting;
 pub(crate) use changes::Change;
 use dead_letters::{DeadEntry, EvictedLetter};
 use entry::Handle;
-pub(crate) use entry::{Delivery, Entry, Progress, Report};
+pub(crate) use entry::{Delivery, Entry, Progress};
 use plans::DigestKey;
 use timers::{Timer, Timers};
 
@@ -85,7 +85,7 @@ pub(crate) struct DeliveryQueue {
     /// Dead letters that were dropped for newer ones, and have not been logged yet.
     evicted: Vec<EvictedLetter>,
     /// The last notifications that have ended, the oldest first.
-    history: VecDeque<Report>,
+    history: VecDeque<Status>,
     /// The ids of recurring notifications.
     recurring: BTreeSet<u64>,
     /// The ids of notifications that go by the time zone of their recipient.
@@ -345,27 +345,24 @@ impl DeliveryQueue {
     }
 
     /// What became of a notification so far. One that was merged into a digest shares the fate of the digest.
-    pub(crate) fn report(&self, id: u64) -> Option<Report> {
-        let digest_report = self
+    pub(crate) fn status(&self, id: u64) -> Option<Status> {
+        let digest_status = self
             .merged_into
             .get(&id)
-            .and_then(|digest_id| self.find_report(*digest_id));
-        let mut report = digest_report.or_else(|| self.find_report(id))?;
+            .and_then(|digest_id| self.find_status(*digest_id));
+        let mut status = digest_status.or_else(|| self.find_status(id))?;
 
-        // The report of a digest has the id of the digest, but the caller has asked for `id`.
-        report.status.id = id;
-        Some(report)
+        // The status of a digest has the id of the digest, but the caller has asked for `id`.
+        status.id = id;
+        Some(status)
     }
 
     /// Searches the notifications in progress, and then those that have ended.
-    fn find_report(&self, id: u64) -> Option<Report> {
+    fn find_status(&self, id: u64) -> Option<Status> {
         if let Some(&slot) = self.slots.get(&id) {
-            return Some(Report::new(id, &self.entries[slot as usize].deliveries));
+            return Some(Status::new(id, &self.entries[slot as usize].deliveries));
         }
-        self.history
-            .iter()
-            .rfind(|report| report.status.id == id)
-            .copied()
+        self.history.iter().rfind(|status| status.id == id).copied()
     }
 
     /// Handles up to `max` expired timers. Returns when the next one expires, which may be now.

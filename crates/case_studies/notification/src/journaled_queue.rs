@@ -376,13 +376,6 @@ impl<J: Journal> Queue for JournaledQueue<J> {
         Box::pin(self.change("settle", move |queue, now| queue.settle(now, batch, provider)))
     }
 
-    fn was_recorded(&self, id: u64) -> BoxFuture<'_, Result<[Option<bool>; 3]>> {
-        Box::pin(async move {
-            let report = self.read("status", |queue| queue.report(id))?;
-            Ok(report.map_or([None; 3], |report| report.was_recorded))
-        })
-    }
-
     fn change_zone(&self, recipient: RecipientId, old: Zone, new: Zone) -> BoxFuture<'_, Result<()>> {
         const OP: &str = "change zone";
 
@@ -413,7 +406,7 @@ impl<J: Journal> Queue for JournaledQueue<J> {
     }
 
     fn status(&self, id: u64) -> BoxFuture<'_, Result<Option<Status>>> {
-        Box::pin(async move { self.read("status", |queue| Some(queue.report(id)?.status)) })
+        Box::pin(async move { self.read("status", |queue| queue.status(id)) })
     }
 
     fn dead_letters(&self, max: usize) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {
@@ -487,10 +480,6 @@ macro_rules! delegate_queue {
 
             fn settle(&self, batch: Vec<Settled>, provider: ProviderKind) -> BoxFuture<'_, Result<()>> {
                 self.0.settle(batch, provider)
-            }
-
-            fn was_recorded(&self, id: u64) -> BoxFuture<'_, Result<[Option<bool>; 3]>> {
-                self.0.was_recorded(id)
             }
 
             fn change_zone(&self, recipient: RecipientId, old: Zone, new: Zone) -> BoxFuture<'_, Result<()>> {

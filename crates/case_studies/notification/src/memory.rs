@@ -164,14 +164,6 @@ impl Queue for Memory {
         Box::pin(async { Ok(()) })
     }
 
-    /// For each of the three channels, whether the message was only recorded; `None` if that is unknown.
-    fn was_recorded(&self, id: u64) -> BoxFuture<'_, Result<[Option<bool>; 3]>> {
-        Box::pin(async move {
-            let report = self.queue.with(|queue, _| queue.report(id));
-            Ok(report.map_or([None; 3], |report| report.was_recorded))
-        })
-    }
-
     fn change_zone(&self, recipient: RecipientId, old: Zone, new: Zone) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.queue.with(|queue, _| queue.change_zone(recipient, old, new));
@@ -195,10 +187,7 @@ impl Queue for Memory {
     }
 
     fn status(&self, id: u64) -> BoxFuture<'_, Result<Option<Status>>> {
-        Box::pin(async move {
-            let report = self.queue.with(|queue, _| queue.report(id));
-            Ok(report.map(|report| report.status))
-        })
+        Box::pin(async move { Ok(self.queue.with(|queue, _| queue.status(id))) })
     }
 
     fn dead_letters(&self, max: usize) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {

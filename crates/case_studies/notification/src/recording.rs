@@ -226,10 +226,4 @@ impl Faults {
     pub const fn seeded(self, seed: u64) -> Self {
         Self { seed, ..self }
     }
-
-    /// The expected share of attempts that are made again, from 0 to 1.
-    #[must_use]
-    pub fn retried(self) -> f64 {
-        f64::from(self.later + self.unknown + self.hang) / 1e6
-    }
 }

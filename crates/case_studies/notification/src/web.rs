@@ -14,9 +14,8 @@
 //! | `GET /`, `/events` | the page, and its live data | read |
 //! | `GET /health`, `/openapi.json` | whether the queue responds; the description of this interface as OpenAPI 3.1 | |
 //!
-//! [`Site::guarded`] checks the roles of tokens. [`Site::router`] has no users: it is meant for a trusted
-//! network, or behind a proxy that checks permissions. Only the links to unsubscribe are meant for the
-//! public.
+//! [`Site::router`] checks the roles of tokens. Without tokens, the service is meant for a trusted network, or
+//! behind a proxy that checks permissions. Only the links to unsubscribe are meant for the public.
 //!
 //! Errors are `application/problem+json` (RFC 9457). Their member `error` has the same text as `detail`.
 
@@ -24,9 +23,9 @@ use std::sync::Arc;
 
 use axum::{
     Router,
-    extract::{DefaultBodyLimit, Request, State},
+    extract::{DefaultBodyLimit, State},
     http::{HeaderMap, StatusCode, header},
-    middleware::{Next, from_fn, map_response},
+    middleware::map_response,
     response::{IntoResponse, Response},
     routing::{get, post, put},
 };
@@ -35,7 +34,6 @@ use service::{
     Access, Role,
     openapi::refuse_misleading_parameters,
     page::{FOLLOW, LOGOUT},
-    request::is_reading,
 };
 
 use crate::{center::Center, link::Links, template::Templates};
@@ -68,13 +66,15 @@ const MAX_BODY_BYTES: usize = 64 << 10;
 /// # async fn example(center: notification::Center) -> Result<(), Box<dyn std::error::Error>> {
 /// use std::sync::Arc;
 /// use notification::{Links, Templates, web::Site};
+/// use service::{Access, PublicUrl};
 ///
 /// let site = Site {
 ///     center,
 ///     templates: Arc::new(Templates::new([])?),
 ///     links: Links::new("http://127.0.0.1:8090", Links::new_secret()?),
 /// };
-/// axum::serve(tokio::net::TcpListener::bind("127.0.0.1:8090").await?, site.router()).await?;
+/// let access = Access::new(PublicUrl::parse("http://127.0.0.1:8090")?, "notifications");
+/// axum::serve(tokio::net::TcpListener::bind("127.0.0.1:8090").await?, site.router(&access)).await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -89,20 +89,11 @@ pub struct Site {
 }
 
 impl Site {
-    /// The routes of the service, which anyone who reaches them may use. Needs a Tokio runtime, where a task
-    /// updates the page until the routes are dropped.
-    pub fn router(self) -> Router {
-        self.routes(None)
-    }
-
     /// The routes of the service for those whom `access` permits, and the pages `/login` and `/logout`. The
-    /// table above says which role a request needs. Needs a Tokio runtime.
-    pub fn guarded(self, access: &Access) -> Router {
-        self.routes(Some(access)).merge(access.login("Notifications"))
-    }
-
-    fn routes(self, access: Option<&Access>) -> Router {
-        let app = AppState::new(self.center, self.templates, self.links, access.cloned());
+    /// table above says which role a request needs. Needs a Tokio runtime, where a task updates the page until the
+    /// routes are dropped.
+    pub fn router(self, access: &Access) -> Router {
+        let app = AppState::new(self.center, self.templates, self.links, access.clone());
         // This task updates the live data. Its reference is weak, so it ends when the routes are dropped.
         tokio::spawn(feed::publish_until_dropped(
             Arc::downgrade(&app.center),
@@ -134,6 +125,8 @@ impl Site {
             .route("/dead-letters", get(notifications::dead_letters))
             .route("/dead-letters/{id}/{channel}", post(notifications::send_again));
 
+        let protect =
+            |routes, read, write| access.guard(refuse_misleading_parameters(routes, OPENAPI), read, write);
         Router::new()
             .route("/health", get(health))
             .route("/openapi.json", get(openapi))
@@ -141,56 +134,20 @@ impl Site {
                 "/unsubscribe/{token}",
                 get(unsubscribe::confirm).post(unsubscribe::opt_out),
             )
-            .merge(protect(for_senders, access, Role::Read, Role::Write))
-            .merge(protect(for_operators, access, Role::Operate, Role::Operate))
+            .merge(protect(for_senders, Role::Read, Role::Write))
+            .merge(protect(for_operators, Role::Operate, Role::Operate))
             .fallback(async || json::not_found("page"))
             .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
             .layer(map_response(json::as_problem))
             .with_state(app)
+            .merge(access.login("Notifications"))
     }
-}
-
-/// Lets `routes` demand one role for reading and one for writing, and refuse misleading parameters.
-fn protect(routes: Router<AppState>, access: Option<&Access>, read: Role, write: Role) -> Router<AppState> {
-    let routes = refuse_misleading_parameters(routes, OPENAPI);
-    match access {
-        Some(access) => access.guard(routes, read, write),
-        None => routes.layer(from_fn(refuse_cross_site_changes)),
-    }
-}
-
-/// Refuses changes that a page of another site asks a browser for.
-async fn refuse_cross_site_changes(request: Request, next: Next) -> Response {
-    if is_cross_site(&request) && !is_reading(request.method()) {
-        return json::error(
-            StatusCode::FORBIDDEN,
-            "cross-site requests are not allowed to make changes",
-        );
-    }
-    next.run(request).await
-}
-
-fn is_cross_site(request: &Request) -> bool {
-    let header = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok());
-
-    // `none` stands for a request that the user has made, as by a bookmark.
-    if let Some(site) = header("sec-fetch-site") {
-        return !matches!(site, "same-origin" | "none");
-    }
-
-    // Older browsers send only `Origin`, and other clients neither header.
-    let Some(origin) = header("origin") else {
-        return false;
-    };
-    let origin_host = origin.split_once("://").map(|(_, host)| host);
-    origin_host != header("host")
 }
 
 async fn page(State(app): State<AppState>, headers: HeaderMap) -> Response {
-    let permissions =
-        json!({ "write": app.may(&headers, Role::Write), "operate": app.may(&headers, Role::Operate) });
+    let permissions = json!({ "write": app.access.may(&headers, Role::Write), "operate": app.access.may(&headers, Role::Operate) });
     let page = include_str!("web/page.html")
-        .replace("{{logout}}", if app.has_tokens() { LOGOUT } else { "" })
+        .replace("{{logout}}", if app.access.is_open() { "" } else { LOGOUT })
         .replace("{{may}}", &permissions.to_string());
 
     // `FOLLOW` is the script that follows the live data.
@@ -199,7 +156,7 @@ async fn page(State(app): State<AppState>, headers: HeaderMap) -> Response {
 
 /// The live data of the page. Only operators get the dead letters.
 async fn events(State(app): State<AppState>, headers: HeaderMap) -> Response {
-    app.feeds.events(app.may(&headers, Role::Operate))
+    app.feeds.events(app.access.may(&headers, Role::Operate))
 }
 
 async fn openapi() -> Response {

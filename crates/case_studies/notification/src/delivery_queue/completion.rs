@@ -13,10 +13,10 @@
 
 use clock::Time;
 
-use super::{Change, Delivery, DeliveryQueue, Handle, Report, Timer, plans};
+use super::{Change, Delivery, DeliveryQueue, Handle, Timer, plans};
 use crate::{
     notification::{Channel, Channels},
-    queue::{DropReason, ProviderKind, Settled, State, Verdict},
+    queue::{DropReason, ProviderKind, Settled, State, Status, Verdict},
 };
 
 impl DeliveryQueue {
@@ -237,7 +237,7 @@ impl DeliveryQueue {
         } else {
             let progress = entry.progress();
             self.journal_change(|| Change::Completed { id, progress });
-            self.remember(Report::new(id, &progress.deliveries));
+            self.remember(Status::new(id, &progress.deliveries));
         }
 
         self.release_slot(slot);
@@ -249,17 +249,17 @@ impl DeliveryQueue {
         if let Some(digest) = plans::merged_into(deliveries) {
             self.merged_into.insert(id, digest);
         }
-        self.remember(Report::new(id, deliveries));
+        self.remember(Status::new(id, deliveries));
     }
 
     /// Adds a status to the history, and forgets the oldest ones beyond the limit.
-    fn remember(&mut self, report: Report) {
-        self.history.push_back(report);
+    fn remember(&mut self, status: Status) {
+        self.history.push_back(status);
 
         while self.history.len() > self.settings.remembered
             && let Some(oldest) = self.history.pop_front()
         {
-            let id = oldest.status.id;
+            let id = oldest.id;
             self.merged_into.remove(&id);
             self.journal_change(|| Change::Forgotten { id });
         }

@@ -70,14 +70,6 @@ pub(crate) struct Progress {
     pub(crate) deliveries: [Delivery; 3],
 }
 
-/// What callers can learn about a notification, also for a while after it has ended.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Report {
-    pub(crate) status: Status,
-    /// [`Delivery::was_recorded`], by channel.
-    pub(crate) was_recorded: [Option<bool>; 3],
-}
-
 /// Finds the entry of a message that a worker has taken. The generation shows whether the slot was reused.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Handle {
@@ -246,14 +238,12 @@ impl Delivery {
     }
 }
 
-impl Report {
+impl Status {
     pub(super) fn new(id: u64, deliveries: &[Delivery; 3]) -> Self {
         Self {
-            status: Status {
-                id,
-                states: deliveries.map(|delivery| delivery.state),
-                attempts: deliveries.map(|delivery| delivery.attempts),
-            },
+            id,
+            states: deliveries.map(|delivery| delivery.state),
+            attempts: deliveries.map(|delivery| delivery.attempts),
             was_recorded: deliveries.map(|delivery| delivery.was_recorded),
         }
     }

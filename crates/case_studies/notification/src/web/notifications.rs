@@ -100,7 +100,6 @@ pub(super) async fn status(State(app): State<AppState>, Path(id): Path<u64>) -> 
     let Some(status) = app.center.queue().status(id).await? else {
         return Ok(json::not_found("notification"));
     };
-    let was_recorded = app.center.queue().was_recorded(id).await?;
 
     let mut channels = Map::new();
     for channel in Channel::ALL {
@@ -118,7 +117,7 @@ pub(super) async fn status(State(app): State<AppState>, Path(id): Path<u64>) -> 
 
         // "Recorded" means that no server was configured, so the message reached nobody. That may have
         // changed since it left, so the current configuration counts only if the queue does not know.
-        if was_recorded[index].unwrap_or_else(|| app.center.is_recording(channel)) {
+        if status.was_recorded[index].unwrap_or_else(|| app.center.is_recording(channel)) {
             described["recorded"] = true.into();
         }
         channels.insert(channel.to_string(), described);

@@ -101,7 +101,7 @@ pub(super) async fn put(
 
     // The whole request is checked before the recipient is added or changed.
     let profile = details.into_profile(&current_profile(recipients, &name))?;
-    if !changes.is_empty() && !app.may(&headers, Role::Operate) {
+    if !changes.is_empty() && !app.access.may(&headers, Role::Operate) {
         let text = "changing opt-outs needs a token with the role operate";
         return Ok(json::error(StatusCode::FORBIDDEN, text));
     }

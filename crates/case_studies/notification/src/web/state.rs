@@ -2,15 +2,9 @@
 
 use std::sync::Arc;
 
-use axum::{
-    http::{HeaderMap, header},
-    response::{Html, IntoResponse, Response},
-};
+use axum::response::Response;
 use backends::Result;
-use service::{
-    Access, Role,
-    page::{document, document_at},
-};
+use service::{Access, response::html};
 use tokio::sync::RwLock;
 
 use super::{contact::new_recipient, feed::Feeds};
@@ -28,24 +22,18 @@ pub(super) struct AppState {
     /// Written while a recipient moves to another time zone, and read while a notification with local times
     /// is accepted. So none is left behind in the old zone.
     pub(super) zone_lock: Arc<RwLock<()>>,
-    /// `None` for a service without users.
-    access: Option<Arc<Access>>,
+    pub(super) access: Arc<Access>,
 }
 
 impl AppState {
-    pub(super) fn new(
-        center: Center,
-        templates: Arc<Templates>,
-        links: Links,
-        access: Option<Access>,
-    ) -> Self {
+    pub(super) fn new(center: Center, templates: Arc<Templates>, links: Links, access: Access) -> Self {
         Self {
             center: Arc::new(center),
             templates,
             links: Arc::new(links),
             feeds: Feeds::default(),
             zone_lock: Arc::default(),
-            access: access.map(Arc::new),
+            access: Arc::new(access),
         }
     }
 
@@ -65,34 +53,12 @@ impl AppState {
             .await
     }
 
-    pub(super) fn has_tokens(&self) -> bool {
-        self.access.as_ref().is_some_and(|access| !access.is_open())
-    }
-
-    /// Whether the sender of a request with these headers has `role`.
-    pub(super) fn may(&self, headers: &HeaderMap, role: Role) -> bool {
-        self.access
-            .as_ref()
-            .is_none_or(|access| access.may(headers, role))
-    }
-
     /// A page. `title` is text, `body` is HTML.
     pub(super) fn html(&self, title: &str, body: &str) -> Response {
         const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
                               img-src data:; connect-src 'self'; form-action 'self'; base-uri 'self'; \
                               frame-ancestors 'none'";
 
-        let page = match &self.access {
-            Some(access) => document_at(access.public_url(), title, body),
-            None => document(title, body),
-        };
-
-        // What a page shows depends on the roles of its viewer, so no cache may keep it.
-        let headers = [
-            (header::CONTENT_SECURITY_POLICY, POLICY),
-            (header::REFERRER_POLICY, "same-origin"),
-            (header::CACHE_CONTROL, "no-store"),
-        ];
-        (headers, Html(page)).into_response()
+        html(self.access.public_url(), POLICY, title, body)
     }
 }

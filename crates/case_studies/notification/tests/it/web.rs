@@ -31,10 +31,11 @@ struct Service {
 }
 
 async fn serve(provider: Arc<dyn Provider>) -> Service {
-    serve_as(provider, Site::router).await
+    serve_as(provider, |site, open| site.router(&open)).await
 }
 
-async fn serve_as(provider: Arc<dyn Provider>, router: impl FnOnce(Site) -> Router) -> Service {
+/// `router` also gets an `Access` without tokens for the address of the service.
+async fn serve_as(provider: Arc<dyn Provider>, router: impl FnOnce(Site, Access) -> Router) -> Service {
     let clock = noon();
     let center = Center::builder(recipients())
         .queue(Arc::new(Memory::with(
@@ -56,7 +57,8 @@ async fn serve_as(provider: Arc<dyn Provider>, router: impl FnOnce(Site) -> Rout
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let router = router(site);
+    let public_url = PublicUrl::parse(&format!("http://{address}")).unwrap();
+    let router = router(site, Access::new(public_url, "notifications"));
     tokio::spawn(async { axum::serve(listener, router).await.unwrap() });
 
     Service {
@@ -340,7 +342,7 @@ async fn a_page_that_is_gone_keeps_no_center() {
         links: Links::new("", [1; 32]),
     };
 
-    drop(site.router());
+    drop(site.router(&access(TOKENS)));
     until("the workers have ended", || Arc::strong_count(&provider) == 1).await;
 }
 
@@ -528,7 +530,7 @@ fn access(tokens: &str) -> Access {
 
 #[tokio::test]
 async fn a_token_may_do_what_its_roles_say() {
-    let service = serve_as(sends(), |site| site.guarded(&access(TOKENS))).await;
+    let service = serve_as(sends(), |site, _| site.router(&access(TOKENS))).await;
     let ada = service.center.recipients().find_or_add("ada").await.unwrap();
     let link = service.links.unsubscribe(ada, 0, Email);
     let news = "/people/ada/opt-outs/news/sms";
@@ -591,7 +593,7 @@ async fn a_token_may_do_what_its_roles_say() {
 #[tokio::test]
 async fn dead_letters_are_shown_to_operators_alone() {
     let tokens = "page read-read-read-read read\nann all-all-all-all-all";
-    let service = serve_as(sends(), |site| site.guarded(&access(tokens))).await;
+    let service = serve_as(sends(), |site, _| site.router(&access(tokens))).await;
 
     for (token, expected) in [
         ("read-read-read-read", json!(null)),

@@ -60,7 +60,7 @@ fn start(provider: Option<Arc<dyn Provider>>) -> Result<String, Failed> {
     let address = serve(|address| {
         let public = PublicUrl::parse(&format!("{address}/news")).unwrap();
         let tokens = Tokens::parse("ann all-all-all-all-all\nrob read-read-read-read read").unwrap();
-        let site = site.guarded(&Access::new(public, "notifications").tokens(tokens));
+        let site = site.router(&Access::new(public, "notifications").tokens(tokens));
 
         // As the server of a service does.
         Router::new().fallback(async move |mut request: Request| {

@@ -485,7 +485,7 @@ async fn what_was_only_recorded_stays_so(place: &Place) {
 
     let after = open(place, &clock).await;
     assert_eq!(
-        after.was_recorded(id).await.unwrap(),
+        after.status(id).await.unwrap().unwrap().was_recorded,
         [Some(true), Some(false), Some(true)]
     );
 }

@@ -160,10 +160,6 @@ impl Queue for SlowQueue {
         self.memory.set_waiting(message, is_waiting)
     }
 
-    fn was_recorded(&self, id: u64) -> BoxFuture<'_, Result<[Option<bool>; 3]>> {
-        self.memory.was_recorded(id)
-    }
-
     fn change_zone(&self, recipient: RecipientId, old: Zone, new: Zone) -> BoxFuture<'_, Result<()>> {
         self.memory.change_zone(recipient, old, new)
     }

@@ -335,9 +335,9 @@ async fn numbers_keep_their_digits_and_a_digest_its_html() {
     };
     let templates = Templates::new([order]).unwrap();
     let provider = sends();
-    let service = serve_as(provider.clone(), |mut site| {
+    let service = serve_as(provider.clone(), |mut site, open| {
         site.templates = templates.clone().into();
-        site.router()
+        site.router(&open)
     })
     .await;
 
