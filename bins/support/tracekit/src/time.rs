@@ -228,7 +228,7 @@ impl TimeFormat {
             // A date alone would put all requests of a day at its midnight.
             Self::Date(..) if !text.contains([':', 'T']) => None,
             Self::Date(_, format) => {
-                let time = format.read(text, &TimeZone::UTC).ok()?;
+                let time = format.read(text).ok()?;
                 Time::new(time.timestamp(), time.offset())
             }
             Self::Pattern(pattern) => {

@@ -55,20 +55,11 @@ pub fn refuse_misleading_parameters<S>(router: Router<S>, description: &str) -> 
 where
     S: Clone + Send + Sync + 'static,
 {
-    add_check(router, description, Strictness::Misleading)
-}
-
-/// Like [`refuse_misleading_parameters`], but refuses every unknown parameter of a write, and every repeated
-/// one.
-///
-/// # Panics
-///
-/// Panics if `description` is not JSON, or if `router` has no routes.
-pub fn refuse_unknown_parameters<S>(router: Router<S>, description: &str) -> Router<S>
-where
-    S: Clone + Send + Sync + 'static,
-{
-    add_check(router, description, Strictness::All)
+    let description = serde_json::from_str(description).expect("an OpenAPI description is JSON");
+    let rules = Rules {
+        operations: operations(&description),
+    };
+    router.route_layer(from_fn_with_state(Arc::new(rules), check))
 }
 
 /// Whether the parameter `given` was probably meant as `known`. The two may differ in case, punctuation and a
@@ -107,28 +98,8 @@ fn stem(name: &str) -> String {
     stem.trim_end_matches('s').to_owned()
 }
 
-fn add_check<S>(router: Router<S>, description: &str, strictness: Strictness) -> Router<S>
-where
-    S: Clone + Send + Sync + 'static,
-{
-    let description = serde_json::from_str(description).expect("an OpenAPI description is JSON");
-    let rules = Rules {
-        operations: operations(&description),
-        strictness,
-    };
-    router.route_layer(from_fn_with_state(Arc::new(rules), check))
-}
-
-/// Which unknown parameters are refused.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Strictness {
-    Misleading,
-    All,
-}
-
 struct Rules {
     operations: Vec<Operation>,
-    strictness: Strictness,
 }
 
 /// A method on a path, as the description has it.
@@ -265,9 +236,7 @@ impl Rules {
             None => (&[][..], &[][..]),
         };
 
-        let refuses_all = self.strictness == Strictness::All
-            || method == Method::DELETE
-            || operation.is_some_and(|operation| operation.is_strict);
+        let refuses_all = method == Method::DELETE || operation.is_some_and(|operation| operation.is_strict);
         let member_stems: Vec<String> = body_members.iter().map(|member| stem(member)).collect();
         let neighbour_stems: Vec<String> = self
             .parameters_near(path)
@@ -289,7 +258,7 @@ impl Rules {
 
             match seen.iter().find(|(earlier, _)| *earlier == name) {
                 None => seen.push((name, value)),
-                Some((_, earlier)) if *earlier == value && self.strictness == Strictness::Misleading => {}
+                Some((_, earlier)) if *earlier == value => {}
                 Some(_) => {
                     return Err(Problem::bad_request(format!(
                         "the parameter {name} is given twice"

@@ -153,13 +153,6 @@ impl From<Error> for Problem {
 }
 
 #[cfg(feature = "table")]
-impl From<crate::table::LineError> for Problem {
-    fn from(error: crate::table::LineError) -> Self {
-        Self::bad_request(error.to_string())
-    }
-}
-
-#[cfg(feature = "table")]
 impl From<crate::table::Errors> for Problem {
     fn from(errors: crate::table::Errors) -> Self {
         Self::bad_request(errors.to_string())

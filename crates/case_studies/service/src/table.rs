@@ -13,12 +13,12 @@
 //! the same thing, the error lists the [`ColumnChoice`] for each of them.
 //!
 //! ```
-//! use service::table::{Column, Table};
+//! use service::table::{Column, ColumnChoice, Table};
 //!
 //! const COLUMNS: &[Column] = &[Column::new("id", &["player"]), Column::new("points", &["score"])];
 //!
-//! let table = Table::read(b"Results of May\n\nScore;Player;Level\n1.204;ann;7\n", COLUMNS)?;
-//! table.require(&["id", "points"])?;
+//! let file = b"Results of May\n\nScore;Player;Level\n1.204;ann;7\n";
+//! let table = Table::read(file, COLUMNS, &ColumnChoice::default())?;
 //! assert_eq!(table.ignored(), ["Level"]);
 //!
 //! for row in table.rows() {
@@ -45,7 +45,7 @@ mod writer;
 pub use choice::ColumnChoice;
 pub use column::Column;
 pub use error::{Errors, LineError};
-pub use number::{Decimal, DecimalMark};
+pub use number::Decimal;
 pub use reader::{Row, Table};
 pub use time::DateOrder;
 pub use writer::Writer;

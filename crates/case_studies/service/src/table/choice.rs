@@ -14,7 +14,7 @@ use crate::quote;
 /// const COLUMNS: &[Column] = &[Column::new("id", &["team"]), Column::new("points", &[])];
 ///
 /// let choice = ColumnChoice::parse("id:Driver", &["id", "points"])?;
-/// let table = Table::read_with_choice(b"Driver,Team,Points\nAnn,Red,30\n", COLUMNS, &choice)?;
+/// let table = Table::read(b"Driver,Team,Points\nAnn,Red,30\n", COLUMNS, &choice)?;
 /// assert_eq!(table.ignored(), ["Team"]);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```

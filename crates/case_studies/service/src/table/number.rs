@@ -15,7 +15,7 @@ const MAX_DIGITS: u32 = 38;
 
 /// The character between the whole part of a number and its fraction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DecimalMark {
+enum DecimalMark {
     /// `1,234.5`
     Point,
     /// `1.234,5`
@@ -86,18 +86,9 @@ pub(super) struct NumberFormat {
     has_other_ending: bool,
     /// Whether commas separate the cells. Programs that write a decimal comma use another separator.
     is_comma_separated: bool,
-    /// The mark that the user has named.
-    declared: Option<DecimalMark>,
 }
 
 impl NumberFormat {
-    pub(super) fn declared(mark: DecimalMark) -> Self {
-        Self {
-            declared: Some(mark),
-            ..Self::default()
-        }
-    }
-
     /// Collects the evidence from all cells of a column. `separator` is the character between cells in the
     /// file.
     pub(super) fn detect(cells: impl Iterator<Item = String>, separator: u8) -> Self {
@@ -117,12 +108,6 @@ impl NumberFormat {
         }
 
         format
-    }
-
-    /// Reads a cell of a column whose numbers may have fractions.
-    pub(super) fn decimal(self, cell: &str) -> Result<Decimal, String> {
-        // A comma-separated file has no decimal commas, so the point is the fallback there.
-        self.read(cell, self.is_comma_separated.then_some(DecimalMark::Point))
     }
 
     /// Reads a cell of a column whose numbers have at most `max_decimals`.
@@ -173,8 +158,8 @@ impl NumberFormat {
         }
     }
 
-    /// Reads a cell. If it has two readings, the declared mark decides, or else the other cells of the
-    /// column, or else `fallback`. Without any of these, the cell is an error.
+    /// Reads a cell. If it has two readings, the other cells of the column decide, or else `fallback`.
+    /// Without either, the cell is an error.
     fn read(self, cell: &str, fallback: Option<DecimalMark>) -> Result<Decimal, String> {
         let not_a_number = || format!("{} is not a number like 1234 or 1234.5", quote(cell));
         if is_rounded_by_spreadsheet(cell) {
@@ -182,9 +167,6 @@ impl NumberFormat {
                 "{} has lost digits; format the column as a number, and save the file again",
                 quote(cell)
             ));
-        }
-        if let Some(mark) = self.declared {
-            return parse(cell, mark).ok_or_else(not_a_number);
         }
 
         let with_point = parse(cell, DecimalMark::Point);

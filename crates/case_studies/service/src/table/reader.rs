@@ -5,10 +5,10 @@
 
 use std::{borrow::Cow, collections::BTreeMap, fmt, sync::OnceLock};
 
-use jiff::{Timestamp, tz::TimeZone};
+use jiff::Timestamp;
 
 use super::{
-    Column, ColumnChoice, DateOrder, Decimal, DecimalMark, LineError,
+    Column, ColumnChoice, DateOrder, Decimal, LineError,
     column::{KnownLabels, is_same_label, match_header},
     encoding, formula, layout,
     number::NumberFormat,
@@ -36,10 +36,8 @@ pub struct Table<'a> {
     formats: Vec<Formats>,
     /// The names of the columns by their positions. A sheet may have thousands of other columns, which are ignored.
     names: BTreeMap<usize, &'static str>,
-    /// This and `decimal_mark` replace the detected formats if the caller has set them.
+    /// Replaces the detected formats of dates if the caller has set it.
     date_order: Option<DateOrder>,
-    decimal_mark: Option<DecimalMark>,
-    time_zone: TimeZone,
 }
 
 /// The row with the labels.
@@ -67,29 +65,17 @@ struct Formats {
 }
 
 impl<'a> Table<'a> {
-    /// Decodes a file, finds its separator and its header, and matches the header to `columns`.
+    /// Decodes a file, finds its separator and its header, and matches the header to `columns`. The columns in
+    /// `choice` get their names whatever their labels are.
     ///
     /// If no row near the top has a label of `columns`, the table has no header, and no column has a name
     /// until the caller [assigns](Self::assign) one.
     ///
     /// # Errors
     ///
-    /// Fails if the file is empty or not text, has a stray quotation mark, has the same label twice, or has
-    /// rows of the table above its header.
-    pub fn read(file: &'a [u8], columns: &[Column]) -> Result<Self, LineError> {
-        Self::read_with_choice(file, columns, &ColumnChoice::default())
-    }
-
-    /// Like [`read`](Self::read), but the columns in `choice` get their names whatever their labels are.
-    ///
-    /// # Errors
-    ///
-    /// Those of `read`. Also fails if the file lacks a chosen column.
-    pub fn read_with_choice(
-        file: &'a [u8],
-        columns: &[Column],
-        choice: &ColumnChoice,
-    ) -> Result<Self, LineError> {
+    /// Fails if the file is empty or not text, has a stray quotation mark, has the same label twice, has
+    /// rows of the table above its header, or lacks a chosen column.
+    pub fn read(file: &'a [u8], columns: &[Column], choice: &ColumnChoice) -> Result<Self, LineError> {
         let known = KnownLabels { columns, choice };
         let text = encoding::decode(file)?;
         let declared = layout::declared_separator(&text);
@@ -128,8 +114,6 @@ impl<'a> Table<'a> {
                 .filter_map(|(position, name)| Some((position, name?)))
                 .collect(),
             date_order: None,
-            decimal_mark: None,
-            time_zone: TimeZone::UTC,
         })
     }
 
@@ -265,28 +249,6 @@ impl<'a> Table<'a> {
         self.names.remove(&position);
     }
 
-    /// Checks that there are columns with these names.
-    ///
-    /// # Errors
-    ///
-    /// Names the first missing column, and the labels that the file has.
-    pub fn require(&self, names: &[&str]) -> Result<(), LineError> {
-        let Some(missing) = names.iter().find(|name| self.position(name).is_none()) else {
-            return Ok(());
-        };
-
-        let message = if self.has_header() {
-            let labels = self.quoted_labels(0..self.width(), ", ");
-            format!("there is no column {missing}; the header has {labels}")
-        } else {
-            format!(
-                "there is no column {missing}; add a header such as {}",
-                names.join(",")
-            )
-        };
-        Err(self.header_error(message))
-    }
-
     /// The label and the name of each column that has a name. Without a label, it is called `column 2`.
     #[must_use]
     pub fn used(&self) -> Vec<(String, &'static str)> {
@@ -313,16 +275,6 @@ impl<'a> Table<'a> {
     /// Reads all dates like `01/02/2021` in this order, whatever their columns show.
     pub const fn set_date_order(&mut self, order: DateOrder) {
         self.date_order = Some(order);
-    }
-
-    /// Reads all numbers with this decimal mark, whatever their columns show.
-    pub const fn set_decimal_mark(&mut self, mark: DecimalMark) {
-        self.decimal_mark = Some(mark);
-    }
-
-    /// Sets the zone of times without an offset. The default is UTC.
-    pub fn set_time_zone(&mut self, zone: TimeZone) {
-        self.time_zone = zone;
     }
 
     /// The cells at `position` that are not empty, from top to bottom.
@@ -377,10 +329,7 @@ impl<'a> Table<'a> {
 
     fn number_format(&self, position: usize) -> NumberFormat {
         let detect = || NumberFormat::detect(self.column(position), self.separator);
-        match self.decimal_mark {
-            Some(mark) => NumberFormat::declared(mark),
-            None => *self.formats[position].number.get_or_init(detect),
-        }
+        *self.formats[position].number.get_or_init(detect)
     }
 
     fn date_format(&self, position: usize) -> DateFormat {
@@ -471,19 +420,7 @@ impl Row<'_> {
         })
     }
 
-    /// The number in a column that may have fractions. A file with commas between its cells has decimal
-    /// points, unless a cell of the column shows otherwise.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the cell is not a number, or has two readings that its column does not decide.
-    pub fn decimal(&self, name: &str) -> Result<Option<Decimal>, LineError> {
-        self.parse(name, |position, cell| {
-            self.table.number_format(position).decimal(cell)
-        })
-    }
-
-    /// Like [`decimal`](Self::decimal), for a column whose numbers have at most `max_decimals`. In a file with
+    /// The number in a column whose numbers have at most `max_decimals`. In a file with
     /// commas between its cells, `"58,214"` is 58214 only if that is less than three, and `58.214` is a fraction
     /// only if it is three or more.
     ///
@@ -509,9 +446,8 @@ impl Row<'_> {
             return Ok(None);
         }
 
-        let zone = &self.table.time_zone;
         self.parse(name, |position, cell| {
-            Ok(self.table.date_format(position).read(cell, zone)?.timestamp())
+            Ok(self.table.date_format(position).read(cell)?.timestamp())
         })
     }
 

@@ -79,8 +79,8 @@ impl DateFormat {
     pub fn detect(cells: impl Iterator<Item = String>) -> Self {
         let mut format = Self::default();
         for cell in cells {
-            let day_first = parse(&cell, DateOrder::DayFirst, &TimeZone::UTC).is_some();
-            let month_first = parse(&cell, DateOrder::MonthFirst, &TimeZone::UTC).is_some();
+            let day_first = parse(&cell, DateOrder::DayFirst).is_some();
+            let month_first = parse(&cell, DateOrder::MonthFirst).is_some();
 
             format.requires_day_first |= day_first && !month_first;
             format.requires_month_first |= month_first && !day_first;
@@ -89,12 +89,12 @@ impl DateFormat {
         format
     }
 
-    /// Reads a cell. A time without an offset is in `zone`.
+    /// Reads a cell. A time without an offset is in UTC.
     ///
     /// # Errors
     ///
     /// Returns a sentence for the user if the cell is not a time, or has two readings.
-    pub fn read(self, cell: &str, zone: &TimeZone) -> Result<ZonedDateTime, String> {
+    pub fn read(self, cell: &str) -> Result<ZonedDateTime, String> {
         let not_a_time = || {
             format!(
                 "{} is not a time like 2026-12-31 or 2026-12-31 18:00",
@@ -105,11 +105,11 @@ impl DateFormat {
         let has_one_reading = cell.bytes().take(4).all(|byte| byte.is_ascii_digit())
             || matches!(cell.as_bytes(), [b'0'..=b'3', _, b'/', b'A'..=b'Z', ..]);
         if let Some(order) = self.declared.or(has_one_reading.then_some(DateOrder::DayFirst)) {
-            return parse(cell, order, zone).ok_or_else(not_a_time);
+            return parse(cell, order).ok_or_else(not_a_time);
         }
 
-        let day_first = parse(cell, DateOrder::DayFirst, zone);
-        let month_first = parse(cell, DateOrder::MonthFirst, zone);
+        let day_first = parse(cell, DateOrder::DayFirst);
+        let month_first = parse(cell, DateOrder::MonthFirst);
         // The rest of the column matters only if the cell has two different readings.
         let (day_first, month_first) = match (day_first, month_first) {
             (Some(day_first), Some(month_first)) if day_first != month_first => (day_first, month_first),
@@ -147,7 +147,7 @@ impl DateFormat {
 }
 
 /// Parses a time under one order of day and month.
-fn parse(text: &str, order: DateOrder, zone: &TimeZone) -> Option<ZonedDateTime> {
+fn parse(text: &str, order: DateOrder) -> Option<ZonedDateTime> {
     if text.len() > MAX_LENGTH {
         return None;
     }
@@ -157,18 +157,18 @@ fn parse(text: &str, order: DateOrder, zone: &TimeZone) -> Option<ZonedDateTime>
     {
         let zone = match pieces.to_numeric_offset() {
             Some(offset) => TimeZone::fixed(offset),
-            None => pieces.to_time_zone().ok()?.unwrap_or_else(|| zone.clone()),
+            None => pieces.to_time_zone().ok()?.unwrap_or(TimeZone::UTC),
         };
         return zone.to_zoned_datetime(pieces.date().to_datetime(time)).ok();
     }
-    if let Some(timestamp) = parse_number(text, zone) {
-        return Some(ZonedDateTime::new(timestamp, zone.clone()));
+    if let Some(timestamp) = parse_number(text) {
+        return Some(ZonedDateTime::new(timestamp, TimeZone::UTC));
     }
 
     let text = text.to_lowercase();
     let Some(colon) = text.find(':') else {
         let midnight = parse_date(&text, order)?.to_datetime(Time::midnight());
-        return zone.to_zoned_datetime(midnight).ok();
+        return TimeZone::UTC.to_zoned_datetime(midnight).ok();
     };
 
     // The time of day begins with the digits before the first colon, unless these are the year, as in the
@@ -180,14 +180,14 @@ fn parse(text: &str, order: DateOrder, zone: &TimeZone) -> Option<ZonedDateTime>
     let datetime = parse_date(date, order)?.to_datetime(time);
 
     let zone = match suffix {
-        "" => zone.clone(),
+        "" => TimeZone::UTC,
         _ => TimeZone::fixed(parse_offset(suffix)?),
     };
     zone.to_zoned_datetime(datetime).ok()
 }
 
 /// Parses a time that is one number. The count of its digits shows what it is.
-fn parse_number(text: &str, zone: &TimeZone) -> Option<Timestamp> {
+fn parse_number(text: &str) -> Option<Timestamp> {
     let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, ""));
     let mut digits = whole.bytes().chain(fraction.bytes());
     if !digits.all(|byte| byte.is_ascii_digit()) {
@@ -203,13 +203,15 @@ fn parse_number(text: &str, zone: &TimeZone) -> Option<Timestamp> {
             let seconds = number * SECONDS_PER_DAY + (fraction * SECONDS_PER_DAY as f64).round() as i64;
             let midnight = SERIAL_DAY_ZERO.to_datetime(Time::midnight());
             let datetime = midnight.checked_add(SignedDuration::from_secs(seconds)).ok()?;
-            zone.to_timestamp(datetime).ok()
+            TimeZone::UTC.to_timestamp(datetime).ok()
         }
         // `20210625`, and `20210625083000`: the compact form of ISO 8601, once the second has its `T`.
-        8 => zone.to_timestamp(whole.parse().ok()?).ok(),
+        8 => TimeZone::UTC.to_timestamp(whole.parse().ok()?).ok(),
         14 => {
             let (date, time) = whole.split_at(8);
-            zone.to_timestamp(format!("{date}T{time}").parse().ok()?).ok()
+            TimeZone::UTC
+                .to_timestamp(format!("{date}T{time}").parse().ok()?)
+                .ok()
         }
         // Unix time: from seconds to nanoseconds.
         9 | 10 => Timestamp::new(number, (fraction * 1e9) as i32).ok(),

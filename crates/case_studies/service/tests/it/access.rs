@@ -9,11 +9,7 @@ use axum::{
     http::{HeaderMap, Request, Response},
     routing::{delete, get},
 };
-use service::{
-    Access, Problem, PublicUrl, Role, Tokens,
-    openapi::{refuse_misleading_parameters, refuse_unknown_parameters},
-    request,
-};
+use service::{Access, Problem, PublicUrl, Role, Tokens, openapi::refuse_misleading_parameters, request};
 use tower_service::Service;
 
 const ANN: &str = "authorization: Bearer ann-0123456789abcdef";
@@ -21,7 +17,8 @@ const BROWSER: &str = "accept: text/html,application/xhtml+xml,*/*;q=0.8";
 const DESCRIPTION: &str = r##"{
     "paths": {
         "/boards/{board}": {"parameters": [{"$ref": "#/components/parameters/Season"}], "delete": {}},
-        "/boards/any": {"delete": {"x-ignores-unknown-parameters": true}}
+        "/boards/any": {"delete": {"x-ignores-unknown-parameters": true}},
+        "/public": {"post": {"x-refuses-unknown-parameters": true}}
     },
     "components": {"parameters": {"Season": {"name": "season", "in": "query"}}}
 }"##;
@@ -44,7 +41,7 @@ fn router() -> Router {
                 .guard(public, Role::Read, Role::Write),
         )
         .merge(access.login("Boards"));
-    refuse_unknown_parameters(router, DESCRIPTION)
+    refuse_misleading_parameters(router, DESCRIPTION)
 }
 
 /// Sends a request such as `GET /path`, with headers such as `name: value`.

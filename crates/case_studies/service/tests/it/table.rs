@@ -1,6 +1,6 @@
 //! Tables as people, spreadsheets and databases save them.
 
-use service::table::{Column, ColumnChoice, DateOrder, DecimalMark, Errors, LineError, Row, Table};
+use service::table::{Column, ColumnChoice, DateOrder, Errors, LineError, Row, Table};
 use testkit::check_mutations;
 
 mod properties;
@@ -13,12 +13,19 @@ const COLUMNS: &[Column] = &[
 
 /// The rows of a file as `id=points`, or its errors. Without a header, these are the first two columns.
 fn read(file: impl AsRef<[u8]>) -> Result<Vec<String>, Errors> {
-    let mut table = Table::read(file.as_ref(), COLUMNS)?;
+    let mut table = Table::read(file.as_ref(), COLUMNS, &ColumnChoice::default())?;
     if !table.has_header() {
         table.assign(0, "id");
         table.assign(1, "points");
     }
-    table.require(&["id", "points"])?;
+    if let Some(name) = ["id", "points"]
+        .into_iter()
+        .find(|name| table.position(name).is_none())
+    {
+        return Err(table
+            .ask(&format!("there is no column {name}"), name, table.unnamed())
+            .into());
+    }
 
     let mut errors = Errors::new();
     let mut rows = Vec::new();
@@ -38,7 +45,7 @@ fn read(file: impl AsRef<[u8]>) -> Result<Vec<String>, Errors> {
 /// Reads `cells`, which are separated by `|`, as one column. Returns the values or messages in the same form.
 fn column<T: ToString>(cells: &str, get: fn(&Row<'_>) -> Result<Option<T>, LineError>) -> String {
     let file = format!("id;points\nx;{}", cells.replace('|', "\nx;"));
-    let table = Table::read(file.as_bytes(), COLUMNS).unwrap();
+    let table = Table::read(file.as_bytes(), COLUMNS, &ColumnChoice::default()).unwrap();
 
     let values = table.rows().map(|row| match get(&row.unwrap()) {
         Ok(value) => value.map(|value| value.to_string()).unwrap_or_default(),
@@ -109,10 +116,7 @@ fn a_file_that_would_be_misread_is_refused_with_its_line() {
             b"id,points\r\"a\rb\",1\rben,x",
             "line 4: points: \"x\" is not a number",
         ),
-        (
-            b"rank,points,name\n1,30,Ann",
-            "line 1: there is no column id; the header has \"rank\"",
-        ),
+        (b"rank,points,name\n1,30,Ann", "line 1: there is no column id"),
         (b"id,points,Points\na,1,2", "line 1: two columns are named"),
         (b"ann,3\nid,points\nben,4", "line 1: this looks like a row"),
         (b"id,points\n\"ann,3\nben,4", "line 2: a quotation mark"),
@@ -134,7 +138,12 @@ fn a_file_that_would_be_misread_is_refused_with_its_line() {
 
 #[test]
 fn a_table_reports_its_columns() {
-    let table = Table::read(b"Title\nScore,Level,Empty,Player,\n1,2,,a,note", COLUMNS).unwrap();
+    let table = Table::read(
+        b"Title\nScore,Level,Empty,Player,\n1,2,,a,note",
+        COLUMNS,
+        &ColumnChoice::default(),
+    )
+    .unwrap();
     assert_eq!(
         table.used(),
         [("Score".into(), "points"), ("Player".into(), "id")]
@@ -148,7 +157,7 @@ fn a_question_lists_a_working_choice_for_each_candidate() {
     let file = b"Score,\"Name, first\",$(x) & y,Car,car,#\n1,a,b,c,d,e";
     let open = |choice: &str| {
         let choice = ColumnChoice::parse(choice, &["id", "points"]).unwrap();
-        Table::read_with_choice(file, COLUMNS, &choice)
+        Table::read(file, COLUMNS, &choice)
     };
 
     let doubt = open("points:1").unwrap().doubt("id", &[1, 2, 3, 4, 5]);
@@ -178,7 +187,7 @@ fn a_question_about_a_wide_table_stays_short() {
             .map(|n| format!(",{}{n}", "c".repeat(padding)))
             .collect();
         let file = format!("points{labels}\n1");
-        let table = Table::read(file.as_bytes(), COLUMNS).unwrap();
+        let table = Table::read(file.as_bytes(), COLUMNS, &ColumnChoice::default()).unwrap();
 
         let text = Errors::from(table.ask("there is no id", "id", table.unnamed())).to_string();
         assert!(text.len() < 4096 && text.ends_with("c49\n  and more"), "{text}");
@@ -196,7 +205,7 @@ fn numbers_are_read_as_their_column_shows() {
             "1234.5|1234567|1234|-5|-0.5|0.015|",
         ),
     ] {
-        assert_eq!(column(cells, |row| row.decimal("points")), expected);
+        assert_eq!(column(cells, |row| row.decimal_within("points", 3)), expected);
     }
     assert_eq!(
         column("1.234|5.000|7", |row| row.integer("points")),
@@ -204,7 +213,9 @@ fn numbers_are_read_as_their_column_shows() {
     );
     assert_eq!(column("5.000|1204.000", |row| row.integer("points")), "5|1204");
 
-    assert!(column("1,234|7", |row| row.decimal("points")).contains("\"1,234\" may be 1234 or 1.234"));
+    assert!(
+        column("1,234|7", |row| row.decimal_within("points", 3)).contains("\"1,234\" may be 1234 or 1.234")
+    );
     for (cells, expected) in [
         ("5.000", "may be 5 or 5000"),
         ("1.234|2.5", "\"1.234\" is not a whole number"),
@@ -257,16 +268,14 @@ fn times_are_read_as_their_column_shows() {
 
 #[test]
 fn the_user_can_decide_what_a_column_does_not() {
-    let mut table = Table::read(b"id;points\n01/02/2021;1,234", COLUMNS).unwrap();
+    let mut table = Table::read(b"id;points\n01/02/2021;1", COLUMNS, &ColumnChoice::default()).unwrap();
     table.set_date_order(DateOrder::MonthFirst);
-    table.set_decimal_mark(DecimalMark::Comma);
 
     let row = table.rows().next().unwrap().unwrap();
     assert_eq!(
         row.time("id").unwrap().unwrap().to_string(),
         "2021-01-02T00:00:00Z"
     );
-    assert_eq!(row.decimal("points").unwrap().unwrap().scaled(3), Some(1234));
 }
 
 #[test]

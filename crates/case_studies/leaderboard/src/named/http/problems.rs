@@ -1,6 +1,5 @@
 //! The error responses that several handlers share.
 
-use axum::http::StatusCode;
 use backends::{Error, ErrorKind};
 use service::{Problem, quote};
 
@@ -19,7 +18,6 @@ pub(super) fn no_points(id: &str) -> Problem {
 pub(super) fn from_store(error: Error) -> Problem {
     match error.kind() {
         ErrorKind::Invalid => Problem::bad_request(reason(&error)),
-        ErrorKind::Unsupported => Problem::new(StatusCode::NOT_IMPLEMENTED, reason(&error)),
         _ => error.into(),
     }
 }

@@ -130,7 +130,7 @@ pub(super) fn open_table<'a>(
     choice: &ColumnChoice,
     keep_owners: bool,
 ) -> Result<Table<'a>, LineError> {
-    let mut table = Table::read_with_choice(file, COLUMNS, choice)?;
+    let mut table = Table::read(file, COLUMNS, choice)?;
 
     assign_url_and_link(&mut table, choice);
     assign_name(&mut table, choice);

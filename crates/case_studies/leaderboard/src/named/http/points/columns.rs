@@ -59,7 +59,7 @@ const MAX_CANDIDATES: usize = 12;
 
 /// Opens a table, and makes sure that it has the columns `id` and `points`.
 pub(super) fn open_table<'a>(file: &'a [u8], choice: &ColumnChoice) -> Result<Table<'a>, LineError> {
-    let mut table = Table::read_with_choice(file, COLUMNS, choice)?;
+    let mut table = Table::read(file, COLUMNS, choice)?;
     if table.width() > MAX_COLUMNS {
         return Err(LineError::new(
             1,

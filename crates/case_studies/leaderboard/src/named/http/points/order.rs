@@ -2,7 +2,6 @@
 //!
 //! Such a table is still read in that order, because a name may be a number. The client only gets a warning.
 
-use jiff::tz::TimeZone;
 use service::{__private::DateFormat, table::DateOrder};
 
 const WARNING: &str = "All names are dates, times or numbers, or all ids are dates. A table without a header is read as \
@@ -30,6 +29,6 @@ fn is_figure(cell: &str) -> bool {
 
 /// A plain number does not count, although it may be a Unix time, because many ids are numbers.
 fn is_date(cell: &str) -> bool {
-    let is_valid = |order| DateFormat::declared(order).read(cell, &TimeZone::UTC).is_ok();
+    let is_valid = |order| DateFormat::declared(order).read(cell).is_ok();
     cell.parse::<f64>().is_err() && (is_valid(DateOrder::DayFirst) || is_valid(DateOrder::MonthFirst))
 }
