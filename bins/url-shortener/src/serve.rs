@@ -80,12 +80,15 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     }
 
     let shortener = builder.build();
-    let service = Service::with_access(shortener.clone(), server.access().clone())
-        .redirect(args.redirect.into())
-        .creates(args.create_quota)
-        .map_err(|error| usage("--create-quota", error))?
+    let access = server
+        .access()
+        .clone()
         .guesses(args.guess_quota)
         .map_err(|error| usage("--guess-quota", error))?;
+    let service = Service::new(shortener.clone(), access)
+        .redirect(args.redirect.into())
+        .creates(args.create_quota)
+        .map_err(|error| usage("--create-quota", error))?;
 
     let flushing = binkit::spawn(store_clicks(shortener.clone()));
     let health_shortener = shortener.clone();

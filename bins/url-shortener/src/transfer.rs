@@ -105,7 +105,7 @@ pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
     }
 
     // The outer result is that of the storage, and the inner one that of the import.
-    let report = storage.with_links(async |service, _| Ok(service.import_with(&contents, &options).await))?;
+    let report = storage.with_links(async |service, _| Ok(service.import(&contents, &options).await))?;
     let report =
         report.map_err(|problem| anyhow!("{file_name}: {problem}; run the import again to complete it"))?;
 
@@ -225,7 +225,7 @@ impl StorageArgs {
             let (builder, _) = storage::open_for_service(&self.to_service_args(), None).await?;
             let shortener = builder.build();
             // The HTTP service has the code for import and export. It is called directly, and never listens.
-            let service = Service::with_access(shortener.clone(), Access::new(public_url, COOKIE));
+            let service = Service::new(shortener.clone(), Access::new(public_url, COOKIE));
 
             let result = command(&service, &shortener).await;
             let closed = shortener.close().await;
@@ -262,7 +262,6 @@ impl StorageArgs {
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             data: self.data.clone(),
             backend: self.backend.clone(),
-            memory: false,
             name: self.name.clone(),
             public_url: None,
             trust_proxy: Vec::new(),

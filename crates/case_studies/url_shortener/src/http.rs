@@ -12,12 +12,12 @@
 //! The public URL of the service may have a path, such as `https://example.com/go`. Pages and redirects
 //! include it; a proxy removes it from the requests that [`Service::router`] gets.
 //!
-//! Without [`Owners`], anyone who can reach the service may create, see and remove all links. With them,
+//! Without [tokens](Access::tokens), anyone who can reach the service may create, see and remove all links. With them,
 //! everything except redirects and previews requires a token: in the header `Authorization: Bearer ..`, or
 //! entered once on a page, which keeps it in a cookie. An owner sees its own links; the role `operate` also
 //! sees those of others, with the query `owner=NAME` or `all=true`.
 //!
-//! [`Service::guesses`] limits how often an address may request unknown codes. Beyond the limit, all its
+//! [`Access::guesses`] limits how often an address may request unknown codes. Beyond the limit, all its
 //! requests are refused for a while, so it does not learn which codes exist.
 //!
 //! # Which visits count
@@ -26,7 +26,7 @@
 //! requests without a `User-Agent`. `HEAD` requests, prefetches, and visitors who send `DNT: 1`, `Sec-GPC: 1`
 //! or the query `notrack` are not counted.
 
-use std::{net::IpAddr, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     Router,
@@ -54,19 +54,19 @@ mod statistics;
 mod visit;
 
 pub use export::Export;
-pub use import::{ImportOptions, ImportReport, Imported, LineMessage, UsedColumn};
-/// The owners who may create links, each with secret tokens.
-pub use service::Tokens as Owners;
+pub use import::{ImportOptions, ImportReport, LineMessage, UsedColumn};
 /// How an import reads dates like `03/04/2024`.
 pub use service::table::DateOrder;
 
 /// The HTTP service of a [`Shortener`].
 ///
 /// ```
-/// use url_shortener::{Key, Memory, Numbering, Shortener, http::Service};
+/// use service::{Access, PublicUrl};
+/// use url_shortener::{Key, Memory, Numbering, Shortener, http::{COOKIE, Service}};
 ///
 /// let shortener = Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build();
-/// let router: axum::Router = Service::new(shortener, "https://sho.rt")?.router();
+/// let access = Access::new(PublicUrl::parse("https://sho.rt")?, COOKIE);
+/// let router: axum::Router = Service::new(shortener, access).router();
 /// # Ok::<(), backends::Error>(())
 /// ```
 #[derive(Debug)]
@@ -108,27 +108,14 @@ const MAX_BODY_BYTES: usize = 64 << 10;
 pub const COOKIE: &str = "short-token";
 
 impl Service {
-    /// Serves `shortener`, whose short URLs begin with `base_url`, such as `https://sho.rt` or
-    /// `https://example.com/go`.
-    ///
-    /// By default, an owner may create 600 links a minute, and an address may request 60 unknown codes a
-    /// minute. Links to `base_url` itself are refused, since they could form a loop.
-    ///
-    /// # Errors
-    ///
-    /// [`Config`](backends::ErrorKind::Config) if `base_url` is not a URL of `http` or `https`, or has more
-    /// than a host and a path.
-    pub fn new(shortener: Shortener, base_url: &str) -> Result<Self> {
-        Ok(Self::with_access(
-            shortener,
-            Access::new(PublicUrl::parse(base_url)?, COOKIE),
-        ))
-    }
-
     /// Serves `shortener` to those whom `access` lets in. Its public URL is the beginning of the short URLs.
+    ///
+    /// By default, an owner may create 600 links a minute. Links to the public URL itself are refused, since they
+    /// could form a loop. To refuse links to its subdomains as well, pass its host to
+    /// [`Builder::refuse`](super::Builder::refuse).
     #[expect(clippy::missing_panics_doc, reason = "the quota is valid")]
     #[expect(clippy::unwrap_used, reason = "the quota is valid")]
-    pub fn with_access(shortener: Shortener, access: Access) -> Self {
+    pub fn new(shortener: Shortener, access: Access) -> Self {
         let limit = Limit::token_bucket(Quota::per_minute(600).unwrap()).unwrap();
         Self {
             shortener,
@@ -136,25 +123,6 @@ impl Service {
             create_limiter: RateLimiter::in_memory(limit),
             redirect: Redirect::default(),
             import_lock: Mutex::new(()),
-        }
-    }
-
-    /// The host of a base URL. Pass it to [`Builder::refuse`](super::Builder::refuse) to refuse links to its
-    /// subdomains as well.
-    ///
-    /// # Errors
-    ///
-    /// [`Config`](backends::ErrorKind::Config) if `base_url` is not a URL of `http` or `https`, or has more
-    /// than a host and a path.
-    pub fn host(base_url: &str) -> Result<String> {
-        Ok(PublicUrl::parse(base_url)?.host().to_owned())
-    }
-
-    /// Restricts the service to these owners, who see and remove only their own links.
-    pub fn owners(self, owners: Owners) -> Self {
-        Self {
-            access: self.access.tokens(owners),
-            ..self
         }
     }
 
@@ -168,41 +136,6 @@ impl Service {
             create_limiter: RateLimiter::in_memory(Limit::token_bucket(quota)?),
             ..self
         })
-    }
-
-    /// Limits how many unknown codes and wrong tokens an address may try.
-    ///
-    /// # Errors
-    ///
-    /// [`Config`](backends::ErrorKind::Config) for a quota that the rate limiter cannot represent.
-    pub fn guesses(self, quota: Quota) -> Result<Self> {
-        Ok(Self {
-            access: self.access.guesses(quota)?,
-            ..self
-        })
-    }
-
-    /// Trusts the header `X-Forwarded-For` of these proxies, given as blocks like `10.0.0.0/8` or as
-    /// addresses.
-    ///
-    /// # Errors
-    ///
-    /// [`Config`](backends::ErrorKind::Config) for an invalid block.
-    pub fn proxies(self, proxies: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
-        Ok(Self {
-            access: self.access.proxies(proxies)?,
-            ..self
-        })
-    }
-
-    /// Calls `report` once with the address of each client that sends `X-Forwarded-For` and is not among the
-    /// [`proxies`](Self::proxies), for at most 16 addresses. If such a client is a proxy, everyone behind it
-    /// shares one quota until it is listed.
-    pub fn on_unlisted_proxy(self, report: impl Fn(IpAddr) + Send + Sync + 'static) -> Self {
-        Self {
-            access: self.access.on_unlisted_proxy(report),
-            ..self
-        }
     }
 
     /// Sets the status code of redirects.

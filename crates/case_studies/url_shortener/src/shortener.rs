@@ -206,8 +206,8 @@ impl Shortener {
         }
     }
 
-    /// Creates a short URL like [`create`](Self::create), and sets these details. An existing link of the
-    /// owner gets them, too, unless they are empty.
+    /// Creates a short URL like [`create`](Self::create), and applies `edit`. An existing link of the owner is
+    /// edited, too, unless the details are empty. It keeps the details that `edit` does not name.
     ///
     /// Not cancel safe, but safe to repeat.
     ///
@@ -215,22 +215,7 @@ impl Shortener {
     ///
     /// Returns the reason if no short URL was created. If only the details could not be stored, the link
     /// exists without them.
-    pub async fn create_detailed(
-        &self,
-        request: CreateRequest<'_>,
-        details: &Details,
-    ) -> Result<Created, CreateError> {
-        let edit = Edit {
-            url: None,
-            title: Some(&details.title),
-            passes_query: Some(details.passes_query),
-        };
-        self.create_and_edit(request, edit).await
-    }
-
-    /// Like [`create_detailed`](Self::create_detailed), but an existing link keeps the details that `edit` does
-    /// not name.
-    pub(crate) async fn create_and_edit(
+    pub async fn create_and_edit(
         &self,
         request: CreateRequest<'_>,
         edit: Edit<'_>,

@@ -108,30 +108,6 @@ impl Service {
         Ok(Some(with_crlf(&writer.take())))
     }
 
-    /// Exports one chunk of the links of `owner` as CSV, the newest first. The first chunk, without `after`,
-    /// begins with the names of the columns. Returns the text, and the code to pass as `after` for the next
-    /// chunk; `None` at the end.
-    ///
-    /// Cancel safe.
-    ///
-    /// # Errors
-    ///
-    /// 503 if the store fails.
-    pub async fn export(
-        &self,
-        owner: &str,
-        after: Option<&Code>,
-    ) -> Result<(Vec<u8>, Option<Code>), Problem> {
-        let mut export = Export {
-            after: after.copied(),
-            is_header_written: after.is_some(),
-            ..Export::of_owner(owner)
-        };
-
-        let chunk = self.export_chunk(&mut export).await?;
-        Ok((chunk.unwrap_or_default(), export.after))
-    }
-
     async fn write_links(
         &self,
         writer: &mut Writer,

@@ -35,12 +35,12 @@ mod plan;
 mod report;
 mod row;
 
-pub use report::{ImportReport, Imported, LineMessage, UsedColumn};
+pub use report::{ImportReport, LineMessage, UsedColumn};
 
 /// The maximum number of links that are read or written concurrently.
 const BATCH_SIZE: usize = 256;
 
-/// The options of [`Service::import_with`].
+/// The options of [`Service::import`].
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct ImportOptions {
@@ -106,26 +106,6 @@ impl ImportOptions {
 }
 
 impl Service {
-    /// Imports a CSV file for `owner` with the default options of [`import_with`](Self::import_with).
-    ///
-    /// Not cancel safe, but safe to repeat.
-    ///
-    /// # Errors
-    ///
-    /// 422 with the lines that cannot be imported; no link is created then. 503 if the store fails; some
-    /// links may exist then.
-    pub async fn import(&self, owner: &str, file: &[u8]) -> Result<Imported, Problem> {
-        let report = self.import_with(file, &ImportOptions::new(owner)).await?;
-        if report.refused {
-            return Err(report.problem());
-        }
-
-        Ok(Imported {
-            created: report.created,
-            existing: report.existing,
-        })
-    }
-
     /// Creates the links in a CSV file: one that YOURLS, shlink, kutt, Bitly or this service has exported, or
     /// any other with a column of URLs. The links keep their names, titles, dates and numbers of clicks.
     ///
@@ -174,7 +154,7 @@ impl Service {
     ///
     /// 413 for more than [`max_links`](ImportOptions::max_links). 409 if a name is taken while the import
     /// runs, and 503 if the store fails; some links may exist then.
-    pub async fn import_with(&self, file: &[u8], options: &ImportOptions) -> Result<ImportReport, Problem> {
+    pub async fn import(&self, file: &[u8], options: &ImportOptions) -> Result<ImportReport, Problem> {
         let _import_guard = self.import_lock.lock().await;
         compile_once(self.run_import(file, options, None)).await
     }

@@ -10,8 +10,12 @@ use axum::{
 };
 use clock::ManualClock;
 use serde_json::Value;
+use service::{Access, PublicUrl};
 use tower_service::Service as _;
-use url_shortener::{Builder, Key, Memory, Numbering, Shortener, http::Service};
+use url_shortener::{
+    Builder, Key, Memory, Numbering, Shortener,
+    http::{COOKIE, Service},
+};
 
 mod description;
 mod owners;
@@ -21,6 +25,11 @@ mod transfer;
 mod visits;
 
 const BASE: &str = "https://sho.rt";
+
+/// Lets everyone use a service at `public_url`.
+pub(crate) fn access(public_url: &str) -> Access {
+    Access::new(PublicUrl::parse(public_url).unwrap(), COOKIE)
+}
 
 /// A service without sockets.
 pub(crate) struct Site {
@@ -42,11 +51,19 @@ impl Site {
     }
 
     pub(crate) fn with(build: impl Fn(Builder) -> Builder, serve: impl Fn(Service) -> Service) -> Self {
+        Self::build(access(BASE), build, serve)
+    }
+
+    pub(crate) fn with_access(access: Access) -> Self {
+        Self::build(access, |builder| builder, |service| service)
+    }
+
+    fn build(access: Access, build: impl Fn(Builder) -> Builder, serve: impl Fn(Service) -> Service) -> Self {
         let clock = ManualClock::at(at(1_800_000_000));
         let store = Memory::new(Numbering::Scattered(Key::random()));
         let builder = Shortener::builder(store).clock(clock.clone());
         let shortener = build(builder).build();
-        let service = serve(Service::new(shortener.clone(), BASE).unwrap());
+        let service = serve(Service::new(shortener.clone(), access));
 
         Self {
             clock,

@@ -454,7 +454,11 @@ async fn links_go_to_another_owner_and_back_with_their_order(store: Arc<dyn DynS
 /// The file has more links than one batch of an import.
 #[cfg(feature = "http")]
 async fn an_export_is_imported_in_its_order(store: Arc<dyn DynStore>) {
-    use url_shortener::{Shortener, http::Service};
+    use service::{Access, PublicUrl};
+    use url_shortener::{
+        Shortener,
+        http::{COOKIE, ImportOptions, Service},
+    };
 
     let is_slow = store.capability().backend == "scylla";
     let names: Vec<String> = (0..if is_slow { 20 } else { 300 })
@@ -465,9 +469,14 @@ async fn an_export_is_imported_in_its_order(store: Arc<dyn DynStore>) {
         .map(|name| format!("{name},https://example.com/,false,0\n"))
         .collect();
 
-    let service = Service::new(Shortener::builder(Arc::clone(&store)).build(), "https://sho.rt").unwrap();
+    let access = Access::new(PublicUrl::parse("https://sho.rt").unwrap(), COOKIE);
+    let service = Service::new(Shortener::builder(Arc::clone(&store)).build(), access);
     let file = format!("code,url,passes_query,bots\n{rows}");
-    service.import("ann", file.as_bytes()).await.unwrap();
+    let report = service
+        .import(file.as_bytes(), &ImportOptions::new("ann"))
+        .await
+        .unwrap();
+    assert!(!report.refused, "{report}");
 
     let listed = store.list("ann", None, 500).await.unwrap();
     assert_eq!(

@@ -4,13 +4,14 @@ use std::fs;
 
 use axum::{Router, response::Html, routing::get};
 use service::page::document;
+use service::{Access, PublicUrl, Tokens};
 use testkit::{
     Browser, Failed, Scratch, Trials,
     pages::{self, below, look, serve, settled},
 };
 use url_shortener::{
     Code, CreateRequest, Key, Memory, Numbering, Shortener,
-    http::{Owners, Service},
+    http::{COOKIE, Service},
 };
 
 pub(crate) fn trials() -> Trials {
@@ -29,9 +30,7 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     let base = serve(|base| {
         below(
             "/go",
-            Service::new(shortener.clone(), &format!("{base}/go"))
-                .unwrap()
-                .router(),
+            Service::new(shortener.clone(), access(&format!("{base}/go"))).router(),
         )
     })? + "/go/";
 
@@ -124,13 +123,8 @@ fn operator(browser: &mut Browser, width: u32) -> Result<(), Failed> {
         let _ = settled(shortener.create(request))?;
     }
 
-    let owners = Owners::parse(&format!("ann {TOKEN}"))?;
-    let base = serve(|base| {
-        Service::new(shortener.clone(), base)
-            .unwrap()
-            .owners(owners)
-            .router()
-    })?;
+    let owners = Tokens::parse(&format!("ann {TOKEN}"))?;
+    let base = serve(|base| Service::new(shortener.clone(), access(base).tokens(owners)).router())?;
 
     let mut page = browser.open(&format!("{base}/?all=true"), width)?;
     page.write("[name=token]", TOKEN)?;
@@ -160,4 +154,9 @@ fn operator(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.until(
         "location.pathname === '/login' && decodeURIComponent(location.search).endsWith('/?q=example')",
     )
+}
+
+/// Lets everyone use a service at `public_url`.
+fn access(public_url: &str) -> Access {
+    Access::new(PublicUrl::parse(public_url).unwrap(), COOKIE)
 }

@@ -9,16 +9,6 @@ use service::Problem;
 /// The maximum length of each list in a report.
 const MAX_LISTED: usize = 1_000;
 
-/// The numbers of links of an import.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Imported {
-    /// The number of new short URLs.
-    pub created: u64,
-    /// The number of short URLs that the owner already had.
-    pub existing: u64,
-}
-
 /// What an import has done or, in a dry run, would do. It displays as some lines of text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]

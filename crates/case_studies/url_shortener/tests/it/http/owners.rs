@@ -1,19 +1,17 @@
 //! A service whose owners have tokens.
 
 use serde_json::json;
-use url_shortener::{CreateRequest, http::Owners};
+use service::Tokens;
+use url_shortener::CreateRequest;
 
-use super::Site;
+use super::{BASE, Site, access};
 
 const ANN: &str = "authorization: Bearer 0123456789abcdef-ann";
 const BEN: &str = "authorization: Bearer 0123456789abcdef-ben";
 
 fn site() -> Site {
     let owners = "ann 0123456789abcdef-ann # on her phone\n\nben 0123456789abcdef-ben\n";
-    Site::with(
-        |builder| builder,
-        |service| service.owners(Owners::parse(owners).unwrap()),
-    )
+    Site::with_access(access(BASE).tokens(Tokens::parse(owners).unwrap()))
 }
 
 #[tokio::test]
@@ -128,7 +126,7 @@ fn a_list_of_owners_is_refused_with_the_line_and_without_the_token() {
         ("ann 0123456789abcde;", "line 1"),
         ("# nobody", "there is no owner"),
     ] {
-        let error = Owners::parse(text).unwrap_err().to_string();
+        let error = Tokens::parse(text).unwrap_err().to_string();
         assert!(error.contains(why) && !error.contains("0123456789"), "{error}");
     }
 }
@@ -140,10 +138,7 @@ const READER: &str = "authorization: Bearer 0123456789abcdef-see";
 async fn site_with_roles() -> Site {
     let tokens =
         "ann 0123456789abcdef-ann read write\nann 0123456789abcdef-see read\nops 0123456789abcdef-ops";
-    let site = Site::with(
-        |builder| builder,
-        |service| service.owners(Owners::parse(tokens).unwrap()),
-    );
+    let site = Site::with_access(access(BASE).tokens(Tokens::parse(tokens).unwrap()));
 
     for (owner, alias) in [("ann", "a"), ("ben", "b"), ("", "old")] {
         let request = CreateRequest {

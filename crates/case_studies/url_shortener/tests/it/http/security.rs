@@ -8,9 +8,8 @@ use std::{
 };
 
 use serde_json::json;
-use url_shortener::http::Service;
 
-use super::Site;
+use super::{BASE, Site, access};
 
 #[tokio::test]
 async fn a_link_leads_to_no_script_file_or_disguise() {
@@ -217,15 +216,8 @@ async fn new_links_have_a_quota() {
 
 #[tokio::test]
 async fn a_client_that_guesses_too_often_cannot_tell_whether_a_link_exists() {
-    let guesses = |service: Service| {
-        service
-            .guesses("5/h".parse().unwrap())
-            .unwrap()
-            .proxies(["192.0.2.9"])
-            .unwrap()
-    };
-
-    let site = Site::with(|builder| builder, guesses);
+    let access = access(BASE).guesses("5/h".parse().unwrap()).unwrap();
+    let site = Site::with_access(access.proxies(["192.0.2.9"]).unwrap());
     let code = site.make(&json!({"url": "https://example.com/"})).await;
 
     // Requests for icons and by robots are not guesses.
@@ -274,13 +266,15 @@ async fn a_client_that_guesses_too_often_cannot_tell_whether_a_link_exists() {
 #[tokio::test]
 async fn a_proxy_that_is_not_trusted_is_told_once() {
     let told = Arc::new(Mutex::new(Vec::new()));
-    let site = Site::with(
-        |builder| builder,
-        |service| {
-            let told = Arc::clone(&told);
-            let tell = move |address: IpAddr| told.lock().unwrap().push(address.to_string());
-            service.proxies(["192.0.2.9"]).unwrap().on_unlisted_proxy(tell)
-        },
+    let tell = {
+        let told = Arc::clone(&told);
+        move |address: IpAddr| told.lock().unwrap().push(address.to_string())
+    };
+    let site = Site::with_access(
+        access(BASE)
+            .proxies(["192.0.2.9"])
+            .unwrap()
+            .on_unlisted_proxy(tell),
     );
 
     site.get("/").await;

@@ -420,10 +420,10 @@ async fn urls_in_an_earlier_normal_form_are_recognized() {
     let disk = backends::Disk::open(scratch.path()).await.unwrap();
     let open = async || Shortener::builder(DiskStore::open(disk.clone()).await.unwrap()).build();
     let import_for = async |owner: &str, file: &str| {
-        let service = Service::new(open().await, super::BASE).unwrap();
+        let service = Service::new(open().await, super::access(super::BASE));
         json!(
             service
-                .import_with(file.as_bytes(), &ImportOptions::new(owner))
+                .import(file.as_bytes(), &ImportOptions::new(owner))
                 .await
                 .unwrap()
         )

@@ -6,7 +6,7 @@ use url_shortener::{
     http::{Redirect, Service},
 };
 
-use super::Site;
+use super::{Site, access};
 
 #[tokio::test]
 async fn a_link_is_made_followed_counted_and_removed() {
@@ -211,7 +211,7 @@ async fn names_in_other_scripts_work_on_both_sides() {
         .refuse("Bücher.example")
         .build();
     let base = "https://grüße.example";
-    let site = Site::of(Service::new(shortener.clone(), base).unwrap(), shortener);
+    let site = Site::of(Service::new(shortener.clone(), access(base)), shortener);
     let own = [
         "host: xn--gre-6ka8l.example",
         "origin: https://xn--gre-6ka8l.example",
@@ -407,7 +407,7 @@ async fn links_are_found_by_part_of_a_title() {
 async fn a_service_below_a_path_links_to_itself() {
     let shortener = Shortener::builder(Memory::new(Numbering::Sequential)).build();
     let site = Site::of(
-        Service::new(shortener.clone(), "https://example.com/go/").unwrap(),
+        Service::new(shortener.clone(), access("https://example.com/go/")),
         shortener,
     );
 
