@@ -72,7 +72,7 @@ pub(crate) struct ServeArgs {
     aging: Duration,
     /// Store recipients in this database, like scylla://127.0.0.1/shop, under the same name; @FILE reads the
     /// URL from a file
-    #[arg(long, value_name = "URL", conflicts_with = "memory")]
+    #[arg(long, value_name = "URL")]
     people_url: Option<String>,
     /// Categories of notifications; those with an exclamation mark have no opt-out. NEW=OLD renames one.
     /// The first one of the first start stays the default
