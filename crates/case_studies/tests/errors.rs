@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use backends::{Backend, Error, HandlerError, RetryClass};
 use exchange::{Exchange, Gateway, Setup, Venue};
-use leaderboard::{Batch, Calendar, Entry, Options, Period, Settings};
+use leaderboard::{Batch, Calendar, Entry, Options, Period, Seasons, Settings};
 use notification::{Category, Channel, Faults, Quiet, Recipients, Recurrence, Schedule, Zone};
 use rate_limiter::{Clock, WallClock};
 use url_shortener::{CreateError, CreateRequest, Memory, Numbering, Shortener, Target};
@@ -41,7 +41,11 @@ async fn huge_names_and_ids_of_a_leaderboard_are_refused_in_short_errors() {
             .save_with_options(&huge, &settings, &options, WallClock.now())
             .await,
     );
-    assert_short_refusal(boards.remove_participant("game", &huge, WallClock.now()).await);
+    assert_short_refusal(
+        boards
+            .remove_participant("game", Seasons::At(WallClock.now()), &huge)
+            .await,
+    );
     assert_short_refusal(Calendar::new(Period::Day, &huge));
 
     for (id, name) in [(&*huge, None), ("ann", Some(&*huge))] {

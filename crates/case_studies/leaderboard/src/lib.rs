@@ -45,7 +45,7 @@ pub use named::{
     search::{Matches, search},
     season::Season,
     settings::{Options, Scoring, Settings, Ties},
-    store::{BoardInfo, DynStore, Reported, Row},
+    store::{BoardInfo, DynStore, Reported, Row, Seasons},
 };
 #[cfg(feature = "redis")]
 pub use single::RedisBoard;

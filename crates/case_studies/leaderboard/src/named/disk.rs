@@ -318,7 +318,7 @@ mod tests {
     use clock::Time;
 
     use super::*;
-    use crate::{Batch, Entry, Options, Row, Scoring, Settings, Ties, backend::Store};
+    use crate::{Batch, Entry, Options, Row, Scoring, Seasons, Settings, Ties, backend::Store};
 
     async fn open(directory: &testkit::Scratch) -> DiskStore {
         let backend = Backend::open(&directory.path().to_string_lossy()).await.unwrap();
@@ -373,7 +373,10 @@ mod tests {
         }
         boards.0.checkpoint().await.unwrap();
 
-        boards.remove_participant_from("race", None, "dan").await.unwrap();
+        boards
+            .remove_participant("race", Seasons::All, "dan")
+            .await
+            .unwrap();
         boards.remove_season("race", 1).await.unwrap();
         // The settings are saved as season 0, which must not be removable like a season.
         assert!(!boards.remove_season("race", 0).await.unwrap());

@@ -26,7 +26,7 @@ use super::{
     state::{Outcome, State},
     store::{Capability, Store, check_board_name},
 };
-use crate::{Batch, BoardInfo, Options, Reported, Row, Settings};
+use crate::{Batch, BoardInfo, Options, Reported, Row, Seasons, Settings};
 
 /// Applies commands to a [`State`] in their order.
 pub(super) trait Journal: fmt::Debug + Send + Sync + 'static {
@@ -91,16 +91,15 @@ impl<J: Journal> Store for J {
         }
     }
 
-    async fn remove_participant(&self, board: &str, id: &str, now: Time) -> Result<bool> {
+    async fn remove_participant(&self, board: &str, seasons: Seasons, id: &str) -> Result<bool> {
         check_id(id)?;
-        let command = Command::RemoveParticipant(id);
+        let remove_from = |season| (Command::RemoveParticipantFrom { season, id }, Time::default());
+        let (command, now) = match seasons {
+            Seasons::At(now) => (Command::RemoveParticipant(id), now),
+            Seasons::Number(season) => remove_from(Some(season)),
+            Seasons::All => remove_from(None),
+        };
         execute_change(self, "remove_participant", board, command, now).await
-    }
-
-    async fn remove_participant_from(&self, board: &str, season: Option<u32>, id: &str) -> Result<bool> {
-        check_id(id)?;
-        let command = Command::RemoveParticipantFrom { season, id };
-        execute_change(self, "remove_participant", board, command, Time::default()).await
     }
 
     async fn remove_season(&self, board: &str, season: u32) -> Result<bool> {

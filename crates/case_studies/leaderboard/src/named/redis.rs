@@ -36,7 +36,7 @@ use super::{
     store::{Capability, Store, check_board_name},
     stored_settings::StoredSettings,
 };
-use crate::{Batch, BoardInfo, MAX_POINTS, Options, Reported, Row, Scoring, Settings, Ties};
+use crate::{Batch, BoardInfo, MAX_POINTS, Options, Reported, Row, Scoring, Seasons, Settings, Ties};
 
 mod keys;
 
@@ -286,28 +286,17 @@ impl Store for RedisStore {
         }
     }
 
-    async fn remove_participant(&self, board: &str, id: &str, now: Time) -> Result<bool> {
+    async fn remove_participant(&self, board: &str, seasons: Seasons, id: &str) -> Result<bool> {
         check_board_name(board)?;
         check_id(id)?;
         let Some(loaded) = self.0.load(board).await? else {
             return Ok(false);
         };
 
-        self.0
-            .remove_from_season(&loaded, loaded.settings.season(now).number, id)
-            .await
-    }
-
-    async fn remove_participant_from(&self, board: &str, season: Option<u32>, id: &str) -> Result<bool> {
-        check_board_name(board)?;
-        check_id(id)?;
-        let Some(loaded) = self.0.load(board).await? else {
-            return Ok(false);
-        };
-
-        let seasons = match season {
-            Some(season) => vec![season],
-            None => self.0.seasons("remove_participant", &loaded.keys).await?,
+        let seasons = match seasons {
+            Seasons::At(now) => vec![loaded.settings.season(now).number],
+            Seasons::Number(season) => vec![season],
+            Seasons::All => self.0.seasons("remove_participant", &loaded.keys).await?,
         };
 
         let mut existed = false;

@@ -27,6 +27,17 @@ pub struct BoardInfo {
     pub options: Options,
 }
 
+/// Selects seasons of a board.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Seasons {
+    /// The season that is the present one at this time.
+    At(Time),
+    /// The season with this number.
+    Number(u32),
+    /// Every season.
+    All,
+}
+
 /// A participant on a board.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
@@ -154,7 +165,7 @@ backends::contract! {
             now: Time,
         ) -> impl Future<Output = Result<Reported>> + Send;
 
-        /// Removes a participant from the present season; returns whether it had points.
+        /// Removes the points and the name of a participant from these seasons; returns whether there were any.
         ///
         /// Not cancel safe, but safe to repeat.
         ///
@@ -164,8 +175,8 @@ backends::contract! {
         fn remove_participant(
             &self,
             board: &str,
+            seasons: Seasons,
             id: &str,
-            now: Time,
         ) -> impl Future<Output = Result<bool>> + Send;
 
         /// Up to `max` rows of the table of a season, starting after the position `after`. It is empty for a
@@ -205,21 +216,6 @@ backends::contract! {
         ///
         /// The errors of the backend.
         fn remove_season(&self, board: &str, season: u32) -> impl Future<Output = Result<bool>> + Send;
-
-        /// Removes the points and the name of a participant from one season or, with `None`, from all seasons
-        /// of a board; returns whether there were any.
-        ///
-        /// Not cancel safe, but safe to repeat.
-        ///
-        /// # Errors
-        ///
-        /// The errors of the backend.
-        fn remove_participant_from(
-            &self,
-            board: &str,
-            season: Option<u32>,
-            id: &str,
-        ) -> impl Future<Output = Result<bool>> + Send;
 
         /// Checks that the backend responds. Cancel safe.
         ///

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use backends::{ErrorKind, Result};
 use leaderboard::{
-    Batch, Calendar, DynStore, Entry, Options, Period, Reported, Scoring, Settings, Ties, search,
+    Batch, Calendar, DynStore, Entry, Options, Period, Reported, Scoring, Seasons, Settings, Ties, search,
 };
 use testkit::SplitMix64;
 
@@ -104,7 +104,9 @@ pub(crate) async fn orders(boards: &Boards) -> Result<()> {
             let _ = boards.report(name, &points, None, at(1)).await?;
 
             let removed = format!("p{}", random.below(300));
-            let existed = boards.remove_participant(name, &removed, at(1)).await?;
+            let existed = boards
+                .remove_participant(name, Seasons::At(at(1)), &removed)
+                .await?;
             assert_eq!(existed, model.totals.remove(&removed).is_some());
 
             let expected = model.rows();
@@ -201,11 +203,15 @@ pub(crate) async fn calendar_and_removals(boards: &Boards) -> Result<()> {
     assert_eq!(board.options, daily);
     assert_eq!(board.season.ends, Some(at(midnight + 2 * DAY)));
 
-    assert!(boards.remove_participant_from("game", Some(1), "ben").await?);
+    assert!(
+        boards
+            .remove_participant("game", Seasons::Number(1), "ben")
+            .await?
+    );
     assert!(boards.remove_season("game", 2).await?);
     assert!(!boards.remove_season("game", 2).await?);
-    assert!(boards.remove_participant_from("game", None, "ann").await?);
-    assert!(!boards.remove_participant_from("game", None, "ann").await?);
+    assert!(boards.remove_participant("game", Seasons::All, "ann").await?);
+    assert!(!boards.remove_participant("game", Seasons::All, "ann").await?);
     assert!(!boards.remove_season("none", 1).await?);
 
     assert_eq!(short(&boards.rows("game", 1, 0, 9).await?), [(1, 1, "cem", 2)]);

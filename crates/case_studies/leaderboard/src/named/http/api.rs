@@ -27,7 +27,7 @@ use super::{
     points::{Format, Layout, parse_choice},
     problems::{from_store, no_board, no_points},
 };
-use crate::{BoardInfo, Matches, Reported, named::batch::check_id, search};
+use crate::{BoardInfo, Matches, Reported, Seasons, named::batch::check_id, search};
 
 const MAX_BODY_BYTES: usize = 8 << 20;
 /// The boards or rows in a response, unless the parameter `limit` is given.
@@ -397,17 +397,13 @@ pub(super) async fn remove_participant(
 ) -> HandlerResult {
     refuse_body(request).await?;
 
-    let boards = &service.boards;
-    let existed = match parameter(&uri, "season").as_deref() {
-        None => boards.remove_participant(&name, &id, service.now()).await,
-        // `None` stands for all seasons.
-        Some("all") => boards.remove_participant_from(&name, None, &id).await,
-        Some(_) => {
-            let season = requested_season(&uri, &service.board(&name).await?)?;
-            boards.remove_participant_from(&name, Some(season), &id).await
-        }
+    let seasons = match parameter(&uri, "season").as_deref() {
+        None => Seasons::At(service.now()),
+        Some("all") => Seasons::All,
+        Some(_) => Seasons::Number(requested_season(&uri, &service.board(&name).await?)?),
     };
 
+    let existed = service.boards.remove_participant(&name, seasons, &id).await;
     if !existed.map_err(from_store)? {
         return Err(no_points(&id));
     }
@@ -440,7 +436,7 @@ pub(super) async fn remove_everywhere(
         for board in boards {
             existed |= service
                 .boards
-                .remove_participant_from(&board.name, None, &id)
+                .remove_participant(&board.name, Seasons::All, &id)
                 .await
                 .map_err(from_store)?;
             after = board.name;
