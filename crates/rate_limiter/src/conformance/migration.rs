@@ -286,6 +286,10 @@ async fn a_migration_that_cannot_be_right_is_refused(f: Fixture) {
     for (former, plan) in [
         (month.clone(), counting("plan:pro", &month)),
         (month.clone(), counting("calls", &limit("100/day"))),
+        (
+            limit("10/s and 100/month"),
+            counting("calls", &limit("10/s and 100/30day")),
+        ),
         (month.clone().named(""), counting("calls", &month)),
     ] {
         let result = customer.try_migrate(&former, &plan).await;

@@ -40,9 +40,14 @@ impl Limit {
         }
     }
 
-    /// Whether any quota of this plan would get usage from `former`.
+    /// Whether the usage of `former` has a place in this plan. A rate that both have beside their long quotas is not
+    /// enough, because customers would start those at zero.
     pub(crate) fn has_source_in(&self, former: &Self) -> bool {
-        self.parts().any(|quota| former.source_of(quota).is_some())
+        let has_longest_period_of = |limit: &Self, other: &Self| {
+            let longest = other.parts().map(|part| part.quota.period()).max();
+            limit.parts().any(|part| Some(part.quota.period()) == longest)
+        };
+        has_longest_period_of(self, former) || has_longest_period_of(former, self)
     }
 
     /// The transfers to this plan, if the quotas of `former` had the tokens `left` at the time `read_at`.

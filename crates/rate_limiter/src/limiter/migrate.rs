@@ -38,10 +38,14 @@ impl<S: Store> Under<'_, S> {
     /// If `former_limit` has a [name](Limit::named), you need no call: a plan that counts that name shares the
     /// usage. `Leased` and `Fallback` pass the call on to their store, so it fails during an outage.
     ///
+    /// On Redis, both plans inherit what a key has used under a limit with an empty name, or in version 0.1.0. Until
+    /// that usage expires, the call counts it twice.
+    ///
     /// # Errors
     ///
-    /// - [`Config`](ErrorKind::Config) if the two plans have no period in common, if the name of `former_limit`
-    ///   is empty, or if this plan counts `plan:` followed by `former_name`, which is the former state itself.
+    /// - [`Config`](ErrorKind::Config) if neither plan has the longest period of the other, as for `100/30day` and
+    ///   `100/month`, if the name of `former_limit` is empty, or if this plan counts `plan:` followed by `former_name`,
+    ///   which is the former state itself.
     /// - [`Unsupported`](ErrorKind::Unsupported) if `former_limit` has several quotas, and a custom store does not
     ///   [report them separately](Store::decide).
     /// - Any error of [`Store::decide`]. Repeat the call after a connection error.
@@ -87,7 +91,7 @@ fn check_plans(plan: &Limit, former: &Limit, shares_state: bool) -> Result<()> {
     } else if former.name() == 0 {
         "the former limit has an empty name, so its usage belongs to the key and not to a plan"
     } else if !plan.has_source_in(former) {
-        "the plan has no quota with the period of a former quota"
+        "neither plan has a quota with the period of the other's longest quota"
     } else {
         return Ok(());
     };
