@@ -10,7 +10,7 @@
 pub use backends::BoxFuture;
 
 pub use crate::{
-    slot::{FillResponse, LeaseResponse, LeaseToken, Refusal},
+    slot::responses::{FillResponse, LeaseResponse, LeaseToken, Refusal},
     store::{
         Capability, Entry, Fill, InvalidationEvent, InvalidationSource, InvalidationStream, LeaseRequest,
         Namespace,

@@ -33,7 +33,8 @@ use self::{
 use crate::{
     Ack, Acks, Floor, Store,
     backend::{Capability, Entry, Fill, LeaseRequest, Namespace},
-    slot::{Content, FillResponse, LeaseResponse, LeaseToken, Refusal},
+    backend::{FillResponse, LeaseResponse, LeaseToken, Refusal},
+    slot::Content,
 };
 
 mod builder;

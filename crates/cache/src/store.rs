@@ -10,7 +10,7 @@ use backends::{Ack, BoxFuture, Result};
 
 use crate::{
     Floor, Version,
-    slot::{FillResponse, LeaseResponse, LeaseToken},
+    backend::{FillResponse, LeaseResponse, LeaseToken},
 };
 
 // `contract!` declares the trait as it is written, and a macro of the same name. `DynStore` below uses that

@@ -36,7 +36,8 @@ use super::{
 use crate::{
     Floor,
     backend::Entry,
-    slot::{Admission, Content, FillResponse, LeaseResponse, LeaseToken, Slot},
+    backend::{FillResponse, LeaseResponse, LeaseToken},
+    slot::{Admission, Content, Slot},
 };
 
 mod by_weight;
