@@ -31,7 +31,7 @@ pub use crate::{
     backend::in_memory,
     compile_once::compile_once,
     config::login,
-    retry_class::{causes, one_line},
+    retry_class::{causes, one_line, without_classes},
 };
 
 /// Removes the brackets around an IPv6 address, because resolvers and certificates do not use them.

@@ -113,6 +113,8 @@ impl error::Error for RetryClass {}
 pub(crate) struct ClassLink {
     pub(crate) class: RetryClass,
     pub(crate) cause: Option<Arc<dyn error::Error + Send + Sync>>,
+    /// Whether the error's message has an excerpt of the cause, which itself may quote input of any length.
+    pub(crate) is_cause_quoted: bool,
 }
 
 impl fmt::Display for ClassLink {
@@ -144,17 +146,24 @@ pub fn one_line(error: &(dyn error::Error + 'static)) -> String {
     text
 }
 
-/// Iterates over the sources of `error`, outermost first, and skips the classes among them.
+/// Iterates over the sources of `error` that are worth printing, outermost first. That leaves out the classes, and
+/// causes that a message already quotes.
 pub fn causes<'a>(
     error: &'a (dyn error::Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn error::Error + 'static)> {
     chain(error)
         .skip(1)
+        .take_while(|link| {
+            !link
+                .downcast_ref()
+                .is_some_and(|link: &ClassLink| link.is_cause_quoted)
+        })
         .filter(|&link| RetryClass::of_link(link).is_none())
 }
 
 /// Removes the classes from a chain that was printed by somebody else, as `anyhow` prints it for `{:#}`.
-pub(crate) fn without_classes(text: String) -> String {
+#[must_use]
+pub fn without_classes(text: String) -> String {
     [MAY_SUCCEED, HAS_TO_WAIT, CANNOT_SUCCEED]
         .iter()
         .fold(text, |text, class| text.replace(&format!(": {class}"), ""))

@@ -136,7 +136,7 @@ impl fmt::Display for KeysError {
 
 impl error::Error for KeysError {
     fn source(&self) -> Option<&(dyn error::Error + 'static)> {
-        Some(&RetryClass::Refused)
+        Some(&RetryClass::Permanent)
     }
 }
 

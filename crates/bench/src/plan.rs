@@ -213,7 +213,7 @@ impl fmt::Display for PlanError {
 
 impl error::Error for PlanError {
     fn source(&self) -> Option<&(dyn error::Error + 'static)> {
-        Some(&RetryClass::Refused)
+        Some(&RetryClass::Permanent)
     }
 }
 

@@ -291,7 +291,7 @@ impl fmt::Display for ThresholdError {
 
 impl error::Error for ThresholdError {
     fn source(&self) -> Option<&(dyn error::Error + 'static)> {
-        Some(&RetryClass::Refused)
+        Some(&RetryClass::Permanent)
     }
 }
 

@@ -56,7 +56,7 @@ impl fmt::Display for UnknownProtocol {
 
 impl std::error::Error for UnknownProtocol {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        Some(&backends::RetryClass::Refused)
+        Some(&backends::RetryClass::Permanent)
     }
 }
 

@@ -602,6 +602,8 @@ impl fmt::Debug for Recorded<'_> {
         let stream = self.stream();
         let name = kind.name();
         let bytes = payload.len();
+        // Errors name an event in this form.
+        let stream = backends::__private::excerpt(stream);
         write!(f, "{stream}@{version} at {position}: {name} of {bytes} bytes")
     }
 }

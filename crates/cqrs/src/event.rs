@@ -2,7 +2,10 @@
 
 use std::{borrow::Cow, error, fmt};
 
-use backends::{__private::quote, Error, ErrorKind, RetryClass};
+use backends::{
+    __private::{quote, without_classes},
+    Error, ErrorKind, RetryClass,
+};
 
 /// An event of an aggregate. Events are kept forever, so each is stored with a name and a schema version.
 ///
@@ -170,7 +173,7 @@ pub struct EventError(Box<str>);
 impl EventError {
     /// Creates an error with the given message.
     pub fn new(why: impl fmt::Display) -> Self {
-        Self(why.to_string().into())
+        Self(without_classes(why.to_string()).into())
     }
 
     /// Creates the error for an unknown event name or schema version. Return it from [`Event::decode`].

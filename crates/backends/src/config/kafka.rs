@@ -3,6 +3,8 @@
 //! The driver checks names and values when a client is created. No message repeats a value, which may be a
 //! password.
 
+use crate::__private::excerpt;
+
 /// Settings that a URL cannot change, and why. A name that ends with a dot stands for all that begin so.
 const RESERVED: [(&[&str], &str); 10] = [
     (
@@ -100,11 +102,17 @@ pub(super) fn check_setting(name: &str, has_tls: bool) -> Result<&str, String> {
     // The driver also knows the settings of topics with this prefix.
     let plain_name = name.strip_prefix("topic.").unwrap_or(name);
     if let Some(reason) = reason_to_refuse(name).or_else(|| reason_to_refuse(plain_name)) {
-        return Err(format!("the setting {name} cannot be changed: {reason}"));
+        return Err(format!(
+            "the setting {} cannot be changed: {reason}",
+            excerpt(name)
+        ));
     }
 
     if name.starts_with("ssl.") && !has_tls {
-        return Err(format!("the setting {name} is for tls: use kafka+ssl://"));
+        return Err(format!(
+            "the setting {} is for tls: use kafka+ssl://",
+            excerpt(name)
+        ));
     }
 
     let alias = ALIASES.iter().find(|(alias, _)| *alias == name);

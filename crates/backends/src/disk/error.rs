@@ -72,6 +72,7 @@ fn classify(failure: ffi::Error) -> (ErrorKind, Retry, &'static str) {
         }
         ErrorCode::ConstraintViolation => (ErrorKind::Conflict, Retry::Never, "a constraint was violated"),
         ErrorCode::TooBig => (ErrorKind::Invalid, Retry::Never, "the value is too large"),
+        ErrorCode::TypeMismatch => (ErrorKind::Invalid, Retry::Never, "the value has the wrong type"),
         // For example, a table is missing. That is no fault of the request.
         _ => (ErrorKind::Config, Retry::Never, "the statement failed"),
     }

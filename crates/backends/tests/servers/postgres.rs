@@ -228,6 +228,19 @@ pub(crate) async fn errors_tell_whether_to_repeat(url: &str) -> Result<(), Faile
     let refused = postgres.query("add", "SELECT 1/0", &[]).await;
     assert_eq!(kind_and_retry(refused), (ErrorKind::Invalid, Retry::Never));
 
+    // The server repeats a rejected value, in its message or in the details.
+    for statement in [
+        "SELECT repeat('7', 5000)::int",
+        "DO $$ BEGIN RAISE 'no' USING DETAIL = repeat('7', 5000); END $$",
+    ] {
+        let rejected = postgres.query("add", statement, &[]).await.unwrap_err();
+        let reason = backends::HandlerError::from(rejected).to_string();
+        assert!(
+            reason.contains("rejected") && reason.matches('7').count() <= 100,
+            "{reason}"
+        );
+    }
+
     let refused = postgres.query("add", "SELECT * FROM patterns.missing", &[]).await;
     assert_eq!(kind_and_retry(refused), (ErrorKind::Config, Retry::Never));
 

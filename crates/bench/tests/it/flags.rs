@@ -70,7 +70,7 @@ fn an_invalid_value_is_refused_and_only_its_start_is_quoted() {
         huge.parse::<KeyDistribution>().unwrap_err().into(),
         huge.parse::<Threshold>().unwrap_err().into(),
     ] {
-        assert_eq!(error.class(), RetryClass::Refused);
+        assert_eq!(error.class(), RetryClass::Permanent);
         assert!(error.to_string().len() < 500, "{:.500}", error.to_string());
     }
 }

@@ -113,9 +113,9 @@ impl<V> CqlSourceBuilder<V> {
     ///
     /// # Errors
     ///
-    /// - [`Config`](ErrorKind::Config) if the connection has no keyspace, or reads use
-    ///   [`EachQuorum`](Consistency::EachQuorum).
-    /// - [`Invalid`](ErrorKind::Invalid) if the table name is invalid, or the table exists with different columns.
+    /// - [`Config`](ErrorKind::Config) if the connection has no keyspace, the table exists with different columns, or
+    ///   reads use [`EachQuorum`](Consistency::EachQuorum).
+    /// - [`Invalid`](ErrorKind::Invalid) if the table name is invalid.
     /// - Any connection error.
     ///
     /// # Cancel safety

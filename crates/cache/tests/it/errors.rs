@@ -11,7 +11,7 @@ use cache::{
     Ack, Acks, Cache, Error, Floor, Memory, Policy, Protocol, Reads, Result, Row, SimpleCache, Source,
     SourceError, WriteError,
 };
-use tokio::time::sleep;
+use tokio::task::yield_now;
 
 use crate::{rows::Rows, unreliable::Unreliable};
 
@@ -59,7 +59,7 @@ fn failure(class: RetryClass) -> Error {
 
 /// Fails late enough for a second caller to join the load.
 async fn fail_slowly<T>(class: RetryClass) -> Result<T> {
-    sleep(Duration::from_millis(1)).await;
+    yield_now().await;
     Err(failure(class))
 }
 
@@ -170,10 +170,10 @@ async fn an_http_handler_answers_with_the_error_of_a_shared_load() {
 }
 
 #[test]
-fn an_unknown_name_is_refused() {
+fn an_unknown_name_is_not_retried() {
     assert_eq!(
         class_of("leash".parse::<Protocol>().unwrap_err()),
-        RetryClass::Refused
+        RetryClass::Permanent
     );
     assert_eq!(
         class_of("fifo".parse::<Policy>().unwrap_err()),

@@ -669,7 +669,7 @@ impl error::Error for CreateError {
             | Self::BadAlias
             | Self::ReservedAlias
             | Self::AliasTaken
-            | Self::RequestDiffers => Some(&RetryClass::Refused),
+            | Self::RequestDiffers => Some(&RetryClass::Permanent),
         }
     }
 }

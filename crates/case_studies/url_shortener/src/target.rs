@@ -253,7 +253,7 @@ impl fmt::Display for InvalidUrl {
 
 impl error::Error for InvalidUrl {
     fn source(&self) -> Option<&(dyn error::Error + 'static)> {
-        Some(&RetryClass::Refused)
+        Some(&RetryClass::Permanent)
     }
 }
 

@@ -73,9 +73,7 @@ impl<A: Aggregate> LoadedState<A> {
                 )
             };
 
-            let decoded = event
-                .decode::<A::Event>()
-                .map_err(|error| corrupt(&error).with_source(error))?;
+            let decoded = event.decode::<A::Event>().map_err(|error| corrupt(&error))?;
             catch_unwind(AssertUnwindSafe(|| state.apply(&decoded)))
                 .map_err(|_| corrupt(&"the aggregate panicked while applying this event"))?;
         }

@@ -1,6 +1,6 @@
 //! Uses the outbox, the inbox and a barrier in transactions of sea-orm.
 
-use std::{error::Error as _, time::Duration};
+use std::time::Duration;
 
 use backends::{ErrorKind, HandlerResult, Retry};
 use saga::{Key, PostgresBarrier};
@@ -131,7 +131,7 @@ async fn a_serialization_failure_is_a_conflict_that_is_safe_to_retry(pool: PgPoo
     let error = result.unwrap_err();
     let error: &backends::Error = error.get_ref().downcast_ref().unwrap();
     assert_eq!((error.kind(), error.retry()), (ErrorKind::Conflict, Retry::Safe));
-    assert!(error.source().unwrap().is::<DbErr>());
+    assert!(error.cause().unwrap().is::<DbErr>());
 
     late.rollback().await?;
     Ok(database.close().await?)

@@ -645,7 +645,7 @@ pub(crate) async fn bad_names_tables_and_keys_are_refused(url: &str) -> Outcome 
     // The table exists with other columns.
     query(url, "CREATE TABLE other (id bigint PRIMARY KEY, name text)").await?;
     let error = builder(url).await?.create::<String>("other").await.unwrap_err();
-    assert_eq!((error.kind(), error.retry()), (ErrorKind::Invalid, Retry::Never));
+    assert_eq!((error.kind(), error.retry()), (ErrorKind::Config, Retry::Never));
 
     let source = create(url).await?;
     for key in [String::new(), "k".repeat(65_536)] {
@@ -675,14 +675,14 @@ pub(crate) async fn a_table_that_vanished_is_an_error_with_a_floor(url: &str) ->
     let error = source.load(&key).await.unwrap_err();
     assert_eq!(
         (error.kind(), error.retry()),
-        (ErrorKind::Invalid, Retry::Never),
+        (ErrorKind::Config, Retry::Never),
         "{error:?}"
     );
 
     let failed = source.store(&key, Some(&bytes("v"))).await.unwrap_err();
     assert_eq!(
         (failed.error.kind(), failed.error.retry()),
-        (ErrorKind::Invalid, Retry::Never)
+        (ErrorKind::Config, Retry::Never)
     );
     assert_eq!(failed.floor, Floor::at(version(time)));
     Ok(())

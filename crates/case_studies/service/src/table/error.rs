@@ -62,7 +62,7 @@ impl fmt::Display for LineError {
 
 impl Error for LineError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
-        Some(&RetryClass::Refused)
+        Some(&RetryClass::Permanent)
     }
 }
 
@@ -165,7 +165,7 @@ impl fmt::Display for Errors {
 
 impl Error for Errors {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
-        Some(&RetryClass::Refused)
+        Some(&RetryClass::Permanent)
     }
 }
 

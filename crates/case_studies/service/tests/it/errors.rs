@@ -27,11 +27,11 @@ fn errors_repeat_at_most_100_characters_of_huge_input() {
 }
 
 #[test]
-fn a_mistake_in_a_table_is_a_refusal() {
+fn a_mistake_in_a_table_is_not_retried() {
     let error = LineError::new(3, "there is no URL");
 
     for error in [HandlerError::from(error.clone()), Errors::from(error).into()] {
-        assert_eq!(error.class(), RetryClass::Refused);
+        assert_eq!(error.class(), RetryClass::Permanent);
         assert_eq!(error.to_string(), "line 3: there is no URL");
     }
 }

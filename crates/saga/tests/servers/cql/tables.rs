@@ -133,6 +133,6 @@ pub(crate) async fn refused(url: String) -> Outcome {
     // Without a keyspace, the tables cannot be created.
     let log = CqlLog::open(cql, "orders")?;
     let refused = log.health().await.unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::Invalid, "{refused}");
+    assert_eq!(refused.kind(), ErrorKind::Config, "{refused}");
     Ok(())
 }
