@@ -32,8 +32,9 @@ use self::{
 };
 use crate::{
     Ack, Acks, Floor, Store,
-    backend::{Capability, Entry, Fill, LeaseRequest, Namespace},
-    backend::{FillResponse, LeaseResponse, LeaseToken, Refusal},
+    backend::{
+        Capability, Entry, Fill, FillResponse, LeaseRequest, LeaseResponse, LeaseToken, Namespace, Refusal,
+    },
     slot::Content,
 };
 

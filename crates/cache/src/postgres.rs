@@ -10,8 +10,7 @@ use std::{
 };
 
 use backends::{
-    __private::{excerpt, quote},
-    __private::{json, postgres::query_prepared},
+    __private::{excerpt, json, postgres::query_prepared, quote},
     Error, ErrorKind, Postgres, Result, Retry,
     tokio_postgres_0_7::{Value, column, migration, tokio_postgres::types::Type},
 };

@@ -35,8 +35,7 @@ use super::{
 };
 use crate::{
     Floor,
-    backend::Entry,
-    backend::{FillResponse, LeaseResponse, LeaseToken},
+    backend::{Entry, FillResponse, LeaseResponse, LeaseToken},
     slot::{Admission, Content, Slot},
 };
 

@@ -7,7 +7,12 @@
 //! A `ReplayThrottle` chooses the size of each batch and the pause after it, and a `Schedule` keeps the hints
 //! that have failed.
 
-use std::{future::pending, mem, sync::Arc, sync::atomic::Ordering, time::Duration};
+use std::{
+    future::pending,
+    mem,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use backends::Result;
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
