@@ -413,16 +413,11 @@ impl EventStore for RedisStore {
 
         let [end, entries] = reply::pair(reply).ok_or_else(|| inner.unexpected_reply("read"))?;
         match reply::stream(&end, &entries, shard, after) {
-            Some((version, _)) if after > version => Err(inner.lost_events(
-                format_args!("the stream {stream}", stream = excerpt(stream)),
-                version,
-                after,
-            )),
+            Some((version, _)) if after > version => {
+                Err(inner.lost_events(format_args!("the stream {}", excerpt(stream)), version, after))
+            }
             Some((_, batch)) => Ok(batch),
-            None => Err(inner.damaged_events(
-                format_args!("the stream {stream}", stream = excerpt(stream)),
-                after,
-            )),
+            None => Err(inner.damaged_events(format_args!("the stream {}", excerpt(stream)), after)),
         }
     }
 

@@ -179,8 +179,8 @@ impl Inner {
         // records.
         if found as u64 != length {
             let text = format!(
-                "saga {saga} has only {found} of its {length} records: check whether the server evicts keys",
-                saga = excerpt(saga)
+                "saga {} has only {found} of its {length} records: check whether the server evicts keys",
+                excerpt(saga)
             );
             return Err(Error::new(ErrorKind::Corrupt, self.backend(), op, text));
         }

@@ -158,6 +158,6 @@ fn unreadable(backend: &'static str, saga: &SagaId, index: usize, why: Unreadabl
         kind,
         backend,
         "read",
-        format!("record {index} of saga {saga} {why}", saga = excerpt(saga)),
+        format!("record {index} of saga {} {why}", excerpt(saga)),
     )
 }

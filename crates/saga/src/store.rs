@@ -318,8 +318,8 @@ pub(crate) fn closed_error(backend: &'static str, op: &'static str) -> Error {
 #[cold]
 pub(crate) fn taken_over_error(backend: &'static str, saga: &SagaId) -> Error {
     let message = format!(
-        "saga {saga} has been taken over by another owner, or interrupted by an operator",
-        saga = excerpt(saga)
+        "saga {} has been taken over by another owner, or interrupted by an operator",
+        excerpt(saga)
     );
     Error::new(ErrorKind::Conflict, backend, "append", message).with_retry(Retry::Never)
 }

@@ -66,7 +66,7 @@ impl Inner {
             let end = self.stream_version(stream).await?;
             if after > end {
                 return Err(lost_events(
-                    &format!("the stream {stream}", stream = excerpt(stream)),
+                    &format!("the stream {}", excerpt(stream)),
                     end,
                     after,
                 ));

@@ -224,7 +224,7 @@ impl Term {
             NextAttempt::AfterBackoff => {
                 let now = self.context.started_at.elapsed();
                 let since = *attempt.failing_since.get_or_insert(now);
-                let cause = format!("{stream} fails at {position}: {reason}", stream = excerpt(stream));
+                let cause = format!("{} fails at {position}: {reason}", excerpt(stream));
                 self.context.health.failed(now, since, &**stream, cause);
 
                 attempt.failures = attempt.failures.saturating_add(1);

@@ -121,10 +121,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
                 return outcome;
             }
 
-            let text = format!(
-                "saga {saga} is still running after {within:?}",
-                saga = excerpt(saga)
-            );
+            let text = format!("saga {} is still running after {within:?}", excerpt(saga));
             let error = Error::new(
                 ErrorKind::Timeout,
                 engine.log.capability().backend,
