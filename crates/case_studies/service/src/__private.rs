@@ -2,7 +2,9 @@
 //! is public API, and it may change in any release.
 
 #[cfg(feature = "http")]
-pub use crate::excerpt::{json_reason, shorten};
+pub use crate::excerpt::json_reason;
+#[cfg(any(feature = "http", feature = "table"))]
+pub use crate::excerpt::shorten;
 #[cfg(feature = "table")]
 pub use crate::table::{
     encoding::encoding_of,
