@@ -26,10 +26,7 @@ const MIGRATIONS: &[(&str, Migration)] = &[
     ("notification", notification::ServerQueue::postgres_migration),
     ("rate-limiter", rate_limiter::PostgresStore::migration),
     ("saga", saga::PostgresLog::migration),
-    (
-        "saga-barrier",
-        saga::PostgresBarrier::migration,
-    ),
+    ("saga-barrier", saga::PostgresBarrier::migration),
     ("streams", streams::PostgresStream::migration),
     ("url-shortener", url_shortener::PostgresStore::migration),
 ];

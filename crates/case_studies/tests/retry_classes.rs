@@ -213,7 +213,9 @@ async fn run_job<F: Future<Output = HandlerResult>>(handle: impl Fn() -> F) -> (
     consumer.process_until(stop, counted).await.unwrap();
 
     let letters = dead.oldest_records(10).await.unwrap().records;
-    let reasons = letters.iter().map(|letter| Origin::of(&letter.record).unwrap().reason);
+    let reasons = letters
+        .iter()
+        .map(|letter| Origin::of(&letter.record).unwrap().reason);
     (calls.into_inner(), reasons.collect())
 }
 

@@ -113,4 +113,3 @@ impl CheckpointStore for Arc<dyn DynStore> {
         self.as_ref().registers().save(name, revision, value).await
     }
 }
-
