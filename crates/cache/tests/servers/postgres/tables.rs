@@ -176,11 +176,7 @@ async fn own_row(shop: &Shop) -> Result<(), Failed> {
     shop.run("CREATE VIEW v AS SELECT length(id) AS id, name, row_version FROM a; INSERT INTO a VALUES ('bobsmith', 'bob')").await?;
     let cache: Rows<i64, Named> = shop.open("v").await?;
     assert_eq!(cache.get(&8).await.unwrap_err().kind(), ErrorKind::Corrupt);
-    let deleted = cache.delete(&8).await;
-    assert!(
-        matches!(&deleted, Err(WriteError::Source(error)) if error.kind() == ErrorKind::Config),
-        "{deleted:?}"
-    );
+    assert!(is_invalid(&cache.delete(&8).await));
     assert_eq!(shop.text("count(*)", "a").await?, "2");
     Ok(())
 }
