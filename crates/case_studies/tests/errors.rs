@@ -121,14 +121,23 @@ async fn a_link_that_cannot_be_created_is_refused_in_a_short_error() {
     };
 
     for url in [format!("https://example.com/{huge}"), format!("{long}:page")] {
-        assert_short_refusal(Target::new(&url));
-        assert_short_refusal(create(&url, None).await);
+        assert_short_error(RetryClass::Permanent, Target::new(&url));
+        assert_short_error(RetryClass::Permanent, create(&url, None).await);
     }
-    assert_short_refusal(create(&format!("https://{long}.short.example/"), None).await);
-    assert_short_refusal(create("https://example.com/", Some(&huge)).await);
+    assert_short_error(
+        RetryClass::Permanent,
+        create(&format!("https://{long}.short.example/"), None).await,
+    );
+    assert_short_error(
+        RetryClass::Permanent,
+        create("https://example.com/", Some(&huge)).await,
+    );
 
     let _ = create("https://example.com/a", Some("summer")).await.unwrap();
-    assert_short_refusal(create("https://example.com/b", Some("summer")).await);
+    assert_short_error(
+        RetryClass::Permanent,
+        create("https://example.com/b", Some("summer")).await,
+    );
 }
 
 #[test]
@@ -142,10 +151,15 @@ fn a_failure_of_the_store_of_links_keeps_its_class() {
 /// Checks that an error about huge input is short, and that a handler which returns it is not called again.
 #[track_caller]
 fn assert_short_refusal<T, E: Into<HandlerError>>(result: Result<T, E>) {
+    assert_short_error(RetryClass::Refused, result);
+}
+
+#[track_caller]
+fn assert_short_error<T, E: Into<HandlerError>>(class: RetryClass, result: Result<T, E>) {
     let error: HandlerError = result.err().unwrap().into();
     let text = error.to_string();
 
     assert!(!text.contains(&"x".repeat(101)), "{} bytes", text.len());
     assert!(!text.contains("a retry"), "{text}");
-    assert_eq!(error.class(), RetryClass::Refused, "{text}");
+    assert_eq!(error.class(), class, "{text}");
 }

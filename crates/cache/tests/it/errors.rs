@@ -11,7 +11,7 @@ use cache::{
     Ack, Acks, Cache, Error, Floor, Memory, Policy, Protocol, Reads, Result, Row, SimpleCache, Source,
     SourceError, WriteError,
 };
-use tokio::task::yield_now;
+use tokio::time::sleep;
 
 use crate::{rows::Rows, unreliable::Unreliable};
 
@@ -59,7 +59,7 @@ fn failure(class: RetryClass) -> Error {
 
 /// Fails late enough for a second caller to join the load.
 async fn fail_slowly<T>(class: RetryClass) -> Result<T> {
-    yield_now().await;
+    sleep(Duration::from_millis(1)).await;
     Err(failure(class))
 }
 
