@@ -174,10 +174,11 @@ impl RunState {
             .queue(Arc::clone(&self.queue))
             .clock(Arc::new(PreciseClock::new()))
             .timeout(Duration::from_millis(200))
-            .backoff(Backoff {
-                unit: Duration::from_millis(10),
-                most: Duration::from_secs(10),
-            });
+            .backoff(
+                Backoff::forever()
+                    .first(Duration::from_millis(10))
+                    .max_delay(Duration::from_secs(10)),
+            );
 
         for channel in Channel::ALL {
             builder = builder.provider(channel, Arc::clone(&self.ledger) as Arc<dyn Provider>, Vec::new());

@@ -29,6 +29,7 @@ pub use crate::redis::kit as redis;
 pub use crate::scylla::kit as cql;
 pub use crate::{
     backend::in_memory,
+    backoff::Pauses,
     compile_once::compile_once,
     config::login,
     retry_class::{causes, one_line, without_classes},

@@ -10,7 +10,7 @@
 
 use std::{future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Duration};
 
-use backends::{Backoff, BoxFuture, Error, ErrorKind, Result};
+use backends::{__private::Pauses, BoxFuture, Error, ErrorKind, Result};
 use tokio::{runtime::Handle, time::Instant};
 
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The backoff between attempts to get a lease that another process holds.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
+const BACKOFF: Pauses = Pauses::new(Duration::from_millis(1), Duration::from_millis(50));
 
 /// The result of a load, and the step in which it was read.
 struct Loaded<V> {

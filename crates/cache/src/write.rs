@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 #[cfg(feature = "tracing")]
 use backends::__private::outage::{Outage, Report, Throttle};
-use backends::{Backoff, Error, HandlerError, Retry};
+use backends::{__private::Pauses, Error, HandlerError, Retry};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The pauses between attempts to deliver queued invalidations.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+const BACKOFF: Pauses = Pauses::new(Duration::from_millis(10), Duration::from_secs(1));
 
 impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> Inner<K, V, S, T> {
     /// Writes the row, or deletes it if `value` is `None`, and invalidates its entry.

@@ -13,14 +13,17 @@ use tokio_postgres::{
 };
 
 use super::{BACKEND, Phase, Postgres, column, pool::Pool, postgres_error, schema};
-use crate::{__private::compile_once, Backoff, Error, ErrorKind, Result};
+use crate::{
+    __private::{Pauses, compile_once},
+    Error, ErrorKind, Result,
+};
 
 /// How long the steps may take. They wait for other processes that apply them.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// The least time for the check whether steps are missing, which takes three round trips.
 const MIN_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pauses after another process was faster.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
+const BACKOFF: Pauses = Pauses::new(Duration::from_millis(10), Duration::from_secs(1));
 /// How often an attempt is repeated that lost a race with another process.
 const MAX_RETRIES: usize = 10;
 

@@ -25,7 +25,7 @@ use super::{
     resp::Reply,
     sentinel::Watcher,
 };
-use crate::{Backoff, ErrorKind};
+use crate::{__private::Pauses, ErrorKind};
 
 mod dedicated;
 mod keeper;
@@ -33,7 +33,7 @@ mod keeper;
 use dedicated::Pool;
 
 /// Pauses between failed attempts to connect.
-pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), MAX_RECONNECT_PAUSE);
+pub(super) const BACKOFF: Pauses = Pauses::new(Duration::from_millis(50), MAX_RECONNECT_PAUSE);
 /// Short enough to detect a server within a second of its return.
 pub(super) const MAX_RECONNECT_PAUSE: Duration = Duration::from_millis(800);
 

@@ -19,10 +19,10 @@ use tokio::{
 };
 
 use super::{connect::Connector, error::connect_error};
-use crate::{Backoff, Error, ErrorKind, Result};
+use crate::{__private::Pauses, Error, ErrorKind, Result};
 
 /// Pause between two attempts to reach a node, at first and at most.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
+const BACKOFF: Pauses = Pauses::new(Duration::from_millis(100), Duration::from_secs(3));
 
 /// The state shared by the clones of a connection.
 pub(super) struct LazySession {

@@ -8,8 +8,8 @@
 use std::{collections::BTreeMap, ops::Range, str::FromStr, time::Duration};
 
 use backends::{
-    __private::quote,
-    Backoff, Error, ErrorKind, Result,
+    __private::{Pauses, quote},
+    Error, ErrorKind, Result,
     tokio_postgres_0_7::{
         Value, column,
         tokio_postgres::{Error as DriverError, types::Type},
@@ -25,7 +25,7 @@ use crate::{Cache, Floor, Key, Source, Store, WriteError};
 
 const OP: &str = "follow";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const BACKOFF: Backoff = Backoff::new(POLL_INTERVAL, Duration::from_secs(5));
+const BACKOFF: Pauses = Pauses::new(POLL_INTERVAL, Duration::from_secs(5));
 /// How often the triggers are checked, and old changes deleted.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
 /// The changes that one statement reads.

@@ -94,7 +94,7 @@ mod template;
 pub mod web;
 mod zone;
 
-pub use backoff::Backoff;
+pub use backends::Backoff;
 pub use center::{Builder, Center, Event};
 pub use content::Content;
 #[cfg(feature = "disk")]

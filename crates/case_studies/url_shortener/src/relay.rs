@@ -16,7 +16,7 @@
 
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
-use backends::{Backoff, Error, ErrorKind, Result, Retry};
+use backends::{__private::Pauses, Error, ErrorKind, Result, Retry};
 use clock::Time;
 use parking_lot::Mutex;
 use pubsub::{Bus, Cause, Event, Message, Options, Start, Subscription, Topic};
@@ -66,7 +66,7 @@ const MAX_CLICKS_PER_MESSAGE: usize = 5_000;
 /// The bits of a message number that hold the part of its batch: enough for 300 million distinct clicks.
 const PART_BITS: u32 = 16;
 /// The pauses before the next attempt at a store that is not available.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
+const BACKOFF: Pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(5));
 
 impl<S, B: Bus> Relay<S, B> {
     /// Sends the clicks of this process to `topic`, which must be used for clicks only, and keeps links in

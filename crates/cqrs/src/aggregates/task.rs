@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Backoff, Error, ErrorKind, Result, Retry};
+use backends::{__private::Pauses, Error, ErrorKind, Result, Retry};
 use tokio::{sync::oneshot, time::sleep};
 
 use super::{Inner, LoadedState, Response, state_cache::key_hash};
@@ -33,7 +33,7 @@ const MAX_WAITING: usize = 16_384;
 /// How many retries after conflicts follow without a pause.
 const IMMEDIATE_RETRIES: u32 = 2;
 /// The pauses after a conflict, and between attempts at an append whose outcome is unknown.
-pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(500));
+pub(super) const BACKOFF: Pauses = Pauses::new(Duration::from_millis(1), Duration::from_millis(500));
 /// How often an append with an unknown outcome is repeated: for about 5 s.
 pub(super) const MAX_RETRIES_IN_DOUBT: u32 = 22;
 

@@ -3,7 +3,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{__private::outage::Outage, Backoff, ErrorKind, Result};
+use backends::{
+    __private::{Pauses, outage::Outage},
+    ErrorKind, Result,
+};
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -58,7 +61,7 @@ impl Lease {
             started_at: Instant::now(),
         });
 
-        let mut backoff = Backoff::new(FIRST_DELAY, (duration / 6).min(MAX_DELAY));
+        let mut backoff = Pauses::new(FIRST_DELAY, (duration / 6).min(MAX_DELAY));
         let (mut revision, mut delay) = inner.step(None, &mut backoff).await;
 
         let shared = Arc::clone(&inner);
@@ -124,7 +127,7 @@ impl Drop for Lease {
 impl Inner {
     /// Renews the lease if its `revision` is known, and otherwise tries to acquire it. Returns the arguments
     /// for the next step: the new revision after a write, and a delay.
-    async fn step(&self, revision: Option<u64>, backoff: &mut Backoff) -> (Option<u64>, Duration) {
+    async fn step(&self, revision: Option<u64>, backoff: &mut Pauses) -> (Option<u64>, Duration) {
         let result = self.try_step(revision, backoff).await;
 
         // After a conflict, the next read shows who has written.
@@ -143,11 +146,7 @@ impl Inner {
         result.unwrap_or_else(|_| (None, backoff.pause()))
     }
 
-    async fn try_step(
-        &self,
-        revision: Option<u64>,
-        backoff: &mut Backoff,
-    ) -> Result<(Option<u64>, Duration)> {
+    async fn try_step(&self, revision: Option<u64>, backoff: &mut Pauses) -> Result<(Option<u64>, Duration)> {
         let revision = match revision {
             Some(revision) => revision,
             None => {

@@ -17,8 +17,8 @@ use std::{
 };
 
 use backends::{
-    __private::{excerpt, json},
-    Backoff, Error, ErrorKind, Result, Retry,
+    __private::{Pauses, excerpt, json},
+    Error, ErrorKind, Result, Retry,
 };
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// The pauses between two reads of a saga that another process runs.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+const BACKOFF: Pauses = Pauses::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// In a log in memory, this follows the JSON of a value with numbers that JSON lacks. It makes the text
 /// unreadable, because `Some(f64::NAN)` would otherwise be read back as `None`.

@@ -174,7 +174,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         match class {
             RetryClass::Postponed(delay) | RetryClass::NotSent { delay, .. } => Some(delay.max(MIN_DELAY)),
             RetryClass::Permanent => None,
-            _ => backoff.pause(attempt),
+            _ => backoff.allows_retry(attempt).then(|| backoff.delay(attempt)),
         }
     }
 
@@ -187,7 +187,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
 
         match self.step.max_postponement {
             Some(limit) => Some((postponements.first?, limit)),
-            None if self.deadline.is_some() || self.step.backoff.is_unlimited() => None,
+            None if self.deadline.is_some() || self.step.backoff.attempts() == u32::MAX => None,
             None => Some((postponements.first_not_sent?, MAX_NOT_SENT)),
         }
     }

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use backends::Backoff;
+use backends::__private::Pauses;
 use tokio::time::Instant;
 
 use crate::Delivery;
@@ -18,7 +18,7 @@ use crate::Delivery;
 /// The maximum number of keys whose hints are held.
 const MAX_HELD: usize = 8_192;
 /// Pauses between the probes of one kind.
-const PROBE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
+const PROBE_BACKOFF: Pauses = Pauses::new(Duration::from_millis(10), Duration::from_millis(500));
 /// The pause of a hint that fails while the target is up. It doubles with each further failure.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
@@ -64,7 +64,7 @@ pub(super) struct Schedule {
 #[derive(Debug)]
 struct Pace {
     next: Instant,
-    backoff: Backoff,
+    backoff: Pauses,
 }
 
 impl Purpose {

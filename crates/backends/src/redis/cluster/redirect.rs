@@ -9,7 +9,7 @@ use redis::{ServerError, ServerErrorKind, Value};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    Backoff,
+    __private::Pauses,
     redis::{endpoint::Address, topology::UNKNOWN_HOST},
 };
 
@@ -17,7 +17,7 @@ use crate::{
 const MAX_IMMEDIATE_REDIRECTS: usize = 2;
 /// The pauses before a refused command is sent again. The longest is about the time that moving a few keys
 /// takes.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
+const BACKOFF: Pauses = Pauses::new(Duration::from_millis(1), Duration::from_millis(32));
 
 /// Why a node did not execute a command. The address in a redirect is `None` if that node has no host name
 /// yet.
@@ -39,7 +39,7 @@ pub(in crate::redis) struct Redirects {
     /// The number of redirects in a row. A refusal that `requires_waiting` resets it.
     count: usize,
     max_count: usize,
-    backoff: Backoff,
+    backoff: Pauses,
     started_at: Instant,
 }
 

@@ -42,13 +42,13 @@ use super::{
     subscriptions::{ActivationWaiter, ConnectionId, Stage, Subscriptions},
     wire::Frame,
 };
-use crate::{Backoff, Error};
+use crate::{__private::Pauses, Error};
 
 /// How many redirects in a row a channel follows.
 const MAX_REDIRECTS: usize = 5;
 /// The pauses before unserved channels are retried on a cluster. It elects a new master by itself, so they
 /// can be short.
-const CLUSTER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(200));
+const CLUSTER_BACKOFF: Pauses = Pauses::new(Duration::from_millis(50), Duration::from_millis(200));
 /// How long the home node may report a broken cluster before other nodes are believed. In a failover all nodes
 /// report that for a moment, and messages still arrive.
 const MAX_DISAGREEMENT: Duration = Duration::from_secs(2);
@@ -75,7 +75,7 @@ pub(super) struct Listener {
     unserved: Vec<Channel>,
     /// When the channels in `unserved` are assigned again.
     retry_at: Option<Instant>,
-    backoff: Backoff,
+    backoff: Pauses,
 }
 
 impl Listener {
@@ -634,7 +634,7 @@ fn poll_any(
     Poll::Pending
 }
 
-fn initial_backoff(router: &ChannelRouter) -> Backoff {
+fn initial_backoff(router: &ChannelRouter) -> Pauses {
     if router.is_cluster() {
         CLUSTER_BACKOFF
     } else {

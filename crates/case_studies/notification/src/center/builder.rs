@@ -13,8 +13,7 @@ use super::{
     worker,
 };
 use crate::{
-    backoff::Backoff,
-    invalid,
+    Backoff, backoff, invalid,
     memory::Memory,
     notification::Channel,
     preferences::MAX_WORKERS,
@@ -51,7 +50,7 @@ impl Builder {
             clock: Arc::new(WallClock),
             providers: Default::default(),
             workers: [None; 3],
-            backoff: Backoff::default(),
+            backoff: backoff::DEFAULT,
             timeout: Duration::from_secs(30),
         }
     }
@@ -94,7 +93,8 @@ impl Builder {
         self
     }
 
-    /// Sets the pauses between attempts.
+    /// Sets the pauses between attempts. By default they double from a second to half an hour, and a message is
+    /// retried until it expires. A message counts at most 255 attempts, so a higher limit is never reached.
     #[must_use]
     pub fn backoff(self, backoff: Backoff) -> Self {
         Self { backoff, ..self }

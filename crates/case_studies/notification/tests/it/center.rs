@@ -32,10 +32,9 @@ fn only(channel: notification::Channel) -> Notification {
 }
 
 /// Short pauses between attempts.
-const SOON: Backoff = Backoff {
-    unit: Duration::from_millis(1),
-    most: Duration::from_millis(50),
-};
+const SOON: Backoff = Backoff::forever()
+    .first(Duration::from_millis(1))
+    .max_delay(Duration::from_millis(50));
 
 fn with(provider: &Arc<Scripted>) -> Center {
     let center =
@@ -311,10 +310,7 @@ async fn a_provider_that_cannot_is_left_for_the_next_but_not_one_that_may_have()
     let center = Center::builder(recipients())
         .provider(Email, Arc::clone(&first) as Arc<dyn Provider>, vec![])
         .provider(Email, Arc::clone(&second) as Arc<dyn Provider>, vec![])
-        .backoff(Backoff {
-            unit: LONG,
-            most: LONG,
-        })
+        .backoff(Backoff::forever().first(LONG).max_delay(LONG))
         .timeout(Duration::from_millis(50))
         .start()
         .unwrap();
@@ -680,25 +676,6 @@ async fn a_provider_that_is_down_is_left_alone_until_it_is_up() {
         20 + FAILURES,
         "the provider got no request while it was down"
     );
-}
-
-#[test]
-fn pauses_double_and_differ_and_heed_what_a_provider_asks() {
-    let backoff = Backoff::default();
-    for failures in 1..=20 {
-        let most = Duration::from_secs(1 << failures).min(3_600 * SECOND);
-        let pauses: Vec<Duration> = (0..1_000)
-            .map(|seed| backoff.pause(failures, None, seed))
-            .collect();
-        let mean = pauses.iter().sum::<Duration>() / 1_000;
-
-        assert!(pauses.iter().all(|pause| *pause <= most), "{failures}");
-        assert!(mean > most * 2 / 5 && mean < most * 3 / 5, "{failures}: {mean:?}");
-    }
-
-    let asked = backoff.pause(1, Some(90 * SECOND), 1);
-    assert!(asked >= 90 * SECOND && asked <= 91 * SECOND);
-    assert!(backoff.pause(1, Some(Duration::MAX), 1) <= 3_601 * SECOND);
 }
 
 #[tokio::test]

@@ -36,10 +36,9 @@ mod circuit;
 mod connections;
 mod smtp;
 
-const SOON: Backoff = Backoff {
-    unit: Duration::from_millis(1),
-    most: Duration::from_millis(50),
-};
+const SOON: Backoff = Backoff::forever()
+    .first(Duration::from_millis(1))
+    .max_delay(Duration::from_millis(50));
 
 fn templates() -> Arc<Templates> {
     let shipped = Template {
