@@ -42,7 +42,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::{
-    Bus, Message, Options, Pattern, Subscription,
+    Bus, Message, Options, Outcomes, Pattern, Subscription,
     backend::{Capability, Publisher, frame},
     telemetry,
 };
@@ -257,7 +257,7 @@ impl Bus for RedisBus {
         telemetry::publish(self.shared.redis.backend(), 1, call).await
     }
 
-    async fn publish_batch(&self, messages: Vec<Message>) -> Vec<Result<()>> {
+    async fn publish_batch(&self, messages: Vec<Message>) -> Outcomes<()> {
         let count = messages.len();
         let call = async {
             let Ok(connection) = self.shared.redis.connection() else {
@@ -284,7 +284,9 @@ impl Bus for RedisBus {
             results
         };
 
-        telemetry::publish(self.shared.redis.backend(), count, call).await
+        telemetry::publish(self.shared.redis.backend(), count, call)
+            .await
+            .into()
     }
 
     async fn subscribe(&self, pattern: &Pattern, mut options: Options) -> Result<Subscription> {

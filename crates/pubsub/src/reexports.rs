@@ -7,4 +7,4 @@ pub use backends::telemetry::metrics;
 /// Re-export of version 0.25 of the `metrics` crate. Requires the `metrics-0_25` feature.
 #[cfg(feature = "metrics-0_25")]
 pub use backends::telemetry::metrics_0_25;
-pub use backends::{Backend, Error, ErrorKind, Result, Retry, RetryClass};
+pub use backends::{Backend, Error, ErrorKind, Outcomes, Result, Retry, RetryClass};

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use backends::{BoxFuture, Result};
+use backends::{BoxFuture, Outcomes, Result};
 
 use crate::{Message, Options, Pattern, Subscription};
 
@@ -60,12 +60,13 @@ backends::contract! {
         ///
         /// # Errors
         ///
-        /// Each message has its own result, with the errors of [`publish`](Self::publish).
+        /// Each message has its own result, with the errors of [`publish`](Self::publish). [`Outcomes::all`] returns
+        /// the first error.
         ///
         /// # Cancel safety
         ///
         /// A dropped call may have published any number of the messages.
-        fn publish_batch(&self, messages: Vec<Message>) -> impl Future<Output = Vec<Result<()>>> + Send;
+        fn publish_batch(&self, messages: Vec<Message>) -> impl Future<Output = Outcomes<()>> + Send;
 
         /// Subscribes to a pattern, and returns when the subscription is active.
         ///

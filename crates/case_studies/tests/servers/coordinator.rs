@@ -91,7 +91,8 @@ async fn hold_work_in_a_handover(broker: &KafkaServer) -> Result<impl Sized, Fai
     // With one partition, the second subscriber gets none.
     let bus = KafkaBus::builder().partitions(1).build(kafka)?;
     bus.publish_batch(vec![Message::new(&"mails".parse()?, ""); 50])
-        .await;
+        .await
+        .all()?;
     let pattern = "mails".parse()?;
     let options = || {
         pubsub::Options::new()

@@ -13,7 +13,7 @@ use exchange::{
     Action, Exchange, Gateway, Kind, Order, Outcome, Prices, Side, Venue,
     journal::{Replay, header},
 };
-use pubsub::{Bus, Memory, Message, Options, Pattern, Subscription, backend::Capability};
+use pubsub::{Bus, Memory, Message, Options, Outcomes, Pattern, Subscription, backend::Capability};
 use testkit::SplitMix64;
 use tokio::time::timeout;
 
@@ -42,12 +42,12 @@ impl Bus for Lossy {
         }
     }
 
-    async fn publish_batch(&self, messages: Vec<Message>) -> Vec<Result<()>> {
+    async fn publish_batch(&self, messages: Vec<Message>) -> Outcomes<()> {
         let mut results = Vec::new();
         for message in messages {
             results.push(self.publish(message).await);
         }
-        results
+        results.into()
     }
 
     async fn subscribe(&self, pattern: &Pattern, options: Options) -> Result<Subscription> {

@@ -11,7 +11,7 @@ use std::{
 
 use backends::{Config, Error, ErrorKind, Kafka, Result};
 use clock::ManualClock;
-use pubsub::{Bus, KafkaBus, Message, Options, Pattern, Subscription, Topic, backend::Capability};
+use pubsub::{Bus, KafkaBus, Message, Options, Outcomes, Pattern, Subscription, Topic, backend::Capability};
 use testkit::{Backend, SplitMix64, Suite, Test, Trials, block_on, block_on_threads, tests, unique};
 use tokio::{sync::Notify, time::timeout};
 use url_shortener::{
@@ -168,7 +168,7 @@ impl Bus for Lossy {
         if chance > 1 { Ok(()) } else { Err(lost("publish")) }
     }
 
-    async fn publish_batch(&self, messages: Vec<Message>) -> Vec<Result<()>> {
+    async fn publish_batch(&self, messages: Vec<Message>) -> Outcomes<()> {
         self.0.publish_batch(messages).await
     }
 
@@ -366,8 +366,8 @@ impl Bus for Refusing {
         Ok(())
     }
 
-    async fn publish_batch(&self, _: Vec<Message>) -> Vec<Result<()>> {
-        Vec::new()
+    async fn publish_batch(&self, _: Vec<Message>) -> Outcomes<()> {
+        Vec::new().into()
     }
 
     async fn subscribe(&self, _: &Pattern, _: Options) -> Result<Subscription> {
