@@ -2,8 +2,8 @@
 
 use tokio_postgres::{Row, error::SqlState};
 
-pub use super::batches;
 use super::{Planning, Postgres, Value};
+pub use super::{batches, sequence::catch_up_sequence};
 use crate::{Error, ErrorKind, Result};
 
 /// Like [`Postgres::query`], with the same cancel safety. On a direct connection, the statement is prepared, and
