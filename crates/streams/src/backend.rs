@@ -23,6 +23,7 @@
 #[doc(inline)]
 pub use crate::{
     algorithm::{assignor::Assignor, attempts::Attempts},
+    dead::{DeadLetterOpener, dead_letter_name},
     health::Watchlist,
     member::{Assignment, Entry, FetchRequest, FetchResponse, Member, Reread, RereadRecord},
     store::{BoxFuture, Capability},

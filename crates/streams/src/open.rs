@@ -2,10 +2,7 @@
 
 use std::sync::Arc;
 
-use backends::{
-    __private::{compile_once, in_memory},
-    Backend, BoxFuture, Name, Result, Storage,
-};
+use backends::{__private::compile_once, Backend, BoxFuture, Name, Result, Storage};
 
 #[cfg(feature = "redis")]
 use self::redis::check_separate;
@@ -17,7 +14,7 @@ use crate::KafkaStream;
 use crate::PostgresStream;
 #[cfg(feature = "redis")]
 use crate::RedisStream;
-use crate::{DynStream, Memory};
+use crate::{DynStream, memory};
 
 #[cfg(feature = "redis")]
 mod redis;
@@ -53,7 +50,7 @@ pub type SharedStream = Arc<dyn DynStream>;
 /// // Or "./data", "redis://10.0.0.1", "kafka://10.0.0.1", ..
 /// let backend = streams::Backend::open("memory:").await?;
 /// let orders = streams::open(&backend, "orders").await?;
-/// orders.append(vec![Record::new("3 books").with_key("ann")]).await.remove(0)?;
+/// orders.append_one(Record::new("3 books").with_key("ann")).await?;
 ///
 /// let printer = Consumer::join(&orders, "printers", Options::new()).await?;
 /// for order in printer.take(10).await? {
@@ -78,7 +75,8 @@ pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStream>> {
 }
 
 /// Opens the stream `name` like [`open`], but returns `None` instead of creating it. The stream can have any number
-/// of partitions. This is useful in tools, where a user may misspell a name.
+/// of partitions. This is useful in tools, where a user may misspell a name. It accepts a server or a topic
+/// whatever its settings are.
 ///
 /// # Errors
 ///
@@ -101,8 +99,13 @@ async fn find_and_open(backend: &Backend, name: &str) -> Result<Option<SharedStr
     let name = Name::new(name)?;
     // If only the in-memory backend is compiled in, the name is validated but not used.
     let _ = &name;
+    // A tool has to reach the records on any server.
+    let backend = &backend.clone().unchecked();
 
-    match backend.choose("streams", &["disk", "redis", "kafka", "postgres"])? {
+    match backend
+        .choose("streams", &["disk", "redis", "kafka", "postgres"])
+        .await?
+    {
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => {
             if !DiskStream::exists(disk, &name.portable()).await? {
@@ -147,18 +150,12 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<SharedStream> {
     let name = Name::new(name)?;
 
-    let storage = backend.choose("streams", &["memory", "disk", "redis", "kafka", "postgres"])?;
+    let storage = backend
+        .choose("streams", &["memory", "disk", "redis", "kafka", "postgres"])
+        .await?;
 
     Ok(match storage {
-        Storage::Memory => {
-            // The backend keeps streams in memory by their names, so that two calls get the same
-            // one. It uses `health` to replace a stream that was closed.
-            let health = async |stream: Arc<dyn DynStream>| stream.as_ref().health().await;
-            in_memory(backend, name.as_str(), health, || {
-                Ok(Arc::new(Memory::new(name.as_str())))
-            })
-            .await?
-        }
+        Storage::Memory => Arc::new(memory::open(backend, name.as_str()).await?),
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => Arc::new(DiskStream::open(disk.clone(), &name.portable()).await?),
         #[cfg(feature = "redis")]

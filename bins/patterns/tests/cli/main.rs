@@ -506,7 +506,8 @@ async fn write_dead_letters(directory: &str) -> anyhow::Result<()> {
                 .map(|name| Record::new("paid").with_key(name))
                 .into(),
         )
-        .await;
+        .await
+        .all()?;
 
     Consumer::join(&orders, "billing", Options::new())
         .await?

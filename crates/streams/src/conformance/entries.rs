@@ -188,13 +188,7 @@ async fn a_member_that_waits_is_woken(fixture: Fixture) {
             // Append only once the consumer waits.
             tokio::task::yield_now().await;
 
-            expect_ok(
-                fixture
-                    .other
-                    .append(vec![Record::new(number.to_string())])
-                    .await
-                    .remove(0),
-            );
+            expect_ok(fixture.other.append_one(Record::new(number.to_string())).await);
         };
 
         let (taken, ()) = tokio::join!(take_one(&consumer), append);
@@ -255,7 +249,7 @@ async fn a_group_that_is_not_used_any_more_can_be_removed(fixture: Fixture) {
     // The records that were kept only for the removed group are gone, so a new group of that name gets none
     // of the first 100. The record "100" marks the end of the stream.
     let recreated = fixture.join("billing").await;
-    expect_ok(fixture.other.append(vec![Record::new("100")]).await.remove(0));
+    expect_ok(fixture.other.append_one(Record::new("100")).await);
 
     let mut first = take_one(&recreated).await;
     while number(&first) < 100 {
@@ -282,7 +276,7 @@ async fn a_closed_stream_says_so(fixture: Fixture) {
     expect_ok(fixture.stream.close().await);
     expect_ok(fixture.stream.close().await);
     assert_eq!(
-        kind_of(fixture.stream.append(vec![Record::new("x")]).await.remove(0)),
+        kind_of(fixture.stream.append_one(Record::new("x")).await),
         ErrorKind::Closed
     );
     assert_eq!(kind_of(fixture.stream.health().await), ErrorKind::Closed);

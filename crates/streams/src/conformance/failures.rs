@@ -114,9 +114,8 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
     expect_ok(
         fixture
             .dead
-            .append(vec![Record::new("x").with_header("dead-stream", "another")])
-            .await
-            .remove(0),
+            .append_one(Record::new("x").with_header("dead-stream", "another"))
+            .await,
     );
 
     let redriven = expect_ok(redrive(&fixture.dead, &fixture.stream).await);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use backends::Result;
+use backends::{Outcomes, Result};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -84,10 +84,14 @@ impl StreamTelemetry {
 
 impl Append<'_> {
     /// Counts the results of the call, and returns them.
-    pub(crate) fn finish<R: AsRef<[Result<EntryId>]>>(mut self, results: R) -> R {
-        let appended = results.as_ref().iter().flatten().count();
-        self.counts = [appended, results.as_ref().len() - appended, 0];
-        results
+    pub(crate) fn finish(self, results: Vec<Result<EntryId>>) -> Outcomes<EntryId> {
+        self.count(&results);
+        results.into()
+    }
+
+    pub(crate) fn count(mut self, results: &[Result<EntryId>]) {
+        let appended = results.iter().flatten().count();
+        self.counts = [appended, results.len() - appended, 0];
     }
 }
 

@@ -62,7 +62,11 @@ async fn a_maximum_age_bounds_the_backlog_of_an_endpoint_that_is_gone() {
 #[tokio::test(start_paused = true)]
 async fn a_handler_can_give_up_after_some_postponements() {
     let hooks = Memory::new("hooks");
-    hooks.append(vec![Record::new("hook").with_key("busy"); 2]).await;
+    hooks
+        .append(vec![Record::new("hook").with_key("busy"); 2])
+        .await
+        .all()
+        .unwrap();
     let consumer = Consumer::join(&hooks, "g", options()).await.unwrap();
 
     let calls = Mutex::new(Vec::new());
@@ -86,7 +90,7 @@ async fn a_record_that_gets_too_old_while_it_waits_for_a_handler_is_not_handled(
     for failures in [0, 1] {
         let codes = Memory::new("codes");
         let code = Record::new("493 021").with_max_age(10 * MINUTE + MINUTE / 2);
-        codes.append(vec![code; 100]).await;
+        codes.append(vec![code; 100]).await.all().unwrap();
         let consumer = Consumer::join(&codes, "g", options()).await.unwrap();
 
         let send_slowly = async |delivery: Delivery| {
@@ -107,7 +111,7 @@ async fn a_record_that_gets_too_old_while_it_waits_for_a_handler_is_not_handled(
 async fn the_backlog_of_a_slow_key_delays_no_other_key() {
     let hooks = Memory::with_capacity("hooks", 1, 10_000);
     let flood = (0..2_000).map(|number| Record::new(number.to_string()).with_key("slow"));
-    hooks.append(flood.collect()).await;
+    hooks.append(flood.collect()).await.all().unwrap();
     hooks.append_one(Record::new("").with_key("other")).await.unwrap();
 
     let options = options().lease(4 * SECOND).prefetch(100).max_buffered(1_000);
@@ -139,7 +143,7 @@ async fn the_backlog_of_a_slow_key_delays_no_other_key() {
 #[tokio::test(start_paused = true)]
 async fn records_that_fail_together_come_again_at_different_times() {
     let orders = Memory::new("orders");
-    orders.append(vec![Record::new("paid"); 200]).await;
+    orders.append(vec![Record::new("paid"); 200]).await.all().unwrap();
     let options = options().retry_backoff(100 * Duration::from_secs(1), HOUR);
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
 
@@ -232,7 +236,7 @@ async fn the_records_of_a_failing_backlog_are_read_about_twice() {
             let record = Record::new(vec![0; 100]).with_key((number % key_count).to_string());
             record.with_max_age(max_age)
         };
-        hooks.append((0..COUNT).map(hook).collect()).await;
+        hooks.append((0..COUNT).map(hook).collect()).await.all().unwrap();
 
         let options = options().prefetch(64).max_buffered_bytes(40_000);
         let consumer = Consumer::join(&hooks, "g", options).await.unwrap();
@@ -279,7 +283,7 @@ impl Counted<Memory> {
 impl Stream for Counted<Memory> {
     forward! {
         [inner] capability, name, append, create_group_at_end, waiting, waiting_records, oldest_records,
-        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close, dead_letters,
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {

@@ -60,7 +60,7 @@ async fn a_stream_is_as_it_was_when_it_is_opened_again() {
     // Handled records are deleted, and their positions are not reused.
     let disk = Disk::open(scratch.path()).await.unwrap();
     let stream = DiskStream::open(disk, "s").await.unwrap();
-    let place = stream.append(vec![Record::new("next")]).await.remove(0).unwrap();
+    let place = stream.append_one(Record::new("next")).await.unwrap();
     assert_eq!(place, EntryId::at_offset(0, 200));
 }
 
@@ -171,7 +171,7 @@ async fn a_stream_belongs_to_one_process_at_a_time() {
     let first = opened.unwrap();
     let second = DiskStream::open(disk, "s").await.unwrap();
     for (stream, place) in [&first, &second, &first].into_iter().zip(0..) {
-        let appended = stream.append(vec![Record::new("x")]).await.remove(0).unwrap();
+        let appended = stream.append_one(Record::new("x")).await.unwrap();
         assert_eq!(appended, EntryId::at_offset(0, place));
     }
 
@@ -184,7 +184,7 @@ async fn places_are_not_given_again_after_the_last_group_was_removed() {
     for round in 0..3 {
         let disk = Disk::open(scratch.path()).await.unwrap();
         let stream = DiskStream::open(disk.clone(), "s").await.unwrap();
-        let place = stream.append(vec![Record::new("x")]).await.remove(0).unwrap();
+        let place = stream.append_one(Record::new("x")).await.unwrap();
         assert_eq!(place, EntryId::at_offset(0, round));
 
         let consumer = Consumer::join(&stream, "g", Options::new()).await.unwrap();
@@ -212,7 +212,7 @@ async fn a_standby_process_takes_over() {
     let stream = DiskStream::open(Disk::open(scratch.path()).await.unwrap(), "s")
         .await
         .unwrap();
-    stream.append(vec![Record::new("x")]).await.remove(0).unwrap();
+    stream.append_one(Record::new("x")).await.unwrap();
 
     let options = || Options::new().lease(Duration::from_millis(200));
     let first = Consumer::join(&stream, "g", options()).await.unwrap();
@@ -234,7 +234,7 @@ async fn positions_of_deleted_records_are_not_used_again_after_a_restart() {
     };
 
     let stream = open().await;
-    stream.append(vec![Record::new("old"); 5]).await;
+    stream.append(vec![Record::new("old"); 5]).await.all().unwrap();
     let mut member = stream.join("g", Duration::from_secs(60)).await.unwrap();
     member.beat(&[]).await.unwrap();
 

@@ -20,8 +20,13 @@ macro_rules! forward {
         }
     };
     (@append [$($inner:tt)+]) => {
-        async fn append(&self, records: Vec<streams::Record>) -> Vec<streams::Result<streams::EntryId>> {
+        async fn append(&self, records: Vec<streams::Record>) -> streams::Outcomes<streams::EntryId> {
             self.$($inner)+.append(records).await
+        }
+    };
+    (@dead_letters [$($inner:tt)+]) => {
+        fn dead_letters(&self) -> streams::backend::DeadLetterOpener {
+            self.$($inner)+.dead_letters()
         }
     };
     (@join [$($inner:tt)+]) => {

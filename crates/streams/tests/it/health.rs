@@ -295,7 +295,7 @@ async fn records_may_wait_for_the_rate_of_a_shaper_but_not_for_one_that_hangs() 
     }
 
     let mails = Memory::new("mails");
-    mails.append(vec![Record::new("hello"); 10]).await;
+    mails.append(vec![Record::new("hello"); 10]).await.all().unwrap();
     let join = async |group| Consumer::join(&mails, group, Options::new()).await.unwrap();
     let slow = Shaper::start(join("slow").await, LocalPermits::default(), HOUR, |_, _| true).unwrap();
     let stuck = Shaper::start(join("stuck").await, Silent, HOUR, |_, _| true).unwrap();
@@ -307,7 +307,11 @@ async fn records_may_wait_for_the_rate_of_a_shaper_but_not_for_one_that_hangs() 
 #[tokio::test(start_paused = true)]
 async fn a_full_buffer_that_drains_after_a_crash_is_no_failure() {
     let uploads = Memory::new("uploads");
-    uploads.append(vec![Record::new(vec![0; 1_000]); 100]).await;
+    uploads
+        .append(vec![Record::new(vec![0; 1_000]); 100])
+        .await
+        .all()
+        .unwrap();
 
     let first = Consumer::join(&uploads, "g", Options::new()).await.unwrap();
     drop(first.take(100).await.unwrap());

@@ -49,7 +49,7 @@ async fn a_member_that_is_still_in_its_group_keeps_a_revoked_partition_if_a_comm
 async fn calls_ask_for_the_offsets_of_all_partitions_at_once() {
     let brokers = MockCluster::new(1).unwrap();
     let stream = open(&brokers, Duration::from_secs(6)).await;
-    stream.append(vec![Record::new("paid"); 2]).await;
+    stream.append(vec![Record::new("paid"); 2]).await.all().unwrap();
 
     // Each call asks where the partitions begin, and where they end.
     let mut replies = vec![RDKafkaRespErr::RD_KAFKA_RESP_ERR_NO_ERROR; 6];

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use streams::{
-    Consumer, EntryId, Error, ErrorKind, Memory, Options, Origin, Record, Result, Stream,
+    Consumer, EntryId, Error, ErrorKind, Memory, Options, Origin, Outcomes, Record, Result, Stream,
     backend::{Assignment, BoxFuture, FetchRequest, FetchResponse, Member},
 };
 use tokio::{select, sync::Semaphore, time::timeout};
@@ -24,10 +24,10 @@ struct Letters {
 impl Stream for Letters {
     forward! {
         [letters] capability, name, join, create_group_at_end, waiting, waiting_records, oldest_records,
-        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close, dead_letters,
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+    async fn append(&self, records: Vec<Record>) -> Outcomes<EntryId> {
         if records.iter().any(|record| record.payload() == "slow") {
             pass(WRITE_TIME).await;
         }
@@ -52,7 +52,7 @@ impl Stream for Letters {
             }
         }
 
-        places
+        places.into()
     }
 }
 
@@ -235,7 +235,7 @@ struct Slow<T>(T);
 impl Stream for Slow<Memory> {
     forward! {
         [0] capability, name, append, create_group_at_end, waiting, waiting_records, oldest_records,
-        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close, dead_letters,
     }
 
     async fn join(&self, group: &str, lease: Duration) -> Result<Box<dyn Member>> {

@@ -78,7 +78,7 @@ impl Link {
 impl Stream for Link {
     forward! {
         [stream] name, append, create_group_at_end, waiting_records, oldest_records, wait_for_transactions,
-        groups, remove_group, blocked_keys, health, close,
+        groups, remove_group, blocked_keys, health, close, dead_letters,
     }
 
     fn capability(&self) -> Capability {

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use streams::{Consumer, EntryId, Error, ErrorKind, Memory, Options, Record, Result, Retry, Stream, relay};
+use streams::{Consumer, EntryId, Error, ErrorKind, Memory, Options, Outcomes, Record, Retry, Stream, relay};
 use tokio::{sync::oneshot, time::sleep};
 
 /// A stream that is slow, and whose responses get lost.
@@ -20,10 +20,10 @@ struct Unreliable(Memory, Arc<AtomicU32>);
 impl Stream for Unreliable {
     forward! {
         [0] capability, name, join, create_group_at_end, waiting, waiting_records, oldest_records,
-        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close, dead_letters,
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+    async fn append(&self, records: Vec<Record>) -> Outcomes<EntryId> {
         let lost = |_| {
             Err(Error::new(ErrorKind::Timeout, "test", "append", "no answer").with_retry(Retry::Ambiguous))
         };
@@ -55,7 +55,11 @@ async fn copies_are_complete_in_order_and_marked_where_they_may_be_repetitions()
     let outbox = Memory::new("outbox");
     let topic = Memory::new("topic");
     let record = |number: usize| Record::new(number.to_string()).with_key(format!("k{}", number % KEYS));
-    outbox.append((0..KEYS * EACH).map(record).collect()).await;
+    outbox
+        .append((0..KEYS * EACH).map(record).collect())
+        .await
+        .all()
+        .unwrap();
 
     let target = Unreliable(topic.clone(), Arc::default());
     // Processes that are killed. The next one takes over after 5 s.

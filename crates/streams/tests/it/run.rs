@@ -209,7 +209,7 @@ async fn a_loop_may_collect_a_batch_of_any_size() {
         (Options::new().max_buffered_bytes(128 << 20), false),
     ] {
         let uploads = Memory::new("uploads");
-        uploads.append(vec![upload.clone(); 300]).await;
+        uploads.append(vec![upload.clone(); 300]).await.all().unwrap();
         let consumer = Consumer::join(&uploads, "g", options.prefetch(16)).await.unwrap();
 
         let mut batch = Vec::new();
@@ -231,7 +231,9 @@ async fn the_pauses_after_fail_have_jitter() {
     let orders = Memory::new("orders");
     orders
         .append((0..20).map(|number| order(&number.to_string())).collect())
-        .await;
+        .await
+        .all()
+        .unwrap();
     let options = Options::new().retry_backoff(Duration::from_secs(100), Duration::from_secs(1_000));
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
 
@@ -294,7 +296,9 @@ async fn errors_say_never_and_later_also_inside_other_errors() {
     let dead = Memory::new("dead");
     orders
         .append(["gone", "busy", "down", "quote"].map(order).into())
-        .await;
+        .await
+        .all()
+        .unwrap();
 
     let options = Options::new().attempts(2).dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
@@ -424,7 +428,9 @@ async fn retries_and_new_records_take_turns() {
                 .map(|number| Record::new("down").with_key(number.to_string()))
                 .collect(),
         )
-        .await;
+        .await
+        .all()
+        .unwrap();
 
     let options = Options::new().retry_backoff(Duration::from_secs(1), Duration::from_secs(1));
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
@@ -440,7 +446,11 @@ async fn retries_and_new_records_take_turns() {
 
     let stop = async {
         pass(20).await;
-        orders.append((0..100).map(|_| Record::new("up")).collect()).await;
+        orders
+            .append((0..100).map(|_| Record::new("up")).collect())
+            .await
+            .all()
+            .unwrap();
         pass(100).await;
     };
 
@@ -472,7 +482,9 @@ async fn a_handler_that_ran_out_of_time_has_ended_before_its_successors_begin() 
                 .map(|text| Record::new(text).with_key("7"))
                 .into(),
         )
-        .await;
+        .await
+        .all()
+        .unwrap();
 
     let options = Options::new().ack_timeout(Duration::from_secs(40)).parallel(4);
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
@@ -527,7 +539,9 @@ async fn parallel_handlers_never_share_a_key() {
                 .map(|number| Record::new(vec![number]).with_key("k"))
                 .collect(),
         )
-        .await;
+        .await
+        .all()
+        .unwrap();
 
     let consumer = Consumer::join(&orders, "g", Options::new().max_in_flight_per_key(4).parallel(4))
         .await
@@ -551,7 +565,9 @@ async fn handlers_that_never_wait_let_the_consumer_do_its_work() {
     let orders = Memory::new("orders");
     orders
         .append((0..1_000).map(|number| order(&number.to_string())).collect())
-        .await;
+        .await
+        .all()
+        .unwrap();
 
     let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
     let last = Notify::new();
@@ -590,7 +606,9 @@ async fn a_handover_that_is_called_off_skips_no_record() {
     let orders = Memory::with_capacity("orders", 2, 100);
     orders
         .append((0..20).map(|number| Record::new(number.to_string())).collect())
-        .await;
+        .await
+        .all()
+        .unwrap();
 
     let first = Consumer::join(&orders, "g", Options::new().drain(Duration::from_secs(20)))
         .await
@@ -625,7 +643,9 @@ async fn values_travel_as_json_and_other_payloads_are_dead_letters_at_once() {
     let dead = Memory::new("dead");
     orders
         .append(vec![Record::from_json(&("ann", 7)).unwrap(), Record::new("[7]")])
-        .await;
+        .await
+        .all()
+        .unwrap();
 
     let consumer = Consumer::join(&orders, "g", Options::new().dead_letters(dead))
         .await

@@ -15,7 +15,7 @@ use crate::link::{Link, pass};
 async fn fail_twice() {
     let orders = Memory::new("orders");
     let dead = Memory::new("dead");
-    orders.append(vec![Record::new("paid")]).await;
+    orders.append(vec![Record::new("paid")]).await.all().unwrap();
 
     let options = Options::new()
         .attempts(2)
@@ -117,7 +117,7 @@ async fn handlers_run_in_a_span_with_the_trace_context_of_their_record() {
     let record = Record::new("paid").with_header("traceparent", TRACEPARENT);
     let join = async |records| {
         let orders = Memory::new("orders");
-        orders.append(records).await;
+        orders.append(records).await.all().unwrap();
         Consumer::join(&orders, "billing", Options::new()).await.unwrap()
     };
     let called = Arc::new(Notify::new());
@@ -272,7 +272,11 @@ async fn skipped_copies_are_counted() {
     let billing = Consumer::join(&orders, "billing", options).await.unwrap();
     assert_eq!(read(&recorder)["skipped"], 0);
 
-    orders.append(vec![Record::new("paid").with_key("ann"); 5]).await;
+    orders
+        .append(vec![Record::new("paid").with_key("ann"); 5])
+        .await
+        .all()
+        .unwrap();
     billing.take(5).await.unwrap();
     let counts = read(&recorder);
     assert_eq!(["delivered", "skipped"].map(|outcome| counts[outcome]), [1, 4]);

@@ -97,7 +97,7 @@ async fn take_over_records(
     let count = records.len();
     let redis = Redis::connect(&Config::parse(url)?.request_timeout(LONG)).await?;
     let stream = RedisStream::open_with_partitions(redis, "jobs", 1).await?;
-    stream.append(records).await;
+    stream.append(records).await.all()?;
 
     let mut former = stream.join("workers", Duration::from_millis(20)).await?;
     former.beat(&[]).await?;

@@ -82,7 +82,8 @@ async fn counts(text: &str) -> Result<(), Failed> {
     assert_eq!(appends(), if result.is_some() { [1, 0, 0] } else { [0, 0, 1] });
 
     stream.close().await?;
-    stream.append(vec![Record::new("refused"); 2]).await;
+    let refused = stream.append(vec![Record::new("refused"); 2]).await;
+    assert!(refused.iter().all(Result::is_err));
     assert_eq!(appends(), [0, 2, 0]);
 
     match &backend.storages()[0] {

@@ -35,9 +35,8 @@ async fn delivers(text: &str) -> Result<(), Failed> {
     let publisher = streams::open(&backend, &name).await?;
     assert!(!is_shared || streams::open_existing(&backend, &name).await?.is_some());
     publisher
-        .append(vec![Record::new("3 books").with_key("ann")])
-        .await
-        .remove(0)?;
+        .append_one(Record::new("3 books").with_key("ann"))
+        .await?;
 
     let payload = tokio::spawn({
         let backend = backend.clone();

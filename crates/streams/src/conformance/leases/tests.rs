@@ -100,10 +100,10 @@ impl Target for Mute {
 impl Stream for Mute {
     forward! {
         [stream] capability, name, join, create_group_at_end, waiting, waiting_records, oldest_records,
-        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close, dead_letters,
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+    async fn append(&self, records: Vec<Record>) -> crate::Outcomes<EntryId> {
         records.iter().map(|_| Err(self.call())).collect()
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use streams::{
-    EntryId, Error, ErrorKind, Memory, Record, Result, Stream,
+    EntryId, Error, ErrorKind, Memory, Outcomes, Record, Result, Stream,
     backend::{Assignment, BoxFuture, FetchRequest, FetchResponse, Member},
 };
 use testkit::{
@@ -109,10 +109,10 @@ impl Server {
         self.0.lock().unwrap().is_restored
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+    async fn append(&self, records: Vec<Record>) -> Outcomes<EntryId> {
         let mirror = self.0.lock().unwrap().mirror.clone();
         if let Some(mirror) = mirror {
-            mirror.append(records.clone()).await;
+            mirror.append(records.clone()).await.all().unwrap();
         }
         self.stream().append(records).await
     }
@@ -121,14 +121,14 @@ impl Server {
 impl Stream for Remote {
     forward! {
         [server.stream()] capability, create_group_at_end, waiting_records, oldest_records,
-        wait_for_transactions, groups, remove_group, blocked_keys, close,
+        wait_for_transactions, groups, remove_group, blocked_keys, close, dead_letters,
     }
 
     fn name(&self) -> &str {
         &self.name
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+    async fn append(&self, records: Vec<Record>) -> Outcomes<EntryId> {
         let count = records.len();
         let response = self.process.write(self.server.append(records)).await;
         response.unwrap_or_else(|failure| (0..count).map(|_| Err(error(failure))).collect())

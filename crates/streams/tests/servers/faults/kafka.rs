@@ -343,10 +343,7 @@ async fn large(url: String) -> Result<(), Failed> {
 
     let orders = open(&url, &name).await?;
     let dead = open(&url, &format!("{name}.dead")).await?;
-    orders
-        .append(vec![Record::new(vec![b'7'; 1_000_000])])
-        .await
-        .remove(0)?;
+    orders.append_one(Record::new(vec![b'7'; 1_000_000])).await?;
 
     let options = Options::new().attempts(1).dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, GROUP, options).await?;

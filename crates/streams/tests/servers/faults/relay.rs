@@ -8,7 +8,8 @@ use std::{
 
 use backends::{Config, Kafka, Postgres, Redis};
 use streams::{
-    Consumer, EntryId, KafkaStream, Options, PostgresStream, Record, RedisStream, Result, Stream, relay,
+    Consumer, EntryId, KafkaStream, Options, Outcomes, PostgresStream, Record, RedisStream, Result, Stream,
+    relay,
 };
 use testkit::{Backend, Failed, unique};
 use tokio::sync::Notify;
@@ -113,10 +114,10 @@ struct Dying<'a, S> {
 impl<S: Stream> Stream for Dying<'_, S> {
     forward! {
         [topic] capability, name, join, create_group_at_end, waiting, waiting_records, oldest_records,
-        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close, dead_letters,
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+    async fn append(&self, records: Vec<Record>) -> Outcomes<EntryId> {
         let appended = self.topic.append(records).await;
         if self.left.fetch_sub(1, Relaxed) == 1 {
             self.died.notify_one();

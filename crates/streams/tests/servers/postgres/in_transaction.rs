@@ -10,7 +10,7 @@ use backends::{
     tokio_postgres_0_7::{Phase, postgres_error},
 };
 use streams::{
-    EntryId, PostgresStream, Record, Result, Stream,
+    EntryId, Outcomes, PostgresStream, Record, Result, Stream,
     conformance::{Case, Fixture},
 };
 use testkit::Setup;
@@ -114,10 +114,10 @@ impl Pool for sqlx::PgPool {
 impl<P: Pool> Stream for InTransaction<P> {
     forward! {
         [stream] capability, name, join, create_group_at_end, waiting, waiting_records, oldest_records,
-        wait_for_transactions, groups, remove_group, blocked_keys, health, close,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close, dead_letters,
     }
 
-    async fn append(&self, records: Vec<Record>) -> Vec<Result<EntryId>> {
+    async fn append(&self, records: Vec<Record>) -> Outcomes<EntryId> {
         loop {
             match self.pool.try_append(&self.stream, &records).await {
                 Ok(Some(places)) => return places.into_iter().map(Ok).collect(),

@@ -78,7 +78,8 @@ pub(super) async fn an_old_snapshot_loses_no_record(
 
             stream
                 .append((0..3).map(|number| record(key, number)).collect())
-                .await;
+                .await
+                .all()?;
             handle(&consumer, 3).await?;
 
             // A trim skips the partitions that the consumer is trimming.
@@ -127,7 +128,8 @@ pub(super) async fn an_old_snapshot_appends_nothing_between_deleted_records(
 
     stream
         .append((0..5).map(|number| record(neighbour, number)).collect())
-        .await;
+        .await
+        .all()?;
     handle(&consumer, 5).await?;
     consumer.close().await?;
     assert_eq!(stream.waiting("a new group").await?, 1);
