@@ -147,7 +147,8 @@ async fn count_shared_patterns(counts: &mut Counts, backend: &Backend) -> Outcom
     counts.count("an append to a stream", append).await?;
 
     let steps = ["reserve", "charge", "confirm"].map(|name| Step::new(name, succeed));
-    let engine = Engine::new(Saga::new(steps), (), saga::open(backend, "orders").await?)?;
+    let builder = Engine::builder(Saga::new(steps), (), saga::open(backend, "orders").await?);
+    let engine = builder.manual_recovery().build()?;
     counts
         .count("a saga of three steps", async |key| engine.execute(key, 0).await)
         .await?;

@@ -150,6 +150,8 @@ fn new_engine<L: SagaLog + Clone>(
     Engine::builder(saga(), shop, limited_log)
         // The engine refuses no saga for overload.
         .max_running(u64::MAX)
+        // The run counts the sagas that it takes over, and removes old ones itself.
+        .manual_recovery()
         .build()
 }
 

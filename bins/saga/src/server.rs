@@ -114,7 +114,7 @@ fn open(target: &Target, name: &str) -> anyhow::Result<OpenLog> {
     })
 }
 
-/// Removes sagas that have ended, as services do by `Engine::watch`. Millions of them would fill the memory
+/// Removes sagas that have ended, as the engines of services do. Millions of them would fill the memory
 /// of the server.
 async fn forget_ended_sagas(log: Log) {
     const BATCH: usize = 1_000;

@@ -161,6 +161,11 @@ impl Takeover {
 }
 
 impl Release<'_> {
+    /// Whether a saga with `plan` can be an earlier or later version of this release's saga.
+    pub(crate) fn has_any_step_of(&self, plan: &Plan) -> bool {
+        plan.steps().iter().any(|step| self.find(&step.name).is_some())
+    }
+
     /// The index of the step that has or had this name.
     fn find(&self, name: &str) -> Option<usize> {
         let rename = self.renames.iter().find(|rename| rename.old == name);

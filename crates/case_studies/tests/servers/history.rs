@@ -107,7 +107,8 @@ async fn saga(meter: &Meter) -> Outcome {
     }
 
     let log = saga::open(&meter.backend, meter.name).await?;
-    let orders = Engine::new(Saga::new([Step::new("reserve", reserve)]), (), log)?;
+    let builder = Engine::builder(Saga::new([Step::new("reserve", reserve)]), (), log);
+    let orders = builder.manual_recovery().build()?;
 
     let execute = async |n: u64| Ok(orders.execute(n.to_string(), 0).await.map(drop)?);
     let others = async |n: u64| {
@@ -138,11 +139,10 @@ async fn barrier(meter: &Meter) -> Outcome {
             step: "charge",
             is_undo: false,
         };
-        barrier
-            .act_in(&*postgres.connection().await?, key, async { Ok(()) })
-            .await
-            .unwrap();
-        Ok(())
+        let mut connection = postgres.connection().await?;
+        let tx = connection.transaction().await?;
+        barrier.act_in(&tx, key, async { Ok(()) }).await.unwrap();
+        Ok(tx.commit().await?)
     };
     // PostgreSQL plans the first five calls of a function for the barrier's name, so two rounds get past them.
     let repeat = async |n| {

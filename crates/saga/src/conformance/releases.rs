@@ -252,6 +252,7 @@ impl Shop {
             .lease(LEASE)
             .park_after(GRACE)
             .drain(Duration::ZERO)
+            .manual_recovery()
             .build()
             .unwrap()
     }

@@ -80,6 +80,11 @@ impl Scenario {
         without_hanging(self.engine.start(self.id.clone(), 0)).await
     }
 
+    /// An engine with other steps on the second handle.
+    pub(super) fn engine_with(&self, steps: &[&str]) -> Engine<u32, Services, HookedLog> {
+        engine_with(steps, self.second_handle.clone(), &self.clock)
+    }
+
     /// Lets this many more calls return.
     pub(super) fn respond(&self, calls: usize) {
         self.engine.services().responses.add_permits(calls);
@@ -119,14 +124,23 @@ pub(super) async fn without_hanging<F: Future>(future: F) -> F::Output {
 }
 
 fn engine(log: HookedLog, clock: &ManualClock) -> Engine<u32, Services, HookedLog> {
-    let saga = Saga::new([Step::new("charge", act), Step::new("ship", act)]);
+    engine_with(&["charge", "ship"], log, clock)
+}
+
+fn engine_with(steps: &[&str], log: HookedLog, clock: &ManualClock) -> Engine<u32, Services, HookedLog> {
+    let saga = Saga::new(steps.iter().map(|name| Step::new(name, act)));
     let services = Services {
         calls: watch::Sender::new(0),
         responses: Semaphore::new(0),
     };
 
     let builder = Engine::builder(saga, services, log).clock(clock.clone());
-    builder.lease(LEASE).drain(PATIENCE).build().unwrap()
+    builder
+        .lease(LEASE)
+        .drain(PATIENCE)
+        .manual_recovery()
+        .build()
+        .unwrap()
 }
 
 async fn act(value: &mut u32, call: &Call<Services>) -> HandlerResult {

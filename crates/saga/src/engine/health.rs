@@ -14,7 +14,7 @@ use backends::{
     Error, ErrorKind, Result,
 };
 
-use super::{Engine, Inner, Value, micros, recover::assess};
+use super::{Engine, Inner, Value, existing::is_other_kind, micros, recover::assess};
 use crate::{Key, ListFilter, SagaId, SagaLog, telemetry::Outages};
 
 /// What an engine has noticed of its own work.
@@ -29,7 +29,7 @@ pub(super) struct Vitals {
     failing_calls: AtomicU64,
     /// The time since which `execute` has rejected every saga because of `max_running`.
     pub(super) overloaded_since: Timestamp,
-    /// The time at which `watch` should next look for due sagas. It is unset until `watch` is called.
+    /// The time of the next search for due sagas. With `manual_recovery`, it is unset until `watch` is called.
     pub(super) next_sweep: Timestamp,
     pub(super) failed_cleanups: AtomicU64,
     pub(super) outages: Outages,
@@ -71,11 +71,12 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     ///   claimed. The engine is full if it has rejected a new saga and is still at its
     ///   [`max_running`](crate::EngineBuilder::max_running) limit.
     /// - [`Unavailable`](ErrorKind::Unavailable) if a saga has been waiting for recovery for 30 s, and either
-    ///   its records are corrupt, or this engine is idle and is not running [`watch`](Self::watch). The message
-    ///   names the saga.
+    ///   its records are corrupt, or this engine is idle, has
+    ///   [`manual_recovery`](crate::EngineBuilder::manual_recovery) and is not running [`watch`](Self::watch).
+    ///   The message names the saga.
     pub fn health(&self) -> impl Future<Output = Result<()>> + Send {
         async move {
-            let engine = &*self.0;
+            let engine = &**self.in_use();
             let backend = engine.log.capability().backend;
             if engine.running.is_closed() {
                 return Err(Error::new(
@@ -102,10 +103,10 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         }
     }
 
-    /// Returns how many times [`watch`](Self::watch) has failed to remove old sagas from the log.
+    /// Returns how many times this engine has failed to remove old sagas from the log.
     #[must_use]
     pub fn failed_cleanups(&self) -> u64 {
-        self.0.vitals.failed_cleanups.load(Ordering::Relaxed)
+        self.inner.vitals.failed_cleanups.load(Ordering::Relaxed)
     }
 }
 
@@ -205,7 +206,7 @@ async fn check_due_sagas<T: Value, S, L: SagaLog>(engine: &Inner<T, S, L>) -> Re
         return Ok(());
     };
     let stored = engine.log.load(&head.saga).await?;
-    let Some(stored) = stored.filter(|stored| stored.head == head) else {
+    let Some(stored) = stored.filter(|stored| stored.head == head && !is_other_kind(engine, stored)) else {
         return Ok(());
     };
 
@@ -216,7 +217,7 @@ async fn check_due_sagas<T: Value, S, L: SagaLog>(engine: &Inner<T, S, L>) -> Re
         Err(_) => return Ok(()),
         Ok(_) if !is_at_work => "no process calls `watch`".to_owned(),
         Ok(_) => {
-            // The interval of `watch` is an intended delay, so the saga only counts once a sweep is overdue.
+            // The interval between sweeps is an intended delay, so the saga only counts once a sweep is overdue.
             let waiting_since = head.lease.until.max(next_sweep.unwrap_or(engine.started));
             return check_progress(engine, Some(waiting_since));
         }

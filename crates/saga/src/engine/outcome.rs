@@ -23,7 +23,7 @@ use backends::{
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::timeout};
 
-use super::{Engine, Inner, Value, owned_saga::with_retries};
+use super::{Engine, Inner, Value, existing::check_kind, owned_saga::with_retries};
 use crate::{
     Phase, SagaId, SagaLog, SagaOutcome,
     backend::Stored,
@@ -69,7 +69,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// time and get the outcome of the first one.
     ///
     /// Put a timeout around this call. If the saga's process has exited, the saga continues only when another
-    /// process [recovers](Self::watch) it.
+    /// process [recovers](Self#recovery) it.
     ///
     /// Cancel safe: if you drop the future, the saga continues in the background, as with
     /// [`execute`](Self::execute).
@@ -89,7 +89,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
                 // The saga is in progress elsewhere. That includes one that this call began, and that another
                 // process has taken over. If it is gone from the log by now, the conflict is returned.
                 Err(error) if error.kind() == ErrorKind::Conflict => {
-                    wait_for_outcome(&self.0, &saga).await?.ok_or(error)
+                    wait_for_outcome(&self.inner, &saga).await?.ok_or(error)
                 }
                 result => result,
             }
@@ -107,15 +107,16 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// # Errors
     ///
     /// Returns [`Timeout`](crate::ErrorKind::Timeout) if the saga is still in progress after `within`, and
-    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version of this crate wrote the saga. Also
-    /// returns an error if the log fails.
+    /// [`Unsupported`](crate::ErrorKind::Unsupported) if a newer version of this crate wrote the saga.
+    /// Returns [`Config`](crate::ErrorKind::Config) if the saga has none of this engine's steps, and an error if
+    /// the log fails.
     pub fn outcome(
         &self,
         id: impl Into<SagaId> + Send,
         within: Duration,
     ) -> impl Future<Output = Result<Option<SagaOutcome<T>>>> + Send {
         async move {
-            let engine = &*self.0;
+            let engine = &**self.in_use();
             let saga = id.into();
             if let Ok(outcome) = timeout(within, wait_for_outcome(engine, &saga)).await {
                 return outcome;
@@ -150,6 +151,7 @@ async fn wait_for_outcome<T: Value, S, L: SagaLog>(
             return Ok(None);
         };
 
+        check_kind(engine, "outcome", &stored)?;
         if let Some(outcome) = stored_outcome(&stored, engine.log.capability().backend)? {
             return Ok(Some(outcome));
         }

@@ -32,6 +32,13 @@ use crate::{
 const MIN_DELAY: Duration = Duration::from_millis(1);
 /// How long a step waits by default while its requests are not sent.
 const MAX_NOT_SENT: Duration = Duration::from_secs(300);
+/// How long an attempt may take, unless its step has a timeout or the deadline of the saga applies.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a call that cannot be given up is retried by default. There is a limit, because parking the saga is
+/// what alerts an operator.
+const DEFAULT_RETRY_TIME: Duration = Duration::from_secs(4 * 3_600);
+/// How often such a call may be refused by default. Waiting seldom changes a refusal.
+const DEFAULT_REFUSALS: u32 = 10;
 
 /// The result of a step or compensation after all attempts.
 #[derive(Debug)]
@@ -68,6 +75,17 @@ struct Postponements {
     first_not_sent: Option<Instant>,
 }
 
+/// How long and how a call has failed, which limits its retries unless it has a backoff of its own.
+#[derive(Default)]
+struct Failures {
+    refusals: u32,
+    /// The time between failed attempts, without postponements. Unlike a `Backoff`, this counts the attempts
+    /// themselves, or a call that keeps timing out would be retried for days.
+    duration: Duration,
+    /// The end of the last attempt, unless it was postponed.
+    last: Option<Instant>,
+}
+
 impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
     /// Calls the step until it is done or given up. A failed attempt may have changed `value`, so the value
     /// is then restored from `stored_json`. Fails if the lease has ended and cannot be renewed.
@@ -80,6 +98,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         let mut failing_since = None;
         let mut failing_call = None;
         let mut postponements = Postponements::default();
+        let mut failures = Failures::default();
         // The log does not record what an earlier owner has sent, so we assume that it has sent a request.
         let mut may_have_effect = !call.is_first();
 
@@ -137,7 +156,8 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                 drop(mem::replace(&mut failing_call, failure));
             }
 
-            let is_retried = match self.pause_after(class, call.attempt) {
+            failures.record(class);
+            let is_retried = match self.pause_after(class, call.attempt, &failures) {
                 Some(pause) => self.wait_for_retry(pause).await,
                 None => false,
             };
@@ -164,18 +184,28 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
     }
 
     /// The pause after a failure of this attempt, or `None` if it was the last one.
-    fn pause_after(&self, class: RetryClass, attempt: u32) -> Option<Duration> {
-        let backoff: &Backoff = if self.kind == Kind::Undo {
-            &self.step.undo_backoff
+    fn pause_after(&self, class: RetryClass, attempt: u32, failures: &Failures) -> Option<Duration> {
+        let own_backoff = if self.kind == Kind::Undo {
+            self.step.undo_backoff
         } else {
-            &self.step.backoff
+            self.step.backoff
         };
 
         match class {
             RetryClass::Postponed(delay) | RetryClass::NotSent { delay, .. } => Some(delay.max(MIN_DELAY)),
             RetryClass::Permanent => None,
-            _ => backoff.allows_retry(attempt).then(|| backoff.delay(attempt)),
+            _ if own_backoff.is_none() && !failures.are_within_default_limits() => None,
+            _ => {
+                let backoff = own_backoff.unwrap_or(Backoff::lasting(DEFAULT_RETRY_TIME));
+                backoff.allows_retry(attempt).then(|| backoff.delay(attempt))
+            }
         }
+    }
+
+    fn is_retried_forever(&self) -> bool {
+        self.step
+            .backoff
+            .is_some_and(|backoff| backoff.attempts() == u32::MAX)
     }
 
     /// The limit on postponing this call, with the time from which it counts.
@@ -187,22 +217,22 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
 
         match self.step.max_postponement {
             Some(limit) => Some((postponements.first?, limit)),
-            None if self.deadline.is_some() || self.step.backoff.attempts() == u32::MAX => None,
+            None if self.deadline.is_some() || self.is_retried_forever() => None,
             None => Some((postponements.first_not_sent?, MAX_NOT_SENT)),
         }
     }
 
     /// The time limit of the next attempt.
-    fn time_limit(&self) -> Option<Duration> {
+    fn time_limit(&self) -> Duration {
         // The deadline of the saga cuts off only ordinary steps.
         let (Some(deadline), Kind::Step) = (self.deadline, self.kind) else {
-            return self.step.timeout;
+            return self.step.timeout.unwrap_or(DEFAULT_TIMEOUT);
         };
 
         let until_deadline = Duration::from_micros(deadline.saturating_sub(self.engine.now()));
         match self.step.timeout {
-            Some(timeout) => Some(timeout.min(until_deadline)),
-            None => Some(until_deadline),
+            Some(timeout) => timeout.min(until_deadline),
+            None => until_deadline,
         }
     }
 
@@ -239,6 +269,27 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
     }
 }
 
+impl Failures {
+    fn record(&mut self, class: RetryClass) {
+        if class.retry_after().is_some() {
+            self.last = None;
+            return;
+        }
+
+        let now = Instant::now();
+        if let Some(last) = self.last.replace(now) {
+            self.duration += now.duration_since(last);
+        }
+        if class == RetryClass::Refused {
+            self.refusals = self.refusals.saturating_add(1);
+        }
+    }
+
+    fn are_within_default_limits(&self) -> bool {
+        self.refusals < DEFAULT_REFUSALS && self.duration < DEFAULT_RETRY_TIME
+    }
+}
+
 impl Postponements {
     fn record(&mut self, class: RetryClass) {
         let now = Instant::now();
@@ -255,7 +306,7 @@ async fn call_once<T, S>(
     action: &dyn DynAction<T, S>,
     value: &mut T,
     call: &Call<S>,
-    time_limit: Option<Duration>,
+    time_limit: Duration,
 ) -> Result<(), Failure> {
     // The action may panic when it creates its future, and in each poll of that.
     let created = catch_unwind(AssertUnwindSafe(move || {
@@ -279,9 +330,6 @@ async fn call_once<T, S>(
 
         // The timer is created only now that the step is pending, since most steps in memory are ready at
         // once.
-        let Some(time_limit) = time_limit else {
-            return Poll::Pending;
-        };
         let timer = timer.get_or_insert_with(|| Box::pin(sleep(time_limit)));
         timer
             .as_mut()

@@ -122,7 +122,11 @@ async fn a_clock_that_is_set_back_hides_no_outage() {
 
 fn engine(log: Memory, clock: TokioClock, max_running: u64) -> Engine<()> {
     let builder = Engine::builder(saga(), (), log).clock(clock);
-    builder.max_running(max_running).build().unwrap()
+    builder
+        .max_running(max_running)
+        .manual_recovery()
+        .build()
+        .unwrap()
 }
 
 /// Starts a saga that continues in the background.
@@ -142,5 +146,7 @@ fn saga() -> Saga<()> {
         Ok(())
     }
 
-    Saga::new([Step::new("act", act).retry(Backoff::forever())])
+    Saga::new([Step::new("act", act)
+        .retry(Backoff::forever())
+        .timeout(Duration::MAX)])
 }

@@ -1,12 +1,12 @@
-//! A call that can never succeed ends when an operator interrupts it, or when its attempts run out.
+//! A call that can never succeed ends when an operator interrupts it.
 
 use std::time::Duration;
 
 use saga::{
-    Backoff, Call, Engine, ErrorKind, Forward, HandlerError, HandlerResult, Operator, Saga, SagaOutcome,
-    Step, TokioClock, branch, parallel,
+    Backoff, Call, Engine, ErrorKind, Forward, HandlerError, HandlerResult, Operator, Saga, Step, TokioClock,
+    branch, parallel,
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::server::{Point, Server};
 
@@ -42,18 +42,6 @@ async fn an_interrupt_finishes_a_saga_that_has_nothing_left_to_call() {
     assert_eq!(engine.status("a").await.unwrap().unwrap().outcome(), "undone");
 }
 
-#[tokio::test(start_paused = true)]
-async fn the_recommended_backoff_parks_a_hopeless_refund_after_four_hours() {
-    let start = Instant::now();
-    let outcome = hopeless_refund(Backoff::times(1_500))
-        .execute([0; 2])
-        .await
-        .unwrap();
-
-    assert!(matches!(outcome, SagaOutcome::Parked { step, .. } if step == "charge"));
-    assert_eq!(start.elapsed().as_secs() / 3_600, 4);
-}
-
 /// Runs the saga `a` for a minute, interrupts it, and checks that its engine stops within a lease.
 async fn interrupted(saga: Saga<Order>) -> (Engine<Order, (), Server>, Operator<Server>) {
     let clock = TokioClock::new();
@@ -61,6 +49,7 @@ async fn interrupted(saga: Saga<Order>) -> (Engine<Order, (), Server>, Operator<
     let operator = Operator::new(log.clone()).clock(clock);
     let engine = Engine::builder(saga, (), log.clone())
         .clock(clock)
+        .manual_recovery()
         .build()
         .unwrap();
 

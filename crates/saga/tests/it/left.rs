@@ -173,7 +173,12 @@ pub(crate) async fn leave_and_recover(log: impl SagaLog + Clone, count: u64) -> 
         Step::new("c", decide),
     ]);
 
-    let dying = Engine::new(saga.clone(), (), Leaves::new(log.clone(), 2)).unwrap();
+    let new_engine = |records| {
+        let builder = Engine::builder(saga.clone(), (), Leaves::new(log.clone(), records));
+        builder.manual_recovery().build().unwrap()
+    };
+
+    let dying = new_engine(2);
     let leave = |part: u64| {
         let dying = dying.clone();
         tokio::spawn(async move {
@@ -196,8 +201,7 @@ pub(crate) async fn leave_and_recover(log: impl SagaLog + Clone, count: u64) -> 
     let mut total = Recovered::default();
     loop {
         // A busy server responds to some requests too late. Their sagas are left to the next process.
-        let engine = Engine::new(saga.clone(), (), Leaves::new(log.clone(), u64::MAX)).unwrap();
-        let round = engine.take_over().await.unwrap();
+        let round = new_engine(u64::MAX).take_over().await.unwrap();
         total += round;
 
         if round.failed + round.taken == 0 {

@@ -189,8 +189,10 @@ async fn a_saga_is_counted_once_whatever_its_callers_do() {
         assert!(metrics.contains(&line), "{line} is not in {metrics:#?}");
     };
 
-    let saga = Saga::new([Step::new("seat", reserve).undo(fails), Step::new("pay", fails)]);
-    let engine = Engine::builder(saga, (), Memory::new())
+    let seat = Step::new("seat", reserve)
+        .undo(fails)
+        .retry_undo(Backoff::STANDARD);
+    let engine = Engine::builder(Saga::new([seat, Step::new("pay", fails)]), (), Memory::new())
         .name("orders")
         .build()
         .unwrap();

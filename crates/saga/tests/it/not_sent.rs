@@ -103,7 +103,11 @@ fn engine<L: SagaLog>(
     log: L,
 ) -> Engine<Undone, Bank, L> {
     let builder = Engine::builder(saga, Mutex::new(errors.into()), log);
-    builder.clock(TokioClock::new()).build().unwrap()
+    builder
+        .clock(TokioClock::new())
+        .manual_recovery()
+        .build()
+        .unwrap()
 }
 
 fn order() -> Saga<Undone, Bank> {

@@ -133,6 +133,7 @@ impl Shop {
                 .clock(ManualClock::at(self.clock.now()))
                 .lease(self.lease)
                 .drain(Duration::ZERO)
+                .manual_recovery()
                 .build()?;
 
             let _ = timeout(Duration::from_millis(10), engine.take_over()).await;
@@ -171,7 +172,7 @@ impl Service for Shop {
 
         let backoff = Backoff::times(max_attempts.unwrap())
             .first(first_pause)
-            .max_delay(max_pause);
+            .max_delay(with_jitter(max_pause));
         let charge = Step::new("charge", charge)
             .retry(backoff)
             .timeout(Duration::from_secs(5));
@@ -251,7 +252,7 @@ impl Service for Shop {
             // A lease, the time that is left to other releases, an interval of `watch`, and the retries.
             progress: self.lease * 4 + Duration::from_secs(30),
             // The attempt that completes the period may come a pause after its end.
-            alarm: PERIOD + self.guarantees.max_pause,
+            alarm: PERIOD + with_jitter(self.guarantees.max_pause),
             clean_up: self.lease * 6,
             // The tasks of the engines themselves.
             spare: self.parked + 8,
@@ -328,6 +329,11 @@ impl Service for Shop {
         assert!(stock.released.is_subset(&stock.reserved));
         Ok(())
     }
+}
+
+/// The longest that jitter makes a pause of at least `pause`.
+fn with_jitter(pause: Duration) -> Duration {
+    pause * 5 / 4
 }
 
 async fn reserve(id: &mut usize, call: &Call<Services>) -> HandlerResult {

@@ -119,7 +119,7 @@ async fn the_time_that_a_step_runs_before_its_first_postponement_does_not_count(
         Ok(())
     }
 
-    let saga = Saga::new([Step::new("export", export)]);
+    let saga = Saga::new([Step::new("export", export).timeout(60 * MINUTE)]);
     assert!(saga.execute(0).await.unwrap().is_completed());
 }
 

@@ -247,7 +247,7 @@ async fn a_saga_goes_on_when_its_caller_stops_waiting() {
     let (here, there, joined, ()) = tokio::join!(
         engine.outcome("x", Duration::MAX),
         other.outcome("x", Duration::MAX),
-        other.execute_or_join("x", 7),
+        other.execute_or_join("x", 0),
         go
     );
 

@@ -48,7 +48,7 @@ async fn engine_with_backlog(sagas: u64) -> Engine<u64, Calls, Server> {
         (),
         Leaves::new(log.clone(), 1),
     );
-    let dying = dying.clock(clock).build().unwrap();
+    let dying = dying.clock(clock).manual_recovery().build().unwrap();
     for n in 0..sagas {
         dying.execute(n, n).await.unwrap_err();
     }

@@ -10,11 +10,11 @@ use saga::{Call, Engine, ErrorKind, HandlerResult, Saga, SagaOutcome, Step};
 use crate::server::Server;
 
 #[tokio::test(start_paused = true)]
-async fn no_step_runs_before_start_returns_and_a_repeated_id_keeps_the_first_value() {
+async fn no_step_runs_before_start_returns_and_a_retry_runs_nothing() {
     let engine = engine(2);
     assert!(engine.start("a", 1.0).await.unwrap());
     assert_eq!(engine.services().load(Ordering::SeqCst), 0);
-    assert!(!engine.start("a", 2.0).await.unwrap());
+    assert!(!engine.start("a", 1.0).await.unwrap());
 
     let outcome = engine.outcome("a", Duration::from_secs(1)).await.unwrap();
     assert_eq!(outcome, Some(SagaOutcome::Completed(1.0)));

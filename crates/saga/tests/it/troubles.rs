@@ -317,7 +317,8 @@ impl World {
 
     fn engine_of(self: &Arc<Self>, saga: Saga<u32, Arc<Self>>) -> Engine<u32, Arc<Self>, Server> {
         let builder = Engine::builder(saga, Arc::clone(self), self.log.clone());
-        builder.clock(self.clock.clone()).lease(LEASE).build().unwrap()
+        let builder = builder.clock(self.clock.clone()).lease(LEASE);
+        builder.manual_recovery().build().unwrap()
     }
 
     fn calls(&self) -> String {

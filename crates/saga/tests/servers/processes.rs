@@ -77,7 +77,9 @@ fn process<L: SagaLog + Clone>(
     };
 
     Ok((
-        Engine::new(saga(shape), world, Mortal(log.clone(), Arc::clone(&fate)))?,
+        Engine::builder(saga(shape), world, Mortal(log.clone(), Arc::clone(&fate)))
+            .manual_recovery()
+            .build()?,
         fate,
     ))
 }

@@ -149,7 +149,9 @@ fn recover(runtime: &Runtime, log: impl SagaLog + Clone, sagas: u64) -> Result<O
     // The log handles calls in order, so all calls of the first process are complete after this one.
     runtime.block_on(log.cancel(&"nobody".into()))?;
 
-    let engine = Engine::new(saga, Arc::new(Process::default()), log)?;
+    let engine = Engine::builder(saga, Arc::new(Process::default()), log)
+        .manual_recovery()
+        .build()?;
     let clock = PreciseClock::new();
     let start = clock.now();
     let recovered = runtime.block_on(engine.take_over())?;

@@ -26,7 +26,9 @@ pub(super) async fn saga_parked(scrapes: &mut Scrapes) {
     }
 
     let saga = Saga::new([
-        Step::new("reserve", succeed).undo(fail_on_request),
+        Step::new("reserve", succeed)
+            .undo(fail_on_request)
+            .retry_undo(Backoff::STANDARD),
         Step::new("charge", fail_on_request).retry(Backoff::times(2)),
     ]);
     let builder = Engine::builder(saga, (), saga::Memory::new()).name("orders");

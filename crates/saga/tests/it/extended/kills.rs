@@ -117,7 +117,7 @@ async fn builder(
         log: Arc::new(log.clone()),
         is_mended,
     };
-    Engine::builder(saga(shape), world, Mortal(log, fate))
+    Engine::builder(saga(shape), world, Mortal(log, fate)).manual_recovery()
 }
 
 /// The child process of the tests below. It runs under the name of the first one.

@@ -75,7 +75,10 @@ async fn ends_at(
             log: Arc::new(log.clone()),
             is_mended,
         };
-        Engine::new(saga(shape), world, Mortal(log, Arc::clone(&fate))).map(|engine| (engine, fate))
+        Engine::builder(saga(shape), world, Mortal(log, Arc::clone(&fate)))
+            .manual_recovery()
+            .build()
+            .map(|engine| (engine, fate))
     };
 
     let (engine, fate) = process(dying, Some(end), false)?;

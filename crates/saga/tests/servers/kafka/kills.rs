@@ -28,7 +28,9 @@ type Process = Engine<u64, PathBuf, KafkaLog>;
 
 fn process(folder: &Path, log: KafkaLog) -> saga::Result<Process> {
     let steps = STEPS.map(|name| Step::new(name, act).undo(undo));
-    Engine::new(Saga::new(steps), folder.to_owned(), log)
+    Engine::builder(Saga::new(steps), folder.to_owned(), log)
+        .manual_recovery()
+        .build()
 }
 
 fn file(call: &Call<PathBuf>) -> PathBuf {

@@ -85,6 +85,7 @@ async fn write_parked(place: &Place) -> Result {
     let engine = Engine::builder(parcel_saga("weigh"), Services::new(true), Arc::clone(&log))
         .clock(manual_clock())
         .lease(HOUR)
+        .manual_recovery()
         .build()?;
     for id in ["retried", "undone"] {
         let outcome = engine.execute(id, Parcel::default()).await?;
@@ -120,7 +121,9 @@ async fn check_parked(place: &Place) -> Result {
     operator.resolve(&"abandoned".into(), "weigh", "by hand").await?;
 
     let saga = parcel_saga("measure").renamed("weigh", "measure");
-    let engine = Engine::new(saga, Services::new(false), Arc::clone(&log))?;
+    let engine = Engine::builder(saga, Services::new(false), Arc::clone(&log))
+        .manual_recovery()
+        .build()?;
     let _ = engine.recover().await?;
     for (id, expected) in [
         ("retried", "completed"),
@@ -160,6 +163,7 @@ fn engine_on_day<T: Value>(
         .owner(format!("day-{day}"))
         .clock(clock)
         .lease(HOUR)
+        .manual_recovery()
 }
 
 /// Begins the saga `id`, or else recovers one, and returns while its step hangs.

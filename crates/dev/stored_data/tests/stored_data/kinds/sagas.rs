@@ -52,7 +52,7 @@ async fn write(place: &Place) -> Result {
     let log = open(place).await?;
     let engine_for = |saga| {
         let builder = Engine::builder(saga, Agency { has_outage: true }, Arc::clone(&log));
-        builder.owner("of before").lease(SECOND).build()
+        builder.owner("of before").lease(SECOND).manual_recovery().build()
     };
 
     let engine = engine_for(trip_saga(CENTURY, None))?;
@@ -99,7 +99,9 @@ async fn check(place: &Place) -> Result {
     place.assert_recorded("sagas", &describe(&log).await?)?;
 
     let saga = trip_saga(CENTURY, Some(Step::new("points", succeed)));
-    let engine = Engine::new(saga, Agency { has_outage: false }, Arc::clone(&log))?;
+    let engine = Engine::builder(saga, Agency { has_outage: false }, Arc::clone(&log))
+        .manual_recovery()
+        .build()?;
     check_ended(&engine).await?;
     check_recovery(&engine, &log).await?;
 
@@ -116,7 +118,7 @@ async fn check(place: &Place) -> Result {
 
 /// A saga that has ended returns its stored outcome, and does not run again.
 async fn check_ended(engine: &Engine<Trip, Agency, Log>) -> Result {
-    let execute = async |id| engine.execute(id, Trip::default()).await.unwrap();
+    let execute = async |id| engine.execute(id, new_trip()).await.unwrap();
     let cause_of = async |id| match execute(id).await {
         SagaOutcome::Undone { cause, .. } => cause,
         other => panic!("{id} was not undone: {other:?}"),
@@ -127,6 +129,9 @@ async fn check_ended(engine: &Engine<Trip, Agency, Log>) -> Result {
     assert!(matches!(cause_of("unknown").await, Cause::Unknown { .. }));
     assert!(matches!(cause_of("overdue").await, Cause::Overdue));
     assert!(matches!(execute("parked").await, SagaOutcome::Parked { .. }));
+
+    let other_trip = engine.execute("done", Trip::default()).await;
+    assert_eq!(other_trip.unwrap_err().kind(), saga::ErrorKind::Invalid);
     Ok(())
 }
 

@@ -1,0 +1,198 @@
+//! An engine recovers abandoned sagas and removes old ones by itself, but only where that is its job.
+
+use std::time::Duration;
+
+use saga::{Engine, EngineBuilder, ManualClock, Memory, Saga, SagaLog, Step, Time};
+use tokio::{
+    runtime::{Builder, Runtime},
+    time::{sleep, timeout},
+};
+
+use crate::left::{Leaves, act};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+const DAY: Duration = Duration::from_secs(86_400);
+
+#[tokio::test(start_paused = true)]
+async fn an_engine_finishes_an_abandoned_saga_within_five_seconds() {
+    let site = Site::new();
+    let _engine = site.builder("ship").build().unwrap();
+
+    for id in ["first", "second"] {
+        site.abandon(id).await;
+        sleep(6 * SECOND).await;
+        assert_eq!(site.outcome(id).await, "completed");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_engine_that_is_closed_dropped_or_manual_recovers_nothing() {
+    let site = Site::new();
+    site.abandon("x").await;
+
+    let closed = site.builder("ship").build().unwrap();
+    closed.close().await.unwrap();
+    drop(site.builder("ship").build().unwrap());
+    let manual = site.builder("ship").manual_recovery().build().unwrap();
+
+    sleep(MINUTE).await;
+    assert_eq!(site.outcome("x").await, "running");
+    assert_eq!(manual.recover().await.unwrap().completed, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_saga_in_progress_does_not_keep_a_dropped_engine_recovering() {
+    async fn wait_or_ship(seconds: &mut u64, _: &saga::Call) -> saga::HandlerResult {
+        sleep(Duration::from_secs(*seconds)).await;
+        Ok(())
+    }
+
+    let site = Site::new();
+    site.abandon("x").await;
+    let saga = Saga::new([Step::new("ship", wait_or_ship)]);
+    let builder = Engine::builder(saga, (), site.log.clone()).clock(site.clock.clone());
+    assert!(builder.build().unwrap().start("slow", 100).await.unwrap());
+
+    sleep(2 * MINUTE).await;
+    assert_eq!(site.outcome("slow").await, "completed");
+    assert_eq!(site.outcome("x").await, "running");
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_replaces_the_interval_until_it_is_dropped() {
+    let site = Site::new();
+    let engine = site.builder("ship").build().unwrap();
+    let mut watch = Box::pin(engine.watch(DAY));
+    timeout(SECOND, &mut watch).await.unwrap_err();
+
+    site.abandon("x").await;
+    timeout(MINUTE, &mut watch).await.unwrap_err();
+    assert_eq!(site.outcome("x").await, "running");
+
+    drop(watch);
+    sleep(6 * SECOND).await;
+    assert_eq!(site.outcome("x").await, "completed");
+}
+
+#[test]
+fn an_engine_recovers_in_the_runtime_that_uses_it() {
+    let site = Site::new();
+    let built_outside = site.builder("ship").build().unwrap();
+    let built_in_another = paused_runtime().block_on(async { site.builder("ship").build().unwrap() });
+
+    for (id, engine) in [("x", built_outside), ("y", built_in_another)] {
+        paused_runtime().block_on(async {
+            site.abandon(id).await;
+            let outcome = engine.outcome(id, MINUTE).await.unwrap();
+            assert!(outcome.unwrap().is_completed());
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_engine_writes_nothing_to_a_saga_of_another_kind() {
+    let site = Site::new();
+    site.abandon("x").await;
+    let before = site.log.load(&"x".into()).await.unwrap();
+
+    let refunds = site.builder("refund").build().unwrap();
+    for _ in 0..3 {
+        sleep(MINUTE).await;
+        site.clock.advance(DAY);
+    }
+    assert_eq!(site.log.load(&"x".into()).await.unwrap(), before);
+    refunds.health().await.unwrap();
+
+    let renamed = Saga::new([Step::new("send", act)]).renamed("ship", "send");
+    let builder = Engine::builder(renamed, (), site.log.clone());
+    let _orders = builder.clock(site.clock.clone()).build().unwrap();
+    sleep(MINUTE).await;
+    assert_eq!(site.outcome("x").await, "completed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn old_sagas_are_removed_by_an_engine_that_began_one_watches_or_has_a_retention() {
+    let writer = async |builder: EngineBuilder<_, _, _>| {
+        let engine = builder.build().unwrap();
+        assert!(engine.execute("new", 1).await.unwrap().is_completed());
+        engine
+    };
+    assert!(removes_old_saga(writer).await);
+    assert!(removes_old_saga(async |builder| builder.retention(DAY).build().unwrap()).await);
+
+    let watcher = async |builder: EngineBuilder<_, _, _>| {
+        let engine = builder.manual_recovery().build().unwrap();
+        timeout(SECOND, engine.watch(DAY)).await.unwrap_err();
+        engine
+    };
+    assert!(removes_old_saga(watcher).await);
+
+    assert!(!removes_old_saga(async |builder| writer(builder.retention(9 * DAY)).await).await);
+    assert!(!removes_old_saga(async |builder| writer(builder.retention(DAY).manual_recovery()).await).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_engine_that_only_reads_retries_and_recovers_removes_nothing() {
+    let reader = async |builder: EngineBuilder<_, _, _>| {
+        let engine = builder.build().unwrap();
+        assert!(engine.status("old").await.unwrap().is_some());
+        assert!(!engine.start("old", 1).await.unwrap());
+        assert_eq!(engine.recover().await.unwrap().completed, 1);
+        engine
+    };
+    assert!(!removes_old_saga(reader).await);
+}
+
+/// Whether the engine of `run` removes the saga `old`, which ended eight days ago. The log also has an abandoned
+/// saga.
+async fn removes_old_saga(run: impl AsyncFnOnce(EngineBuilder<u64, (), Memory>) -> Engine<u64>) -> bool {
+    let site = Site::new();
+    let first = site.builder("ship").manual_recovery().build().unwrap();
+    assert!(first.execute("old", 1).await.unwrap().is_completed());
+    site.abandon("x").await;
+    site.clock.advance(8 * DAY);
+
+    let _engine = run(site.builder("ship")).await;
+    sleep(MINUTE).await;
+    first.status("old").await.unwrap().is_none()
+}
+
+/// What outlives a process.
+struct Site {
+    log: Memory,
+    clock: ManualClock,
+}
+
+impl Site {
+    fn new() -> Self {
+        Self {
+            log: Memory::new(),
+            clock: ManualClock::at(Time::ZERO + DAY),
+        }
+    }
+
+    fn builder(&self, step: &str) -> EngineBuilder<u64, (), Memory> {
+        let saga = Saga::new([Step::new(step, act)]);
+        Engine::builder(saga, (), self.log.clone()).clock(self.clock.clone())
+    }
+
+    /// Leaves a saga with the step `ship` unfinished, and lets its lease expire.
+    async fn abandon(&self, id: &str) {
+        let saga = Saga::new([Step::new("ship", act)]);
+        let dying = Engine::builder(saga, (), Leaves::new(self.log.clone(), 1));
+        let dying = dying.clock(self.clock.clone()).build().unwrap();
+        dying.execute(id, 1).await.unwrap_err();
+        self.clock.advance(MINUTE);
+    }
+
+    async fn outcome(&self, id: &str) -> &'static str {
+        let history = saga::Operator::new(self.log.clone()).show(&id.into()).await;
+        history.unwrap().unwrap().outcome()
+    }
+}
+
+fn paused_runtime() -> Runtime {
+    let mut builder = Builder::new_current_thread();
+    builder.enable_time().start_paused(true).build().unwrap()
+}
