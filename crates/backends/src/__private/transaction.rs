@@ -31,6 +31,26 @@ pub trait Session: Send {
     ) -> impl Future<Output = Result<Vec<Self::Row>>> + Send;
 }
 
+/// Runs `select`, a `SELECT` without other clauses, if `tx` can still commit what a pattern has written in it, and fails
+/// otherwise. A pattern calls this after a user's effect, because the drivers return `Ok` for a `COMMIT` that rolls back.
+pub async fn select_if_open(
+    tx: &mut impl Session,
+    postgres: &Postgres,
+    op: &'static str,
+    select: &str,
+    values: &[Value<'_>],
+) -> Result<()> {
+    // An aborted transaction rejects every statement. After the end of one, the statement runs in another, which has no id
+    // because it has not written. `verify_tx` sets a savepoint instead, and one for each effect would slow the server down.
+    let sql = format!("{select} WHERE pg_current_xact_id_if_assigned() IS NOT NULL");
+    if tx.query(postgres, op, &sql, values).await?.is_empty() {
+        let text =
+            "no transaction is open after the effect: begin one before the call, and end it after the call";
+        return Err(Error::new(ErrorKind::Unavailable, BACKEND, op, text).with_retry(crate::Retry::Ambiguous));
+    }
+    Ok(())
+}
+
 /// A client of `tokio-postgres`.
 #[derive(Debug)]
 pub struct Native<'a, C>(pub &'a C);

@@ -41,6 +41,7 @@ pub(crate) fn trials() -> Trials {
         a_barrier_returns_the_error_of_an_effect_unchanged,
         a_connection_that_ends_inside_a_barrier_is_no_refusal,
         a_repeated_step_that_fails_is_no_refusal,
+        an_effect_fails_if_its_transaction_cannot_commit,
     ];
     let on_one_thread = tests![|test, url| testkit::block_on(test(url))?;
         batches::concurrent_writes_share_a_transaction,
@@ -315,6 +316,44 @@ async fn a_connection_that_ends_inside_a_barrier_is_no_refusal(url: &str) -> Res
     assert_eq!(acted.unwrap_err().class(), RetryClass::Transient);
 
     drop(tx);
+    drop(connection);
+    bank.drop_schema().await
+}
+
+/// Statements after which `commit` returns `Ok`, but stores nothing.
+const ENDS_OF_A_TRANSACTION: [&str; 2] = ["SELECT 1 / 0", "ROLLBACK"];
+
+async fn an_effect_fails_if_its_transaction_cannot_commit(url: &str) -> Result<(), Failed> {
+    let bank = Bank::open(url, &schema()).await?;
+    let mut connection = bank.postgres.connection().await?;
+
+    for sql in ENDS_OF_A_TRANSACTION {
+        for response in [None, Some(7)] {
+            let tx = connection.transaction().await?;
+            let careless = async {
+                let _ = tx.batch_execute(sql).await;
+                Ok(response)
+            };
+            let acted = bank.barrier.act_in(&tx, CHARGE, careless).await;
+            assert_eq!(acted.unwrap_err().class(), RetryClass::Transient, "{sql}");
+            tx.rollback().await?;
+        }
+    }
+
+    bank.charge(CHARGE).await.unwrap();
+    for sql in ENDS_OF_A_TRANSACTION {
+        let tx = connection.transaction().await?;
+        let careless = async |_: i64| {
+            let _ = tx.batch_execute(sql).await;
+            Ok(())
+        };
+        let undone = bank.barrier.undo_in(&tx, CHARGE, careless).await;
+        assert_eq!(undone.unwrap_err().class(), RetryClass::Transient, "{sql}");
+        tx.rollback().await?;
+    }
+
+    bank.refund(CHARGE).await.unwrap();
+    assert_eq!(bank.payments().await?, (0, 0));
     drop(connection);
     bank.drop_schema().await
 }

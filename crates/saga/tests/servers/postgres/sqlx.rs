@@ -1,15 +1,20 @@
 //! Repeats tests of the barrier with a bank that uses transactions of `sqlx`.
 
 use backends::__private::transaction::sqlx;
-use saga::{HandlerResult, Key, PostgresBarrier};
+use saga::{HandlerResult, Key, PostgresBarrier, RetryClass};
 use sqlx::{PgPool, postgres::PgPoolOptions};
 use testkit::{Backend, Failed, PostgresServer, Test, Trials, block_on_cores, tests, with_postgres_user};
+
+use super::{Bank, CHARGE, ENDS_OF_A_TRANSACTION, schema};
 
 /// A bank uses `sqlx` if its URL has this option. That also reaches the services that a test starts.
 const OPTION: &str = "application_name=sqlx";
 
 pub(super) fn add_trials(mut trials: Trials) -> Trials {
-    let shared = tests![|test, url| block_on_cores(test(url))?; an_effect_commits_once_with_its_mark];
+    let shared = tests![|test, url| block_on_cores(test(url))?;
+        an_effect_commits_once_with_its_mark,
+        an_effect_fails_if_its_transaction_cannot_commit,
+    ];
     let kills = tests![|test, program| block_on_cores(test(program))?;
         sagas_survive_kills_of_services_and_of_the_server,
     ]
@@ -53,7 +58,7 @@ impl Payments {
             let delete = sqlx::query("DELETE FROM payments WHERE id = $1 AND saga = $2");
             let deleted = delete.bind(payment).bind(key.saga).execute(&mut **tx).await?;
             assert_eq!(deleted.rows_affected(), 1, "the payment was refunded twice");
-            Ok(())
+            Ok(tx)
         });
 
         refund.await?;
@@ -64,6 +69,38 @@ impl Payments {
 async fn an_effect_commits_once_with_its_mark(url: &str) -> Result<(), Failed> {
     let separator = if url.contains('?') { '&' } else { '?' };
     super::an_effect_commits_once_with_its_mark(&format!("{url}{separator}{OPTION}")).await
+}
+
+async fn an_effect_fails_if_its_transaction_cannot_commit(url: &str) -> Result<(), Failed> {
+    let bank = Bank::open(url, &schema()).await?;
+    let pool = PgPoolOptions::new().connect_lazy(&with_postgres_user(url))?;
+
+    for sql in ENDS_OF_A_TRANSACTION {
+        for response in [None, Some(7)] {
+            let mut tx = pool.begin().await?;
+            let acted = bank.barrier.act_tx(&mut tx, CHARGE, |tx| async move {
+                let _ = sqlx::raw_sql(sql).execute(&mut **tx).await;
+                Ok((tx, response))
+            });
+            assert_eq!(acted.await.unwrap_err().class(), RetryClass::Transient, "{sql}");
+            tx.rollback().await?;
+        }
+    }
+
+    bank.charge(CHARGE).await.unwrap();
+    for sql in ENDS_OF_A_TRANSACTION {
+        let mut tx = pool.begin().await?;
+        let undone = bank.barrier.undo_tx(&mut tx, CHARGE, |tx, _: i64| async move {
+            let _ = sqlx::raw_sql(sql).execute(&mut **tx).await;
+            Ok(tx)
+        });
+        assert_eq!(undone.await.unwrap_err().class(), RetryClass::Transient, "{sql}");
+        tx.rollback().await?;
+    }
+
+    bank.refund(CHARGE).await.unwrap();
+    assert_eq!(bank.payments().await?, (0, 0));
+    bank.drop_schema().await
 }
 
 async fn sagas_survive_kills_of_services_and_of_the_server(program: &str) -> Result<(), Failed> {

@@ -73,18 +73,17 @@ async fn check_on_disk(place: &Place) -> Result {
 
 async fn write_on_postgres(place: &Place) -> Result {
     let barrier = PostgresBarrier::open(place.postgres(), "bank").await?;
-    let connection = place.postgres().connection().await?;
+    let mut connection = place.postgres().connection().await?;
+    let tx = connection.transaction().await?;
+
     for saga in DONE {
-        barrier
-            .act_in(&*connection, key(saga), async { Ok(7) })
-            .await
-            .unwrap();
+        barrier.act_in(&tx, key(saga), async { Ok(7) }).await.unwrap();
     }
     for saga in UNDONE {
-        let refund = barrier.undo_in(&*connection, key(saga), async |_: u32| Ok(()));
+        let refund = barrier.undo_in(&tx, key(saga), async |_: u32| Ok(()));
         refund.await.unwrap();
     }
-    Ok(())
+    Ok(tx.commit().await?)
 }
 
 async fn check_on_postgres(place: &Place) -> Result {
