@@ -10,7 +10,6 @@ use streams::{Consumer, Options, PostgresStream, Record};
 
 struct Bank {
     pool: PgPool,
-    postgres: Postgres,
     barrier: PostgresBarrier,
     payments: PostgresStream,
 }
@@ -31,7 +30,6 @@ async fn main() -> HandlerResult {
     let postgres = Postgres::connect(&config).await?;
     let bank = Bank {
         pool,
-        postgres: postgres.clone(),
         barrier: PostgresBarrier::open(postgres.clone(), "bank").await?,
         payments: PostgresStream::open(postgres, "example_payments").await?,
     };
@@ -78,9 +76,6 @@ impl Bank {
         });
 
         let payment = charge.await?;
-
-        // If the effect has ignored an SQL error, `commit` rolls back and still returns `Ok`. This call fails instead.
-        self.postgres.verify_tx(&mut tx).await?;
         tx.commit().await?;
         Ok(payment)
     }
@@ -94,11 +89,10 @@ impl Bank {
             sqlx::query(sql).bind(payment).execute(&mut **tx).await?;
 
             self.payments.enqueue_tx(tx, &[mail(key, "is refunded")]).await?;
-            Ok(())
+            Ok(tx)
         });
 
         refund.await?;
-        self.postgres.verify_tx(&mut tx).await?;
         Ok(tx.commit().await?)
     }
 }

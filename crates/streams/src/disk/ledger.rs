@@ -54,6 +54,9 @@ const INBOX_MIGRATIONS: &[&str] = &["ALTER TABLE streams_handled ADD COLUMN hand
         PRIMARY KEY (inbox, publisher, sequence)
     ) STRICT, WITHOUT ROWID;"];
 
+/// The duration of a claim, in a sequence of its own for the same reason. It is null in the claims of earlier releases.
+const LEASE_MIGRATIONS: &[&str] = &["ALTER TABLE streams_claim ADD COLUMN lease INTEGER;"];
+
 const SELECT_HANDLED: &str =
     "SELECT 1 FROM streams_handled WHERE inbox = ?1 AND publisher = ?2 AND sequence = ?3";
 
@@ -78,6 +81,7 @@ impl DiskLedger {
         check_name(BACKEND, "inbox", inbox)?;
         disk.migrate("streams", MIGRATIONS).await?;
         disk.migrate("streams_inbox", INBOX_MIGRATIONS).await?;
+        disk.migrate("streams_inbox_leases", LEASE_MIGRATIONS).await?;
 
         Ok(Self {
             disk,
@@ -198,20 +202,40 @@ impl InboxStore for DiskLedger {
     async fn claim(&self, id: Id, owner: u64, lease: Duration) -> Result<Claim> {
         let (inbox, publisher, sequence) = self.key(id);
         let write = self.disk.write("claim", move |connection| {
-            if connection.prepare_cached(SELECT_HANDLED)?.exists(params![inbox, publisher, sequence])? {
+            if connection
+                .prepare_cached(SELECT_HANDLED)?
+                .exists(params![inbox, publisher, sequence])?
+            {
                 return Ok(Claim::Handled);
             }
 
             // The table has only the messages in progress, so a search of it is short.
             let now = now();
-            connection.prepare_cached("DELETE FROM streams_claim WHERE expires_at < ?1")?.execute([now])?;
+            connection
+                .prepare_cached("DELETE FROM streams_claim WHERE expires_at < ?1")?
+                .execute([now])?;
 
             let mut upsert = connection.prepare_cached(
-                "INSERT INTO streams_claim (inbox, publisher, sequence, owner, expires_at) VALUES (?1, ?2, ?3, ?4, ?5)
-                 ON CONFLICT DO UPDATE SET expires_at = ?5 WHERE owner = ?4",
+                "INSERT INTO streams_claim (inbox, publisher, sequence, owner, expires_at, lease)
+                 VALUES (?1, ?2, ?3, ?4, ?5 + ?6, ?6)
+                 ON CONFLICT DO UPDATE SET expires_at = ?5 + ?6, lease = ?6 WHERE owner = ?4",
             )?;
-            let changed = upsert.execute(params![inbox, publisher, sequence, owner.cast_signed(), now + millis(lease)])?;
-            Ok(if changed == 0 { Claim::Busy } else { Claim::Acquired })
+            if upsert.execute(params![
+                inbox,
+                publisher,
+                sequence,
+                owner.cast_signed(),
+                now,
+                millis(lease)
+            ])? > 0
+            {
+                return Ok(Claim::Acquired);
+            }
+
+            // If the clock was set back, the leases restart.
+            let restart = "UPDATE streams_claim SET expires_at = ?1 + lease WHERE expires_at > ?1 + lease";
+            connection.prepare_cached(restart)?.execute([now])?;
+            Ok(Claim::Busy)
         });
 
         write.await

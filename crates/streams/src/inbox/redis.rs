@@ -1,7 +1,8 @@
 //! The store of an inbox on Redis. Feature `redis`.
 //!
-//! Each message is the key `inbox1:NAME:PUBLISHER:SEQUENCE`. Its value is the owner of its claim, or `handled`.
-//! The key expires with the lease or the retention. It has no hash tag, so an inbox is spread over a cluster.
+//! Each message is the key `inbox1:NAME:PUBLISHER:SEQUENCE`. Its value is `handled`, or its claim as `OWNER:LEASE`, with
+//! the lease in milliseconds. Releases up to 0.1.12 write only `OWNER`. The key expires with the lease or the retention.
+//! It has no hash tag, so an inbox is spread over a cluster.
 
 use std::{sync::Arc, time::Duration};
 

@@ -63,6 +63,9 @@ pub trait InboxStore: fmt::Debug + Send + Sync + 'static {
     /// Calling this again renews the claim. The default implementation stores no claims, and only calls
     /// [`contains`](Self::contains).
     ///
+    /// If your claims expire by the time of day, store the lease with each. When you find a claim that has more time
+    /// left than its lease, the clock was set back, so restart its lease.
+    ///
     /// # Errors
     ///
     /// Fails if the store cannot be read or written.

@@ -69,6 +69,34 @@ async fn conforms(text: &str) -> Result<(), Failed> {
     Ok(store.release(ID, 1).await?)
 }
 
+/// Checks that a claim outlasts its lease by no more than another one if the clock is set back, and that it does not end
+/// early. `set_clock_back` has to move the expiry of the claims in `store` an hour ahead.
+#[cfg(any(feature = "disk", feature = "redis", feature = "tokio-postgres-0_7"))]
+async fn check_claims_after_a_clock_change(
+    store: impl streams::inbox::InboxStore,
+    set_clock_back: impl AsyncFn(),
+) {
+    use streams::inbox::Claim;
+
+    const SHORT: Duration = Duration::from_millis(500);
+    let living = Id { sequence: 2, ..ID };
+
+    assert_eq!(store.claim(living, 1, RETENTION).await.unwrap(), Claim::Acquired);
+    assert_eq!(store.claim(ID, 1, RETENTION).await.unwrap(), Claim::Acquired);
+    assert_eq!(store.claim(ID, 1, SHORT).await.unwrap(), Claim::Acquired);
+    set_clock_back().await;
+
+    // The lease of a claim's owner counts, not that of the inbox that waits for it.
+    assert_eq!(
+        store.claim(living, 2, Duration::from_millis(1)).await.unwrap(),
+        Claim::Busy
+    );
+    let inbox = Inbox::new(store).lease(RETENTION);
+    let handled = tokio::time::timeout(Duration::from_secs(30), inbox.once(ID, async { Ok(()) })).await;
+    assert_eq!(handled.unwrap().unwrap(), Some(()));
+    assert_eq!(inbox.store().claim(living, 2, SHORT).await.unwrap(), Claim::Busy);
+}
+
 async fn names(text: &str) -> Result<(), Failed> {
     let backend = Backend::open(text).await?;
 

@@ -7,7 +7,8 @@ use std::{collections::BTreeSet, time::Duration};
 use backends::{__private::transaction::sqlx, Config, Postgres};
 use sqlx::{Connection as _, PgPool, postgres::PgPoolOptions};
 use streams::{
-    Consumer, ErrorKind, HandlerError, HandlerResult, Options, PostgresStream, Record, Retry, Stream as _,
+    Consumer, ErrorKind, HandlerError, HandlerResult, Options, PostgresStream, Record, Retry, RetryClass,
+    Stream as _,
     inbox::{Id, PostgresInbox},
 };
 use testkit::{
@@ -20,10 +21,12 @@ pub(crate) fn trials() -> Trials {
     let shared = tests![|test, url| block_on_cores(test(&with_postgres_user(url)))?;
         the_outbox_has_what_was_committed,
         a_message_is_handled_if_and_only_if_its_transaction_commits,
+        an_effect_fails_if_its_transaction_cannot_commit,
+        effects_leave_no_savepoints,
     ];
     let own = tests![|test, program| block_on_cores(test(program))?;
         errors_mean_the_same_as_with_tokio_postgres,
-        a_call_takes_one_round_trip,
+        an_append_takes_one_round_trip_and_an_effect_two,
         statements_are_kept_unless_the_url_forbids_it,
     ];
     let kills = tests![|test, program| block_on_cores(test(program))?;
@@ -70,10 +73,11 @@ impl Shop {
         let effect = self
             .inbox
             .once_tx(&mut tx, Id::from_text(message), |tx| async move {
-                Ok(self
+                let ids = self
                     .outbox
                     .append_tx(tx, &[Record::new(message.to_owned())])
-                    .await?)
+                    .await?;
+                Ok((tx, ids))
             });
 
         let was_new = effect.await?.is_some();
@@ -128,7 +132,7 @@ async fn a_message_is_handled_if_and_only_if_its_transaction_commits(url: &str) 
     assert!(shop.receive("paid", false).await.unwrap());
 
     let mut tx = shop.pool.begin().await?;
-    let refuse = |_| async { HandlerResult::<()>::Err(HandlerError::permanent("no such order")) };
+    let refuse = |_| async { HandlerResult::<(_, ())>::Err(HandlerError::permanent("no such order")) };
     let refused = shop.inbox.once_tx(&mut tx, Id::from_text("paid"), refuse).await;
     assert!(refused.unwrap_err().is_permanent());
     tx.rollback().await?;
@@ -149,6 +153,72 @@ async fn a_message_is_handled_if_and_only_if_its_transaction_commits(url: &str) 
         1
     );
     assert_eq!(shop.records().await?, [Record::new("paid")]);
+    Ok(shop.outbox.remove().await?)
+}
+
+async fn an_effect_fails_if_its_transaction_cannot_commit(url: &str) -> Result<(), Failed> {
+    let shop = Shop::open(url, 1).await?;
+
+    for (script, can_commit) in [
+        (&["SELECT 1 / 0"][..], false),
+        (&["ROLLBACK"], false),
+        (&["SAVEPOINT own", "SELECT 1 / 0", "ROLLBACK TO own"], true),
+    ] {
+        let message = script.concat();
+        let mut tx = shop.pool.begin().await?;
+        let careless = shop
+            .inbox
+            .once_tx(&mut tx, Id::from_text(&message), |tx| async move {
+                for &sql in script {
+                    let _ = sqlx::raw_sql(sql).execute(&mut **tx).await;
+                }
+                Ok((tx, ()))
+            });
+
+        let expected = if can_commit {
+            Ok(Some(()))
+        } else {
+            Err(RetryClass::Transient)
+        };
+        assert_eq!(
+            careless.await.map_err(|error| error.class()),
+            expected,
+            "{script:?}"
+        );
+        tx.commit().await?;
+        assert_eq!(
+            shop.receive(&message, true).await.unwrap(),
+            !can_commit,
+            "{script:?}"
+        );
+    }
+    Ok(shop.outbox.remove().await?)
+}
+
+/// More than 64 savepoints with writes in one transaction slow the whole server down.
+async fn effects_leave_no_savepoints(url: &str) -> Result<(), Failed> {
+    let shop = Shop::open(url, 1).await?;
+    let mut tx = shop.pool.begin().await?;
+    sqlx::raw_sql("CREATE TEMPORARY TABLE bills ()")
+        .execute(&mut *tx)
+        .await?;
+
+    for message in ["first", "second", "third"] {
+        let billed = shop
+            .inbox
+            .once_tx(&mut tx, Id::from_text(message), |tx| async move {
+                sqlx::raw_sql("INSERT INTO bills DEFAULT VALUES")
+                    .execute(&mut **tx)
+                    .await?;
+                Ok((tx, ()))
+            });
+        billed.await.unwrap();
+    }
+
+    // Each savepoint writes with a transaction id of its own.
+    let writers = sqlx::query_scalar::<_, i64>("SELECT count(DISTINCT xmin::text) FROM bills");
+    assert_eq!(writers.fetch_one(&mut *tx).await?, 1);
+    tx.rollback().await?;
     Ok(shop.outbox.remove().await?)
 }
 
@@ -201,7 +271,7 @@ async fn errors_mean_the_same_as_with_tokio_postgres(program: &str) -> Result<()
     Ok(())
 }
 
-async fn a_call_takes_one_round_trip(program: &str) -> Result<(), Failed> {
+async fn an_append_takes_one_round_trip_and_an_effect_two(program: &str) -> Result<(), Failed> {
     let server = start(program)?;
     let proxy = RoundTrips::start(server.addr())?;
     let shop = Shop::open(&server.url(), 1).await?;
@@ -210,12 +280,12 @@ async fn a_call_takes_one_round_trip(program: &str) -> Result<(), Failed> {
     let mut tx = connection.begin().await?;
 
     // The first calls prepare their statements.
-    for (message, round_trips) in [("first", 4), ("second", 2)] {
+    for (message, round_trips) in [("first", 6), ("second", 3)] {
         let before = proxy.count();
         shop.outbox.append_tx(&mut tx, &[Record::new(message)]).await?;
         let handled = shop
             .inbox
-            .once_tx(&mut tx, Id::from_text(message), |_| async { Ok(()) });
+            .once_tx(&mut tx, Id::from_text(message), |tx| async { Ok((tx, ())) });
         handled.await.unwrap();
         assert_eq!(proxy.count() - before, round_trips, "{message}");
     }
@@ -303,7 +373,8 @@ async fn bill(shop: &Shop, job: &[u8]) -> HandlerResult {
     let id = Id::from_text(std::str::from_utf8(job)?);
     let effect = shop.inbox.once_tx(&mut tx, id, |tx| async move {
         let insert = sqlx::query("INSERT INTO bills VALUES ($1)").bind(job);
-        Ok(insert.execute(&mut **tx).await?)
+        insert.execute(&mut **tx).await?;
+        Ok((tx, ()))
     });
 
     effect.await?;

@@ -1,8 +1,7 @@
 //! Skips webhooks that you have already handled: `dedupe_webhooks [STORAGE]`.
 //!
 //! A crash between your work and the inbox's write repeats the work. If the work is a transaction in
-//! PostgreSQL, `PostgresInbox::once_tx` (for sqlx) or `once_in` (for tokio-postgres) closes that gap. Then call
-//! `Postgres::verify_tx` or `verify_in` before you commit, because `commit` returns `Ok` for an aborted transaction.
+//! PostgreSQL, `PostgresInbox::once_tx` (for sqlx) or `once_in` (for tokio-postgres) closes that gap.
 //!
 //! Needs `streams` (feature `disk`, `redis` or `postgres`), `anyhow` and `tokio` (`full`).
 

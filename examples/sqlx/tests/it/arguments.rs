@@ -39,7 +39,8 @@ async fn use_all_calls(service: &Service, name: String) -> HandlerResult<Vec<Str
     let once = service
         .inbox
         .once_tx(&mut tx, Id::from_text(name), |tx| async move {
-            Ok(echo().fetch_one(&mut **tx).await?)
+            let value = echo().fetch_one(&mut **tx).await?;
+            Ok((tx, value))
         });
     seen.extend(once.await?);
 
@@ -51,7 +52,7 @@ async fn use_all_calls(service: &Service, name: String) -> HandlerResult<Vec<Str
     let undone = &mut seen;
     let undo = service.barrier.undo_tx(&mut tx, key, |tx, _: String| async move {
         undone.push(echo().fetch_one(&mut **tx).await?);
-        Ok(())
+        Ok(tx)
     });
     undo.await?;
 

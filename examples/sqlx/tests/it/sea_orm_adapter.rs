@@ -72,8 +72,12 @@ async fn a_message_is_new_after_a_rollback_and_a_duplicate_after_a_commit(pool: 
         // In a task, because a request handler's future has to be `Send`.
         let task = tokio::spawn(async move {
             let id = Id::from_text("message-1");
-            let effect = async { Ok(insert_order(&tx).await?) };
-            let handled = inbox.once_tx(&mut SeaOrm(&tx), id, |_| effect).await?;
+            let mut adapter = SeaOrm(&tx);
+            let once = inbox.once_tx(&mut adapter, id, |tx| async move {
+                insert_order(tx.0).await?;
+                Ok((tx, ()))
+            });
+            let handled = once.await?;
             if commits {
                 tx.commit().await?;
             } else {
@@ -124,10 +128,14 @@ async fn a_serialization_failure_is_a_conflict_that_is_safe_to_retry(pool: PgPoo
     let late = database.begin_with_config(isolation, None).await?;
     insert_order(&late).await?;
     let tx = database.begin().await?;
-    inbox.once_tx(&mut SeaOrm(&tx), id, |_| async { Ok(()) }).await?;
+    inbox
+        .once_tx(&mut SeaOrm(&tx), id, |tx| async { Ok((tx, ())) })
+        .await?;
     tx.commit().await?;
 
-    let result = inbox.once_tx(&mut SeaOrm(&late), id, |_| async { Ok(()) }).await;
+    let result = inbox
+        .once_tx(&mut SeaOrm(&late), id, |tx| async { Ok((tx, ())) })
+        .await;
     let error = result.unwrap_err();
     let error: &backends::Error = error.get_ref().downcast_ref().unwrap();
     assert_eq!((error.kind(), error.retry()), (ErrorKind::Conflict, Retry::Safe));

@@ -58,7 +58,8 @@ pub(super) async fn null_reaches_the_server_as_null(shop: &Shop) -> Result<(), F
     for is_new in [true, false] {
         let mut tx = TextDriver(connection.transaction().await?);
         let handled = inbox.once_tx(&mut tx, Id::from_text("paid"), |tx| async move {
-            Ok(shop.jobs.enqueue_tx(tx, records).await?)
+            shop.jobs.enqueue_tx(tx, records).await?;
+            Ok((tx, ()))
         });
         assert_eq!(handled.await.unwrap().is_some(), is_new);
 

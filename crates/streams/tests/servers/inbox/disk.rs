@@ -13,12 +13,13 @@ use tokio::{
     time::{Instant, interval},
 };
 
-use super::ID;
+use super::{ID, check_claims_after_a_clock_change};
 
 pub(super) fn trials() -> Trials {
     tests![|test, _| block_on(test());
         an_inbox_knows_what_another_handled_after_both_were_opened,
         rows_without_a_time_are_known_and_forgotten_in_the_end,
+        a_claim_ends_although_the_clock_was_set_back,
     ]
     .on(Backend::Disk, Test::setup())
     .and(
@@ -76,6 +77,19 @@ async fn an_inbox_knows_what_another_handled_after_both_were_opened() {
     let (first, second) = (open().await, open().await);
     assert_eq!(first.once(ID, async { Ok(50) }).await.unwrap(), Some(50));
     assert_eq!(second.once(ID, async { Ok(50) }).await.unwrap(), None);
+}
+
+async fn a_claim_ends_although_the_clock_was_set_back() {
+    let scratch = Scratch::new().unwrap();
+    let disk = Disk::open(scratch.path()).await.unwrap();
+    let ledger = DiskLedger::open(disk.clone(), "billing").await.unwrap();
+
+    check_claims_after_a_clock_change(ledger, async || {
+        let update = "UPDATE streams_claim SET expires_at = expires_at + 3600000";
+        let moved = disk.write("test", move |connection| connection.execute(update, []));
+        moved.await.unwrap();
+    })
+    .await;
 }
 
 /// Release 0.1.1 stores no time, also while it runs beside a later one.

@@ -5,19 +5,22 @@ use std::time::Duration;
 use backends::{Config, HandlerResult, Postgres};
 use filters::Plan;
 use streams::{
-    ErrorKind, Inbox,
+    ErrorKind, Inbox, RetryClass,
     inbox::{Claim, Id, InboxStore as _, PostgresInbox},
 };
 use testkit::{Backend, Failed, PostgresServer, Test, Trials, block_on, block_on_cores, tests, unique};
 use tokio::time::{Instant, interval};
 
-use super::{ID, RETENTION};
+use super::{ID, RETENTION, check_claims_after_a_clock_change};
 
 pub(super) fn trials() -> Trials {
     let shared = tests![|test, url| block_on(test(url));
         a_message_is_handled_if_and_only_if_its_transaction_commits,
+        an_effect_fails_if_its_transaction_cannot_commit,
         transactions_at_once_handle_a_message_once,
         a_transaction_respects_a_claim,
+        a_claim_ends_although_the_clock_was_set_back,
+        a_transaction_outwaits_a_claim_although_the_clock_was_set_back,
         more_messages_than_a_page_are_listed_and_forgotten,
     ];
     let own = tests![|test, program| block_on_cores(test(program))?;
@@ -57,6 +60,20 @@ async fn a_message_is_handled_if_and_only_if_its_transaction_commits(url: &str) 
     assert_eq!(inbox.claim(ID, 1, RETENTION).await.unwrap(), Claim::Handled);
 }
 
+async fn an_effect_fails_if_its_transaction_cannot_commit(url: &str) {
+    let (postgres, inbox) = open(url, &unique("inbox")).await;
+    let mut connection = postgres.connection().await.unwrap();
+
+    for sql in ["SELECT 1 / 0", "ROLLBACK"] {
+        let tx = connection.transaction().await.unwrap();
+        let careless = async { Ok(tx.batch_execute(sql).await.is_ok()) };
+        let error = inbox.once_in(&tx, ID, careless).await.unwrap_err();
+        assert_eq!(error.class(), RetryClass::Transient, "{sql}: {error}");
+        tx.rollback().await.unwrap();
+    }
+    assert!(commit(&postgres, &inbox).await.unwrap());
+}
+
 async fn transactions_at_once_handle_a_message_once(url: &str) {
     let (postgres, inbox) = open(url, &unique("inbox")).await;
 
@@ -90,6 +107,33 @@ async fn a_transaction_respects_a_claim(url: &str) {
 
     inbox.release(ID, 1).await.unwrap();
     assert!(commit(&postgres, &inbox).await.unwrap());
+}
+
+async fn a_claim_ends_although_the_clock_was_set_back(url: &str) {
+    let name = unique("inbox");
+    let (postgres, inbox) = open(url, &name).await;
+    check_claims_after_a_clock_change(inbox, async || set_clock_back(&postgres, &name).await).await;
+}
+
+async fn a_transaction_outwaits_a_claim_although_the_clock_was_set_back(url: &str) {
+    let name = unique("inbox");
+    let (postgres, inbox) = open(url, &name).await;
+    let _ = inbox.claim(ID, 1, Duration::from_millis(200)).await.unwrap();
+    set_clock_back(&postgres, &name).await;
+
+    let mut ticks = interval(Duration::from_millis(50));
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while let Err(error) = commit(&postgres, &inbox).await {
+        assert!(ticks.tick().await < deadline, "{error}");
+    }
+}
+
+/// Has the same effect on the messages of an inbox as setting the server's clock back by an hour.
+async fn set_clock_back(postgres: &Postgres, name: &str) {
+    let sql = format!(
+        "UPDATE patterns.inbox_messages1 SET expires_at = expires_at + '1 hour' WHERE inbox = '{name}'"
+    );
+    postgres.query("test", &sql, &[]).await.unwrap();
 }
 
 async fn more_messages_than_a_page_are_listed_and_forgotten(url: &str) {

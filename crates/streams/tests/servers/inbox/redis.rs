@@ -3,11 +3,11 @@
 use backends::{Config, Redis};
 use streams::{
     Error, ErrorKind, Inbox,
-    inbox::{Id, RedisInbox},
+    inbox::{Claim, Id, InboxStore as _, RedisInbox},
 };
 use testkit::{Backend, RedisServer, Test, Trials, block_on, tests};
 
-use super::{ID, RETENTION};
+use super::{ID, RETENTION, check_claims_after_a_clock_change};
 
 /// The documented permissions.
 const RIGHTS: &str = "on >secret ~inbox1:billing:* +ping +eval +evalsha +get +set +del";
@@ -19,6 +19,8 @@ pub(super) fn trials() -> Trials {
         a_full_server_refuses_a_message_before_its_handler_and_not_after,
         health_fails_if_the_server_may_evict_messages,
         the_documented_rights_suffice,
+        a_claim_ends_although_the_clock_was_set_back,
+        a_claim_of_an_earlier_release_keeps_its_lease,
     ]
     .on(Backend::Redis, setup(Backend::Redis))
     .on(Backend::Valkey, setup(Backend::Valkey))
@@ -86,6 +88,37 @@ async fn the_documented_rights_suffice(program: &str) {
 
     assert_eq!(second.once(ID, async { Ok(()) }).await.unwrap(), Some(()));
     second.health().await.unwrap();
+
+    let contested = Id { sequence: 2, ..ID };
+    for (owner, expected) in [(1, Claim::Acquired), (2, Claim::Busy)] {
+        assert_eq!(
+            first.store().claim(contested, owner, RETENTION).await.unwrap(),
+            expected
+        );
+    }
+}
+
+async fn a_claim_ends_although_the_clock_was_set_back(program: &str) {
+    let server = RedisServer::builder(program).start().unwrap();
+    let store = open(&server.url()).await.store().clone();
+
+    check_claims_after_a_clock_change(store, async || {
+        for key in ["inbox1:billing:7:1", "inbox1:billing:7:2"] {
+            server.command(&["EXPIRE", key, "3600"]).unwrap();
+        }
+    })
+    .await;
+}
+
+async fn a_claim_of_an_earlier_release_keeps_its_lease(program: &str) {
+    let server = RedisServer::builder(program).start().unwrap();
+    let inbox = open(&server.url()).await;
+    let key = "inbox1:billing:7:1";
+    server.command(&["SET", key, "12", "EX", "3600"]).unwrap();
+
+    assert_eq!(inbox.store().claim(ID, 1, RETENTION).await.unwrap(), Claim::Busy);
+    inbox.store().release(ID, 1).await.unwrap();
+    assert!(server.command(&["TTL", key]).unwrap().integer() > Some(3_000));
 }
 
 async fn open(url: &str) -> Inbox<RedisInbox> {

@@ -26,7 +26,6 @@ pub async fn join(jobs: &PostgresStream, postgres: &Postgres) -> backends::Resul
 
 pub struct Billing {
     pool: PgPool,
-    postgres: Postgres,
     inbox: PostgresInbox,
 }
 
@@ -34,12 +33,8 @@ impl Billing {
     pub async fn open(pool: PgPool, postgres: Postgres) -> backends::Result<Self> {
         // A duplicate that arrives later than this counts as a new job.
         let retention = Duration::from_secs(30 * 86_400);
-        let inbox = PostgresInbox::open(postgres.clone(), "billing", retention).await?;
-        Ok(Self {
-            pool,
-            postgres,
-            inbox,
-        })
+        let inbox = PostgresInbox::open(postgres, "billing", retention).await?;
+        Ok(Self { pool, inbox })
     }
 
     pub async fn run(self, consumer: Arc<Consumer>, stop: CancellationToken) {
@@ -77,17 +72,13 @@ impl Billing {
         let time_limit = sqlx::query("SET LOCAL statement_timeout = '10s'");
         time_limit.execute(&mut *tx).await?;
 
-        let inserted = self
-            .inbox
-            .once_tx(
-                &mut tx,
-                id,
-                |tx| async move { Ok(insert.execute(&mut **tx).await?) },
-            )
-            .await?;
+        let once = self.inbox.once_tx(&mut tx, id, |tx| async move {
+            insert.execute(&mut **tx).await?;
+            Ok((tx, ()))
+        });
 
-        self.postgres.verify_tx(&mut tx).await?;
+        let is_new = once.await?.is_some();
         tx.commit().await?;
-        Ok(inserted.is_some())
+        Ok(is_new)
     }
 }

@@ -1,6 +1,7 @@
 //! The ids of the messages that an inbox has handled or claimed.
 
 use filters::Plan;
+use stored_data::NEXT;
 use streams::{
     DiskLedger, Inbox,
     inbox::{Claim, Id, InboxStore, SharedInboxStore},
@@ -29,6 +30,7 @@ pub(super) fn kinds() -> Vec<Kind> {
     vec![
         Kind::new("inbox_ledger", "fb60be5", &[Medium::Disk], check_ledger).written_by(write_ledger),
         Kind::new("shared_inbox", "fb6b33f9", Medium::BACKENDS, check_shared).written_by(write_shared),
+        Kind::new("inbox_leases", NEXT, Medium::BACKENDS, check_leases).written_by(write_leases),
         // The values are those of the C library of XXH3 (0.8.1), and no release has computed them.
         Kind::new(
             "inbox_ids_from_text",
@@ -103,6 +105,23 @@ async fn check_shared(place: &Place) -> Result {
     ] {
         assert_eq!(runs(&inbox, id).await?, expected, "{id:?}");
     }
+    Ok(())
+}
+
+async fn write_leases(place: &Place) -> Result {
+    let store = SharedInboxStore::open(&place.backend, "leases", CENTURY).await?;
+    assert_eq!(store.claim(CLAIMED, OWNER, CENTURY).await?, Claim::Acquired);
+    Ok(())
+}
+
+/// A claim that is stored with its lease still belongs to its owner.
+async fn check_leases(place: &Place) -> Result {
+    let store = SharedInboxStore::open(&place.backend, "leases", CENTURY).await?;
+    assert_eq!(store.claim(CLAIMED, 1, SECOND).await?, Claim::Busy);
+    assert_eq!(store.claim(CLAIMED, OWNER, CENTURY).await?, Claim::Acquired);
+
+    store.release(CLAIMED, OWNER).await?;
+    assert_eq!(store.claim(CLAIMED, 1, SECOND).await?, Claim::Acquired);
     Ok(())
 }
 
