@@ -30,6 +30,7 @@ pub(crate) fn trials() -> Trials {
         a_read_model_in_tables_counts_each_event_once,
         an_early_snapshot_is_a_conflict,
         other_drivers_append_by_a_function,
+        the_function_rejects_a_null_version_and_unequal_arrays,
         transfers_with_locks_do_not_deadlock,
     ];
     let on_one_thread = tests![|test, url| testkit::block_on(on_new_store(url, test))?;
@@ -480,6 +481,33 @@ async fn other_drivers_append_by_a_function(
     let read = store.read(&stream(7), 0, 10).await?;
     let marks: Vec<_> = read.iter().map(|event| event.stamp().unwrap() >> 32).collect();
     assert_eq!(marks[0], marks[1]);
+    Ok(())
+}
+
+async fn the_function_rejects_a_null_version_and_unequal_arrays(
+    postgres: &Postgres,
+    store: &PostgresStore,
+) -> Result<(), Failed> {
+    let append = async |arguments: &str| {
+        let sql = format!(
+            "SELECT patterns.event_append1('{}', 'account-7', {arguments})",
+            store.name()
+        );
+        postgres.query("append", &sql, &[]).await
+    };
+
+    for (arguments, cause) in [
+        ("NULL, '{paid}', '{1}', '{x}'", "version is null"),
+        ("0, '{paid}', '{1}', '{x,y}'", "same length"),
+        ("0, '{paid}', '{1,1}', '{x}'", "same length"),
+        ("0, NULL, '{1}', '{x}'", "same length"),
+    ] {
+        let error = append(arguments).await.unwrap_err();
+        assert!(error.to_string().contains(cause), "{arguments}: {error}");
+    }
+
+    append("0, '{paid,paid}', '{1,1}', '{x,y}'").await?;
+    assert_eq!(store.read(&stream(7), 0, 10).await?.len(), 2);
     Ok(())
 }
 
