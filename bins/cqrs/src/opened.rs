@@ -1,4 +1,4 @@
 //! The result of opening a backend.
 
 /// An event store in a directory or on a server, and the ceiling of that storage.
-pub(crate) type Opened = (std::sync::Arc<dyn cqrs::DynStore>, binkit::Ceiling);
+pub(crate) type Opened = (cqrs::SharedStore, binkit::Ceiling);

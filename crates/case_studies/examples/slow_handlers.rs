@@ -13,7 +13,8 @@ use std::{collections::BTreeMap, error::Error, process::ExitCode, sync::Arc, tim
 
 use backends::{Backend, BoxFuture, Config, Cql, HandlerResult};
 use cqrs::{
-    Aggregate, Aggregates, CommandIds, DynStore, EventHandler, Feed, KafkaFeed, KafkaRelay, Reactor, Recorded,
+    Aggregate, Aggregates, CommandIds, EventHandler, Feed, KafkaFeed, KafkaRelay, Reactor, Recorded,
+    SharedStore,
 };
 use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 use notification::{
@@ -176,14 +177,14 @@ async fn consumer(backend: &Backend, name: &str) -> Result<Figures> {
 /// Kafka is no event store, so a relay copies the events there from a store in memory.
 async fn reactor_on_kafka(url: &str, topic: &str) -> Result<Figures> {
     let kafka = backends::Kafka::connect(&Config::parse(url)?).await?;
-    let store: Arc<dyn DynStore> = Arc::new(cqrs::Memory::new());
+    let store: SharedStore = Arc::new(cqrs::Memory::new());
     let relay = KafkaRelay::open(kafka.clone(), topic, &store).await?;
     tokio::spawn(async move { relay.run().await });
 
     reactor(&store, &KafkaFeed::open(kafka, topic).await?).await
 }
 
-async fn reactor(store: &Arc<dyn DynStore>, feed: &(impl Feed + Clone + 'static)) -> Result<Figures> {
+async fn reactor(store: &SharedStore, feed: &(impl Feed + Clone + 'static)) -> Result<Figures> {
     let service = Service::default();
     let jobs = Aggregates::<Job, _>::new(store);
     let submit = async |job: usize| Ok(jobs.execute(&job.to_string(), ()).await.map(drop)?);

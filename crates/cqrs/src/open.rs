@@ -17,6 +17,17 @@ use crate::{
     backend::{CheckpointStore, Register},
 };
 
+/// An event store on a backend that is chosen at run time, as [`open`] returns it. Clones refer to the same store.
+///
+/// ```
+/// use cqrs::{Aggregate, Aggregates, SharedStore};
+///
+/// struct Service<A: Aggregate> {
+///     accounts: Aggregates<A, SharedStore>,
+/// }
+/// ```
+pub type SharedStore = Arc<dyn DynStore>;
+
 /// Opens the event store `name` on `backend`, which can be memory, a directory, Redis, ScyllaDB, Cassandra or
 /// PostgreSQL. Stores with different names are independent.
 ///
@@ -47,17 +58,19 @@ use crate::{
 /// # Cancel safety
 ///
 /// If the future is dropped, an empty store may have been created.
-pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
+pub async fn open(backend: &Backend, name: &str) -> Result<SharedStore> {
     open_boxed(backend, name).await
 }
 
 /// Boxed, so that the stores are compiled in this crate, and not again in each caller.
-fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<Arc<dyn DynStore>>> {
+fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<SharedStore>> {
     Box::pin(choose_and_open(backend, name))
 }
 
-async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
-    let storage = backend.choose("events", &["memory", "disk", "redis", "scylla", "postgres"])?;
+async fn choose_and_open(backend: &Backend, name: &str) -> Result<SharedStore> {
+    let storage = backend
+        .choose("events", &["memory", "disk", "redis", "scylla", "postgres"])
+        .await?;
     let name = match (Name::new(name), storage) {
         // Version 0.1.0 accepted any name in a directory. A store that exists under an invalid name still
         // opens.
@@ -72,7 +85,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
         Storage::Memory => {
             // The backend keeps one store for each name. It calls `health` to replace a store that was
             // closed.
-            let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
+            let health = async |store: SharedStore| store.as_ref().health().await;
             in_memory(backend, name.as_str(), health, || Ok(Arc::new(Memory::new()))).await?
         }
         #[cfg(feature = "disk")]
@@ -104,7 +117,7 @@ async fn has_store(disk: &backends::Disk, name: &str) -> bool {
 }
 
 /// Lets you use the event store to hold reactor checkpoints and aggregate snapshots.
-impl CheckpointStore for Arc<dyn DynStore> {
+impl CheckpointStore for SharedStore {
     async fn load(&self, name: &str) -> Result<Option<Register>> {
         self.as_ref().registers().load(name).await
     }

@@ -163,19 +163,19 @@ backends::contract! {
         ) -> impl Future<Output = Result<Option<Appended>>> + Send;
 
         /// Returns this store as a [`CheckpointStore`], so that it can hold checkpoints and snapshots even when it is
-        /// used as an `Arc<dyn DynStore>`.
+        /// used as a [`SharedStore`](crate::SharedStore).
         fn registers(&self) -> Arc<dyn DynCheckpointStore>;
     }
 }
 
 /// An object-safe version of [`EventStore`], for a store that you choose at run time. Every `EventStore` implements
-/// it, and you can use an `Arc<dyn DynStore>` wherever an `EventStore` is expected.
+/// it, and you can use a [`SharedStore`](crate::SharedStore) wherever an `EventStore` is expected.
 ///
 /// ```
 /// use std::sync::Arc;
-/// use cqrs::{DynStore, Memory};
+/// use cqrs::{Memory, SharedStore};
 ///
-/// let store: Arc<dyn DynStore> = Arc::new(Memory::new());
+/// let store: SharedStore = Arc::new(Memory::new());
 /// ```
 pub trait DynStore: fmt::Debug + Send + Sync + DynFeed {
     EventStore!(declared);

@@ -3,15 +3,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use cqrs::{Aggregates, CommandId, DynStore, EventStore, Feed, Memory, StreamId, View};
+use cqrs::{Aggregates, CommandId, EventStore, Feed, Memory, SharedStore, StreamId, View};
 use testkit::answered;
 
 use crate::bank::{Account, Balances, BankCommand};
 
 #[derive(Clone)]
 struct Bank {
-    store: Arc<dyn DynStore>,
-    accounts: Aggregates<Account, Arc<dyn DynStore>>,
+    store: SharedStore,
+    accounts: Aggregates<Account, SharedStore>,
     balances: View<Balances>,
 }
 
@@ -44,7 +44,7 @@ async fn deposit(bank: Bank) -> u64 {
 
 #[tokio::test]
 async fn a_bank_whose_store_is_chosen_at_run_time_serves_requests() {
-    let store: Arc<dyn DynStore> = Arc::new(Memory::new());
+    let store: SharedStore = Arc::new(Memory::new());
     let accounts = Aggregates::new(&store);
     let balances = View::follow(&store, Balances::default());
 

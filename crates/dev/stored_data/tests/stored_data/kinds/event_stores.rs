@@ -26,7 +26,7 @@ mod tables;
 /// The amount of a deposit that the writer's reactor and read model cannot handle.
 const POISON: i64 = 13;
 
-pub(super) type Store = Arc<dyn cqrs::DynStore>;
+pub(super) type Store = cqrs::SharedStore;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Booking {
