@@ -22,6 +22,7 @@ use crate::{
     Aggregate, CommandError, CommandId, CommandResult, Current, EventStore, Memory, Metadata, Snapshot,
     StreamId,
     backend::{Batch, CheckpointStore},
+    stamp::random_stamp,
     telemetry,
 };
 
@@ -96,6 +97,9 @@ struct Inner<A: Aggregate, S> {
     is_immediate: bool,
     /// Whether the store saves a random stamp with each append, and can check that a stream's last event is unchanged.
     has_stamps: bool,
+    /// The stamp of all appends to a store that does no I/O. Such a store is in this process, where a stamp for each
+    /// append is not worth its memory.
+    immediate_stamp: u64,
     /// Whether appends record and check the fingerprint of the last event, which detects lost events. A plain
     /// [`Memory`] cannot lose events, so it only needs this if a snapshot can outlive it.
     needs_fingerprints: bool,
@@ -418,6 +422,7 @@ impl<A: Aggregate, S: EventStore + 'static> AggregatesBuilder<A, S> {
             backend: capability.backend,
             is_immediate: capability.immediate,
             has_stamps: capability.stamps,
+            immediate_stamp: random_stamp(),
             // Check the type rather than the capability, because a wrapper around `Memory` may report the same
             // capability and still lose events.
             needs_fingerprints: TypeId::of::<S>() != TypeId::of::<Memory>() || snapshots.is_some(),

@@ -65,8 +65,9 @@ pub(crate) struct Chunk {
     /// The length of the metadata of each event, up to the last event that has some. Apart from the records,
     /// so that events without metadata take no more memory.
     metadata_lengths: Vec<u32>,
-    /// The stamp of each event, up to the last event whose stamp is not 0. `None` if the store keeps none.
+    /// The stamp of each event, up to the last event whose stamp is not `usual_stamp`. `None` if the store keeps none.
     stamps: Option<Vec<u64>>,
+    usual_stamp: u64,
 }
 
 /// The fixed-size part of an event in a chunk.
@@ -343,8 +344,8 @@ pub(crate) struct EventPosition {
 }
 
 impl Chunk {
-    /// An empty chunk with capacity for this many records and bytes.
-    pub(crate) fn with_capacity(base: u64, records: usize, bytes: usize) -> Self {
+    /// An empty chunk with capacity for this many records and bytes. Events with `usual_stamp` need no memory for it.
+    pub(crate) fn with_capacity(base: u64, records: usize, bytes: usize, usual_stamp: u64) -> Self {
         let records = Vec::with_capacity(records);
         let data = Vec::with_capacity(bytes);
 
@@ -352,6 +353,7 @@ impl Chunk {
             base,
             records,
             data,
+            usual_stamp,
             ..Self::default()
         }
     }
@@ -410,15 +412,15 @@ impl Chunk {
 
     pub(crate) fn stamp(&self, index: usize) -> Option<u64> {
         let stamps = self.stamps.as_ref()?;
-        Some(stamps.get(index).copied().unwrap_or(0))
+        Some(stamps.get(index).copied().unwrap_or(self.usual_stamp))
     }
 
     /// Sets the stamp of the last event.
     #[inline]
     pub(crate) fn set_stamp(&mut self, stamp: u64) {
         let stamps = self.stamps.get_or_insert_default();
-        if stamp != 0 && !self.records.is_empty() {
-            stamps.resize(self.records.len() - 1, 0);
+        if stamp != self.usual_stamp && !self.records.is_empty() {
+            stamps.resize(self.records.len() - 1, self.usual_stamp);
             stamps.push(stamp);
         }
     }
@@ -444,6 +446,7 @@ impl Chunk {
             kinds: self.kinds.clone(),
             metadata_lengths,
             stamps,
+            usual_stamp: self.usual_stamp,
         }
     }
 
@@ -543,6 +546,8 @@ impl<'a> Recorded<'a> {
     /// Returns the event's stamp, a random number that identifies the append that stored it. After the store is
     /// restored from a backup, a new event can reuse the position of a lost one. The stamp lets you tell the two
     /// apart.
+    ///
+    /// In [`Memory`](crate::Memory), appends share their stamps, which still differ after a restart.
     ///
     /// The stamp is 0 if the event was stored without one. It can be `None` if the feed does not support
     /// [stamps](crate::backend::Capability::stamps).

@@ -38,8 +38,7 @@ impl<A: Aggregate, S: EventStore> Inner<A, S> {
                     buffer.clear();
                     buffer.add_command(&events, id, metadata)?;
                     if self.needs_fingerprints {
-                        // Such a store is in this process, where a random stamp is not worth its memory.
-                        buffer.stamp = self.has_stamps.then_some(0);
+                        buffer.stamp = self.has_stamps.then_some(self.immediate_stamp);
                         buffer.base = loaded.base();
                     }
 

@@ -33,13 +33,13 @@ impl Log {
         version: u64,
         previous_distance: u32,
         stream: &[u8],
-        kind: &Kind,
-        payload: &[u8],
+        (kind, payload): (&Kind, &[u8]),
         metadata: &[u8],
+        stamp: u64,
     ) {
         let is_first_event = self.full.is_empty() && self.tail.len() == 0;
         if is_first_event || self.tail.len() == CHUNK_LEN {
-            self.begin_chunk();
+            self.begin_chunk(stamp);
         }
 
         let position = EventPosition {
@@ -57,23 +57,19 @@ impl Log {
             payload,
             metadata,
         );
-    }
-
-    /// Sets the stamp of the last event.
-    #[inline]
-    pub(super) fn set_stamp(&mut self, stamp: u64) {
         self.tail.set_stamp(stamp);
     }
 
-    /// Moves the tail to the full chunks, and starts a new one at the next event number.
-    fn begin_chunk(&mut self) {
+    /// Moves the tail to the full chunks, and starts a new one at the next event number. `stamp` is that of its first
+    /// event, which the others usually share.
+    fn begin_chunk(&mut self, stamp: u64) {
         let bytes = self.tail.bytes();
         let next = self.last_number() + 1;
 
         // Reserves a little more memory than the previous chunk took.
         let full = mem::replace(
             &mut self.tail,
-            Chunk::with_capacity(next, CHUNK_LEN, bytes + bytes / 16),
+            Chunk::with_capacity(next, CHUNK_LEN, bytes + bytes / 16, stamp),
         );
 
         // Before the first event, the old tail is only an empty placeholder.

@@ -23,6 +23,8 @@ const MARK_INTERVAL: u64 = 1_024;
 pub(super) struct Shard {
     /// The number of this shard.
     number: u32,
+    /// The stamp of the appends whose writers have not chosen one.
+    stamp: u64,
     log: Log,
     streams: Vec<Stream>,
     /// For long streams, the numbers of the events whose versions are multiples of [`MARK_INTERVAL`].
@@ -58,9 +60,10 @@ struct ExecutedCommand {
 }
 
 impl Shard {
-    pub(super) fn new(number: u32) -> Self {
+    pub(super) fn new(number: u32, stamp: u64) -> Self {
         Self {
             number,
+            stamp,
             log: Log::default(),
             streams: Vec::new(),
             marks: HashMap::new(),
@@ -135,21 +138,15 @@ impl Shard {
     #[inline]
     fn push_events(&mut self, stream: u32, events: &NewEvents) -> Appended {
         let Stream { id, version, last } = &mut self.streams[stream as usize];
-        for ((kind, payload), metadata) in events.iter().zip(events.raw_metadata()) {
+        let stamp = events.stamp.unwrap_or(self.stamp);
+
+        for (event, metadata) in events.iter().zip(events.raw_metadata()) {
             let number = self.log.last_number() + 1;
             // The link to the previous event of the stream is its distance in the log; 0 for the first event.
             let previous_distance = if *last == 0 { 0 } else { (number - *last) as u32 };
             *version += 1;
-            self.log.push(
-                *version,
-                previous_distance,
-                id.as_bytes(),
-                kind,
-                payload,
-                metadata,
-            );
-            // This store loses no events, so it spends memory only on a stamp that its writer relies on.
-            self.log.set_stamp(events.stamp.unwrap_or(0));
+            self.log
+                .push(*version, previous_distance, id.as_bytes(), event, metadata, stamp);
             *last = number;
 
             if version.is_multiple_of(MARK_INTERVAL) {

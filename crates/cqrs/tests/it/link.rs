@@ -42,6 +42,8 @@ pub(crate) struct Link {
     pub(crate) events_read: Arc<AtomicUsize>,
     /// The number of writes of a reactor's progress.
     pub(crate) saves: Arc<AtomicUsize>,
+    /// The events whose stamps are hidden.
+    pub(crate) unstamped: Arc<Mutex<Vec<Position>>>,
 }
 
 impl Link {
@@ -56,12 +58,19 @@ impl Link {
         self.store.lock().clone()
     }
 
-    /// Appends an event without a stamp.
+    /// Appends an event without a delay.
     pub(crate) async fn deposit(&self, key: &str) -> Position {
         deposit(&self.store(), key).await
     }
 
-    /// Appends an event with a stamp, as on a server.
+    /// Appends an event that readers of the log get without a stamp, as if release 0.1.1 had written it.
+    pub(crate) async fn deposit_unstamped(&self, key: &str) -> Position {
+        let position = self.deposit(key).await;
+        self.unstamped.lock().push(position);
+        position
+    }
+
+    /// Appends an event with a stamp of its own, as on a server.
     pub(crate) async fn deposit_stamped(&self, key: &str) -> Position {
         deposit(self, key).await
     }
@@ -71,6 +80,29 @@ impl Link {
             return Err(Error::transient("no connection"));
         }
         Ok(())
+    }
+
+    fn hide_stamps(&self, shard: u32, batch: Batch) -> Batch {
+        let unstamped = self.unstamped.lock();
+        if unstamped.is_empty() {
+            return batch;
+        }
+
+        let mut copy = Batch::builder(shard);
+        for event in batch.iter() {
+            let (position, kind) = (event.position(), (event.kind().name(), event.kind().version()));
+            assert!(copy.push(
+                position.number,
+                event.stream(),
+                event.version(),
+                kind,
+                event.payload(),
+                &[]
+            ));
+            let stamp = event.stamp().filter(|_| !unstamped.contains(&position));
+            copy.set_stamp(stamp.unwrap_or(0));
+        }
+        copy.build(batch.is_end())
     }
 
     async fn respond(&self) {
@@ -103,7 +135,7 @@ impl Feed for Link {
         if self.has_slow_reads.load(Ordering::Relaxed) {
             sleep(SECOND / 10).await;
         }
-        Ok(batch)
+        Ok(self.hide_stamps(shard, batch))
     }
 
     async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {

@@ -1,7 +1,7 @@
 //! A reactor keeps going whatever fails, has one owner at a time, and says so when it cannot go on.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     future::pending,
     sync::{
         Arc,
@@ -11,7 +11,8 @@ use std::{
 
 use cqrs::{
     Aggregates, Checkpoint, CommandError, CommandIds, Error, ErrorKind, EventError, EventHandler,
-    HandlerError, HandlerResult, Memory, Position, Reactor, Recorded, View, backend::CheckpointStore,
+    HandlerError, HandlerResult, Memory, Position, Reactor, Recorded, SharedStore, View,
+    backend::CheckpointStore,
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -95,7 +96,8 @@ async fn thousands_of_failing_streams_stop_no_other() {
     sleep(2 * MINUTE).await;
     assert_eq!(reactor.replay().await.unwrap(), 0);
     let stored = link.load("reactor/mails").await.unwrap().unwrap();
-    assert!(stored.value.len() < 200, "{} bytes", stored.value.len());
+    // What remains is a position and a stamp for each shard.
+    assert!(stored.value.len() < 550, "{} bytes", stored.value.len());
 }
 
 #[tokio::test(start_paused = true)]
@@ -198,12 +200,28 @@ async fn a_message_has_another_id_than_that_of_a_lost_event() {
     let [lost, restored, unstamped] = [(); 3].map(|()| Link::default());
     let position = lost.deposit_stamped("ann").await;
     assert_eq!(restored.deposit_stamped("ann").await, position);
-    assert_eq!(unstamped.deposit("ann").await, position);
+    assert_eq!(unstamped.deposit_unstamped("ann").await, position);
 
     let id = publish(&lost, position).await;
     assert_eq!(publish(&lost, position).await, id);
     assert_ne!(publish(&restored, position).await, id);
     assert_eq!(publish(&unstamped, position).await, position.to_string());
+
+    // A store in memory loses its events in a restart. Its writers take another path if they do not know its type.
+    let mut ids = HashSet::new();
+    for _restart in 0..2 {
+        let [plain, shared] = [(); 2].map(|()| Link::default());
+        assert_eq!(plain.deposit("ann").await, position);
+        let store: SharedStore = Arc::new(shared.store());
+        let accounts = Aggregates::<Account, _>::new(&store);
+        accounts.execute("ann", BankCommand::Deposit(1)).await.unwrap();
+
+        for link in [plain, shared] {
+            let id = publish(&link, position).await;
+            assert_eq!(publish(&link, position).await, id);
+            assert!(ids.insert(id), "{ids:?}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -209,7 +209,7 @@ async fn an_event_that_an_earlier_release_may_have_begun_keeps_its_ids() {
 
     // 0.1.2 has handled events of an upgraded writer and of an old one, and has crashed during the next.
     link.deposit_stamped("ann").await;
-    save_earlier_progress(&link, link.deposit("ann").await).await;
+    save_earlier_progress(&link, link.deposit_unstamped("ann").await).await;
     let begun = link.deposit_stamped("busy1").await;
 
     let reactor = calls.start(&link).await;
@@ -235,7 +235,7 @@ async fn a_reactor_that_begins_anew_after_an_upgrade_repeats_the_same_ids() {
     let calls = Calls::default();
 
     // 0.1.2 has stopped. The new release writes an event before it starts its reactor.
-    save_earlier_progress(&link, link.deposit("ann").await).await;
+    save_earlier_progress(&link, link.deposit_unstamped("ann").await).await;
     let written = link.deposit_stamped("bob").await;
     calls.start(&link).await.wait(written, SOON).await.unwrap();
 
