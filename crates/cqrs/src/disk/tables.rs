@@ -95,6 +95,7 @@ pub trait TableProjection: Send + Sync + 'static {
 /// # Ok(())
 /// # }
 /// ```
+#[must_use = "the tables are no longer updated when this is dropped"]
 pub struct Tables {
     follower: Follower,
 }

@@ -13,7 +13,10 @@ use cqrs::{
     StreamId, View,
 };
 
-use crate::bank::{Account, Balances, BankCommand, Happened, SOON};
+use crate::{
+    bank::{Account, Balances, BankCommand, Happened, SOON},
+    link::{Link, SECOND},
+};
 
 /// Three accounts. One event in the middle of `b` cannot be applied.
 async fn cursed() -> (Memory, Aggregates<Account>, View<Balances>, Arc<AtomicU64>) {
@@ -372,4 +375,27 @@ async fn a_new_view_says_when_it_has_caught_up() {
     assert_eq!(sum(), 0);
     view.ready(SOON).await.unwrap();
     assert_eq!(sum(), 5_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_after_waits_for_the_history_of_other_streams() {
+    let link = Link::default();
+    let mut history = NewEvents::new();
+    history.add(&vec![Happened::Deposited(1); 5_000], None).unwrap();
+    let bob = StreamId::new("account", "bob").unwrap();
+    let old = link.store().append_now(&bob, 0, &history).unwrap().position;
+    let written = link.deposit("ann").await;
+    assert_ne!(written.shard, old.shard);
+
+    // The view sees the write after 100 ms, and all of the history after 500 ms.
+    link.has_slow_reads.store(true, Ordering::Relaxed);
+    let view = View::follow(&link, Balances::default());
+    let total = async |within| view.read_after(written, within, |balances| balances.total).await;
+
+    assert_eq!(total(SECOND / 4).await.unwrap_err().kind(), ErrorKind::Timeout);
+    assert_eq!(total(SECOND).await.unwrap(), 5_001);
+
+    // Once it is ready, it serves what it has seen, even during an outage.
+    link.is_down.store(true, Ordering::Relaxed);
+    assert_eq!(total(Duration::ZERO).await.unwrap(), 5_001);
 }
