@@ -1,7 +1,7 @@
 //! Calls the handler, and retries the events that fail.
 //!
 //! Each slot in use has a task, which takes the next due event as soon as its call returns. Each stream that
-//! has failed has a task for its next attempt, which needs no slot and holds no event while it waits.
+//! has failed has a task for its next attempt, which holds no event while it waits. `retry_slots.rs` limits those attempts.
 
 use std::{
     future::poll_fn,
@@ -16,6 +16,7 @@ use backends::{
     __private::{excerpt, health},
     Result,
 };
+use futures_util::future::poll_immediate;
 use tokio::{
     sync::{Notify, SemaphorePermit, oneshot},
     task::coop::consume_budget,
@@ -25,7 +26,7 @@ use tokio::{
 use super::{
     CommandIds,
     handler::{Failure, NextAttempt},
-    schedule::{Change, SLOT_TIMEOUT},
+    schedule::Change,
     term::{BACKOFF, Phase, State, Term},
 };
 use crate::{
@@ -37,7 +38,7 @@ use crate::{
 pub(super) struct Retry {
     attempt: Attempt,
     pub(super) is_running: bool,
-    /// Cuts the delay short.
+    /// Cuts the delay short, and the wait behind streams that keep failing.
     hurry: Arc<Notify>,
     _task: AbortOnDrop,
 }
@@ -298,25 +299,22 @@ impl Term {
         delay: Duration,
         hurry: Arc<Notify>,
     ) {
-        if !delay.is_zero() {
-            let _ = timeout(delay, hurry.notified()).await;
-        }
+        let is_hurried = !delay.is_zero() && timeout(delay, hurry.notified()).await.is_ok();
+        let is_first = is_hurried || attempt.failures.saturating_add(attempt.postponements) <= 1;
 
-        // Like a slot, the permit is returned if the call takes long, unless there is a hard limit.
-        let permit = self.context.retries.acquire().await;
-        let call_permit = match &self.context.calls {
+        let slot = self.context.retry_slots.acquire(is_first, &hurry).await;
+        let _call_permit = match &self.context.calls {
             Some(calls) => calls.acquire().await.ok(),
             None => None,
         };
         self.until(|state| self.may_start(state, Instant::now())).await;
+
         let mut call = pin!(self.read_and_call(&stream, attempt));
-        let result = match timeout(SLOT_TIMEOUT, &mut call).await {
+        let in_time = timeout(slot.timeout, &mut call).await;
+        drop(slot);
+        let result = match in_time {
             Ok(result) => result,
-            Err(_) if call_permit.is_some() => call.await,
-            Err(_) => {
-                drop(permit);
-                call.await
-            }
+            Err(_) => call.await,
         };
 
         self.update(|state| {
@@ -367,7 +365,8 @@ impl Term {
         Ok(position.next())
     }
 
-    /// Calls the handler once. A panic is a permanent failure, and so is one postponement too many.
+    /// Calls the handler once. A panic is a permanent failure, and so is one postponement too many. A timeout is a
+    /// transient one.
     async fn call(&self, event: &Recorded<'_>, attempt: Attempt) -> Result<(), Failure> {
         let (settings, position) = (&self.context.settings, attempt.position);
         let ids = CommandIds {
@@ -382,7 +381,7 @@ impl Term {
         let guarded = poll_fn(|cx| {
             catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(cx))).unwrap_or_else(|_| panicked())
         });
-        let Err(mut failure) = guarded.await else {
+        let Err(mut failure) = limit_time(settings.timeout, guarded).await else {
             return Ok(());
         };
 
@@ -403,6 +402,20 @@ impl Term {
         }
         Err(failure)
     }
+}
+
+/// Fails if `call` takes longer than `limit`.
+async fn limit_time(limit: Duration, call: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    // Most handlers ignore most events, and a timer would cost more than such a call.
+    let mut call = pin!(call);
+    if let Some(result) = poll_immediate(&mut call).await {
+        return result;
+    }
+
+    timeout(limit, call).await.unwrap_or_else(|_| {
+        let reason = format!("the handler has timed out after {limit:?}");
+        Err(Failure::new(reason, NextAttempt::AfterBackoff))
+    })
 }
 
 /// The time since 1970. A delay has to outlast the process, which the clock of the runtime does not.

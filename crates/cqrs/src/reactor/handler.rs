@@ -27,8 +27,8 @@ pub trait EventHandler: Send + Sync + 'static {
     /// Handles an event. The events of each stream arrive in order, and different streams are handled concurrently.
     ///
     /// After a crash, some events are delivered again, so use `ids` to make your commands and messages idempotent.
-    /// Give your calls a timeout, because the reactor does not time out a slow handler. Other streams continue while
-    /// it runs.
+    /// Other streams continue while a call is slow. After its [timeout](crate::ReactorBuilder::timeout), which is five
+    /// minutes by default, the call is dropped.
     ///
     /// # Errors
     ///
@@ -39,7 +39,7 @@ pub trait EventHandler: Send + Sync + 'static {
     /// |---|---|
     /// | returns an error [with a delay](HandlerError::with_retry_after) | is retried after the delay, even across restarts, [up to an optional limit](crate::ReactorBuilder::max_postponements) |
     /// | returns a [permanent](HandlerError::permanent) error, a rejected command or an [`EventError`](crate::EventError), or panics | [parks](crate::Parked) its stream |
-    /// | returns any other error | is retried until it succeeds, with a backoff of up to 5 s |
+    /// | returns any other error, or times out | is retried until it succeeds, with a backoff of up to 5 s |
     fn handle(&self, event: &Recorded<'_>, ids: CommandIds<'_>)
     -> impl Future<Output = HandlerResult> + Send;
 }
@@ -68,8 +68,6 @@ pub trait EventHandler: Send + Sync + 'static {
 ///     Ok(())
 /// }
 /// ```
-///
-/// The `Memory` store keeps no stamps, so after a restart, the ids repeat those that were already used.
 #[derive(Clone, Copy, Debug)]
 pub struct CommandIds<'a> {
     /// The name of the reactor.

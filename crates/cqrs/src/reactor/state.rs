@@ -23,6 +23,7 @@ use super::{
     handler::DynHandler,
     lease::{Lease, Role},
     register::{ProgressRegister, StoredProgress},
+    retry_slots::RetrySlots,
     term::{Phase, Term},
     upgrade::find_inherited,
 };
@@ -51,8 +52,7 @@ pub(super) struct Context {
     pub(super) feed: Arc<dyn DynFeed>,
     pub(super) register: ProgressRegister,
     pub(super) lease: Lease,
-    /// Limits how many retries run at a time.
-    pub(super) retries: Semaphore,
+    pub(super) retry_slots: RetrySlots,
     /// Enforces `max_calls`.
     pub(super) calls: Option<Semaphore>,
     /// The progress that callers see, and how they learn about a change.

@@ -21,6 +21,7 @@ use crate::bank::{Account, BankCommand, Happened, SOON};
 
 mod ownership;
 mod progress;
+mod retries;
 mod slots;
 mod upgrades;
 

@@ -25,5 +25,5 @@ async fn the_start_of_a_reactor_is_woken_after_it_has_moved_to_another_task() {
 
     let mut start = pin!(Reactor::builder("mail").start(&link, &link, Ignore));
     assert_wakes_after_move(start.as_mut(), pass(SECOND)).await;
-    start.await.unwrap();
+    drop(start.await.unwrap());
 }

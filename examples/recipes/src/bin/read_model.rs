@@ -13,7 +13,6 @@ use cqrs::{
     Aggregate, Aggregates, Backend, CommandIds, ErrorKind, EventHandler, HandlerResult, Reactor, Recorded,
 };
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 const CREATE: &str =
     "CREATE TABLE IF NOT EXISTS balances (account text PRIMARY KEY, cents int8, version int8)";
@@ -32,8 +31,7 @@ impl EventHandler for Balances {
             let version = i64::try_from(event.version())?;
 
             let connection = self.0.connection().await?;
-            let add = async { connection.execute(ADD, &[&event.key(), &cents, &version]).await };
-            timeout(Duration::from_secs(10), add).await??;
+            connection.execute(ADD, &[&event.key(), &cents, &version]).await?;
         }
         Ok(())
     }
@@ -46,7 +44,7 @@ async fn main() -> anyhow::Result<()> {
     let pool = Postgres::connect(&Config::parse(&url)?).await?;
     pool.connection().await?.batch_execute(CREATE).await?;
 
-    // `max_calls` keeps the retries after an outage from using up the pool.
+    // Each call takes one of the pool's 16 connections, so leave some for requests.
     let builder = Reactor::builder("balances").max_calls(4);
     let reactor = builder.start(&store, &store, Balances(pool.clone())).await?;
 
