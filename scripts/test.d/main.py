@@ -189,6 +189,9 @@ def main() -> int:
     # Incremental compilation slows down a build of everything. Partial runs use the same setting, because cargo would otherwise compile
     # the workspace a second time.
     os.environ.setdefault("CARGO_INCREMENTAL", "0")
+    # The PG* variables of a developer would lead the tests to another server.
+    for name in [name for name in os.environ if name.startswith("PG")]:
+        del os.environ[name]
 
     try:
         locale.setlocale(locale.LC_COLLATE, "")

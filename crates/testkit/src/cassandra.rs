@@ -183,8 +183,7 @@ fn write_files(addr: SocketAddr, data: &Path, settings: &str) -> io::Result<()> 
          num_tokens: 1\n\
          partitioner: org.apache.cassandra.dht.Murmur3Partitioner\n\
          endpoint_snitch: SimpleSnitch\n\
-         commitlog_sync: periodic\n\
-         commitlog_sync_period: 10000ms\n\
+         commitlog_sync: batch\n\
          seed_provider: [{{class_name: org.apache.cassandra.locator.SimpleSeedProvider, parameters: [seeds: '127.0.0.1,{ip}']}}]\n\
          listen_address: {ip}\n\
          rpc_address: {ip}\n\

@@ -20,7 +20,6 @@ const EXTRA_PORT_OFFSET: u16 = 10_000;
 
 /// The id of the broker that is the controller, too.
 const FIRST_BROKER: u8 = 1;
-const SECOND_BROKER: u8 = 2;
 /// All brokers of a cluster have to share its id.
 const CLUSTER_ID: &str = "b3duLWNsdXN0ZXItMTIzNA";
 
@@ -122,20 +121,28 @@ impl KafkaServer {
     ///
     /// The errors of [`Server::start`].
     pub fn two_with(jars: &str, settings: &str) -> io::Result<[Self; 2]> {
-        let controller = Port::lock()?;
-        let first = start_broker(jars, FIRST_BROKER, controller.number(), settings, &[])?;
-        let second = start_broker(jars, SECOND_BROKER, controller.number(), settings, &[])?;
+        Self::cluster(jars, settings)
+    }
 
-        Ok([
-            Self {
-                server: first,
-                _controller: Some(controller),
-            },
-            Self {
-                server: second,
-                _controller: None,
-            },
-        ])
+    /// Like [`two_with`](Self::two_with), for any number of brokers.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`Server::start`].
+    pub fn cluster<const N: usize>(jars: &str, settings: &str) -> io::Result<[Self; N]> {
+        let mut controller = Some(Port::lock()?);
+        let controller_port = controller.as_ref().map_or(0, Port::number);
+
+        let mut brokers = Vec::with_capacity(N);
+        for id in (FIRST_BROKER..).take(N) {
+            brokers.push(Self {
+                server: start_broker(jars, id, controller_port, settings, &[])?,
+                _controller: controller.take(),
+            });
+        }
+        brokers
+            .try_into()
+            .map_err(|_| io::Error::other("too many brokers"))
     }
 
     /// The process of the broker.

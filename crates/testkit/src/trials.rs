@@ -19,7 +19,10 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::{Backend, Isolation, RedisServer, backend::Required, block_on_cores, wait};
 
+mod environment;
 mod skipped;
+
+use environment::restart_without_postgres_variables;
 
 /// The default time limit of a trial. It leaves room for other test programs that take the CPU.
 const DEADLINE: Duration = Duration::from_secs(180);
@@ -455,6 +458,8 @@ impl Trials {
     /// Runs the trials that the arguments of the process select. Call this from `main`.
     #[must_use]
     pub fn main(self) -> ExitCode {
+        restart_without_postgres_variables();
+
         let arguments = Arguments::from_args();
         let required = match Required::from_env() {
             Ok(required) => required,

@@ -7,8 +7,8 @@ commitlog_directory: "${data}/commitlog"
 saved_caches_directory: "${data}/saved_caches"
 hints_directory: "${data}/hints"
 cdc_raw_directory: "${data}/cdc_raw"
-commitlog_sync: periodic
-commitlog_sync_period: 10000ms
+# With the default, periodic, a kill loses acknowledged writes, and durable patterns refuse a single node.
+commitlog_sync: batch
 seed_provider:
   - class_name: org.apache.cassandra.locator.SimpleSeedProvider
     parameters:
