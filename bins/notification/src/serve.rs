@@ -257,6 +257,7 @@ impl ServeArgs {
     async fn open_queue(&self, backend: &Backend, server: &Server) -> anyhow::Result<OpenQueue> {
         let storage = backend
             .choose("notifications", &["memory", "disk", "redis", "kafka", "postgres"])
+            .await
             .map_err(|error| Usage(format!("--backend: {error}")))?;
 
         match storage {

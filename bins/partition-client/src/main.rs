@@ -60,10 +60,15 @@ async fn main() -> ExitCode {
 async fn run() -> Result<()> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     match &arguments[..] {
-        [url, client] => serve(&Backend::open(url).await?, client).await,
-        [url] => audit(&Backend::open(url).await?).await,
+        [url, client] => serve(&open(url).await?, client).await,
+        [url] => audit(&open(url).await?).await,
         _ => bail!("usage: partition-client URL [NAME]; see scripts/partition --help"),
     }
+}
+
+/// Opens exactly the server that the URL names, whatever it may lose: that is what the test measures.
+async fn open(url: &str) -> backends::Result<Backend> {
+    Ok(Backend::open_with_env(url, |_| None).await?.unchecked())
 }
 
 async fn serve(backend: &Backend, client: &str) -> Result<()> {

@@ -67,7 +67,11 @@ pub(crate) fn serve(args: &Args) -> anyhow::Result<ExitStatus> {
 async fn run(args: &Args) -> anyhow::Result<()> {
     let usage = |flag: &str, error: backends::Error| Usage(format!("{flag}: {error}"));
     let server = Server::start(&args.service, &SERVICE).await?;
-    let opening = Box::pin(storage::open_for_service(&args.service, args.clicks.as_deref()));
+    let opening = Box::pin(storage::open_for_service(
+        &args.service,
+        args.clicks.as_deref(),
+        storage::User::Service,
+    ));
 
     // `unless_asked` returns `None` if a signal asks the process to end before the storage is open.
     let opened = server.unless_asked(opening).await;

@@ -21,18 +21,33 @@ pub(crate) const SERVICE: servicekit::Service = servicekit::Service {
 /// The number of links in the cache, at about 300 bytes each.
 const CACHED_LINKS: usize = 200_000;
 
+/// Who opens the links.
+#[derive(Clone, Copy)]
+pub(crate) enum User {
+    /// Refuses a server that loses acknowledged writes.
+    Service,
+    /// Has to reach the links on any server.
+    Operator,
+}
+
 /// Opens the store of a service's links. `clicks` is the URL of a Kafka that carries the clicks, if any. Also
 /// returns a description of where the links are stored, such as `in memory`.
 pub(crate) async fn open_for_service(
     service: &ServiceArgs,
     clicks: Option<&str>,
+    user: User,
 ) -> anyhow::Result<(Builder, String)> {
     let name = service.checked_name(&SERVICE, "links")?;
     if let Some(backend) = &service.backend {
         prepare("--backend", backend).await?;
     }
 
-    let store = url_shortener::open(&service.open(&SERVICE).await?, name).await?;
+    let backend = match user {
+        User::Service => service.open(&SERVICE).await?,
+        User::Operator => service.open(&SERVICE).await?.unchecked(),
+    };
+
+    let store = url_shortener::open(&backend, name).await?;
     let kind = store.capability().backend;
     let location = match (kind, &service.backend) {
         ("memory", _) => "in memory".to_owned(),

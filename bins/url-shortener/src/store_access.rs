@@ -45,7 +45,7 @@ impl StoreAccess {
         }
 
         let kinds = ["memory", "disk", "redis", "scylla", "postgres"];
-        let backend: Arc<dyn DynStore> = match target.backend().choose("links", &kinds)? {
+        let backend: Arc<dyn DynStore> = match target.block_on(target.backend().choose("links", &kinds))? {
             Storage::Disk(disk) if args.data.is_some() => {
                 Arc::new(target.block_on(DiskStore::open(disk.clone()))?)
             }

@@ -28,7 +28,7 @@ pub fn url(bytes: &[u8]) {
         assert_eq!(error.kind(), ErrorKind::Config);
     }
 
-    match Config::parse(text) {
+    match Config::parse_with_env(text, |_| None) {
         Ok(config) => check_display_round_trip(text, &config),
         Err(error) => assert_eq!(error.kind(), ErrorKind::Config),
     }
@@ -56,7 +56,9 @@ fn check_display_round_trip(url: &str, config: &Config) {
     let displayed = config.to_string();
     if !url.contains('%') {
         assert_eq!(
-            Config::parse(&displayed).map(|again| again.to_string()).ok(),
+            Config::parse_with_env(&displayed, |_| None)
+                .map(|again| again.to_string())
+                .ok(),
             Some(displayed)
         );
     }

@@ -32,6 +32,7 @@ mod packed;
 mod probe;
 mod replies;
 mod resp;
+mod risks;
 mod route;
 mod scan;
 #[cfg(feature = "redis-1")]
@@ -78,6 +79,7 @@ use cluster::Cluster;
 use connection::Server;
 use endpoint::{Address, Settings};
 use node::Node;
+pub(crate) use risks::Keys;
 
 /// A connection to a single Redis or Valkey server, or to a cluster. It reconnects automatically, and many
 /// tasks can use it concurrently.

@@ -7,6 +7,7 @@ use scylla::client::session::Session;
 
 use crate::{__private::compile_once, Config, Error, ErrorKind, Result, Scheme};
 
+mod commit_log;
 mod connect;
 mod error;
 #[cfg(feature = "scylla-1")]
@@ -78,7 +79,7 @@ const BACKEND: &str = Scheme::Scylla.as_str();
 /// |---|---|
 /// | ScyllaDB reports `periodic` | transactions, with a warning |
 /// | ScyllaDB reports `batch`, or the server is Cassandra | plain |
-/// | the role cannot read `system.config` | plain, with a warning |
+/// | the role cannot read `system.config` | transactions, with a warning |
 /// | the URL has `sync_index=true` or `false` | transactions if `true`, whatever the setting |
 ///
 /// Readers need the same `sync_index` as writers, because a read finishes the index of an append in progress.

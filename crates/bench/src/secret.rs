@@ -46,7 +46,7 @@ pub fn parse_backend(value: &str) -> Result<String, String> {
 
 /// Whether `text` is a valid PostgreSQL connection string of the form `host=db user=ann`.
 pub(crate) fn is_keyword_string(text: &str) -> bool {
-    let config = Config::parse_with_env(text, |name| env::var(name).ok());
+    let config = Config::parse(text);
     !text.contains("://") && config.is_ok_and(|config| config.scheme() == Scheme::Postgres)
 }
 

@@ -60,10 +60,12 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 }
 
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSagaLog>> {
-    let storage = backend.choose(
-        "sagas",
-        &["memory", "disk", "redis", "kafka", "scylla", "postgres"],
-    )?;
+    let storage = backend
+        .choose(
+            "sagas",
+            &["memory", "disk", "redis", "kafka", "scylla", "postgres"],
+        )
+        .await?;
 
     let checked_name = Name::new(name);
 

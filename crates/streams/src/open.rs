@@ -18,6 +18,7 @@ use crate::{DynStream, memory};
 
 #[cfg(feature = "redis")]
 mod redis;
+mod substitute;
 
 /// A stream whose backend is chosen at run time, as returned by [`open`]. Clones refer to the same stream.
 ///
@@ -71,7 +72,8 @@ pub type SharedStream = Arc<dyn DynStream>;
 ///
 /// A dropped call may have created the stream.
 pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStream>> {
-    open_boxed(backend, name).await
+    let stream = open_boxed(backend, name).await?;
+    Ok(substitute::remember_name(stream, backend, name))
 }
 
 /// Opens the stream `name` like [`open`], but returns `None` instead of creating it. The stream can have any number
@@ -87,7 +89,8 @@ pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStream>> {
 ///
 /// Cancel safe.
 pub async fn open_existing(backend: &Backend, name: &str) -> Result<Option<SharedStream>> {
-    open_existing_boxed(backend, name).await
+    let stream = open_existing_boxed(backend, name).await?;
+    Ok(stream.map(|stream| substitute::remember_name(stream, backend, name)))
 }
 
 fn open_existing_boxed(backend: &Backend, name: &str) -> impl Future<Output = Result<Option<SharedStream>>> {
@@ -165,11 +168,15 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<SharedStream> 
             Arc::new(RedisStream::open(redis.clone(), &name).await?)
         }
         #[cfg(feature = "kafka")]
-        Storage::Kafka(kafka) => Arc::new(
-            KafkaStream::builder()
-                .open(kafka.clone(), &name.portable_without_colons())
-                .await?,
-        ),
+        Storage::Kafka(kafka) => {
+            let mut builder = KafkaStream::builder();
+            builder.is_for_letters = name.as_str().ends_with(crate::dead::SUFFIX);
+            Arc::new(
+                builder
+                    .open(kafka.clone(), &name.portable_without_colons())
+                    .await?,
+            )
+        }
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => {
             Arc::new(PostgresStream::open(postgres.clone(), &name.portable()).await?)

@@ -21,14 +21,7 @@ const NODE_MEMORY: Label = Label::new("node_memory", "memory of *");
 ///
 /// Returns an error if the URL is malformed.
 pub fn config(flag: &str, url: &str) -> Result<Config, Usage> {
-    Config::parse_with_env(url, env).map_err(|error| Usage(format!("{flag}: {error}")))
-}
-
-/// Looks up an environment variable. Bytes that are not UTF-8 become U+FFFD. With `std::env::var`, such a
-/// variable would look unset, and a default would silently apply.
-#[must_use]
-pub fn env(name: &str) -> Option<String> {
-    std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
+    Config::parse(url).map_err(|error| Usage(format!("{flag}: {error}")))
 }
 
 /// Asks each Redis node for its memory, and returns one fact for each. The fact of a node that does not

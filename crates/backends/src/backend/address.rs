@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn directories_and_servers_are_distinguished() {
         let directory = |path: &str| Address::Directory(path.into());
-        let server = |url: &str| Address::Server(Config::parse(url).unwrap().into());
+        let server = |url: &str| Address::Server(Config::parse_with_env(url, |_| None).unwrap().into());
 
         for (text, address) in [
             ("memory:", Address::Memory),

@@ -3,10 +3,15 @@
 use super::*;
 use crate::ErrorKind;
 
+/// Parses without the `PG*` variables of whoever runs the tests.
+fn parse(url: &str) -> Result<Config> {
+    Config::parse_with_env(url, |_| None)
+}
+
 #[test]
 fn urls_are_read() {
     // A configuration is displayed as a URL with explicit ports, and without its login and most options.
-    let check = |url: &str, shown: &str| assert_eq!(Config::parse(url).unwrap().to_string(), shown);
+    let check = |url: &str, shown: &str| assert_eq!(parse(url).unwrap().to_string(), shown);
     check("redis://localhost", "redis://localhost:6379");
     check("redis://h:1/3", "redis://h:1/3");
     check("redis-cluster://a:1,b", "redis-cluster://a:1,b:6379");
@@ -100,7 +105,7 @@ fn malformed_urls_are_refused_without_showing_secrets() {
         "kafka+ssl://h?ssl.key.pem=secret",
         "postgres",
     ] {
-        let error = Config::parse(url).expect_err(url);
+        let error = parse(url).expect_err(url);
         assert_eq!(error.kind(), ErrorKind::Config, "{url}");
         assert!(!format!("{error}{error:?}").contains("secret"), "{url}: {error}");
     }
@@ -110,25 +115,25 @@ fn malformed_urls_are_refused_without_showing_secrets() {
 fn a_password_that_needs_an_escape_is_refused_with_that_cause() {
     // A list of storages is split at spaces, so the second is what remains of `redis://:top secret@h`.
     for (url, escape) in [("redis://:a#b@h", "%23"), ("redis://:top", "%20")] {
-        let error = Config::parse(url).unwrap_err().to_string();
+        let error = parse(url).unwrap_err().to_string();
         assert!(error.contains(escape), "{error}");
     }
 }
 
 #[test]
 fn options_are_read() {
-    let config = Config::parse("redis://h?timeout=50ms&connect_timeout=2s").unwrap();
+    let config = parse("redis://h?timeout=50ms&connect_timeout=2s").unwrap();
     let times = (config.request_timeout, config.connect_timeout);
     assert_eq!(times, (Some(Duration::from_millis(50)), Duration::from_secs(2)));
 
-    let config = Config::parse("redis://h?timeout=1.5s&connect_timeout=2min").unwrap();
+    let config = parse("redis://h?timeout=1.5s&connect_timeout=2min").unwrap();
     let times = (config.request_timeout, config.connect_timeout);
     assert_eq!(
         times,
         (Some(Duration::from_millis(1_500)), Duration::from_secs(120))
     );
 
-    let files = Config::parse("rediss://h?ca=/a%20b.pem&cert=/c&key=/k")
+    let files = parse("rediss://h?ca=/a%20b.pem&cert=/c&key=/k")
         .unwrap()
         .tls
         .unwrap();
@@ -138,31 +143,28 @@ fn options_are_read() {
         (files.ca, files.cert, files.key),
         (path("/a b.pem"), path("/c"), path("/k"))
     );
-    assert_eq!(
-        Config::parse("rediss://h").unwrap().tls,
-        Some(TlsFiles::default())
-    );
-    assert_eq!(Config::parse("redis://h").unwrap().tls, None);
+    assert_eq!(parse("rediss://h").unwrap().tls, Some(TlsFiles::default()));
+    assert_eq!(parse("redis://h").unwrap().tls, None);
 
-    let config = Config::parse("postgres://h?sslrootcert=/x&sslmode=verify-full&connect_timeout=10").unwrap();
+    let config = parse("postgres://h?sslrootcert=/x&sslmode=verify-full&connect_timeout=10").unwrap();
     assert_eq!(
         (config.tls.unwrap().ca, config.connect_timeout),
         (path("/x"), Duration::from_secs(10))
     );
-    assert_eq!(Config::parse("postgres://h?sslmode=disable").unwrap().tls, None);
+    assert_eq!(parse("postgres://h?sslmode=disable").unwrap().tls, None);
 }
 
 #[test]
 fn logins_are_decoded_and_never_shown() {
-    let config = Config::parse("redis://us%40er:p%3Ass%2fw%25rd@h").unwrap();
+    let config = parse("redis://us%40er:p%3Ass%2fw%25rd@h").unwrap();
     assert_eq!(config.login, Some(("us@er".into(), "p:ss/w%rd".into())));
 
-    let password_only = Config::parse("redis://:hush@h").unwrap();
+    let password_only = parse("redis://:hush@h").unwrap();
     assert_eq!(password_only.login, Some((String::new(), "hush".into())));
 
     // If it were sent as a user name, it would appear in the log of the server.
-    assert_eq!(Config::parse("redis://hush@h").unwrap(), password_only);
-    let user_only = |url| Config::parse(url).unwrap().login;
+    assert_eq!(parse("redis://hush@h").unwrap(), password_only);
+    let user_only = |url| parse(url).unwrap().login;
     assert_eq!(user_only("redis://ann:@h"), Some(("ann".into(), String::new())));
     assert_eq!(user_only("scylla://ann@h"), Some(("ann".into(), String::new())));
 
@@ -174,7 +176,7 @@ fn logins_are_decoded_and_never_shown() {
 
 #[test]
 fn translations_are_read() {
-    let config = Config::parse("scylla://h?translate=10.0.0.1=a:1,[::2]=[::1]&translate=10.0.0.3=c").unwrap();
+    let config = parse("scylla://h?translate=10.0.0.1=a:1,[::2]=[::1]&translate=10.0.0.3=c").unwrap();
     let rules: Vec<_> = config
         .translations
         .iter()
@@ -185,7 +187,7 @@ fn translations_are_read() {
 
 #[test]
 fn settings_of_kafka_are_kept_and_never_shown() {
-    let config = Config::parse("kafka+ssl://h?ssl.key.password=hush&compression.codec=lz4").unwrap();
+    let config = parse("kafka+ssl://h?ssl.key.password=hush&compression.codec=lz4").unwrap();
     let expected = [("ssl.key.password", "hush"), ("compression.type", "lz4")];
     assert_eq!(
         config.driver_settings,
@@ -208,9 +210,30 @@ fn settings_that_guarantees_rest_on_are_refused_with_the_reason() {
         ("security.protocol=plaintext", "the url says it"),
         ("enable.ssl.certificate.verification=false", "always verified"),
     ] {
-        let error = Config::parse(&format!("kafka+ssl://h?{setting}")).unwrap_err();
+        let error = parse(&format!("kafka+ssl://h?{setting}")).unwrap_err();
         let name = setting.split('=').next().unwrap();
         let text = error.to_string();
         assert!(text.contains(name) && text.contains(reason), "{text}");
+    }
+}
+
+#[test]
+fn every_kind_of_url_can_accept_losses() {
+    for url in [
+        "redis://h",
+        "redis-cluster://h",
+        "redis-sentinel://h/master",
+        "unix:///run/redis.sock",
+        "kafka://h",
+        "scylla://h/shop",
+        "postgres://h/shop",
+    ] {
+        let accepts = |options| parse(&format!("{url}{options}")).map(|config| config.accepts_losses);
+        assert!(accepts("?durable=false").unwrap(), "{url}");
+        assert!(
+            !accepts("?durable=true").unwrap() && !accepts("").unwrap(),
+            "{url}"
+        );
+        assert!(accepts("?durable=no").is_err(), "{url}");
     }
 }

@@ -132,6 +132,7 @@ fn set_option(config: &mut Config, option: &str) -> Result<(), String> {
     match (name, &mut config.tls, &mut config.sentinel) {
         ("timeout", ..) => config.request_timeout = Some(parse_timeout(name, &value)?),
         ("connect_timeout", ..) => config.connect_timeout = parse_timeout(name, &value)?,
+        ("durable", ..) => config.accepts_losses = !parse_bool(name, &value)?,
         ("client_name", ..) if is_redis(scheme) => {
             // Servers refuse other characters.
             if !value.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -141,10 +142,7 @@ fn set_option(config: &mut Config, option: &str) -> Result<(), String> {
         }
         ("db", ..) if scheme == Scheme::Redis => config.path = Some(value),
         ("datacenter", ..) if scheme == Scheme::Scylla => config.datacenter = Some(value),
-        ("sync_index", ..) if scheme == Scheme::Scylla => {
-            let is_on = value.to_ascii_lowercase().parse();
-            config.sync_index = Some(is_on.map_err(|_| "the option sync_index must be true or false")?);
-        }
+        ("sync_index", ..) if scheme == Scheme::Scylla => config.sync_index = Some(parse_bool(name, &value)?),
         ("translate", ..) if scheme == Scheme::Scylla => add_translations(config, &value)?,
         ("sasl", ..) if scheme == Scheme::Kafka => config.sasl = Some(parse_sasl(&value)?),
         ("sentinel_user", _, Some(sentinel)) => sentinel.user = value,
@@ -176,17 +174,26 @@ fn set_option(config: &mut Config, option: &str) -> Result<(), String> {
 fn option_names(scheme: Scheme) -> &'static str {
     match scheme {
         Scheme::Redis | Scheme::RedisCluster => {
-            "timeout, connect_timeout, ca, cert, key, server_name, client_name, db, sentinel_user, \
+            "timeout, connect_timeout, durable, ca, cert, key, server_name, client_name, db, sentinel_user, \
              sentinel_password"
         }
-        Scheme::Kafka => "timeout, connect_timeout, ca, cert, key, sasl, and the settings of librdkafka",
-        _ => "timeout, connect_timeout, ca, cert, key, server_name, datacenter, translate, sync_index",
+        Scheme::Kafka => {
+            "timeout, connect_timeout, durable, ca, cert, key, sasl, and the settings of librdkafka"
+        }
+        _ => {
+            "timeout, connect_timeout, durable, ca, cert, key, server_name, datacenter, translate, sync_index"
+        }
     }
 }
 
 fn parse_timeout(option: &str, value: &str) -> Result<Duration, String> {
     let timeout = parse_duration(value).ok().filter(|timeout| !timeout.is_zero());
     timeout.ok_or_else(|| format!("the option {option} is not a duration such as 50ms or 2s"))
+}
+
+fn parse_bool(option: &str, value: &str) -> Result<bool, String> {
+    let parsed = value.to_ascii_lowercase().parse();
+    parsed.map_err(|_| format!("the option {option} must be true or false"))
 }
 
 fn parse_sasl(value: &str) -> Result<Sasl, String> {

@@ -148,7 +148,7 @@ fn c_strings(names: &[String]) -> Result<Vec<CString>, NulError> {
 }
 
 /// Returns the ids of all brokers that are up.
-fn broker_ids(producer: &FutureProducer, timeout: Duration) -> KafkaResult<Vec<i32>> {
+pub(super) fn broker_ids(producer: &FutureProducer, timeout: Duration) -> KafkaResult<Vec<i32>> {
     #[expect(unsafe_code, reason = "the driver's safe interface does not have it")]
     // SAFETY: the client, the options and the queue are alive.
     let send = |client, options, queue| unsafe { rd_kafka_DescribeCluster(client, options, queue) };

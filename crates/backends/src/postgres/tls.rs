@@ -5,12 +5,44 @@
 //! exposes a proxy that decrypts the connection. `tokio-postgres-rustls` 0.14 does the same, but has no
 //! digest for certificates that are signed by ECDSA with SHA-512 or SHA-1.
 
+use std::{
+    future::{Ready, ready},
+    io,
+};
+
+use tokio_postgres::tls::{MakeTlsConnect, NoTlsStream, TlsConnect};
+
 use crate::{Config, Result};
 
 #[cfg(feature = "postgres-tls")]
 pub(super) use with_rustls::Tls;
 #[cfg(not(feature = "postgres-tls"))]
 pub(super) type Tls = tokio_postgres::NoTls;
+
+/// Fails the handshake with a server that was asked for TLS and offers it. With `NoTls`, the driver would not ask.
+pub(super) struct MissingTls;
+
+impl<S> MakeTlsConnect<S> for MissingTls {
+    type Stream = NoTlsStream;
+    type TlsConnect = Self;
+    type Error = io::Error;
+
+    fn make_tls_connect(&mut self, _: &str) -> io::Result<Self> {
+        Ok(Self)
+    }
+}
+
+impl<S> TlsConnect<S> for MissingTls {
+    type Stream = NoTlsStream;
+    type Error = io::Error;
+    type Future = Ready<io::Result<NoTlsStream>>;
+
+    fn connect(self, _: S) -> Self::Future {
+        let text = "the server offers tls, which is not compiled in: enable the feature postgres-tls, or set \
+                    sslmode=disable to connect in clear text";
+        ready(Err(io::Error::new(io::ErrorKind::InvalidInput, text)))
+    }
+}
 
 /// The TLS settings of `config`. Reads the files that it names.
 #[cfg(not(feature = "postgres-tls"))]

@@ -4,14 +4,20 @@
 use redis::{ToRedisArgs, Value};
 
 use super::{
-    Batch, Redis, RedisConnection, Script, cluster::Redirects, connection::Server, is_unknown_script,
+    Batch, Keys, Redis, RedisConnection, Script, cluster::Redirects, connection::Server, is_unknown_script,
 };
 pub use super::{
     coalesce::{Coalescer, RequestGuard, SharedCall},
     eval::{Eval, by_hash_then_text, resend, unknown_script_indices},
     writes::leave_replica,
 };
-use crate::Result;
+use crate::{BoxFuture, Result};
+
+/// Like the check of [`Backend::choose`](crate::Backend::choose), for a pattern whose keys have a time to live. It also
+/// fails with [`Config`](crate::ErrorKind::Config) under the `volatile-*` policies, which evict such keys. Cancel safe.
+pub fn check_expiring_keys<'a>(redis: &'a Redis, what: &'a str) -> BoxFuture<'a, Result<()>> {
+    Box::pin(redis.check_durable(what, Keys::Expiring))
+}
 
 /// Runs a script once for each entry in `calls`, in one round trip. Each entry holds the keys and arguments for
 /// one run. `op` names the operation in errors.

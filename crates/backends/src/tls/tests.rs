@@ -88,7 +88,9 @@ async fn accepts(
             .with_cert_resolver(Arc::new(identity)),
     ));
 
-    let client = super::connector(&Config::parse(url).unwrap()).unwrap().unwrap();
+    let client = super::connector(&Config::parse_with_env(url, |_| None).unwrap())
+        .unwrap()
+        .unwrap();
 
     // Both sides shake hands through a pipe in memory. Only the client's result counts.
     let (near, far) = tokio::io::duplex(1 << 16);
@@ -230,7 +232,7 @@ fn a_client_certificate_of_any_version_is_taken_with_its_own_key_only() {
     );
     let error_with = |key: String| {
         fs::write(&key_file, key).unwrap();
-        let connector = super::connector(&Config::parse(&url).unwrap());
+        let connector = super::connector(&Config::parse_with_env(&url, |_| None).unwrap());
         connector.err().map(|error| error.to_string())
     };
 
@@ -299,7 +301,9 @@ fn client_with(cert: &Path, key: &Path) -> impl Fn() -> Vec<u8> + use<> {
         cert.display(),
         key.display()
     );
-    let connector = super::connector(&Config::parse(&url).unwrap()).unwrap().unwrap();
+    let connector = super::connector(&Config::parse_with_env(&url, |_| None).unwrap())
+        .unwrap()
+        .unwrap();
     let resolver = Arc::clone(&connector.config().client_auth_cert_resolver);
     move || resolver.resolve(&[], &[]).unwrap().cert[0].to_vec()
 }

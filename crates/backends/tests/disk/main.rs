@@ -11,6 +11,7 @@ use backends::{Backend, Disk, ErrorKind, Retry, Storage, rusqlite_0_39::rusqlite
 use testkit::Scratch;
 use tokio::{runtime::Runtime, sync::oneshot};
 
+mod modes;
 mod wal;
 
 const STEPS: &[&str] = &["CREATE TABLE numbers (n INTEGER PRIMARY KEY) STRICT"];
@@ -310,6 +311,29 @@ async fn a_directory_warns_once_about_each_pattern_that_it_keeps_in_memory() {
     assert_eq!(warnings.len(), 2, "{warnings:?}");
     assert!(warnings[0].contains("limits") && warnings[0].contains("not shared between processes"));
     assert!(warnings[1].contains("messages"));
+}
+
+#[tokio::test]
+async fn durable_data_goes_to_memory_only_if_that_is_the_only_storage() {
+    let scratch = Scratch::new().unwrap();
+    let disk = Storage::Disk(Disk::open(scratch.path()).await.unwrap());
+    let kinds = ["memory", "disk"];
+
+    let alone = Backend::from(Storage::Memory);
+    assert_eq!(alone.choose("events", &kinds).await.unwrap().name(), "memory");
+
+    let listed = Backend::from_iter([Storage::Memory, disk.clone()]);
+    assert_eq!(listed.choose("events", &kinds).await.unwrap().name(), "disk");
+    assert_eq!(listed.choose_volatile("limits", &kinds).unwrap().name(), "memory");
+
+    for backend in [listed, Backend::from(disk)] {
+        let error = backend.choose("boards", &["memory", "redis"]).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Unsupported);
+        assert!(
+            error.to_string().contains("add redis://.. to the list"),
+            "{error}"
+        );
+    }
 }
 
 #[test]

@@ -67,7 +67,9 @@ fn open_boxed(
 }
 
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>, Arc<dyn RecipientStore>)> {
-    let storage = backend.choose("notifications", &["memory", "disk", "redis", "kafka", "postgres"])?;
+    let storage = backend
+        .choose("notifications", &["memory", "disk", "redis", "kafka", "postgres"])
+        .await?;
 
     match storage {
         Storage::Memory => open_in_memory(backend, name).await,

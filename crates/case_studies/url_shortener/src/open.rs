@@ -58,7 +58,9 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 }
 
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
-    let storage = backend.choose("links", &["memory", "disk", "redis", "scylla", "postgres"])?;
+    let storage = backend
+        .choose("links", &["memory", "disk", "redis", "scylla", "postgres"])
+        .await?;
 
     Ok(match storage {
         Storage::Memory => {

@@ -31,6 +31,7 @@ pub(crate) fn trials() -> Trials {
         shared::stores_of_other_names_have_events_of_their_own,
         shared::bad_names_are_refused,
         commit_log::only_a_writer_on_a_default_cassandra_is_warned,
+        commit_log::only_a_default_cassandra_with_a_single_replica_is_refused,
         index::no_plain_write_is_left_where_a_crash_would_lose_it,
         index::a_reader_repeats_no_transaction_that_the_writer_has_finished,
         index::a_read_repairs_a_gap_and_leaves_other_streams_alone,

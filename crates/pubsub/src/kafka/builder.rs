@@ -114,7 +114,8 @@ impl KafkaBuilder {
         self
     }
 
-    /// Sets the number of replicas of new topics. By default the brokers choose it.
+    /// Sets the number of replicas of new topics. The default is 3 if the cluster has that many brokers, or the
+    /// brokers' default if that is higher. From 3 on, a topic gets `min.insync.replicas=2`.
     pub fn replication(mut self, replicas: u16) -> Self {
         self.topic_settings.replication = replicas.into();
         self

@@ -11,13 +11,17 @@ use std::{
     time::Duration,
 };
 
-use backends::{__private::quote, Error, ErrorKind, Kafka, Result, Retry, rdkafka_0_39::kafka_error};
+use backends::{
+    __private::{
+        kafka::{TopicSpec, create_topics},
+        quote,
+    },
+    Error, ErrorKind, Kafka, Result, Retry,
+    rdkafka_0_39::kafka_error,
+};
 use parking_lot::{Mutex, RwLock};
 use rdkafka::{
-    admin::{
-        AdminClient, AdminOptions, ConfigResource, NewTopic, OwnedResourceSpecifier, ResourceSpecifier,
-        TopicReplication,
-    },
+    admin::{AdminClient, AdminOptions, ConfigResource, OwnedResourceSpecifier, ResourceSpecifier},
     client::DefaultClientContext,
     error::KafkaError,
     types::RDKafkaErrorCode as Code,
@@ -63,7 +67,7 @@ pub(super) struct PublishTarget {
     pub(super) size_class: AtomicUsize,
 }
 
-/// The settings of new topics; -1 uses the broker's default.
+/// The settings of new topics; -1 stands for the default.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TopicSettings {
     pub(super) partitions: i32,
@@ -333,31 +337,21 @@ impl Topics {
         names: BTreeSet<String>,
         results: &mut TopicResults,
     ) -> Result<BTreeSet<String>> {
-        let TopicSettings {
-            partitions,
-            replication,
-        } = self.topic_settings;
-        let new_topics: Vec<_> = names
-            .iter()
-            .map(|name| NewTopic::new(name, partitions, TopicReplication::Fixed(replication)))
-            .collect();
-
-        let options = AdminOptions::new()
-            .operation_timeout(Some(self.request_timeout))
-            .request_timeout(Some(self.request_timeout));
-        let responses = admin
-            .create_topics(&new_topics, &options)
-            .await
-            .map_err(|error| kafka_error("publish", error))?;
+        let spec = TopicSpec {
+            partitions: self.topic_settings.partitions,
+            replicas: self.topic_settings.replication,
+            settings: &[],
+        };
+        let names = names.into_iter().collect();
 
         let mut created = BTreeSet::new();
-        for response in responses {
+        for (name, response) in create_topics(&self.kafka, admin, "publish", names, &spec).await? {
             match response {
                 // Another process may have created the topic in the meantime.
-                Ok(name) | Err((name, Code::TopicAlreadyExists)) => {
+                Ok(_) => {
                     created.insert(name);
                 }
-                Err((name, code)) => {
+                Err(code) => {
                     let error = self.creation_error(&name, code).await;
                     results.insert(name, Err(error));
                 }

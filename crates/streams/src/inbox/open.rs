@@ -48,7 +48,10 @@ impl SharedInboxStore {
         let name = Name::new(name)?;
 
         Ok(Self(
-            match backend.choose("inboxes", &["memory", "disk", "redis", "postgres"])? {
+            match backend
+                .choose("inboxes", &["memory", "disk", "redis", "postgres"])
+                .await?
+            {
                 Storage::Memory => {
                     let store = MemoryInbox::new(retention)?;
                     let first =
@@ -62,11 +65,14 @@ impl SharedInboxStore {
                         .retention(retention)?,
                 ),
                 #[cfg(feature = "redis")]
-                Storage::Redis(redis) => Store::Redis(super::RedisInbox::new(
-                    redis.clone(),
-                    &name.portable(),
-                    retention,
-                )?),
+                Storage::Redis(redis) => {
+                    backends::__private::redis::check_expiring_keys(redis, "inboxes").await?;
+                    Store::Redis(super::RedisInbox::new(
+                        redis.clone(),
+                        &name.portable(),
+                        retention,
+                    )?)
+                }
                 #[cfg(feature = "postgres")]
                 Storage::Postgres(postgres) => {
                     let name = name.portable();

@@ -149,7 +149,7 @@ impl<'a> TargetBuilder<'a> {
         match (self.kind, self.directory, self.url) {
             (Backend::Memory, None, None) => {}
             (Backend::Memory, None, Some(url)) => {
-                let opened = target.block_on(backends::Backend::open_with_env(url, servers::env));
+                let opened = target.block_on(backends::Backend::open(url));
                 target.backend = opened.map_err(|error| Usage(format!("{}: {error}", self.url_flag)))?;
                 target.server = servers::config(self.url_flag, url).ok();
                 target.kind = target.server.as_ref().and_then(Backend::of).unwrap_or(self.kind);
@@ -162,6 +162,9 @@ impl<'a> TargetBuilder<'a> {
             }
             _ => self.connect(target)?,
         }
+
+        // Load tests and operators' commands work on any server.
+        target.backend = target.backend.clone().unchecked();
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use super::*;
 use crate::config::decode;
 
 fn config(text: &str) -> Config {
-    Config::parse(text).unwrap_or_else(|error| panic!("{text}: {error}"))
+    with_env(text, &[]).unwrap_or_else(|error| panic!("{text}: {error}"))
 }
 
 fn with_env(text: &str, variables: &[(&str, &str)]) -> crate::Result<Config> {
@@ -46,7 +46,7 @@ fn spellings_of_sqlx_mean_the_same() {
         ("options[a]", "has no value"),
         ("options[a=1", "unknown"),
     ] {
-        let error = Config::parse(&format!("postgres://h?{query}")).unwrap_err();
+        let error = with_env(&format!("postgres://h?{query}"), &[]).unwrap_err();
         assert!(error.to_string().contains(cause), "{error}");
     }
 }
@@ -215,7 +215,7 @@ fn errors_name_their_cause_and_no_secret() {
         ("host=a,b port=1,2,3", "each host"),
         ("host=a,b hostaddr=10.0.0.1", "each host"),
     ] {
-        let error = Config::parse(text).expect_err(text);
+        let error = with_env(text, &[]).expect_err(text);
         assert_eq!(error.kind(), ErrorKind::Config, "{text}");
         assert!(error.to_string().contains(cause), "{text}: {error}");
         assert!(!format!("{error}{error:?}").contains("secret"), "{text}: {error}");
@@ -322,7 +322,7 @@ fn any_text_is_refused_or_displayed_as_a_url_of_the_same_server() {
             random_text(&mut random, 8)
         );
 
-        let Ok(parsed) = Config::parse(&text) else {
+        let Ok(parsed) = with_env(&text, &[]) else {
             continue;
         };
 
@@ -338,4 +338,31 @@ fn any_text_is_refused_or_displayed_as_a_url_of_the_same_server() {
 
     // Enough random texts must be valid, or the test would check nothing.
     assert!(accepted > 1_000, "{accepted}");
+}
+
+#[tokio::test]
+async fn the_variables_of_the_process_count_by_default() {
+    const NAME: &str = "config::postgres::tests::the_variables_of_the_process_count_by_default";
+
+    // A test cannot safely change its own environment, so it runs again in a child.
+    if std::env::var("PGSSLMODE").as_deref() != Ok("wrong") {
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        let output = child
+            .args(["--exact", NAME])
+            .env("PGSSLMODE", "wrong")
+            .output()
+            .unwrap();
+        let report = String::from_utf8_lossy(&output.stdout);
+        assert!(report.contains("1 passed"), "{report}");
+        return;
+    }
+
+    let url = "postgres://127.0.0.1:1";
+    for error in [
+        Config::parse(url).unwrap_err(),
+        crate::Backend::open(url).await.unwrap_err(),
+    ] {
+        assert!(error.to_string().contains("PGSSLMODE"), "{error}");
+    }
+    crate::Backend::open("memory:").await.unwrap();
 }

@@ -1,6 +1,11 @@
 //! The patterns' statements are prepared on a direct connection, and users notice nothing of that.
 
-use backends::{__private::postgres::query_prepared, ErrorKind, Postgres, Retry, tokio_postgres_0_7::column};
+use backends::{
+    __private::postgres::query_prepared,
+    ErrorKind, Postgres, Retry,
+    tokio_postgres_0_7::column,
+    transaction::{DriverError, Row, Statement, Transaction},
+};
 use testkit::{Failed, PostgresServer};
 use tokio::net::TcpListener;
 
@@ -42,13 +47,38 @@ async fn poolers_and_the_option_turn_it_off(server: &PostgresServer) -> Result<(
     let pooler = format!("postgres://{}?sslmode=disable", listener.local_addr()?);
     tokio::spawn(relay_as_pooler(listener, server.addr()));
 
-    for url in [pooler, format!("{}?prepare=false", server.url())] {
+    for url in [pooler.clone(), format!("{}?prepare=false", server.url())] {
         let postgres = connect(&url).await?;
         for _ in 0..2 {
             assert_eq!(prepared(&postgres, STATE).await?, "on on", "{url}");
         }
     }
+
+    // The same goes for the connections of the user's driver.
+    for (url, is_cached) in [
+        (server.url(), true),
+        (format!("{}?prepare=false", server.url()), false),
+        (format!("{pooler}&prepare=true"), true),
+        (pooler, false),
+    ] {
+        let mut tx = SeenStatement::default();
+        connect(&url).await?.verify_tx(&mut tx).await?;
+        assert_eq!(tx.is_cached, Some(is_cached), "{url}");
+    }
     Ok(())
+}
+
+/// A transaction that only notes whether it may keep its statement prepared.
+#[derive(Default)]
+struct SeenStatement {
+    is_cached: Option<bool>,
+}
+
+impl Transaction for SeenStatement {
+    async fn run(&mut self, statement: &Statement) -> Result<Vec<Row>, DriverError> {
+        self.is_cached = Some(statement.is_cached());
+        Ok(Vec::new())
+    }
 }
 
 async fn users_keep_their_settings(postgres: &Postgres) -> Result<(), Failed> {

@@ -60,7 +60,9 @@ fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<A
 }
 
 async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
-    let storage = backend.choose("boards", &["memory", "disk", "redis", "kafka"])?;
+    let storage = backend
+        .choose("boards", &["memory", "disk", "redis", "kafka"])
+        .await?;
 
     match storage {
         Storage::Memory => Ok(Arc::new(open_in_memory(backend, name).await?)),

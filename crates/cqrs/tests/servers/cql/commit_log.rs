@@ -1,7 +1,8 @@
-//! The warning about a Cassandra whose commit log loses writes in a crash.
+//! A Cassandra whose commit log loses writes in a crash.
 
 use std::sync::Arc;
 
+use backends::{Backend, ErrorKind};
 use cqrs::{CqlStore, EventStore as _, StreamId};
 use testkit::{
     Failed, Log,
@@ -38,6 +39,33 @@ pub(crate) async fn only_a_writer_on_a_default_cassandra_is_warned(url: &str) ->
             vec!["WARN"; warnings],
             "{setting:?}"
         );
+    }
+    Ok(())
+}
+
+pub(crate) async fn only_a_default_cassandra_with_a_single_replica_is_refused(
+    url: &str,
+) -> Result<(), Failed> {
+    // The keyspace has a replica on each node of the URL.
+    let is_single = !url.contains(',');
+
+    for (setting, options, is_refused) in [
+        (Fate::Reply("periodic"), "", is_single),
+        (Fate::Reply("periodic"), "?sync_index=true", is_single),
+        (Fate::Reply("periodic"), "?durable=false", false),
+        (Fate::Reply("batch"), "", false),
+        (Fate::Refuse, "", false),
+    ] {
+        let judge = move |frame: &[u8]| as_cassandra(frame, setting);
+        let proxy = cql_proxy::before(url, Arc::new(judge)).await?;
+        let backend = Backend::from(connect(&format!("{proxy}{options}")).await?);
+
+        let error = cqrs::open(&backend, &unique("sync")).await.err();
+        assert_eq!(error.is_some(), is_refused, "{setting:?}{options}: {error:?}");
+        assert!(error.is_none_or(
+            |error| error.kind() == ErrorKind::Config && error.to_string().contains("commitlog_sync")
+        ));
+        cqrs::open(&backend.unchecked(), &unique("sync")).await?;
     }
     Ok(())
 }

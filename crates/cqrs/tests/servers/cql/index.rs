@@ -36,7 +36,7 @@ pub(crate) async fn no_plain_write_is_left_where_a_crash_would_lose_it(url: &str
     for (reply, options, is_synced, warning) in [
         (periodic, "", true, Some("for faster writes")),
         (Fate::Reply("\"batch\""), "", false, None),
-        (Fate::Refuse, "", false, Some("sync_index=true")),
+        (Fate::Refuse, "", true, Some("sync_index=false")),
         (Fate::TimeOut, "?sync_index=true", true, None),
         (Fate::TimeOut, "?sync_index=false", false, None),
     ] {

@@ -74,7 +74,8 @@ impl<S: Server> Consumers<S> {
 
         let options = Options::new()
             .attempts(max_attempts)
-            .retry_backoff(first_pause, max_pause)
+            // Jitter shortens the longest pause by up to a fifth.
+            .retry_backoff(first_pause, max_pause * 5 / 4)
             .parallel(random.of(&[1, 2, 4]))
             .max_in_flight_per_key(random.of(&[1, 1, 3]))
             .prefetch(random.of(&[4, 4_096, 4_096]))
@@ -271,7 +272,7 @@ fn id(delivery: &Delivery) -> usize {
 async fn create(backend: &Backend, name: &str) -> Result<Arc<dyn streams::DynStream>> {
     // Brokers take a while for each partition.
     #[cfg(feature = "kafka")]
-    if let Ok(backends::Storage::Kafka(kafka)) = backend.choose("streams", &["kafka"]) {
+    if let Ok(backends::Storage::Kafka(kafka)) = backend.choose("streams", &["kafka"]).await {
         streams::KafkaStream::builder()
             .partitions(4)
             .open(kafka.clone(), name)
@@ -291,7 +292,10 @@ async fn create(backend: &Backend, name: &str) -> Result<Arc<dyn streams::DynStr
     )
 )]
 async fn remove(backend: &Backend, name: &str) -> Result<()> {
-    match backend.choose("streams", &["memory", "disk", "redis", "kafka", "postgres"])? {
+    match backend
+        .choose("streams", &["memory", "disk", "redis", "kafka", "postgres"])
+        .await?
+    {
         #[cfg(feature = "redis")]
         backends::Storage::Redis(redis) => {
             streams::RedisStream::open(redis.clone(), name)
