@@ -35,10 +35,10 @@ fn stream(brokers: &str, session: Duration) -> Inner {
         name: "orders".into(),
         partitions: 1,
         session,
+        dead_letters: KafkaStream::builder(),
         group_ids: BTreeMap::new(),
         telemetry: StreamTelemetry::new(BACKEND, "orders"),
         rotation: AtomicU64::new(0),
-        expiry_warning: None,
         faults: Mutex::default(),
         watchlist: Watchlist::default(),
         is_closed: AtomicBool::new(false),
@@ -248,7 +248,7 @@ async fn a_lost_record_is_not_reported_as_appended() {
         .unwrap();
 
     let stream = KafkaStream(Arc::new(stream(&brokers.bootstrap_servers(), MAX_POLL_INTERVAL)));
-    let append = async || stream.append(vec![Record::new("7")]).await.remove(0);
+    let append = async || stream.append_one(Record::new("7")).await;
 
     // librdkafka gets its producer id with the first record.
     append().await.unwrap();

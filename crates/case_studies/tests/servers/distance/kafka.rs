@@ -136,13 +136,13 @@ async fn a_worker_is_unhealthy_while_its_fetches_time_out_in_time(link: &Link) -
 
 async fn dead_letters_that_do_not_arrive_are_an_error_in_time(link: &Link) -> Outcome {
     let jobs = streams::Memory::new("jobs");
-    let options = Options::new().dead_letters(open(&link.near_url, NAME, 1).await?);
+    let options = Options::new().dead_letters(open(&link.near_url, "jobs.dead", 1).await?);
     let consumer = Consumer::join(&jobs, GROUP, options).await?;
     jobs.append_one(Record::new(HEAVY)).await?;
     consumer.reject(&consumer.take(1).await?[0], "no such customer");
     consumer.close().await?;
 
-    let dead = open(&link.far_url, NAME, 1).await?;
+    let dead = open(&link.far_url, "jobs.dead", 1).await?;
     let letters = DeadLetters::new(&dead, &jobs);
     link.proxy.drop_from(Direction::ToClient, HEAVY);
     let error = letters.list(10, |_| true).await.unwrap_err();

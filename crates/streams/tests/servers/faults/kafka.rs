@@ -154,7 +154,7 @@ async fn purge_beside_transactions(url: String) -> Result<(), Failed> {
 
 /// The offsets of an aborted transaction count as waiting letters, but none arrives for them.
 async fn letters_beside_transactions(url: String) -> Result<(), Failed> {
-    let name = testkit::unique("streams");
+    let name = format!("{}.dead", testkit::unique("streams"));
     let (jobs, dead) = (streams::Memory::new("jobs"), open(&url, &name).await?);
     let consumer = Consumer::join(&jobs, GROUP, Options::new().dead_letters(dead.clone())).await?;
     jobs.append_one(Record::new("paid")).await?;
