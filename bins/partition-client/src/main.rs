@@ -73,7 +73,8 @@ async fn open(url: &str) -> backends::Result<Backend> {
 
 async fn serve(backend: &Backend, client: &str) -> Result<()> {
     let stream = streams::open(backend, NAME).await?;
-    let consumer = Consumer::join(&stream, NAME, Options::new()).await?;
+    // The audit expects every record to be handled, however many leases the partitions of the network have ended.
+    let consumer = Consumer::join(&stream, NAME, Options::new().attempts(u32::MAX)).await?;
     let orders = Aggregates::<Order, _>::new(&cqrs::open(backend, NAME).await?);
 
     let steps = [

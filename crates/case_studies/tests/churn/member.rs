@@ -136,6 +136,8 @@ impl Workload {
         let stream = streams::open(backend, self.0).await?;
         // The buffer is so small that the consumer evicts records, and has to read them again.
         let options = streams::Options::new()
+            // Every record has to be handled, however often its consumers are killed.
+            .attempts(u32::MAX)
             .parallel(8)
             .prefetch(32)
             .max_buffered_bytes(100_000);

@@ -77,9 +77,12 @@ async fn cache(backend: &Backend) -> Outcome {
 async fn filter(backend: &Backend) -> Outcome {
     use filters::{Answer, HostedBloom, Membership as _, Plan};
 
-    let filter = HostedBloom::builder().build(connection(backend)?)?;
+    let filter = HostedBloom::new(connection(backend)?, NAME)?;
     filter
-        .rebuild(Plan::for_rate(1_000, 0.01)?, &mut vec![1_u64, 2].into_iter())
+        .rebuild(
+            Plan::for_rate(1_000, 0.01)?,
+            &mut filters::scan(async || Ok(vec![1_u64, 2])),
+        )
         .await?;
     assert_eq!(filter.check(&[3]).await?, [Answer::Absent]);
 
@@ -106,9 +109,7 @@ async fn stream(backend: &Backend) -> Outcome {
     let orders = streams::open(backend, NAME).await?;
     orders.append_one(Record::new("paid").with_key("order-7")).await?;
 
-    let dead_letters = streams::open(backend, &format!("{NAME}.dead")).await?;
-    let options = Options::new().attempts(5).dead_letters(dead_letters);
-    let billing = Consumer::join(&orders, "billing", options).await?;
+    let billing = Consumer::join(&orders, "billing", Options::new()).await?;
 
     let billed = Notify::new();
     let bill = |_| {

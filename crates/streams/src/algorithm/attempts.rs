@@ -7,12 +7,14 @@
 //! - A consumer that stops returns the records that no handler got as they were. If it has to interrupt a
 //!   handler, that is neither a failure nor a crash.
 //! - After a crash, nobody knows which of the fetched records had reached a handler, so each counts one
-//!   attempt, but no failure. A crash makes the group give up a record only if it happens in the last
-//!   attempt. A consumer runs one such attempt at a time, so a record that crashes it takes no other record
-//!   along.
+//!   attempt, but no failure. A crash makes the group give up a record only if it happens in an attempt that was
+//!   known to reach the limit of attempts or of crashes. A consumer runs one such attempt at a time, so a record
+//!   that crashes it takes no other record along.
+//! - A handler that exceeds its time limit in a live consumer has failed. That is no crash.
 
 use std::time::Duration;
 
+use backends::Backoff;
 use clock::Time;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -52,11 +54,12 @@ pub(super) enum Status {
 /// When records are tried again, and when they are given up.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RetryPolicy {
-    /// Attempts after which a record is given up; 0 for never.
+    /// Attempts after which a record is given up.
     pub(crate) max_attempts: u32,
-    /// Pause after the first failure. It doubles with each further one.
-    pub(crate) first_pause: Duration,
-    pub(crate) max_pause: Duration,
+    /// The same for attempts without an outcome. It can be lower, because each of them may have killed a worker.
+    pub(crate) max_crashes: u32,
+    /// The pauses after failures. Its own limit is not used.
+    pub(crate) backoff: Backoff,
 }
 
 /// Why a delivered record is not done.
@@ -177,8 +180,8 @@ impl Attempts {
         }
     }
 
-    /// The state after the next attempt has ended with `outcome`.
-    pub(crate) fn ended(self, outcome: Outcome, now: Time, policy: &RetryPolicy) -> Self {
+    /// The state after the next attempt has ended with `outcome`. `seed` determines the jitter of the pause.
+    pub(crate) fn ended(self, outcome: Outcome, now: Time, policy: &RetryPolicy, seed: u64) -> Self {
         let status = match outcome {
             Outcome::Postponed(delay) => {
                 // A postponement counts neither as an attempt nor as a failure.
@@ -192,28 +195,14 @@ impl Attempts {
             Outcome::Rejected => Status::Rejected,
         };
 
-        // The pause doubles with each earlier failure. The limit of 30 keeps the shift within a `u32`.
-        let factor = 1 << self.failures.min(30);
-        let pause = policy.first_pause.saturating_mul(factor).min(policy.max_pause);
+        let failures = self.failures.saturating_add(1);
+        let random = xxh3_64_with_seed(&failures.to_be_bytes(), seed);
 
         Self {
             count: self.next_number(),
-            failures: self.failures.saturating_add(1),
+            failures,
             status,
-            due: now + pause,
-        }
-    }
-
-    /// Lengthens the pause that began at `now` by up to a quarter, so that records which failed together do not
-    /// come again together. A pause never gets shorter, nor longer than the policy allows.
-    pub(crate) fn with_jitter(self, seed: u64, now: Time, policy: &RetryPolicy) -> Self {
-        let pause = self.due.since(now);
-        let spread = (pause / 4).min(policy.max_pause.saturating_sub(pause));
-
-        let thousandths = xxh3_64_with_seed(&self.failures.to_be_bytes(), seed) % 1_001;
-        Self {
-            due: self.due + spread / 1_000 * thousandths as u32,
-            ..self
+            due: now + policy.backoff.delay_with_random(failures, random),
         }
     }
 
@@ -230,22 +219,23 @@ impl Attempts {
         self.failures > 0 || self.status == Status::Waiting
     }
 
-    /// Whether the next attempt is a *last chance*: the previous one had no outcome, and this one reaches the
+    /// Whether the next attempt is a *last chance*: the previous one had no outcome, and this one reaches a
     /// limit. If the consumer crashes in it, the record is given up.
     pub(crate) fn is_last_chance(&self, policy: &RetryPolicy) -> bool {
         let had_no_outcome = matches!(self.status, Status::Unanswered | Status::LastUnanswered);
-        let reaches_limit = policy.max_attempts > 0 && self.next_number() >= policy.max_attempts;
-        had_no_outcome && reaches_limit
+        had_no_outcome && self.reaches_limit(self.next_number(), policy)
+    }
+
+    /// Whether a crash in the attempt with this number is one too many.
+    fn reaches_limit(&self, number: u32, policy: &RetryPolicy) -> bool {
+        let crashes = number.saturating_sub(self.failures);
+        number >= policy.max_attempts || crashes >= policy.max_crashes
     }
 
     /// Why the record is given up, as far as the stored state tells; `None` if it gets another attempt.
     pub(crate) fn give_up_reason(&self, policy: &RetryPolicy) -> Option<&'static str> {
-        if policy.max_attempts == 0 {
-            return None;
-        }
-
         match self.status {
-            Status::LastUnanswered if self.count >= policy.max_attempts => {
+            Status::LastUnanswered if self.reaches_limit(self.count, policy) => {
                 Some("each consumer that received it ended without an answer")
             }
             Status::Rejected => Some("an earlier consumer rejected it"),
@@ -309,29 +299,50 @@ mod tests {
     fn policy(max_attempts: u32) -> RetryPolicy {
         RetryPolicy {
             max_attempts,
-            first_pause: 5 * SECOND,
-            max_pause: 86_400 * SECOND,
+            max_crashes: max_attempts,
+            backoff: Backoff::forever().first(5 * SECOND).max_delay(86_400 * SECOND),
         }
     }
 
-    /// The schedule for webhooks in the README.
+    fn failed(attempts: Attempts, policy: &RetryPolicy) -> Attempts {
+        attempts.ended(Outcome::Failed, Time::ZERO, policy, 0)
+    }
+
+    /// The schedule of the recipe for webhooks.
     #[test]
     fn pauses_double_from_seconds_to_a_day() {
         let policy = policy(17);
-        let mut attempts = Attempts::default().ended(Outcome::Failed, Time::ZERO, &policy);
+        let mut attempts = failed(Attempts::default(), &policy);
 
         let mut pauses = Vec::new();
         while attempts.give_up_reason(&policy).is_none() {
             pauses.push(attempts.due.since(Time::ZERO).as_secs());
-            attempts = attempts.ended(Outcome::Failed, Time::ZERO, &policy);
+            attempts = failed(attempts, &policy);
         }
 
-        assert_eq!(
-            (attempts.count, &pauses[..3], &pauses[14..]),
-            (17, &[5, 10, 20][..], &[81_920, 86_400][..])
-        );
-        // All 16 pauses together take 69 hours.
-        assert_eq!(pauses.iter().sum::<u64>() / 3_600, 69);
+        assert_eq!(attempts.count, 17);
+        for (pause, range) in pauses.iter().zip([5..=6, 10..=12, 20..=25]) {
+            assert!(range.contains(pause), "{pauses:?}");
+        }
+        let hours = pauses.iter().sum::<u64>() / 3_600;
+        assert!((61..=77).contains(&hours), "{pauses:?}");
+    }
+
+    #[test]
+    fn crashes_have_their_own_limit_however_many_failures_came_before() {
+        let policy = RetryPolicy {
+            max_crashes: 5,
+            ..policy(100)
+        };
+
+        for failures in [0, 4, 50] {
+            let mut attempts =
+                (0..failures).fold(Attempts::default(), |attempts, _| failed(attempts, &policy));
+            while attempts.give_up_reason(&policy).is_none() {
+                attempts = attempts.started(&policy);
+            }
+            assert_eq!(attempts.count, failures + 5);
+        }
     }
 
     #[test]
@@ -353,24 +364,20 @@ mod tests {
         let policy = policy(2);
         // A crash and then a failure are two attempts, but one failure. So the record gets the first pause,
         // and only another failure reaches the limit of 2.
-        let once = Attempts::from_deliveries(1).ended(Outcome::Failed, Time::ZERO, &policy);
-        assert_eq!(
-            (once.give_up_reason(&policy), once.due),
-            (None, Time::ZERO + 5 * SECOND)
-        );
+        let once = failed(Attempts::from_deliveries(1), &policy);
+        assert_eq!(once.give_up_reason(&policy), None);
+        assert!((5 * SECOND..7 * SECOND).contains(&once.due.since(Time::ZERO)));
 
-        assert!(
-            once.ended(Outcome::Failed, Time::ZERO, &policy)
-                .give_up_reason(&policy)
-                .is_some()
-        );
+        assert!(failed(once, &policy).give_up_reason(&policy).is_some());
     }
 
     #[test]
     fn the_stored_form_is_read_and_never_due_earlier() {
-        // After two earlier failures, the pause is 20 s. The due time of 20 s and 1 ns is stored as 20,001
-        // ms.
-        let attempts = Attempts::from_deliveries(3).ended(Outcome::Rejected, Time::from_nanos(1), &policy(9));
+        // The due time of 20 s and 1 ns is stored as 20,001 ms.
+        let attempts = Attempts {
+            due: Time::from_nanos(1) + 20 * SECOND,
+            ..Attempts::from_deliveries(3).ended(Outcome::Rejected, Time::ZERO, &policy(9), 0)
+        };
         let bytes = attempts.to_bytes();
 
         assert_eq!(

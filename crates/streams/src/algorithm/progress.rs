@@ -259,14 +259,15 @@ mod tests {
     fn failed(millis: u64) -> Attempts {
         let policy = RetryPolicy {
             max_attempts: 5,
-            first_pause: Duration::ZERO,
-            max_pause: Duration::ZERO,
+            max_crashes: 5,
+            backoff: backends::Backoff::forever().max_delay(Duration::ZERO),
         };
 
         Attempts::default().ended(
             Outcome::Failed,
             Time::ZERO + Duration::from_millis(millis),
             &policy,
+            0,
         )
     }
 

@@ -21,6 +21,17 @@ pub(super) struct Slot {
 
 /// Returns the stream `name` in the memory of `backend`.
 pub(crate) async fn open(backend: &Backend, name: &str) -> Result<Memory> {
+    let slot = find(backend, name).await?;
+
+    // The letters of a very long name have a substitute, and so begin a chain of their own.
+    let letters = dead_letter_name(name);
+    if letters.strip_suffix(SUFFIX) != Some(name) {
+        let _ = slot.dead_letters.set(find(backend, &letters).await?);
+    }
+    Ok(slot.open())
+}
+
+async fn find(backend: &Backend, name: &str) -> Result<Arc<Slot>> {
     let mut first = name;
     while let Some(shorter) = first.strip_suffix(SUFFIX).filter(|rest| !rest.is_empty()) {
         first = shorter;
@@ -32,7 +43,7 @@ pub(crate) async fn open(backend: &Backend, name: &str) -> Result<Memory> {
     while slot.name.len() < name.len() {
         slot = slot.dead_letters();
     }
-    Ok(slot.open())
+    Ok(slot)
 }
 
 impl Slot {

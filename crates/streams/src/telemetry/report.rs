@@ -6,7 +6,7 @@ use backends::{__private::outage::Outage, ErrorKind, Result};
 use tokio::time::{Instant, sleep};
 
 use super::{DEAD_NOW, describe, set_gauge};
-use crate::{Options, Stream, dead};
+use crate::{Options, SharedStream, Stream, dead};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -14,8 +14,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// feature.
 ///
 /// You can spawn this in any process, even one without a consumer. Pass the same `options` as you give the group's
-/// consumers, so that it can find their dead-letter stream. While a backend is failing, the gauges keep their last
-/// values. Cancel safe.
+/// consumers, so that it can find their dead-letter stream, which it creates if necessary. While a backend is failing,
+/// the gauges keep their last values. Cancel safe.
 ///
 /// | gauge | value |
 /// |---|---|
@@ -29,7 +29,7 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> streams::Result<()> {
 /// let orders = Memory::new("orders");
-/// let options = Options::new().dead_letters(Memory::new("orders.dead"));
+/// let options = Options::new();
 ///
 /// tokio::spawn(streams::report_backlog(orders.clone(), "billing", options.clone()));
 /// let billing = Consumer::join(&orders, "billing", options).await?;
@@ -40,6 +40,7 @@ pub async fn report_backlog(stream: impl Stream, group: impl Into<String>, optio
     let group = group.into();
     let start = Instant::now();
     let outage = Outage::default();
+    let mut letters = None;
     describe();
 
     loop {
@@ -51,7 +52,7 @@ pub async fn report_backlog(stream: impl Stream, group: impl Into<String>, optio
         {
             return;
         }
-        let dead = report_dead(&stream, &group, &options).await;
+        let dead = report_dead(&stream, &group, &options, &mut letters).await;
 
         match waiting.and(dead) {
             Err(error) if outage.failed(start.elapsed(), &error).is_some() => {
@@ -74,16 +75,30 @@ pub async fn report_backlog(stream: impl Stream, group: impl Into<String>, optio
     }
 }
 
-async fn report_dead(stream: &impl Stream, group: &str, options: &Options) -> Result<()> {
-    if let Some(letters) = &options.dead_letters {
-        let count = letters.waiting(dead::GROUP).await?;
-        set_gauge(
-            DEAD_NOW,
-            stream.capability().backend,
-            stream.name(),
-            group,
-            count as f64,
-        );
-    }
+/// Sets the gauge of the dead letters. `opened` keeps their stream between the calls, until it is closed.
+async fn report_dead(
+    stream: &impl Stream,
+    group: &str,
+    options: &Options,
+    opened: &mut Option<SharedStream>,
+) -> Result<()> {
+    let letters = match opened.take() {
+        Some(letters) => letters,
+        None => options.dead_letter_opener(stream).await?,
+    };
+
+    let count = letters.waiting(dead::GROUP).await;
+    let is_closed = count
+        .as_ref()
+        .is_err_and(|error| error.kind() == ErrorKind::Closed);
+    *opened = (!is_closed).then_some(letters);
+
+    set_gauge(
+        DEAD_NOW,
+        stream.capability().backend,
+        stream.name(),
+        group,
+        count? as f64,
+    );
     Ok(())
 }

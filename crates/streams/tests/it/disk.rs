@@ -68,7 +68,6 @@ async fn a_stream_is_as_it_was_when_it_is_opened_again() {
 #[tokio::test]
 async fn a_record_that_ends_its_process_runs_out_of_attempts() {
     let scratch = Scratch::new().unwrap();
-    let dead = streams::Memory::new("dead");
 
     for life in 1..=4 {
         let disk = Disk::open(scratch.path()).await.unwrap();
@@ -78,13 +77,14 @@ async fn a_record_that_ends_its_process_runs_out_of_attempts() {
             stream.append_one(Record::new("poison")).await.unwrap();
         }
 
-        let options = Options::new().attempts(3).dead_letters(dead.clone());
+        let options = Options::new().attempts(3);
         let consumer = Consumer::join(&stream, "g", options).await.unwrap();
 
         if life <= 3 {
             assert_eq!(consumer.take(1).await.unwrap()[0].attempt(), life);
             consumer.abandon();
         } else {
+            let dead = stream.dead_letters().await.unwrap();
             let people = Consumer::join(&dead, "people", Options::new()).await.unwrap();
             assert_eq!(people.take(1).await.unwrap()[0].payload(), "poison");
             consumer.close().await.unwrap();

@@ -80,7 +80,8 @@ async fn it_has_the_error_with_which_every_attempt_fails_until_one_succeeds() {
         assert!(error.to_string().contains("the bank is down"), "{error}");
         orders.health().await.unwrap();
 
-        pass(2 * MINUTE).await;
+        // The next attempt comes within the longest pause.
+        pass(6 * MINUTE).await;
         consumer.health().unwrap();
     };
     consumer.process_until(watch, handle).await.unwrap();

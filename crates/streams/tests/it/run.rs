@@ -403,21 +403,6 @@ async fn the_class_decides_in_every_wrapper_and_is_no_part_of_the_reason() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_rejected_record_is_kept_if_there_are_no_dead_letters() {
-    let orders = Memory::new("orders");
-    orders.append_one(order("a")).await.unwrap();
-    let consumer = Consumer::join(&orders, "g", Options::new()).await.unwrap();
-    consumer
-        .process_until(pass(1), async |_| Err(HandlerError::permanent("no")))
-        .await
-        .unwrap();
-    assert_eq!(
-        (consumer.stats().failed, orders.waiting("g").await.unwrap()),
-        (4, 1)
-    );
-}
-
 /// Some endpoints are down, and their calls take longer than their pauses. So a retry is due at any time.
 #[tokio::test(start_paused = true)]
 async fn retries_and_new_records_take_turns() {

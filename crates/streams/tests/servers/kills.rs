@@ -271,7 +271,10 @@ fn read(payload: &[u8]) -> Option<(usize, usize)> {
 }
 
 fn options(dead: Arc<dyn streams::DynStream>) -> Options {
-    let options = Options::new().lease(Duration::from_secs(1)).dead_letters(dead);
+    let options = Options::new()
+        .attempts(5)
+        .lease(Duration::from_secs(1))
+        .dead_letters(dead);
     options.retry_backoff(Duration::from_millis(2), Duration::from_millis(10))
 }
 

@@ -4,7 +4,6 @@ use std::process::ExitCode;
 
 use testkit::Trials;
 
-#[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
 #[macro_use]
 #[path = "../it/forward.rs"]
 mod forward;

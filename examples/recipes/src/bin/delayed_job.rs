@@ -54,12 +54,7 @@ async fn main() -> anyhow::Result<()> {
     reminders.append_one(Record::from_json(&reminder)?).await?;
     println!("scheduled a reminder in {seconds} s");
 
-    let options = Options::new()
-        .parallel(16)
-        .attempts(20)
-        .retry_backoff(Duration::from_secs(1), Duration::from_secs(300))
-        .dead_letters(streams::open(&backend, "reminders.dead").await?);
-    let worker = Consumer::join(&reminders, "workers", options).await?;
+    let worker = Consumer::join(&reminders, "workers", Options::new().parallel(16)).await?;
 
     // A `Timeout` is normal in a deployment: the next worker gets the unfinished jobs.
     match worker.process_until(stop, remind).await {

@@ -36,7 +36,6 @@ async fn main() -> anyhow::Result<()> {
     let send_time = Duration::try_from_secs_f64(seconds)?;
     let backend = Backend::open(&storage).await?;
     let jobs = streams::open(&backend, "invoices").await?;
-    let dead = streams::open(&backend, "invoices.dead").await?;
 
     // Stands in for your request handlers. Jobs with the same key run in order.
     for (order, email) in [(1, "nowhere".into()), (2, "ann@example.org".into())] {
@@ -46,11 +45,6 @@ async fn main() -> anyhow::Result<()> {
 
     let options = Options::new()
         .parallel(16)
-        // Retries for about an hour. The defaults give up within two seconds.
-        .attempts(20)
-        .retry_backoff(Duration::from_secs(1), Duration::from_secs(300))
-        // Without dead letters, a bad job blocks its key for ever.
-        .dead_letters(dead.clone())
         // Other jobs wait while a worker drains, so give longer jobs their own stream. Those also need an
         // `ack_timeout` above the default of 30 s.
         .drain(Duration::from_secs(20));
@@ -64,6 +58,7 @@ async fn main() -> anyhow::Result<()> {
     }
 
     // Once you have fixed the cause, `redrive` sends these back. One may be here because it cannot be parsed.
+    let dead = jobs.dead_letters().await?;
     for letter in DeadLetters::new(&dead, &jobs).list(100, |_| true).await? {
         let job = letter.record.json::<SendInvoice>();
         println!("dead letter {job:?}: {}", letter.origin.reason);

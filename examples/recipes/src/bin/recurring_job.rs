@@ -80,6 +80,7 @@ async fn main() -> anyhow::Result<()> {
     let options = Options::new()
         // The default cancels a job after 30 s.
         .ack_timeout(HOUR)
+        // A failed run has only `MAX_DELAY` left, so it cannot afford pauses of five minutes.
         .retry_backoff(Duration::from_secs(1), Duration::from_secs(60));
     let worker = Consumer::join(&runs, "workers", options).await?;
     println!("scheduled for {cron} in {zone}");

@@ -51,12 +51,7 @@ async fn main() -> anyhow::Result<()> {
         jobs.append_one(job.with_key(document.to_string())).await?;
     }
 
-    let options = Options::new()
-        .skip_copies()
-        .parallel(16)
-        .attempts(20)
-        .retry_backoff(Duration::from_secs(1), Duration::from_secs(300))
-        .dead_letters(streams::open(&backend, "reindex.dead").await?);
+    let options = Options::new().skip_copies().parallel(16);
     let worker = Consumer::join(&jobs, "indexers", options).await?;
 
     // A `Timeout` is normal in a deployment: the next worker gets the unfinished jobs.

@@ -55,11 +55,11 @@ async fn main() -> anyhow::Result<()> {
 
     let options = Options::new()
         .parallel(256)
-        // The delay doubles from 5 s to a day, so these attempts take at least 69 hours.
+        // The delay doubles from 5 s to a day, so these attempts take about three days.
         .attempts(17)
         .retry_backoff(5 * SECOND, DAY)
-        .drain(15 * SECOND)
-        .dead_letters(streams::open(&backend, "webhooks.dead").await?);
+        // A request can take 10 s, and would be sent again if a shutdown interrupted it.
+        .drain(15 * SECOND);
     let sender = Consumer::join(&webhooks, "senders", options).await?;
 
     // Following a redirect can turn the POST into a GET, whose success would hide that the body was lost.

@@ -120,7 +120,7 @@ pub(super) async fn saga_records_lost(scrapes: &mut Scrapes) {
 /// A stream whose gauges are reported, and whose consumer rejects the payload `bad`.
 async fn orders() -> (streams::Memory, Arc<Consumer>) {
     let orders = streams::Memory::with_capacity("orders", 1, 10);
-    let options = Options::new().dead_letters(streams::Memory::new("orders.dead"));
+    let options = Options::new();
     let billing = Arc::new(Consumer::join(&orders, "billing", options.clone()).await.unwrap());
     spawn(streams::report_backlog(orders.clone(), "billing", options));
 

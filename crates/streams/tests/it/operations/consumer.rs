@@ -153,7 +153,8 @@ impl Service for Sender {
         } = self.guarantees();
         let options = options(self.tick)
             .attempts(ATTEMPTS)
-            .retry_backoff(first_pause, max_pause)
+            // Jitter shortens the longest pause by up to a fifth.
+            .retry_backoff(first_pause, max_pause * 5 / 4)
             .parallel(if process.is_new_release() { 1 } else { 8 })
             .dead_letters(self.dead.connect(&process));
 

@@ -36,6 +36,21 @@ pub(super) struct Consumers<S> {
     server: S,
 }
 
+/// Dead letters in memory, which outlive every process and fault of a history.
+#[derive(Debug)]
+struct Durable(Memory);
+
+impl Stream for Durable {
+    forward! {
+        [0] name, append, join, create_group_at_end, waiting, waiting_records, oldest_records,
+        wait_for_transactions, groups, remove_group, blocked_keys, health, close, dead_letters,
+    }
+
+    fn capability(&self) -> streams::backend::Capability {
+        self.0.capability().durable()
+    }
+}
+
 pub(super) struct Instance {
     stop: oneshot::Sender<()>,
     kill: oneshot::Sender<()>,
@@ -82,7 +97,7 @@ impl<S: Server> Consumers<S> {
             .lease(Duration::from_secs(lease))
             .ack_timeout(Duration::from_secs(handling))
             .drain(Duration::from_secs(30))
-            .dead_letters(dead);
+            .dead_letters(Durable(dead));
 
         let guarantees = Guarantees {
             is_ordered: true,
