@@ -19,7 +19,7 @@ pub mod frame;
 
 #[doc(inline)]
 pub use crate::{
-    hub::{Closed, DeliveryBatch, Full, Hub},
+    hub::{Closed, DeliveryBatch, Full, Hub, Undelivered},
     message::{Acknowledge, MessageBuilder, Publisher, Receipt},
     store::Capability,
     subscription::SubscriptionHook,

@@ -24,13 +24,20 @@ use crate::{
     subscription::SubscriptionHook,
 };
 
+mod cycle;
+mod handler;
 mod matches;
 mod queue;
 mod ring;
+mod task;
+mod waits;
 
+use handler::Poller;
 use matches::Match;
 use queue::Queue;
 use ring::Ring;
+use waits::QueueId;
+pub(crate) use waits::Registration;
 
 /// The maximum number of messages that a reader takes at a time.
 const MAX_READ_BATCH: usize = 32;
@@ -135,6 +142,16 @@ pub struct Full(pub Message);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Closed;
 
+/// The reason why [`Hub::deliver`] has given up. The message was not delivered to any subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Undelivered {
+    /// The hub was closed during the wait.
+    Closed,
+    /// The wait would never end, because the full subscription is not read until this call returns.
+    Deadlock,
+}
+
 impl Hub {
     /// Creates a hub without subscriptions. `backend` is the name of the backend, which is used as a label in
     /// metrics.
@@ -201,6 +218,7 @@ impl Hub {
             key,
             channel,
             index,
+            poller: None,
         })
     }
 
@@ -244,12 +262,17 @@ impl Hub {
     ///
     /// # Errors
     ///
-    /// [`Closed`] when the hub is closed during the wait.
-    pub async fn deliver(&self, message: Message, batch: &mut DeliveryBatch) -> Result<(), Closed> {
+    /// [`Undelivered`] when the hub is closed during the wait, or the wait would never end.
+    pub async fn deliver(&self, message: Message, batch: &mut DeliveryBatch) -> Result<(), Undelivered> {
         let Err(Full(message)) = self.try_deliver(message, batch) else {
             return Ok(());
         };
 
+        // Boxed, so that the future of a delivery that does not wait stays small.
+        Box::pin(self.wait_and_deliver(message, batch)).await
+    }
+
+    async fn wait_and_deliver(&self, message: Message, batch: &mut DeliveryBatch) -> Result<(), Undelivered> {
         // The subscribers must run now, or they would never free capacity.
         batch.wake();
 
@@ -258,16 +281,20 @@ impl Hub {
             .routes
             .for_each(message.topic(), |channel| channels.push(Arc::clone(channel)));
 
-        // All publishers reserve capacity in the same order, so they cannot deadlock.
+        // All publishers reserve capacity in the same order, so they cannot wait for each other in a cycle.
         channels.sort_unstable_by_key(|channel| channel.number);
         let mut reservations = Vec::new();
-        for queue in channels.iter().filter_map(|channel| channel.blocking_queue()) {
-            reservations.push(queue.reserve().await);
+        let mut reserved = Vec::new();
+        for channel in &channels {
+            if let Some(queue) = channel.blocking_queue() {
+                reservations.push(waits::reserve(channel, queue, &reserved).await?);
+                reserved.push(QueueId::of(queue));
+            }
         }
 
         // The hub may have been closed during the wait.
         if self.0.channels.lock().is_closed {
-            return Err(Closed);
+            return Err(Undelivered::Closed);
         }
 
         // Dropping a reservation would free its slot. After a commit, the slot stays taken for the push
@@ -421,11 +448,34 @@ pub(crate) struct ChannelReader {
     channel: Arc<Channel>,
     /// The index of this reader in the ring or queue.
     index: usize,
+    /// Known only if publishers wait for this reader.
+    poller: Option<Poller>,
 }
 
 impl ChannelReader {
     pub(crate) fn backend(&self) -> &'static str {
         self.hub.backend
+    }
+
+    /// Returns whether publishers wait for this reader. If so, it has to report its polls and events.
+    pub(crate) fn blocks(&self) -> bool {
+        self.channel.blocking_queue().is_some()
+    }
+
+    /// Notes that the current task polls this reader. `is_resumed` says that the same call has found no event
+    /// before.
+    #[inline(never)]
+    pub(crate) fn note_poll(&mut self, waker: Option<&Waker>, is_resumed: bool) {
+        if let Some(queue) = self.channel.blocking_queue() {
+            Poller::note_poll(&mut self.poller, queue, self.index, waker, is_resumed);
+        }
+    }
+
+    /// Notes that the last poll has returned an event.
+    pub(crate) fn note_event(&mut self) {
+        if let (Some(poller), Some(queue)) = (&mut self.poller, self.channel.blocking_queue()) {
+            poller.note_event(queue, self.index);
+        }
     }
 
     /// Takes the next events in reverse order, so that the caller can pop them. Registers the waker if there
@@ -463,6 +513,9 @@ impl Drop for ChannelReader {
             self.hub.routes.remove(self.key.pattern(), &self.channel);
             drop(channels);
             self.channel.clear();
+        } else if self.blocks() {
+            drop(channels);
+            waits::search_again(&self.channel);
         }
     }
 }

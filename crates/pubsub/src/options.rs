@@ -38,7 +38,15 @@ pub struct Options {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Overflow {
-    /// The publisher waits until the subscription's queue has room.
+    /// The publisher waits until the subscription's queue has room, however long that takes.
+    ///
+    /// In memory, a publish that would wait for its own task fails with
+    /// [`Overloaded`](crate::ErrorKind::Overloaded), and publishes nothing. That happens if the task reads the full
+    /// subscription itself, or if the task that reads it waits in turn to publish to this one.
+    ///
+    /// A subscription belongs to the task that has last received from it, until another task polls it. A task that
+    /// was seen to read during a publish, or to publish during a read, as with `join!`, always waits. If it may
+    /// fill the queue before it has done either, read in a task of its own.
     Block,
     /// The oldest queued message is dropped.
     #[default]

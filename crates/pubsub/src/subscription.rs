@@ -58,6 +58,10 @@ pub struct Subscription {
     #[cfg(feature = "tracing")]
     loss_log: telemetry::LossLog,
     has_ended: bool,
+    /// Whether a poll has more to do than to return an event, because there is a hook or publishers wait.
+    is_tracked: bool,
+    /// Whether the current call has found no event. It is only set if `is_tracked`.
+    is_waiting: bool,
     /// The backend's part of the subscription, if it has one.
     hook: Option<Box<dyn SubscriptionHook>>,
 }
@@ -91,6 +95,7 @@ impl Subscription {
         options: &Options,
         hook: Option<Box<dyn SubscriptionHook>>,
     ) -> Self {
+        let is_tracked = hook.is_some() || reader.blocks();
         Self {
             reader,
             events: Vec::new(),
@@ -100,6 +105,8 @@ impl Subscription {
             #[cfg(feature = "tracing")]
             loss_log: telemetry::LossLog::new(options),
             has_ended: false,
+            is_tracked,
+            is_waiting: false,
             hook,
         }
     }
@@ -109,6 +116,7 @@ impl Subscription {
     ///
     /// Cancel safe: no event is lost if you drop the call.
     pub async fn next(&mut self) -> Option<Event> {
+        self.is_waiting = false;
         poll_fn(|context| self.poll_cooperatively(context)).await
     }
 
@@ -143,7 +151,11 @@ impl Subscription {
     /// Yields to other tasks from time to time, even if events are always ready.
     fn poll_cooperatively(&mut self, context: &mut Context<'_>) -> Poll<Option<Event>> {
         // Tokio gives a task a budget of operations. Once that is spent, this returns `Pending`.
-        let budget = ready!(coop::poll_proceed(context));
+        let Poll::Ready(budget) = coop::poll_proceed(context) else {
+            self.reader.note_poll(Some(context.waker()), self.is_waiting);
+            return Poll::Pending;
+        };
+
         let event = ready!(self.poll(Some(context.waker())));
         budget.made_progress();
         Poll::Ready(event)
@@ -152,9 +164,8 @@ impl Subscription {
     /// Returns the next event. If there is none, `waker` is woken when one arrives.
     #[inline]
     fn poll(&mut self, waker: Option<&Waker>) -> Poll<Option<Event>> {
-        // Only a subscription with a backend hook can get messages with receipts.
-        if self.hook.is_some() {
-            return self.poll_with_acks(waker);
+        if self.is_tracked {
+            return self.poll_tracked(waker);
         }
 
         if self.events.is_empty()
@@ -166,9 +177,21 @@ impl Subscription {
         Poll::Ready(self.events.pop())
     }
 
-    /// Polls a subscription whose messages may need acknowledgement. It is not inlined, so that
-    /// [`poll`](Self::poll) stays small for its usual case: returning a buffered event.
+    /// Polls, and tells the hub which task reads. It is not inlined, so that [`poll`](Self::poll) stays small for
+    /// its usual case: returning a buffered event.
     #[inline(never)]
+    fn poll_tracked(&mut self, waker: Option<&Waker>) -> Poll<Option<Event>> {
+        self.reader.note_poll(waker, self.is_waiting && waker.is_some());
+
+        let poll = self.poll_with_acks(waker);
+        self.is_waiting = poll.is_pending() && waker.is_some();
+        if poll.is_ready() {
+            self.reader.note_event();
+        }
+        poll
+    }
+
+    /// Polls a subscription whose messages may need acknowledgement.
     fn poll_with_acks(&mut self, waker: Option<&Waker>) -> Poll<Option<Event>> {
         // A request for the next event means that the subscriber is done with the previous message.
         if let Some(last_receipt) = self.last_receipt.take() {

@@ -14,7 +14,10 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, TryAcquireError};
 
-use super::{MAX_READ_BATCH, Read};
+use super::{
+    MAX_READ_BATCH, Read,
+    task::{Runner, Task},
+};
 use crate::{Cause, Event, Message, Overflow, Stats, Topic};
 
 #[derive(Debug)]
@@ -50,6 +53,10 @@ struct State {
     over_capacity: usize,
     /// Wakers of waiting readers, by reader number.
     waiting: Vec<(usize, Waker)>,
+    /// Under `Overflow::Block`: the publisher that has ended the last wait of the readers.
+    woken_by: Option<Runner>,
+    /// Under `Overflow::Block`: the tasks that handle the messages, by reader number. See `handler.rs`.
+    handlers: Vec<(usize, Task)>,
     is_closed: bool,
 }
 
@@ -93,6 +100,10 @@ impl Queue {
     /// Returns whether publishers wait for capacity.
     pub(super) fn blocks(&self) -> bool {
         self.overflow == Overflow::Block
+    }
+
+    pub(super) const fn capacity(&self) -> usize {
+        self.capacity
     }
 
     /// Reserves capacity for one message, which [`push`](Self::push) then uses. Without readers, none is
@@ -146,6 +157,7 @@ impl Queue {
         }
 
         if !state.waiting.is_empty() {
+            state.woken_by = self.blocks().then(Runner::current);
             wakers.extend(state.waiting.drain(..).map(|(_, waker)| waker));
         }
     }
@@ -190,12 +202,34 @@ impl Queue {
         let mut state = self.state.lock();
         state.reader_count -= 1;
         state.waiting.retain(|(waiting, _)| *waiting != reader);
+        state.handlers.retain(|(number, _)| *number != reader);
 
         // Publishers that wait for capacity would otherwise wait forever.
         if state.reader_count == 0 {
             self.permits.close();
         }
         state.reader_count
+    }
+
+    /// Sets or removes the task that handles the messages of a reader.
+    pub(super) fn set_handler(&self, reader: usize, handler: Option<Task>) {
+        let mut state = self.state.lock();
+        state.handlers.retain(|(number, _)| *number != reader);
+        state.handlers.extend(handler.map(|task| (reader, task)));
+    }
+
+    /// Returns the handler of each reader, or nothing if any reader has none.
+    pub(super) fn handlers(&self) -> Vec<Task> {
+        let state = self.state.lock();
+        if state.handlers.len() < state.reader_count {
+            return Vec::new();
+        }
+        state.handlers.iter().map(|(_, task)| *task).collect()
+    }
+
+    /// Returns whether a message from `runner` has ended the last wait of the readers.
+    pub(super) fn was_woken_by(&self, runner: Runner) -> bool {
+        self.state.lock().woken_by == Some(runner)
     }
 
     /// Frees all messages. There must be no readers left.
@@ -309,6 +343,7 @@ impl State {
 
     /// Registers the waker of a reader, or replaces its earlier one.
     fn register(&mut self, reader: usize, waker: &Waker) {
+        self.woken_by = None;
         match self.waiting.iter_mut().find(|(number, _)| *number == reader) {
             Some((_, earlier)) => earlier.clone_from(waker),
             None => self.waiting.push((reader, waker.clone())),

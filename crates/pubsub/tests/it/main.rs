@@ -3,6 +3,8 @@
 
 mod acks;
 mod batches;
+mod bursts;
+mod deadlocks;
 mod gaps;
 #[cfg(feature = "json")]
 mod json;

@@ -1,0 +1,271 @@
+//! Under `Overflow::Block`, a publish that waits for its own task fails, and any other keeps waiting.
+
+use std::{future::pending, time::Duration};
+
+use pubsub::{Bus, ErrorKind, Event, Memory, Message, Options, Overflow, Result, Subscription};
+use tokio::{
+    join, select,
+    sync::oneshot,
+    task::{JoinHandle, yield_now},
+    time::timeout,
+};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn blocking(capacity: usize) -> Options {
+    Options::new().overflow(Overflow::Block).capacity(capacity)
+}
+
+async fn subscribe(bus: &Memory, pattern: &str, options: Options) -> Subscription {
+    bus.subscribe(&pattern.parse().unwrap(), options).await.unwrap()
+}
+
+async fn publish(bus: &Memory, topic: &str) -> Result<()> {
+    bus.publish(Message::new(&topic.parse().unwrap(), "")).await
+}
+
+async fn publish_many(bus: &Memory, topic: &str, count: usize) -> Result<()> {
+    for _ in 0..count {
+        publish(bus, topic).await?;
+    }
+    Ok(())
+}
+
+/// Receives one message from `topic`, and leaves the subscription, which has room for one, full.
+async fn read_and_fill(bus: &Memory, topic: &str, subscription: &mut Subscription) {
+    publish(bus, topic).await.unwrap();
+    subscription.next().await.unwrap();
+    publish(bus, topic).await.unwrap();
+}
+
+/// Starts a task that has received from `subscription`, which is full again, and then publishes to `to`.
+async fn spawn_handler(
+    (bus, topic, mut subscription): (&Memory, &'static str, Subscription),
+    (target, to): (&Memory, &'static str),
+) -> JoinHandle<(Result<()>, Subscription)> {
+    let (bus, target) = (bus.clone(), target.clone());
+    let handler = tokio::spawn(async move {
+        read_and_fill(&bus, topic, &mut subscription).await;
+        (publish(&target, to).await, subscription)
+    });
+
+    stall().await;
+    handler
+}
+
+/// Lets an hour pass on the paused clock, which moves only when all tasks wait.
+async fn stall() {
+    timeout(HOUR, pending::<()>()).await.unwrap_err();
+}
+
+/// Reads `count` messages, and stalls after each.
+async fn read_slowly(subscription: &mut Subscription, count: usize) {
+    for _ in 0..count {
+        assert!(matches!(subscription.next().await, Some(Event::Message(_))));
+        stall().await;
+    }
+}
+
+async fn assert_deadlock(call: impl Future<Output = Result<()>>) {
+    let error = timeout(HOUR, call).await.expect("the call ends").unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Overloaded);
+    assert!(error.to_string().contains("deadlock"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_publish_to_the_full_subscription_of_its_task_fails_and_reaches_nobody() {
+    let bus = Memory::new();
+    let mut own = subscribe(&bus, "a", blocking(1)).await;
+    read_and_fill(&bus, "a", &mut own).await;
+    let mut other = subscribe(&bus, "a", Options::new()).await;
+
+    assert_deadlock(publish(&bus, "a")).await;
+    assert!(other.try_next().is_none());
+
+    own.try_next().unwrap();
+    publish(&bus, "a").await.unwrap();
+    assert_deadlock(publish(&bus, "a")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_with_follow_ups_gets_through_a_burst_whose_publisher_only_waits() {
+    let bus = Memory::new();
+    let mut orders = subscribe(&bus, "orders.*", blocking(8)).await;
+
+    let sender = bus.clone();
+    let handler = tokio::spawn(async move {
+        let (mut handled, mut failed) = (0, 0);
+        while handled < 300 {
+            if let Some(Event::Message(message)) = orders.next().await
+                && message.topic().as_str() == "orders.placed"
+            {
+                handled += 1;
+                failed += usize::from(publish(&sender, "orders.checked").await.is_err());
+            }
+        }
+        failed
+    });
+    yield_now().await;
+
+    let burst = publish_many(&bus, "orders.placed", 300);
+    timeout(HOUR, burst).await.unwrap().unwrap();
+    assert!(timeout(HOUR, handler).await.unwrap().unwrap() > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_of_two_subscribers_that_wait_for_each_other_fails_even_across_buses() {
+    let first = Memory::new();
+    for second in [first.clone(), Memory::new()] {
+        let mut own = subscribe(&first, "a", blocking(1)).await;
+        read_and_fill(&first, "a", &mut own).await;
+        let theirs = subscribe(&second, "b", blocking(1)).await;
+        let other = spawn_handler((&second, "b", theirs), (&first, "a")).await;
+
+        assert_deadlock(publish(&second, "b")).await;
+        own.next().await.unwrap();
+        other.await.unwrap().0.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscriber_whose_wait_is_over_closes_no_cycle() {
+    let bus = Memory::new();
+    let mut own = subscribe(&bus, "a", blocking(1)).await;
+    read_and_fill(&bus, "a", &mut own).await;
+
+    // This one is not polled again, like a task on a busy thread.
+    let mut theirs = subscribe(&bus, "b", blocking(1)).await;
+    let sender = bus.clone();
+    let other = tokio::spawn(async move {
+        read_and_fill(&sender, "b", &mut theirs).await;
+        let mut call = std::pin::pin!(publish(&sender, "a"));
+        timeout(Duration::ZERO, &mut call).await.unwrap_err();
+        pending::<()>().await;
+    });
+    stall().await;
+
+    own.next().await.unwrap();
+    assert!(timeout(HOUR, publish(&bus, "b")).await.is_err());
+    other.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cycle_through_the_reservation_of_another_publisher_is_found() {
+    let bus = Memory::new();
+    let _idle = subscribe(&bus, "*", blocking(1).group("idle")).await;
+    let mut own = subscribe(&bus, "a", blocking(1)).await;
+    let mut idle = subscribe(&bus, "*", blocking(1).group("idle")).await;
+    for _ in 0..2 {
+        own.try_next();
+        publish(&bus, "a").await.unwrap();
+        idle.next().await.unwrap();
+    }
+
+    // It reserves the only place of the idle group, and then waits for this task.
+    let sender = bus.clone();
+    let other = tokio::spawn(async move { publish(&sender, "a").await });
+    stall().await;
+
+    assert_deadlock(publish(&bus, "b")).await;
+    own.next().await.unwrap();
+    other.await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_of_a_group_waits_for_the_others_until_they_leave() {
+    let bus = Memory::new();
+    let member = subscribe(&bus, "a", blocking(1).group("g")).await;
+    let stalled = subscribe(&bus, "a", blocking(1).group("g")).await;
+
+    let handler = spawn_handler((&bus, "a", member), (&bus, "a")).await;
+    assert!(!handler.is_finished());
+
+    drop(stalled);
+    assert_deadlock(async { handler.await.unwrap().0 }).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_waits_for_a_subscriber_that_stalls() {
+    let bus = Memory::new();
+    let mut stalled = subscribe(&bus, "b", blocking(1)).await;
+    read_and_fill(&bus, "b", &mut stalled).await;
+
+    let own = subscribe(&bus, "a", blocking(1)).await;
+    let handler = spawn_handler((&bus, "a", own), (&bus, "b")).await;
+    assert!(!handler.is_finished());
+
+    stalled.next().await.unwrap();
+    handler.await.unwrap().0.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscription_that_was_moved_to_another_task_is_waited_for() {
+    for has_received in [false, true] {
+        let bus = Memory::new();
+        let mut subscription = subscribe(&bus, "a", blocking(1)).await;
+        if has_received {
+            publish(&bus, "a").await.unwrap();
+        }
+        let first = timeout(HOUR, subscription.next()).await;
+        assert_eq!(first.is_ok(), has_received);
+
+        let subscriber = tokio::spawn(async move {
+            if !has_received {
+                stall().await;
+            }
+            read_slowly(&mut subscription, 5).await;
+        });
+        publish_many(&bus, "a", 5).await.unwrap();
+        subscriber.await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_may_join_its_publisher_with_a_slow_subscriber() {
+    // With these capacities, the publisher is first suspended by the full queue or by Tokio's budget.
+    for (capacity, is_publisher_first) in [(1, true), (1, false), (200, true), (200, false)] {
+        let bus = Memory::new();
+        let mut subscription = subscribe(&bus, "a", blocking(capacity)).await;
+        let publisher = publish_many(&bus, "a", 500);
+        let subscriber = read_slowly(&mut subscription, 500);
+
+        if is_publisher_first {
+            join!(publisher, subscriber).0.unwrap();
+        } else {
+            join!(subscriber, publisher).1.unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_may_join_a_publisher_that_pauses_with_a_subscriber_that_stalls() {
+    let bus = Memory::new();
+    let mut subscription = subscribe(&bus, "a", blocking(2)).await;
+    let (received, has_received) = oneshot::channel();
+
+    let subscriber = async {
+        subscription.next().await.unwrap();
+        received.send(()).unwrap();
+        stall().await;
+        read_slowly(&mut subscription, 5).await;
+    };
+    let publisher = async {
+        publish(&bus, "a").await?;
+        has_received.await.unwrap();
+        publish_many(&bus, "a", 5).await
+    };
+    join!(subscriber, publisher).1.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handler_may_select_between_publishing_and_reading() {
+    let bus = Memory::new();
+    let mut own = subscribe(&bus, "a", blocking(1)).await;
+    read_and_fill(&bus, "a", &mut own).await;
+
+    select! {
+        biased;
+        result = publish_many(&bus, "a", 5) => result.unwrap(),
+        () = read_slowly(&mut own, 100) => unreachable!("there are fewer messages"),
+    }
+}
