@@ -127,10 +127,12 @@ fn filtered_keys(items: u64) -> Result<Cost, Error> {
 
 fn rows(items: u64) -> Result<Cost, Error> {
     let runtime = runtime()?;
-    let mut hashes = scattered(items).collect::<Vec<_>>().into_iter();
+    let hashes: Vec<u64> = scattered(items).collect();
+    // The scan gets a copy, because freeing the list would hide the memory that the filter takes.
+    let mut keys = filters::scan(async || Ok(hashes.clone()));
     let meter = Meter::start()?;
     let filter = Local::builder().build()?;
-    runtime.block_on(filter.rebuild(Plan::for_rate(items, 0.01)?, &mut hashes))?;
+    runtime.block_on(filter.rebuild(Plan::for_rate(items, 0.01)?, &mut keys))?;
     for hash in scattered(items) {
         expect(filter.answer(hash) == Answer::Maybe, "a row was denied")?;
     }

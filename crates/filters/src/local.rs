@@ -64,8 +64,8 @@ const BACKEND: &str = "memory";
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> filters::Result<()> {
 /// let filter = Local::builder().build()?;
-/// let existing_rows: Vec<u64> = Vec::new();
-/// filter.rebuild(Plan::for_rate(1_000, 0.01)?, &mut existing_rows.into_iter()).await?;
+/// let mut empty_table = filters::scan(async || Ok(Vec::new()));
+/// filter.rebuild(Plan::for_rate(1_000, 0.01)?, &mut empty_table).await?;
 ///
 /// let hash = 0x9e37_79b9_7f4a_7c15;
 /// assert_eq!(filter.answer(hash), Answer::Absent);

@@ -4,6 +4,8 @@ use std::{fmt, sync::Arc};
 
 use backends::{BoxFuture, Result};
 
+use crate::Scan;
+
 // This declares the trait as written, and also a macro `Membership!` that repeats its methods: as object-safe
 // signatures (`required`), as calls that box the futures (`boxed`), or as calls on the pointee (`forwarded`).
 backends::contract! {
@@ -52,7 +54,7 @@ backends::contract! {
     /// The key reaches the filter before the row reaches the database, so a crash in between costs only an
     /// unnecessary look-up.
     ///
-    /// A check is a memory access with `Local`, and one round trip per batch and server with `HostedBloom`.
+    /// A check is a memory access with `Local`, and one or two round trips per batch with `HostedBloom`.
     /// You cannot keep a filter on Kafka, which has no look-ups, or on CQL, where checking the filter would
     /// itself cost a database read.
     ///
@@ -67,7 +69,7 @@ backends::contract! {
         fn look(&self, hash: u64) -> Option<Answer>;
 
         /// Returns, for each of `hashes` in order, whether the database may have a row with that key. Over a
-        /// network, this takes one round trip for each server.
+        /// network, all hashes share their round trips.
         ///
         /// # Errors
         ///
@@ -110,7 +112,7 @@ backends::contract! {
         ///
         /// `scan` must return every row that exists for the whole duration of the scan, so it must read the
         /// database during the rebuild, not before. It may return or omit rows that are written while it
-        /// runs.
+        /// runs. [`scan`](crate::scan()) makes one from a query. Use a new scan for each call.
         ///
         /// After a crash, let the database finish the old process's writes before you rebuild, or the scan may miss
         /// them. A filter with a directory remembers those writes, so you need not wait unless you have changed the
@@ -236,7 +238,8 @@ pub struct State {
     pub planned: u64,
     /// The size of the table in bytes.
     pub size_bytes: u64,
-    /// The theoretical false-positive rate for the current keys, or 1 if the filter has not been built.
+    /// The theoretical false-positive rate for the current keys, or 1 if the filter has not been built. A part of a
+    /// filter that has lost its data counts with a rate of 1.
     pub expected_rate: f64,
     /// The number of keys with a pending database write: keys that were [announced](Membership::announce) but not
     /// yet [settled](Announced::settle). This includes writes whose outcome is unknown.
@@ -341,30 +344,3 @@ impl Announced {
 }
 
 backends::impl_debug!(Announced {});
-
-/// Iterates over all keys of a database in batches.
-pub trait Scan: Send {
-    /// Appends the hashes of the next keys to `hashes`. Returns `false` if there are no more keys after
-    /// these.
-    ///
-    /// # Errors
-    ///
-    /// Returns any database error, which makes the rebuild fail.
-    fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>>;
-}
-
-/// Lets you rebuild a filter from key hashes that you have already read from the database. This is safe only if no
-/// row has been written since you read them.
-impl Scan for std::vec::IntoIter<u64> {
-    fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>> {
-        const BATCH_LEN: usize = 65_536;
-
-        Box::pin(async move {
-            // There is nothing to wait for, so yield to other tasks of the runtime.
-            tokio::task::yield_now().await;
-            let len_before = hashes.len();
-            hashes.extend(self.by_ref().take(BATCH_LEN));
-            Ok(hashes.len() > len_before)
-        })
-    }
-}

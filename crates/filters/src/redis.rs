@@ -1,7 +1,8 @@
 //! A filter on Redis or Valkey that all processes share. Requires the `redis` feature.
 //!
 //! The filter is a blocked Bloom filter, divided into segments. On a cluster, each segment is stored in one hash
-//! slot. Checking a key takes one `GETRANGE` of 64 bytes. Adding keys takes one script for each segment, from
+//! slot. Checking a key takes one `GETRANGE` of 64 bytes. Without an [`Ack`], a check that rules out keys takes a
+//! second round trip, to confirm that the server has lost none. Adding keys takes one script for each segment, from
 //! `src/redis/lua`.
 //!
 //! The bits of a segment are one string on the server, its *table*. The *head* of a segment is a small record
@@ -11,7 +12,7 @@
 //!
 //! | | |
 //! |---|---|
-//! | keys of a segment | `{prefix:0}:head` names its tables. `{prefix:0}:e1:…` holds the bits in use. `{prefix:0}:b2:…` holds the bits that a rebuild creates, and `{prefix:0}:filled` records which pieces of them were sent. `{prefix:0}:recent:0` and `:1` hold the recently announced keys |
+//! | keys of a segment | `{prefix:0}:head` names its tables. `{prefix:0}:e1:…` holds the bits in use, and `{prefix:0}:origin` says where they were built. `{prefix:0}:b2:…` holds the bits that a rebuild creates, and `{prefix:0}:filled` records which pieces of them were sent. `{prefix:0}:recent:0` and `:1` hold the recently announced keys |
 //! | rebuild | While it runs, announcements set their bits in both the old and the new table. The swap is atomic for each segment, so a segment always answers from a complete table |
 //! | notification of other processes | A process detects a rebuild when it reads a table that no longer exists, or when it announces keys: an announcement with an outdated head changes nothing. Table names are never reused |
 //! | failed or dropped rebuild | The old tables remain in use. If a server fails during the swap, some segments already use their new tables, which are complete as well |
@@ -22,7 +23,14 @@
 //! # Data loss on servers
 //!
 //! A server that restarts empty, or has lost or evicted keys, answers `Maybe`. A server that comes back with
-//! outdated data is more dangerous, because it reports the keys that were announced since as absent.
+//! outdated data lacks the keys that were announced since. So a segment also answers `Maybe` until the next rebuild
+//! once its server has another replication id: after a restart, a failover or the move of its slot, and when the
+//! server begins or ceases to have replicas (which includes `redis-cli --rdb`). The same holds for a filter that
+//! 0.1.12 or an earlier release has built. [`State::expected_rate`] counts such segments with a rate of 1.
+//!
+//! After a crash, let running writes finish before you rebuild, because the server may have forgotten their keys.
+//!
+//! A handle with an [`Ack`] keeps using the filter in all these cases, and relies on the acknowledgements:
 //!
 //! - A promoted replica may be missing its primary's last writes. With [`Ack::Replicas`], an announcement succeeds
 //!   only once replicas have it, so it is lost only if a replica that did not acknowledge it is promoted.
@@ -64,7 +72,7 @@ use backends::{
 };
 
 use self::{
-    head::{BLOCK_BYTES, CachedHead, FilterSettings, Head, NamedTable, SegmentKeys},
+    head::{BLOCK_BYTES, CachedHead, FilterSettings, Head, NamedTable, SegmentKeys, Table},
     script::Scripts,
     stats::{Counters, increment},
 };
@@ -76,6 +84,7 @@ use crate::{
 mod announce;
 mod builder;
 mod head;
+mod origin;
 mod rebuild;
 mod script;
 mod state;
@@ -97,11 +106,11 @@ pub use stats::HostedStats;
 /// use filters::{Answer, KeyHasher as _, Membership as _, Plan, Xxh3, redis::HostedBloom};
 ///
 /// let config = backends::Config::parse("redis://127.0.0.1:6379")?;
-/// let filter = HostedBloom::builder().prefix("users").build(backends::Redis::connect(&config).await?)?;
+/// let filter = HostedBloom::new(backends::Redis::connect(&config).await?, "users")?;
 /// let ann = Xxh3::default().hash(b"ann");
 /// assert_eq!(filter.check(&[ann]).await?, [Answer::Maybe], "nothing is known yet");
-/// let rows: Vec<u64> = Vec::new();
-/// filter.rebuild(Plan::for_rate(1_000_000, 0.01)?, &mut rows.into_iter()).await?;
+/// let mut empty_table = filters::scan(async || Ok(Vec::new()));
+/// filter.rebuild(Plan::for_rate(1_000_000, 0.01)?, &mut empty_table).await?;
 /// assert_eq!(filter.check(&[ann]).await?, [Answer::Absent]);
 /// filter.announce(&[ann]).await?.settle();
 /// assert_eq!(filter.check(&[ann]).await?, [Answer::Maybe]);
@@ -166,17 +175,17 @@ struct UncheckedHash {
 }
 
 impl HostedBloom {
-    /// Creates a filter on `redis` with the default settings of [`builder`](Self::builder).
+    /// Creates the filter called `prefix` on `redis`, with the default settings of [`builder`](Self::builder).
+    /// Handles with the same prefix share one filter, so give the filter of each table its own.
     ///
     /// # Errors
     ///
-    /// This never fails with the default settings. See [`HostedBuilder::build`] for the errors of other
-    /// settings.
-    pub fn new(redis: Redis) -> Result<Self> {
-        Self::builder().build(redis)
+    /// [`Config`](ErrorKind::Config) if `prefix` contains braces.
+    pub fn new(redis: Redis, prefix: impl Into<String>) -> Result<Self> {
+        Self::builder().prefix(prefix).build(redis)
     }
 
-    /// Returns a builder. By default, Redis keys have a prefix such as `{filter:0}:`, there are 64 segments, and
+    /// Returns a builder, which needs a [`prefix`](HostedBuilder::prefix). By default, there are 64 segments, and
     /// hashes come from [`Xxh3`](crate::Xxh3) without a seed.
     #[must_use]
     pub fn builder() -> HostedBuilder {
@@ -229,7 +238,8 @@ impl HostedBloom {
                 .arg(&keys.head)
                 .arg(&keys.recent)
                 .arg(&keys.scratch)
-                .arg(&keys.filled);
+                .arg(&keys.filled)
+                .arg(&keys.origin);
 
             // The lock for rebuilds is one key for the whole filter, which lies in segment 0.
             if segment == 0 {
@@ -401,18 +411,19 @@ impl HostedBloom {
         let replies = connection.send("check", &batch.commands).await;
 
         let mut retry = Vec::new();
-        let mut absent_count = 0;
+        let mut ruled_out = Vec::new();
         for (request, reply) in batch.requests.into_iter().zip(replies) {
             match (request, reply?.into_value()) {
                 (Request::Block { index, bits, head }, Value::BulkString(bytes)) => {
-                    if let Some(found) = has_bits(&bytes, &bits) {
-                        answers[index] = Answer::from_found(found);
-                        absent_count += usize::from(!found);
-                    } else {
-                        // The table is gone. The next attempt reads the head again.
-                        head.is_lost.store(true, Relaxed);
-                        increment(&self.counters.missing, 1);
-                        retry.push(index);
+                    match has_bits(&bytes, &bits) {
+                        Some(true) => {}
+                        Some(false) => ruled_out.push((index, head)),
+                        None => {
+                            // The table is gone. The next attempt reads the head again.
+                            head.is_lost.store(true, Relaxed);
+                            increment(&self.counters.missing, 1);
+                            retry.push(index);
+                        }
                     }
                 }
                 (Request::Head { segment }, Value::BulkString(bytes)) => {
@@ -422,7 +433,8 @@ impl HostedBloom {
                 _ => return Err(self.unexpected_reply("check")),
             }
         }
-        increment(&self.counters.absent, absent_count);
+
+        retry.extend(self.confirm_absent(hashes, ruled_out, answers).await?);
 
         // The heads were just read. A hash whose segment now has a table is checked in the next attempt. The
         // others stay `Maybe`.
@@ -436,6 +448,42 @@ impl HostedBloom {
             }
         }
 
+        Ok(retry)
+    }
+
+    /// Answers `Absent` for those of the hashes that were `ruled_out` whose tables have lost no keys. Each is given
+    /// by its index, with the head of its table. Returns the indices that must be checked again.
+    async fn confirm_absent(
+        &self,
+        hashes: &[u64],
+        ruled_out: Vec<(usize, Arc<CachedHead>)>,
+        answers: &mut [Answer],
+    ) -> Result<Vec<usize>> {
+        // One attempt reads all blocks of a segment from the same table.
+        let mut tables: Vec<(u16, Table)> = ruled_out
+            .iter()
+            .filter_map(|(index, head)| Some((self.segment_of(hashes[*index]), head.head.serving?)))
+            .collect();
+        tables.sort_unstable_by_key(|(segment, _)| *segment);
+        tables.dedup();
+        let confirmed = self.confirm_tables(&tables).await?;
+
+        let mut retry = Vec::new();
+        let mut absent_count = 0;
+        for (index, head) in ruled_out {
+            let position =
+                tables.binary_search_by_key(&self.segment_of(hashes[index]), |(segment, _)| *segment);
+            if position.is_ok_and(|position| confirmed[position]) {
+                answers[index] = Answer::Absent;
+                absent_count += 1;
+            } else {
+                // A rebuild may just have replaced the table. The next attempt reads the head again.
+                head.is_lost.store(true, Relaxed);
+                retry.push(index);
+            }
+        }
+
+        increment(&self.counters.absent, absent_count);
         Ok(retry)
     }
 

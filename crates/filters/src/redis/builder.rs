@@ -27,7 +27,7 @@ const MIN_LEASE_MS: u32 = 10;
 /// Builds a [`HostedBloom`] filter.
 #[derive(Clone, Debug)]
 pub struct HostedBuilder {
-    prefix: String,
+    prefix: Option<String>,
     segments: u16,
     hasher: Option<u64>,
     in_doubt: Duration,
@@ -41,7 +41,7 @@ pub struct HostedBuilder {
 impl HostedBuilder {
     pub(super) fn new() -> Self {
         Self {
-            prefix: "filter".to_owned(),
+            prefix: None,
             segments: 64,
             hasher: None,
             in_doubt: Duration::from_secs(60),
@@ -53,12 +53,12 @@ impl HostedBuilder {
         }
     }
 
-    /// Sets the prefix of the filter's Redis keys, which have names such as `{prefix:0}:head`. The default is
-    /// `filter`. Filters on the same servers need different prefixes.
+    /// Sets the prefix of the filter's Redis keys, which have names such as `{prefix:0}:head`. This is required.
+    /// Handles with the same prefix share one filter, so give the filter of each table its own.
     #[must_use]
     pub fn prefix(self, prefix: impl Into<String>) -> Self {
         Self {
-            prefix: prefix.into(),
+            prefix: Some(prefix.into()),
             ..self
         }
     }
@@ -121,6 +121,10 @@ impl HostedBuilder {
 
     /// Sets whether [`announce`](crate::Membership::announce) waits for replicas or disks to acknowledge the keys
     /// that it adds. See [`Ack`].
+    ///
+    /// By default it does not wait, and a server that restarts or is replaced makes the filter answer `Maybe` until
+    /// the next rebuild. A handle that waits goes on using the filter, so choose an `Ack` that covers every way in
+    /// which your servers can [lose data](super#data-loss-on-servers), and give it to all writers.
     #[must_use]
     pub fn ack(self, ack: Ack) -> Self {
         Self { ack, ..self }
@@ -183,15 +187,21 @@ impl HostedBuilder {
     /// [`Unsupported`](ErrorKind::Unsupported) if you set [`Ack::Fsync`] without
     /// [`trust_fsync`](Self::trust_fsync). Use [`build_with_fsync`](Self::build_with_fsync) in that case.
     ///
-    /// [`Config`](ErrorKind::Config) if the prefix contains braces, the number of segments is not between 1 and
-    /// 4096, or a duration or limit is out of range.
+    /// [`Config`](ErrorKind::Config) if the prefix is missing or contains braces, the number of segments is not
+    /// between 1 and 4096, or a duration or limit is out of range.
     pub fn build(self, redis: Redis) -> Result<HostedBloom> {
         let invalid = |message: &str| Err(Error::new(ErrorKind::Config, redis.backend(), "build", message));
         if matches!(self.ack, Ack::Fsync { .. }) && !self.is_fsync_trusted {
             return Err(fsync_unverified(redis.backend()));
         }
 
-        if self.prefix.contains(['{', '}']) {
+        let Some(prefix) = &self.prefix else {
+            return invalid(
+                "a hosted filter needs its own prefix: set HostedBuilder::prefix (up to 0.1.12, the default was \"filter\")",
+            );
+        };
+
+        if prefix.contains(['{', '}']) {
             return invalid(
                 "the prefix must not contain braces, because they would put all segments into one cluster slot",
             );
@@ -220,7 +230,7 @@ impl HostedBuilder {
         };
 
         let segment_keys: Box<[_]> = (0..self.segments)
-            .map(|segment| SegmentKeys::new(&self.prefix, segment))
+            .map(|segment| SegmentKeys::new(prefix, segment))
             .collect();
 
         let window_bytes = self.max_window_bytes();
@@ -231,7 +241,7 @@ impl HostedBuilder {
             heads: ArcSwap::new(Arc::new(vec![None; segment_keys.len()])),
             scripts: Scripts::new(),
             // A random number, which identifies this handle in the lock for rebuilds.
-            id: RandomState::new().hash_one(&self.prefix),
+            id: RandomState::new().hash_one(prefix),
             is_rebuilding: AtomicBool::new(false),
             counters: Counters::default(),
             is_hasher_configured: self.hasher.is_some(),

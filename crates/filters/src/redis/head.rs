@@ -249,6 +249,8 @@ pub(super) struct SegmentKeys {
     pub(super) scratch: [String; 2],
     /// A bitmap with a bit for each piece (range of bytes) of the new table that a rebuild has sent.
     pub(super) filled: String,
+    /// Where the table in use was built. See [`super::origin`].
+    pub(super) origin: String,
 }
 
 impl SegmentKeys {
@@ -261,6 +263,7 @@ impl SegmentKeys {
             recent: [name("recent:0"), name("recent:1")],
             scratch: [name("scratch:0"), name("scratch:1")],
             filled: name("filled"),
+            origin: name("origin"),
             key_prefix,
         }
     }
@@ -305,7 +308,7 @@ pub(super) struct CachedHead {
     pub(super) bytes: Vec<u8>,
     pub(super) serving: Option<NamedTable>,
     pub(super) building: Option<NamedTable>,
-    /// Whether the table in use was found to be missing.
+    /// Whether the table in use was found to be missing, or may have lost keys.
     pub(super) is_lost: AtomicBool,
 }
 
@@ -331,7 +334,7 @@ impl CachedHead {
         self.serving.iter().chain(&self.building)
     }
 
-    /// Returns the serving table, unless it was found to be missing.
+    /// Returns the serving table, unless it is lost.
     pub(super) fn usable_table(&self) -> Option<&NamedTable> {
         if self.is_lost.load(Relaxed) {
             return None;

@@ -9,7 +9,7 @@
 //!    that were announced recently are carried over, because the scan may miss their rows.
 //! 3. Scan the database, and set the bits of its keys in the memory of this process.
 //! 4. Send these bits in *pieces* of up to 64 KiB, which the server merges into the new tables.
-//! 5. *Swap* the tables of each segment.
+//! 5. *Swap* the tables of each segment, and store their [origins](super::origin).
 //!
 //! The scripts in `lua/` document the order of their arguments.
 
@@ -36,6 +36,7 @@ use tokio::{
 use super::{
     HostedBloom,
     head::{CachedHead, Head, Table},
+    origin::Origin,
     script::{Script, eval_command},
 };
 use crate::{Plan, Rebuilt, Scan, blocked::rule, format};
@@ -127,6 +128,11 @@ impl HostedBloom {
         lock: &mut Lock<'_>,
     ) -> Result<Rebuilt> {
         let (heads, carried) = self.open_tables(bits, lock).await?;
+
+        // These are read before the scan, which makes up for all that the servers have lost until now.
+        let segments: Vec<u16> = (0..self.settings.segments).collect();
+        let origins = lock.renew_during(self.read_origins(&segments)).await??;
+        self.require_histories(OP, &origins)?;
         let scanned = self.scan_into(bits, scan, lock).await?;
 
         let pieces: Vec<_> = (0..self.settings.segments)
@@ -138,7 +144,13 @@ impl HostedBloom {
         }
 
         lock.renew_if_due().await?;
-        self.swap_tables(bits, &heads, lock).await?;
+        self.swap_tables(bits, &heads, &origins, lock).await?;
+
+        // A server may have been replaced during the rebuild, and its tables are then of no use.
+        let tables: Vec<_> = segments.iter().map(|segment| (*segment, bits.table)).collect();
+        if self.confirm_tables(&tables).await?.contains(&false) {
+            return Err(self.data_lost());
+        }
         Ok(Rebuilt::new(bits.table.epoch, scanned, carried))
     }
 
@@ -313,6 +325,7 @@ impl HostedBloom {
         &self,
         bits: &SegmentBits,
         heads: &[Arc<CachedHead>],
+        origins: &[Origin],
         lock: &mut Lock<'_>,
     ) -> Result<()> {
         let table = bits.table;
@@ -333,13 +346,14 @@ impl HostedBloom {
                 .arg(keys.building(&table))
                 .arg(keys.serving(&table));
 
-            command.arg(&keys.filled);
+            command.arg(&keys.filled).arg(&keys.origin);
             command
                 .arg(&cached.bytes[..])
                 .arg(swapped_head(segment).encode())
                 .arg(table.bytes());
             // The script compares this with the number of pieces that have arrived.
             command.arg(bits.pieces(segment as u16).count());
+            command.arg(origins[segment].encode_for(&table));
         };
 
         let results = lock.run_script(Script::Swap, heads.len(), add_arguments).await?;
@@ -378,14 +392,14 @@ impl HostedBloom {
         match reply {
             Value::Int(DONE) => Ok(()),
             Value::Int(HEAD_CHANGED) => Err(self.taken_over()),
-            Value::Int(_) => {
-                let message =
-                    "the rebuild failed, because a server has lost the partly built filter; retry it";
-                let error = Error::new(ErrorKind::Unavailable, self.redis.backend(), OP, message);
-                Err(error.with_retry(Retry::Safe))
-            }
+            Value::Int(_) => Err(self.data_lost()),
             _ => Err(self.unexpected_reply(OP)),
         }
+    }
+
+    fn data_lost(&self) -> Error {
+        let message = "the rebuild failed, because a server may have lost some of the new filter; retry it";
+        Error::new(ErrorKind::Unavailable, self.redis.backend(), OP, message).with_retry(Retry::Safe)
     }
 
     fn taken_over(&self) -> Error {

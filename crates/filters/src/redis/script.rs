@@ -25,10 +25,12 @@ pub(super) enum Script {
     Lock,
     /// Releases that lock.
     Unlock,
+    /// Reads where a table was built, and where it is now.
+    Origin,
 }
 
 impl Script {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Announce,
         Self::Open,
         Self::Fill,
@@ -36,6 +38,7 @@ impl Script {
         Self::Abandon,
         Self::Lock,
         Self::Unlock,
+        Self::Origin,
     ];
 
     const fn text(self) -> &'static str {
@@ -47,16 +50,17 @@ impl Script {
             Self::Abandon => include_str!("lua/abandon.lua"),
             Self::Lock => include_str!("lua/lock.lua"),
             Self::Unlock => include_str!("lua/unlock.lua"),
+            Self::Origin => include_str!("lua/origin.lua"),
         }
     }
 
     /// Returns how many of the arguments of a call are Redis keys.
     const fn key_count(self) -> usize {
         match self {
-            Self::Open => 6,
-            Self::Announce | Self::Fill | Self::Swap => 5,
+            Self::Open | Self::Swap => 6,
+            Self::Announce | Self::Fill => 5,
             Self::Abandon => 3,
-            Self::Lock | Self::Unlock => 1,
+            Self::Lock | Self::Unlock | Self::Origin => 1,
         }
     }
 
@@ -64,6 +68,7 @@ impl Script {
     const fn op(self) -> &'static str {
         match self {
             Self::Announce => "announce",
+            Self::Origin => "check",
             _ => "rebuild",
         }
     }

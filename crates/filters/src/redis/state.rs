@@ -33,7 +33,7 @@ struct SegmentCounts {
 /// The result of one attempt to read the state.
 struct StateAttempt {
     state: State,
-    /// Whether a head names a table that is gone or truncated.
+    /// Whether a head names a table that is gone, is truncated, or may have lost keys.
     has_missing_table: bool,
 }
 
@@ -53,11 +53,11 @@ impl HostedBloom {
         state.rebuilding = self.refresh_heads("state").await?;
 
         let heads = self.heads.load_full();
-        let tables: Vec<Option<&NamedTable>> =
+        let mut tables: Vec<Option<&NamedTable>> =
             heads.iter().map(|head| head.as_ref()?.serving.as_ref()).collect();
+        let mut has_missing_table = self.remove_unconfirmed(&mut tables).await?;
         let counts = self.read_counts(&tables).await?;
 
-        let mut has_missing_table = false;
         let mut estimated_keys = 0.0;
         let mut rate_sum = 0.0;
         for (counts, table) in counts.iter().zip(tables) {
@@ -95,6 +95,22 @@ impl HostedBloom {
             state,
             has_missing_table,
         })
+    }
+
+    /// Removes those of the segments' `tables` that may have lost keys. Returns whether there were any.
+    async fn remove_unconfirmed(&self, tables: &mut [Option<&NamedTable>]) -> Result<bool> {
+        let existing: Vec<(u16, Table)> = (0..)
+            .zip(&*tables)
+            .filter_map(|(segment, named)| Some((segment, (*named)?.table)))
+            .collect();
+
+        let confirmed = self.confirm_tables(&existing).await?;
+        for ((segment, _), is_confirmed) in existing.iter().zip(&confirmed) {
+            if !is_confirmed {
+                tables[usize::from(*segment)] = None;
+            }
+        }
+        Ok(confirmed.contains(&false))
     }
 
     /// Reads the counts of all segments. `tables` has the serving table of each.

@@ -35,7 +35,7 @@ counters! {
     /// Checked keys for which the answer was `Absent`.
     absent,
     /// Checked keys for which the answer was `Maybe` only because their part of the filter could not be read, for
-    /// example before the first rebuild.
+    /// example before the first rebuild, or after a restart of its server.
     unknown,
     /// Reads that found a segment's bit table missing, because a rebuild had replaced it or the server had lost it.
     missing,

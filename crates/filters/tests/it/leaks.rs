@@ -20,7 +20,7 @@ async fn writes_that_were_settled_or_are_no_longer_in_doubt() {
         let builder = Local::builder().kind(kind).clock(clock.clone());
         let filter = builder.in_doubt(IN_DOUBT).build().unwrap();
         filter
-            .rebuild(plan(100), &mut hashes(0..100).into_iter())
+            .rebuild(plan(100), &mut filters::scan(async || Ok(hashes(0..100))))
             .await
             .unwrap();
 

@@ -46,13 +46,13 @@ async fn nothing_is_known_before_the_first_rebuild() {
 }
 
 /// Records at each call how often other tasks have run.
-struct Watched {
-    scan: std::vec::IntoIter<u64>,
+struct Watched<S> {
+    scan: S,
     turns: Arc<AtomicU64>,
     seen: Vec<u64>,
 }
 
-impl Scan for Watched {
+impl<S: Scan> Scan for Watched<S> {
     fn next<'a>(&'a mut self, hashes: &'a mut Vec<u64>) -> BoxFuture<'a, Result<bool>> {
         self.seen.push(self.turns.load(Ordering::SeqCst));
         Scan::next(&mut self.scan, hashes)
@@ -72,7 +72,7 @@ async fn others_get_their_turn_while_keys_at_hand_are_read() {
     });
 
     let mut scan = Watched {
-        scan: hashes(0..200_000).into_iter(),
+        scan: filters::scan(async || Ok(hashes(0..200_000))),
         turns,
         seen: Vec::new(),
     };
@@ -107,7 +107,7 @@ async fn a_rebuild_takes_in_what_the_scan_gives_and_writes_under_way() {
         filter.announce(&[hash(1_002)]).await.unwrap().settle();
 
         let rebuilt = filter
-            .rebuild(plan(1_000), &mut hashes(0..1_000).into_iter())
+            .rebuild(plan(1_000), &mut filters::scan(async || Ok(hashes(0..1_000))))
             .await
             .unwrap();
 
@@ -129,7 +129,7 @@ async fn a_rebuild_takes_in_what_the_scan_gives_and_writes_under_way() {
         // The time in doubt is over, so deleted rows are dropped.
         clock.advance(Duration::from_secs(61));
         let rebuilt = filter
-            .rebuild(plan(1_000), &mut hashes(0..500).into_iter())
+            .rebuild(plan(1_000), &mut filters::scan(async || Ok(hashes(0..500))))
             .await
             .unwrap();
 
@@ -146,7 +146,7 @@ async fn a_filter_says_when_it_has_more_keys_than_planned() {
     for kind in KINDS {
         let filter = Local::builder().kind(kind).build().unwrap();
         filter
-            .rebuild(plan(1_000), &mut hashes(0..900).into_iter())
+            .rebuild(plan(1_000), &mut filters::scan(async || Ok(hashes(0..900))))
             .await
             .unwrap();
         assert!(!filter.state().await.unwrap().is_overloaded(), "{kind}");
@@ -204,7 +204,7 @@ async fn a_rebuild_that_fails_leaves_the_old_filter() {
         .unwrap();
 
         filter
-            .rebuild(plan(1_000), &mut hashes(0..1_000).into_iter())
+            .rebuild(plan(1_000), &mut filters::scan(async || Ok(hashes(0..1_000))))
             .await
             .unwrap();
         assert_eq!(
@@ -220,7 +220,7 @@ async fn a_rebuild_that_fails_leaves_the_old_filter() {
         assert_eq!(filter.answer(hash(6_000)), Maybe);
 
         let rebuilt = filter
-            .rebuild(plan(1_000), &mut hashes(0..1_000).into_iter())
+            .rebuild(plan(1_000), &mut filters::scan(async || Ok(hashes(0..1_000))))
             .await
             .unwrap();
         assert_eq!(rebuilt.epoch, 2);
@@ -235,7 +235,9 @@ async fn after_close_calls_say_so() {
     assert_eq!(filter.check(&[1]).await.unwrap_err().kind(), ErrorKind::Closed);
     assert_eq!(filter.announce(&[1]).await.unwrap_err().kind(), ErrorKind::Closed);
 
-    let rebuilt = filter.rebuild(plan(10), &mut hashes(0..1).into_iter()).await;
+    let rebuilt = filter
+        .rebuild(plan(10), &mut filters::scan(async || Ok(hashes(0..1))))
+        .await;
     assert_eq!(rebuilt.unwrap_err().kind(), ErrorKind::Closed);
 }
 
@@ -276,7 +278,7 @@ async fn stored(kind: Kind, close: bool) -> Scratch {
         .expect("a filter");
 
     filter
-        .rebuild(plan(1_000), &mut hashes(0..1_000).into_iter())
+        .rebuild(plan(1_000), &mut filters::scan(async || Ok(hashes(0..1_000))))
         .await
         .expect("a rebuild");
 
@@ -321,7 +323,7 @@ async fn a_filter_outlives_its_process() {
 
         // The writes that the last process announced may still be in progress.
         let rebuilt = filter
-            .rebuild(plan(1_000), &mut hashes(0..1_000).into_iter())
+            .rebuild(plan(1_000), &mut filters::scan(async || Ok(hashes(0..1_000))))
             .await
             .unwrap();
         assert_eq!((rebuilt.epoch, rebuilt.carried), (2, 10));
@@ -350,7 +352,7 @@ async fn late_keys_are_found_whatever_room_the_next_process_has_for_them() {
 
             let filter = life(before);
             filter
-                .rebuild(plan(10), &mut hashes(0..1_000).into_iter())
+                .rebuild(plan(10), &mut filters::scan(async || Ok(hashes(0..1_000))))
                 .await
                 .unwrap();
 
@@ -374,7 +376,7 @@ async fn rows_that_are_written_again_take_no_room_of_late_keys() {
     for kind in KINDS {
         let filter = Local::builder().kind(kind).build().unwrap();
         filter
-            .rebuild(plan(1_000), &mut hashes(0..1_000).into_iter())
+            .rebuild(plan(1_000), &mut filters::scan(async || Ok(hashes(0..1_000))))
             .await
             .unwrap();
         filter.announce(&hashes(0..1_000)).await.unwrap().settle();
@@ -398,7 +400,7 @@ async fn a_write_that_the_last_process_left_is_carried_over_though_its_key_was_k
 
         let filter = build();
         filter
-            .rebuild(plan(1_000), &mut hashes(0..1_000).into_iter())
+            .rebuild(plan(1_000), &mut filters::scan(async || Ok(hashes(0..1_000))))
             .await
             .unwrap();
 
@@ -407,7 +409,7 @@ async fn a_write_that_the_last_process_left_is_carried_over_though_its_key_was_k
         drop((filter, announced));
         let filter = build();
         filter
-            .rebuild(plan(1_000), &mut hashes(8..1_000).into_iter())
+            .rebuild(plan(1_000), &mut filters::scan(async || Ok(hashes(8..1_000))))
             .await
             .unwrap();
 
@@ -432,7 +434,7 @@ async fn what_the_last_process_announced_leaves_room_for_the_next() {
 
     let filter = build();
     filter
-        .rebuild(plan(1_000), &mut hashes(0..10).into_iter())
+        .rebuild(plan(1_000), &mut filters::scan(async || Ok(hashes(0..10))))
         .await
         .unwrap();
 
@@ -461,7 +463,7 @@ async fn a_loss_of_power_takes_no_key_that_a_rebuild_carried_over() {
         let filter = build();
         drop(filter.announce(&[hash(5_000)]).await.unwrap());
         filter
-            .rebuild(plan(1_000), &mut hashes(0..1_000).into_iter())
+            .rebuild(plan(1_000), &mut filters::scan(async || Ok(hashes(0..1_000))))
             .await
             .unwrap();
         drop(filter);
@@ -518,7 +520,7 @@ async fn believes_nothing(kind: Kind, scratch: &Scratch, name: &str) {
 
     // A rebuild makes the filter usable again.
     filter
-        .rebuild(plan(1_000), &mut hashes(0..1_000).into_iter())
+        .rebuild(plan(1_000), &mut filters::scan(async || Ok(hashes(0..1_000))))
         .await
         .expect("a rebuild");
     assert_eq!(filter.answer(hash(5_000)), Absent);
@@ -531,7 +533,7 @@ async fn the_expected_rate_holds_after_late_keys() {
         let filter = Local::builder().kind(kind).late_keys(1_000).build().unwrap();
         let plan = Plan::for_bits(20_000, 5.0).unwrap();
         filter
-            .rebuild(plan, &mut hashes(0..20_000).into_iter())
+            .rebuild(plan, &mut filters::scan(async || Ok(hashes(0..20_000))))
             .await
             .unwrap();
         filter.announce(&hashes(20_000..23_000)).await.unwrap().settle();

@@ -10,5 +10,6 @@ mod local;
 mod merge;
 mod rates;
 mod ribbon;
+mod scan;
 mod services;
 mod textbook;

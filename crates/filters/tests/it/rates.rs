@@ -76,16 +76,14 @@ fn a_bloom_filter_that_has_its_rate_keeps_the_size_of_its_plan() {
 #[tokio::test]
 async fn a_rebuild_for_a_rate_that_the_kind_lacks_is_refused_before_its_scan() {
     let filter = Local::builder().kind(Kind::Fuse8).build().unwrap();
-    let mut scan = vec![hash(1)].into_iter();
+    let mut scan = filters::scan(async || Ok(vec![hash(1)]));
 
     let error = filter
         .rebuild(Plan::for_rate(100, 1e-3).unwrap(), &mut scan)
         .await
         .unwrap_err();
 
-    assert_eq!((error.kind(), scan.len()), (ErrorKind::Invalid, 1), "{error}");
-    filter
-        .rebuild(Plan::for_rate(100, 1e-2).unwrap(), &mut scan)
-        .await
-        .unwrap();
+    assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
+    let rebuilt = filter.rebuild(Plan::for_rate(100, 1e-2).unwrap(), &mut scan);
+    assert_eq!(rebuilt.await.unwrap().scanned, 1);
 }

@@ -30,7 +30,7 @@ async fn a_filter_that_is_chosen_at_run_time_serves_requests() {
     let rebuilt = Arc::clone(&filter);
     let rebuild = async move {
         let plan = Plan::for_rate(1_000, 0.01).unwrap();
-        Membership::rebuild(&rebuilt, plan, &mut Vec::new().into_iter())
+        Membership::rebuild(&rebuilt, plan, &mut filters::scan(async || Ok(Vec::new())))
             .await
             .map(|_| ())
     };

@@ -25,6 +25,9 @@ pub(crate) fn trials() -> Trials {
         |test, program| testkit::block_on_cores(test(program))?;
         faults::a_server_that_starts_empty_knows_nothing,
         faults::a_server_that_remembers_denies_as_before,
+        faults::a_server_that_restarts_from_a_snapshot_hides_no_row,
+        faults::a_crash_during_a_rebuild_hides_no_row,
+        faults::a_promoted_replica_that_lagged_hides_no_row,
         faults::a_flushed_script_is_not_noticed,
         faults::a_frozen_replica_acknowledges_nothing,
         faults::a_user_with_the_rights_of_a_filter_needs_no_others,
@@ -38,6 +41,7 @@ pub(crate) fn trials() -> Trials {
         #[cfg(feature = "redis")]
         |test, url| testkit::block_on_cores(handles::on_new_filter(url, test))?;
         handles::a_segment_without_a_head_is_unknown_alone,
+        handles::a_table_that_an_earlier_release_has_built_rules_out_nothing,
         handles::a_table_that_is_lost_stays_lost,
         handles::a_table_lost_while_it_is_built_is_not_served,
         handles::a_rebuild_that_died_is_taken_over,

@@ -52,6 +52,7 @@ pub(crate) async fn a_slot_moves_and_no_key_is_lost(program: &str) -> Result<(),
     let handle = || async {
         Ok::<_, Failed>(Arc::new(
             HostedBloom::builder()
+                .prefix("filter")
                 .segments(8)
                 .build(connect(&cluster.url()).await?)?,
         ))
@@ -97,6 +98,8 @@ pub(crate) async fn a_slot_moves_and_no_key_is_lost(program: &str) -> Result<(),
         assert_eq!(found(&filter, &known).await?, known.len());
     }
 
+    // A segment that has moved to another server rules out keys again after a rebuild.
+    rebuild(&filter, 100_000, keys(1, 1_000)).await?;
     assert!(found(&filter, &keys(9, 1_000)).await? < 60);
     assert!(cluster.errors("MOVED")? > 0);
     Ok(())
@@ -127,7 +130,7 @@ pub(crate) async fn a_slot_between_two_masters_takes_announcements(program: &str
         .arg("no")
         .start()?;
     let redis = backends::Redis::connect(&backends::Config::parse(&cluster.url())?).await?;
-    let filter = HostedBloom::builder().segments(1).build(redis)?;
+    let filter = HostedBloom::builder().prefix("filter").segments(1).build(redis)?;
     rebuild(&filter, 10_000, keys(1, 1_000)).await?;
     filter.announce(&keys(2, 100)).await?.settle();
 
@@ -157,6 +160,7 @@ pub(crate) async fn a_rebuild_waits_for_a_slot_that_moves(program: &str) -> Resu
 
     let config = backends::Config::parse(&cluster.url())?.request_timeout(Duration::from_secs(2));
     let filter = HostedBloom::builder()
+        .prefix("filter")
         .segments(2)
         .build(backends::Redis::connect(&config).await?)?;
     rebuild(&filter, 10_000, keys(1, 1_000)).await?;
@@ -197,6 +201,7 @@ pub(crate) async fn a_replica_is_promoted_and_no_acknowledged_key_is_lost(
         .start()?;
 
     let builder = HostedBloom::builder()
+        .prefix("filter")
         .segments(8)
         .ack(Ack::Replicas(1))
         .ack_timeout(Duration::from_millis(500));
@@ -250,7 +255,7 @@ pub(crate) async fn a_replica_is_promoted_and_no_acknowledged_key_is_lost(
 
     assert!(found(&filter, &keys(9, 1_000)).await? < 60);
     filter
-        .rebuild(plan(1_000), &mut keys(1, 1_000).into_iter())
+        .rebuild(plan(1_000), &mut filters::scan(async || Ok(keys(1, 1_000))))
         .await
         .unwrap();
     assert_eq!(found(&filter, &keys(1, 1_000)).await?, 1_000);

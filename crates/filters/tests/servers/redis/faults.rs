@@ -18,7 +18,7 @@ use redis::cmd;
 use testkit::{Failed, RedisServer, Reply, eventually};
 use tokio::{sync::Notify, task::block_in_place};
 
-use super::handles::{LONG, connect, found, keys, rebuild};
+use super::handles::{LONG, connect, found, keys, plan, rebuild};
 
 pub(crate) async fn a_server_that_starts_empty_knows_nothing(program: &str) -> Result<(), Failed> {
     restarted(program, false).await
@@ -49,6 +49,7 @@ async fn restarted(program: &str, remembers: bool) -> Result<(), Failed> {
     };
 
     let builder = HostedBloom::builder()
+        .prefix("filter")
         .segments(8)
         .ack(ack)
         .ack_timeout(LONG)
@@ -90,12 +91,91 @@ async fn restarted(program: &str, remembers: bool) -> Result<(), Failed> {
     Ok(())
 }
 
+/// Starts a server that keeps only snapshots, as by default.
+fn with_snapshots(program: &str) -> std::io::Result<RedisServer> {
+    RedisServer::builder(program)
+        .arg("--appendonly")
+        .arg("no")
+        .start()
+}
+
+/// Kills the server, and waits until `filter` has reached it again.
+async fn crash(server: &mut RedisServer, filter: &HostedBloom) {
+    server.kill().unwrap();
+    server.restart().unwrap();
+    while filter.state().await.is_err() {}
+}
+
+pub(crate) async fn a_server_that_restarts_from_a_snapshot_hides_no_row(program: &str) -> Result<(), Failed> {
+    let mut server = with_snapshots(program)?;
+    let filter = HostedBloom::new(connect(&server.url()).await?, "users")?;
+    rebuild(&filter, 2_000, keys(1, 1_000)).await?;
+    server.command(&["SAVE"])?;
+    filter.announce(&keys(2, 1_000)).await?.settle();
+    assert!(found(&filter, &keys(9, 1_000)).await? < 60);
+
+    crash(&mut server, &filter).await;
+    assert_eq!(names(&server, "{users:0}:e*").len(), 1, "the old table is back");
+    let newcomer = HostedBloom::new(connect(&server.url()).await?, "users")?;
+
+    for filter in [&filter, &newcomer] {
+        assert_eq!(found(filter, &keys(2, 1_000)).await?, 1_000);
+        let state = filter.state().await?;
+        assert_eq!((state.epoch, state.expected_rate), (0, 1.0), "{state:?}");
+    }
+
+    rebuild(&newcomer, 2_000, [keys(1, 1_000), keys(2, 1_000)].concat()).await?;
+    assert_eq!(found(&filter, &keys(2, 1_000)).await?, 1_000);
+    assert!(found(&filter, &keys(9, 1_000)).await? < 60);
+    Ok(())
+}
+
+pub(crate) async fn a_crash_during_a_rebuild_hides_no_row(program: &str) -> Result<(), Failed> {
+    let mut server = with_snapshots(program)?;
+    let filter = HostedBloom::new(connect(&server.url()).await?, "users")?;
+
+    // The snapshot has the new tables, but not the keys of the rows that the scan misses.
+    let mut scan = filters::scan(async || {
+        server.command(&["SAVE"]).unwrap();
+        filter.announce(&keys(2, 1_000)).await?.settle();
+        crash(&mut server, &filter).await;
+        Ok(keys(1, 1_000))
+    });
+
+    let error = filter.rebuild(plan(2_000), &mut scan).await.unwrap_err();
+    assert_eq!(
+        (error.kind(), error.retry()),
+        (ErrorKind::Unavailable, Retry::Safe),
+        "{error}"
+    );
+    assert_eq!(found(&filter, &keys(2, 1_000)).await?, 1_000);
+    Ok(())
+}
+
+pub(crate) async fn a_promoted_replica_that_lagged_hides_no_row(program: &str) -> Result<(), Failed> {
+    let master = RedisServer::builder(program).start()?;
+    let replica = RedisServer::builder(program).replica_of(master.addr()).start()?;
+    let is_linked = || replica.role().is_ok_and(|role| role.is_linked);
+    block_in_place(|| eventually(LONG, "the replica is linked", is_linked));
+
+    let before = HostedBloom::new(connect(&master.url()).await?, "users")?;
+    let after = HostedBloom::new(connect(&replica.url()).await?, "users")?;
+    rebuild(&before, 2_000, keys(1, 1_000)).await?;
+    while after.state().await?.expected_rate > 0.01 {}
+
+    replica.command(&["REPLICAOF", "NO", "ONE"])?;
+    before.announce(&keys(2, 1_000)).await?.settle();
+    assert_eq!(found(&after, &keys(2, 1_000)).await?, 1_000);
+    Ok(())
+}
+
 pub(crate) async fn a_flushed_script_is_not_noticed(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let raw = connect(&server.url()).await?;
 
     for ack in [Ack::None, Ack::Replicas(0)] {
         let filter = HostedBloom::builder()
+            .prefix("filter")
             .ack(ack)
             .build(connect(&server.url()).await?)?;
 
@@ -124,7 +204,7 @@ pub(crate) async fn a_frozen_replica_acknowledges_nothing(program: &str) -> Resu
     let is_linked = || replica.role().is_ok_and(|role| role.is_linked);
     block_in_place(|| eventually(LONG, "the replica is linked", is_linked));
 
-    let builder = HostedBloom::builder().ack(Ack::Replicas(1));
+    let builder = HostedBloom::builder().prefix("filter").ack(Ack::Replicas(1));
     let patient = builder
         .clone()
         .ack_timeout(LONG)
@@ -132,7 +212,9 @@ pub(crate) async fn a_frozen_replica_acknowledges_nothing(program: &str) -> Resu
 
     rebuild(&patient, 10_000, keys(1, 100)).await?;
     patient.announce(&keys(2, 1_000)).await?.settle();
-    let there = HostedBloom::builder().build(connect(&replica.url()).await?)?;
+    let there = HostedBloom::builder()
+        .prefix("filter")
+        .build(connect(&replica.url()).await?)?;
 
     assert_eq!(
         found(&there, &keys(2, 1_000)).await?,
@@ -176,6 +258,7 @@ pub(crate) async fn rebuilds_that_fill_a_server_make_room_again(program: &str) -
     server.command(&["CONFIG", "SET", "maxmemory", "40mb"])?;
 
     let builder = HostedBloom::builder()
+        .prefix("filter")
         .segments(8)
         .lease(Duration::from_millis(300));
     let filter = builder.clone().build(connect(&server.url()).await?)?;
@@ -184,7 +267,7 @@ pub(crate) async fn rebuilds_that_fill_a_server_make_room_again(program: &str) -
     // This needs 8 MiB for each segment.
     let large = Plan::for_bits(64 << 20, 8.0)?;
     let error = filter
-        .rebuild(large, &mut Vec::new().into_iter())
+        .rebuild(large, &mut filters::scan(async || Ok(Vec::new())))
         .await
         .unwrap_err();
 
@@ -231,6 +314,7 @@ pub(crate) async fn a_segment_that_a_failover_takes_back_half_built_is_not_serve
         .arg("no")
         .start()?;
     let filter = HostedBloom::builder()
+        .prefix("filter")
         .segments(2)
         .build(connect(&server.url()).await?)?;
 
@@ -305,7 +389,7 @@ impl Scan for Stuck {
 pub(crate) async fn a_user_with_the_rights_of_a_filter_needs_no_others(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let rights = "on >secret ~{filter:* +ping +eval +evalsha +time +get +set +getrange +setrange +setbit +bitcount +bitfield +bitop \
-                  +append +strlen +exists +pttl +rename +del +unlink";
+                  +append +strlen +exists +pttl +rename +del +unlink +info";
     let words: Vec<_> = ["ACL", "SETUSER", "app"]
         .into_iter()
         .chain(rights.split_whitespace())
@@ -313,7 +397,10 @@ pub(crate) async fn a_user_with_the_rights_of_a_filter_needs_no_others(program: 
 
     server.command(&words)?;
     let url = format!("redis://app:secret@{}", server.addr());
-    let filter = HostedBloom::builder().segments(8).build(connect(&url).await?)?;
+    let filter = HostedBloom::builder()
+        .prefix("filter")
+        .segments(8)
+        .build(connect(&url).await?)?;
     filter.announce(&keys(1, 100)).await?.settle();
     rebuild(&filter, 10_000, keys(2, 10_000)).await?;
     rebuild(&filter, 10_000, keys(2, 10_000)).await?;
@@ -324,5 +411,14 @@ pub(crate) async fn a_user_with_the_rights_of_a_filter_needs_no_others(program: 
     }
 
     assert!(!filter.state().await?.rebuilding);
+
+    // Without this right, a restart would go unnoticed.
+    server.command(&["ACL", "SETUSER", "app", "-info"])?;
+    let checked = found(&filter, &keys(9, 100)).await.map(drop);
+    for error in [checked, rebuild(&filter, 100, keys(2, 100)).await].map(Result::unwrap_err) {
+        assert_eq!(error.kind(), ErrorKind::Config, "{error}");
+        assert!(error.to_string().contains("+info"), "{error}");
+    }
+
     Ok(filter.remove().await?)
 }

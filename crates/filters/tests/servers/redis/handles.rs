@@ -48,7 +48,10 @@ pub(crate) async fn found(filter: &HostedBloom, hashes: &[u64]) -> Result<usize>
 }
 
 pub(crate) async fn rebuild(filter: &HostedBloom, items: u64, scan: Vec<u64>) -> Result<()> {
-    filter.rebuild(plan(items), &mut scan.into_iter()).await.map(drop)
+    filter
+        .rebuild(plan(items), &mut filters::scan(async || Ok(scan)))
+        .await
+        .map(drop)
 }
 
 /// A filter with a unique prefix.
@@ -170,6 +173,25 @@ pub(crate) async fn a_segment_without_a_head_is_unknown_alone(own: &Own) -> Resu
     }
 
     Ok(())
+}
+
+/// A rebuild by 0.1.12 leaves the origin as it was: missing, or that of the table before.
+pub(crate) async fn a_table_that_an_earlier_release_has_built_rules_out_nothing(
+    own: &Own,
+) -> Result<(), Failed> {
+    let filter = own.with(|builder| builder.segments(1)).await?;
+    let origin = format!("{{{}:0}}:origin", own.prefix);
+    rebuild(&filter, 1_000, keys(1, 1_000)).await?;
+    let earlier: Vec<u8> = own.ask(cmd("GET").arg(&origin)).await?;
+
+    for undo in [cmd("SET").arg(&origin).arg(earlier), cmd("DEL").arg(&origin)] {
+        rebuild(&filter, 1_000, keys(1, 1_000)).await?;
+        assert!(found(&filter, &keys(9, 1_000)).await? < 60);
+
+        own.ask::<()>(undo).await?;
+        assert_eq!(found(&filter, &keys(9, 1_000)).await?, 1_000);
+    }
+    Ok(filter.remove().await?)
 }
 
 /// An announcement does not create a lost table again, because that would deny the earlier keys.
@@ -342,7 +364,8 @@ pub(crate) async fn a_rebuild_that_died_is_taken_over(own: &Own) -> Result<(), F
         let mut scan: Box<dyn Scan> = if steps % 2 == 0 {
             Box::new(Stuck::new(&keys(1, 1_000)))
         } else {
-            Box::new(written.clone().into_iter())
+            let rows = written.clone();
+            Box::new(filters::scan(async move || Ok(rows)))
         };
 
         // A process that dies drops nothing.
@@ -462,7 +485,9 @@ pub(crate) async fn keys_that_are_no_longer_in_doubt_are_not_carried_over(own: &
     filter.announce(&keys(1, 1_000)).await?.settle();
     while filter.state().await?.unsettled > 0 {}
 
-    let rebuilt = filter.rebuild(plan(1_000), &mut Vec::new().into_iter()).await?;
+    let rebuilt = filter
+        .rebuild(plan(1_000), &mut filters::scan(async || Ok(Vec::new())))
+        .await?;
     assert_eq!(rebuilt.carried, 0);
     assert_eq!(found(&filter, &keys(1, 1_000)).await?, 0);
     filter.remove().await?;
@@ -499,7 +524,9 @@ pub(crate) async fn keys_stay_in_doubt_for_all_of_their_time(own: &Own) -> Resul
     }
 
     filter.announce(&keys(2, 1_000)).await?.settle();
-    let rebuilt = filter.rebuild(plan(2_000), &mut Vec::new().into_iter()).await?;
+    let rebuilt = filter
+        .rebuild(plan(2_000), &mut filters::scan(async || Ok(Vec::new())))
+        .await?;
     assert_eq!(rebuilt.carried, 2_000);
 
     for kind in [1, 2] {
@@ -531,7 +558,9 @@ pub(crate) async fn too_many_keys_in_doubt_are_overload(own: &Own) -> Result<(),
     }
 
     assert_eq!(filter.stats().overloaded, 1);
-    let rebuilt = filter.rebuild(plan(10_000), &mut Vec::new().into_iter()).await?;
+    let rebuilt = filter
+        .rebuild(plan(10_000), &mut filters::scan(async || Ok(Vec::new())))
+        .await?;
     assert!(rebuilt.carried >= taken * 100, "{rebuilt:?}");
 
     for kind in 0..taken {
@@ -581,7 +610,12 @@ pub(crate) async fn handles_of_another_shape_are_refused(own: &Own) -> Result<()
     assert_eq!(found(&filter, &keys(1, 100)).await?, 100);
     assert!(found(&filter, &keys(9, 1_000)).await? < 100);
 
-    for refused in [own.builder.clone().segments(0), own.builder.clone().prefix("{a}")] {
+    let without_prefix = HostedBloom::builder();
+    for refused in [
+        own.builder.clone().segments(0),
+        own.builder.clone().prefix("{a}"),
+        without_prefix,
+    ] {
         assert_eq!(
             refused.build(connect(&own.url).await?).unwrap_err().kind(),
             ErrorKind::Config
@@ -672,7 +706,7 @@ pub(crate) async fn nothing_is_left_of_a_filter_that_was_removed(own: &Own) -> R
     let mut names = Vec::new();
     for segment in 0..8 {
         names.extend(own.names(segment).await?);
-        for name in ["head", "recent:0", "recent:1", "rebuild"] {
+        for name in ["head", "recent:0", "recent:1", "rebuild", "origin"] {
             names.push(format!("{{{}:{segment}}}:{name}", own.prefix));
         }
     }

@@ -139,7 +139,7 @@ async fn write_directories(place: &Place) -> Result {
         let filter = open_directory(name, kind, scratch.path())?;
         let plan = Plan::for_rate(KEYS, 0.01)?;
         filter
-            .rebuild(plan, &mut hashes(hasher, &keys()).into_iter())
+            .rebuild(plan, &mut filters::scan(async || Ok(hashes(hasher, &keys()))))
             .await?;
 
         for hash in hashes(hasher, &numbers(SETTLED)) {
@@ -181,7 +181,9 @@ async fn check_directories(place: &Place) -> Result {
 
         // Nobody knows whether the database has done an unsettled write, so a rebuild keeps its key.
         let plan = Plan::for_rate(KEYS, 0.01)?;
-        let rebuilt = filter.rebuild(plan, &mut Vec::new().into_iter()).await?;
+        let rebuilt = filter
+            .rebuild(plan, &mut filters::scan(async || Ok(Vec::new())))
+            .await?;
         if name.starts_with("local-killed") {
             assert_eq!(rebuilt.carried, 25, "{name}");
             assert_eq!(count(numbers(UNSETTLED), Answer::Maybe), 25, "{name}");

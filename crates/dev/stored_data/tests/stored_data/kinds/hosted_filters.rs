@@ -1,5 +1,6 @@
 //! Bloom filters on Redis: one with the defaults, and one with its own prefix, segments and seed.
 
+use backends::Ack;
 use filters::{Answer, HostedBloom, KeyHasher, Membership, Plan, Xxh3, fingerprint};
 
 use super::filter_files::{KEYS, hashes, keys, other_keys};
@@ -24,7 +25,7 @@ fn open(place: &Place) -> Result<[(HostedBloom, Xxh3); 2]> {
         .hasher(fingerprint(&seeded))
         .build(place.redis())?;
     Ok([
-        (HostedBloom::new(place.redis())?, Xxh3::default()),
+        (HostedBloom::new(place.redis(), "filter")?, Xxh3::default()),
         (custom, seeded),
     ])
 }
@@ -34,7 +35,7 @@ async fn write(place: &Place) -> Result {
     let plans = [Plan::for_rate(KEYS, 0.01)?, Plan::for_bits(KEYS, 12.0)?];
     for ((filter, hasher), plan) in filters.iter().zip(plans) {
         filter
-            .rebuild(plan, &mut hashes(*hasher, &keys()).into_iter())
+            .rebuild(plan, &mut filters::scan(async || Ok(hashes(*hasher, &keys()))))
             .await?;
     }
 
@@ -45,8 +46,24 @@ async fn write(place: &Place) -> Result {
 
 async fn check(place: &Place) -> Result {
     let filters = open(place)?;
-    let (default, hasher) = &filters[0];
-    assert_eq!(default.check(&[hasher.hash(LATE_KEY)]).await?, [Answer::Maybe]);
+
+    // A handle that relies on acknowledgements reads the stored bits, wherever they were built.
+    let trusting = HostedBloom::builder().prefix("filter").ack(Ack::Replicas(1));
+    let trusting = trusting.build(place.redis())?;
+    let hasher = Xxh3::default();
+    assert_eq!(trusting.check(&[hasher.hash(LATE_KEY)]).await?, [Answer::Maybe]);
+    assert!(
+        !trusting
+            .check(&hashes(hasher, &keys()))
+            .await?
+            .contains(&Answer::Absent)
+    );
+    assert!(
+        trusting
+            .check(&hashes(hasher, &other_keys()))
+            .await?
+            .contains(&Answer::Absent)
+    );
 
     for (filter, hasher) in filters {
         let (present, others) = (hashes(hasher, &keys()), hashes(hasher, &other_keys()));
@@ -60,18 +77,23 @@ async fn check(place: &Place) -> Result {
             present.len(),
             "keys are missing"
         );
-        let absent = count(&others, Answer::Absent).await?;
-        assert!(absent > 9_500, "only {absent} keys are ruled out");
+
+        // This is not the server on which the filter was built, so it may lack keys.
+        assert_eq!(count(&others, Answer::Absent).await?, 0);
         let state = filter.state().await?;
-        assert_eq!((state.epoch, state.rebuilding), (1, false));
+        assert_eq!((state.epoch, state.rebuilding), (0, false));
 
         filter.announce(&others[..100]).await?.settle();
-        assert_eq!(count(&others[..100], Answer::Maybe).await?, 100);
 
-        let plan = Plan::for_rate(KEYS, 0.01)?;
-        assert_eq!(filter.rebuild(plan, &mut present.into_iter()).await?.epoch, 2);
+        let mut scan = filters::scan(async || Ok(present.clone()));
+        let rebuilt = filter.rebuild(Plan::for_rate(KEYS, 0.01)?, &mut scan).await?;
+        assert_eq!(rebuilt.epoch, 2);
+        assert_eq!(count(&others[..100], Answer::Maybe).await?, 100);
+        let absent = count(&others, Answer::Absent).await?;
+        assert!(absent > 9_500, "only {absent} keys are ruled out");
+
         let stats = filter.stats();
-        assert_eq!((stats.undecodable, stats.missing, stats.unknown), (0, 0, 0));
+        assert_eq!((stats.undecodable, stats.missing), (0, 0));
     }
     Ok(())
 }

@@ -1,0 +1,92 @@
+//! Detects tables that may have lost keys in a crash or a failover.
+//!
+//! A server that comes back with older data has tables that look complete, but lack the latest keys. Its *history*
+//! gives it away: the replication id, which changes whenever a server starts or is promoted. A rebuild stores the
+//! *origin* of each segment's table: the table's token (8 bytes, big-endian), followed by the history of its server.
+//! The table rules out keys only while its server still has that history.
+//!
+//! The origin is a key of its own, because 0.1.12 accepts no other head. A rebuild by that release leaves an origin
+//! with the wrong token.
+
+use ::redis::{Cmd, Value};
+use backends::{Error, ErrorKind, Result};
+
+use super::{HostedBloom, head::Table, script::Script};
+
+/// What a server reports about one segment.
+pub(super) struct Origin {
+    stored: Vec<u8>,
+    /// Empty if the server does not tell.
+    history: Vec<u8>,
+}
+
+impl Origin {
+    /// Returns the origin to store for `table`, if it is built on this server.
+    pub(super) fn encode_for(&self, table: &Table) -> Vec<u8> {
+        [&table.token.to_be_bytes()[..], &self.history].concat()
+    }
+
+    /// Returns whether `table` has been on this server ever since it was built.
+    fn confirms(&self, table: &Table) -> bool {
+        !self.history.is_empty() && self.stored == self.encode_for(table)
+    }
+}
+
+impl HostedBloom {
+    /// Returns whether an announcement waits for a replica or a disk. Its keys then survive a change of history.
+    pub(super) fn has_durable_keys(&self) -> bool {
+        !self.ack.is_satisfied(0, false)
+    }
+
+    /// Returns whether each of `tables`, given with its segment, still has all of its keys. A history never comes
+    /// back, so this also vouches for everything that was read from the table before the call.
+    pub(super) async fn confirm_tables(&self, tables: &[(u16, Table)]) -> Result<Vec<bool>> {
+        if tables.is_empty() || self.has_durable_keys() {
+            return Ok(vec![true; tables.len()]);
+        }
+
+        let segments: Vec<u16> = tables.iter().map(|(segment, _)| *segment).collect();
+        let origins = self.read_origins(&segments).await?;
+
+        // Without any origin, the answer is clear whatever the user's permissions.
+        if origins.iter().any(|origin| !origin.stored.is_empty()) {
+            self.require_histories("check", &origins)?;
+        }
+
+        let pairs = origins.iter().zip(tables);
+        Ok(pairs.map(|(origin, (_, table))| origin.confirms(table)).collect())
+    }
+
+    /// Asks the server of each of `segments`, in one round trip.
+    pub(super) async fn read_origins(&self, segments: &[u16]) -> Result<Vec<Origin>> {
+        let add_key = |index: usize, command: &mut Cmd| {
+            command.arg(&self.segment_keys[usize::from(segments[index])].origin);
+        };
+        let replies = self
+            .scripts
+            .run(&self.redis, Script::Origin, segments.len(), add_key)
+            .await?;
+
+        let mut origins = Vec::with_capacity(replies.len());
+        for reply in replies {
+            let items = reply?.into_sequence().unwrap_or_default();
+            let Ok([Value::BulkString(stored), Value::BulkString(history)]) = <[Value; 2]>::try_from(items)
+            else {
+                return Err(self.unexpected_reply("check"));
+            };
+            origins.push(Origin { stored, history });
+        }
+        Ok(origins)
+    }
+
+    /// Fails if this handle depends on histories, and a server has not told its own.
+    pub(super) fn require_histories(&self, op: &'static str, origins: &[Origin]) -> Result<()> {
+        if self.has_durable_keys() || origins.iter().all(|origin| !origin.history.is_empty()) {
+            return Ok(());
+        }
+
+        let message = "cannot tell whether a server has restarted and lost keys: grant the permission +info, or wait \
+                       for replicas or disks with HostedBuilder::ack";
+        Err(Error::new(ErrorKind::Config, self.redis.backend(), op, message))
+    }
+}
