@@ -86,8 +86,12 @@ impl_raw_codec! {
 /// one that has `skip_serializing_if` but no `default`. A field with `#[serde(skip)]` comes back as its default.
 ///
 /// Two programs share entries only if their value types have the same Rust path, or if they use the same
-/// [name](Self::named). If you add a `skip_serializing_if` field, raise the version there, or old entries return
-/// the field's default.
+/// [name](Self::named).
+///
+/// An entry that was written before the type gained a field is a miss, even if serde has a default for that field.
+/// To detect this, the codec serializes each value again after reading it. The exception is a `skip_serializing_if`
+/// field in a struct that is flattened or has a flattened field, because serde does not report it. If you add one,
+/// raise the version in [`named`](Self::named).
 ///
 /// ```
 /// use cache::{Backend, Json, SimpleCache};
@@ -111,10 +115,6 @@ impl Json {
     /// Creates a JSON codec that identifies its entries by the Rust path of the value type. If you rename or move
     /// the type, every existing entry becomes a miss. A compiler upgrade may have the same effect. Use
     /// [`named`](Self::named) if you deploy often, or if programs share the entries.
-    ///
-    /// An entry that is missing one of the type's fields is also a miss, even if serde has a default for that
-    /// field. To detect this, the codec serializes each value again after reading it. It cannot detect a missing
-    /// field whose default is not serialized, for example because of `skip_serializing_if`.
     #[must_use]
     pub const fn new() -> Self {
         Self { fingerprint: None }
@@ -124,7 +124,7 @@ impl Json {
     /// different name or version are misses.
     ///
     /// Increase the version after a change that serde cannot detect, such as a field that keeps its name and type
-    /// but has a new meaning, or a new field that has a default.
+    /// but has a new meaning.
     #[must_use]
     pub fn named(name: &str, version: u32) -> Self {
         Self {
@@ -159,13 +159,15 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {
             let error = backends::__private::excerpt(error);
             let message = format!("the value cannot be stored as JSON: {error}");
             crate::Error::new(crate::ErrorKind::Invalid, "json", "encode", message)
-        })
+        })?;
+
+        fields::append_marks(value, out);
+        Ok(())
     }
 
     fn decode(&self, bytes: Bytes) -> Option<V> {
         let value = backends::__private::json::from_slice(&bytes).ok()?;
-        // With a name and a version, the user decides which entries are valid.
-        (self.fingerprint.is_some() || fields::are_complete(&bytes, &value)).then_some(value)
+        fields::are_complete(&bytes, &value).then_some(value)
     }
 }
 

@@ -2,14 +2,44 @@
 //!
 //! Serde gives a missing field its default, so a release that has added an `Option` would read `None` from
 //! the entries of the one before, whatever the database has.
+//!
+//! A field that `skip_serializing_if` omits is missing from a current entry too. So the JSON is followed by a *mark*
+//! for each such field, which says that the writer knew it. Marks consist of whitespace, which 0.1.12 ignores.
 
-use std::io::{self, Write};
+use std::{
+    array,
+    io::{self, Write},
+};
 
 use serde::Serialize;
 use serde_json::Value;
 
-/// Returns whether `json`, from which `value` was read, has every field that `value` writes.
-pub(super) fn are_complete(json: &[u8], value: &impl Serialize) -> bool {
+use crate::shape::Shape;
+
+/// Each byte of a mark holds two bits of the field's id, lowest first.
+const MARK_LEN: usize = 16;
+const MARK_DIGITS: [u8; 4] = *b" \t\n\r";
+
+/// Appends the marks of the fields that `value` omits to its JSON.
+pub(super) fn append_marks(value: &impl Serialize, json: &mut Vec<u8>) {
+    json.extend(Shape::of(value).skipped_fields.into_iter().flat_map(mark));
+}
+
+/// Returns whether the writer of `payload`, from which `value` was read, knew every field of `value`.
+pub(super) fn are_complete(payload: &[u8], value: &impl Serialize) -> bool {
+    let json = payload.trim_ascii_end();
+    let (marks, _) = payload[json.len()..].as_chunks::<MARK_LEN>();
+
+    let skipped = Shape::of(value).skipped_fields;
+    skipped.into_iter().all(|id| marks.contains(&mark(id))) && has_written_fields(json, value)
+}
+
+fn mark(id: u32) -> [u8; MARK_LEN] {
+    array::from_fn(|index| MARK_DIGITS[(id >> (2 * index)) as usize % MARK_DIGITS.len()])
+}
+
+/// Returns whether `json` has every field that `value` writes.
+fn has_written_fields(json: &[u8], value: &impl Serialize) -> bool {
     // Nearly always, the value writes the same bytes again. That is checked without an allocation.
     let mut stored = Checksum::default();
     stored.add(json);

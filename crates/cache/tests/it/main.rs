@@ -6,6 +6,8 @@ mod engine;
 mod errors;
 #[cfg(feature = "filters")]
 mod filter;
+#[cfg(feature = "json")]
+mod json;
 mod keys;
 mod leaks;
 mod memory;

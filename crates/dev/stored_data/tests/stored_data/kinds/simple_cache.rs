@@ -4,6 +4,7 @@ use std::{future::pending, time::Duration};
 
 use cache::{Json, JsonKey, SimpleCache};
 use serde::{Deserialize, Serialize};
+use stored_data::NEXT;
 use tokio::time::timeout;
 
 use super::cache_entries::Profile;
@@ -33,6 +34,7 @@ pub(super) fn kinds() -> Vec<Kind> {
         Kind::new("simple_cache_stale_value", "fb6b33f9", redis, check_stale)
             .written_by(write_stale)
             .expires(|written| written + YEAR.as_secs()),
+        Kind::new("simple_cache_skipped_field", NEXT, redis, check_skipped).written_by(write_skipped),
     ]
 }
 
@@ -156,5 +158,27 @@ async fn check_stale(place: &Place) -> Result {
         rates.get_with(&2, async { Err("the database is down") }).await,
         Ok(1)
     );
+    Ok(())
+}
+
+/// Its entry says that the writer knew the field that it omits.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Account {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    locked_until: Option<u64>,
+}
+
+async fn accounts(place: &Place) -> Result<SimpleCache<u64, Account>> {
+    let builder = SimpleCache::builder().time_to_live(MILLENNIUM);
+    let codec = Json::named("account", 1);
+    Ok(builder.open_with(&place.backend, "accounts", codec).await?)
+}
+
+async fn write_skipped(place: &Place) -> Result {
+    Ok(accounts(place).await?.insert(7, Account::default()).await?)
+}
+
+async fn check_skipped(place: &Place) -> Result {
+    assert_eq!(accounts(place).await?.get(&7).await, Some(Account::default()));
     Ok(())
 }
