@@ -133,10 +133,10 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// # Limits
     ///
     /// - If loads wait for each other through a spawned task or thread, the cache cannot detect the cycle,
-    ///   and they wait until the `load_timeout`.
+    ///   and they wait until the `load_timeout`. The same applies to a cycle that spans processes.
     /// - On Redis, a slow load is not cached if it overlapped an earlier load that failed or was dropped.
-    /// - Other processes stop waiting and load the row themselves after `Builder::lease`, or once two loads
-    ///   in a row have failed.
+    /// - Other processes stop waiting and load the row themselves after `Builder::load_timeout`, or once two
+    ///   loads in a row have failed.
     /// - Concurrent calls share one `GET` of a large Redis value, but calls of `get_many` do not.
     ///
     /// # Errors
@@ -351,7 +351,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         })
     }
 
-    /// Invalidates the entry for `key`. Call this after another program has written the row.
+    /// Invalidates the entry for `key`, and adds the key to the cache's membership filter, if it has one. Call this
+    /// after another program has written the row.
     ///
     /// `floor` is the highest version of the row that is now stale. Pass `Floor::UNKNOWN` if you do not know the
     /// version.
@@ -359,7 +360,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// # Errors
     ///
     /// Returns [`WriteError::NotInvalidated`] if the store fails, [`WriteError::Under`] if too few replicas or
-    /// disks acknowledge the invalidation, and [`WriteError::Closed`] if the cache is closed.
+    /// disks acknowledge the invalidation, [`WriteError::NotInFilter`] if the filter fails, and
+    /// [`WriteError::Closed`] if the cache is closed.
     ///
     /// # Cancel safety
     ///
@@ -369,7 +371,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         key: &K,
         floor: crate::Floor,
     ) -> impl Future<Output = Result<Acks, WriteError>> + Send {
-        async move { self.inner.invalidate(key, floor).await }
+        async move { self.inner.invalidate_row(key, floor).await }
     }
 
     /// Returns a snapshot of the cache's counters.

@@ -92,6 +92,17 @@ pub(crate) fn read<V, C: Codec<V>>(mut bytes: Bytes, codec: &C) -> Envelope<V> {
     })
 }
 
+/// Returns whether a header has content that was written by the codec with `fingerprint`, and has not expired at `now`.
+#[cfg(feature = "redis")]
+pub(crate) fn has_content(bytes: &[u8], fingerprint: u64, now: u64) -> bool {
+    bytes.first_chunk().is_some_and(|header: &[u8; HEADER_LEN]| {
+        header.starts_with(&FORMAT)
+            && matches!(header[KIND], HAS_VALUE | ROW_IS_ABSENT)
+            && u64_at(header, FINGERPRINT) == fingerprint
+            && now < u64_at(header, EXPIRES_AT)
+    })
+}
+
 /// Returns the token of the lease in a header, if it has one. The lease may have expired.
 #[cfg(feature = "redis")]
 pub(crate) fn lease_token(bytes: &[u8]) -> Option<crate::backend::LeaseToken> {

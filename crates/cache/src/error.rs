@@ -45,6 +45,10 @@ pub enum WriteError {
         /// entry is served until it expires.
         queued: bool,
     },
+    /// [`Cache::invalidate`](crate::Cache::invalidate) could not add the key to the cache's membership filter. If the
+    /// row is new, reads report it as absent until you repeat the call or rebuild the filter. The entry was
+    /// invalidated, or the invalidation was queued for a retry.
+    NotInFilter(Error),
 }
 
 impl fmt::Display for WriteError {
@@ -56,6 +60,12 @@ impl fmt::Display for WriteError {
                 write!(
                     f,
                     "nothing was written, because the key could not be added to the filter: {error}"
+                )
+            }
+            Self::NotInFilter(error) => {
+                write!(
+                    f,
+                    "the row was written, but its key could not be added to the filter: {error}"
                 )
             }
             Self::Under { got, want } => {
@@ -86,6 +96,7 @@ impl std::error::Error for WriteError {
             Self::Source(error)
             | Self::Closed(error)
             | Self::NotAnnounced(error)
+            | Self::NotInFilter(error)
             | Self::NotInvalidated { error, .. } => Some(error),
             Self::Under { .. } => None,
         }
@@ -101,7 +112,7 @@ impl backends::__private::http::IntoResponse for WriteError {
 
         match self {
             Self::Source(error) | Self::Closed(error) | Self::NotAnnounced(error) => error.into_response(),
-            Self::Under { .. } | Self::NotInvalidated { .. } => {
+            Self::Under { .. } | Self::NotInvalidated { .. } | Self::NotInFilter(_) => {
                 error_response(StatusCode::INTERNAL_SERVER_ERROR, Error::transient(self))
             }
         }

@@ -10,8 +10,8 @@ pub(crate) struct OptionalFilter {
     filter: Option<enabled::Filter>,
 }
 
-/// A key that was added to the filter, and whose row is about to be written.
-pub(crate) struct AnnouncedKey {
+/// Keys that were added to the filter, and whose writes are not settled yet.
+pub(crate) struct AnnouncedKeys {
     #[cfg(feature = "filters")]
     announced: Option<filters::Announced>,
 }
@@ -29,7 +29,7 @@ mod disabled {
 
     use backends::Result;
 
-    use super::{AnnouncedKey, OptionalFilter};
+    use super::{AnnouncedKeys, OptionalFilter};
     use crate::Key;
 
     impl OptionalFilter {
@@ -54,13 +54,13 @@ mod disabled {
             Some(false)
         }
 
-        pub(crate) fn announce<K: Key>(&self, _: &K) -> Ready<Result<AnnouncedKey>> {
-            ready(Ok(AnnouncedKey {}))
+        pub(crate) fn announce<K: Key>(&self, _: &[K]) -> Ready<Result<AnnouncedKeys>> {
+            ready(Ok(AnnouncedKeys {}))
         }
     }
 }
 
-impl AnnouncedKey {
+impl AnnouncedKeys {
     /// Reports that the outcome of the write is known. Until then, a rebuild of the filter keeps the key,
     /// since its row may still appear.
     pub(crate) fn settle(self) {
@@ -88,7 +88,7 @@ mod enabled {
     use backends::Result;
     use filters::{Answer, DynMembership, KeyHasher};
 
-    use super::{AnnouncedKey, OptionalFilter};
+    use super::{AnnouncedKeys, OptionalFilter};
     use crate::Key;
 
     type HashFn = dyn Fn(&[u8]) -> u64 + Send + Sync;
@@ -171,15 +171,15 @@ mod enabled {
             Some(answer == Answer::Absent)
         }
 
-        /// Adds a key before its row is written.
-        pub(crate) async fn announce<K: Key>(&self, key: &K) -> Result<AnnouncedKey> {
+        /// Adds keys whose rows are about to be written, or were written by another program.
+        pub(crate) async fn announce<K: Key>(&self, keys: &[K]) -> Result<AnnouncedKeys> {
             let Some(filter) = &self.filter else {
-                return Ok(AnnouncedKey { announced: None });
+                return Ok(AnnouncedKeys { announced: None });
             };
 
-            let hash = filter.hash(key);
-            Ok(AnnouncedKey {
-                announced: Some(filter.membership.announce(&[hash]).await?),
+            let hashes: Vec<u64> = keys.iter().map(|key| filter.hash(key)).collect();
+            Ok(AnnouncedKeys {
+                announced: Some(filter.membership.announce(&hashes).await?),
             })
         }
     }

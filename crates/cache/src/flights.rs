@@ -45,9 +45,6 @@ type Shard<K, V> = Mutex<HashMap<K, Arc<Flight<V>>>>;
 struct Flight<V> {
     /// Unique in this process.
     id: u64,
-    /// The time from which callers no longer wait for this flight. `None` if the load has a timeout of its
-    /// own.
-    deadline: Option<Instant>,
     /// Whether its leader has already waited in vain for another load of the key.
     is_retry: bool,
     /// The number of steps that have begun.
@@ -60,6 +57,9 @@ struct Flight<V> {
 /// The progress of a flight.
 #[derive(Debug)]
 struct Progress<V> {
+    /// The time from which callers no longer wait for this flight. `None` if the load has a timeout of its
+    /// own.
+    deadline: Option<Instant>,
     has_followers: bool,
     /// When the most recent caller among the followers arrived.
     latest_arrival: Option<Instant>,
@@ -231,10 +231,9 @@ impl<V> Flight<V> {
     /// Returns whether the deadline has passed at the start of `period`.
     #[inline]
     fn is_overdue(&self, period: Option<&Range<Instant>>) -> bool {
-        match (self.deadline, period) {
-            (Some(deadline), Some(period)) => period.start >= deadline,
-            _ => false,
-        }
+        let Some(period) = period else { return false };
+        let deadline = self.progress.lock().deadline;
+        deadline.is_some_and(|deadline| period.start >= deadline)
     }
 }
 
@@ -246,10 +245,10 @@ impl<K: Eq + Hash, V> Leader<K, V> {
     {
         let flight = Arc::new(Flight {
             id: next_id(),
-            deadline,
             is_retry,
             steps: AtomicU64::new(0),
             progress: Mutex::new(Progress {
+                deadline,
                 has_followers: false,
                 latest_arrival: None,
                 result: None,
@@ -274,6 +273,13 @@ impl<K: Eq + Hash, V> Leader<K, V> {
     /// Returns whether the caller has already waited in vain for another load of the key.
     pub(crate) fn is_retry(&self) -> bool {
         self.flight.is_retry
+    }
+
+    /// Lets callers wait for the flight until `deadline`, if it has a deadline at all.
+    pub(crate) fn postpone_deadline(&self, deadline: Instant) {
+        if let Some(current) = &mut self.flight.progress.lock().deadline {
+            *current = deadline;
+        }
     }
 
     /// Returns the key that is loaded.
@@ -368,7 +374,7 @@ impl<V: Clone> Follower<V> {
 
     /// Returns the time from which callers no longer wait for the flight.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.flight.deadline
+        self.flight.progress.lock().deadline
     }
 
     /// Waits for the end of the flight. Returns its result, or `Retry` if that is too old for this

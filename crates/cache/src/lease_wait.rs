@@ -1,6 +1,8 @@
 //! Decides how long a caller waits while another process holds the *lease* of a key: the right to fill its entry.
 //!
-//! When the wait is over, the caller runs its own load beside that of the holder.
+//! The holder renews its lease while it loads, so the lease of a process that has died soon passes to a waiting caller.
+//! A lease that stays held is waited for until the load timeout. The caller then runs its own load beside that of the
+//! holder.
 
 use std::{
     collections::{HashMap, HashSet},

@@ -132,7 +132,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             return LeaseOutcome::NotGranted;
         }
 
-        let mut wait = LeaseWait::new(&self.foreign_leases, self.settings.lease);
+        let load_timeout = self.settings.load_timeout();
+        let mut wait = LeaseWait::new(&self.foreign_leases, load_timeout);
         let mut backoff = BACKOFF;
         let mut stale_entry = None;
         loop {
@@ -161,6 +162,9 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                 }
                 Ok(LeaseResponse::Held { for_ms }) => {
                     lease.needs_release = false;
+
+                    // The leader's own load has not begun, so its followers must not take it for overdue.
+                    leader.postpone_deadline(Instant::now() + load_timeout);
 
                     // The box keeps the future of the usual miss small.
                     let holder = match Box::pin(self.store.current_lease(key)).await {
@@ -546,9 +550,10 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     /// holder.
     pub(crate) async fn renew_during<L: Future + Unpin>(&self, mut load: L, deadline: Instant) -> L::Output {
         let ttl = self.inner.settings.lease;
-        // Renew whenever half of the lease has passed.
-        while Instant::now() + ttl / 2 < deadline {
-            if let Ok(loaded) = tokio::time::timeout(ttl / 2, &mut load).await {
+        // At this pace, the lease survives one renewal that is lost.
+        let interval = ttl / 3;
+        while Instant::now() + interval < deadline {
+            if let Ok(loaded) = tokio::time::timeout(interval, &mut load).await {
                 return loaded;
             }
 

@@ -4,7 +4,7 @@
 //! queued and retried by a task. It also *detaches* the key's flight (its load in progress), so that later
 //! reads start a new load.
 
-use std::{sync::Arc, time::Duration};
+use std::{slice, sync::Arc, time::Duration};
 
 #[cfg(feature = "tracing")]
 use backends::__private::outage::{Outage, Report, Throttle};
@@ -34,7 +34,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         let announced = match value {
             Some(_) if !self.filter.is_disabled() => Some(
                 self.filter
-                    .announce(key)
+                    .announce(slice::from_ref(key))
                     .await
                     .map_err(WriteError::NotAnnounced)?,
             ),
@@ -96,6 +96,33 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         }
     }
 
+    /// Handles a row that another program has written: invalidates its entry, and announces its key, since the row may
+    /// be new. Each step is taken even if the other fails.
+    pub(crate) async fn invalidate_row(self: &Arc<Self>, key: &K, floor: Floor) -> Result<Acks, WriteError> {
+        let invalidated = self.invalidate(key, floor).await;
+        if self.filter.is_disabled() || matches!(invalidated, Err(WriteError::Closed(_))) {
+            return invalidated;
+        }
+
+        let error = match self.filter.announce(slice::from_ref(key)).await {
+            Ok(announced) => {
+                announced.settle();
+                return invalidated;
+            }
+            Err(error) => error,
+        };
+
+        match invalidated {
+            // This error already tells the caller that nothing will be retried.
+            Err(lost @ WriteError::NotInvalidated { queued: false, .. }) => Err(lost),
+            // The row has changed. A saga that took this error for a refusal would not undo the write.
+            _ => Err(WriteError::NotInFilter(
+                HandlerError::from(error).after_effect().into(),
+            )),
+        }
+    }
+
+    /// Invalidates the entry of `key`, without telling the filter.
     pub(crate) async fn invalidate(self: &Arc<Self>, key: &K, floor: Floor) -> Result<Acks, WriteError> {
         self.check_open("invalidate").map_err(WriteError::Closed)?;
         let canonical = self.source.canonical_key(key);

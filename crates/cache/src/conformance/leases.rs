@@ -31,6 +31,9 @@ pub(super) fn cases() -> Vec<Case> {
         a_renewed_lease_holds_for_longer,
         a_renewed_lease_never_ends_sooner,
         a_lease_that_was_revoked_or_ran_out_is_not_renewed,
+        an_invalidation_defeats_a_load_that_keeps_renewing,
+        a_renewal_revives_no_lease_that_has_ended,
+        a_lease_passes_on_once_its_renewals_stop,
         the_current_lease_is_known_until_it_is_revoked,
         a_released_lease_is_granted_to_the_next,
         releasing_with_another_token_changes_nothing,
@@ -88,6 +91,64 @@ async fn a_lease_that_was_revoked_or_ran_out_is_not_renewed(f: Fixture) {
     f.advance(20 * SECOND).await;
     assert!(!f.renew("late", 1, MINUTE).await);
     assert_eq!(f.lease("late", 2).await, LeaseResponse::Granted);
+}
+
+/// Takes the lease 1 for 20 seconds, and keeps it for two minutes by renewing it.
+async fn hold_by_renewals(f: &Fixture, key: &str) {
+    f.request_lease(key, 1, 20 * SECOND, None).await;
+    for _ in 0..12 {
+        f.advance(10 * SECOND).await;
+        assert!(f.renew(key, 1, 20 * SECOND).await);
+        assert_eq!(f.lease(key, 2).await, LeaseResponse::Held { for_ms: 20_000 });
+    }
+}
+
+async fn an_invalidation_defeats_a_load_that_keeps_renewing(f: Fixture) {
+    hold_by_renewals(&f, "k").await;
+    f.invalidate("k", Floor::UNKNOWN, SECOND).await;
+
+    // The old load neither gets its lease back, nor extends that of the next one.
+    assert!(!f.renew("k", 1, MINUTE).await);
+    assert_eq!(
+        f.request_lease("k", 2, 20 * SECOND, None).await,
+        LeaseResponse::Granted
+    );
+    assert!(!f.renew("k", 1, MINUTE).await);
+    assert_eq!(f.lease("k", 3).await, LeaseResponse::Held { for_ms: 20_000 });
+
+    assert_eq!(
+        f.fill("k", 1, row("old", 1)).await,
+        FillResponse::Refused(Refusal::Revoked)
+    );
+    assert_eq!(f.fill("k", 2, row("new", 2)).await, FillResponse::Stored);
+}
+
+/// Renewals are sent in the background, so one can arrive after any of these.
+async fn a_renewal_revives_no_lease_that_has_ended(f: Fixture) {
+    let keys = ["filled", "released", "replaced", "evicted"];
+    for key in keys {
+        f.lease(key, 1).await;
+    }
+
+    f.fill("filled", 1, row("v", 1)).await;
+    f.release("released", 1).await;
+    f.put("replaced", row("v", 1)).await;
+    f.remove("evicted").await;
+
+    for key in keys {
+        assert!(!f.renew(key, 1, MINUTE).await, "{key}");
+        let filled = f.fill(key, 1, row("late", 2)).await;
+        assert_eq!(filled, FillResponse::Refused(Refusal::Revoked), "{key}");
+    }
+}
+
+async fn a_lease_passes_on_once_its_renewals_stop(f: Fixture) {
+    hold_by_renewals(&f, "k").await;
+    f.advance(20 * SECOND).await;
+
+    assert_eq!(f.lease("k", 2).await, LeaseResponse::Granted);
+    assert!(!f.renew("k", 1, MINUTE).await);
+    assert_eq!(f.fill("k", 2, row("v", 1)).await, FillResponse::Stored);
 }
 
 async fn the_current_lease_is_known_until_it_is_revoked(f: Fixture) {

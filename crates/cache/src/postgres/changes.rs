@@ -35,6 +35,10 @@ const TRIM_BATCH: i64 = 5_000;
 /// The invalidations that one task makes. Each may take a round trip to the store, so a page is split over
 /// several concurrent tasks.
 const INVALIDATIONS_PER_TASK: usize = 64;
+/// How many keys one call adds to the membership filter.
+const MAX_ANNOUNCED_AT_ONCE: usize = 256;
+/// How many keys may wait for a filter that fails. Further changes wait in the log.
+const MAX_UNANNOUNCED: usize = 1_000_000;
 
 /// The `oid` under which the changes of the table `$1` are logged. For a partition, it is that of its root.
 const TABLE_OID: &str = "coalesce(pg_partition_root(to_regclass($1)), to_regclass($1))::oid";
@@ -52,6 +56,16 @@ struct Progress {
     last_maintenance: Option<Maintenance>,
     /// Old changes of the transactions below this one are being deleted.
     trim_below: Option<i64>,
+}
+
+/// The keys of changed rows that the membership filter does not have yet. They wait here, so that a filter that is
+/// down or overloaded holds up no invalidations.
+struct Unannounced<K> {
+    keys: Vec<K>,
+    /// Starts small after a failure, in case the filter takes only a few keys at once.
+    batch_len: usize,
+    backoff: Pauses,
+    next_attempt: Instant,
 }
 
 /// When the triggers were checked, and how far the follower had come.
@@ -85,7 +99,8 @@ where
 {
     /// Watches the table, and invalidates a cached entry when another program writes its row. This happens about
     /// 100 ms after the commit. It also covers writes from a process that died before it could invalidate the
-    /// entry. The method runs until the cache is closed, so spawn it as a task.
+    /// entry. If the cache has a membership filter, the row's key is added to it. The method runs until the cache is
+    /// closed, so spawn it as a task.
     ///
     /// The table needs the triggers from [`PostgresSource::changes`]. Changes are processed in order, so a bulk
     /// write delays later changes. The change log is kept for an hour. If no process runs this method for longer
@@ -112,8 +127,8 @@ where
     /// - [`Corrupt`](ErrorKind::Corrupt) if a key in the table is not a valid cache key. Integers outside the range
     ///   of `K` are skipped instead.
     ///
-    /// The method keeps running after connection errors, store errors and failures to delete old changes. The
-    /// `tracing` feature logs all of them.
+    /// The method keeps running after connection errors, errors of the store or the filter, and failures to delete old
+    /// changes. The `tracing` feature logs all of them.
     ///
     /// # Cancel safety
     ///
@@ -121,9 +136,15 @@ where
     pub async fn follow_changes(&self) -> Result<()> {
         let mut progress = Progress::default();
         let mut backoff = BACKOFF;
+        let mut unannounced = Unannounced {
+            keys: Vec::new(),
+            batch_len: MAX_ANNOUNCED_AT_ONCE,
+            backoff: BACKOFF,
+            next_attempt: Instant::now(),
+        };
 
         while !self.inner.is_closed() {
-            match self.follow_page(&mut progress).await {
+            match self.follow_page(&mut progress, &mut unannounced).await {
                 Ok(()) => backoff = BACKOFF,
                 Err(error) if error.kind() == ErrorKind::Closed => break,
                 Err(error) if is_permanent(&error) => {
@@ -139,7 +160,8 @@ where
                 }
             }
 
-            if progress.pending.is_empty() {
+            self.announce_if_due(&mut unannounced).await;
+            if progress.pending.is_empty() || unannounced.keys.len() >= MAX_UNANNOUNCED {
                 sleep(POLL_INTERVAL).await;
             }
         }
@@ -148,7 +170,11 @@ where
     }
 
     /// Handles the next changes. After an error, the next call handles the same ones.
-    async fn follow_page(&self, progress: &mut Progress) -> Result<()> {
+    async fn follow_page(&self, progress: &mut Progress, unannounced: &mut Unannounced<K>) -> Result<()> {
+        if unannounced.keys.len() >= MAX_UNANNOUNCED {
+            return Ok(());
+        }
+
         self.maintain(progress).await?;
 
         if progress.pending.is_empty() {
@@ -160,13 +186,44 @@ where
         }
 
         let changes = self.source().read_changes(progress).await?;
-        self.invalidate_all(&changes).await?;
+        let invalidations = self.invalidations_of(&changes)?;
+        self.invalidate_all(&invalidations).await?;
+
+        if !self.inner.filter.is_disabled() {
+            unannounced
+                .keys
+                .extend(invalidations.into_iter().map(|(key, _)| key));
+        }
         progress.advance_past(&changes);
         Ok(())
     }
 
-    /// Invalidates the entries of all rows in `changes`, in concurrent tasks.
-    async fn invalidate_all(&self, changes: &[Change]) -> Result<()> {
+    /// Adds the waiting keys to the filter, unless it has failed too recently.
+    async fn announce_if_due(&self, unannounced: &mut Unannounced<K>) {
+        while !unannounced.keys.is_empty() && Instant::now() >= unannounced.next_attempt {
+            let start = unannounced.keys.len().saturating_sub(unannounced.batch_len);
+
+            match self.inner.filter.announce(&unannounced.keys[start..]).await {
+                Ok(announced) => {
+                    announced.settle();
+                    unannounced.keys.truncate(start);
+                    unannounced.batch_len = (2 * unannounced.batch_len).min(MAX_ANNOUNCED_AT_ONCE);
+                    unannounced.backoff = BACKOFF;
+                }
+                Err(error) => {
+                    self.warn(
+                        "cannot add the keys of changed rows to the filter, retrying",
+                        &error,
+                    );
+                    unannounced.batch_len = 1;
+                    unannounced.next_attempt = Instant::now() + unannounced.backoff.pause();
+                }
+            }
+        }
+    }
+
+    /// Returns the key and the floor of each row in `changes`.
+    fn invalidations_of(&self, changes: &[Change]) -> Result<Vec<(K, Floor)>> {
         // A row that is written often is invalidated once.
         let mut latest: BTreeMap<&str, &Change> = BTreeMap::new();
         for change in changes {
@@ -176,16 +233,18 @@ where
             }
         }
 
-        let latest: Vec<&Change> = latest.into_values().collect();
+        let mut invalidations = Vec::with_capacity(latest.len());
+        for change in latest.into_values() {
+            invalidations.extend(self.key_and_floor(change)?);
+        }
+        Ok(invalidations)
+    }
 
+    /// Makes all `invalidations`, in concurrent tasks.
+    async fn invalidate_all(&self, invalidations: &[(K, Floor)]) -> Result<()> {
         let mut tasks = JoinSet::new();
-        for chunk in latest.chunks(INVALIDATIONS_PER_TASK) {
-            let mut invalidations = Vec::new();
-            for change in chunk {
-                invalidations.extend(self.key_and_floor(change)?);
-            }
-
-            tasks.spawn(self.clone().invalidate_each(invalidations));
+        for chunk in invalidations.chunks(INVALIDATIONS_PER_TASK) {
+            tasks.spawn(self.clone().invalidate_each(chunk.to_vec()));
         }
 
         while let Some(joined) = tasks.join_next().await {
@@ -204,7 +263,7 @@ where
     /// those that it has queued.
     async fn invalidate_each(self, invalidations: Vec<(K, Floor)>) -> Result<()> {
         for (key, floor) in invalidations {
-            let result = self.invalidate(&key, floor).await;
+            let result = self.inner.invalidate(&key, floor).await;
             if let Err(WriteError::Closed(error) | WriteError::NotInvalidated { error, queued: false }) =
                 result
             {

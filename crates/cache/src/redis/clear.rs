@@ -1,10 +1,21 @@
 //! Clears or counts a whole cache.
 
-use ::redis::cmd;
-use backends::{Result, redis_1::redis_error};
+use std::collections::HashSet;
 
-use super::{RedisStore, script::Script};
-use crate::Floor;
+use ::redis::{Value, cmd};
+use backends::{
+    Result,
+    redis_1::{Batch, Reply, redis_error},
+};
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{
+    RedisStore,
+    call::driver_error,
+    get_header,
+    script::{Script, is_wrong_type},
+};
+use crate::{Codec, Floor, envelope};
 
 impl<K, V, C> RedisStore<K, V, C> {
     /// Removes all cached values, and prevents loads that are already running from caching their results. Returns
@@ -56,14 +67,37 @@ impl<K, V, C> RedisStore<K, V, C> {
 
         Ok(cleared)
     }
+}
 
-    /// Returns the number of keys, including those with only a lease or a floor.
-    pub(crate) async fn count_keys(&self) -> Result<u64> {
+impl<K, V, C: Codec<V>> RedisStore<K, V, C> {
+    /// Returns the number of keys that have content of this codec, fresh or stale.
+    pub(crate) async fn count_entries(&self) -> Result<u64> {
         let mut scan = self.redis.scan(&self.prefix).await?;
+        // A scan returns some keys twice if the server shrinks its table meanwhile.
+        let mut seen = HashSet::new();
         let mut count = 0;
+
         while let Some(keys) = scan.next().await? {
-            count += keys.len() as u64;
+            let mut get_headers = Batch::with_capacity(keys.len());
+            for key in keys.iter().filter(|key| seen.insert(xxh3_128(key))) {
+                get_headers.push(&get_header(key));
+            }
+
+            let replies = self.redis.connection()?.send("entry_count", &get_headers).await;
+            let now = (self.clock)();
+            for reply in replies {
+                match reply.map(Reply::into_value) {
+                    Ok(Value::BulkString(header)) => {
+                        count += u64::from(envelope::has_content(&header, self.codec.fingerprint(), now));
+                    }
+                    Ok(reply) => return Err(self.unexpected_reply("entry_count", &reply)),
+                    // Another program has stored something other than a string.
+                    Err(error) if driver_error(&error).is_some_and(is_wrong_type) => {}
+                    Err(error) => return Err(error),
+                }
+            }
         }
+
         Ok(count)
     }
 }

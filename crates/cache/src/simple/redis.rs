@@ -182,8 +182,7 @@ struct Server<K: Key, V, T> {
 
 impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Server<K, V, T> {
     fn new(store: T, copies: Option<Arc<LocalCopies<K, V>>>, settings: Settings<'_, K, V>) -> Result<Self> {
-        // A caller may wait a whole lease for the load of another process, and then still needs time for its
-        // own load. So a lease takes at most half of the timeout.
+        // The lease of a dead process has to end before the others give up, or all of them would load at once.
         let lease = (settings.load_timeout / 2).clamp(MIN_DURATION, LEASE);
         // `floor` sets how long the cache refuses old versions of a row after an invalidation. These values
         // have no versions, so it can be short. For the same reason, invalidations below pass
@@ -191,6 +190,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Server<K, V
         let Cache { inner: cache } = Cache::builder(NoSource, store)
             .name(settings.name.as_str())
             .lease(lease)
+            .load_timeout(settings.load_timeout.max(MIN_DURATION))
             .floor(MIN_DURATION)
             .build()?;
 
@@ -387,7 +387,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Entries<K, 
     }
 
     fn count(&self) -> BoxFuture<'_, Result<u64>> {
-        Box::pin(self.redis().count_keys())
+        Box::pin(self.redis().count_entries())
     }
 
     fn health(&self) -> BoxFuture<'_, Result<()>> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use cache::{Cache, ErrorKind, Memory, WriteError};
+use cache::{Cache, ErrorKind, Floor, Memory, WriteError};
 use filters::{Answer, KeyHasher, Local, Membership, Plan, Xxh3};
 
 use crate::rows::Rows;
@@ -58,7 +58,10 @@ async fn filter() -> Local {
     let filter = Local::builder().build().unwrap();
     let keys: Vec<u64> = (0..10).map(hash).collect();
     filter
-        .rebuild(Plan::for_bits(100, 20.0).unwrap(), &mut keys.into_iter())
+        .rebuild(
+            Plan::for_bits(100, 20.0).unwrap(),
+            &mut filters::scan(async || Ok(keys)),
+        )
         .await
         .unwrap();
     filter
@@ -126,4 +129,31 @@ async fn a_row_that_the_filter_does_not_take_is_not_written() {
     let values = cache.get_many(&[1, 80]).await;
     assert_eq!(values[0].as_ref().unwrap().as_deref(), Some("one"));
     assert_eq!(cache.stats().filter_errors, 1);
+}
+
+#[tokio::test]
+async fn a_row_of_another_program_is_found_after_its_invalidation() {
+    let rows = Rows::new().with(70, "new");
+    let filter = filter().await;
+    let cache = client(&rows, &filter);
+    assert_eq!(cache.get(&70).await.unwrap(), None);
+
+    cache.invalidate(&70, Floor::UNKNOWN).await.unwrap();
+    assert_eq!(cache.get(&70).await.unwrap().as_deref(), Some("new"));
+    assert_eq!(filter.state().await.unwrap().unsettled, 0);
+    assert_eq!(filter.answer(hash(71)), Answer::Absent);
+}
+
+#[tokio::test]
+async fn an_entry_is_invalidated_even_if_the_filter_fails() {
+    let rows = Rows::new().with(1, "old");
+    let filter = filter().await;
+    let cache = client(&rows, &filter);
+    cache.get(&1).await.unwrap();
+    filter.close().await.unwrap();
+
+    rows.set(1, Some("new"));
+    let result = cache.invalidate(&1, Floor::UNKNOWN).await;
+    assert!(matches!(result, Err(WriteError::NotInFilter(_))), "{result:?}");
+    assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("new"));
 }

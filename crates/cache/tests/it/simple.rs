@@ -488,3 +488,34 @@ fn a_miss_and_a_hit_that_wait_for_nothing_end_at_the_first_poll() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cache_that_is_opened_in_memory_expires_after_an_hour_by_default() {
+    let hour = 3_600 * SECOND;
+    let backend = cache::Backend::open("memory:").await.unwrap();
+    let open = async |builder: cache::SimpleBuilder<u64, String>, name| {
+        builder.open_with(&backend, name, cache::Raw).await.unwrap()
+    };
+
+    let builder = SimpleCache::builder;
+    for (cache, expires) in [
+        (open(builder(), "default").await, true),
+        (open(builder().time_to_idle(2 * hour), "idle").await, true),
+        (
+            open(builder().time_to_live(Duration::MAX), "lasting").await,
+            false,
+        ),
+        (
+            open(builder().expire_after(move |_, _| 2 * hour), "own").await,
+            false,
+        ),
+        (builder().build(), false),
+    ] {
+        cache.insert(7, "seven".to_owned()).await.unwrap();
+        advance(hour - SECOND).await;
+        assert!(cache.get(&7).await.is_some());
+
+        advance(SECOND).await;
+        assert_eq!(cache.get(&7).await.is_none(), expires, "{cache:?}");
+    }
+}

@@ -1,4 +1,4 @@
-//! Loads that never end.
+//! Loads that are slow, or never end.
 
 use std::{
     future::pending,
@@ -9,8 +9,15 @@ use std::{
     time::Duration,
 };
 
-use cache::{Cache, ErrorKind, ManualClock, Memory, ReadOnly, Reads, Retry, Row, Source, Version};
-use tokio::time::{Instant, sleep};
+use cache::{
+    Cache, ErrorKind, Floor, ManualClock, Memory, ReadOnly, Reads, Retry, Row, Source, Store, TokioClock,
+    Version,
+    backend::{LeaseRequest, LeaseToken},
+};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -107,4 +114,101 @@ async fn a_refresh_that_finds_no_room_is_counted() {
     }
 
     assert_eq!(cache.stats().refreshes_skipped, 1);
+}
+
+type SharedStore = Arc<Memory<u64, u64, TokioClock>>;
+type Process<S> = Cache<u64, u64, S, SharedStore>;
+
+/// Returns four caches that stand for processes, and their store. Each row is the number of its load.
+fn processes(load_time: Duration) -> ([Process<impl Source<u64, u64>>; 4], SharedStore) {
+    let store = Arc::new(Memory::builder().clock(TokioClock::new()).build().unwrap());
+    let loads = AtomicU64::new(0);
+    let source = Arc::new(ReadOnly::new(Reads::Latest, move |_: u64| {
+        let load = loads.fetch_add(1, Relaxed);
+        async move {
+            sleep(load_time).await;
+            Ok(Row::new(load, Version::MAX))
+        }
+    }));
+
+    let caches = [(); 4].map(|()| {
+        let builder = Cache::builder(Arc::clone(&source), Arc::clone(&store));
+        builder.load_timeout(30 * SECOND).build().unwrap()
+    });
+    (caches, store)
+}
+
+/// Reads one key in all `caches` at once, and returns the values and the total number of loads.
+async fn read_in_all(caches: &[Process<impl Source<u64, u64>>]) -> (Vec<u64>, u64) {
+    let reads = caches.iter().cloned();
+    let reads: JoinSet<_> = reads
+        .map(|cache| async move { cache.get(&7).await.unwrap().unwrap() })
+        .collect();
+    let values = reads.join_all().await;
+
+    // A load that another has overtaken is counted when it ends.
+    sleep(30 * SECOND).await;
+    (values, caches.iter().map(|cache| cache.stats().loads).sum())
+}
+
+#[tokio::test(start_paused = true)]
+async fn processes_share_a_load_for_as_long_as_it_runs() {
+    for seconds in [2, 4, 29] {
+        let (caches, _) = processes(seconds * SECOND);
+        assert_eq!(read_in_all(&caches).await, (vec![0; 4], 1), "{seconds} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_process_takes_over_within_a_lease_when_the_loading_one_dies() {
+    let (caches, store) = processes(10 * SECOND);
+    let dying = LeaseRequest {
+        token: LeaseToken(1.try_into().unwrap()),
+        ttl: 3 * SECOND,
+        seen: None,
+    };
+    store.lease(&7, dying).await.unwrap();
+
+    let watch = async {
+        for _ in 0..5 {
+            sleep(SECOND).await;
+            assert!(store.renew(&7, dying.token, dying.ttl).await.unwrap());
+        }
+
+        sleep(13 * SECOND + SECOND / 100).await;
+        assert!(
+            store.get(&7).await.unwrap().is_some(),
+            "a lease and a load have passed"
+        );
+    };
+
+    assert_eq!(tokio::join!(read_in_all(&caches), watch).0, (vec![0; 4], 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_invalidation_defeats_a_long_load_in_every_process() {
+    let (caches, _) = processes(10 * SECOND);
+    let write = async {
+        sleep(8 * SECOND).await;
+        caches[0].invalidate(&7, Floor::UNKNOWN).await.unwrap();
+    };
+
+    // Only the caller that runs the first load gets its value.
+    let ((values, loads), ()) = tokio::join!(read_in_all(&caches), write);
+    assert_eq!((values, loads), (vec![0, 1, 1, 1], 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_that_stays_held_is_waited_for_until_the_load_timeout() {
+    let (caches, store) = processes(SECOND);
+    let hung = LeaseRequest {
+        token: LeaseToken(1.try_into().unwrap()),
+        ttl: 3_600 * SECOND,
+        seen: None,
+    };
+    store.lease(&7, hung).await.unwrap();
+
+    let start = Instant::now();
+    assert_eq!(caches[0].get(&7).await.unwrap(), Some(0));
+    assert_eq!(start.elapsed().as_secs(), 31);
 }

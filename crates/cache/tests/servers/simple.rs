@@ -43,7 +43,9 @@ pub(crate) fn trials() -> Trials {
     let visits = on_all("only_a_cache_in_memory_visits_its_entries", async |url: &str| {
         visits(url).await
     });
+    let counted = on_all("only_entries_are_counted", async |url: &str| counted(url).await);
     let all = late
+        .and(counted)
         .and(visits)
         .and(shared)
         .and(overdue)
@@ -198,6 +200,20 @@ async fn visits(url: &str) -> Result<(), Failed> {
         assert_eq!(first.get("ann").await, Some(User { age: 1 }));
     }
     Ok(())
+}
+
+async fn counted(url: &str) -> Result<(), Failed> {
+    let [near, far] = two(url, false).await?;
+    for key in ["ann", "bob", "cid"] {
+        near.insert(key.to_owned(), User { age: 1 }).await?;
+    }
+    near.invalidate("cid").await?;
+
+    // A key that is being loaded has only a lease.
+    let count_as_age = async { far.entry_count().await.map(|count| User { age: count as u32 }) };
+    assert_eq!(near.get_with("eve", count_as_age).await?.age, 2);
+    assert_eq!(far.entry_count().await?, 3);
+    Ok(near.invalidate_all().await?)
 }
 
 async fn late_load(url: &str) -> Result<(), Failed> {

@@ -13,7 +13,10 @@ use std::{
 
 use cache::{Backend, SimpleCache};
 use testkit::{Backend as Server, Failed, RedisServer, Reply, Test, Trials, tests};
-use tokio::{sync::oneshot, task::JoinSet};
+use tokio::{
+    sync::oneshot,
+    task::{JoinSet, block_in_place},
+};
 
 const KEY: &str = "ages/cache:ann";
 
@@ -22,6 +25,8 @@ pub(crate) fn trials() -> Trials {
         the_lease_of_a_read_expires_and_is_renewed_and_released,
         a_server_that_takes_no_writes_serves_hits,
         concurrent_misses_load_once_and_fill,
+        processes_share_a_load_that_outlasts_its_first_lease,
+        a_process_that_has_waited_in_vain_loads_once,
     ];
 
     own.on(Server::Redis, Test::setup().at(RedisServer::find(Server::Redis)))
@@ -115,5 +120,59 @@ async fn concurrent_misses_load_once_and_fill(server: &RedisServer) -> Result<()
         assert_eq!(callers.join_all().await, [round; 6]);
         assert_eq!((loads.load(SeqCst), ages.get("ann").await), (1, Some(round)));
     }
+    Ok(())
+}
+
+/// Starts a load in another process, which returns 37 once the returned sender is dropped.
+async fn start_load(server: &RedisServer) -> Result<oneshot::Sender<()>, Failed> {
+    let ages = open(server, Duration::from_secs(60)).await?;
+    let (started, has_started) = oneshot::channel();
+    let (finish, may_finish) = oneshot::channel();
+
+    tokio::spawn(async move {
+        let load = async {
+            started.send(()).unwrap();
+            _ = may_finish.await;
+            37
+        };
+        ages.get_or_insert_with("ann", load).await
+    });
+
+    has_started.await?;
+    Ok(finish)
+}
+
+async fn processes_share_a_load_that_outlasts_its_first_lease(server: &RedisServer) -> Result<(), Failed> {
+    let finish = start_load(server).await?;
+    let ages = open(server, Duration::from_secs(60)).await?;
+    let waiter = tokio::spawn(async move { ages.get_or_insert_with("ann", async { 0 }).await });
+
+    // The end of the lease moves on by the time that has passed.
+    let lease_end = || integer(server, "PEXPIRETIME").unwrap();
+    let target = lease_end() + 3_500;
+    block_in_place(|| testkit::eventually(Duration::from_secs(30), "renewals", || lease_end() >= target));
+
+    drop(finish);
+    assert_eq!(waiter.await?, 37);
+    Ok(())
+}
+
+/// The time that the first caller has waited for another process does not count against its own load.
+async fn a_process_that_has_waited_in_vain_loads_once(server: &RedisServer) -> Result<(), Failed> {
+    let _hung = start_load(server).await?;
+    let ages = open(server, Duration::from_millis(2_500)).await?;
+
+    // A load lasts until the next renewal of the lease, about half a second.
+    let load = async |age| {
+        let lease_end = integer(server, "PEXPIRETIME").unwrap();
+        while integer(server, "PEXPIRETIME").unwrap() == lease_end {
+            tokio::task::yield_now().await;
+        }
+        age
+    };
+
+    let read = async |age| ages.get_or_insert_with("ann", load(age)).await;
+    let (first, second) = tokio::join!(read(1), read(2));
+    assert_eq!((first, ages.stats().loads), (second, 1));
     Ok(())
 }
