@@ -36,7 +36,6 @@ use handler::Poller;
 use matches::Match;
 use queue::Queue;
 use ring::Ring;
-use waits::QueueId;
 pub(crate) use waits::Registration;
 
 /// The maximum number of messages that a reader takes at a time.
@@ -281,16 +280,7 @@ impl Hub {
             .routes
             .for_each(message.topic(), |channel| channels.push(Arc::clone(channel)));
 
-        // All publishers reserve capacity in the same order, so they cannot wait for each other in a cycle.
-        channels.sort_unstable_by_key(|channel| channel.number);
-        let mut reservations = Vec::new();
-        let mut reserved = Vec::new();
-        for channel in &channels {
-            if let Some(queue) = channel.blocking_queue() {
-                reservations.push(waits::reserve(channel, queue, &reserved).await?);
-                reserved.push(QueueId::of(queue));
-            }
-        }
+        let reservations = waits::reserve_all(&channels).await?;
 
         // The hub may have been closed during the wait.
         if self.0.channels.lock().is_closed {

@@ -44,9 +44,10 @@ pub enum Overflow {
     /// [`Overloaded`](crate::ErrorKind::Overloaded), and publishes nothing. That happens if the task reads the full
     /// subscription itself, or if the task that reads it waits in turn to publish to this one.
     ///
-    /// A subscription belongs to the task that has last received from it, until another task polls it. A task that
-    /// was seen to read during a publish, or to publish during a read, as with `join!`, always waits. If it may
-    /// fill the queue before it has done either, read in a task of its own.
+    /// The bus takes the task that has last received from a subscription for its reader, until another task polls
+    /// it. So move a subscription to its task before you receive from it. A task that the bus has seen reading and
+    /// publishing at the same time, as with `join!`, always waits. Until then, it is taken for one that does them
+    /// in turn, so a subscriber that may stall at its first message needs a task of its own.
     Block,
     /// The oldest queued message is dropped.
     #[default]

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 pub(super) type WaitId = u64;
 
 /// The waits that keep the queue of one wait full.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Blockers {
     /// For each reader of the queue, the waits of its task. Empty if the task of any reader is unknown.
     pub(super) readers: Vec<Vec<WaitId>>,
@@ -33,8 +33,33 @@ impl Blockers {
     }
 }
 
+/// What a cycle of stuck waits consists of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cycle {
+    /// Each task waits for the next one to read. One of the waits has to fail.
+    OfTasks,
+    /// The cycle ends if reservations are released.
+    ThroughReservations,
+}
+
+/// Returns the cycle that `start` is a part of.
+pub(super) fn find(start: WaitId, mut waits: HashMap<WaitId, Blockers>) -> Option<Cycle> {
+    if !is_in_cycle(start, waits.clone()) {
+        return None;
+    }
+
+    for blockers in waits.values_mut() {
+        blockers.reservers.clear();
+    }
+    Some(if is_in_cycle(start, waits) {
+        Cycle::OfTasks
+    } else {
+        Cycle::ThroughReservations
+    })
+}
+
 /// Whether `start` is stuck, and waits for itself. A wait that is merely behind a cycle ends once that is broken.
-pub(super) fn is_deadlocked(start: WaitId, waits: HashMap<WaitId, Blockers>) -> bool {
+fn is_in_cycle(start: WaitId, waits: HashMap<WaitId, Blockers>) -> bool {
     let stuck = keep_stuck(waits);
 
     let mut seen = HashSet::new();

@@ -3,6 +3,9 @@
 //! A publish that cannot go on is registered as a *wait*. It waits for the tasks that read the full queue (see
 //! `handler.rs`), and these may have waits of their own. The wait that closes a cycle fails (see `cycle.rs`). A
 //! cycle can span several buses, so there is one registry for the process.
+//!
+//! A publish to several queues keeps the capacity that it has *reserved* in one while it waits for the next. If
+//! that closes a cycle, nothing has to fail: it releases its reservations, and starts again with the full queue.
 
 use std::{
     collections::HashMap,
@@ -25,7 +28,7 @@ use tokio::{
 
 use super::{
     Channel, Undelivered,
-    cycle::{self, Blockers, WaitId},
+    cycle::{self, Blockers, Cycle, WaitId},
     handler::HANDLED,
     queue::{Queue, Reservation},
     task::{Runner, RunnerCounts, Slot, Task},
@@ -36,24 +39,55 @@ static REGISTRY: LazyLock<Mutex<Registry>> = LazyLock::new(Mutex::default);
 /// How many waits each runner has.
 static WAITING: RunnerCounts = RunnerCounts::new();
 
-/// Reserves capacity in `queue`, which belongs to `channel`. The caller has reservations in the queues `reserved`.
-pub(super) async fn reserve<'a>(
+/// Reserves capacity for one message in each of `channels` that blocks publishers.
+pub(super) async fn reserve_all(channels: &[Arc<Channel>]) -> Result<Vec<Reservation<'_>>, Undelivered> {
+    let blocking = channels
+        .iter()
+        .filter_map(|channel| Some((channel, channel.blocking_queue()?)));
+    let mut queues: Vec<_> = blocking.collect();
+    // Publishers that reserve in the same order do not wait for each other in a cycle.
+    queues.sort_unstable_by_key(|(channel, _)| channel.number);
+
+    let mut reservations = Vec::new();
+    while let Some(&(channel, queue)) = queues.get(reservations.len()) {
+        let done = &queues[..reservations.len()];
+        let reserved: Vec<_> = done.iter().map(|(_, queue)| QueueId::of(queue)).collect();
+
+        if let Some(reservation) = reserve(channel, queue, &reserved).await? {
+            reservations.push(reservation);
+        } else {
+            queues[..=reservations.len()].rotate_right(1);
+            reservations.clear();
+        }
+    }
+
+    Ok(reservations)
+}
+
+/// Reserves capacity in `queue`, which belongs to `channel`. Returns `None` if the caller has to release what it has
+/// in the queues `reserved`.
+async fn reserve<'a>(
     channel: &Arc<Channel>,
     queue: &'a Queue,
     reserved: &[QueueId],
-) -> Result<Reservation<'a>, Undelivered> {
+) -> Result<Option<Reservation<'a>>, Undelivered> {
     // Without Tokio's budget, the wait is woken only when it has got its capacity.
     let mut reservation = pin!(coop::unconstrained(queue.reserve()));
-    let mut registration = None;
+    let mut registration: Option<Registration> = None;
     let mut pause = None;
 
     poll_fn(|context| {
         // Each poll has a new wait, because the call may have moved to another task.
-        registration = None;
+        let must_release = registration
+            .take()
+            .is_some_and(|last| last.0.must_release.load(Ordering::Acquire));
         let wait = Wait::new(context.waker(), Some(Arc::clone(channel)), reserved);
         let waker = Waker::from(Arc::clone(&wait));
         if let Poll::Ready(reservation) = reservation.as_mut().poll(&mut Context::from_waker(&waker)) {
-            return Poll::Ready(Ok(reservation));
+            return Poll::Ready(Ok(Some(reservation)));
+        }
+        if must_release {
+            return Poll::Ready(Ok(None));
         }
 
         let registration = registration.insert(Registration::new(wait));
@@ -104,10 +138,10 @@ pub(super) fn search_again(channel: &Arc<Channel>) {
 
 /// Identifies a queue among those of all buses, by its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct QueueId(usize);
+struct QueueId(usize);
 
 impl QueueId {
-    pub(super) fn of(queue: &Queue) -> Self {
+    fn of(queue: &Queue) -> Self {
         Self(ptr::from_ref(queue).addr())
     }
 }
@@ -129,16 +163,29 @@ impl Registration {
         Self(wait)
     }
 
+    /// Returns whether this wait is in a cycle of tasks. A cycle through reservations is broken instead.
     fn is_deadlocked(&self) -> bool {
         // Others can wait for this publish only through its reservations, or through a subscription of its task.
-        let may_block_others = !self.0.reserved.is_empty() || !HANDLED.is_zero(self.0.slot);
-        may_block_others && REGISTRY.lock().is_deadlocked(&self.0)
+        if self.0.reserved.is_empty() && HANDLED.is_zero(self.0.slot) {
+            return false;
+        }
+
+        let (cycle, reservers) = REGISTRY.lock().find_cycle(&self.0);
+        if cycle == Some(Cycle::ThroughReservations) {
+            // The newest wait gives way if it can, so that older ones keep their places in line.
+            if self.0.reserved.is_empty() {
+                reservers.iter().for_each(|wait| wait.ask_to_release());
+            } else {
+                self.0.ask_to_release();
+            }
+        }
+        cycle == Some(Cycle::OfTasks)
     }
 
     /// Decides and withdraws under one lock, so that only one wait of a cycle fails.
     fn withdraw_if_deadlocked(&self) -> bool {
         let mut registry = REGISTRY.lock();
-        let is_deadlocked = registry.is_deadlocked(&self.0);
+        let is_deadlocked = registry.find_cycle(&self.0).0 == Some(Cycle::OfTasks);
         if is_deadlocked {
             registry.remove(&self.0);
         }
@@ -166,6 +213,8 @@ struct Wait {
     reserved: Vec<QueueId>,
     /// Whether it has got its capacity, and only has to be polled.
     is_woken: AtomicBool,
+    /// Whether another wait has asked it to release its reservations.
+    must_release: AtomicBool,
 }
 
 impl Wait {
@@ -181,7 +230,13 @@ impl Wait {
             channel,
             reserved: reserved.to_vec(),
             is_woken: AtomicBool::new(false),
+            must_release: AtomicBool::new(false),
         })
+    }
+
+    fn ask_to_release(&self) {
+        self.must_release.store(true, Ordering::Release);
+        self.waker.wake_by_ref();
     }
 
     /// The queue that this still waits for.
@@ -224,9 +279,11 @@ impl Registry {
         }
     }
 
-    /// Collects the waits that `start` depends on, and searches them for a cycle.
-    fn is_deadlocked(&self, start: &Wait) -> bool {
+    /// Collects the waits that `start` depends on, and searches them for a cycle. Also returns those of them that
+    /// have reservations.
+    fn find_cycle(&self, start: &Arc<Wait>) -> (Option<Cycle>, Vec<Arc<Wait>>) {
         let mut graph = HashMap::new();
+        let mut reservers = Vec::new();
         let mut unvisited = vec![start];
 
         while let Some(wait) = unvisited.pop() {
@@ -234,14 +291,17 @@ impl Registry {
                 && let Some(queue) = wait.full_queue()
             {
                 graph.insert(wait.id, self.blockers(queue, &mut unvisited));
+                if !wait.reserved.is_empty() {
+                    reservers.push(Arc::clone(wait));
+                }
             }
         }
 
-        cycle::is_deadlocked(start.id, graph)
+        (cycle::find(start.id, graph), reservers)
     }
 
     /// Returns the waits that keep `queue` full, and also adds them to `found`.
-    fn blockers<'a>(&'a self, queue: &Queue, found: &mut Vec<&'a Wait>) -> Blockers {
+    fn blockers<'a>(&'a self, queue: &Queue, found: &mut Vec<&'a Arc<Wait>>) -> Blockers {
         let mut add = |wait: &'a Arc<Wait>| {
             found.push(wait);
             wait.id

@@ -150,7 +150,7 @@ async fn a_subscriber_whose_wait_is_over_closes_no_cycle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cycle_through_the_reservation_of_another_publisher_is_found() {
+async fn a_publisher_releases_capacity_that_its_subscriber_waits_for() {
     let bus = Memory::new();
     let _idle = subscribe(&bus, "*", blocking(1).group("idle")).await;
     let mut own = subscribe(&bus, "a", blocking(1)).await;
@@ -166,7 +166,8 @@ async fn a_cycle_through_the_reservation_of_another_publisher_is_found() {
     let other = tokio::spawn(async move { publish(&sender, "a").await });
     stall().await;
 
-    assert_deadlock(publish(&bus, "b")).await;
+    timeout(HOUR, publish(&bus, "b")).await.unwrap().unwrap();
+    idle.next().await.unwrap();
     own.next().await.unwrap();
     other.await.unwrap().unwrap();
 }
@@ -226,13 +227,13 @@ async fn a_task_may_join_its_publisher_with_a_slow_subscriber() {
     for (capacity, is_publisher_first) in [(1, true), (1, false), (200, true), (200, false)] {
         let bus = Memory::new();
         let mut subscription = subscribe(&bus, "a", blocking(capacity)).await;
-        let publisher = publish_many(&bus, "a", 500);
+        let publisher = async { publish_many(&bus, "a", 500).await.unwrap() };
         let subscriber = read_slowly(&mut subscription, 500);
 
         if is_publisher_first {
-            join!(publisher, subscriber).0.unwrap();
+            join!(publisher, subscriber);
         } else {
-            join!(subscriber, publisher).1.unwrap();
+            join!(subscriber, publisher);
         }
     }
 }
@@ -250,11 +251,11 @@ async fn a_task_may_join_a_publisher_that_pauses_with_a_subscriber_that_stalls()
         read_slowly(&mut subscription, 5).await;
     };
     let publisher = async {
-        publish(&bus, "a").await?;
+        publish(&bus, "a").await.unwrap();
         has_received.await.unwrap();
-        publish_many(&bus, "a", 5).await
+        publish_many(&bus, "a", 5).await.unwrap();
     };
-    join!(subscriber, publisher).1.unwrap();
+    join!(subscriber, publisher);
 }
 
 #[tokio::test(start_paused = true)]
