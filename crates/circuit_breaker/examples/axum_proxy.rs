@@ -21,7 +21,7 @@ use axum::{
     http::StatusCode,
     routing::{get, post},
 };
-use circuit_breaker::{CallError, CircuitBreaker, Dropped, tower::CircuitBreakerLayer};
+use circuit_breaker::{CallError, CircuitBreaker, tower::CircuitBreakerLayer};
 use tokio::{net::TcpListener, time::timeout};
 
 /// A simulated service.
@@ -89,8 +89,7 @@ fn router() -> Result<Router, circuit_breaker::Error> {
                 },
             ),
         )
-        // A client that disconnects drops the call, which says nothing about the upstream.
-        .with_state((rule.on_drop(Dropped::Ignored).build()?, Upstream::default())))
+        .with_state((rule.build()?, Upstream::default())))
 }
 
 #[tokio::main]

@@ -33,18 +33,26 @@ use crate::{
 
 #[cfg(feature = "fleet")]
 mod follow;
+mod last_use;
+mod patience;
+pub(crate) mod streaming;
+
+use last_use::LastUse;
+use patience::Patience;
+use streaming::StreamingProbes;
 
 #[derive(Debug)]
 pub(crate) struct AtomicCircuit<C> {
     /// The epoch of the circuit, and in the lowest bits how calls are handled.
     word: AtomicU64,
-    /// When the current state may end by itself: the value of [`Circuit::deadline`]. It is written after the
-    /// word.
+    /// When the current state may end by itself: [`Circuit::deadline`], or sooner if a streaming probe
+    /// passes. It is written after the word.
     deadline: AtomicU64,
     pub(crate) settings: Settings,
     clock: C,
     stripes: Stripes,
     locked: CachePadded<Mutex<LockedState>>,
+    recent: CachePadded<Recent>,
     telemetry: Telemetry,
     /// The callers to wake when the circuit opens.
     #[cfg(feature = "tower")]
@@ -68,6 +76,13 @@ impl<T> Deref for CachePadded<T> {
     }
 }
 
+/// Estimates that are updated without the lock. No decision has to be ordered with them.
+#[derive(Debug, Default)]
+struct Recent {
+    patience: Patience,
+    last_use: LastUse,
+}
+
 /// The state behind the lock.
 #[derive(Debug)]
 struct LockedState {
@@ -81,6 +96,7 @@ struct LockedState {
     slow_successes: u64,
     /// Whether the circuit would be open if its mode were not [`Mode::MetricsOnly`].
     would_be_open: bool,
+    streaming: StreamingProbes,
     stats: Stats,
     history: EventLog,
 }
@@ -132,6 +148,7 @@ impl<C: Clock> AtomicCircuit<C> {
             clock,
             stripes: Stripes::new(),
             locked: CachePadded(Mutex::new(locked)),
+            recent: CachePadded(Recent::default()),
             #[cfg(feature = "tower")]
             readiness_waiters: crate::tower::ReadinessWaiters::default(),
             #[cfg(feature = "fleet")]
@@ -212,6 +229,7 @@ impl<C: Clock> AtomicCircuit<C> {
         }
 
         let now = self.now();
+        let closing = self.pass_streaming_probes(&mut locked, now);
         let from = locked.state();
         let (admission, cause) = locked.circuit.admit(now.as_micros(), &self.settings.timing);
         let event = cause.map(|cause| self.record_change(&mut locked, from, cause, now));
@@ -219,6 +237,7 @@ impl<C: Clock> AtomicCircuit<C> {
         let state = locked.circuit.state;
         drop(locked);
 
+        self.emit(closing);
         self.emit(event);
 
         match admission {
@@ -313,6 +332,7 @@ impl<C: Clock> AtomicCircuit<C> {
         let now = self.now();
         let is_slow = self.settings.is_slow(ticket.started_at, now);
         locked.count_outcome(outcome, is_slow);
+        self.recent.last_use.set(now);
 
         let from = locked.state();
         let cause = if ticket.is_probe() {
@@ -331,11 +351,7 @@ impl<C: Clock> AtomicCircuit<C> {
         self.publish(&locked);
         drop(locked);
 
-        self.telemetry.count(match outcome {
-            Outcome::Success => CallEnd::Success,
-            Outcome::Failure => CallEnd::Failure,
-            Outcome::Ignored => CallEnd::Ignored,
-        });
+        self.telemetry.count(CallEnd::of(outcome));
         self.emit(event);
     }
 
@@ -417,27 +433,47 @@ impl<C: Clock> AtomicCircuit<C> {
     /// Records a permit that was dropped. `default` applies if the circuit has no setting for it.
     #[cold]
     pub(crate) fn abandon(&self, ticket: Ticket, default: Dropped) {
-        let outcome = if std::thread::panicking() {
-            self.settings.on_panic
-        } else {
-            if ticket.is_probe() && ticket.epoch == self.epoch() {
-                self.telemetry
-                    .probe_dropped(self.now(), self.settings.key.as_deref());
-            }
-
-            let is_slow = || self.settings.is_slow(ticket.started_at, self.now());
-            match self.settings.on_drop.unwrap_or(default) {
-                Dropped::Failure => Outcome::Failure,
-                Dropped::FailureIfSlow if is_slow() => Outcome::Failure,
-                Dropped::FailureIfSlow | Dropped::Ignored => Outcome::Ignored,
-            }
-        };
-
-        self.finish(ticket, outcome);
+        self.finish(ticket, self.outcome_of_drop(default));
     }
 
+    fn outcome_of_drop(&self, default: Dropped) -> Outcome {
+        if std::thread::panicking() {
+            return self.settings.on_panic;
+        }
+
+        match self.settings.on_drop.unwrap_or(default) {
+            Dropped::Failure => Outcome::Failure,
+            Dropped::Ignored => Outcome::Ignored,
+        }
+    }
+
+    /// The state that the next call would find.
     pub(crate) fn state(&self) -> State {
-        state_of(self.word.load(Ordering::Acquire))
+        let word = self.word.load(Ordering::Acquire);
+        match code_of(word) {
+            OPEN | PROBE_AVAILABLE | PROBES_EXHAUSTED => self.catch_up(),
+            _ => state_of(word),
+        }
+    }
+
+    /// Applies what has happened by the mere passing of time, and returns the state that the next call would find.
+    pub(crate) fn catch_up(&self) -> State {
+        let mut locked = self.locked.lock();
+        let now = self.now();
+        let closing = self.pass_streaming_probes(&mut locked, now);
+        let is_probe_due = locked
+            .circuit
+            .is_probe_due(now.as_micros(), &self.settings.timing);
+        let state = if is_probe_due {
+            State::HalfOpen
+        } else {
+            locked.state()
+        };
+        self.publish(&locked);
+        drop(locked);
+
+        self.emit(closing);
+        state
     }
 
     pub(crate) fn epoch(&self) -> u64 {
@@ -548,7 +584,8 @@ impl<C: Clock> AtomicCircuit<C> {
 
         // Written after the word: a caller that sees this value finds the matching word when it reads the
         // word again.
-        self.deadline.store(locked.circuit.deadline, Ordering::Release);
+        let deadline = locked.circuit.deadline.min(locked.streaming.next_deadline());
+        self.deadline.store(deadline, Ordering::Release);
         word
     }
 
@@ -570,7 +607,7 @@ impl<C: Clock> AtomicCircuit<C> {
     }
 
     #[inline]
-    fn now(&self) -> Time {
+    pub(crate) fn now(&self) -> Time {
         match &self.settings.clock {
             None => self.clock.now(),
             Some(clock) => clock.now(),
@@ -595,6 +632,7 @@ impl LockedState {
             streak: Streak::default(),
             slow_successes: 0,
             would_be_open: false,
+            streaming: StreamingProbes::default(),
             stats: Stats::default(),
             history: EventLog::default(),
         }
@@ -643,6 +681,7 @@ impl LockedState {
         self.streak = Streak::default();
         self.slow_successes = 0;
         self.would_be_open = false;
+        self.streaming.clear();
     }
 }
 

@@ -205,6 +205,9 @@ impl Builder {
 
     /// Sets how many concurrent trial calls (probes) a half-open circuit allows. The default is 1. The circuit
     /// closes once all of them succeed, and reopens on the first failure.
+    ///
+    /// Each probe that is [dropped early](Self::on_drop) allows one more at a time, so that a caller that joins
+    /// several calls can close the circuit.
     pub fn probes(self, probes: u32) -> Self {
         Self { probes, ..self }
     }
@@ -238,8 +241,8 @@ impl Builder {
     /// Sets how a call is counted if its `tower` service never becomes ready, either because `poll_ready` fails
     /// or because the caller stops waiting.
     ///
-    /// By default, the call counts as a failure. With `CircuitBreakerLayer::http`, it is ignored if the client
-    /// disconnected.
+    /// By default, an error counts as a failure, and a caller that stops waiting counts like a
+    /// [dropped call](Self::on_drop).
     pub fn on_not_ready(self, outcome: Outcome) -> Self {
         Self {
             on_not_ready: Some(outcome),
@@ -247,30 +250,21 @@ impl Builder {
         }
     }
 
-    /// Sets how a call is counted if it is dropped before it completes.
+    /// Counts every call that is dropped before it completes in the same way. By default, that depends on the call:
     ///
-    /// The default depends on what the circuit protects. Outgoing calls are usually dropped by your own timeouts,
-    /// so they count as failures. Incoming requests (`CircuitBreakerLayer::http`) are usually dropped because the
-    /// client disconnected, so they are ignored.
+    /// | dropped | counts as |
+    /// |---|---|
+    /// | a future, sooner than the longest recent calls took, as when a client disconnects | nothing (ignored) |
+    /// | any other future, as when a timeout around it fires | a failure |
+    /// | a [`Permit`](crate::Permit) | a failure |
+    /// | an incoming request in `CircuitBreakerLayer::http` | nothing (ignored) |
     ///
-    /// A client that disconnects also drops the outgoing calls of its request handler. For those calls, set
-    /// [`Dropped::Ignored`] and put the timeout inside the call.
+    /// Until a call that had to wait has completed, every dropped future except a probe is a failure. A long call is
+    /// forgotten within about a hundred calls, and until then, shorter timeouts around other calls are ignored. A
+    /// timeout inside the call always counts.
     ///
-    /// ```
-    /// # use circuit_breaker::{CircuitBreaker, Dropped};
-    /// # use std::{io, time::Duration};
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # async fn quote() -> io::Result<u32> { Ok(42) }
-    /// let breaker = CircuitBreaker::builder().on_drop(Dropped::Ignored).build()?;
-    /// // A timeout is an `Err` of the call, which counts as a failure.
-    /// let price = breaker.call_async(async || tokio::time::timeout(Duration::from_secs(1), quote()).await?).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// On a server, put the timeout layer inside `CircuitBreakerLayer::http`, and have it respond with a 5xx
-    /// status, so that a timeout counts as a failure.
+    /// These times come from the circuit's [`clock`](Self::clock), so a test that pauses Tokio's time needs a
+    /// `TokioClock`.
     pub fn on_drop(self, dropped: Dropped) -> Self {
         Self {
             on_drop: Some(dropped),
@@ -376,9 +370,6 @@ impl Builder {
             return invalid("open_at_most must not be shorter than the first open interval (open_for)");
         }
 
-        if self.on_drop == Some(Dropped::FailureIfSlow) && self.slow_calls.is_none() {
-            return invalid("`Dropped::FailureIfSlow` requires `slow_calls`");
-        }
         Ok(self.settings())
     }
 

@@ -45,8 +45,8 @@ impl Outcome {
 
 /// How to count a call that is dropped before it completes.
 ///
-/// This happens when a timeout around the call fires, a client disconnects, or a concurrent call wins a race. See
-/// [`Builder::on_drop`](crate::Builder::on_drop) for how to choose.
+/// This happens when a timeout around the call fires, a client disconnects, or a concurrent call wins a race. By
+/// default, the circuit tells these apart: see [`Builder::on_drop`](crate::Builder::on_drop).
 ///
 /// ```
 /// use circuit_breaker::{CircuitBreaker, Dropped};
@@ -56,16 +56,11 @@ impl Outcome {
 /// assert_eq!(breaker.stats().ignored, 1);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Dropped {
-    /// Count the dropped call as a failure. If the service hangs and callers time out, dropped calls are the
-    /// only sign of the outage.
-    #[default]
+    /// Count the dropped call as a failure, however soon it was dropped.
     Failure,
-    /// Count the dropped call as a failure if it ran longer than the
-    /// [`Builder::slow_calls`](crate::Builder::slow_calls) threshold, and ignore it otherwise.
-    FailureIfSlow,
     /// Count the dropped call as neither a success nor a failure.
     Ignored,
 }

@@ -5,8 +5,10 @@
 
 use std::fmt;
 
-use clock::{Clock, PreciseClock};
+use clock::{Clock, PreciseClock, Time};
 
+#[cfg(feature = "tower")]
+use crate::atomic_circuit::streaming::call::StreamingCall;
 use crate::{
     CircuitBreaker, Dropped, Outcome,
     atomic_circuit::{AtomicCircuit, Ticket},
@@ -77,7 +79,7 @@ impl<C: Clock> Drop for Permit<'_, C> {
     #[inline]
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket.take() {
-            self.circuit.abandon(ticket, Dropped::default());
+            self.circuit.abandon(ticket, Dropped::Failure);
         }
     }
 }
@@ -106,8 +108,6 @@ impl<C: Clock> fmt::Debug for Permit<'_, C> {
 pub struct OwnedPermit<C: Clock = PreciseClock> {
     breaker: CircuitBreaker<C>,
     ticket: Option<Ticket>,
-    /// How a dropped permit is counted, unless the circuit has a setting for it.
-    on_drop: Dropped,
 }
 
 impl<C: Clock> OwnedPermit<C> {
@@ -115,14 +115,13 @@ impl<C: Clock> OwnedPermit<C> {
         Self {
             breaker,
             ticket: Some(ticket),
-            on_drop: Dropped::Failure,
         }
     }
 
+    /// Leaves the outcome of a good response to its body. Returns `None` if it is decided already.
     #[cfg(feature = "tower")]
-    pub(crate) const fn dropped_as(mut self, on_drop: Dropped) -> Self {
-        self.on_drop = on_drop;
-        self
+    pub(crate) fn begin_streaming(mut self) -> Option<StreamingCall> {
+        StreamingCall::begin(self.breaker.clone().circuit, self.ticket.take()?)
     }
 
     /// Reports the outcome of the call.
@@ -148,9 +147,50 @@ impl<C: Clock> OwnedPermit<C> {
 impl<C: Clock> Drop for OwnedPermit<C> {
     fn drop(&mut self) {
         if let Some(ticket) = self.ticket.take() {
-            self.breaker.circuit.abandon(ticket, self.on_drop);
+            self.breaker.circuit.abandon(ticket, Dropped::Failure);
         }
     }
 }
 
 backends::impl_debug!(<C: Clock> OwnedPermit { is_probe: is_probe() });
+
+/// The permit of a future. Unlike a [`Permit`], it counts by its age if it is dropped.
+pub(crate) struct FuturePermit<'a, C: Clock> {
+    circuit: &'a AtomicCircuit<C>,
+    ticket: Option<Ticket>,
+    /// When the future first returned `Pending`.
+    pending_since: Option<Time>,
+}
+
+impl<'a, C: Clock> FuturePermit<'a, C> {
+    #[inline]
+    pub(crate) const fn new(circuit: &'a AtomicCircuit<C>, ticket: Ticket) -> Self {
+        Self {
+            circuit,
+            ticket: Some(ticket),
+            pending_since: None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn note_pending(&mut self) {
+        self.pending_since.get_or_insert_with(|| self.circuit.now());
+    }
+
+    #[inline]
+    pub(crate) fn record(&mut self, outcome: Outcome) {
+        if let Some(ticket) = self.ticket.take() {
+            self.circuit.note_completed(self.pending_since, outcome);
+            self.circuit.finish(ticket, outcome);
+        }
+    }
+}
+
+impl<C: Clock> Drop for FuturePermit<'_, C> {
+    #[inline]
+    fn drop(&mut self) {
+        if let Some(ticket) = self.ticket.take() {
+            self.circuit.abandon_future(ticket, self.pending_since);
+        }
+    }
+}

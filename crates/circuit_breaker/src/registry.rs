@@ -18,13 +18,16 @@ use crate::{Builder, CircuitBreaker, settings::Settings, sync::Mutex};
 
 /// A bounded collection of circuit breakers, with one for each endpoint.
 ///
-/// When the registry is full, a new circuit evicts an idle one. A circuit is idle if you hold no clone of it, it is
-/// closed and in automatic mode, and its window has no failed or slow calls. A flood of bogus endpoints therefore
-/// cannot evict the circuit of a failing one.
+/// When the registry is full, a new circuit evicts an idle one. A circuit is idle if you hold no clone of it, it is in
+/// automatic mode, and one of these holds:
+///
+/// - It is closed, and its window has no failed or slow calls.
+/// - It would admit a call, and was not used for longer than its longest open interval and its probe lease.
+///
+/// A flood of bogus endpoints therefore cannot evict the circuit of a failing one that you keep calling.
 ///
 /// If no idle circuit is found, the new circuit is not stored, and protects its endpoint only for as long as you
-/// keep it. [`not_kept`](Registry::not_kept) counts how often this happens. If your endpoints come from requests,
-/// use [`over_time`](Builder::over_time), so that failures expire even when no more calls follow.
+/// keep it. [`not_kept`](Registry::not_kept) counts how often this happens.
 ///
 /// ```
 /// use circuit_breaker::{CircuitBreaker, Registry};
@@ -144,6 +147,7 @@ impl<K: Hash + Eq + Clone, C: Clock + Clone> Registry<K, C> {
     {
         let mut table = self.table.lock();
         if let Some(breaker) = table.circuits.get(endpoint) {
+            breaker.circuit.note_use();
             return breaker.clone();
         }
 
@@ -201,9 +205,9 @@ impl<K: Hash + Eq, C: Clock> Table<K, C> {
     }
 }
 
-/// Whether only the registry holds `breaker`, and a new circuit would behave the same.
+/// Whether only the registry holds `breaker`, and it is forgotten or a new circuit would behave the same.
 fn is_unused_and_idle<C: Clock>(breaker: &CircuitBreaker<C>) -> bool {
-    Arc::strong_count(&breaker.circuit) == 1 && breaker.circuit.is_idle()
+    Arc::strong_count(&breaker.circuit) == 1 && (breaker.circuit.is_idle() || breaker.circuit.is_forgotten())
 }
 
 backends::impl_debug!(<K, C> Registry { len: len(), capacity, not_kept: not_kept() });

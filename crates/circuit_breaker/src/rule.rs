@@ -74,6 +74,10 @@ pub(crate) struct Circuit {
 
     /// Half-open: the probes that have succeeded.
     probes_passed: u32,
+    /// Half-open: how many probes may run beyond the configured number.
+    extra_probes: u32,
+    /// Open: when the next probe of the fleet is due, if the fleet holds the circuit open.
+    fleet_probe_at: Option<u64>,
     /// How many times the circuit has opened since its last lasting recovery.
     openings: u32,
     /// During the ramp-up: the accumulated fraction of a call, in thousandths.
@@ -152,7 +156,26 @@ impl Circuit {
 
     /// Whether another probe may start.
     pub(crate) const fn can_probe(&self, timing: &Timing) -> bool {
-        self.probes_in_flight + self.probes_passed < timing.probes
+        self.probes_in_flight + self.probes_passed < timing.probes.saturating_add(self.extra_probes)
+    }
+
+    /// Lets one more probe run at a time, until the state changes.
+    pub(crate) const fn allow_extra_probe(&mut self) {
+        self.extra_probes = self.extra_probes.saturating_add(1);
+    }
+
+    /// Whether the circuit is open, and only needs a call to start a probe. A fleet holds it open for a little
+    /// longer, and gives its probe to a process whose calls are rejected.
+    pub(crate) fn is_probe_due(&mut self, now: u64, timing: &Timing) -> bool {
+        if self.state != State::Open {
+            return false;
+        }
+
+        // A caller that asks before each call must notice a clock that was set back, as its call would.
+        if self.deadline.saturating_sub(now) > timing.longest() {
+            self.clamp_remaining(now, timing.max_interval);
+        }
+        self.deadline <= now || self.fleet_probe_at.is_some_and(|due| due <= now)
     }
 
     fn start_probe(&mut self, now: u64, timing: &Timing) -> Admission {
@@ -239,12 +262,13 @@ impl Circuit {
 
     /// Keeps the circuit open for `remaining`, because the fleet has opened it. Returns whether the state changed.
     #[cfg(feature = "fleet")]
-    pub(crate) fn hold_open(&mut self, now: u64, remaining: u64) -> bool {
+    pub(crate) fn hold_open(&mut self, now: u64, remaining: u64, probe_due_in: u64) -> bool {
         let has_changed = self.state != State::Open;
         if has_changed {
             self.enter(State::Open);
         }
         self.deadline = now.saturating_add(remaining);
+        self.fleet_probe_at = Some(now.saturating_add(probe_due_in));
         has_changed
     }
 
@@ -271,6 +295,8 @@ impl Circuit {
     const fn enter(&mut self, state: State) {
         self.state = state;
         self.epoch += 1;
+        self.extra_probes = 0;
+        self.fleet_probe_at = None;
     }
 
     /// Returns the time until `deadline`. If that exceeds `max`, the clock must have been set back, so this moves

@@ -5,14 +5,7 @@
 //! `patterns.circuit_breaker.circuits` is the number of circuits in each state. Without the features, this
 //! module compiles to nothing; `let _ = ..` then keeps the arguments from being reported as unused.
 
-#[cfg(feature = "tracing")]
-use std::sync::atomic::{AtomicU64, Ordering};
-
-use crate::Event;
-
-/// Any caller may be cancelled now and then, so this many dropped probes are no reason for a warning.
-#[cfg(feature = "tracing")]
-const TOLERATED_DROPS: u64 = 2;
+use crate::{Event, Outcome};
 
 /// The metrics of a circuit.
 #[derive(Debug)]
@@ -22,11 +15,6 @@ pub(crate) struct Telemetry {
     /// A counter for each variant of `CallEnd`, in the same order.
     #[cfg(feature = "metrics")]
     calls: [backends::__private::telemetry::Counter; 5],
-    /// The probes that were dropped since the circuit was last closed.
-    #[cfg(feature = "tracing")]
-    dropped_probes: AtomicU64,
-    #[cfg(feature = "tracing")]
-    warnings: backends::__private::outage::Throttle,
 }
 
 /// How a call ended.
@@ -41,6 +29,16 @@ pub(crate) enum CallEnd {
     Late,
     /// The circuit did not let the call through.
     Rejected,
+}
+
+impl CallEnd {
+    pub(crate) const fn of(outcome: Outcome) -> Self {
+        match outcome {
+            Outcome::Success => Self::Success,
+            Outcome::Failure => Self::Failure,
+            Outcome::Ignored => Self::Ignored,
+        }
+    }
 }
 
 impl Telemetry {
@@ -58,10 +56,6 @@ impl Telemetry {
             #[cfg(feature = "metrics")]
             calls: ["success", "failure", "ignored", "late", "rejected"]
                 .map(|outcome| call_counter(name, outcome)),
-            #[cfg(feature = "tracing")]
-            dropped_probes: AtomicU64::new(0),
-            #[cfg(feature = "tracing")]
-            warnings: backends::__private::outage::Throttle::default(),
         }
     }
 
@@ -81,22 +75,6 @@ impl Telemetry {
         #[cfg(feature = "tracing")]
         self.log_change(event, key);
         let _ = (event, key);
-    }
-
-    /// Warns if probes keep being dropped, because the circuit then cannot close even if the service is back.
-    pub(crate) fn probe_dropped(&self, now: clock::Time, key: Option<&str>) {
-        #[cfg(feature = "tracing")]
-        if self.dropped_probes.fetch_add(1, Ordering::Relaxed) >= TOLERATED_DROPS
-            && self.warnings.is_due(now.since(clock::Time::ZERO))
-        {
-            tracing::warn!(
-                name: "patterns.circuit_breaker.probes_dropped",
-                circuit = &*self.name,
-                key = key.map(tracing::field::display),
-                "a circuit cannot close while its probes are dropped: put `try_join!` and timeouts inside one call"
-            );
-        }
-        let _ = (now, key);
     }
 
     #[cfg(feature = "metrics")]
@@ -123,10 +101,6 @@ impl Telemetry {
                     $message
                 )
             };
-        }
-
-        if event.to == crate::State::Closed {
-            self.dropped_probes.store(0, Ordering::Relaxed);
         }
 
         if event.to == crate::State::Open {

@@ -29,8 +29,13 @@
 //! | layer | failures | while the circuit is open |
 //! |---|---|---|
 //! | [`CircuitBreakerLayer::new`] | `Err` | [`CallError::Open`](crate::CallError::Open) |
-//! | `.classify_with(`[`ByStatus`]`)`, for HTTP clients | `Err`, or a status of 500 or above | [`CallError::Open`](crate::CallError::Open) |
-//! | [`CircuitBreakerLayer::http`], for HTTP servers and proxies, such as axum's | `Err`, or a status of 500 or above | a 503 response with `Retry-After` |
+//! | `.classify_with(`[`ByStatus`]`)`, for HTTP clients | `Err`, a status of 500 or above, or a body that breaks off | [`CallError::Open`](crate::CallError::Open) |
+//! | [`CircuitBreakerLayer::http`], for HTTP servers and proxies, such as axum's | `Err`, a status of 500 or above, or a body that breaks off | a 503 response with `Retry-After` |
+//!
+//! **Bodies.** The HTTP layers wrap the body in a [`ResponseBody`]. A failing status counts at once, and any other
+//! response when its body ends, breaks off or is dropped. A probe passes once its body has lasted for a second, so an
+//! endless stream can close the circuit. A body that only stalls is no failure, unless a timeout inside the layer
+//! turns that into an error. A call is slow only if its headers are.
 //!
 //! **Readiness.** While the circuit is open, the inner service is not polled for readiness, so no caller waits for
 //! it. Callers that are already waiting are woken when the circuit opens.
@@ -44,6 +49,7 @@
 //! | layer | the future is dropped by | counts as |
 //! |---|---|---|
 //! | [`CircuitBreakerLayer::new`], in a client | a timeout around it, because the dependency hangs | a failure |
+//! | the same | a caller that leaves sooner than recent calls took | nothing (ignored) |
 //! | [`CircuitBreakerLayer::http`], in a server | a client that closes its connection, for example when a user leaves a page | nothing (ignored) |
 //!
 //! Because a server ignores dropped calls, it needs its own timeout to detect a handler that hangs. Put the timeout
@@ -57,20 +63,26 @@ use clock::PreciseClock;
 use tower_layer::Layer;
 
 pub use self::{
+    body::ResponseBody,
     budget::Budget,
-    classify::{ByResult, ByStatus, Classify, IgnoreRejections},
+    classify::{AndBody, ByResult, ByStatus, Classify, IgnoreRejections},
     future::ResponseFuture,
     open::{AsError, OnOpen, Unavailable},
+    pass_on::PassOn,
     retry::{Retry, RetryFuture, RetryLayer},
     service::CircuitBreakerService,
 };
-use crate::{CircuitBreaker, Dropped};
+use crate::CircuitBreaker;
+use call::Side;
 pub(crate) use waiting::ReadinessWaiters;
 
+mod body;
 mod budget;
+mod call;
 mod classify;
 mod future;
 mod open;
+mod pass_on;
 mod retry;
 mod service;
 mod waiting;
@@ -84,11 +96,11 @@ pub struct CircuitBreakerLayer<Classifier = ByResult, OpenPolicy = AsError, C: c
     breaker: CircuitBreaker<C>,
     classifier: Classifier,
     on_open: OpenPolicy,
-    on_drop: Dropped,
+    side: Side,
 }
 
 impl<C: clock::Clock> CircuitBreakerLayer<ByResult, AsError, C> {
-    /// Creates a layer for clients. Errors and dropped calls count as failures. While the circuit is open, calls
+    /// Creates a layer for clients. Errors and calls that time out count as failures. While the circuit is open, calls
     /// return an error.
     #[must_use]
     pub const fn new(breaker: CircuitBreaker<C>) -> Self {
@@ -96,30 +108,52 @@ impl<C: clock::Clock> CircuitBreakerLayer<ByResult, AsError, C> {
             breaker,
             classifier: ByResult,
             on_open: AsError,
-            on_drop: Dropped::Failure,
+            side: Side::Client,
         }
     }
 }
 
 impl<C: clock::Clock> CircuitBreakerLayer<ByStatus, Unavailable, C> {
-    /// Creates a layer for HTTP servers. Errors and responses with a status of 500 or above count as failures, and
-    /// clients that disconnect are ignored. While the circuit is open, the layer responds with 503.
+    /// Creates a layer for HTTP servers. Errors, responses with a status of 500 or above and bodies that break off
+    /// count as failures, and clients that disconnect are ignored.
+    /// While the circuit is open, the layer responds with 503.
     #[must_use]
     pub const fn http(breaker: CircuitBreaker<C>) -> Self {
         Self {
             breaker,
             classifier: ByStatus,
             on_open: Unavailable,
-            on_drop: Dropped::Ignored,
+            side: Side::Server,
         }
     }
 }
 
-impl<Classifier, OpenPolicy, C: clock::Clock> CircuitBreakerLayer<Classifier, OpenPolicy, C> {
-    /// Sets which results count as failures. Pass a [`Classify`], or a closure that takes a
-    /// `Result<&Response, &Error>` and returns an `Outcome`.
+impl<OpenPolicy, C: clock::Clock> CircuitBreakerLayer<ByResult, OpenPolicy, C> {
+    /// Sets which results count as failures. Pass [`ByStatus`], or a closure that takes a
+    /// `Result<&Response, &Error>` and returns an `Outcome`. For HTTP, wrap the closure in [`AndBody`].
     #[must_use]
-    pub fn classify_with<NewClassifier>(
+    pub fn classify_with<Classifier>(
+        self,
+        classifier: Classifier,
+    ) -> CircuitBreakerLayer<Classifier, OpenPolicy, C> {
+        self.with_classifier(classifier)
+    }
+}
+
+impl<OpenPolicy, C: clock::Clock> CircuitBreakerLayer<ByStatus, OpenPolicy, C> {
+    /// Sets which results count as failures, apart from bodies that break off. Pass a [`Classify`], or a closure
+    /// that takes a `Result<&Response, &Error>` and returns an `Outcome`.
+    #[must_use]
+    pub fn classify_with<Classifier>(
+        self,
+        classifier: Classifier,
+    ) -> CircuitBreakerLayer<AndBody<Classifier>, OpenPolicy, C> {
+        self.with_classifier(AndBody(classifier))
+    }
+}
+
+impl<Classifier, OpenPolicy, C: clock::Clock> CircuitBreakerLayer<Classifier, OpenPolicy, C> {
+    fn with_classifier<NewClassifier>(
         self,
         classifier: NewClassifier,
     ) -> CircuitBreakerLayer<NewClassifier, OpenPolicy, C> {
@@ -127,7 +161,7 @@ impl<Classifier, OpenPolicy, C: clock::Clock> CircuitBreakerLayer<Classifier, Op
             breaker: self.breaker,
             classifier,
             on_open: self.on_open,
-            on_drop: self.on_drop,
+            side: self.side,
         }
     }
 
@@ -141,7 +175,7 @@ impl<Classifier, OpenPolicy, C: clock::Clock> CircuitBreakerLayer<Classifier, Op
             breaker: self.breaker,
             classifier: self.classifier,
             on_open,
-            on_drop: self.on_drop,
+            side: self.side,
         }
     }
 }
@@ -154,6 +188,6 @@ impl<S, Classifier: Clone, OpenPolicy: Clone, C: clock::Clock> Layer<S>
     fn layer(&self, inner: S) -> Self::Service {
         let classifier = self.classifier.clone();
         let on_open = self.on_open.clone();
-        CircuitBreakerService::new(inner, self.breaker.clone(), classifier, on_open, self.on_drop)
+        CircuitBreakerService::new(inner, self.breaker.clone(), classifier, on_open, self.side)
     }
 }

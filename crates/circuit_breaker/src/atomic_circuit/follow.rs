@@ -13,9 +13,10 @@ use crate::{
 };
 
 impl<C: Clock> AtomicCircuit<C> {
-    /// Holds the circuit open for `remaining` microseconds, because it is open for the fleet.
-    pub(crate) fn hold_open(&self, remaining: u64) {
-        self.apply_fleet_change(|circuit, now, _| circuit.hold_open(now, remaining));
+    /// Holds the circuit open for `remaining` microseconds, because it is open for the fleet. The fleet's next
+    /// probe is due in `probe_due_in` microseconds.
+    pub(crate) fn hold_open(&self, remaining: u64, probe_due_in: u64) {
+        self.apply_fleet_change(|circuit, now, _| circuit.hold_open(now, remaining, probe_due_in));
     }
 
     /// Lets the next call through as the fleet's probe.

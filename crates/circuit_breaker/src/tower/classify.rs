@@ -29,7 +29,8 @@ impl<R, E> Classify<R, E> for ByResult {
     }
 }
 
-/// Treats `Err` and responses with a status of 500 or above as failures.
+/// Treats `Err` and responses with a status of 500 or above as failures. In a circuit breaker, a
+/// [body](super::ResponseBody) that breaks off is a failure too.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ByStatus;
 
@@ -40,6 +41,17 @@ impl<Body, E> Classify<Response<Body>, E> for ByStatus {
             Ok(response) if response.status().as_u16() < 500 => Outcome::Success,
             _ => Outcome::Failure,
         }
+    }
+}
+
+/// Wraps a classifier of HTTP responses. In a circuit breaker, a response that it judges a success still fails if
+/// its [body](super::ResponseBody) breaks off.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AndBody<Classifier>(pub Classifier);
+
+impl<R, E, Classifier: Classify<R, E>> Classify<R, E> for AndBody<Classifier> {
+    fn judge(&self, result: Result<&R, &E>) -> Outcome {
+        self.0.judge(result)
     }
 }
 

@@ -8,8 +8,12 @@ use std::{
 use clock::{Clock, PreciseClock};
 use pin_project_lite::pin_project;
 
-use super::{classify::Classify, open::OnOpen};
-use crate::OwnedPermit;
+use super::{
+    call::Call,
+    classify::Classify,
+    open::OnOpen,
+    pass_on::{PassOn, succeed},
+};
 
 pin_project! {
     /// The future returned by [`CircuitBreakerService`](super::CircuitBreakerService). It wraps the inner service's
@@ -36,11 +40,11 @@ pin_project! {
     where
         C: Clock,
     {
-        /// The circuit admitted the call. The permit records its outcome, and is `None` afterwards.
+        /// The circuit admitted the call. `call` records its outcome, and is `None` afterwards.
         Calling {
             #[pin]
             future: InnerFuture,
-            permit: Option<OwnedPermit<C>>,
+            call: Option<Call<C>>,
             classifier: Classifier,
             on_open: OpenPolicy,
         },
@@ -54,14 +58,14 @@ impl<InnerFuture, Response, Classifier, OpenPolicy, Error, C: Clock>
 {
     pub(super) const fn calling(
         future: InnerFuture,
-        permit: OwnedPermit<C>,
+        call: Call<C>,
         classifier: Classifier,
         on_open: OpenPolicy,
     ) -> Self {
         Self {
             state: State::Calling {
                 future,
-                permit: Some(permit),
+                call: Some(call),
                 classifier,
                 on_open,
             },
@@ -76,35 +80,43 @@ impl<InnerFuture, Response, Classifier, OpenPolicy, Error, C: Clock>
 }
 
 impl<InnerFuture, Response, InnerError, Classifier, OpenPolicy, C> Future
-    for ResponseFuture<InnerFuture, Response, Classifier, OpenPolicy, OpenPolicy::Error, C>
+    for ResponseFuture<InnerFuture, Classifier::Response, Classifier, OpenPolicy, OpenPolicy::Error, C>
 where
     InnerFuture: Future<Output = Result<Response, InnerError>>,
-    Classifier: Classify<Response, InnerError>,
+    Classifier: Classify<Response, InnerError> + PassOn<Response, InnerError>,
     OpenPolicy: OnOpen<Response, InnerError>,
     C: Clock,
 {
-    type Output = Result<Response, OpenPolicy::Error>;
+    type Output = Result<Classifier::Response, OpenPolicy::Error>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         match self.project().state.project() {
             StateProjection::Calling {
                 future,
-                permit,
+                call,
                 classifier,
                 on_open,
             } => {
-                // The permit is held on the stack during the poll. If the future panics, the permit is
-                // dropped while unwinding, and so counts as a panic instead of a dropped call.
-                let held_permit = permit.take();
+                // The call is held on the stack during the poll. If the future panics, the call is dropped while
+                // unwinding, and so counts as a panic instead of a dropped call.
+                let mut held_call = call.take();
                 let Poll::Ready(result) = future.poll(context) else {
-                    *permit = held_permit;
+                    if let Some(call) = &mut held_call {
+                        call.note_pending();
+                    }
+                    *call = held_call;
                     return Poll::Pending;
                 };
 
-                if let Some(permit) = held_permit {
-                    permit.record(classifier.judge(result.as_ref()));
-                }
-                Poll::Ready(result.map_err(|error| on_open.failed(error)))
+                let permit = held_call.and_then(|call| call.complete(classifier.judge(result.as_ref())));
+                Poll::Ready(match result {
+                    Ok(response) => Ok(classifier.pass_on(response, permit)),
+                    Err(error) => {
+                        // A classifier may count an error as a success.
+                        succeed(permit);
+                        Err(on_open.failed(error))
+                    }
+                })
             }
             StateProjection::Rejected { result } => match result.take() {
                 Some(result) => Poll::Ready(result),

@@ -8,16 +8,18 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
-use clock::{Clock, PreciseClock};
+use clock::{Clock, PreciseClock, Time};
 use tower_service::Service;
 
 use super::{
+    call::{Call, Side},
     classify::{ByResult, Classify},
     future::ResponseFuture,
     open::{AsError, OnOpen},
+    pass_on::PassOn,
     waiting::ReadinessWaiters,
 };
-use crate::{CircuitBreaker, Dropped, Outcome};
+use crate::{CircuitBreaker, Outcome};
 
 /// A service with a circuit breaker, created by [`CircuitBreakerLayer`](super::CircuitBreakerLayer). Clones
 /// share the circuit.
@@ -29,8 +31,7 @@ pub struct CircuitBreakerService<S, Classifier = ByResult, OpenPolicy = AsError,
     breaker: CircuitBreaker<C>,
     classifier: Classifier,
     on_open: OpenPolicy,
-    /// How a dropped call is counted, unless the circuit has a setting for it.
-    on_drop: Dropped,
+    side: Side,
     readiness: Readiness,
 }
 
@@ -40,7 +41,10 @@ enum Readiness {
     /// It was not polled.
     Unknown,
     /// It was polled, and is not ready yet. The caller waits under this id in `ReadinessWaiters`.
-    Awaited(u64),
+    Awaited {
+        waiter_id: u64,
+        since: Time,
+    },
     Ready,
     /// It was not polled, because the circuit was open.
     Skipped,
@@ -52,14 +56,14 @@ impl<S, Classifier, OpenPolicy, C: Clock> CircuitBreakerService<S, Classifier, O
         breaker: CircuitBreaker<C>,
         classifier: Classifier,
         on_open: OpenPolicy,
-        on_drop: Dropped,
+        side: Side,
     ) -> Self {
         Self {
             inner,
             breaker,
             classifier,
             on_open,
-            on_drop,
+            side,
             readiness: Readiness::Unknown,
         }
     }
@@ -71,18 +75,18 @@ impl<S, Classifier, OpenPolicy, C: Clock> CircuitBreakerService<S, Classifier, O
 
     /// Registers the caller to be woken when the circuit opens.
     fn register_waiter(&mut self, waker: &Waker) {
-        let waiter_id = match self.readiness {
-            Readiness::Awaited(waiter_id) => waiter_id,
-            _ => ReadinessWaiters::new_id(),
+        let (waiter_id, since) = match self.readiness {
+            Readiness::Awaited { waiter_id, since } => (waiter_id, since),
+            _ => (ReadinessWaiters::new_id(), self.breaker.circuit.now()),
         };
 
-        self.readiness = Readiness::Awaited(waiter_id);
+        self.readiness = Readiness::Awaited { waiter_id, since };
         self.breaker.circuit.readiness_waiters.register(waiter_id, waker);
     }
 
     /// Sets the readiness, and removes the waiting caller if there is one.
     fn set_readiness(&mut self, readiness: Readiness) {
-        if let Readiness::Awaited(waiter_id) = self.readiness {
+        if let Readiness::Awaited { waiter_id, .. } = self.readiness {
             self.breaker.circuit.readiness_waiters.unregister(waiter_id);
         }
         self.readiness = readiness;
@@ -103,13 +107,14 @@ impl<S, Classifier, OpenPolicy, C, Request> Service<Request>
     for CircuitBreakerService<S, Classifier, OpenPolicy, C>
 where
     S: Service<Request>,
-    Classifier: Classify<S::Response, S::Error> + Clone,
+    Classifier: Classify<S::Response, S::Error> + PassOn<S::Response, S::Error> + Clone,
     OpenPolicy: OnOpen<S::Response, S::Error> + Clone,
     C: Clock,
 {
-    type Response = S::Response;
+    type Response = Classifier::Response;
     type Error = OpenPolicy::Error;
-    type Future = ResponseFuture<S::Future, S::Response, Classifier, OpenPolicy, OpenPolicy::Error, C>;
+    type Future =
+        ResponseFuture<S::Future, Classifier::Response, Classifier, OpenPolicy, OpenPolicy::Error, C>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), OpenPolicy::Error>> {
         // Reports readiness, so that the caller goes on to `call`, which rejects.
@@ -145,20 +150,23 @@ where
         let was_skipped = self.readiness == Readiness::Skipped;
         self.set_readiness(Readiness::Unknown);
 
-        if was_skipped {
-            // The inner service was not polled for readiness, so it must not be called, even if the circuit
-            // is no longer open.
-            let rejection = self.breaker.circuit.reject_now();
-            return ResponseFuture::rejected(self.on_open.reject(rejection));
-        }
+        // If the inner service was not polled for readiness, it must not be called, even if the circuit is no
+        // longer open.
+        let admission = if was_skipped {
+            Err(self.breaker.circuit.reject_now())
+        } else {
+            Call::admit(&self.breaker, self.side)
+        };
 
-        match self.breaker.try_acquire_owned() {
-            Ok(permit) => {
-                let permit = permit.dropped_as(self.on_drop);
+        match admission {
+            Ok(call) => {
                 let future = self.inner.call(request);
-                ResponseFuture::calling(future, permit, self.classifier.clone(), self.on_open.clone())
+                ResponseFuture::calling(future, call, self.classifier.clone(), self.on_open.clone())
             }
-            Err(rejection) => ResponseFuture::rejected(self.on_open.reject(rejection)),
+            Err(rejection) => {
+                let result = self.on_open.reject(rejection);
+                ResponseFuture::rejected(result.map(|response| self.classifier.pass_on::<C>(response, None)))
+            }
         }
     }
 }
@@ -176,21 +184,20 @@ impl<S: Clone, Classifier: Clone, OpenPolicy: Clone, C: Clock> Clone
             self.breaker.clone(),
             classifier,
             on_open,
-            self.on_drop,
+            self.side,
         )
     }
 }
 
 impl<S, Classifier, OpenPolicy, C: Clock> Drop for CircuitBreakerService<S, Classifier, OpenPolicy, C> {
     fn drop(&mut self) {
-        // The caller has given up waiting for the inner service. That counts as a failure only if dropped
-        // calls do.
-        if matches!(self.readiness, Readiness::Awaited(_)) {
+        // The caller has given up waiting for the inner service, which counts like a dropped call.
+        if let Readiness::Awaited { since, .. } = self.readiness {
             self.set_readiness(Readiness::Unknown);
-            let default = if self.on_drop == Dropped::Failure {
-                Outcome::Failure
-            } else {
+            let default = if self.side == Side::Server || self.breaker.circuit.has_left_early(since) {
                 Outcome::Ignored
+            } else {
+                Outcome::Failure
             };
             self.count_not_ready(default);
         }

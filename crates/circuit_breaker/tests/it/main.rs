@@ -2,8 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a test panics when something is wrong")]
 
-#[cfg(feature = "tracing")]
-mod dropped_probes;
+#[cfg(feature = "tower")]
+mod bodies;
+mod dropped_futures;
 #[cfg(feature = "fleet")]
 mod fleet;
 mod leaks;
@@ -15,6 +16,7 @@ mod responses;
 mod rules;
 mod simple;
 mod stale;
+mod states;
 #[cfg(feature = "metrics")]
 mod telemetry;
 mod textbook;

@@ -263,8 +263,9 @@ impl Model {
         self.change(State::Closed);
     }
 
-    fn state(&self) -> State {
+    fn state(&self, now: u64) -> State {
         match self.mode {
+            Mode::Automatic if self.state == State::Open && now >= self.until => State::HalfOpen,
             Mode::Automatic => self.state,
             Mode::ForcedOpen => State::Open,
             _ => State::Closed,
@@ -351,7 +352,7 @@ fn history(seed: u64) -> Result<(), String> {
         let counts = breaker.counts();
         let got = (breaker.state(), (counts.calls, counts.failures, counts.slow));
 
-        let expected = (model.state(), model.counts(now));
+        let expected = (model.state(now), model.counts(now));
         if got != expected {
             return Err(format!(
                 "step {step} at {now}, action {action}: {got:?}, expected {expected:?}: {model:#?}"

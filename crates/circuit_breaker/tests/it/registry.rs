@@ -1,6 +1,6 @@
 //! A circuit for each endpoint.
 
-use circuit_breaker::{CircuitBreaker, Outcome, Registry, State};
+use circuit_breaker::{CircuitBreaker, Mode, Outcome, Registry, State};
 use clock::ManualClock;
 
 use crate::{SECOND, end};
@@ -83,6 +83,42 @@ fn a_registry_full_of_failures_keeps_them_and_its_bound() {
     );
 
     assert_eq!(registry.get("0").state(), State::Open);
+}
+
+#[test]
+fn a_forgotten_circuit_makes_room_for_a_new_one() {
+    for failures in [1, 5] {
+        let clock = ManualClock::new();
+        let registry: Registry<String, _> =
+            Registry::with_clock(1, CircuitBreaker::builder(), clock.clone()).unwrap();
+        end(&registry.get("old"), failures, Outcome::Failure);
+
+        clock.advance(30 * SECOND);
+        registry.get("new");
+        assert_eq!(registry.not_kept(), 1, "it is too early");
+
+        clock.advance(SECOND);
+        let sent = (0..100).map(|_| end(&registry.get("new"), 1, Outcome::Failure));
+        assert_eq!(sent.sum::<u32>(), 5);
+    }
+}
+
+#[test]
+fn an_old_circuit_stays_if_it_is_in_use_or_held_or_set_by_hand() {
+    let (registry, clock) = registry(4);
+    for endpoint in ["used", "held", "forced", "disabled"] {
+        end(&registry.get(endpoint), 2, Outcome::Failure);
+    }
+    let _held = registry.get("held");
+    registry.get("forced").set_mode(Mode::ForcedOpen);
+    registry.get("disabled").set_mode(Mode::Disabled);
+
+    for round in 1..=10 {
+        clock.advance(20 * SECOND);
+        registry.get("new");
+        assert_eq!(registry.not_kept(), round);
+        registry.get("used");
+    }
 }
 
 #[test]

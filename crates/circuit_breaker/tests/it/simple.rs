@@ -170,10 +170,6 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         (new().probe_lease(Duration::ZERO), "zero"),
         (new().open_at_most(SECOND), "shorter than the first"),
         (new().jitter_percent(101), "100 percent"),
-        (
-            new().on_drop(circuit_breaker::Dropped::FailureIfSlow),
-            "slow_calls",
-        ),
     ] {
         let error = builder.build().unwrap_err().to_string();
         assert!(error.contains(why) && !error.contains('\n'), "{error}: {why}");

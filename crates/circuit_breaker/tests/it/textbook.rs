@@ -12,8 +12,9 @@ use crate::{SECOND, build};
 #[expect(dead_code, reason = "its `main`")]
 mod textbook_breaker;
 
-fn state_of(textbook: &Breaker) -> State {
+fn state_of(textbook: &Breaker, now: u64) -> State {
     match textbook.state {
+        TextbookState::Open { until } if now >= until => State::HalfOpen,
         TextbookState::Closed { .. } => State::Closed,
         TextbookState::Open { .. } => State::Open,
         TextbookState::HalfOpen => State::HalfOpen,
@@ -67,7 +68,7 @@ fn a_circuit_changes_as_its_textbook_form() {
                 textbook.record(epoch, is_success, now);
             }
 
-            assert_eq!(state_of(&textbook), real.state(), "seed {seed}, step {step}");
+            assert_eq!(state_of(&textbook, now), real.state(), "seed {seed}, step {step}");
         }
     }
 

@@ -24,7 +24,7 @@ use clock::{Clock, ManualClock, Time};
 use tower_layer::Layer;
 use tower_service::Service;
 
-use crate::{SECOND, build, end};
+use crate::{SECOND, build, dropped_futures::complete_after, end};
 
 /// A service with configurable behaviour.
 #[derive(Clone, Debug, Default)]
@@ -86,6 +86,25 @@ impl Service<u32> for Mock {
             }
             if fails { Err("refused") } else { Ok(request) }
         })
+    }
+}
+
+/// A [`Mock`] that responds over HTTP.
+#[derive(Clone)]
+struct Http(Mock);
+
+impl Service<u32> for Http {
+    type Response = Response;
+    type Error = &'static str;
+    type Future = Pin<Box<dyn Future<Output = Result<Response, &'static str>> + Send>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, request: u32) -> Self::Future {
+        let call = self.0.call(request);
+        Box::pin(async { call.await.map(|_| Response::default()) })
     }
 }
 
@@ -218,6 +237,26 @@ async fn futures_that_are_dropped_count() {
 }
 
 #[test]
+fn a_caller_that_leaves_sooner_than_calls_take_is_ignored_and_a_later_one_is_not() {
+    for is_busy in [false, true] {
+        for (leaves_after, state) in [(SECOND, State::Closed), (3 * SECOND, State::Open)] {
+            let (service, mock, clock) = guarded(1);
+            complete_after(service.breaker(), &clock, 2 * SECOND, Ok(()));
+            mock.shared.hangs.store(true, Ordering::SeqCst);
+            mock.shared.is_busy.store(is_busy, Ordering::SeqCst);
+
+            {
+                let mut caller = service.clone();
+                let mut call = pin!(ask(&mut caller, 1));
+                assert!(poll_once(call.as_mut()).is_pending());
+                clock.advance(leaves_after);
+            }
+            assert_eq!(service.breaker().state(), state, "busy: {is_busy}");
+        }
+    }
+}
+
+#[test]
 fn a_client_that_leaves_says_nothing_of_the_server() {
     let rule = || CircuitBreaker::builder().consecutive_failures(3);
     for (rule, state) in [
@@ -227,7 +266,7 @@ fn a_client_that_leaves_says_nothing_of_the_server() {
         let (breaker, _) = build(rule);
         let layer = CircuitBreakerLayer::http(breaker.clone());
         let mock = Mock::default();
-        let service = layer.classify_with(ByResult).on_open(AsError).layer(mock.clone());
+        let service = layer.layer(Http(mock.clone()));
         mock.shared.hangs.store(true, Ordering::SeqCst);
 
         for _ in 0..5 {
@@ -243,7 +282,7 @@ fn a_client_that_leaves_before_the_server_is_ready_says_nothing_of_it() {
     let (breaker, _) = build(CircuitBreaker::builder().consecutive_failures(1));
     let layer = CircuitBreakerLayer::http(breaker.clone());
     let mock = Mock::default();
-    let service = layer.classify_with(ByResult).on_open(AsError).layer(mock.clone());
+    let service = layer.layer(Http(mock.clone()));
     mock.shared.is_busy.store(true, Ordering::SeqCst);
     assert!(poll_once(pin!(ask(&mut service.clone(), 1))).is_pending());
     assert_eq!(breaker.state(), State::Closed);
@@ -338,9 +377,9 @@ async fn clients_judge_responses_and_retry_them() {
     struct Client(Arc<AtomicU64>);
 
     impl Service<u32> for Client {
-        type Response = http::Response<()>;
+        type Response = http::Response<String>;
         type Error = &'static str;
-        type Future = std::future::Ready<Result<http::Response<()>, &'static str>>;
+        type Future = std::future::Ready<Result<http::Response<String>, &'static str>>;
 
         fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
             Poll::Ready(Ok(()))
@@ -350,7 +389,7 @@ async fn clients_judge_responses_and_retry_them() {
             self.0.fetch_add(1, Ordering::SeqCst);
             std::future::ready(Ok(http::Response::builder()
                 .status(status as u16)
-                .body(())
+                .body(String::new())
                 .unwrap()))
         }
     }

@@ -44,8 +44,6 @@ fn a_dropped_call_counts_as_configured() {
     for (dropped, takes, state) in [
         (Dropped::Failure, Duration::ZERO, State::Open),
         (Dropped::Ignored, 10 * second, State::Closed),
-        (Dropped::FailureIfSlow, second, State::Closed),
-        (Dropped::FailureIfSlow, 2 * second, State::Open),
     ] {
         let rule = CircuitBreaker::builder()
             .slow_calls(second, 100)

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use axum::{Router, routing::get};
-use circuit_breaker::{CallError, CircuitBreaker, Dropped, TokioClock};
+use circuit_breaker::{CallError, CircuitBreaker, TokioClock};
 use reqwest::{Client, Error, StatusCode};
 use tokio::{net::TcpListener, time::sleep, try_join};
 
@@ -25,8 +25,6 @@ impl Catalog {
         let breaker = CircuitBreaker::builder()
             .consecutive_failures(5)
             .open_for(Duration::from_secs(30))
-            // Otherwise your own clients can open the circuit by disconnecting.
-            .on_drop(Dropped::Ignored)
             .clock(TokioClock::new())
             .build()?;
         Ok(Self { url, http, breaker })
@@ -34,8 +32,6 @@ impl Catalog {
 
     /// Returns the name and the price of a product, or `None` if there is no such product.
     pub(crate) async fn product(&self, id: u64) -> Result<Option<(String, String)>, CallError<Error>> {
-        // One call around both requests. With a call for each, a half-open circuit rejects the second,
-        // `try_join!` drops the first, and the circuit never closes.
         let both = || async { try_join!(self.get("names", id), self.get("prices", id)) };
 
         // Retry only requests that are safe to repeat, and stop once the circuit is open.

@@ -1,14 +1,16 @@
 //! The recipe for the circuit breaker. It is compiled into this program, so that the tests control its clock.
 
-use std::{future::pending, time::Duration};
+use std::{
+    future::pending,
+    pin::pin,
+    task::{Context, Waker},
+    time::Duration,
+};
 
 use axum::{Router, http::StatusCode, routing::get};
 use circuit_breaker::CallError;
 use testkit::fast_forward;
-use tokio::{
-    net::TcpListener,
-    time::{advance, timeout},
-};
+use tokio::{net::TcpListener, time::advance};
 
 use self::recipe::Catalog;
 use crate::process::run;
@@ -48,9 +50,8 @@ async fn missing_products_and_dropped_calls_leave_the_circuit_closed() {
         assert_eq!(catalog.product(MISSING).await.unwrap(), None);
     }
     for _ in 0..6 {
-        timeout(Duration::ZERO, catalog.product(HANGING))
-            .await
-            .unwrap_err();
+        let call = pin!(catalog.product(HANGING));
+        assert!(call.poll(&mut Context::from_waker(Waker::noop())).is_pending());
     }
     assert!(catalog.product(HEALTHY).await.unwrap().is_some());
 }
