@@ -64,8 +64,9 @@ impl PostgresStream {
     /// often has no running consumer. In that case enqueued records pile up, which can slow down the appends of all
     /// streams in the schema.
     ///
-    /// If one transaction commits hundreds of thousands of records while a consumer is busy, one of its fetches can
-    /// time out. The consumer counts that in `Stats::troubles`, and continues.
+    /// While an old snapshot is open, as during `pg_dump`, the server keeps a deleted row for each enqueued record. A
+    /// running consumer skips them, and a new one reads them once. Each append to the same stream reads them all, so
+    /// do not mix the two calls on a busy stream.
     ///
     /// # Permissions
     ///

@@ -1,34 +1,24 @@
 //! The statements with which a member stores its progress and fetches records.
 //!
-//! The function `stream_take1` can do both, and first gives positions to *pending* records. But until their table is
-//! analyzed, it compares every pending record of a partition with each one that it moves, so a large backlog would make
-//! each fetch time out. A fetch therefore counts the pending records of the stream first, in the same statement:
-//!
-//! | pending records | the fetch |
-//! |---|---|
-//! | none, and there is no progress to store | is *idle*, and reads without the function |
-//! | up to 4,096 | lets the function move and read them |
-//! | more | moves a batch as a purge does, and then reads without the function, in further requests |
-//!
-//! The function takes a newer snapshot than the count. Counting is slow while a transaction inserts a large backlog, so
-//! the commit of that transaction often falls between the two. An idle fetch is safe from that. Any other can time out
-//! once, and the next one then counts the backlog.
-//!
-//! All statements have the parameters of `stream_take1`, followed by the epoch as `$11`.
+//! The function `stream_take1` stores the progress. `stream_fetch3` gives positions to the *pending* records that it
+//! finds by a [`Cursor`], and then reads. One statement calls both.
 
 use backends::{
-    __private::postgres::is_forbidden,
     Error, Result,
-    tokio_postgres_0_7::{Value, column, tokio_postgres::Row},
+    tokio_postgres_0_7::{
+        Value, column,
+        tokio_postgres::{Row, types::Type},
+    },
+};
+use tokio::time::Instant;
+
+use super::{
+    Inner,
+    cursor::{Cursor, Report, Writer},
+    watch::EPOCH_SQL,
 };
 
-use super::{Inner, watch::EPOCH_SQL};
-
 const OP: &str = "take";
-/// The most pending records that are left to `stream_take1`. It moves that many of a partition at once.
-const MAX_PENDING: u32 = 4_096;
-/// The partition of the row that reports more pending records than that.
-const BACKLOG: i32 = -1;
 
 /// A condition that is true, and ends the session if its client takes no bytes for 8 s during this transaction.
 /// The server sends the records while it holds the locks of the progress, so a consumer whose host has vanished
@@ -36,68 +26,110 @@ const BACKLOG: i32 = -1;
 const LIMIT_SENDING_SQL: &str = "(SELECT CASE WHEN version() LIKE '%linux%'
     THEN set_config('tcp_user_timeout', '8s', true) ELSE '' END) IS NOT NULL";
 
-const TAKE: &str = "SELECT * FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)";
+const STORE: &str = "SELECT * FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)";
+const STORE_AND_FETCH: &str =
+    "SELECT *, NULL::bigint FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, '{}', '{}', 0, 0)
+    UNION ALL SELECT * FROM patterns.stream_fetch3($1, $7, $8, $9, $10, $12, $13, $14, $15, $16, $17, $18)";
+const MOVE: &str = "SELECT * FROM patterns.stream_fetch3($1, $2, '{}', 0, 0, $3, $4, $5, $6, $7, $8, $9)";
 
-/// The query with which `stream_take1` ends. It reads the records that have a position.
-const READ: &str = "SELECT partition, position, key, payload, headers FROM (
-        SELECT u.partition, r.position, r.key, r.payload, r.headers,
-            sum(octet_length(r.payload)) OVER (ORDER BY u.place, r.position) - octet_length(r.payload) AS before
-        FROM unnest($7, $8) WITH ORDINALITY u (partition, next, place), LATERAL (
-            SELECT r.position, r.key, r.payload, r.headers FROM patterns.stream_records1 r
-            WHERE r.stream = $1 AND r.partition = u.partition AND r.position >= u.next ORDER BY r.position LIMIT $9
-        ) r
-        ORDER BY u.place, r.position LIMIT $10
-    ) f WHERE before < 8388608";
+/// The positions of the rows in which `stream_fetch3` reports to the cursor.
+mod reported {
+    pub(super) const NEW_RUN: i64 = -2;
+    pub(super) const LAST_ID: i64 = -3;
+    pub(super) const LISTED: i64 = -4;
+    pub(super) const WRITER: i64 = -5;
+    pub(super) const ENDED: i64 = -6;
+    pub(super) const START: i64 = -7;
+}
 
 impl Inner {
-    /// Returns the rows of `stream_take1` for `values`, which are the parameters from `$2` on. `partitions` are those
-    /// that it reads.
-    pub(super) async fn take(&self, values: &[Value<'_>], partitions: &[i32]) -> Result<Vec<Row>> {
+    /// Returns rows like those of `stream_take1`. `values` are its parameters from `$2` on, followed by the epoch.
+    /// `partitions` are those that it reads.
+    pub(super) async fn take(
+        &self,
+        values: &[Value<'_>],
+        partitions: &[i32],
+        cursor: &mut Cursor,
+    ) -> Result<Vec<Row>> {
         if partitions.is_empty() {
-            return self.query_in_epoch(TAKE, values).await;
+            let rows = self.query_prepared(OP, &in_epoch(STORE), values).await;
+            return rows.map_err(Error::mark_idempotent);
         }
 
-        let mut rows = self.query_in_epoch(&fetch_sql(), values).await?;
-        let is_backlog = |row: &Row| column(OP, row, 0).is_ok_and(|partition: i32| partition == BACKLOG);
-        if !rows.iter().any(is_backlog) {
-            return Ok(rows);
-        }
-
-        match self.move_pending(OP, partitions).await {
-            // The role may not run a PL/pgSQL block, so only the function is left.
-            Err(error) if is_forbidden(&error) => {
-                return self.query_in_epoch(TAKE, values).await;
-            }
-            moved => moved.map_err(Error::mark_idempotent)?,
-        }
-
-        rows.extend(self.query_in_epoch(READ, values).await?);
-        Ok(rows)
+        let sql = in_epoch(STORE_AND_FETCH);
+        self.query_with_cursor(OP, &sql, values, partitions, cursor).await
     }
 
-    /// After a restart, a failover or a restore the epoch differs, so nothing is stored or read.
-    async fn query_in_epoch(&self, query: &str, values: &[Value<'_>]) -> Result<Vec<Row>> {
-        let sql = format!("SELECT * FROM ({query}) taken WHERE {EPOCH_SQL} = $11 AND {LIMIT_SENDING_SQL}");
-        let rows = self.query_prepared(OP, &sql, values).await;
-        rows.map_err(Error::mark_idempotent)
+    /// Moves pending records of `partitions` for about 100 ms, in this order.
+    pub(super) async fn move_pending(
+        &self,
+        op: &'static str,
+        partitions: &[i32],
+        cursor: &mut Cursor,
+    ) -> Result<()> {
+        let values: [Value<'_>; 1] = [(&partitions, Type::INT4_ARRAY)];
+        let rows = self
+            .query_with_cursor(op, MOVE, &values, partitions, cursor)
+            .await;
+        rows.map(drop)
+    }
+
+    /// Runs a statement whose last parameters come from the cursor. Returns the rows that are not meant for the cursor.
+    async fn query_with_cursor(
+        &self,
+        op: &'static str,
+        sql: &str,
+        values: &[Value<'_>],
+        partitions: &[i32],
+        cursor: &mut Cursor,
+    ) -> Result<Vec<Row>> {
+        let search = cursor.search(partitions, Instant::now());
+        let search_values: [Value<'_>; 7] = [
+            (&search.starts, Type::INT8_ARRAY),
+            (&search.horizon, Type::INT8),
+            (&search.watched, Type::INT8_ARRAY),
+            (&search.floors, Type::INT8_ARRAY),
+            (&search.run, Type::BYTEA),
+            (&search.last_id, Type::INT8),
+            (&search.lists_writers, Type::BOOL),
+        ];
+
+        let rows = self
+            .query_prepared(op, sql, &[values, &search_values].concat())
+            .await;
+        let (report, other_rows) = split_report(op, rows.map_err(Error::mark_idempotent)?)?;
+        cursor.advance(report, Instant::now());
+        Ok(other_rows)
     }
 }
 
-/// Stores the progress and reads. If too many records are pending, it reads nothing, and adds a row for
-/// [`BACKLOG`]. Like the confirmations of progress, that row has the position -1.
-///
-/// The count uses a bitmap scan, which would read the index entries of dead rows again for each fetch. The `EXISTS`
-/// uses a plain index scan, which marks them as dead.
-fn fetch_sql() -> String {
-    format!(
-        "WITH pending AS MATERIALIZED (
-            SELECT count(*) > {MAX_PENDING} AS is_backlog, count(*) = 0 AND cardinality($4) = 0 AS is_idle
-            FROM (SELECT FROM patterns.stream_pending2 WHERE stream = $1
-                AND EXISTS (SELECT FROM patterns.stream_pending2 WHERE stream = $1) LIMIT {MAX_PENDING} + 1) n
-        )
-        SELECT * FROM patterns.stream_take1($1, $2, $3, $4, $5, $6,
-            (SELECT CASE WHEN is_backlog OR is_idle THEN '{{}}' ELSE $7 END FROM pending), $8, $9, $10)
-        UNION ALL SELECT * FROM ({READ}) r WHERE (SELECT is_idle FROM pending)
-        UNION ALL SELECT {BACKLOG}, -1, NULL, NULL, NULL FROM pending WHERE is_backlog"
-    )
+/// After a restart, a failover or a restore the epoch differs, so nothing is stored or read.
+fn in_epoch(query: &str) -> String {
+    format!("SELECT * FROM ({query}) taken WHERE {EPOCH_SQL} = $11 AND {LIMIT_SENDING_SQL}")
+}
+
+/// The columns are partition, position, key, payload, headers and number.
+fn split_report(op: &'static str, rows: Vec<Row>) -> Result<(Report, Vec<Row>)> {
+    let mut report = Report::default();
+    let mut other_rows = Vec::with_capacity(rows.len());
+
+    for row in rows {
+        match column(op, &row, 1)? {
+            reported::NEW_RUN => report.new_run = Some(column(op, &row, 2)?),
+            reported::LAST_ID => report.last_id = Some(column(op, &row, 5)?),
+            reported::LISTED => _ = report.writers.get_or_insert_default(),
+            reported::WRITER => report.writers.get_or_insert_default().push(Writer {
+                name: column(op, &row, 2)?,
+                xid: column(op, &row, 5)?,
+            }),
+            reported::ENDED => report.ended.push(column(op, &row, 5)?),
+            reported::START => report.starts.push((column(op, &row, 0)?, column(op, &row, 5)?)),
+            position => {
+                report.records += usize::from(position >= 0);
+                other_rows.push(row);
+            }
+        }
+    }
+
+    Ok((report, other_rows))
 }

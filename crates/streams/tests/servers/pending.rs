@@ -11,33 +11,31 @@ use streams::{
 };
 use testkit::{Backend, Failed, PostgresServer, RoundTrips, Test, Trials, block_on_cores, tests};
 
+mod costs;
+mod late;
+
 const PARTITIONS: u32 = 16;
-
-/// Makes the function that moves pending records fail behind a backlog, as it does by a timeout if the backlog is far
-/// larger.
-const FAIL_BEHIND_A_BACKLOG: &str = "ALTER FUNCTION patterns.stream_move2 RENAME TO move_batch;
-    CREATE FUNCTION patterns.stream_move2(int, int) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
-        IF (SELECT count(*) FROM patterns.stream_pending2) > 4096 THEN RAISE query_canceled; END IF;
-        RETURN patterns.move_batch($1, $2);
-    END $$";
-
-/// Makes a fetch wait for the advisory lock 1 after its statement has begun.
-const PAUSE_FETCHES: &str = "ALTER FUNCTION patterns.stream_take1 RENAME TO take;
-    CREATE FUNCTION patterns.stream_take1(int, text, bigint, int[], bigint[], bytea[], int[], bigint[], int, int)
-    RETURNS TABLE (partition int, \"position\" bigint, key bytea, payload bytea, headers bytea) LANGUAGE sql AS $$
-        SELECT pg_advisory_xact_lock(1);
-        SELECT * FROM patterns.take($1, $2, $3, $4, $5, $6, $7, $8, $9, $10);
-    $$";
+/// After fetching this many records, a member checks which ids it need not search again.
+const ROUND: usize = 1_100;
 
 pub(crate) fn trials() -> Trials {
     let quick = tests![|test, program| block_on_cores(test(program))?;
         a_backlog_arrives_in_order,
-        a_backlog_can_commit_during_an_idle_fetch,
         a_backlog_in_a_locked_partition_does_not_hold_up_the_others,
         a_backlog_needs_no_permission_for_plpgsql,
         a_few_pending_records_cost_no_further_request,
         a_count_fails_if_the_pending_records_cannot_be_read,
-        idle_fetches_do_not_keep_reading_a_backlog_that_was_rolled_back,
+        costs::beside_an_old_snapshot_a_job_costs_no_more_than_the_first,
+        costs::the_records_of_a_stalled_transaction_are_not_read_again_and_again,
+        costs::idle_fetches_do_not_keep_reading_a_backlog_that_was_rolled_back,
+        costs::a_member_takes_over_without_reading_the_backlog,
+        costs::a_count_reads_each_page_of_the_backlog_once,
+        costs::a_trim_reads_a_few_pages_for_each_partition,
+        late::an_id_can_be_drawn_before_its_transaction_has_an_id,
+        late::a_long_transaction_keeps_its_order_in_any_form,
+        late::a_session_can_use_an_id_from_its_cache,
+        late::the_sequence_can_be_set_back,
+        late::concurrent_writers_with_rollbacks_and_kills_lose_nothing,
     ];
     let slow = tests![|test, program| block_on_cores(test(program))?;
         half_a_million_records_arrive_before_their_table_is_analyzed,
@@ -60,8 +58,9 @@ struct Queue {
 
 impl Queue {
     async fn start(program: &str) -> Result<Self, Failed> {
-        let server = PostgresServer::start(program, &["autovacuum=off"], "host all all 127.0.0.1/32 trust")?;
-        let postgres = Postgres::connect(&Config::parse(&server.url())?).await?;
+        let settings = ["autovacuum=off", "max_prepared_transactions=1"];
+        let server = PostgresServer::start(program, &settings, "host all all 127.0.0.1/32 trust")?;
+        let postgres = connect(&server.url()).await?;
         let jobs = PostgresStream::open_with_partitions(postgres.clone(), "jobs", PARTITIONS).await?;
         Ok(Self {
             jobs,
@@ -72,6 +71,15 @@ impl Queue {
 
     fn fill(&self, count: usize) -> Result<(), Failed> {
         self.server.sql(&fill_sql(count))?;
+        Ok(())
+    }
+
+    /// Enqueues a [`ROUND`] of records and fetches them, `count` times.
+    async fn pass_rounds(&self, member: &mut dyn Member, count: usize) -> Result<(), Failed> {
+        for _ in 0..count {
+            self.postgres.query("test", &fill_sql(ROUND), &[]).await?;
+            assert_eq!(drain(member).await?, ROUND);
+        }
         Ok(())
     }
 }
@@ -85,9 +93,12 @@ fn fill_sql(count: usize) -> String {
     )
 }
 
+async fn connect(url: &str) -> Result<Postgres, Failed> {
+    Ok(Postgres::connect(&Config::parse(url)?).await?)
+}
+
 async fn open(url: &str) -> Result<PostgresStream, Failed> {
-    let postgres = Postgres::connect(&Config::parse(url)?).await?;
-    Ok(PostgresStream::open_with_partitions(postgres, "jobs", PARTITIONS).await?)
+    Ok(PostgresStream::open_with_partitions(connect(url).await?, "jobs", PARTITIONS).await?)
 }
 
 async fn join(jobs: &PostgresStream) -> Result<Box<dyn Member>, Failed> {
@@ -128,7 +139,6 @@ async fn drain(member: &mut dyn Member) -> Result<usize, Failed> {
 
 async fn a_backlog_arrives_in_order(program: &str) -> Result<(), Failed> {
     let queue = Queue::start(program).await?;
-    queue.server.sql(FAIL_BEHIND_A_BACKLOG)?;
     let mut member = join(&queue.jobs).await?;
 
     for count in [4_097, 20_000] {
@@ -144,28 +154,6 @@ async fn half_a_million_records_arrive_before_their_table_is_analyzed(program: &
     queue.fill(500_000)?;
 
     assert_eq!(drain(&mut *join(&queue.jobs).await?).await?, 500_000);
-    Ok(())
-}
-
-async fn a_backlog_can_commit_during_an_idle_fetch(program: &str) -> Result<(), Failed> {
-    let queue = Queue::start(program).await?;
-    queue.server.sql(FAIL_BEHIND_A_BACKLOG)?;
-    queue.server.sql(PAUSE_FETCHES)?;
-    let mut member = join(&open(&format!("{}?timeout=60s", queue.server.url())).await?).await?;
-
-    let mut connection = queue.postgres.connection().await?;
-    let tx = connection.transaction().await?;
-    tx.batch_execute(&fill_sql(5_000)).await?;
-    tx.batch_execute("SELECT pg_advisory_xact_lock(1)").await?;
-
-    let commit = async {
-        let blocked = "SELECT FROM pg_locks WHERE NOT granted";
-        while queue.postgres.query("test", blocked, &[]).await?.is_empty() {}
-        Ok::<(), Failed>(tx.commit().await?)
-    };
-    let (early, ()) = tokio::try_join!(fetch(&mut *member, &[]), commit)?;
-
-    assert_eq!(early.len() + drain(&mut *member).await?, 5_000);
     Ok(())
 }
 
@@ -237,35 +225,5 @@ async fn a_count_fails_if_the_pending_records_cannot_be_read(program: &str) -> R
         ErrorKind::Config
     );
     assert_eq!(jobs.groups().await.unwrap_err().kind(), ErrorKind::Config);
-    Ok(())
-}
-
-async fn idle_fetches_do_not_keep_reading_a_backlog_that_was_rolled_back(
-    program: &str,
-) -> Result<(), Failed> {
-    const ROLLED_BACK: usize = 40_000;
-
-    let queue = Queue::start(program).await?;
-    queue.server.sql("VACUUM ANALYZE patterns.stream_pending2")?;
-    let mut member = join(&queue.jobs).await?;
-    queue
-        .server
-        .sql(&format!("BEGIN; {}; ROLLBACK", fill_sql(ROLLED_BACK)))?;
-
-    for _ in 0..20 {
-        assert!(fetch(&mut *member, &[]).await?.is_empty());
-    }
-
-    // A session reports its statistics when it ends.
-    queue.server.sql(
-        "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity
-         WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()",
-    )?;
-    let read = "SELECT sum(idx_tup_read) FROM pg_stat_user_indexes WHERE relname = 'stream_pending2'";
-    let read: usize = queue.server.sql(read)?.trim().parse()?;
-    assert!(
-        (1..=3 * ROLLED_BACK).contains(&read),
-        "{read} index entries were read"
-    );
     Ok(())
 }

@@ -223,6 +223,22 @@ pub(super) async fn removing_an_absent_group_completes_a_repair(queue: &Queue) -
     Ok(())
 }
 
+pub(super) async fn removing_an_absent_group_completes_a_repair_after_a_refill(
+    queue: &Queue,
+) -> Result<(), Failed> {
+    repair_without_audit(queue).await?;
+    append(&queue.jobs, 3, 12).await?;
+    let consumer = join(&queue.jobs).await?;
+    expect(&consumer, 3, 12).await?;
+    consumer.close().await?;
+    append(&queue.jobs, 4, 2).await?;
+
+    // Only the records that `g` has not handled stay.
+    queue.jobs.remove_group("audit").await?;
+    assert_eq!(queue.number(COUNT_ROWS).await?, 2);
+    expect(&join(&queue.jobs).await?, 4, 2).await
+}
+
 pub(super) async fn deleting_the_last_job_repeats_no_handled_one(queue: &Queue) -> Result<(), Failed> {
     // This group keeps all rows stored.
     queue.jobs.create_group_at_end("audit").await?;
