@@ -55,6 +55,8 @@ pub type SharedStore = Arc<dyn DynStore>;
 /// this crate's Cargo feature for that storage is disabled. Returns [`Invalid`](crate::ErrorKind::Invalid) if
 /// `name` is not a valid [`Name`]. Errors from the storage are passed through.
 ///
+/// Also returns [`Config`](crate::ErrorKind::Config) if the server's settings [lose acknowledged writes](Backend::choose).
+///
 /// # Cancel safety
 ///
 /// If the future is dropped, an empty store may have been created.

@@ -47,6 +47,8 @@ use crate::{DynSagaLog, Memory};
 /// enabled, and [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid [`Name`]. Also returns an error
 /// if the storage fails.
 ///
+/// Also returns [`Config`](crate::ErrorKind::Config) if the server's settings [lose acknowledged writes](Backend::choose).
+///
 /// # Cancel safety
 ///
 /// If the future is dropped, an empty log may have been created.

@@ -68,6 +68,8 @@ pub type SharedStream = Arc<dyn DynStream>;
 /// [`Name`]. On Redis, [`Conflict`](backends::ErrorKind::Conflict) if a new stream would share a key with an existing
 /// one, as `orders:0` would with the first partition of `orders`. Errors from the storage are passed on.
 ///
+/// Also returns [`Config`](backends::ErrorKind::Config) if the server's settings [lose acknowledged writes](Backend::choose).
+///
 /// # Cancel safety
 ///
 /// A dropped call may have created the stream.

@@ -52,6 +52,8 @@ use crate::{
 /// this crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a name that the storage refuses;
 /// [`Corrupt`](backends::ErrorKind::Corrupt) if a stored value is damaged; permanent errors of the storage.
 ///
+/// Also returns [`Config`](backends::ErrorKind::Config) if the server's settings [lose acknowledged writes](Backend::choose).
+///
 /// # Cancel safety
 ///
 /// After a dropped call, other processes may have to wait for the end of the lease.

@@ -114,7 +114,8 @@ impl Workload {
     /// A member may start during an outage, so it repeats the setup. It never does so once the workload runs.
     async fn run(self, pattern: Pattern, url: &str) {
         let attempt = async || {
-            let backend = Backend::open(url).await?;
+            // A Redis master that has just restarted has neither a file nor a replica.
+            let backend = Backend::open(url).await?.unchecked();
             match pattern {
                 Pattern::Stream => self.consume(&backend).await,
                 Pattern::Group => self.subscribe(&backend).await,

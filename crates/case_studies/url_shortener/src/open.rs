@@ -45,6 +45,8 @@ const DISK_CACHE_LINKS: usize = 100_000;
 /// crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a name that the storage refuses;
 /// otherwise if the storage is not available.
 ///
+/// Also returns [`Config`](backends::ErrorKind::Config) if the server's settings [lose acknowledged writes](Backend::choose).
+///
 /// # Cancel safety
 ///
 /// A dropped call may have created tables, or the key of the codes.

@@ -36,6 +36,8 @@ impl SharedInboxStore {
     /// crate's feature for that storage is disabled. [`Invalid`](backends::ErrorKind::Invalid) if `name` is not a
     /// valid [`Name`]. [`Config`](backends::ErrorKind::Config) if `retention` is zero. Errors from the storage are
     /// passed on.
+    ///
+    /// Also returns [`Config`](backends::ErrorKind::Config) if the server's settings [lose acknowledged writes](Backend::choose).
     pub async fn open(backend: &Backend, name: &str, retention: Duration) -> Result<Self> {
         Self::open_boxed(backend, name, retention).await
     }

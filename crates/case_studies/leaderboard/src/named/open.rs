@@ -47,6 +47,8 @@ use crate::{DynStore, MemoryStore, backend::Store};
 /// crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a name that the storage refuses; the
 /// errors of the storage.
 ///
+/// Also returns [`Config`](backends::ErrorKind::Config) if the server's settings [lose acknowledged writes](Backend::choose).
+///
 /// # Cancel safety
 ///
 /// A dropped call may have created tables.

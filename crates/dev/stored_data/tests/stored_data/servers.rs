@@ -48,8 +48,7 @@ pub(crate) fn save_redis(mut server: RedisServer, log: &Path) -> Result {
 
 /// Starts a Redis, and sends it the commands of an append-only file.
 pub(crate) fn restore_redis(program: &str, log: &Path) -> Result<RedisServer> {
-    let builder = RedisServer::builder(program);
-    let server = builder.arg("--appendonly").arg("no").start()?;
+    let server = RedisServer::builder(program).start()?;
 
     let mut connection = TcpStream::connect(server.addr())?;
     connection.set_read_timeout(Some(DEADLINE))?;
