@@ -16,6 +16,11 @@ impl<T> Inner<T> {
             return;
         }
 
+        // These hints have left the stream, but are not lost.
+        if !self.written_letters.is_empty() {
+            return;
+        }
+
         let total = self.update(|ledger| {
             let lost = ledger.forget_all(version);
             self.counts.lost.fetch_add(lost, Ordering::Relaxed) + lost

@@ -29,7 +29,7 @@ use super::{
     schedule::{Attempt, Purpose, Schedule},
 };
 use crate::{
-    Consumer, Delivery,
+    Consumer, Delivery, Record,
     algorithm::{delivery_queue::progress_key, replay::ReplayThrottle},
     telemetry,
 };
@@ -81,8 +81,9 @@ struct Ended {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
-    /// The target has taken the hint, or refused it for good.
-    Answered,
+    Delivered,
+    /// The hint is on its way to the dead letters, as is one that has expired.
+    Refused,
     Expired,
     Failed,
     /// The consumer has lost its partition, and fetches the hint again.
@@ -112,6 +113,7 @@ pub(super) async fn replay<T: Target>(shared: Arc<Inner<T>>, consumer: Consumer)
                 }
                 replay.settle(ended).await;
             }
+            letters = shared.written_letters.take() => replay.release(&letters).await,
             taken = take(&consumer, replay.room(is_down, now)) => match taken {
                 Ok(hints) => replay.hold(hints),
                 // The consumer was closed.
@@ -258,11 +260,18 @@ impl<'a, T: Target> Replay<'a, T> {
                 self.schedule.fail(attempt, now);
             } else {
                 self.schedule.end(attempt.purpose, now);
-                done.extend((outcome != Outcome::Revoked).then_some(attempt.hint));
+                done.extend((outcome == Outcome::Delivered).then_some(attempt.hint));
             }
         }
 
-        if self.shared.release_delivered(self.consumer, &done) {
+        // After a late acknowledgement, a hint comes again. One that is inherited must be counted only then.
+        done.retain(|hint| self.consumer.ack(hint) || self.shared.number_in_this_run(hint).is_some());
+        self.release(done.iter().map(Delivery::record)).await;
+    }
+
+    /// Stops counting hints that are acknowledged, so that live messages of their keys need not wait.
+    async fn release<'h>(&self, hints: impl IntoIterator<Item = &'h Record>) {
+        if self.shared.release(hints) {
             // These were the last hints. The callers of `Handoff::drained` may rely on stored acknowledgements,
             // so store those before waking them. If that fails, a hint may at worst be delivered again.
             let _ = timeout(IDLE_TIMEOUT, self.consumer.flush()).await;
@@ -279,7 +288,10 @@ impl<'a, T: Target> Replay<'a, T> {
             ended.outcome == Outcome::Failed && ended.attempt.is_witness && ended.answered == answered
         };
 
-        if ended.iter().any(|ended| ended.outcome == Outcome::Answered) {
+        if ended
+            .iter()
+            .any(|ended| matches!(ended.outcome, Outcome::Delivered | Outcome::Refused))
+        {
             self.shared.mark_target_up();
             self.schedule.reset_probes(now);
         } else if ended.iter().any(shows_outage) {
@@ -359,7 +371,7 @@ const fn timed_purposes(is_down: bool) -> &'static [Purpose] {
 }
 
 /// The number in a header; 0 if there is none.
-fn numeric_header(hint: &Delivery, name: &str) -> u64 {
+fn numeric_header(hint: &Record, name: &str) -> u64 {
     let text = hint.header(name).and_then(|bytes| str::from_utf8(bytes).ok());
     text.and_then(|text| text.parse().ok()).unwrap_or(0)
 }
@@ -417,64 +429,71 @@ impl<T: Target> Inner<T> {
         // The setting may have changed since the hint was written. The shorter time applies.
         let ttl = numeric_header(hint, TTL_HEADER).min(millis(self.settings.expiry));
 
-        if self.now().saturating_sub(created_millis) > ttl {
+        let is_too_old = hint.time_to_live().is_some_and(|left| left.is_zero());
+        if is_too_old || self.now().saturating_sub(created_millis) > ttl {
             self.counts.expired.fetch_add(1, Ordering::Relaxed);
-
-            telemetry::hint_lost(self.hints.name(), hint.id(), "expired", &"the hint has expired");
-
+            telemetry::hint(self.hints.name(), "expired");
+            consumer.reject(hint, "it has expired before it could be delivered");
             return Outcome::Expired;
         }
 
         // The target gets the original message, without the headers that the handoff has added.
         let message = hint.record().clone().without_headers(PREFIX);
-        let call = async { self.target.deliver(&message).await };
+        let call = self.call_target(&message);
         let delivered = consumer.shared.instrument(hint, call).await;
         let key = progress_key(hint.key_hash(), hint.id());
         let now = consumer.shared.uptime();
         let counts = &self.counts;
 
-        match delivered {
+        let outcome = match delivered {
             Ok(()) => {
                 counts.replayed.fetch_add(1, Ordering::Relaxed);
                 telemetry::hint(self.hints.name(), "replayed");
+                Outcome::Delivered
             }
             Err(error) if rejects_message(&error) => {
                 counts.refused.fetch_add(1, Ordering::Relaxed);
-                telemetry::hint_lost(self.hints.name(), hint.id(), "refused", &error);
+                telemetry::hint(self.hints.name(), "refused");
+                consumer.reject(hint, &error.to_string());
+                Outcome::Refused
             }
             Err(error) => {
                 let failing_since = *attempt.failing_since.get_or_insert(now);
                 self.progress.failed(now, failing_since, &key, error);
                 return Outcome::Failed;
             }
-        }
+        };
 
         self.progress.succeeded(now, &key);
-        Outcome::Answered
+        outcome
     }
 
-    /// Acknowledges delivered hints, and releases their keys. Returns whether they were the last.
-    fn release_delivered(&self, consumer: &Consumer, hints: &[Delivery]) -> bool {
-        let mut own = Vec::with_capacity(hints.len());
+    /// Removes hints from the ledger. Returns whether they were the last.
+    fn release<'h>(&self, hints: impl IntoIterator<Item = &'h Record>) -> bool {
+        let mut own = Vec::new();
         let mut inherited = 0;
         for hint in hints {
-            let is_acknowledged = consumer.ack(hint);
             match self.number_in_this_run(hint) {
                 Some(number) => own.push(Hint {
                     number,
                     key_hash: hint.key_hash(),
                     bytes: hint_bytes(hint),
                 }),
-                // After a late acknowledgement, the hint comes again, and is counted then.
-                None => inherited += u64::from(is_acknowledged),
+                None => inherited += u64::from(!self.is_redriven_in_this_run(hint)),
             }
         }
 
         self.update(|ledger| ledger.release(&own, inherited))
     }
 
+    /// Whether the hint has come back from the dead letters since this run counted its inherited hints. If it stood in
+    /// for one of those, a live message could overtake the last of them.
+    fn is_redriven_in_this_run(&self, hint: &Record) -> bool {
+        hint.header(RUN_HEADER).is_none() && numeric_header(hint, CREATED_HEADER) >= self.started_millis
+    }
+
     /// The number of a hint; `None` if it is from an earlier run.
-    fn number_in_this_run(&self, hint: &Delivery) -> Option<u64> {
+    fn number_in_this_run(&self, hint: &Record) -> Option<u64> {
         // The header has the id of the run that wrote the hint, followed by the number.
         let number = hint.header(RUN_HEADER)?.strip_prefix(self.run.as_bytes())?;
         str::from_utf8(number).ok()?.parse().ok()

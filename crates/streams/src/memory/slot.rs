@@ -1,8 +1,8 @@
 //! Finds streams in memory by their names.
 //!
 //! A stream has to reach the same dead letters as `open("NAME.dead")`, but cannot hold the backend, which holds the
-//! stream. So the streams `NAME`, `NAME.dead`, `NAME.dead.dead` and so on form a chain of *slots*. The backend holds the
-//! first slot, and each stream the slot after its own.
+//! stream. So the streams `NAME`, `NAME.dead`, `NAME.dead.dead` and so on form a chain of *slots*. The backend holds
+//! the first slot, and each stream the slot after its own.
 
 use std::sync::{Arc, OnceLock, atomic::Ordering};
 

@@ -15,6 +15,8 @@ use streams::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
+mod letters;
+
 #[derive(Clone, Debug, Default)]
 struct Shop {
     is_away: Arc<AtomicBool>,
@@ -457,4 +459,35 @@ async fn only_a_rejection_of_the_message_gives_it_up() {
         let is_drained = timeout(Duration::from_secs(60), handoff.drained()).await.is_ok();
         assert_eq!(is_drained, !is_kept, "{text}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_hangs_is_given_up_after_five_minutes_or_its_own_timeout() {
+    let builder = Handoff::builder;
+    for (builder, seconds) in [
+        (builder(), 300),
+        (builder().timeout(Duration::from_secs(7)), 7),
+        (builder().timeout(Duration::MAX), 3_600),
+    ] {
+        let shop = Shop::default();
+        let handoff = build(
+            builder.lease(Duration::from_secs(600)),
+            &shop,
+            &Memory::new("hints"),
+        )
+        .await;
+
+        let start = Instant::now();
+        let sent = handoff.send(message("k", "stuck for 3600")).await.unwrap();
+        assert_eq!((sent, start.elapsed().as_secs()), (Sent::Hinted, seconds));
+
+        // The replay gives up its first call too, and makes another.
+        sleep(Duration::from_secs(seconds + 2)).await;
+        assert_eq!((shop.calls.load(Ordering::Relaxed), handoff.waiting()), (3, 1));
+    }
+
+    let zero = builder()
+        .timeout(Duration::ZERO)
+        .build(Shop::default(), Memory::new("hints"));
+    assert_eq!(zero.await.unwrap_err().kind(), ErrorKind::Config);
 }

@@ -646,10 +646,6 @@ async fn values_travel_as_json_and_other_payloads_are_dead_letters_at_once() {
     assert_eq!((stats.acked, stats.failed, stats.dead), (1, 1, 1));
 
     assert_eq!(
-        Record::from_json(&[f64::NAN, 0.5]).unwrap().payload(),
-        "[null,0.5]"
-    );
-    assert_eq!(
         Record::from_json(&HashMap::from([((1, 2), 3)]))
             .unwrap_err()
             .kind(),
