@@ -25,9 +25,7 @@ async fn main() -> HandlerResult {
     sqlx::raw_sql(table).execute(&pool).await?;
 
     // The patterns have a pool of their own, and create their tables when you open them.
-    // Like sqlx, they have to read variables such as `PGSSLMODE`.
-    let config = Config::parse_with_env(&url, |name| env::var(name).ok())?;
-    let postgres = Postgres::connect(&config).await?;
+    let postgres = Postgres::connect(&Config::parse(&url)?).await?;
     let bank = Bank {
         pool,
         barrier: PostgresBarrier::open(postgres.clone(), "bank").await?,

@@ -211,7 +211,14 @@ async fn a_read_only_database_fails_readiness_but_not_liveness(pool: PgPool) -> 
 
     assert_eq!(shop.status("/readyz").await?, 503);
     assert_eq!(shop.status("/healthz").await?, 200);
-    assert_eq!(shop.status("/products").await?, 503, "no request skips the limit");
+
+    // The process applies the limit by itself.
+    assert_eq!(shop.status("/products").await?, 200);
+    let mut allowed = 1;
+    while allowed < 30 && shop.status("/products").await? == 200 {
+        allowed += 1;
+    }
+    assert!((10..30).contains(&allowed), "{allowed} requests passed");
     Ok(())
 }
 

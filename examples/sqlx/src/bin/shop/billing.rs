@@ -12,15 +12,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::orders::Job;
 
-pub async fn join(jobs: &PostgresStream, postgres: &Postgres) -> backends::Result<Arc<Consumer>> {
-    let options = Options::new()
-        // Each job takes one of the 10 connections of the sqlx pool, so leave some for requests.
-        .parallel(4)
-        // Retry for about an hour. The defaults give up within two seconds.
-        .attempts(20)
-        .retry_backoff(Duration::from_secs(1), Duration::from_secs(300))
-        // Without dead letters, a bad job is retried for ever.
-        .dead_letters(PostgresStream::open(postgres.clone(), "orders.dead").await?);
+pub async fn join(jobs: &PostgresStream) -> backends::Result<Arc<Consumer>> {
+    // Each job takes one of the 10 connections of the sqlx pool, so leave some for requests.
+    let options = Options::new().parallel(4);
     Ok(Arc::new(Consumer::join(jobs, "billing", options).await?))
 }
 

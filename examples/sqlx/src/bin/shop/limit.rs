@@ -6,7 +6,7 @@ use axum::extract::ConnectInfo;
 use backends::{Backend, Postgres};
 use rate_limiter::{
     DynStore, RateLimiter,
-    tower::{ClientIp, ClientIpText, OnStoreError, OverStore, RateLimitLayer},
+    tower::{ClientIp, ClientIpText, OverStore, RateLimitLayer},
 };
 
 type Layer = RateLimitLayer<OverStore<Arc<dyn DynStore>>, ClientIpText>;
@@ -20,8 +20,5 @@ pub async fn layer(postgres: &Postgres) -> backends::Result<Layer> {
     let client = ClientIp::trusting(proxies.split_whitespace())?
         .peer(|extensions| Some(extensions.get::<ConnectInfo<SocketAddr>>()?.0.ip()));
 
-    RateLimitLayer::over_store(OverStore::from(limiter), client.into_text())
-        // By default, requests pass without a limit while the database fails.
-        .on_store_error(OnStoreError::Deny)
-        .build()
+    RateLimitLayer::over_store(OverStore::from(limiter), client.into_text()).build()
 }

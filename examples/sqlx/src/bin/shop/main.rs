@@ -31,9 +31,7 @@ async fn main() -> anyhow::Result<()> {
     let pool = options.connect(&url).await?;
     sqlx::migrate!().run(&pool).await?;
 
-    // sqlx reads variables such as `PGSSLMODE` and `PGPASSWORD`, so the patterns have to read them too.
-    let config = Config::parse_with_env(&url, |name| env::var(name).ok())?;
-    let postgres = Postgres::connect(&config).await?;
+    let postgres = Postgres::connect(&Config::parse(&url)?).await?;
 
     let listener = TcpListener::bind(env::var("ADDRESS").unwrap_or("127.0.0.1:3000".into())).await?;
     let stop = CancellationToken::new();
@@ -48,7 +46,7 @@ async fn main() -> anyhow::Result<()> {
     let app = app.merge(orders::routes(pool.clone(), jobs.clone()).route_layer(limit));
 
     let billing = billing::Billing::open(pool.clone(), postgres.clone()).await?;
-    let consumer = billing::join(&jobs, &postgres).await?;
+    let consumer = billing::join(&jobs).await?;
     let worker = tokio::spawn(billing.run(consumer.clone(), stop.clone()));
 
     let app = app.merge(probes::routes(pool.clone(), postgres.clone(), consumer));

@@ -23,6 +23,7 @@ struct Prices {
 
 pub async fn routes(pool: PgPool) -> backends::Result<Router> {
     let cache = SimpleCache::builder()
+        // Other processes serve the old price for this long. The default is an hour.
         .time_to_live(Duration::from_secs(10))
         .open(&Backend::open("memory:").await?, "prices")
         .await?;

@@ -14,8 +14,7 @@ use crate::{
 #[sqlx::test]
 async fn a_committed_order_is_queued_and_billed_once(pool: PgPool) -> HandlerResult {
     let url = pool.connect_options().to_url_lossy();
-    let config = Config::parse_with_env(url.as_str(), |name| std::env::var(name).ok())?;
-    let postgres = Postgres::connect(&config).await?;
+    let postgres = Postgres::connect(&Config::parse(url.as_str())?).await?;
     let jobs = PostgresStream::open(postgres.clone(), "orders").await?;
 
     let mut tx = pool.begin().await?;
