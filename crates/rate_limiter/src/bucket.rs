@@ -365,22 +365,13 @@ impl BucketView<'_> {
         self.bucket.state_at(self.tick, self.missing)
     }
 
-    /// Refunds `cost` tokens that were taken at `taken_at`, minus those that have refilled since, and returns
-    /// the new state.
-    pub(crate) fn refund(&mut self, cost: u64, taken_at: u64) -> BucketState {
-        let bucket = self.bucket;
-        let elapsed_ticks = self.tick.saturating_sub(bucket.micros_to_ticks(taken_at));
-        // After `fill_ticks`, the whole bucket has refilled. Comparing first keeps the product from
-        // overflowing.
-        let refilled = if elapsed_ticks < bucket.fill_ticks {
-            elapsed_ticks * bucket.units_per_tick.get()
-        } else {
-            bucket.capacity
-        };
-
-        let refunded = bucket.tokens_to_units(cost).saturating_sub(refilled);
-        self.missing = self.missing.saturating_sub(refunded);
-        bucket.state_at(self.tick + self.ticks_ahead, self.missing)
+    /// Refunds `cost` tokens, as far as the bucket has room for them, and returns the new state.
+    ///
+    /// What has refilled since they were taken does not matter. Otherwise each of several open reservations would lose
+    /// the same refill.
+    pub(crate) fn refund(&mut self, cost: u64) -> BucketState {
+        self.missing = self.missing.saturating_sub(self.bucket.tokens_to_units(cost));
+        self.bucket.state_at(self.tick + self.ticks_ahead, self.missing)
     }
 
     /// The time until at most `units` are missing.

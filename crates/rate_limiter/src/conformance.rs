@@ -23,6 +23,9 @@ pub trait Time: Send + Sync {
     /// Advances the store's clock by `by`. The clock must not move between calls to this method. A test may
     /// already have used the store before its first call to `advance`.
     fn advance(&self, by: Duration) -> BoxFuture<'_, Result<()>>;
+
+    /// Sets the store's clock back by `by`, which is never more than the test has advanced it.
+    fn set_back(&self, by: Duration) -> BoxFuture<'_, Result<()>>;
 }
 
 /// The store that a test case runs on, and a way to advance its clock.

@@ -345,7 +345,7 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
 
         // Other requests may use up a new batch before this one sees it, so it waits several times. After
         // that, or after a miss, it goes to the source directly.
-        let max_waits = if is_too_large || is_queue || limit.is_direct() {
+        let max_waits = if is_too_large || is_queue || !limit.may_be_leased() {
             0
         } else {
             MAX_BATCH_WAITS
@@ -376,7 +376,7 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
 
         // More than a batch has come from the source directly, where the next such request looks for it.
         let is_back_in_lease = cost <= self.shared.batch_limit(limit)
-            && !limit.is_direct()
+            && limit.may_be_leased()
             && with_lease_key(key, limit, |lease_key| {
                 leases.put_back(lease_key, now, cost, taken_at)
             })?;

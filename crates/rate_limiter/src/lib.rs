@@ -49,6 +49,7 @@ pub mod lease;
 mod limit;
 mod limiter;
 mod memory;
+mod meter;
 mod open;
 mod plan;
 #[cfg(feature = "postgres")]
@@ -59,6 +60,7 @@ mod quota;
 #[cfg(feature = "redis")]
 pub mod redis;
 mod reexports;
+mod refusal;
 mod reservation;
 #[cfg(feature = "http")]
 mod response;
@@ -69,6 +71,7 @@ pub mod sliding_window_counter;
 pub mod sliding_window_log;
 mod store;
 mod sync;
+mod tally;
 mod telemetry;
 pub mod token_bucket;
 #[cfg(feature = "tower")]
@@ -97,9 +100,10 @@ pub use open::open;
 pub use plan::Plan;
 pub use quota::{ParseQuotaError, Quota, QuotaError};
 pub use reexports::*;
+pub use refusal::{Denied, Refusal};
 #[cfg(feature = "tokio")]
 pub use reservation::AsyncReservation;
-pub use reservation::{Denied, Refusal, Reservation};
+pub use reservation::Reservation;
 pub use store::{DynStore, Store};
 #[cfg(feature = "wait")]
 pub use wait::{KeyedWait, KeyedWaitUnder};

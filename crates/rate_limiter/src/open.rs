@@ -15,11 +15,18 @@ use crate::PostgresStore;
 use crate::RedisStore;
 use crate::{DynStore, Limit, Memory};
 
+mod short_limits;
+
+use short_limits::{ShortLimits, check_periods};
+
 /// Opens the store `name` on `backend`: in memory, or on Redis, ScyllaDB, Cassandra or PostgreSQL. Stores with
 /// different names do not share quotas, unless their names map to the same CQL table (see below).
 ///
-/// Limits cannot be stored in a directory. If `backend` has only a directory, they are kept in memory, so
-/// each process grants the whole quota, and a restart resets it.
+/// Limits cannot be stored in a directory. If `backend` has only a directory, they are kept in memory, so a restart
+/// resets them. A request under a limit or a plan with a period of a day or more then fails with
+/// [`Config`](crate::ErrorKind::Config), unless `backend` also lists `memory:`.
+///
+/// With the feature `tokio`, a store in memory follows Tokio's clock, which a test can pause.
 ///
 /// On Redis, `name` is the key prefix (`RedisStore::new` uses `rl:`). On CQL, it is the table name, with each
 /// character that is not allowed there replaced by `_` and two hexadecimal digits. For example, `shop-api`
@@ -70,8 +77,13 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
             // `in_memory` returns the same store for each call with this name. It uses `health` to replace
             // one that was closed.
             let health = async |store: Arc<dyn DynStore>| store.as_ref().health().await;
-            let create = || Ok(Arc::new(Memory::builder().build::<Vec<u8>, Limit>()?) as Arc<dyn DynStore>);
-            in_memory(backend, name.as_str(), health, create).await?
+            let store = in_memory(backend, name.as_str(), health, new_memory).await?;
+
+            if is_memory_unlisted(backend) {
+                Arc::new(ShortLimits(store))
+            } else {
+                store
+            }
         }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => Arc::new(RedisStore::builder().prefix(name.as_str()).build(redis.clone())),
@@ -83,6 +95,29 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
         }
         other => return Err(other.not_compiled("rate_limiter")),
     })
+}
+
+/// Fails if `store`, which was opened on `backend`, would refuse every request under `limit`.
+pub(crate) fn check_limit(backend: &Backend, store: &dyn DynStore, limit: &Limit) -> Result<()> {
+    if store.capability().backend == crate::memory::BACKEND && is_memory_unlisted(backend) {
+        check_periods(limit, "open")?;
+    }
+    Ok(())
+}
+
+fn is_memory_unlisted(backend: &Backend) -> bool {
+    !backend
+        .storages()
+        .iter()
+        .any(|storage| matches!(storage, Storage::Memory))
+}
+
+fn new_memory() -> Result<Arc<dyn DynStore>> {
+    let builder = Memory::builder();
+    #[cfg(feature = "tokio")]
+    let builder = builder.clock(clock::TokioClock::new());
+
+    Ok(Arc::new(builder.build::<Vec<u8>, Limit>()?))
 }
 
 /// The table for `name`, which is `name` itself if a table can have it.

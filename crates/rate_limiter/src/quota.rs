@@ -115,6 +115,12 @@ impl Quota {
         self.burst.get()
     }
 
+    /// Whether the period is a day or more. Such a quota is usually a contract rather than a pace.
+    pub(crate) const fn is_long(&self) -> bool {
+        const DAY_MICROS: u64 = 86_400_000_000;
+        self.period_micros.get() >= DAY_MICROS
+    }
+
     /// Tokens and microseconds of a window, which has no separate burst.
     pub(crate) fn window(&self) -> Result<(u64, u64), QuotaError> {
         if self.burst == self.tokens {
@@ -312,8 +318,8 @@ impl From<QuotaError> for Error {
 pub enum ParseQuotaError {
     /// The string does not have the form `100/s` or `100/s burst 20`. This holds its first 100 characters.
     Malformed(Box<str>),
-    /// The string contains a number like `1.000`, which could mean one thousand or one. The error message shows
-    /// both interpretations.
+    /// The string contains a number like `1.000`, which could mean one thousand or one, or a limit like `1000/day`,
+    /// which could mean a window or a bucket. The error message shows both interpretations.
     Ambiguous(Box<str>),
     /// The syntax is correct, but the quota is invalid.
     Quota(QuotaError),
@@ -344,6 +350,12 @@ impl error::Error for ParseQuotaError {
             Self::Malformed(_) | Self::Ambiguous(_) => Some(&RetryClass::Permanent),
             Self::Quota(error) => Some(error),
         }
+    }
+}
+
+impl From<ParseQuotaError> for Error {
+    fn from(error: ParseQuotaError) -> Self {
+        Self::new(ErrorKind::Config, "any", "quota", error.to_string()).with_source(error)
     }
 }
 

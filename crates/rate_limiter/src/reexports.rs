@@ -7,7 +7,7 @@ pub use backends::telemetry::metrics;
 /// Version 0.25 of the `metrics` crate. Requires the `metrics-0_25` feature.
 #[cfg(feature = "metrics-0_25")]
 pub use backends::telemetry::metrics_0_25;
-pub use backends::{Backend, Error, ErrorKind, Result, Retry};
+pub use backends::{Backend, Error, ErrorKind, Outcomes, Result, Retry};
 // The crate itself, because a module of this name would be ambiguous with it after a glob import.
 #[doc(inline)]
 pub use clock;

@@ -14,6 +14,21 @@ pub(crate) fn capped_micros(micros: u128) -> u64 {
     micros.min(u128::from(u64::MAX >> 1)) as u64
 }
 
+/// The time of a decision on a state that was written at `written_at`, by a store whose clock shows `now`.
+///
+/// Processes and nodes disagree slightly about the time, and a key must not gain tokens by alternating between them.
+/// So its time does not move back by that much. A state that is further ahead was written before the clock was set
+/// back. Its time would stand still until the clock caught up, so the rule gets `now`, and repairs the state.
+#[cfg(any(test, feature = "postgres", feature = "scylla"))]
+pub(crate) const fn decision_time(now: u64, written_at: u64) -> u64 {
+    const MAX_SKEW_MICROS: u64 = 10_000_000;
+
+    match written_at.checked_sub(now) {
+        Some(..=MAX_SKEW_MICROS) => written_at,
+        _ => now,
+    }
+}
+
 /// A rate-limiting algorithm, as a pure function of a key's state, the time and the cost.
 ///
 /// Times are in whole microseconds on the store's clock, up to 2^55. Costs are in tokens, and are at least 1. A
@@ -55,7 +70,8 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     /// Returns the number of tokens that are available at `now`.
     fn available(&self, state: &Self::State, now: u64) -> u64;
 
-    /// Refunds `cost` tokens that were taken at `taken_at`, except for those that have already refilled.
+    /// Refunds `cost` tokens that were taken at `taken_at`. A bucket refunds them up to its burst, and a window as long as
+    /// they still count against it.
     fn refund(&self, state: &mut Self::State, now: u64, taken_at: u64, cost: u32);
 
     /// Repairs `state` after the clock has jumped back to `now`. Without this repair, the key would stay
@@ -136,5 +152,15 @@ pub trait State: fmt::Debug + Default + Clone + PartialEq + Send + 'static {
     #[must_use]
     fn packed_fresh_at(word: u64) -> u64 {
         Self::unpack(word).fresh_at()
+    }
+}
+
+#[test]
+fn the_time_of_a_key_moves_back_only_by_more_than_ten_seconds() {
+    for (written_at, expected) in [(40, 50), (50, 50), (51, 51), (60, 60), (61, 50)] {
+        assert_eq!(
+            decision_time(50_000_000, written_at * 1_000_000),
+            expected * 1_000_000
+        );
     }
 }

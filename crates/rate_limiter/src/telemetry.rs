@@ -158,6 +158,15 @@ pub(crate) fn count_store_errors(backend: &'static str, amount: u64) {
     let _ = (backend, amount);
 }
 
+/// Logs the failure of a settlement whose result no caller gets.
+pub(crate) fn log_unsettled(settled: Result<()>) {
+    #[cfg(feature = "tracing")]
+    if let Err(error) = &settled {
+        tracing::warn!(%error, "failed to settle the tokens of a reservation");
+    }
+    drop(settled);
+}
+
 /// Covers a call of `acquire` on `backend` by a span.
 pub(crate) async fn in_span(
     backend: &'static str,

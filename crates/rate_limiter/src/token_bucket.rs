@@ -16,6 +16,9 @@
 //! window of length t. For example, it can get `2 * burst` within `burst / rate`. A client that starts with a
 //! full bucket and sends constantly gets at least `burst + rate * t - 1`.
 //!
+//! A refund returns its tokens in full, up to the burst. Within a window, a key can therefore get more than this bound, by
+//! the tokens that are refunded in it. Its rate in the long run stays the same.
+//!
 //! The arithmetic is in `bucket.rs`. Times are microseconds. A `word` is a state that is packed into 64 bits.
 
 use std::time::Duration;
@@ -100,8 +103,8 @@ impl Rule for TokenBucket {
         self.0.view(&mut state.clone(), now).tokens()
     }
 
-    fn refund(&self, state: &mut BucketState, now: u64, taken_at: u64, cost: u32) {
-        *state = self.0.view(state, now).refund(u64::from(cost), taken_at);
+    fn refund(&self, state: &mut BucketState, now: u64, _taken_at: u64, cost: u32) {
+        *state = self.0.view(state, now).refund(u64::from(cost));
     }
 
     fn mend(&self, state: &mut BucketState, now: u64) {

@@ -29,12 +29,12 @@
 //!
 //! let response = service.call(request()).await?;
 //! assert_eq!(response.headers()["ratelimit-policy"], "\"free\";q=2;w=60");
-//! assert_eq!(response.headers()["ratelimit"], "\"free\";r=1;t=30");
+//! assert_eq!(response.headers()["ratelimit"], "\"free\";r=1;t=30;a=1;w=30");
 //!
 //! service.call(request()).await?;
 //! let response = service.call(request()).await?;
 //! assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
-//! assert_eq!(response.headers()["ratelimit"], "\"free\";r=0;t=30");
+//! assert_eq!(response.headers()["ratelimit"], "\"free\";r=0;t=30;a=0;w=30");
 //! assert_eq!(response.headers()["retry-after"], "30");
 //! # Ok(())
 //! # }
@@ -52,27 +52,30 @@
 //!
 //! | request | status | `RateLimit` | `Retry-After` | can be changed by |
 //! |---|---|---|---|---|
-//! | allowed | from the service | `r` and `t` | | |
-//! | denied | 429 | `r=0` and `t` | `t` | `on_denied` |
+//! | allowed | from the service | `a` and `w` | | |
+//! | denied | 429 | `a=0` and `w` | `w` | `on_denied` |
 //! | costs more than the burst | 413 | | | `on_denied` |
 //! | no key | 403 | | | [`OnNoKey`] |
-//! | the store failed | from the service | | | [`OnStoreError`]: 503 |
+//! | the store failed | as decided in this process | | | [`OnStoreError`]: 503 |
 //! | costs nothing, with or without a key | from the service | | | |
 //!
-//! If the store fails, requests go ahead without a limit by default. The layer then logs a warning every 10
-//! seconds, and counts them in [`Counts::store_failed`] and in the metric
-//! `patterns.rate_limiter.decided_here`.
+//! While the store fails, the layer logs a warning every 10 seconds, and counts the requests in
+//! [`Counts::store_failed`] and in the metric `patterns.rate_limiter.decided_here`.
+//!
+//! A rejected gRPC call gets a gRPC status, such as `RESOURCE_EXHAUSTED`. With tonic, pass [`GrpcStatus`] to
+//! `on_denied`.
 //!
 //! The headers follow [`DRAFT`]. They are structured fields (RFC 9651), and the body of a denial has problem
 //! details (RFC 9457) with the type `quota-exceeded`. Errors from the inner service pass through unchanged.
 //!
 //! - **`RateLimit-Policy`** has an item for each part of the limit: `q` tokens in `w` seconds. A period that
 //!   is not a whole number of seconds is rounded up, and `q` is scaled to match. The burst is not sent.
-//! - **`RateLimit`** has a line for each part, starting with the one that has the fewest tokens. `r` is the
-//!   number of remaining tokens. `t` is the number of seconds that it takes to refill that many, rounded up,
-//!   or the rest of the window if that is longer. A client that spreads `r` requests over `t` seconds is
+//! - **`RateLimit`** has a line for each part, starting with the one that has the fewest tokens. `a` is the
+//!   number of remaining tokens. `w` is the number of seconds that it takes to refill that many, rounded up,
+//!   or the rest of the window if that is longer. A client that spreads `a` requests over `w` seconds is
 //!   therefore never denied, in line with the draft's advice to cap the ratio. If a store does not
-//!   [report its parts](Store::decide), every line has the `r` of the strictest part.
+//!   [report its parts](Store::decide), every line has the `a` of the strictest part. For clients of draft 11, `r` and
+//!   `t` repeat `a` and `w`.
 //! - **A denial** has one `RateLimit` line, for the part that denied the request. Sometimes that part is
 //!   unknown, for example with [`SendFields::WhenRefused`] and a layer built with `over_store`. In that case,
 //!   the denial has a line for each part, and names the whole limit.
@@ -81,7 +84,7 @@
 //!   still 429.
 //! - [`SendFields`] can restrict the headers to rejected requests.
 //! - The parameter `pk` is not sent, because a key may be a secret.
-//! - In shadow mode every request is allowed, with `r=0` if it would have been denied;
+//! - In shadow mode every request is allowed, with `a=0` if it would have been denied;
 //!   [`RateLimiter::shadow_denied`] counts these.
 //!
 //! # Asynchronous behaviour
@@ -115,6 +118,7 @@ pub use self::{
     denial::{Denial, OnDenied, ProblemJson},
     fields::QuotaUnit,
     future::ResponseFuture,
+    grpc::GrpcStatus,
     key::{KeyFn, WithCost, WithPlan, WithTier},
     service::RateLimit,
 };
@@ -130,12 +134,13 @@ mod denial;
 pub(crate) mod fields;
 mod forwarded;
 mod future;
+mod grpc;
 mod key;
 mod service;
 
 /// The version of the IETF draft that the `RateLimit` headers follow. The headers may change with the next
 /// draft.
-pub const DRAFT: &str = "draft-ietf-httpapi-ratelimit-headers-11";
+pub const DRAFT: &str = "draft-ietf-httpapi-ratelimit-headers-12";
 
 /// What happens to a request that has no key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -150,9 +155,16 @@ pub enum OnNoKey {
 /// What happens to a request if the store fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnStoreError {
-    /// Let the request through, so that an outage of the limiter's store does not take your service down.
+    /// Apply the same limit in the memory of this process, so that a failure of the store neither takes your service
+    /// down nor lifts the limit.
+    ///
+    /// Each process counts these requests separately, starting from a full quota, and the store never learns of
+    /// them. Every request still waits for the store to fail. To shorten that wait, or to divide the quota among
+    /// your processes, wrap the store in a `Fallback`.
+    ///
+    /// If the store is in memory itself, for example one that was closed, the request is rejected with 503.
     #[default]
-    Allow,
+    Local,
     /// Reject the request with 503. There is no `Retry-After`, because the length of the outage is unknown.
     Deny,
 }
@@ -161,7 +173,7 @@ impl OnStoreError {
     /// The label `policy` in metrics.
     const fn label(self) -> &'static str {
         match self {
-            Self::Allow => "allow",
+            Self::Local => "local",
             Self::Deny => "deny",
         }
     }

@@ -156,4 +156,10 @@ impl Time for Manual {
         self.0.advance(by);
         Box::pin(async { Ok(()) })
     }
+
+    fn set_back(&self, by: Duration) -> BoxFuture<'_, Result<()>> {
+        let since_zero = self.0.now().since(clock::Time::ZERO);
+        self.0.set(clock::Time::ZERO + since_zero.saturating_sub(by));
+        Box::pin(async { Ok(()) })
+    }
 }

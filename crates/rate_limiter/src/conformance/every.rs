@@ -49,6 +49,7 @@ pub(super) fn cases() -> Vec<Case> {
         a_refund_is_no_more_than_the_quota,
         a_reset_key_has_its_whole_quota,
         a_changed_quota_grants_no_more_than_its_burst,
+        a_clock_that_is_set_back_locks_nobody_out,
         the_bound_holds_in_every_trailing_window,
         greedy_demand_gets_its_due,
         concurrent_callers_share_one_quota_exactly,
@@ -239,6 +240,25 @@ async fn a_reset_key_has_its_whole_quota(f: Fixture) {
         done(f.store.reset_key(key.as_bytes(), &limit).await);
         assert_eq!(f.drain("k", &limit).await, 3);
         assert_eq!(f.drain("other", &limit).await, 1);
+    }
+}
+
+async fn a_clock_that_is_set_back_locks_nobody_out(f: Fixture) {
+    const HOUR: Duration = Duration::from_secs(3_600);
+
+    for (key, limit) in [
+        ("unnamed", f.limit("3/s")),
+        ("named", f.limit("3/s").named("api")),
+    ] {
+        f.advance(HOUR).await;
+        assert_eq!(f.drain(key, &limit).await, 3, "{key}");
+
+        done(f.time.set_back(HOUR).await);
+        assert_eq!(f.drain(key, &limit).await, 0, "{key}");
+
+        // A sliding window counter remembers tokens for two periods.
+        f.advance(Duration::from_secs(2)).await;
+        assert_eq!(f.drain(key, &limit).await, 3, "{key}");
     }
 }
 

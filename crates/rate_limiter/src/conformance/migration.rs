@@ -229,11 +229,11 @@ async fn usage_that_has_expired_does_not_migrate(f: Fixture) {
 }
 
 async fn an_upgrade_keeps_the_migrated_tokens_of_a_bucket(f: Fixture) {
-    let (customer, former) = (Customer::new(&f, "ann"), limit("100/day"));
+    let (customer, former) = (Customer::new(&f, "ann"), limit("100/day token-bucket"));
     customer.take_formerly(&former, 60).await;
     assert_eq!(customer.migrate(&former, &counting("calls", &former)).await, [40]);
 
-    let larger = counting("calls", &limit("500/day"));
+    let larger = counting("calls", &limit("500/day token-bucket"));
     assert_eq!(customer.migrate(&former, &larger).await, [440]);
 }
 
@@ -285,10 +285,10 @@ async fn a_migration_that_cannot_be_right_is_refused(f: Fixture) {
 
     for (former, plan) in [
         (month.clone(), counting("plan:pro", &month)),
-        (month.clone(), counting("calls", &limit("100/day"))),
+        (month.clone(), counting("calls", &limit("100/day token-bucket"))),
         (
             limit("10/s and 100/month"),
-            counting("calls", &limit("10/s and 100/30day")),
+            counting("calls", &limit("10/s and 100/30day token-bucket")),
         ),
         (month.clone().named(""), counting("calls", &month)),
     ] {

@@ -23,6 +23,7 @@ pub(super) fn cases() -> Vec<Case> {
         a_plan_with_another_period_locks_nobody_out,
         a_plan_with_a_longer_window_keeps_the_count,
         a_reservation_under_a_plan_charges_what_was_used,
+        work_above_its_estimate_is_charged_as_far_as_the_quota_goes,
         a_plan_reports_what_remains_of_each_part.needs(rolling_updates),
     ]
 }
@@ -109,22 +110,22 @@ async fn plans_that_count_different_things_never_mix(f: Fixture) {
 
 async fn a_larger_bucket_of_a_plan_keeps_the_used_tokens(f: Fixture) {
     let customer = Customer::new(&f, "upgrades");
-    assert_eq!(customer.take(&calls("100/day"), 200).await, 100);
-    assert_eq!(customer.remaining(&calls("101/day")).await, 1);
-    assert_eq!(customer.remaining(&calls("10k/day")).await, 9_900);
+    assert_eq!(customer.take(&calls("100/day token-bucket"), 200).await, 100);
+    assert_eq!(customer.remaining(&calls("101/day token-bucket")).await, 1);
+    assert_eq!(customer.remaining(&calls("10k/day token-bucket")).await, 9_900);
     assert_eq!(customer.remaining(&calls("500/day burst 900")).await, 800);
 
     // A full refund removes the trace of the larger quota, which must not apply the upgrade twice.
-    let basic = calls("500/day");
+    let basic = calls("500/day token-bucket");
     let reservation = done(customer.limiter.under(&basic).reserve(&customer.key, 50).await);
     done(reservation.commit_part(0).await);
     assert_eq!(customer.take(&basic, 200).await, 200);
     assert_eq!(customer.remaining(&basic).await, 200);
-    assert_eq!(customer.take(&calls("1000/day"), 2_000).await, 700);
+    assert_eq!(customer.take(&calls("1000/day token-bucket"), 2_000).await, 700);
 
     let customer = Customer::new(&f, "downgrade");
-    assert_eq!(customer.take(&calls("1000/day"), 300).await, 300);
-    assert_eq!(customer.remaining(&calls("100/day")).await, 70);
+    assert_eq!(customer.take(&calls("1000/day token-bucket"), 300).await, 300);
+    assert_eq!(customer.remaining(&calls("100/day token-bucket")).await, 70);
 }
 
 async fn a_plan_with_another_period_locks_nobody_out(f: Fixture) {
@@ -136,7 +137,7 @@ async fn a_plan_with_another_period_locks_nobody_out(f: Fixture) {
         .await;
 
     for (old, used, new, expected) in [
-        ("100/day", 8, "500/h", 500),
+        ("100/day token-bucket", 8, "500/h", 500),
         ("100/h", 100, "10k/day burst 200", 200),
         ("1000/day fixed-window", 600, "500/h fixed-window", 500),
         (
@@ -190,6 +191,22 @@ async fn a_reservation_under_a_plan_charges_what_was_used(f: Fixture) {
             1,
             "the limiter's own limit"
         );
+    }
+}
+
+async fn work_above_its_estimate_is_charged_as_far_as_the_quota_goes(f: Fixture) {
+    for algorithm in ALGORITHMS {
+        let customer = Customer::new(&f, algorithm);
+        let plan = calls(&format!("1000/day {algorithm}"));
+        let (pro, key) = (customer.limiter.under(&plan), &customer.key);
+
+        done(done(pro.reserve(key, 10).await).commit_part(300).await);
+        assert_eq!(customer.remaining(&plan).await, 700, "{algorithm}");
+
+        for (used, left) in [(300, 400), (5_000, 0)] {
+            done(pro.meter(key, 10, async { Ok::<_, Refusal>(((), used)) }).await);
+            assert_eq!(customer.remaining(&plan).await, left, "{algorithm}");
+        }
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) fn cases() -> Vec<Case> {
         SlidingWindowLog: each_entry_leaves_a_period_after_it_came,
         TokenBucket: several_quotas_take_from_all_or_none,
         TokenBucket: several_quotas_refund_to_all,
-        TokenBucket: what_has_flowed_back_is_not_given_back,
+        TokenBucket: a_bucket_refunds_in_full_after_a_refill,
         TokenBucket: a_cost_of_zero_is_invalid,
         TokenBucket: keys_do_not_share_their_quota,
         TokenBucket: keys_may_be_any_bytes,
@@ -262,14 +262,15 @@ async fn several_quotas_refund_to_all(f: Fixture) {
     }
 }
 
-async fn what_has_flowed_back_is_not_given_back(f: Fixture) {
+async fn a_bucket_refunds_in_full_after_a_refill(f: Fixture) {
     let limit = f.limit("1/s burst 10");
     let early = f.decide("k", &limit, Request::Take(6)).await;
     f.advance(Duration::from_secs(4)).await;
-    assert!(f.allows("k", &limit, 8).await, "four of the six have flowed back");
-    // Only the two tokens that have not flowed back are refunded.
+    assert!(f.allows("k", &limit, 8).await, "four tokens have flowed in");
+
+    // Otherwise each of several open reservations would lose the same refill.
     f.refund("k", &limit, 6, early.at).await;
-    assert_eq!(f.drain("k", &limit).await, 2);
+    assert_eq!(f.drain("k", &limit).await, 6);
 }
 
 async fn a_cost_of_zero_is_invalid(f: Fixture) {

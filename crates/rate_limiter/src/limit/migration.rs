@@ -26,20 +26,6 @@ pub(crate) struct Transfer {
 }
 
 impl Limit {
-    /// Whether `Leased` and `Fallback` have to pass requests on to their store, instead of deciding locally.
-    #[cfg(any(feature = "lease", feature = "fallback"))]
-    #[inline]
-    pub(crate) const fn is_direct(&self) -> bool {
-        self.is_direct
-    }
-
-    pub(crate) fn to_direct(&self) -> Self {
-        Self {
-            is_direct: true,
-            ..self.clone()
-        }
-    }
-
     /// Whether the usage of `former` has a place in this plan. A rate that both have beside their long quotas is not
     /// enough, because customers would start those at zero.
     pub(crate) fn has_source_in(&self, former: &Self) -> bool {

@@ -149,6 +149,32 @@ impl Limit {
         })
     }
 
+    /// Adds the kind of state and the id of each part to the name, for a store without slots. Limits then share a
+    /// state only if a server would give them the same slots.
+    pub(crate) fn named_by_shape(self) -> Self {
+        let mut name = Name::of(&[b"shape", &self.name().to_be_bytes()]);
+
+        for (part, id) in self.parts().zip(self.part_ids()) {
+            let algorithm = part.algorithm();
+            let kind = if algorithm.is_windowed() {
+                algorithm.as_str()
+            } else {
+                "bucket"
+            };
+            name = Name::of(&[
+                &name.hash.to_be_bytes(),
+                kind.as_bytes(),
+                &id.period.to_be_bytes(),
+                &id.variant.to_be_bytes(),
+            ]);
+        }
+
+        Self {
+            name: Some(name),
+            ..self
+        }
+    }
+
     /// Corrects the state of this limit in `stored` for the time `now`, and applies `change` to it.
     ///
     /// If the limit has slots, `stored` may also be a state of version 0.1.0, which has none.

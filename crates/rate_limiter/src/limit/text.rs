@@ -11,10 +11,13 @@ const MONTH_NAMES: [&str; 2] = ["calendar month", "month"];
 ///
 /// | text | enforced by |
 /// |---|---|
-/// | `1000/day` | a token bucket, which admits a burst of 1,000 and refills by 1,000 per day |
+/// | `100/min` | a token bucket, which admits a burst of 100 and refills by 100 per minute |
 /// | `1000/day fixed-window` | the [`Algorithm`] that you name, here 1,000 per day, resetting at midnight UTC |
 /// | `1000/week fixed-window` | windows count from the Unix epoch, so each week begins on Thursday |
 /// | `1000/month` | a window for each [calendar month](Limit::per_calendar_month) |
+///
+/// A quota of several tokens for a day or more, such as `1000/day`, has to name its algorithm or its burst, because a
+/// bucket admits twice the quota in a key's first period.
 impl FromStr for Limit {
     type Err = ParseQuotaError;
 
@@ -36,10 +39,11 @@ fn parse_part(text: &str) -> Result<Limit, ParseQuotaError> {
     let (quota, algorithm) = split_algorithm(text);
 
     let Some(amount) = strip_month(quota) else {
-        return Ok(Limit::new(
-            algorithm.unwrap_or(Algorithm::TokenBucket),
-            quota.parse()?,
-        )?);
+        let algorithm = match algorithm {
+            Some(algorithm) => algorithm,
+            None => default_algorithm(quota)?,
+        };
+        return Ok(Limit::new(algorithm, quota.parse()?)?);
     };
     if algorithm.is_some_and(|algorithm| algorithm != Algorithm::FixedWindow) {
         return Err(ParseQuotaError::malformed(text));
@@ -51,6 +55,24 @@ fn parse_part(text: &str) -> Result<Limit, ParseQuotaError> {
         other => other,
     })?;
     Ok(Limit::per_calendar_month(quota.tokens())?)
+}
+
+/// The algorithm for a quota that names none. Fails for a long period, where most people expect a window, and a bucket
+/// would admit twice their quota.
+fn default_algorithm(text: &str) -> Result<Algorithm, ParseQuotaError> {
+    let quota: Quota = text.parse()?;
+
+    // Only a bucket has a burst, and one with a single token admits no more than a window.
+    let has_burst = text.to_ascii_lowercase().contains("burst");
+    if !quota.is_long() || has_burst || quota.tokens() == 1 {
+        return Ok(Algorithm::TokenBucket);
+    }
+
+    let readings = format!(
+        "{quota} needs an algorithm: write '{quota} fixed-window' for a quota that resets with each period, or \
+         '{quota} token-bucket' for one that refills steadily, and admits up to twice as many in a period"
+    );
+    Err(ParseQuotaError::Ambiguous(readings.into()))
 }
 
 /// Splits off the name of an algorithm at the end of `text`, whose words may be separated by spaces.

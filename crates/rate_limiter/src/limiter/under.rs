@@ -2,12 +2,12 @@
 
 use std::{borrow::Borrow, hash::Hash};
 
-use backends::Result;
+use backends::{Outcomes, Result};
 use clock::Clock;
 
 use crate::{
-    Balance, BatchStore, Decision, Limit, Memory, RateLimiter, Request, Response, Store, store::Remaining,
-    telemetry,
+    Balance, BatchStore, Decision, Limit, Memory, RateLimiter, Refusal, Request, Response, Store,
+    store::Remaining, telemetry,
 };
 
 /// A handle that enforces a [`Plan`](crate::Plan) instead of the limiter's own limit. Create one with
@@ -40,6 +40,15 @@ impl<S> Clone for Under<'_, S> {
 impl<S> Copy for Under<'_, S> {}
 
 impl<S: Store> Under<'_, S> {
+    /// Takes one token from `key`, or fails if the request may not go ahead now.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`RateLimiter::check`].
+    pub fn check(self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<(), Refusal>> + Send {
+        async move { self.take_now(key.as_ref(), 1).await.map(drop) }
+    }
+
     /// Takes one token from `key`, and returns whether the request may go ahead now.
     ///
     /// # Errors
@@ -143,6 +152,27 @@ impl<S: Store> Under<'_, S> {
         async move { store.reset_key(key.as_ref(), self.limit.stored_in(store)).await }
     }
 
+    /// Takes `cost` tokens for a caller that does not wait. So a request that `leaky-bucket-queue` would delay leaves
+    /// the queue, and is denied. In shadow mode, a denial is an `Ok` that has taken nothing.
+    pub(crate) fn take_now(
+        self,
+        key: &[u8],
+        cost: u32,
+    ) -> impl Future<Output = Result<Response, Refusal>> + Send {
+        async move {
+            let mut response = self.decide(key, Request::Take(cost)).await?;
+
+            let delay = response.decision.delay();
+            if !delay.is_zero() {
+                self.refund(key, cost, response.at).await?;
+                response = Response::denied(delay, response.at);
+            }
+
+            Refusal::unless_allowed(self.limiter.apply_shadow(response.decision))?;
+            Ok(response)
+        }
+    }
+
     pub(crate) fn decide(
         self,
         key: &[u8],
@@ -179,7 +209,7 @@ impl<S: BatchStore> Under<'_, S> {
         self,
         keys: &[K],
         cost: u32,
-    ) -> impl Future<Output = Vec<Result<Decision>>> + Send {
+    ) -> impl Future<Output = Outcomes<Decision>> + Send {
         async move {
             let Self { limiter, limit } = self;
             let stored = limit.stored_in(&limiter.store);
@@ -196,7 +226,7 @@ impl<S: BatchStore> Under<'_, S> {
                 limiter.record(backend, key.as_ref(), cost, &response);
                 decisions.push(response.map(|response| limiter.apply_shadow(response.decision)));
             }
-            decisions
+            decisions.into()
         }
     }
 }

@@ -10,36 +10,16 @@ use std::{fmt, mem};
 use backends::Error;
 use tokio::runtime::Handle;
 
-use crate::{Limit, RateLimiter, Refusal, Request, Store, Under};
+use crate::{Limit, RateLimiter, Refusal, Request, Store, Under, tally::Tally, telemetry::log_unsettled};
 
-/// A guard for tokens that you have reserved in any store. Use it for work whose cost is known only once it has
-/// finished.
+/// A guard for tokens that you have reserved in any store. Use it for work that outlives the call, such as a streaming
+/// response. For other work, use [`meter`](RateLimiter::meter).
 ///
-/// Reserve the most that the work can cost, do the work, and commit what it used:
+/// If you drop the reservation, a background task refunds its unspent tokens. They stay taken if that refund fails,
+/// if there is no Tokio runtime, or if the process exits first. To wait for the refund, call `commit_part(0)`.
 ///
-/// ```
-/// # use rate_limiter::{Backend, RateLimiter};
-/// # async fn call_model() -> std::io::Result<u32> { Ok(120) }
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let limiter = RateLimiter::open(&Backend::open("memory:").await?, "tokens", "1000/month").await?;
-/// let reservation = limiter.reserve("ann", 500).await?;
-/// let used = call_model().await?;
-/// reservation.commit_part(used).await?;
-/// # assert_eq!(limiter.remaining("ann").await?.tokens, 880);
-/// # Ok(())
-/// # }
-/// ```
-///
-/// Use a window algorithm for work that takes time. A token bucket refunds only the tokens that have not refilled
-/// since the reservation, so overlapping slow calls can be denied far below the quota.
-///
-/// If you drop the reservation, for example because the work has failed, a background task refunds its unspent
-/// tokens. They stay taken if that refund fails, if there is no Tokio runtime, or if the process exits first.
-/// To wait for the refund, call `commit_part(0)`.
-///
-/// The reservation does not borrow the limiter, so you can move it into a task or a streaming response. A
-/// client can hang up at any time, so [`spend`](Self::spend) the tokens as you send them:
+/// The reservation does not borrow the limiter, so you can move it into a task or a response. A client can hang up
+/// at any time, so [`spend`](Self::spend) the tokens as you send them:
 ///
 /// ```
 /// # use rate_limiter::{AsyncReservation, Store};
@@ -58,75 +38,64 @@ pub struct AsyncReservation<S: Store + Clone> {
     /// The limit under which the store keeps the state.
     limit: Limit,
     key: Vec<u8>,
-    /// When the tokens were taken, in microseconds. A refund needs it.
-    at: u64,
-    cost: u32,
-    /// The tokens that a drop gives back.
-    unspent: u32,
+    tally: Tally,
 }
 
 impl<S: Store + Clone> AsyncReservation<S> {
-    /// Marks `tokens` more of the reserved tokens as used, so that they are not refunded even if the reservation
-    /// is dropped. It does not call the store, and never charges more than you reserved.
+    /// Marks `tokens` more tokens as used, so that they are charged even if the reservation is dropped. It does not
+    /// call the store.
     pub const fn spend(&mut self, tokens: u32) {
-        self.unspent = self.unspent.saturating_sub(tokens);
+        self.tally.spend(tokens);
     }
 
-    /// Keeps all the reserved tokens, without calling the store.
+    /// Keeps all the reserved tokens. This calls the store only if you have [spent](Self::spend) more than those, in
+    /// a background task.
     pub fn commit(mut self) {
-        self.unspent = 0;
+        self.tally.spend_up_to(self.cost());
     }
 
-    /// Keeps `used` tokens, and refunds the rest. It never charges more than you reserved.
+    /// Charges `used` tokens, and refunds the rest. Tokens above the reservation are taken as far as every quota of
+    /// the limit has them.
     ///
     /// `used` is the total, including what you have [spent](Self::spend). Spent tokens are never refunded.
     ///
     /// # Errors
     ///
-    /// Same as [`RateLimiter::refund`]. The unused tokens may stay taken in that case.
+    /// Same as [`RateLimiter::refund`]. The key may have paid the reserved tokens in that case.
     ///
     /// # Cancel safety
     ///
-    /// The used tokens always stay taken. If you drop the future, it has refunded either all of the unused
-    /// tokens or none.
+    /// If you drop the future, the key pays either the used tokens or the reserved ones.
     pub fn commit_part(mut self, used: u32) -> impl Future<Output = Result<(), Error>> + Send {
-        // This is outside the future, so that dropping it before the first poll keeps the used tokens.
-        self.unspent = self.unspent.min(self.cost.saturating_sub(used));
+        // This is outside the future, so that dropping it before the first poll charges the used tokens.
+        self.tally.spend_up_to(used);
 
         async move {
-            // The refund may reach the store even if this future is dropped, so `drop` must not send it again.
-            match mem::take(&mut self.unspent) {
-                0 => Ok(()),
-                unused => self.store.refund(&self.key, &self.limit, unused, self.at).await,
+            // The request may reach the store even if this future is dropped, so `drop` must not send it again.
+            match self.tally.settle() {
+                Some(settlement) => settlement.apply(&self.store, &self.key, &self.limit).await,
+                None => Ok(()),
             }
         }
     }
 
     /// Returns the number of tokens that were taken. This is zero if the request was allowed only because the
-    /// limiter is in [shadow mode](crate::RateLimiter::shadow).
+    /// limiter is in [shadow mode](crate::RateLimiter::shadow), and then nothing is charged.
     #[must_use]
     pub const fn cost(&self) -> u32 {
-        self.cost
+        self.tally.reserved()
     }
 }
 
 impl<S: Store + Clone> Drop for AsyncReservation<S> {
     fn drop(&mut self) {
-        let (cost @ 1.., Ok(runtime)) = (self.unspent, Handle::try_current()) else {
+        let (Some(settlement), Ok(runtime)) = (self.tally.settle(), Handle::try_current()) else {
             return;
         };
 
-        let (store, limit, at) = (self.store.clone(), self.limit.clone(), self.at);
+        let (store, limit) = (self.store.clone(), self.limit.clone());
         let key = mem::take(&mut self.key);
-        runtime.spawn(async move {
-            let refunded = store.refund(&key, &limit, cost, at).await;
-
-            #[cfg(feature = "tracing")]
-            if let Err(error) = &refunded {
-                tracing::warn!(%error, tokens = cost, "failed to refund the tokens of a dropped reservation");
-            }
-            drop(refunded);
-        });
+        runtime.spawn(async move { log_unsettled(settlement.apply(&store, &key, &limit).await) });
     }
 }
 
@@ -167,10 +136,7 @@ impl<S: Store + Clone> Under<'_, S> {
     ) -> impl Future<Output = Result<AsyncReservation<S>, Refusal>> + Send {
         async move {
             let key = key.as_ref();
-            let response = self
-                .decide(key, Request::Take(cost))
-                .await
-                .map_err(Refusal::Failed)?;
+            let response = self.decide(key, Request::Take(cost)).await?;
             Refusal::unless_allowed(self.limiter.apply_shadow(response.decision))?;
 
             let store = self.limiter.store();
@@ -178,9 +144,7 @@ impl<S: Store + Clone> Under<'_, S> {
                 store: store.clone(),
                 limit: self.limit.stored_in(store).clone(),
                 key: key.to_vec(),
-                at: response.at,
-                cost: response.taken,
-                unspent: response.taken,
+                tally: Tally::new(&response),
             })
         }
     }
@@ -189,7 +153,7 @@ impl<S: Store + Clone> Under<'_, S> {
 impl<S: Store + Clone> fmt::Debug for AsyncReservation<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AsyncReservation")
-            .field("cost", &self.cost)
+            .field("cost", &self.cost())
             .finish_non_exhaustive()
     }
 }

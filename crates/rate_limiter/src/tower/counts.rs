@@ -18,7 +18,7 @@ pub struct Counts {
     pub never_fits: u64,
     /// Requests that were rejected with 403 because they had no key.
     pub no_key: u64,
-    /// Requests for which the store failed. They were either let through or rejected with 503.
+    /// Requests for which the store failed. They were either decided in this process or rejected with 503.
     pub store_failed: u64,
 }
 
@@ -44,7 +44,7 @@ impl Counters {
         counter.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Counts a request that goes ahead although the store failed. `count_refusal` counts a refused one.
+    /// Counts a request that was decided locally. `count_refusal` counts one that gets 503.
     pub(super) fn count_store_failure(&self) {
         self.store_failed.fetch_add(1, Ordering::Relaxed);
     }
@@ -52,7 +52,7 @@ impl Counters {
     /// Logs a failure of the store, unless one was logged recently, and adds it to the metric.
     pub(super) fn report_store_error(&self, backend: &'static str, error: &Error, on_error: OnStoreError) {
         let effect = match on_error {
-            OnStoreError::Allow => "go ahead without a limit",
+            OnStoreError::Local => "are decided locally",
             OnStoreError::Deny => "are refused",
         };
 

@@ -1,9 +1,9 @@
 //! What the HTTP layer needs of a limiter: a decision at once if it is in memory, or else a future.
 
-use std::hash::Hash;
+use std::{future::ready, hash::Hash, sync::OnceLock};
 
 use backends::Result;
-use clock::Clock;
+use clock::{Clock, TokioClock};
 
 use super::SendFields;
 use crate::{Decision, Limit, Memory, Plan, RateLimiter, Request, Store, store::Remaining};
@@ -30,11 +30,21 @@ pub trait Decide<K>: Limited {
     /// If you drop the future, it has taken either the whole cost or nothing.
     fn decide(
         &self,
-        key: K,
+        key: &K,
         plan: Option<&Plan>,
         cost: u32,
         parts: Option<&mut Vec<Remaining>>,
     ) -> impl Future<Output = Result<Decision>> + Send;
+
+    /// Decides in the memory of this process, after [`decide`](Decide::decide) has failed. Returns `None` if the
+    /// limiter cannot do that.
+    fn decide_locally(
+        &self,
+        key: &K,
+        plan: Option<&Plan>,
+        cost: u32,
+        parts: &mut Vec<Remaining>,
+    ) -> Option<Decision>;
 }
 
 /// A limiter that exposes its [`Limit`].
@@ -52,28 +62,35 @@ pub trait Limited: Send + Sync + 'static {
 ///
 /// Its keys are bytes: the key type of the [`KeyFn`](super::KeyFn) must implement `AsRef<[u8]>`.
 #[derive(Debug)]
-pub struct OverStore<S>(pub(super) RateLimiter<S>);
+pub struct OverStore<S> {
+    limiter: RateLimiter<S>,
+    /// Counts the requests for which the store has failed. The first failure creates it.
+    local: OnceLock<Result<Memory<Vec<u8>, Limit, TokioClock>>>,
+}
 
 impl<S> OverStore<S> {
     /// Returns the wrapped limiter.
     pub const fn limiter(&self) -> &RateLimiter<S> {
-        &self.0
+        &self.limiter
     }
 }
 
 impl<S> From<RateLimiter<S>> for OverStore<S> {
     fn from(limiter: RateLimiter<S>) -> Self {
-        Self(limiter)
+        Self {
+            limiter,
+            local: OnceLock::new(),
+        }
     }
 }
 
 impl<S: Store> Limited for OverStore<S> {
     fn limit(&self) -> &Limit {
-        self.0.limit()
+        self.limiter.limit()
     }
 
     fn backend(&self) -> Option<&'static str> {
-        Some(self.0.capability().backend)
+        Some(self.limiter.capability().backend)
     }
 }
 
@@ -89,19 +106,40 @@ impl<S: Store, K: AsRef<[u8]> + Send> Decide<K> for OverStore<S> {
         None
     }
 
-    async fn decide(
+    fn decide(
         &self,
-        key: K,
+        key: &K,
         plan: Option<&Plan>,
         cost: u32,
         parts: Option<&mut Vec<Remaining>>,
-    ) -> Result<Decision> {
-        let limit = plan.map_or(self.0.limit(), Plan::limit);
-        let response = self
-            .0
-            .decide_with(key.as_ref(), limit, Request::Take(cost), parts)
-            .await?;
-        Ok(self.0.apply_shadow(response.decision))
+    ) -> impl Future<Output = Result<Decision>> + Send {
+        // The future holds only the bytes, so that the key need not be `Sync`.
+        let (key, limiter) = (key.as_ref(), &self.limiter);
+
+        async move {
+            let limit = plan.map_or(limiter.limit(), Plan::limit);
+            let response = limiter
+                .decide_with(key, limit, Request::Take(cost), parts)
+                .await?;
+            Ok(limiter.apply_shadow(response.decision))
+        }
+    }
+
+    fn decide_locally(
+        &self,
+        key: &K,
+        plan: Option<&Plan>,
+        cost: u32,
+        parts: &mut Vec<Remaining>,
+    ) -> Option<Decision> {
+        let create = || Memory::builder().clock(TokioClock::new()).build();
+        let local = self.local.get_or_init(create).as_ref().ok()?;
+
+        let key = key.as_ref();
+        let limit = plan.map_or(self.limiter.limit(), Plan::limit).in_memory();
+        let decision = local.try_acquire(key, limit, cost).ok()?;
+        *parts = local.remaining(key, limit);
+        Some(self.limiter.apply_shadow(decision))
     }
 }
 
@@ -128,14 +166,18 @@ impl<K: Hash + Eq + Clone + Send + 'static, C: Clock> Decide<K> for RateLimiter<
         Some(self.take_and_report(key, plan, cost, parts, send_fields))
     }
 
-    async fn decide(
+    fn decide(
         &self,
-        key: K,
+        key: &K,
         plan: Option<&Plan>,
         cost: u32,
         parts: Option<&mut Vec<Remaining>>,
-    ) -> Result<Decision> {
-        self.take_and_report(&key, plan, cost, parts, SendFields::Always)
+    ) -> impl Future<Output = Result<Decision>> + Send {
+        ready(self.take_and_report(key, plan, cost, parts, SendFields::Always))
+    }
+
+    fn decide_locally(&self, _: &K, _: Option<&Plan>, _: u32, _: &mut Vec<Remaining>) -> Option<Decision> {
+        None
     }
 }
 

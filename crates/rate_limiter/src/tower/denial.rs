@@ -5,7 +5,12 @@ use std::{fmt::Write as _, time::Duration};
 use backends::Error;
 use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
 
-use super::fields::{escape, whole_seconds};
+use super::{
+    fields::{escape, whole_seconds},
+    grpc,
+};
+
+pub(super) const NO_KEY_DETAIL: &str = "the request has no key to identify its client";
 
 /// The reason why the layer rejected a request.
 #[derive(Debug)]
@@ -47,6 +52,20 @@ impl Denial<'_> {
             Self::StoreFailed(_) => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
+
+    /// The explanation for the client. It contains nothing of the request, nor of the error, which may name hosts.
+    pub(super) fn detail(&self, no_key_detail: &str) -> String {
+        match self {
+            Self::Denied { retry_after, .. } => {
+                format!("retry after {} s", whole_seconds(*retry_after).max(1))
+            }
+            Self::NeverFits { cost, burst, .. } => {
+                format!("the request costs {cost}; at most {burst} tokens are allowed per request")
+            }
+            Self::NoKey => no_key_detail.to_owned(),
+            Self::StoreFailed(_) => "the rate limit cannot be checked now".to_owned(),
+        }
+    }
 }
 
 /// Builds the response to a rejected request.
@@ -64,6 +83,12 @@ pub trait OnDenied<B> {
         let _ = reason;
         self.respond(&Denial::NoKey)
     }
+
+    /// Returns the response to a request with the content type `application/grpc`. The default implementation calls
+    /// [`respond`](Self::respond).
+    fn respond_to_grpc(&self, denial: &Denial<'_>) -> Response<B> {
+        self.respond(denial)
+    }
 }
 
 impl<B, F: Fn(&Denial<'_>) -> Response<B>> OnDenied<B> for F {
@@ -73,17 +98,21 @@ impl<B, F: Fn(&Denial<'_>) -> Response<B>> OnDenied<B> for F {
 }
 
 /// The default response to a rejected request: JSON problem details (RFC 9457). It works with any body type
-/// that can be built from a string.
+/// that can be built from a string. A gRPC call gets the response of [`GrpcStatus`](super::GrpcStatus) instead.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ProblemJson;
 
 impl<B: From<String>> OnDenied<B> for ProblemJson {
     fn respond(&self, denial: &Denial<'_>) -> Response<B> {
-        respond(denial, "the request has no key to identify its client")
+        respond(denial, NO_KEY_DETAIL)
     }
 
     fn respond_without_key(&self, reason: &str) -> Response<B> {
         respond(&Denial::NoKey, reason)
+    }
+
+    fn respond_to_grpc(&self, denial: &Denial<'_>) -> Response<B> {
+        grpc::respond(denial, String::new().into())
     }
 }
 
@@ -96,20 +125,13 @@ fn respond<B: From<String>>(denial: &Denial<'_>, no_key_detail: &str) -> Respons
     response
 }
 
-/// The JSON body. It contains nothing of the request, nor of the error, which may name hosts.
+/// The JSON body.
 fn problem(denial: &Denial<'_>, no_key_detail: &str) -> String {
     let status = denial.status();
-    let (policy, detail) = match denial {
-        Denial::Denied { policy, retry_after } => (
-            Some(policy),
-            format!("retry after {} s", whole_seconds(*retry_after).max(1)),
-        ),
-        Denial::NeverFits { policy, cost, burst } => (
-            Some(policy),
-            format!("the request costs {cost}; at most {burst} tokens are allowed per request"),
-        ),
-        Denial::NoKey => (None, escape(no_key_detail)),
-        Denial::StoreFailed(_) => (None, "the rate limit cannot be checked now".to_owned()),
+    let detail = escape(&denial.detail(no_key_detail));
+    let policy = match denial {
+        Denial::Denied { policy, .. } | Denial::NeverFits { policy, .. } => Some(policy),
+        Denial::NoKey | Denial::StoreFailed(_) => None,
     };
 
     let (kind, title) = match policy {

@@ -1,8 +1,8 @@
 //! The values of the header fields `RateLimit-Policy` and `RateLimit`.
 //!
 //! Each part of a limit is a policy. `RateLimit-Policy: "api";q=100;w=60` says that the policy `api` allows
-//! 100 tokens in 60 seconds. `RateLimit: "api";r=7;t=5` says that 7 tokens remain for the next 5 seconds.
-//! The first field is prepared once; the second is written for each response.
+//! 100 tokens in 60 seconds. `RateLimit: "api";r=7;t=5;a=7;w=5` says that 7 tokens remain for the next 5 seconds, in
+//! the parameters of draft 11 and of draft 12. The first field is prepared once; the second is written for each response.
 
 use std::{cmp::Reverse, slice, time::Duration};
 
@@ -13,9 +13,9 @@ use crate::{Limit, Quota, plan::MAX_NAME_LEN, store::Remaining};
 
 /// The largest integer that a structured field can hold.
 const MAX_INTEGER: u64 = 999_999_999_999_999;
-/// Space for a name with every character escaped, a rate of two integers after it, the integers `r` and `t`,
+/// Space for a name with every character escaped, a rate of two integers after it, the four parameters,
 /// and punctuation. An integer has at most 20 digits.
-const MAX_FIELD_LEN: usize = 2 * MAX_NAME_LEN + 2 * 20 + 2 * 20 + 16;
+const MAX_FIELD_LEN: usize = 2 * MAX_NAME_LEN + 2 * 20 + 4 * 20 + 24;
 
 /// The unit of a quota, which is sent as the `qu` parameter of the `RateLimit-Policy` header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -234,9 +234,15 @@ impl Policy {
             bytes: [0; MAX_FIELD_LEN],
             len: 0,
         };
+        let remaining = remaining.min(MAX_INTEGER);
+
         buffer.push(&self.prefix);
-        buffer.push_integer(remaining.min(MAX_INTEGER));
+        buffer.push_integer(remaining);
         buffer.push(b";t=");
+        buffer.push_integer(seconds);
+        buffer.push(b";a=");
+        buffer.push_integer(remaining);
+        buffer.push(b";w=");
         buffer.push_integer(seconds);
         header_value(&buffer.bytes[..buffer.len])
     }

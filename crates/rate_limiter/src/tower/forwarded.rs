@@ -4,14 +4,12 @@
 //! client has sent are not parsed.
 
 use std::{
+    iter,
     net::{IpAddr, Ipv6Addr, SocketAddr},
     str,
 };
 
 use http::{HeaderMap, HeaderName, header::FORWARDED};
-
-/// What HTTP allows around the elements of a list.
-const WHITESPACE: [char; 2] = [' ', '\t'];
 
 /// The header field in which proxies record the client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,49 +28,40 @@ pub(super) fn hops(headers: &HeaderMap, field: Field) -> impl Iterator<Item = Op
     };
 
     let lines = headers.get_all(name).into_iter().rev();
-    let elements = lines.flat_map(|line| ElementsFromRight {
-        unread: Some(line.as_bytes()),
-    });
+    let elements = lines.flat_map(|line| items_from_right(line.as_bytes(), b','));
     // An element with unbalanced quotes is `None`. The `?` passes that on as the item, and does not end the
     // iteration.
-    elements.map(move |element| parse_element(element?, field))
+    elements.map(move |element| match field {
+        Field::XForwardedFor => parse_address(str::from_utf8(element?).ok()?),
+        Field::Forwarded => parse_for_parameter(element?),
+    })
 }
 
-/// The address in one element of the list in `field`.
-fn parse_element(element: &[u8], field: Field) -> Option<IpAddr> {
-    let text = str::from_utf8(element).ok()?.trim_matches(WHITESPACE);
-    match field {
-        Field::XForwardedFor => parse_address(text),
-        Field::Forwarded => parse_for_parameter(text),
-    }
-}
+/// Splits `text` at each `separator` outside of quoted strings, and yields the items from right to left, without
+/// surrounding whitespace. Empty items are skipped (RFC 9110, section 5.6.1). Unbalanced quotes yield `None`, and end
+/// the iteration.
+fn items_from_right(text: &[u8], separator: u8) -> impl Iterator<Item = Option<&[u8]>> {
+    let mut unread = Some(text);
 
-/// Splits a list at its commas, except for those in quoted strings, and yields the elements from right to
-/// left. Unbalanced quotes yield `None`, and end the iteration.
-struct ElementsFromRight<'a> {
-    unread: Option<&'a [u8]>,
-}
-
-impl<'a> Iterator for ElementsFromRight<'a> {
-    type Item = Option<&'a [u8]>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        let unread = self.unread.take()?;
+    let items = iter::from_fn(move || {
+        let text = unread.take()?;
         let mut is_quoted = false;
-        for (at, byte) in unread.iter().enumerate().rev() {
-            match byte {
-                b'"' => is_quoted = !is_quoted,
-                b',' if !is_quoted => {
-                    self.unread = Some(&unread[..at]);
-                    return Some(Some(&unread[at + 1..]));
-                }
-                _ => {}
+        for (at, &byte) in text.iter().enumerate().rev() {
+            // The quote that opens a string never follows a backslash.
+            if byte == b'"' && !(is_quoted && text[..at].ends_with(b"\\")) {
+                is_quoted = !is_quoted;
+            } else if byte == separator && !is_quoted {
+                unread = Some(&text[..at]);
+                return Some(Some(&text[at + 1..]));
             }
         }
 
-        let first_element = if is_quoted { None } else { Some(unread) };
-        Some(first_element)
-    }
+        Some((!is_quoted).then_some(text))
+    });
+
+    items
+        .map(|item| item.map(<[u8]>::trim_ascii))
+        .filter(|item| !matches!(item, Some([])))
 }
 
 /// Parses `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1`, `[2001:db8::1]` and `[2001:db8::1]:80`. An IPv4 address
@@ -97,11 +86,11 @@ fn parse_address(text: &str) -> Option<IpAddr> {
 }
 
 /// The parameter `for` of an element of `Forwarded` (RFC 7239). `None` for obfuscated names.
-fn parse_for_parameter(element: &str) -> Option<IpAddr> {
+fn parse_for_parameter(element: &[u8]) -> Option<IpAddr> {
     let mut found = None;
-    for pair in element.split(';') {
-        let (name, value) = pair.split_once('=')?;
-        if !name.trim_matches(WHITESPACE).eq_ignore_ascii_case("for") {
+    for pair in items_from_right(element, b';') {
+        let (name, value) = str::from_utf8(pair?).ok()?.split_once('=')?;
+        if !name.trim_ascii().eq_ignore_ascii_case("for") {
             continue;
         }
 
@@ -110,13 +99,15 @@ fn parse_for_parameter(element: &str) -> Option<IpAddr> {
             return None;
         }
 
-        let value = value.trim_matches(WHITESPACE);
+        let value = value.trim_ascii();
         let value = value
             .strip_prefix('"')
             .and_then(|value| value.strip_suffix('"'))
             .unwrap_or(value);
 
-        found = Some(parse_address(value)?);
+        // The port may be obfuscated, as in `192.0.2.1:_hidden`.
+        let address = value.split_once(":_").map_or(value, |(address, _)| address);
+        found = Some(parse_address(address)?);
     }
 
     found

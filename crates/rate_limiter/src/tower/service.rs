@@ -23,6 +23,7 @@ use super::{
     denial::{Denial, OnDenied, ProblemJson},
     fields::Policies,
     future::{Fields, ResponseFuture},
+    grpc::Protocol,
     key::KeyFn,
 };
 use crate::{Decision, store::Remaining};
@@ -75,9 +76,9 @@ where
         let Some(key) = shared.key_fn.key(&request) else {
             return match shared.on_no_key {
                 // A request that costs nothing, such as a health check, needs no key.
-                OnNoKey::Refuse if shared.key_fn.cost(&request) > 0 => {
-                    ResponseFuture::refused(shared.refuse_without_key(shared.key_fn.missing()))
-                }
+                OnNoKey::Refuse if shared.key_fn.cost(&request) > 0 => ResponseFuture::refused(
+                    shared.refuse_without_key(shared.key_fn.missing(), Protocol::of(&request)),
+                ),
                 OnNoKey::Refuse | OnNoKey::Pass => self.call_now(request, Fields::default()),
             };
         };
@@ -100,17 +101,25 @@ where
 
         // `decide_now` returns `None` if the store is not in memory. The decision then has to be awaited.
         let Some(decision) = decision else {
-            let shared = Arc::clone(&self.shared);
+            let (shared, protocol) = (Arc::clone(&self.shared), Protocol::of(&request));
             return self.call_later(request, async move {
                 let limiter = &shared.tiers[tier].limiter;
                 let mut parts = Vec::new();
                 let wanted = (shared.send_fields == SendFields::Always).then_some(&mut parts);
-                let decision = limiter.decide(key, plan.as_ref(), cost, wanted).await;
-                shared.verdict(tier, shared.policies(tier, plan.as_ref()), cost, decision, &parts)
+
+                let decision = limiter.decide(&key, plan.as_ref(), cost, wanted).await;
+                let decision = decision.or_else(|error| {
+                    let decide_locally = || limiter.decide_locally(&key, plan.as_ref(), cost, &mut parts);
+                    shared.after_store_error(tier, error, decide_locally)
+                });
+
+                let policies = shared.policies(tier, plan.as_ref());
+                shared.verdict(policies, cost, decision, &parts, || protocol)
             });
         };
 
-        match shared.verdict(tier, policies, cost, decision, &parts) {
+        let decision = decision.or_else(|error| shared.after_store_error(tier, error, || None));
+        match shared.verdict(policies, cost, decision, &parts, || Protocol::of(&request)) {
             Verdict::Pass {
                 delay: Duration::ZERO,
                 fields,
@@ -170,15 +179,15 @@ impl<S, L, F, R> RateLimit<S, L, F, R> {
 }
 
 impl<L: Limited, F, R> Inner<L, F, R> {
-    /// Turns a decision into the handling of the request. Only the usual case is inlined.
+    /// Turns a decision into the handling of the request. Only the usual case is inlined, and it needs no `protocol`.
     #[inline]
     fn verdict<ResBody>(
         &self,
-        tier: usize,
         policies: &Policies,
         cost: u32,
         decision: Result<Decision>,
         parts: &[Remaining],
+        protocol: impl FnOnce() -> Protocol,
     ) -> Verdict<ResBody>
     where
         R: OnDenied<ResBody>,
@@ -199,7 +208,7 @@ impl<L: Limited, F, R> Inner<L, F, R> {
                 };
                 Verdict::Pass { delay, fields }
             }
-            other => self.verdict_slow(tier, policies, cost, other, parts),
+            other => self.verdict_slow(policies, cost, other, parts, protocol()),
         }
     }
 
@@ -215,11 +224,11 @@ impl<L: Limited, F, R> Inner<L, F, R> {
     #[cold]
     fn verdict_slow<ResBody>(
         &self,
-        tier: usize,
         policies: &Policies,
         cost: u32,
         decision: Result<Decision>,
         parts: &[Remaining],
+        protocol: Protocol,
     ) -> Verdict<ResBody>
     where
         R: OnDenied<ResBody>,
@@ -231,7 +240,7 @@ impl<L: Limited, F, R> Inner<L, F, R> {
                 fields: Fields::default(),
             },
             Ok(Decision::Denied { retry_after }) => {
-                Verdict::Refuse(self.too_many_requests(policies, cost, retry_after, parts))
+                Verdict::Refuse(self.too_many_requests(policies, cost, retry_after, parts, protocol))
             }
             // The cost exceeds the burst, so waiting would not help.
             Ok(Decision::NeverFits { burst }) => {
@@ -240,39 +249,42 @@ impl<L: Limited, F, R> Inner<L, F, R> {
                     cost,
                     burst,
                 };
-                Verdict::Refuse(self.refuse(&denial, Fields::policy_only(policies.header())))
+                Verdict::Refuse(self.refuse(&denial, Fields::policy_only(policies.header()), protocol))
             }
-            Err(error) => self.verdict_after_store_error(tier, policies, &error),
+            Err(error) => {
+                let fields = Fields::policy_only(policies.header());
+                Verdict::Refuse(self.refuse(&Denial::StoreFailed(&error), fields, protocol))
+            }
         }
     }
 
-    fn verdict_after_store_error<ResBody>(
+    /// Reports the store's `error`, and replaces it by a local decision if there may be one.
+    #[cold]
+    fn after_store_error(
         &self,
         tier: usize,
-        policies: &Policies,
-        error: &Error,
-    ) -> Verdict<ResBody>
-    where
-        R: OnDenied<ResBody>,
-    {
+        error: Error,
+        decide_locally: impl FnOnce() -> Option<Decision>,
+    ) -> Result<Decision> {
         let backend = self.tiers[tier].limiter.backend().unwrap_or(error.backend());
-        self.counts
-            .report_store_error(backend, error, self.on_store_error);
 
-        match self.on_store_error {
-            OnStoreError::Allow => {
-                // In the other arm, `refuse` does the counting.
-                self.counts.count_store_failure();
-                Verdict::Pass {
-                    delay: Duration::ZERO,
-                    fields: self.policy_field(policies),
-                }
-            }
-            OnStoreError::Deny => {
-                let fields = Fields::policy_only(policies.header());
-                Verdict::Refuse(self.refuse(&Denial::StoreFailed(error), fields))
-            }
-        }
+        // A store in this process fails only on purpose: it was closed, or refuses to keep this limit in memory.
+        let is_deliberate = matches!(error.backend(), "memory" | "disk");
+        let decision = match self.on_store_error {
+            OnStoreError::Local if !is_deliberate => decide_locally(),
+            OnStoreError::Local | OnStoreError::Deny => None,
+        };
+
+        let Some(decision) = decision else {
+            self.counts
+                .report_store_error(backend, &error, OnStoreError::Deny);
+            return Err(error);
+        };
+
+        self.counts
+            .report_store_error(backend, &error, OnStoreError::Local);
+        self.counts.count_store_failure();
+        Ok(decision)
     }
 
     /// Refuses a request whose quota is used up.
@@ -282,6 +294,7 @@ impl<L: Limited, F, R> Inner<L, F, R> {
         cost: u32,
         retry_after: Duration,
         parts: &[Remaining],
+        protocol: Protocol,
     ) -> Response<ResBody>
     where
         R: OnDenied<ResBody>,
@@ -291,9 +304,9 @@ impl<L: Limited, F, R> Inner<L, F, R> {
             policy: exceeded.policy,
             retry_after,
         };
-        let mut response = self.refuse(&denial, exceeded.fields);
+        let mut response = self.refuse(&denial, exceeded.fields, protocol);
 
-        // `Retry-After` has the same seconds as the parameter `t` of `RateLimit`, unless `on_denied` has set
+        // `Retry-After` has the same seconds as the parameter `w` of `RateLimit`, unless `on_denied` has set
         // it.
         response
             .headers_mut()
@@ -304,12 +317,16 @@ impl<L: Limited, F, R> Inner<L, F, R> {
 
     /// Refuses a request without a key. `reason` names a mistake in the setup that may be the cause.
     #[cold]
-    fn refuse_without_key<ResBody>(&self, reason: Option<&'static str>) -> Response<ResBody>
+    fn refuse_without_key<ResBody>(
+        &self,
+        reason: Option<&'static str>,
+        protocol: Protocol,
+    ) -> Response<ResBody>
     where
         R: OnDenied<ResBody>,
     {
         let Some(reason) = reason else {
-            return self.refuse(&Denial::NoKey, Fields::default());
+            return self.refuse(&Denial::NoKey, Fields::default(), protocol);
         };
 
         // Only the first such refusal is logged, since a mistake in the setup affects every request.
@@ -321,16 +338,35 @@ impl<L: Limited, F, R> Inner<L, F, R> {
 
         #[cfg(not(feature = "tracing"))]
         let _ = earlier_refusals;
-        self.on_denied.respond_without_key(reason)
+
+        match protocol {
+            Protocol::Http => self.on_denied.respond_without_key(reason),
+            Protocol::Grpc | Protocol::MalformedGrpc => self.respond(&Denial::NoKey, protocol),
+        }
     }
 
-    fn refuse<ResBody>(&self, denial: &Denial<'_>, fields: Fields) -> Response<ResBody>
+    fn refuse<ResBody>(&self, denial: &Denial<'_>, fields: Fields, protocol: Protocol) -> Response<ResBody>
     where
         R: OnDenied<ResBody>,
     {
         self.counts.count_refusal(denial);
-        let mut response = self.on_denied.respond(denial);
+        let mut response = self.respond(denial, protocol);
         fields.add_to(&mut response);
+        response
+    }
+
+    fn respond<ResBody>(&self, denial: &Denial<'_>, protocol: Protocol) -> Response<ResBody>
+    where
+        R: OnDenied<ResBody>,
+    {
+        if protocol == Protocol::Http {
+            return self.on_denied.respond(denial);
+        }
+
+        let mut response = self.on_denied.respond_to_grpc(denial);
+        if protocol == Protocol::MalformedGrpc && response.status().is_success() {
+            *response.status_mut() = denial.status();
+        }
         response
     }
 }

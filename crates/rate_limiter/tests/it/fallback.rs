@@ -129,7 +129,7 @@ async fn what_the_store_denies_costs_nothing_of_the_local_share() {
 async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
     for (during, after) in [(0, 100), (2, 98), (10, 90)] {
         let clock = ManualClock::new();
-        let limit: Limit = "100/day".parse().unwrap();
+        let limit: Limit = "100/day token-bucket".parse().unwrap();
 
         let store = Arc::new(
             Memory::builder()
@@ -342,6 +342,6 @@ fn a_store_that_reports_no_parts_gets_lower_bounds_in_the_fields() {
     let response = call(&mut layer.build().unwrap().layer(Mock::default()), request("ann"));
     assert_eq!(
         remaining(&response),
-        r#""default-24/day";r=9;t=32400, "default-10/s";r=9;t=1"#
+        r#""default-24/day";r=9;t=32400;a=9;w=32400, "default-10/s";r=9;t=1;a=9;w=1"#
     );
 }

@@ -92,3 +92,52 @@ fn a_new_key_has_a_balance_for_each_quota() {
     let limiter = RateLimiter::keyed("10/h and 1000/month").unwrap();
     assert_eq!(limiter.try_remaining("ann").unwrap().by_part, [10, 1_000]);
 }
+
+#[test]
+fn a_quota_of_a_day_or_more_has_to_name_its_algorithm() {
+    for text in ["1000/day", "2 per day", "700/week", "10/s and 1000/24h"] {
+        let error = rate_limiter::Error::from(text.parse::<Limit>().unwrap_err());
+        assert_eq!(error.kind(), ErrorKind::Config);
+
+        // The message quotes the two texts that it offers.
+        let offers = error.message().split('\'').skip(1).step_by(2);
+        let algorithm = |offer: &str| {
+            offer
+                .parse::<Limit>()
+                .unwrap()
+                .parts()
+                .next()
+                .unwrap()
+                .algorithm()
+        };
+        let algorithms: Vec<_> = offers.map(algorithm).collect();
+        assert_eq!(
+            algorithms,
+            [Algorithm::FixedWindow, Algorithm::TokenBucket],
+            "{error}"
+        );
+    }
+
+    for text in [
+        "1/day",
+        "1000/23h",
+        "1000/day BURST 1000",
+        "1000/day token-bucket",
+        "1000/month",
+    ] {
+        assert!(text.parse::<Limit>().is_ok(), "{text}");
+    }
+}
+
+#[cfg(feature = "tokio")]
+#[tokio::test(start_paused = true)]
+async fn a_limiter_that_is_opened_in_memory_follows_the_paused_clock() {
+    let backend = Backend::open("memory:").await.unwrap();
+    let limiter = RateLimiter::open(&backend, "api", "1/h").await.unwrap();
+    assert!(limiter.allow("ann").await.unwrap());
+
+    for (seconds, is_allowed) in [(3_599, false), (1, true)] {
+        tokio::time::advance(Duration::from_secs(seconds)).await;
+        assert_eq!(limiter.allow("ann").await.unwrap(), is_allowed);
+    }
+}

@@ -43,7 +43,7 @@ async fn keys_whose_callers_were_served_or_gave_up() {
 
     assert_no_leak(async |key| {
         let wait = || limiter.wait(key.to_le_bytes(), 1, MINUTE);
-        assert!(wait().await.unwrap().is_allowed());
+        wait().await.unwrap();
         tokio::time::timeout(Duration::ZERO, wait()).await.unwrap_err();
         clock.advance(MINUTE);
     })

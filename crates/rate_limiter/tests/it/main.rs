@@ -14,6 +14,7 @@ mod known_bugs;
 mod leaks;
 #[cfg(feature = "lease")]
 mod lease;
+mod meter;
 mod model;
 mod names;
 mod overtaken;

@@ -57,18 +57,21 @@ fn what_is_committed_stays_taken() {
     let reservation = limiter.try_reserve("k", 300).unwrap();
     assert_eq!(reservation.cost(), 300);
     reservation.commit();
-    limiter.try_reserve("k", 200).unwrap().commit_part(u32::MAX);
+    limiter.try_reserve("k", 200).unwrap().commit_part(200);
     drop(limiter.try_reserve("k", 500).unwrap());
     assert_eq!(left(&limiter), 500);
 }
 
 /// For a reservation of 300: the tokens that are spent twice, the total that is committed, and the charge.
-const SPENDING: [(u32, Option<u32>, u32); 5] = [
+const SPENDING: [(u32, Option<u32>, u32); 8] = [
     (0, None, 0),
     (50, None, 100),
     (50, Some(0), 100),
     (50, Some(120), 120),
-    (u32::MAX, None, 300),
+    (0, Some(700), 700),
+    (0, Some(5_000), 1_000),
+    (200, None, 400),
+    (u32::MAX, None, 1_000),
 ];
 
 #[test]
@@ -148,6 +151,13 @@ fn a_refusal_keeps_its_class_in_a_handler() {
         (limiter.try_reserve("k", 0).unwrap_err(), RetryClass::Refused),
         (Refusal::Failed(outage), RetryClass::Transient),
     ] {
+        let converted = Error::from(refusal.clone());
+        assert_eq!(
+            (converted.class(), converted.retry()),
+            (class, refusal.retry()),
+            "{refusal}"
+        );
+
         // `io::Error` skips the error that it wraps, as `#[error(transparent)]` does.
         for error in [
             HandlerError::from(refusal.clone()),

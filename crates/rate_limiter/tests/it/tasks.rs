@@ -21,7 +21,9 @@ async fn a_limiter_over_any_store_moves_into_a_task() {
         let _ = limiter.peek("a", 1).await?;
         let _ = limiter.acquire_up_to("b", 9).await?;
         #[cfg(feature = "wait")]
-        let _ = limiter.wait("c", 1, std::time::Duration::MAX).await?;
+        limiter.wait("c", 1, std::time::Duration::MAX).await?;
+        limiter.check("d").await?;
+        limiter.meter("e", 1, async { Result::<_>::Ok(((), 1)) }).await?;
         limiter.health().await?;
         limiter.close().await?;
         Ok::<_, rate_limiter::Error>(first)

@@ -75,14 +75,13 @@ fn decisions_in_memory_are_counted_with_the_name_of_their_limit() {
 
 #[cfg(feature = "tower")]
 #[test]
-fn a_layer_logs_and_counts_what_passes_without_its_store() {
+fn a_layer_logs_and_counts_what_it_decides_without_its_store() {
     use rate_limiter::tower::{OverStore, RateLimitLayer};
     use tower_layer::Layer as _;
 
-    use crate::tower::{Mock, call, now, request, user};
+    use crate::tower::{Mock, call, request, store_errors::failing, user};
 
-    let limiter = RateLimiter::new(Memory::<Vec<u8>>::default(), "1/h".parse().unwrap());
-    now(limiter.close()).unwrap();
+    let limiter = failing(rate_limiter::ErrorKind::Unavailable);
     let layer = RateLimitLayer::over_store(OverStore::from(limiter), user)
         .build()
         .unwrap();
@@ -90,22 +89,18 @@ fn a_layer_logs_and_counts_what_passes_without_its_store() {
 
     let recorder = Recorder::start();
     let log = testkit::Log::start();
-    for _ in 0..3 {
-        assert_eq!(call(&mut service, request("ann")).status(), 201);
+    for status in [201, 201, 429] {
+        assert_eq!(call(&mut service, request("ann")).status(), status);
     }
 
-    let passed = "patterns.rate_limiter.decided_here backend=memory op=acquire policy=allow";
-    assert_eq!(counts(&recorder).get(passed), Some(&DebugValue::Counter(3)));
+    let local = "patterns.rate_limiter.decided_here backend=failing op=acquire policy=local";
+    assert_eq!(counts(&recorder).get(local), Some(&DebugValue::Counter(3)));
 
     let log = log.text();
-    assert_eq!(
-        log.matches("requests go ahead without a limit").count(),
-        1,
-        "{log}"
-    );
+    assert_eq!(log.matches("requests are decided locally").count(), 1, "{log}");
 
     assert!(
-        log.contains("WARN") && log.contains("the store was closed"),
+        log.contains("WARN") && log.contains("a secret host has failed"),
         "{log}"
     );
 }
@@ -189,7 +184,7 @@ mod without_the_store {
         for counter in [
             "store_errors backend=fragile",
             "decided_here backend=fragile op=acquire policy=deny",
-            "decided_here backend=fragile op=acquire policy=allow",
+            "decided_here backend=fragile op=acquire policy=local",
             "decisions backend=fragile op=acquire outcome=unavailable",
         ] {
             let count = counts.get(&format!("patterns.rate_limiter.{counter}"));

@@ -2,9 +2,11 @@
 
 mod client_ip;
 mod fields;
+mod grpc;
 mod over_http;
 mod plans;
 mod service;
+pub(crate) mod store_errors;
 
 use std::{
     future::{Ready, ready},

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rate_limiter::{Algorithm, Decision, Direct, KeyedLimiter, Limit, Memory, Plan, RateLimiter, TokioClock};
+use rate_limiter::{Algorithm, Direct, KeyedLimiter, Limit, Memory, Plan, RateLimiter, Refusal, TokioClock};
 use tokio::{sync::mpsc, time::Instant};
 
 mod distant;
@@ -27,7 +27,7 @@ async fn waiting_requests_are_served_in_order() {
         let limiter = Arc::clone(&limiter);
         let served = served.clone();
         tokio::spawn(async move {
-            assert!(limiter.wait("k", 1, LONG).await.unwrap().is_allowed());
+            limiter.wait("k", 1, LONG).await.unwrap();
             served.send((place, start.elapsed())).await.unwrap();
         });
         tokio::task::yield_now().await;
@@ -63,9 +63,9 @@ async fn a_large_cost_is_not_starved_by_small_ones() {
     });
     let start = Instant::now();
 
-    assert!(large.await.unwrap().is_allowed());
+    large.await.unwrap();
     assert!(start.elapsed() < Duration::from_millis(1_100));
-    assert!(small.await.unwrap().is_allowed());
+    small.await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -80,7 +80,7 @@ async fn a_cancelled_request_leaves_the_queue_and_takes_nothing() {
 
     // Most of the second has passed, and its token was not taken.
     let start = Instant::now();
-    assert!(limiter.wait("k", 1, LONG).await.unwrap().is_allowed());
+    limiter.wait("k", 1, LONG).await.unwrap();
 
     assert!(
         start.elapsed() < Duration::from_millis(750),
@@ -95,13 +95,13 @@ async fn a_wait_that_would_be_too_long_is_denied_at_once() {
     assert!(limiter.allow("k").await.unwrap());
 
     let start = Instant::now();
-    let decision = limiter.wait("k", 1, Duration::from_secs(10)).await.unwrap();
-    assert!(matches!(decision, Decision::Denied { .. }), "{decision:?}");
+    let result = limiter.wait("k", 1, Duration::from_secs(10)).await;
+    assert!(matches!(result, Err(Refusal::Denied(_))), "{result:?}");
     assert!(start.elapsed() < Duration::from_millis(10));
-    assert_eq!(
-        limiter.wait("k", 2, LONG).await.unwrap(),
-        Decision::NeverFits { burst: 1 }
-    );
+    assert!(matches!(
+        limiter.wait("k", 2, LONG).await,
+        Err(Refusal::NeverFits(1))
+    ));
 }
 
 #[tokio::test(start_paused = true)]
@@ -116,8 +116,8 @@ async fn a_queue_that_is_too_long_is_left_in_time() {
     tokio::task::yield_now().await;
 
     let start = Instant::now();
-    let decision = limiter.wait("k", 1, Duration::from_secs(10)).await.unwrap();
-    assert!(decision.retry_after().is_some(), "{decision:?}");
+    let result = limiter.wait("k", 1, Duration::from_secs(10)).await;
+    assert!(matches!(result, Err(Refusal::Denied(_))), "{result:?}");
 
     assert!(
         start.elapsed() <= Duration::from_millis(10_010),
@@ -125,7 +125,7 @@ async fn a_queue_that_is_too_long_is_left_in_time() {
         start.elapsed()
     );
 
-    assert!(first.await.unwrap().is_allowed());
+    first.await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -133,7 +133,7 @@ async fn as_long_as_it_takes_is_written_as_the_longest_time() {
     for at_most in [Duration::from_secs(u64::from(u32::MAX)), Duration::MAX] {
         let limiter = limiter("10/s burst 1");
         for _ in 0..3 {
-            assert!(limiter.wait("k", 1, at_most).await.unwrap().is_allowed());
+            limiter.wait("k", 1, at_most).await.unwrap();
         }
     }
 }
@@ -151,7 +151,7 @@ async fn a_queue_lets_its_callers_go_one_by_one() {
     let start = Instant::now();
 
     for place in 0..5 {
-        assert!(limiter.wait("k", 1, LONG).await.unwrap().is_allowed());
+        limiter.wait("k", 1, LONG).await.unwrap();
         let due = place * Duration::from_millis(200);
         let after = start.elapsed();
         assert!(
@@ -167,12 +167,12 @@ async fn a_queue_that_is_longer_than_the_wait_is_not_entered() {
     assert!(limiter.acquire("k", 5).await.unwrap().is_allowed());
 
     for _ in 0..10 {
-        let decision = limiter.wait("k", 1, Duration::from_millis(100)).await.unwrap();
-        assert!(matches!(decision, Decision::Denied { .. }), "{decision:?}");
+        let result = limiter.wait("k", 1, Duration::from_millis(100)).await;
+        assert!(matches!(result, Err(Refusal::Denied(_))), "{result:?}");
     }
 
     let start = Instant::now();
-    assert!(limiter.wait("k", 1, LONG).await.unwrap().is_allowed());
+    limiter.wait("k", 1, LONG).await.unwrap();
 
     assert!(
         start.elapsed() <= Duration::from_millis(1_020),
@@ -202,28 +202,29 @@ async fn a_limiter_in_memory_waits_with_any_type_of_key() {
 
     let task = tokio::spawn(async move {
         assert!(by_text.try_allow("ann").unwrap());
-        assert!(by_text.wait("ann", 1, LONG).await.unwrap().is_allowed());
-        assert!(by_text.wait("bob", 1, Duration::ZERO).await.unwrap().is_allowed());
+        by_text.wait("ann", 1, LONG).await.unwrap();
+        by_text.wait("bob", 1, Duration::ZERO).await.unwrap();
 
-        assert!(by_number.wait(&7, 1, LONG).await.unwrap().is_allowed());
-        by_number.wait(&7, 1, Duration::from_secs(59)).await.unwrap()
+        by_number.wait(&7, 1, LONG).await.unwrap();
+        by_number.wait(&7, 1, Duration::from_secs(59)).await.unwrap_err()
     });
 
-    assert_eq!(task.await.unwrap().retry_after(), Some(Duration::from_secs(60)));
+    let denial = rate_limiter::Error::from(task.await.unwrap());
+    assert_eq!(denial.retry_after(), Some(Duration::from_secs(60)));
     assert_eq!(start.elapsed(), Duration::from_secs(60));
 }
 
 #[tokio::test]
 async fn the_type_of_the_key_may_be_left_to_inference() {
     let of_bytes = RateLimiter::keyed("1/h").unwrap();
-    assert!(of_bytes.wait("ann", 1, LONG).await.unwrap().is_allowed());
+    of_bytes.wait("ann", 1, LONG).await.unwrap();
 
     let of_text = RateLimiter::keyed("1/h").unwrap();
     assert!(of_text.try_allow("ann").unwrap());
-    assert!(of_text.wait("bob", 1, LONG).await.unwrap().is_allowed());
+    of_text.wait("bob", 1, LONG).await.unwrap();
 
     let by_default: KeyedLimiter = RateLimiter::keyed("1/h").unwrap();
-    assert!(by_default.wait("ann", 1, LONG).await.unwrap().is_allowed());
+    by_default.wait("ann", 1, LONG).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -233,10 +234,7 @@ async fn a_limiter_without_keys_serves_waiting_callers_in_order() {
     for text in ["1/s", "1/s sliding-window-log", "1/s burst 9 leaky-bucket-queue"] {
         let direct = Direct::with_clock(text.parse().unwrap(), TokioClock::new());
         let start = Instant::now();
-        let served_after = async |max_wait| {
-            let decision = direct.wait(1, max_wait).await.unwrap();
-            decision.is_allowed().then(|| start.elapsed())
-        };
+        let served_after = async |max_wait| direct.wait(1, max_wait).await.ok().map(|()| start.elapsed());
 
         // The third caller gives up, and so does not delay the fourth.
         let times = tokio::join!(biased; served_after(LONG), served_after(LONG), served_after(SECOND / 2), served_after(LONG));
@@ -259,12 +257,12 @@ async fn plans_that_count_different_things_wait_separately() {
     for is_keyed in [true, false] {
         let start = Instant::now();
         let served_after = async |plan| {
-            let decision = if is_keyed {
+            let result = if is_keyed {
                 keyed.under(plan).wait(&7, 1, LONG).await
             } else {
                 of_bytes.under(plan).wait("ann", 1, LONG).await
             };
-            assert!(decision.unwrap().is_allowed());
+            result.unwrap();
             start.elapsed().as_secs()
         };
 

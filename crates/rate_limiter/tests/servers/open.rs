@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backends::{Backend, Storage, conformance::names_separate};
-use rate_limiter::{Limit, Quota, RateLimiter, Store, backend::Request};
+use rate_limiter::{Limit, Plan, Quota, RateLimiter, Store, backend::Request};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
 pub(crate) fn trials() -> Trials {
@@ -32,17 +32,85 @@ pub(crate) fn trials() -> Trials {
         "a_grant_reports_each_part",
         &storages,
         async |text: &str| {
-            let store = rate_limiter::open(&Backend::open(text).await?, &unique("parts")).await?;
+            let store = rate_limiter::open(&open_with_memory(text).await?, &unique("parts")).await?;
             reports_each_part(&store).await
         },
     ))
+    .and(on_storages(
+        "two_limits_under_one_name_both_hold",
+        &storages,
+        async |text: &str| two_limits(text).await,
+    ))
+    .and(on_storages(
+        "only_a_directory_refuses_a_limit_of_a_day",
+        &storages,
+        async |text: &str| long_limits(text).await,
+    ))
     .into()
+}
+
+/// Opens the storage `text`, and accepts memory for what it cannot hold.
+async fn open_with_memory(text: &str) -> Result<Backend, Failed> {
+    match text {
+        "memory:" => Ok(Backend::open(text).await?),
+        _ => Ok(Backend::open(&format!("{text} memory:")).await?),
+    }
+}
+
+async fn two_limits(text: &str) -> Result<(), Failed> {
+    let backend = Backend::open(text).await?;
+
+    for other in [
+        "1000/h sliding-window-log",
+        "1000/ms",
+        "100/s and 1000/h fixed-window",
+    ] {
+        let name = unique("two");
+        let strict = RateLimiter::open(&backend, &name, "5/h").await?;
+        let generous = RateLimiter::open(&backend, &name, other).await?;
+
+        let mut allowed = 0;
+        for _ in 0..20 {
+            allowed += u32::from(strict.allow("ann").await?);
+            generous.allow("ann").await?;
+        }
+        assert_eq!(allowed, 5, "{other}");
+
+        let edited = RateLimiter::open(&backend, &name, "4/h gcra").await?;
+        assert!(!edited.allow("ann").await?, "an edited quota keeps the usage");
+    }
+    Ok(())
+}
+
+async fn long_limits(text: &str) -> Result<(), Failed> {
+    let backend = Backend::open(text).await?;
+    let (name, is_directory) = (unique("long"), backend.storages()[0].name() == "disk");
+    let hourly = RateLimiter::open(&backend, &name, "5/23h").await?;
+    hourly.check("ann").await?;
+
+    for limit in ["1/day", "10/s and 1000/month"] {
+        let plan = Plan::counting("calls", "pro", limit.parse()?)?;
+        let on_store = RateLimiter::new(rate_limiter::open(&backend, &name).await?, limit.parse()?);
+
+        for error in [
+            RateLimiter::open(&backend, &name, limit).await.err(),
+            hourly.under(&plan).allow("ann").await.err(),
+            on_store.allow("ann").await.err(),
+        ] {
+            assert_eq!(error.is_some(), is_directory, "{limit}: {error:?}");
+            assert!(error.is_none_or(|error| error.to_string().contains("memory:")));
+        }
+    }
+
+    backend.close().await?;
+    let accepted = RateLimiter::open(&open_with_memory(text).await?, &name, "1000/month").await?;
+    Ok(accepted.check("ben").await?)
 }
 
 pub(crate) async fn reports_each_part(store: &impl Store) -> Result<(), Failed> {
     let period = crate::period::long_period();
     let limit: Limit =
-        format!("10/day and 500/{period} fixed-window and 30/day sliding-window-log").parse()?;
+        format!("10/day token-bucket and 500/{period} fixed-window and 30/day sliding-window-log").parse()?;
 
     for (key, limit) in [("unnamed", limit.clone()), ("named", limit.named("api"))] {
         for (request, expected) in [
@@ -98,7 +166,7 @@ async fn limits(text: &str) -> Result<(), Failed> {
 
 async fn names(text: &str) -> Result<(), Failed> {
     let backend = Backend::open(text).await?;
-    let limit = Limit::token_bucket("10/day".parse()?)?;
+    let limit = Limit::token_bucket("10/23h".parse()?)?;
 
     let visit = async |name: &str| {
         let limiter = RateLimiter::new(rate_limiter::open(&backend, name).await?, limit.clone());

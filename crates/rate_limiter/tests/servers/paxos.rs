@@ -119,12 +119,13 @@ async fn a_stalled_write_grants_nothing_and_is_not_repeated(url: &str) -> Result
     let limit = Limit::token_bucket("1000/s".parse()?)?;
 
     let waiting = RateLimiter::new(store.clone(), limit.clone());
-    let error = waiting.wait("wait", 1, SOON).await.err().ok_or("no error")?;
+    let refusal = waiting.wait("wait", 1, SOON).await.err().ok_or("no error")?;
+    let error = backends::Error::from(refusal);
     assert_eq!(
         (error.kind(), error.retry()),
         (ErrorKind::Timeout, backends::Retry::Ambiguous)
     );
-    assert!(waiting.wait("wait", 1, SOON).await?.is_allowed());
+    waiting.wait("wait", 1, SOON).await?;
 
     stalls_once.store(true, SeqCst);
     let leased = RateLimiter::new(Leased::builder().build(store.clone())?, limit.clone());

@@ -23,6 +23,8 @@ pub(crate) fn trials() -> Trials {
     ];
     let own = tests![|test, program| testkit::block_on(test(program))?;
         a_busy_process_is_interrupted_only_for_a_caller_that_still_waits,
+        usage_survives_a_crash,
+        no_write_waits_for_a_standby,
     ];
 
     shared
@@ -47,7 +49,7 @@ async fn processes_share_their_quotas_exactly(url: &str) -> Result<(), Failed> {
 
     let mut callers = JoinSet::new();
     for process in 0..3 {
-        let limiter = Arc::new(open(url, &name, "10/day").await?);
+        let limiter = Arc::new(open(url, &name, "10/day token-bucket").await?);
         for caller in 0..8 {
             let limiter = Arc::clone(&limiter);
             let first_key = 13 * process + 5 * caller;
@@ -80,10 +82,11 @@ async fn a_busy_process_is_interrupted_only_for_a_caller_that_still_waits(
 ) -> Result<(), Failed> {
     const QUOTA: u64 = 100_000;
 
-    let server = PostgresServer::start(program, &["fsync=off"], "host all all 127.0.0.1/32 trust")?;
+    // An interruption must not wait for the standby either.
+    let server = start_without_standby(program).await?;
     let open_at = async |millis| {
         let proxy = FaultProxy::start(server.addr())?;
-        let url = format!("postgres://{}", proxy.addr());
+        let url = format!("postgres://{}?options=-c%20synchronous_commit%3Don", proxy.addr());
         let limiter = open(&url, "api", &format!("1/day burst {QUOTA}")).await?;
         proxy.delay(Direction::ToClient, Duration::from_millis(millis));
         Ok::<_, Failed>((limiter, proxy))
@@ -117,6 +120,50 @@ async fn a_busy_process_is_interrupted_only_for_a_caller_that_still_waits(
     let (first, second) = tokio::try_join!(keep_busy, compete)?;
     assert_eq!(busy.remaining("tenant").await?.tokens, QUOTA - first - second);
     Ok(())
+}
+
+/// Starts a server that has the limiter's table, and whose synchronous standby is missing.
+async fn start_without_standby(program: &str) -> Result<PostgresServer, Failed> {
+    let server = PostgresServer::start_without_its_standby(program)?;
+    open(&server.url(), "api", "1/h").await?;
+    Ok(server)
+}
+
+async fn usage_survives_a_crash(program: &str) -> Result<(), Failed> {
+    let mut server = PostgresServer::start(program, &["fsync=off"], "host all all 127.0.0.1/32 trust")?;
+    let limiter = open(&server.url(), "api", "1000/365day token-bucket").await?;
+    assert!(limiter.acquire("ann", 900).await?.is_allowed());
+
+    // This commit writes the log of earlier ones, as the server would within a second.
+    server.sql("CREATE TABLE later ()")?;
+    server.kill()?;
+    server.restart()?;
+
+    let limiter = open(&server.url(), "api", "1000/365day token-bucket").await?;
+    assert_eq!(limiter.remaining("ann").await?.tokens, 100);
+    Ok(())
+}
+
+async fn no_write_waits_for_a_standby(program: &str) -> Result<(), Failed> {
+    let server = start_without_standby(program).await?;
+    server.sql("INSERT INTO patterns.limits1 VALUES ('api', 'idle', 0, '', 0, 0)")?;
+
+    // The first decision starts a sweep.
+    let limiter = open(&server.synchronous_url(), "api", "5/h").await?;
+    let writes = async {
+        limiter.check("ann").await?;
+        limiter.check("ann").await?;
+        limiter.reset("ann").await
+    };
+    timeout(Duration::from_secs(20), writes).await??;
+
+    // Others see a commit only after its wait for the standby.
+    let postgres = Postgres::connect(&Config::parse(&server.url())?).await?;
+    wait_until(
+        &postgres,
+        "SELECT count(*) = 0 FROM patterns.limits1 WHERE key = 'idle'",
+    )
+    .await
 }
 
 /// The clock of the process leaps by an hour, and that of the server does not.
@@ -194,6 +241,7 @@ async fn long_keys_of_0_1_0_keep_their_rows(url: &str) -> Result<(), Failed> {
                 include_str!("../../src/postgres/limits1.sql"),
                 "",
                 include_str!("../../src/postgres/limits3.sql"),
+                "",
             ],
         )
         .await?;

@@ -11,8 +11,8 @@ use axum::{Router, extract::Request, routing::get};
 use rate_limiter::{
     Backend, Limit, RateLimiter, Retry,
     connection::{Config, Redis},
-    fallback::{self, Fallback},
-    tower::{OnStoreError, OverStore, RateLimitLayer},
+    fallback::{Fallback, OnStoreError},
+    tower::{OverStore, RateLimitLayer},
 };
 use tokio::net::TcpListener;
 
@@ -22,17 +22,14 @@ async fn main() -> anyhow::Result<()> {
     let address = env::args().nth(2).unwrap_or("127.0.0.1:8080".into());
     let store = rate_limiter::open(&connect(&storage).await?, "api").await?;
 
-    // While the store is down, each of four processes grants a quarter of the quota.
-    let store = Fallback::builder(fallback::OnStoreError::Local { fraction: 0.25 }).build(store)?;
+    // While the store is down, each of four processes grants a quarter of the quota, instead of all of it.
+    let store = Fallback::builder(OnStoreError::Local { fraction: 0.25 }).build(store)?;
 
     // With a name, accounts keep their usage when a release changes the quota.
     let limit: Limit = "100/h sliding-window-log".parse()?;
     let limiter = RateLimiter::new(store, limit.named("searches"));
 
-    let layer = RateLimitLayer::over_store(OverStore::from(limiter), account)
-        // Otherwise an error that is no outage, such as a missing permission, lets every request through.
-        .on_store_error(OnStoreError::Deny)
-        .build()?;
+    let layer = RateLimitLayer::over_store(OverStore::from(limiter), account).build()?;
 
     let router = Router::new()
         .route("/search", get(|| async { "results\n" }))

@@ -43,7 +43,7 @@ async fn main() -> anyhow::Result<()> {
 }
 
 async fn ship(limiter: SharedLimiter, order: u32, start: Instant) -> anyhow::Result<()> {
-    let decision = loop {
+    loop {
         match limiter.wait("carrier", 1, Duration::MAX).await {
             // Wait until the store is back. Otherwise a short outage would fail the rest of the batch at once.
             Err(error) if error.retry() != Retry::Never => {
@@ -52,13 +52,9 @@ async fn ship(limiter: SharedLimiter, order: u32, start: Instant) -> anyhow::Res
             }
             result => break result.with_context(|| format!("order {order}"))?,
         }
-    };
+    }
 
-    // A denial is an `Ok`, so `?` is not enough. You get one if the wait would exceed your maximum, or if the
-    // cost exceeds the burst. If you retry the call, wait again.
-    ensure!(decision.is_allowed(), "order {order} was denied: {decision:?}");
-
-    // Stands in for your call to the partner, which needs a timeout.
+    // Stands in for your call to the partner, which needs a timeout. If you retry the call, wait again.
     println!("{} ms: shipped order {order}", start.elapsed().as_millis());
     Ok(())
 }

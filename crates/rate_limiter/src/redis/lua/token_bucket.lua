@@ -42,10 +42,7 @@ elseif value or op ~= REFUND then
   -- Step 2: decide.
   if op == REFUND then
     status, changed = REFUNDED, true
-    -- Units that have flowed in since the tokens were taken are not refunded.
-    local since, fill = max(at - floor(ARGV[4] / tick), 0), ceil(capacity / inflow)
-    local flowed = since < fill and since * inflow or capacity
-    missing = max(missing - max(min(cost, burst) * scale - flowed, 0), 0)
+    missing = max(missing - min(cost, burst) * scale, 0)
   elseif op ~= REPAIR then
     if op == UP_TO then
       -- At least one token is requested, so that a denial has a waiting time.

@@ -58,7 +58,11 @@ async fn a_month_loses_only_what_was_granted_during_the_outage() {
 
 #[tokio::test]
 async fn a_rate_loses_only_what_was_granted_during_the_outage() {
-    for limit in ["100/day", "100/day sliding-window-log", "100/day and 5000/month"] {
+    for limit in [
+        "100/day token-bucket",
+        "100/day sliding-window-log",
+        "100/day token-bucket and 5000/month",
+    ] {
         for stack in stacks_in_an_outage() {
             let (shape, limiter) = (stack.shape, stack.limiter(limit));
             assert_eq!(stack.allowed(&limiter, None, 7).await, 7, "{limit} on {shape:?}");
@@ -118,10 +122,10 @@ async fn a_denial_after_an_outage_waits_only_for_the_part_that_is_short() {
 #[tokio::test]
 async fn the_fields_and_a_peek_count_what_was_granted_during_the_outage() {
     let cases = [
-        ("100/month", r#""default";r=97;t=2678398"#),
+        ("100/month", r#""default";r=97;t=2678398;a=97;w=2678398"#),
         (
             "20/s and 100/month",
-            r#""default-20/s";r=19;t=1, "default-100/31day";r=97;t=2678398"#,
+            r#""default-20/s";r=19;t=1;a=19;w=1, "default-100/31day";r=97;t=2678398;a=97;w=2678398"#,
         ),
     ];
 

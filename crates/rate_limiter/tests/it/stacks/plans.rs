@@ -45,7 +45,10 @@ async fn an_edit_refills_nothing() {
             (32, "20/month", 30, 20),
         ],
         &[(10, "100/month", 8, 8), (10, "10/month", 9, 2)],
-        &[(10, "20/day", 10, 10), (10, "10/day", 9, 5)],
+        &[
+            (10, "20/day token-bucket", 10, 10),
+            (10, "10/day token-bucket", 9, 5),
+        ],
         &[(10, "20/day fixed-window", 30, 20), (10, "30/month", 30, 10)],
         &[
             (10, "20/day sliding-window-log", 30, 20),
@@ -66,10 +69,10 @@ async fn an_upgrade_is_granted_without_waiting_for_the_period_to_end() {
     check(&[
         &[(10, "20/month", 25, 20), (10, "1000/month", 25, 25)],
         &[
-            (10, "20/day", 25, 20),
-            (10, "50/day", 60, 30),
-            (10, "20/day", 5, 0),
-            (10, "50/day", 5, 0),
+            (10, "20/day token-bucket", 25, 20),
+            (10, "50/day token-bucket", 60, 30),
+            (10, "20/day token-bucket", 5, 0),
+            (10, "50/day token-bucket", 5, 0),
         ],
     ])
     .await;
@@ -89,7 +92,10 @@ async fn a_day_does_not_take_over_the_count_of_a_month() {
 
 #[tokio::test]
 async fn plans_that_count_different_things_keep_separate_states() {
-    let (exports, searches) = (plan("exports", "pro", "2/day"), plan("searches", "pro", "9/day"));
+    let (exports, searches) = (
+        plan("exports", "pro", "2/day token-bucket"),
+        plan("searches", "pro", "9/day token-bucket"),
+    );
 
     for stack in stacks() {
         let limiter = stack.limiter("1/s");
@@ -179,5 +185,26 @@ async fn processes_with_the_same_plan_share_one_quota() {
         assert_eq!(stack.allowed_as_pro("10/month", 4).await, 4, "{:?}", stack.shape);
         let allowed = stack.other_process().allowed_as_pro("10/month", 9).await;
         assert_eq!(allowed, 6, "{:?}", stack.shape);
+    }
+}
+
+#[tokio::test]
+async fn work_above_its_estimate_is_charged_beyond_a_lease_and_in_an_outage() {
+    let pro = plan("tokens", "pro", "1000/month");
+
+    for stack in stacks() {
+        let limiter = stack.limiter("1/s");
+        let meter = |estimate, used| {
+            let work = async move { Ok::<_, rate_limiter::Refusal>(((), used)) };
+            limiter.under(&pro).meter("ann", estimate, work)
+        };
+
+        meter(10, 5_000).await.unwrap();
+        let next = meter(10, 10).await;
+        assert!(
+            matches!(next, Err(rate_limiter::Refusal::Denied(_))),
+            "{:?}",
+            stack.shape
+        );
     }
 }

@@ -92,14 +92,14 @@ async fn a_refund_never_gives_more_than_the_quota() {
 #[tokio::test]
 async fn the_fields_tell_what_remains_of_each_part() {
     let cases = [
-        ("3100/month", r#""default";r=3099;t=2678400"#),
+        ("3100/month", r#""default";r=3099;t=2678400;a=3099;w=2678400"#),
         (
             "10/s and 3100/month",
-            r#""default-10/s";r=9;t=1, "default-3100/31day";r=3099;t=2678400"#,
+            r#""default-10/s";r=9;t=1;a=9;w=1, "default-3100/31day";r=3099;t=2678400;a=3099;w=2678400"#,
         ),
         (
             "9/s and 31/month and 5/day fixed-window",
-            r#""default-5/day";r=4;t=86400, "default-9/s";r=8;t=1, "default-31/31day";r=30;t=2678400"#,
+            r#""default-5/day";r=4;t=86400;a=4;w=86400, "default-9/s";r=8;t=1;a=8;w=1, "default-31/31day";r=30;t=2678400;a=30;w=2678400"#,
         ),
     ];
 
@@ -125,7 +125,7 @@ async fn health_fails_while_the_store_refuses_decisions() {
             limiter.acquire("ann", 0).await.unwrap_err();
             limiter.health().await.expect("one invalid request is no failure");
 
-            // The layer decides with a clone of the limiter, and lets the request through.
+            // The layer decides with a clone of the limiter, and then by itself.
             stack.server.fail_with(Some(kind));
             if shape.has_layer {
                 assert_eq!(stack.respond(&limiter, None).await.status(), 201);
@@ -145,7 +145,7 @@ async fn health_fails_while_the_store_refuses_decisions() {
 async fn an_upgrade_keeps_the_usage_and_tells_what_remains() {
     let (free, pro) = (
         plan("calls", "free", "5/month"),
-        plan("calls", "pro", "20/day and 12/month"),
+        plan("calls", "pro", "20/day token-bucket and 12/month"),
     );
 
     for stack in stacks() {
@@ -168,7 +168,11 @@ async fn a_denial_names_the_part_that_denied() {
         stack.clock.advance(LEASE);
 
         let response = stack.respond(&limiter, None).await;
-        assert_eq!(remaining(&response), r#""default-2/h";r=0;t=1799"#, "{shape:?}");
+        assert_eq!(
+            remaining(&response),
+            r#""default-2/h";r=0;t=1799;a=0;w=1799"#,
+            "{shape:?}"
+        );
     }
 }
 

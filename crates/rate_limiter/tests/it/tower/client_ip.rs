@@ -84,8 +84,6 @@ fn only_what_listed_proxies_saw_is_believed() {
     // If an entry cannot be parsed, the proxy that passed it on counts as the client.
     for garbage in [
         &b"6.6.6.6, nonsense"[..],
-        b"6.6.6.6, ",
-        b"6.6.6.6,",
         b"6.6.6.6, unknown",
         b"6.6.6.6, 1.2.3",
         b"6.6.6.6, 1.2.3.4.5",
@@ -102,6 +100,13 @@ fn only_what_listed_proxies_saw_is_believed() {
 
     check("10.0.0.1", &[b"6.6.6.6, nonsense, 10.0.0.2"], "10.0.0.2");
     check("10.0.0.1", &[b"6.6.6.6, nonsense", b"10.0.0.2"], "10.0.0.2");
+
+    // A list may have empty elements.
+    check(
+        "10.0.0.1",
+        &[b"6.6.6.6, 198.51.100.7,, 10.0.0.2, ", b""],
+        "198.51.100.7",
+    );
 
     // Formats of an address.
     check("10.0.0.1", &[b"198.51.100.7:1234"], "198.51.100.7");
@@ -141,6 +146,17 @@ fn forwarded_is_read_instead_where_it_is_asked_for() {
         "2001:db8:1:2::",
     );
 
+    for legal in [
+        &b"for=198.51.100.7;proto=https;"[..],
+        b";for=198.51.100.7, , for=10.0.0.2,",
+        b"for=\"198.51.100.7:_hidden\"",
+        b"for=\"[::ffff:198.51.100.7]:_hidden\"",
+        b"for=198.51.100.7;host=\"a;for=6.6.6.6;b\"",
+        br#"for=198.51.100.7;host="a\",for=6.6.6.6;b=\\""#,
+    ] {
+        check(&[legal], "198.51.100.7");
+    }
+
     // A quote that the client left open does not hide the entries of the proxy.
     check(&[b"for=\"6.6.6.6, for=198.51.100.7"], "198.51.100.7");
     check(&[b"for=\"6.6.6.6", b"for=198.51.100.7"], "198.51.100.7");
@@ -153,6 +169,8 @@ fn forwarded_is_read_instead_where_it_is_asked_for() {
     for garbage in [
         &b"for=unknown"[..],
         b"for=_secret",
+        b"for=\"_secret:_hidden\"",
+        b"host=\"a;for=6.6.6.6;b=c\"",
         b"proto=https",
         b"for=6.6.6.6;for=7.7.7.7",
         b"for=\"6.6.6.6",

@@ -14,7 +14,7 @@ use super::{Mock, call, items, limit, limiter, remaining, request, text, user};
 
 #[test]
 fn the_fields_follow_this_draft() {
-    assert_eq!(DRAFT, "draft-ietf-httpapi-ratelimit-headers-11");
+    assert_eq!(DRAFT, "draft-ietf-httpapi-ratelimit-headers-12");
 }
 
 /// Responses to the requests of one user, each after a pause in milliseconds.
@@ -48,15 +48,15 @@ fn line(status: u16, limit: &str, retry_after: Option<&str>) -> (u16, String, Op
 #[test]
 fn a_bucket_tells_what_remains_and_how_to_pace_it() {
     let expected = [
-        line(201, "\"default\";r=2;t=40", None),
-        line(201, "\"default\";r=1;t=20", None),
-        line(201, "\"default\";r=0;t=20", None),
-        line(429, "\"default\";r=0;t=20", Some("20")),
+        line(201, "\"default\";r=2;t=40;a=2;w=40", None),
+        line(201, "\"default\";r=1;t=20;a=1;w=20", None),
+        line(201, "\"default\";r=0;t=20;a=0;w=20", None),
+        line(429, "\"default\";r=0;t=20;a=0;w=20", Some("20")),
         // 0.9 s remain, which is rounded up.
-        line(429, "\"default\";r=0;t=1", Some("1")),
+        line(429, "\"default\";r=0;t=1;a=0;w=1", Some("1")),
         // 10.9 of 20 s have passed until the next one.
-        line(201, "\"default\";r=0;t=20", None),
-        line(429, "\"default\";r=0;t=10", Some("10")),
+        line(201, "\"default\";r=0;t=20;a=0;w=20", None),
+        line(429, "\"default\";r=0;t=10;a=0;w=10", Some("10")),
     ];
 
     assert_eq!(
@@ -69,11 +69,11 @@ fn a_bucket_tells_what_remains_and_how_to_pace_it() {
 fn a_window_tells_when_it_ends() {
     let window = Limit::new(Algorithm::FixedWindow, "2/min".parse().unwrap()).unwrap();
     let expected = [
-        line(201, "\"default\";r=1;t=60", None),
-        line(201, "\"default\";r=0;t=31", None),
-        line(429, "\"default\";r=0;t=31", Some("31")),
+        line(201, "\"default\";r=1;t=60;a=1;w=60", None),
+        line(201, "\"default\";r=0;t=31;a=0;w=31", None),
+        line(429, "\"default\";r=0;t=31;a=0;w=31", Some("31")),
         // A request every 30 s keeps to the rate, although the window ends sooner.
-        line(201, "\"default\";r=1;t=60", None),
+        line(201, "\"default\";r=1;t=60;a=1;w=60", None),
     ];
 
     assert_eq!(fields(window, &[0, 29_500, 0, 30_500]), expected);
@@ -111,12 +111,12 @@ fn every_part_has_a_policy_and_the_strictest_is_told_first() {
     assert_eq!(
         told,
         [
-            "\"default-2/s\";r=1;t=1, \"default-4/h\";r=3;t=2700",
-            "\"default-2/s\";r=0;t=1, \"default-4/h\";r=2;t=1800",
-            "\"default-2/s\";r=0;t=1",
-            "\"default-4/h\";r=1;t=900, \"default-2/s\";r=1;t=1",
-            "\"default-4/h\";r=0;t=900, \"default-2/s\";r=0;t=1",
-            "\"default-4/h\";r=0;t=898",
+            "\"default-2/s\";r=1;t=1;a=1;w=1, \"default-4/h\";r=3;t=2700;a=3;w=2700",
+            "\"default-2/s\";r=0;t=1;a=0;w=1, \"default-4/h\";r=2;t=1800;a=2;w=1800",
+            "\"default-2/s\";r=0;t=1;a=0;w=1",
+            "\"default-4/h\";r=1;t=900;a=1;w=900, \"default-2/s\";r=1;t=1;a=1;w=1",
+            "\"default-4/h\";r=0;t=900;a=0;w=900, \"default-2/s\";r=0;t=1;a=0;w=1",
+            "\"default-4/h\";r=0;t=898;a=0;w=898",
         ]
     );
 
@@ -268,8 +268,9 @@ proptest! {
             prop_assert_eq!(told.len(), expected_items);
             for (policy, parameters) in &told {
                 prop_assert!(policies.iter().any(|(name, _)| name == policy));
-                let [(r, remaining), (t, seconds)] = &parameters[..] else { panic!("{parameters:?}") };
-                prop_assert_eq!((r.as_str(), t.as_str()), ("r", "t"));
+                let [(r, remaining), (t, seconds), (a, available), (w, window)] = &parameters[..] else { panic!("{parameters:?}") };
+                prop_assert_eq!([r, t, a, w], ["r", "t", "a", "w"]);
+                prop_assert_eq!((available, window), (remaining, seconds));
                 prop_assert!(*remaining >= 0 && *seconds >= 1);
                 let retry_after = text(headers, "retry-after").map(|text| text.parse::<i64>().unwrap());
                 prop_assert_eq!(retry_after.is_some(), response.status() == 429);
@@ -337,7 +338,7 @@ fn a_denial_names_the_part_that_denied_or_all_of_them() {
     clock.advance(Duration::from_secs(60));
 
     let response = call(&mut known, request("alice"));
-    assert_eq!(remaining(&response), r#""default-1/90s";r=0;t=30"#);
+    assert_eq!(remaining(&response), r#""default-1/90s";r=0;t=30;a=0;w=30"#);
     assert!(
         response
             .body()
@@ -347,13 +348,13 @@ fn a_denial_names_the_part_that_denied_or_all_of_them() {
     let response = call(&mut unknown, request("alice"));
     assert_eq!(
         remaining(&response),
-        r#""default-60/min";r=0;t=30, "default-1/90s";r=0;t=30"#
+        r#""default-60/min";r=0;t=30;a=0;w=30, "default-1/90s";r=0;t=30;a=0;w=30"#
     );
     assert!(response.body().contains(r#""violated-policies":["default"]"#));
 }
 
 #[test]
 fn the_last_token_of_a_window_tells_when_it_resets() {
-    let expected = [line(201, "\"default\";r=0;t=10", None)];
+    let expected = [line(201, "\"default\";r=0;t=10;a=0;w=10", None)];
     assert_eq!(fields("1/min fixed-window".parse().unwrap(), &[50_000]), expected);
 }

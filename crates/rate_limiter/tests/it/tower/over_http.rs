@@ -95,7 +95,7 @@ async fn a_server_limits_over_all_connections() {
         assert!((1..=12).contains(&seconds), "{seconds}");
         assert_eq!(
             reply.field("ratelimit"),
-            Some(&*format!("\"free\";r=0;t={seconds}"))
+            Some(&*format!("\"free\";r=0;t={seconds};a=0;w={seconds}"))
         );
 
         let body: serde_json::Value = serde_json::from_str(&reply.body).unwrap();
@@ -128,7 +128,7 @@ async fn a_server_limits_over_all_connections() {
         reply
             .field("ratelimit")
             .unwrap()
-            .starts_with("\"gold\";r=190;t=2"),
+            .starts_with("\"gold\";r=190;t=2;a=190;w=2"),
         "{}",
         reply.head
     );

@@ -66,10 +66,10 @@ fn an_edit_grants_only_the_tokens_that_it_adds() {
     let mut service = layer.build().unwrap().layer(Mock::default());
 
     for (text, expected) in [
-        ("100/s and 5/day", 5),
-        ("200/s and 5/day", 0),
-        ("4/day", 0),
-        ("7/day", 2),
+        ("100/s and 5/day token-bucket", 5),
+        ("200/s and 5/day token-bucket", 0),
+        ("4/day token-bucket", 0),
+        ("7/day token-bucket", 2),
     ] {
         let mut is_allowed = || {
             let mut request = request("ann");
@@ -94,6 +94,6 @@ fn a_layer_and_a_plain_call_share_the_quota_of_a_plan() {
     request.extensions_mut().insert(pro);
     assert_eq!(
         remaining(&call(&mut service, request)),
-        r#""pro-10/s";r=6;t=1, "pro-24/day";r=20;t=86400"#
+        r#""pro-10/s";r=6;t=1;a=6;w=1, "pro-24/day";r=20;t=86400;a=20;w=86400"#
     );
 }

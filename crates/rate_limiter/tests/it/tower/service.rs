@@ -11,7 +11,7 @@ use std::{
 use http::{Request, Response, StatusCode};
 use rate_limiter::{
     Algorithm, DynStore, ErrorKind, Limit, Memory, RateLimiter,
-    tower::{Denial, OnNoKey, OnStoreError, OverStore, RateLimitLayer, ResponseFuture, SendFields},
+    tower::{Denial, OnNoKey, OverStore, RateLimitLayer, ResponseFuture, SendFields},
 };
 use tower_layer::Layer as _;
 use tower_service::Service;
@@ -262,28 +262,6 @@ fn shadow_mode_lets_everything_through_and_counts() {
 
     assert_eq!(limiter.shadow_denied(), 2);
     assert_eq!(layer.counts().denied, 0);
-}
-
-#[test]
-fn what_happens_when_the_store_fails_is_the_caller_s_choice() {
-    for (choice, status) in [(OnStoreError::Allow, 201), (OnStoreError::Deny, 503)] {
-        let limiter = RateLimiter::new(Memory::<Vec<u8>>::default(), limit("1/h burst 1"));
-        now(limiter.close()).unwrap();
-        let builder = RateLimitLayer::over_store(OverStore::from(limiter), user);
-        let layer = builder.on_store_error(choice).build().unwrap();
-        let mut service = layer.layer(Mock::default());
-        let response = call(&mut service, request("alice"));
-        assert_eq!(response.status(), status);
-        assert_eq!(text(response.headers(), "retry-after"), None);
-        assert_eq!(text(response.headers(), "ratelimit"), None);
-        assert_eq!(layer.counts().store_failed, 1);
-        assert!(
-            !response.body().contains("closed"),
-            "the response does not show the error"
-        );
-    }
-
-    assert_eq!(OnStoreError::default(), OnStoreError::Allow);
 }
 
 #[test]

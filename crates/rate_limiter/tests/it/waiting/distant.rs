@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rate_limiter::{
-    Limit, Memory, RateLimiter, Result, SharedLimiter, Store, Time, TokioClock,
+    Limit, Memory, RateLimiter, Refusal, Result, SharedLimiter, Store, Time, TokioClock,
     backend::{Capability, Remaining, Request, Response},
 };
 use tokio::{
@@ -73,8 +73,11 @@ async fn start_callers(limiter: &SharedLimiter, count: u32, max_wait: Duration) 
     for position in 0..count {
         let limiter = limiter.clone();
         callers.spawn(async move {
-            let decision = limiter.wait("k", 1, max_wait).await.unwrap();
-            decision.is_allowed().then_some(position)
+            match limiter.wait("k", 1, max_wait).await {
+                Ok(()) => Some(position),
+                Err(Refusal::Denied(_)) => None,
+                Err(other) => panic!("{other}"),
+            }
         });
         tokio::task::yield_now().await;
     }
@@ -115,7 +118,7 @@ async fn a_caller_whose_tokens_were_taken_by_someone_else_keeps_its_place() {
     for position in 0..6 {
         let limiter = limiter.clone();
         callers.spawn(async move {
-            assert!(limiter.wait("k", 1, LONG).await.unwrap().is_allowed());
+            limiter.wait("k", 1, LONG).await.unwrap();
             position
         });
         sleep_until(Instant::now() + 2 * ROUND_TRIP).await;
@@ -156,7 +159,7 @@ async fn a_caller_at_its_deadline_does_not_overtake_one_that_waits_for_tokens() 
         limiter.wait("k", 1, 2 * ROUND_TRIP).await
     };
     let (large, small) = tokio::join!(limiter.wait("k", 10, LONG), after_the_denial);
-    assert!(large.unwrap().is_allowed() && !small.unwrap().is_allowed());
+    assert!(matches!((large, small), (Ok(()), Err(Refusal::Denied(_)))));
 }
 
 #[tokio::test(start_paused = true)]
@@ -205,7 +208,7 @@ async fn a_call_within_the_quota_does_not_wait_for_futures_that_nobody_polls() {
     }
 
     let start = Instant::now();
-    assert!(limiter.wait("k", 1, LONG).await.unwrap().is_allowed());
+    limiter.wait("k", 1, LONG).await.unwrap();
     assert_eq!(start.elapsed(), ROUND_TRIP);
 }
 

@@ -58,7 +58,8 @@ pub(crate) async fn many_decisions_are_exact_behind_a_proxy(program: &str) -> Ou
         // Both servers know the script for many keys.
         RateLimiter::new(connect(&server.url()).await?, limit("1/h"))
             .acquire_many(&keys, 1)
-            .await;
+            .await
+            .all()?;
 
         let mut connection = redis(&server.url()).await?.connection()?;
         let commands: String = redis::cmd("INFO")

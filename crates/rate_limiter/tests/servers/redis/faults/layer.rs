@@ -119,9 +119,11 @@ pub(crate) async fn the_http_layer_limits_by_a_server(program: &str) -> Outcome 
         assert_eq!(by_address.call(request).await?.status(), status, "{client}");
     }
 
-    // Without its server, the layer allows requests, and counts them.
+    // Without its server, the layer applies the limit by itself.
     server.kill()?;
-    assert_eq!(services[0].0.call(request("alice")?).await?.status(), 200);
-    assert_eq!(services[0].1.counts().store_failed, 1);
+    for status in [200, 200, 200, 200, 429] {
+        assert_eq!(services[0].0.call(request("alice")?).await?.status(), status);
+    }
+    assert_eq!(services[0].1.counts().store_failed, 5);
     Ok(())
 }

@@ -75,7 +75,7 @@ async fn taken_over_in_one_call(store: &impl BatchStore) -> Outcome {
     let unnamed = limit("10/day");
     let mut limiter = RateLimiter::new((), unnamed.clone());
     let without_slots = limiter.limit().clone();
-    limiter.set_limit("10/day and 1000/h".parse()?);
+    limiter.set_limit("10/day token-bucket and 1000/h".parse()?);
 
     let releases = [
         (&unnamed, &without_slots),
