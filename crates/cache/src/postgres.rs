@@ -10,7 +10,11 @@ use std::{
 };
 
 use backends::{
-    __private::{excerpt, json, postgres::query_prepared, quote},
+    __private::{
+        excerpt, json,
+        postgres::{catch_up_sequence, query_prepared},
+        quote,
+    },
     Error, ErrorKind, Postgres, Result, Retry,
     tokio_postgres_0_7::{Value, column, migration, tokio_postgres::types::Type},
 };
@@ -132,12 +136,17 @@ impl<K, V> PostgresSource<K, V> {
     /// - the `row_version` column or its trigger is missing from the table, or from a table that inherits from it.
     ///   The error message includes the SQL that adds it.
     ///
+    /// It also returns `Config`, with the SQL to run, if the version sequence is behind the table's versions and the
+    /// role may not advance it.
+    ///
     /// # Cancel safety
     ///
     /// Cancel-safe.
     pub async fn open(postgres: Postgres, table: &str, key: &str) -> Result<Self> {
         postgres.migrate("cache", MIGRATIONS).await?;
         let inspected = Table::inspect(&postgres, table, key).await?;
+        let versions = Some("patterns.row_versions1");
+        catch_up_sequence(&postgres, &inspected.name, table::VERSION_COLUMN, versions).await?;
 
         Ok(Self {
             postgres,

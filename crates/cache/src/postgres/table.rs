@@ -17,7 +17,7 @@ use backends::{
 use super::{BACKEND, key::KeyType};
 
 const OP: &str = "open";
-const VERSION_COLUMN: &str = "row_version";
+pub(super) const VERSION_COLUMN: &str = "row_version";
 
 // Values of `pg_type.typcategory`.
 const STRING_CATEGORY: &str = "S";

@@ -11,7 +11,7 @@
 use std::{ops::Range, sync::Arc};
 
 use backends::{
-    __private::postgres::query_prepared,
+    __private::postgres::{catch_up_sequence, query_prepared},
     Error, ErrorKind, Postgres, Result,
     text::check_name,
     tokio_postgres_0_7::{
@@ -90,6 +90,8 @@ impl PostgresStore {
     pub async fn open(postgres: Postgres, name: &str) -> Result<Self> {
         check_name("a store", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
         postgres.migrate("url_shortener", MIGRATIONS).await?;
+        catch_up_sequence(&postgres, "patterns.short_stores1", "store", None).await?;
+        catch_up_sequence(&postgres, "patterns.short_links1", "place", None).await?;
 
         let insert = "INSERT INTO patterns.short_stores1 (name, key) VALUES ($1, $2) ON CONFLICT DO NOTHING";
         let key = &Key::random().to_bytes()[..];

@@ -10,7 +10,7 @@ use std::{
 };
 
 use backends::{
-    __private::postgres::query_prepared,
+    __private::postgres::{catch_up_sequence, query_prepared},
     Error, ErrorKind, Postgres, Result,
     tokio_postgres_0_7::{
         Value, column, migration,
@@ -104,6 +104,8 @@ impl QueueStorage for PostgresStorage {
     fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             self.postgres.migrate("notification", STEPS).await?;
+            catch_up_sequence(&self.postgres, "patterns.notice_queues1", "queue", None).await?;
+
             let sql = "SELECT patterns.notice_claim1($1, $2, $3, $4)";
 
             let values: [Value<'_>; 4] = [

@@ -25,6 +25,7 @@ mod add_release;
 mod expiry;
 mod kind;
 mod kinds;
+mod moved;
 mod servers;
 mod site;
 mod time;
@@ -59,6 +60,7 @@ fn main() -> Result<ExitCode> {
         trials.add("opens", suite.on(backend, setup).into());
     }
     trials.add("expiry", expiry::trials());
+    trials.add("moved", moved::trials());
     Ok(trials.main())
 }
 
