@@ -5,7 +5,7 @@
 
 #![expect(clippy::print_stdout, reason = "an example")]
 
-use std::{env, sync::Arc, time::Duration};
+use std::{env, time::Duration};
 
 use axum::{
     Router,
@@ -14,16 +14,16 @@ use axum::{
     response::Result,
     routing::put,
 };
-use saga::{Backend, Backoff, Call, DynSagaLog, Engine, Forward, HandlerResult, Saga};
+use saga::{Backend, Call, Engine, Forward, HandlerResult, Saga, SharedEngine};
 use tokio::{net::TcpListener, sync::Semaphore};
 
 /// Stands in for a service, which responds once it has a permit.
 type Warehouse = Semaphore;
-type Orders = Engine<String, Warehouse, Arc<dyn DynSagaLog>>;
+type Orders = SharedEngine<String, Warehouse>;
 
 /// The client chooses the id, so that it can retry. In production, prefix it with the authenticated user.
 async fn accept(State(orders): State<Orders>, Path(id): Path<String>, item: String) -> Result<StatusCode> {
-    // This returns `false` for a retry, which gets the same response.
+    // This returns `false` for a retry, which gets the same response. Another item with the same id is an error.
     orders.start(id, item).await?;
     Ok(StatusCode::ACCEPTED)
 }
@@ -44,10 +44,9 @@ async fn ship(item: &mut String, warehouse: &Call<Warehouse>) -> HandlerResult {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     // Shipping cannot be undone, so it is retried for some hours, and then parked.
-    let shipping = Forward::new("ship", ship).timeout(Duration::from_secs(10));
-    let saga = Saga::new([]).pivot([shipping.retry(Backoff::times(1_500))]);
+    let saga = Saga::new([]).pivot([Forward::new("ship", ship)]);
 
-    // In production, open a directory or a server, so that `watch` can finish orders after a crash.
+    // In production, open a directory or a server, so that the engine can finish orders after a crash.
     let storage = env::args().nth(1).unwrap_or("memory:".into());
     // Give each kind of saga its own log, because a log runs each id only once.
     let log = saga::open(&Backend::open(&storage).await?, "orders").await?;
@@ -55,8 +54,6 @@ async fn main() -> anyhow::Result<()> {
         // An order that the log has forgotten would ship again, so keep it for as long as a client may repeat it.
         .retention(Duration::from_secs(2 * 365 * 86_400))
         .build()?;
-    let watcher = orders.clone();
-    tokio::spawn(async move { watcher.watch(Duration::from_secs(5)).await });
 
     let app = Router::new().route("/orders/{id}", put(accept).get(poll));
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -69,7 +66,7 @@ async fn main() -> anyhow::Result<()> {
     orders.services().add_permits(1);
 
     // Call this on `SIGTERM`. It waits for running orders, and rejects new ones. If some take too long, it
-    // returns `Timeout`, and `watch` finishes them in the next process.
+    // returns `Timeout`, and the next process finishes them.
     if let Err(error) = orders.close().await {
         println!("some orders are left to recovery: {error}");
     }
