@@ -7,7 +7,7 @@ use backends::{BoxFuture, Error, ErrorKind, Result};
 /// How many keys a rebuild adds before other tasks get their turn.
 const BATCH_LEN: usize = 65_536;
 
-/// Iterates over all keys of a database in batches. If the keys fit into memory, use [`scan`].
+/// Iterates over all keys of a database in batches. If the keys fit into memory, use [`scan()`].
 ///
 /// Do not query the database before the first call of [`next`](Self::next). Rows that are written between the query
 /// and the start of the rebuild would be reported as absent.
