@@ -43,11 +43,10 @@ pub(crate) async fn preparing_changes_nothing_for_users(program: &str) -> Result
 }
 
 async fn poolers_and_the_option_turn_it_off(server: &PostgresServer) -> Result<(), Failed> {
-    let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let pooler = format!("postgres://{}?sslmode=disable", listener.local_addr()?);
-    tokio::spawn(relay_as_pooler(listener, server.addr()));
-
-    for url in [pooler.clone(), format!("{}?prepare=false", server.url())] {
+    for url in [
+        start_pooler(server).await?,
+        format!("{}?prepare=false", server.url()),
+    ] {
         let postgres = connect(&url).await?;
         for _ in 0..2 {
             assert_eq!(prepared(&postgres, STATE).await?, "on on", "{url}");
@@ -58,14 +57,22 @@ async fn poolers_and_the_option_turn_it_off(server: &PostgresServer) -> Result<(
     for (url, is_cached) in [
         (server.url(), true),
         (format!("{}?prepare=false", server.url()), false),
-        (format!("{pooler}&prepare=true"), true),
-        (pooler, false),
+        (format!("{}&prepare=true", start_pooler(server).await?), true),
+        (start_pooler(server).await?, false),
     ] {
         let mut tx = SeenStatement::default();
         connect(&url).await?.verify_tx(&mut tx).await?;
         assert_eq!(tx.is_cached, Some(is_cached), "{url}");
     }
     Ok(())
+}
+
+/// Returns the URL of a pooler for one connection.
+async fn start_pooler(server: &PostgresServer) -> Result<String, Failed> {
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let url = format!("postgres://{}?sslmode=disable", listener.local_addr()?);
+    tokio::spawn(relay_as_pooler(listener, server.addr()));
+    Ok(url)
 }
 
 /// A transaction that only notes whether it may keep its statement prepared.
