@@ -296,7 +296,9 @@ async fn nearby_permits_keep_short_windows_however_often_the_shaper_is_late() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_panic_of_the_sink_is_a_failed_attempt_that_nothing_of_its_key_overtakes() {
     let stream = Memory::new("s");
-    append(&stream, "k", 10).await;
+    for key in ["a", "k", "z"] {
+        append(&stream, key, 10).await;
+    }
     let consumer = Consumer::join(&stream, "g", Options::new().max_in_flight_per_key(10))
         .await
         .unwrap();
@@ -304,6 +306,9 @@ async fn a_panic_of_the_sink_is_a_failed_attempt_that_nothing_of_its_key_overtak
     let released = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&released);
     let sink = move |entry: &Delivery, _| {
+        if entry.key().is_some_and(|key| key != "k") {
+            return true;
+        }
         assert!(
             entry.payload() != "3" || entry.attempt() > 1,
             "the sink fails once"
@@ -313,7 +318,7 @@ async fn a_panic_of_the_sink_is_a_failed_attempt_that_nothing_of_its_key_overtak
     };
     let shaper = Shaper::start(consumer, LocalPermits::default(), Duration::from_micros(20), sink).unwrap();
 
-    eventually("all are acknowledged", || shaper.consumer().stats().acked == 10);
+    eventually("all are acknowledged", || shaper.consumer().stats().acked == 30);
     assert_eq!(released.lock().unwrap().concat(), "0123456789");
     assert_eq!(shaper.consumer().stats().failed, 1);
 }
