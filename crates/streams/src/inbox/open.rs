@@ -68,7 +68,7 @@ impl SharedInboxStore {
                 ),
                 #[cfg(feature = "redis")]
                 Storage::Redis(redis) => {
-                    backends::__private::redis::check_expiring_keys(redis, "inboxes").await?;
+                    super::RedisInbox::check_server(redis).await?;
                     Store::Redis(super::RedisInbox::new(
                         redis.clone(),
                         &name.portable(),

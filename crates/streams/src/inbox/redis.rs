@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use ::redis::cmd;
 use backends::{
-    __private::redis::text,
+    __private::redis::{check_expiring_keys, text},
     Error, ErrorKind, Redis, Result,
     redis_1::{Script, redis_error},
 };
@@ -39,6 +39,11 @@ struct Inner {
 }
 
 impl RedisInbox {
+    /// Fails if the server may evict the ids, which have a time to live.
+    pub(super) async fn check_server(redis: &Redis) -> Result<()> {
+        check_expiring_keys(redis, "inboxes").await
+    }
+
     /// Creates the store for the inbox with this name.
     ///
     /// # Errors

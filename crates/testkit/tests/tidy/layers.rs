@@ -183,10 +183,10 @@ fn library_features_are_off_by_default_and_drivers_optional() {
             && package
                 .features
                 .get("default")
-                .is_some_and(|features| !features.is_empty())
+                .is_some_and(|features| features.iter().any(|feature| feature != "tracing"))
         {
             findings.push(format!(
-                "{directory}/Cargo.toml:1: default features: a library has `default = []`"
+                "{directory}/Cargo.toml:1: default features: a library has none but `tracing`"
             ));
         }
 

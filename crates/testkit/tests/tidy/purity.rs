@@ -136,7 +136,12 @@ fn process_state(source: &Source) -> Vec<String> {
         "tokio::main",
     ];
 
-    let environment = ["std::env", "env::var", "env::var_os", "env::args"];
+    // The `PG*` variables are a part of a PostgreSQL URL: a client that ignores `PGSSLMODE` connects in clear text.
+    let environment: &[&str] = if source.path.starts_with("crates/backends/src/config") {
+        &[]
+    } else {
+        &["std::env", "env::var", "env::var_os", "env::args"]
+    };
     [
         source.findings(
             false,
@@ -145,7 +150,7 @@ fn process_state(source: &Source) -> Vec<String> {
         ),
         source.findings(
             false,
-            &environment,
+            environment,
             "a library never reads the environment: take a parameter",
         ),
     ]
