@@ -49,7 +49,7 @@ groups:
             or sum by (job, name) (increase(patterns_streams_hints{outcome=~"expired|refused"}[5m])) > 0
         labels: { severity: critical }
         annotations:
-          summary: "Records of {{ $labels.name }} were deleted or expired before they were handled."
+          summary: "Records of {{ $labels.name }} were deleted before they were handled, or its hints became dead letters."
 
       - alert: NotificationsLost
         expr: sum by (job, channel) (increase(patterns_notification_messages{outcome=~"dead|expired"}[5m])) > 0
