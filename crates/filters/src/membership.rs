@@ -54,7 +54,7 @@ backends::contract! {
     /// The key reaches the filter before the row reaches the database, so a crash in between costs only an
     /// unnecessary look-up.
     ///
-    /// A check is a memory access with `Local`, and one or two round trips per batch with `HostedBloom`.
+    /// A check is a memory access with `Local`, and one round trip per batch with `HostedBloom`.
     /// You cannot keep a filter on Kafka, which has no look-ups, or on CQL, where checking the filter would
     /// itself cost a database read.
     ///
@@ -69,7 +69,7 @@ backends::contract! {
         fn look(&self, hash: u64) -> Option<Answer>;
 
         /// Returns, for each of `hashes` in order, whether the database may have a row with that key. Over a
-        /// network, all hashes share their round trips.
+        /// network, all hashes share one round trip.
         ///
         /// # Errors
         ///

@@ -1,9 +1,9 @@
 //! A filter on Redis or Valkey that all processes share. Requires the `redis` feature.
 //!
 //! The filter is a blocked Bloom filter, divided into segments. On a cluster, each segment is stored in one hash
-//! slot. Checking a key takes one `GETRANGE` of 64 bytes. Without an [`Ack`], a check that rules out keys takes a
-//! second round trip, to confirm that the server has lost none. Adding keys takes one script for each segment, from
-//! `src/redis/lua`.
+//! slot. Checking a key takes one `GETRANGE` of 64 bytes. Without an [`Ack`], a script in the same round trip confirms
+//! that the server has lost no keys: once a second for each segment, and on each new connection. Adding keys takes one
+//! script for each segment, from `src/redis/lua`.
 //!
 //! The bits of a segment are one string on the server, its *table*. The *head* of a segment is a small record
 //! that names the table in use, and the one that a rebuild is filling. A writer *announces* (adds) a key
@@ -26,7 +26,8 @@
 //! outdated data lacks the keys that were announced since. So a segment also answers `Maybe` until the next rebuild
 //! once its server has another replication id: after a restart, a failover or the move of its slot, and when the
 //! server begins or ceases to have replicas (which includes `redis-cli --rdb`). The same holds for a filter that
-//! 0.1.12 or an earlier release has built. [`State::expected_rate`] counts such segments with a rate of 1.
+//! 0.1.12 or an earlier release has built. [`State::expected_rate`] counts such segments with a rate of 1. If the
+//! connection stays open, as it can behind a proxy, a handle takes up to a second to notice.
 //!
 //! After a crash, let running writes finish before you rebuild, because the server may have forgotten their keys.
 //!
@@ -67,12 +68,14 @@ use std::{
 use ::redis::{Cmd, Value};
 use arc_swap::ArcSwap;
 use backends::{
+    __private::redis::Routing,
     Error, ErrorKind, Redis, Result,
     redis_1::{Batch, KeyedCommand},
 };
+use tokio::time::Instant;
 
 use self::{
-    head::{BLOCK_BYTES, CachedHead, FilterSettings, Head, NamedTable, SegmentKeys, Table},
+    head::{BLOCK_BYTES, CachedHead, FilterSettings, Head, NamedTable, SegmentKeys},
     script::Scripts,
     stats::{Counters, increment},
 };
@@ -143,8 +146,8 @@ pub struct HostedBloom {
     counters: Counters,
 }
 
-/// The maximum number of attempts of a check. Another attempt follows when a table was gone, or when a head
-/// had to be read first.
+/// The maximum number of attempts of a check. Another attempt follows when a table was gone, when a head
+/// had to be read first, or when the replies may have come from a server that was not confirmed.
 const MAX_ATTEMPTS: usize = 4;
 
 /// What a command of a check reads.
@@ -152,6 +155,7 @@ enum Request {
     /// The block of the hash at `index`, which must have all `bits` set.
     Block {
         index: usize,
+        segment: u16,
         bits: [u64; rule::WORDS],
         head: Arc<CachedHead>,
     },
@@ -408,16 +412,39 @@ impl HostedBloom {
     ) -> Result<Vec<usize>> {
         let connection = self.redis.connection()?;
         let batch = self.check_commands(hashes, pending);
-        let replies = connection.send("check", &batch.commands).await;
+
+        let (routing, now) = (Routing::of(&connection), Instant::now());
+        let unconfirmed = self.unconfirmed_heads(&batch, routing, now);
+        let (replies, confirmation) = tokio::join!(
+            connection.send("check", &batch.commands),
+            self.confirm_heads(&unconfirmed, routing, now),
+        );
+        let is_same_routing = Routing::of(&connection) == routing;
 
         let mut retry = Vec::new();
-        let mut ruled_out = Vec::new();
+        let mut absent_count = 0;
+        let mut lacks_confirmation = false;
         for (request, reply) in batch.requests.into_iter().zip(replies) {
             match (request, reply?.into_value()) {
-                (Request::Block { index, bits, head }, Value::BulkString(bytes)) => {
+                (
+                    Request::Block {
+                        index, bits, head, ..
+                    },
+                    Value::BulkString(bytes),
+                ) => {
                     match has_bits(&bytes, &bits) {
                         Some(true) => {}
-                        Some(false) => ruled_out.push((index, head)),
+                        Some(false)
+                            if self.has_durable_keys()
+                                || is_same_routing && head.confirmations.hold(routing, now) =>
+                        {
+                            answers[index] = Answer::Absent;
+                            absent_count += 1;
+                        }
+                        Some(false) => {
+                            lacks_confirmation = true;
+                            retry.push(index);
+                        }
                         None => {
                             // The table is gone. The next attempt reads the head again.
                             head.is_lost.store(true, Relaxed);
@@ -434,7 +461,10 @@ impl HostedBloom {
             }
         }
 
-        retry.extend(self.confirm_absent(hashes, ruled_out, answers).await?);
+        increment(&self.counters.absent, absent_count);
+        if lacks_confirmation {
+            confirmation?;
+        }
 
         // The heads were just read. A hash whose segment now has a table is checked in the next attempt. The
         // others stay `Maybe`.
@@ -451,40 +481,30 @@ impl HostedBloom {
         Ok(retry)
     }
 
-    /// Answers `Absent` for those of the hashes that were `ruled_out` whose tables have lost no keys. Each is given
-    /// by its index, with the head of its table. Returns the indices that must be checked again.
-    async fn confirm_absent(
+    /// Returns the segments and heads of those tables in `batch` that need a confirmation to rule out keys.
+    fn unconfirmed_heads(
         &self,
-        hashes: &[u64],
-        ruled_out: Vec<(usize, Arc<CachedHead>)>,
-        answers: &mut [Answer],
-    ) -> Result<Vec<usize>> {
-        // One attempt reads all blocks of a segment from the same table.
-        let mut tables: Vec<(u16, Table)> = ruled_out
-            .iter()
-            .filter_map(|(index, head)| Some((self.segment_of(hashes[*index]), head.head.serving?)))
-            .collect();
-        tables.sort_unstable_by_key(|(segment, _)| *segment);
-        tables.dedup();
-        let confirmed = self.confirm_tables(&tables).await?;
+        batch: &CheckBatch,
+        routing: Routing,
+        now: Instant,
+    ) -> Vec<(u16, Arc<CachedHead>)> {
+        let mut heads = Vec::new();
+        if self.has_durable_keys() {
+            return heads;
+        }
 
-        let mut retry = Vec::new();
-        let mut absent_count = 0;
-        for (index, head) in ruled_out {
-            let position =
-                tables.binary_search_by_key(&self.segment_of(hashes[index]), |(segment, _)| *segment);
-            if position.is_ok_and(|position| confirmed[position]) {
-                answers[index] = Answer::Absent;
-                absent_count += 1;
-            } else {
-                // A rebuild may just have replaced the table. The next attempt reads the head again.
-                head.is_lost.store(true, Relaxed);
-                retry.push(index);
+        for request in &batch.requests {
+            if let Request::Block { segment, head, .. } = request
+                && !head.confirmations.hold(routing, now)
+            {
+                heads.push((*segment, Arc::clone(head)));
             }
         }
 
-        increment(&self.counters.absent, absent_count);
-        Ok(retry)
+        // One attempt reads all blocks of a segment from the same table.
+        heads.sort_unstable_by_key(|(segment, _)| *segment);
+        heads.dedup_by_key(|(segment, _)| *segment);
+        heads
     }
 
     /// Creates a command for the block of each pending hash, or for the head of its segment if no table is
@@ -519,6 +539,7 @@ impl HostedBloom {
             commands.push(&command);
             requests.push(Request::Block {
                 index,
+                segment,
                 bits: block.bits,
                 head: Arc::clone(head),
             });

@@ -4,7 +4,7 @@
 //! assignment. A node that does not serve a key *refuses* the command without executing it, and usually names
 //! the node that does. It is therefore safe to send a refused command again.
 
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak, atomic::Ordering};
 
 use redis::{Arg, Cmd, Pipeline, ServerErrorKind, Value};
 use tokio::{task::JoinSet, time::Instant};
@@ -212,6 +212,9 @@ impl Cluster {
         slot: u16,
         refused_by: &Target,
     ) -> Option<Target> {
+        // The command may go to a node that the slot map does not name.
+        self.settings.reroutes.fetch_add(1, Ordering::SeqCst);
+
         let sender = &refused_by.node;
         if refusal.is_self_redirect(&sender.address)
             && let Ok(Some(connection)) = sender.try_connection()

@@ -41,6 +41,8 @@ pub(super) struct Settings {
     login: RwLock<Option<(String, String)>>,
     /// Incremented whenever the login changes, so that a connection can see that its own is outdated.
     login_version: AtomicU64,
+    /// Incremented before a request can reach another server than the previous one did, unless the slot map says so.
+    pub(super) reroutes: AtomicU64,
     client_name: Option<String>,
     database: i64,
     /// The sentinels that know the master, if the URL names any.
@@ -97,6 +99,7 @@ impl Settings {
         Ok(Self {
             login: RwLock::new(login),
             login_version: AtomicU64::new(0),
+            reroutes: AtomicU64::new(0),
             client_name: config.client_name().map(str::to_owned),
             database: config
                 .path()

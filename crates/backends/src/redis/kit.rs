@@ -1,7 +1,10 @@
 //! Helpers for this workspace's Redis stores, to combine concurrent requests, run scripts in batches and parse
 //! replies.
 
+use std::sync::atomic::Ordering;
+
 use redis::{ToRedisArgs, Value};
+use tokio::runtime::{Handle, Id};
 
 use super::{
     Batch, Keys, Redis, RedisConnection, Script, cluster::Redirects, connection::Server, is_unknown_script,
@@ -69,6 +72,33 @@ pub fn slot_map_epoch(connection: &RedisConnection) -> u64 {
     match connection.server() {
         Server::Single(_) => 0,
         Server::Cluster(cluster) => cluster.epoch(),
+    }
+}
+
+/// Identifies the sockets on which the caller's requests travel.
+///
+/// If it is the same before one request and after another, and both are for the same slot, then both were answered on
+/// the same socket. It changes with every reconnect, redirect and change of the slot map, and never changes back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Routing {
+    /// Each runtime has its own sockets, which may lead to different servers during a failover.
+    runtime: Option<Id>,
+    changes: u64,
+}
+
+impl Routing {
+    /// Returns the routing of `connection` on the current runtime.
+    #[must_use]
+    pub fn of(connection: &RedisConnection) -> Self {
+        let settings = match connection.server() {
+            Server::Single(node) => &node.settings,
+            Server::Cluster(cluster) => &cluster.settings,
+        };
+
+        Self {
+            runtime: Handle::try_current().ok().map(|handle| handle.id()),
+            changes: settings.reroutes.load(Ordering::SeqCst) + slot_map_epoch(connection),
+        }
     }
 }
 

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use backends::{Error, ErrorKind, Result};
 
+use super::origin::Confirmations;
 use crate::{
     Plan,
     blocked::rule::{self, Block},
@@ -310,6 +311,7 @@ pub(super) struct CachedHead {
     pub(super) building: Option<NamedTable>,
     /// Whether the table in use was found to be missing, or may have lost keys.
     pub(super) is_lost: AtomicBool,
+    pub(super) confirmations: Confirmations,
 }
 
 impl CachedHead {
@@ -326,6 +328,7 @@ impl CachedHead {
                 name: keys.building(&table),
             }),
             is_lost: AtomicBool::new(false),
+            confirmations: Confirmations::default(),
         }
     }
 

@@ -7,11 +7,48 @@
 //!
 //! The origin is a key of its own, because 0.1.12 accepts no other head. A rebuild by that release leaves an origin
 //! with the wrong token.
+//!
+//! A check asks for the origin in the same round trip as for its blocks, unless the server has recently confirmed the
+//! table on the same socket.
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use ::redis::{Cmd, Value};
-use backends::{Error, ErrorKind, Result};
+use backends::{__private::redis::Routing, Error, ErrorKind, Result};
+use parking_lot::RwLock;
+use tokio::time::Instant;
 
-use super::{HostedBloom, head::Table, script::Script};
+use super::{
+    HostedBloom,
+    head::{CachedHead, Table},
+    script::Script,
+};
+
+/// How long a confirmation holds. A socket can outlive a history: behind a proxy, or after `REPLICAOF`.
+const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(1);
+
+/// On which sockets, and when, the server was asked and has confirmed a table. Each runtime needs an entry.
+#[derive(Debug, Default)]
+pub(super) struct Confirmations(RwLock<Vec<(Routing, Instant)>>);
+
+impl Confirmations {
+    /// Returns whether a confirmation holds for requests that are sent `now` with `routing`.
+    pub(super) fn hold(&self, routing: Routing, now: Instant) -> bool {
+        let entries = self.0.read();
+        entries
+            .iter()
+            .any(|(confirmed, asked_at)| *confirmed == routing && now < *asked_at + CONFIRMATION_LIFETIME)
+    }
+
+    fn add(&self, routing: Routing, asked_at: Instant) {
+        let mut entries = self.0.write();
+        entries.retain(|(other, at)| *other != routing && asked_at < *at + CONFIRMATION_LIFETIME);
+        entries.push((routing, asked_at));
+    }
+}
 
 /// What a server reports about one segment.
 pub(super) struct Origin {
@@ -55,6 +92,31 @@ impl HostedBloom {
 
         let pairs = origins.iter().zip(tables);
         Ok(pairs.map(|(origin, (_, table))| origin.confirms(table)).collect())
+    }
+
+    /// Asks for the origins of the tables that `heads` serve, each given with its segment, and records the results in
+    /// the heads. `routing` is the one from before the call, at the time `now`.
+    pub(super) async fn confirm_heads(
+        &self,
+        heads: &[(u16, Arc<CachedHead>)],
+        routing: Routing,
+        now: Instant,
+    ) -> Result<()> {
+        let (tables, heads): (Vec<_>, Vec<_>) = heads
+            .iter()
+            .filter_map(|(segment, head)| Some(((*segment, head.head.serving?), head)))
+            .unzip();
+
+        for (head, is_confirmed) in heads.into_iter().zip(self.confirm_tables(&tables).await?) {
+            if is_confirmed {
+                // If the reply came on another socket, `routing` is outdated, and no check relies on this entry.
+                head.confirmations.add(routing, now);
+            } else {
+                // A rebuild may just have replaced the table. The next attempt reads the head again.
+                head.is_lost.store(true, Relaxed);
+            }
+        }
+        Ok(())
     }
 
     /// Asks the server of each of `segments`, in one round trip.

@@ -4,7 +4,7 @@
 //! A connection that the server has closed is restored only by the next request, which waits for that. The
 //! server may close every idle connection.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Weak, atomic::Ordering};
 
 use tokio::{
     runtime::Id,
@@ -112,6 +112,11 @@ impl Keeper {
         let node = self.node.upgrade()?;
         let mut shared = node.shared();
         let state = state_of(&mut shared, self.runtime);
+
+        // Under the lock, so that whoever gets the new connection also sees the new count.
+        if result.is_ok() {
+            self.settings.reroutes.fetch_add(1, Ordering::SeqCst);
+        }
         state.down_reason = result.as_ref().err().cloned();
         state.connection = result.ok().map(Arc::new);
 

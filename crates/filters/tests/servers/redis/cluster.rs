@@ -123,6 +123,36 @@ fn open_slot(cluster: &RedisCluster, slot: u16, from: usize, to: usize) -> io::R
     Ok(())
 }
 
+/// The client already has a connection to the other master, and the last confirmation is recent.
+pub(crate) async fn a_master_that_a_redirect_names_rules_out_nothing(program: &str) -> Result<(), Failed> {
+    let cluster = RedisCluster::builder(program)
+        .arg("--appendonly")
+        .arg("no")
+        .start()?;
+    let filter = HostedBloom::builder()
+        .prefix("filter")
+        .segments(1)
+        .build(connect(&cluster.url()).await?)?;
+    rebuild(&filter, 1_000, Vec::new()).await?;
+    filter.health().await?;
+
+    let slot = cluster.slot("{filter:0}")?;
+    let from = cluster.first_master(slot);
+    let to = (from + 1) % 3;
+    let table = cluster.node(from).command(&["KEYS", "{filter:0}:e*"])?.items()[0].text();
+    let port = cluster.node(to).addr().port().to_string();
+    open_slot(&cluster, slot, from, to)?;
+    assert_eq!(found(&filter, &keys(9, 100)).await?, 0);
+
+    // The origin stays behind, so the old master would still confirm the table.
+    cluster
+        .node(from)
+        .command(&["MIGRATE", "127.0.0.1", &port, &table, "0", "60000"])?;
+    assert_eq!(found(&filter, &keys(9, 100)).await?, 100);
+    assert!(cluster.errors("ASK")? > 0);
+    Ok(())
+}
+
 /// All keys are still on the old master while the slot is between two masters. That can last for any time.
 pub(crate) async fn a_slot_between_two_masters_takes_announcements(program: &str) -> Result<(), Failed> {
     let cluster = RedisCluster::builder(program)

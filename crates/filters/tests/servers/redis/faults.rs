@@ -16,7 +16,7 @@ use filters::{
 };
 use redis::cmd;
 use testkit::{Failed, RedisServer, Reply, eventually};
-use tokio::{sync::Notify, task::block_in_place};
+use tokio::{sync::Notify, task::block_in_place, time::Instant};
 
 use super::handles::{LONG, connect, found, keys, plan, rebuild};
 
@@ -166,6 +166,80 @@ pub(crate) async fn a_promoted_replica_that_lagged_hides_no_row(program: &str) -
     replica.command(&["REPLICAOF", "NO", "ONE"])?;
     before.announce(&keys(2, 1_000)).await?.settle();
     assert_eq!(found(&after, &keys(2, 1_000)).await?, 1_000);
+    Ok(())
+}
+
+/// Returns how often the server has run `command`.
+fn calls(server: &RedisServer, command: &str) -> u64 {
+    let statistics = server.command(&["INFO", "commandstats"]).unwrap().text();
+    let Some((_, rest)) = statistics.split_once(&format!("cmdstat_{command}:calls=")) else {
+        return 0;
+    };
+    rest.split(',').next().unwrap().parse().unwrap()
+}
+
+pub(crate) async fn an_absent_key_takes_one_command(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    let builder = HostedBloom::builder().prefix("users").segments(1);
+    let filter = builder.build(connect(&server.url()).await?)?;
+    rebuild(&filter, 1_000, Vec::new()).await?;
+    assert_eq!(found(&filter, &keys(9, 1)).await?, 0);
+
+    server.command(&["CONFIG", "RESETSTAT"])?;
+    let started = Instant::now();
+    for key in keys(9, 200) {
+        assert_eq!(found(&filter, &[key]).await?, 0);
+    }
+
+    let most_confirmations = 1 + started.elapsed().as_secs();
+    assert_eq!(calls(&server, "getrange"), 200);
+    assert!(calls(&server, "evalsha") <= most_confirmations);
+    Ok(())
+}
+
+/// The check itself is the request that reconnects, while the last confirmation is still recent.
+pub(crate) async fn a_new_connection_is_confirmed_before_it_rules_out_keys(
+    program: &str,
+) -> Result<(), Failed> {
+    let server = RedisServer::builder(program)
+        .arg("--enable-debug-command")
+        .arg("yes")
+        .start()?;
+    let filter = HostedBloom::new(connect(&server.url()).await?, "users")?;
+    rebuild(&filter, 1_000, Vec::new()).await?;
+
+    for (has_other_history, expected) in [(false, 0), (true, 1_000)] {
+        assert_eq!(found(&filter, &keys(9, 1_000)).await?, 0);
+        if has_other_history {
+            server.command(&["DEBUG", "CHANGE-REPL-ID"])?;
+        }
+        server.command(&["CLIENT", "KILL", "TYPE", "normal"])?;
+
+        // A request on the old socket fails.
+        let maybe_count = match found(&filter, &keys(9, 1_000)).await {
+            Ok(count) => count,
+            Err(_) => found(&filter, &keys(9, 1_000)).await?,
+        };
+        assert_eq!(maybe_count, expected);
+    }
+    Ok(())
+}
+
+/// As after a failover behind a proxy.
+pub(crate) async fn another_history_on_the_same_connection_is_noticed(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program)
+        .arg("--enable-debug-command")
+        .arg("yes")
+        .start()?;
+    let filter = HostedBloom::new(connect(&server.url()).await?, "users")?;
+    rebuild(&filter, 1_000, Vec::new()).await?;
+    assert_eq!(found(&filter, &keys(9, 1)).await?, 0);
+
+    server.command(&["DEBUG", "CHANGE-REPL-ID"])?;
+    let deadline = Instant::now() + LONG;
+    while found(&filter, &keys(9, 1)).await? == 0 {
+        assert!(Instant::now() < deadline, "the confirmation never expires");
+    }
     Ok(())
 }
 
@@ -414,7 +488,11 @@ pub(crate) async fn a_user_with_the_rights_of_a_filter_needs_no_others(program: 
 
     // Without this right, a restart would go unnoticed.
     server.command(&["ACL", "SETUSER", "app", "-info"])?;
-    let checked = found(&filter, &keys(9, 100)).await.map(drop);
+    let newcomer = HostedBloom::builder()
+        .prefix("filter")
+        .segments(8)
+        .build(connect(&url).await?)?;
+    let checked = found(&newcomer, &keys(9, 100)).await.map(drop);
     for error in [checked, rebuild(&filter, 100, keys(2, 100)).await].map(Result::unwrap_err) {
         assert_eq!(error.kind(), ErrorKind::Config, "{error}");
         assert!(error.to_string().contains("+info"), "{error}");

@@ -189,7 +189,8 @@ pub(crate) async fn a_table_that_an_earlier_release_has_built_rules_out_nothing(
         assert!(found(&filter, &keys(9, 1_000)).await? < 60);
 
         own.ask::<()>(undo).await?;
-        assert_eq!(found(&filter, &keys(9, 1_000)).await?, 1_000);
+        let newcomer = own.with(|builder| builder.segments(1)).await?;
+        assert_eq!(found(&newcomer, &keys(9, 1_000)).await?, 1_000);
     }
     Ok(filter.remove().await?)
 }
