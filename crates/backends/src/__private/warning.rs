@@ -13,13 +13,7 @@ pub fn set_fallback(print: fn(&str)) {
     FALLBACK.get_or_init(|| print);
 }
 
-#[cfg(any(
-    feature = "disk",
-    feature = "redis",
-    feature = "kafka",
-    feature = "scylla",
-    feature = "postgres"
-))]
+#[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "scylla"))]
 pub(crate) fn warn(subject: &impl std::fmt::Display, text: &str) {
     if tracing::event_enabled!(target: "backends", tracing::Level::WARN) {
         tracing::warn!(target: "backends", "{subject}: {text}");
