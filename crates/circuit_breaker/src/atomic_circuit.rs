@@ -34,10 +34,12 @@ use crate::{
 #[cfg(feature = "fleet")]
 mod follow;
 mod last_use;
+mod open_bodies;
 mod patience;
 pub(crate) mod streaming;
 
 use last_use::LastUse;
+use open_bodies::OpenBodies;
 use patience::Patience;
 use streaming::StreamingProbes;
 
@@ -53,6 +55,7 @@ pub(crate) struct AtomicCircuit<C> {
     stripes: Stripes,
     locked: CachePadded<Mutex<LockedState>>,
     recent: CachePadded<Recent>,
+    open_bodies: CachePadded<OpenBodies>,
     telemetry: Telemetry,
     /// The callers to wake when the circuit opens.
     #[cfg(feature = "tower")]
@@ -92,8 +95,9 @@ struct LockedState {
     window: Window,
     /// The failures in a row.
     streak: Streak,
-    /// Slow successes in this epoch. The stripes do not count them, but they end a streak of failures.
-    slow_successes: u64,
+    /// Slow successes and credited bodies in this epoch. The stripes do not count them, but they end a streak of
+    /// failures.
+    other_successes: u64,
     /// Whether the circuit would be open if its mode were not [`Mode::MetricsOnly`].
     would_be_open: bool,
     streaming: StreamingProbes,
@@ -132,6 +136,9 @@ pub(crate) struct Ticket {
 enum CallKind {
     /// An ordinary call, whose outcome goes into the window.
     Counted,
+    /// An ordinary call whose body has broken off.
+    #[cfg(feature = "tower")]
+    BrokenOff,
     Probe,
     /// A call through a disabled circuit.
     Uncounted,
@@ -149,6 +156,7 @@ impl<C: Clock> AtomicCircuit<C> {
             stripes: Stripes::new(),
             locked: CachePadded(Mutex::new(locked)),
             recent: CachePadded(Recent::default()),
+            open_bodies: CachePadded(OpenBodies::default()),
             #[cfg(feature = "tower")]
             readiness_waiters: crate::tower::ReadinessWaiters::default(),
             #[cfg(feature = "fleet")]
@@ -340,6 +348,10 @@ impl<C: Clock> AtomicCircuit<C> {
         } else if outcome == Outcome::Ignored {
             None
         } else {
+            if ticket.kind == CallKind::Counted {
+                self.credit_open_bodies(&mut locked, now);
+            }
+
             let bad_call = BadCall {
                 failed: outcome == Outcome::Failure,
                 slow: is_slow,
@@ -386,9 +398,9 @@ impl<C: Clock> AtomicCircuit<C> {
         // each failure passes the number of all successes, and the streak starts anew if that has changed.
         let mut streak = 0;
         if bad_call.failed {
-            streak = locked.streak.record_failure(successes + locked.slow_successes);
+            streak = locked.streak.record_failure(successes + locked.other_successes);
         } else {
-            locked.slow_successes += 1;
+            locked.other_successes += 1;
         }
 
         match &mut locked.window {
@@ -538,7 +550,7 @@ impl<C: Clock> AtomicCircuit<C> {
         let mut locked = self.locked.lock();
         let now = self.now();
         let counts = self.window_counts(&mut locked, now);
-        let successes = self.stripes.successes_in_epoch(locked.circuit.epoch) + locked.slow_successes;
+        let successes = self.stripes.successes_in_epoch(locked.circuit.epoch) + locked.other_successes;
         let has_streak = matches!(locked.window, Window::Calls(_)) && locked.streak.length(successes) > 0;
         let has_bad_calls = counts.failures > 0 || counts.slow > 0 || has_streak;
 
@@ -553,6 +565,7 @@ impl<C: Clock> AtomicCircuit<C> {
         let to = locked.state();
         if cause != Cause::RampedUp {
             locked.clear_calls(&self.settings);
+            self.open_bodies.take();
         }
 
         if from != State::Open && to == State::Open {
@@ -630,7 +643,7 @@ impl LockedState {
             mode: Mode::Automatic,
             window: settings.window_size.empty_window(),
             streak: Streak::default(),
-            slow_successes: 0,
+            other_successes: 0,
             would_be_open: false,
             streaming: StreamingProbes::default(),
             stats: Stats::default(),
@@ -679,7 +692,7 @@ impl LockedState {
     fn clear_calls(&mut self, settings: &Settings) {
         self.window = settings.window_size.empty_window();
         self.streak = Streak::default();
-        self.slow_successes = 0;
+        self.other_successes = 0;
         self.would_be_open = false;
         self.streaming.clear();
     }

@@ -35,7 +35,11 @@
 //! **Bodies.** The HTTP layers wrap the body in a [`ResponseBody`]. A failing status counts at once, and any other
 //! response when its body ends, breaks off or is dropped. A probe passes once its body has lasted for a second, so an
 //! endless stream can close the circuit. A body that only stalls is no failure, unless a timeout inside the layer
-//! turns that into an error. A call is slow only if its headers are.
+//! turns that into an error. A call is slow only if its headers are. Against a failing status, bodies that have not
+//! ended count as successes.
+//!
+//! If a handler streams the request's body into its response, a client that aborts its upload breaks that response
+//! off. Have such a handler end its response without an error, or those clients can open the circuit.
 //!
 //! **Readiness.** While the circuit is open, the inner service is not polled for readiness, so no caller waits for
 //! it. Callers that are already waiting are woken when the circuit opens.

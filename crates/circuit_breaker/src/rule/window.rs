@@ -106,8 +106,8 @@ pub(crate) struct CountWindow {
     size: u64,
     /// The bad calls in the window, oldest first, each with its number among all calls, from 1.
     bad_calls: VecDeque<(u64, BadCall)>,
-    /// Includes those that have left the window.
-    total_bad_calls: u64,
+    /// The bad calls and the added successes, including those that have left the window.
+    recorded_calls: u64,
     /// How many of `bad_calls` failed.
     failures: u64,
     /// How many of `bad_calls` were slow.
@@ -119,7 +119,7 @@ impl CountWindow {
         Self {
             size,
             bad_calls: VecDeque::new(),
-            total_bad_calls: 0,
+            recorded_calls: 0,
             failures: 0,
             slow: 0,
         }
@@ -127,17 +127,22 @@ impl CountWindow {
 
     /// Records a bad call. `successes` is the total of timely successes so far.
     pub(crate) fn record(&mut self, successes: u64, bad_call: BadCall) {
-        self.total_bad_calls += 1;
-        let call_number = successes + self.total_bad_calls;
+        self.recorded_calls += 1;
+        let call_number = successes + self.recorded_calls;
         self.bad_calls.push_back((call_number, bad_call));
         self.failures += u64::from(bad_call.failed);
         self.slow += u64::from(bad_call.slow);
     }
 
+    /// Records successes that will not be a part of the argument `successes`.
+    pub(crate) const fn add_successes(&mut self, count: u64) {
+        self.recorded_calls += count;
+    }
+
     /// Counts the calls in the window, after removing the bad calls that have left it. `successes` is the
     /// total of timely successes so far.
     pub(crate) fn counts(&mut self, successes: u64) -> Counts {
-        let calls = successes + self.total_bad_calls;
+        let calls = successes + self.recorded_calls;
         while let Some((number, bad_call)) = self.bad_calls.front()
             && number + self.size <= calls
         {
@@ -174,8 +179,21 @@ struct Bucket {
 }
 
 impl TimeWindow {
-    /// Records a call in the bucket `number`, which replaces any other at its index.
+    /// Records a call in the bucket `number`.
     pub(crate) fn record(&mut self, number: u64, bad_call: BadCall) {
+        let bucket = self.bucket(number);
+        bucket.calls += 1;
+        bucket.failures += u64::from(bad_call.failed);
+        bucket.slow += u64::from(bad_call.slow);
+    }
+
+    /// Records successes that will not be a part of the argument `successes`.
+    pub(crate) fn add_successes(&mut self, number: u64, count: u64) {
+        self.bucket(number).calls += count;
+    }
+
+    /// Returns the bucket `number`, which replaces any other at its index.
+    fn bucket(&mut self, number: u64) -> &mut Bucket {
         let bucket = &mut self.buckets[(number % BUCKETS) as usize];
         if bucket.number != number {
             *bucket = Bucket {
@@ -183,10 +201,7 @@ impl TimeWindow {
                 ..Bucket::default()
             };
         }
-
-        bucket.calls += 1;
-        bucket.failures += u64::from(bad_call.failed);
-        bucket.slow += u64::from(bad_call.slow);
+        bucket
     }
 
     /// Counts the calls in the window that ends with bucket `number`. Here, `successes` is the number of

@@ -157,6 +157,54 @@ fn a_failing_status_counts_at_once_and_only_once() {
     assert_eq!(successes_and_failures(&breaker), (0, 1));
 }
 
+/// A circuit with each kind of rule.
+fn each_rule() -> [Breaker; 3] {
+    let half = || CircuitBreaker::builder().failure_percent(50);
+    [CircuitBreaker::builder(), half(), half().over_time(10 * SECOND)].map(|rule| build(rule).0)
+}
+
+#[test]
+fn bodies_that_have_not_ended_are_weighed_once_against_failures() {
+    for breaker in each_rule() {
+        let mut streams = Vec::new();
+        for _ in 0..20 {
+            streams.extend([(); 3].map(|()| get(&breaker, Script::Endless)));
+            end(&breaker, 1, Outcome::Failure);
+        }
+        assert_eq!((breaker.state(), breaker.counts().calls), (State::Closed, 80));
+
+        drop(streams);
+        assert_eq!(breaker.counts().calls, 80);
+        assert_eq!(successes_and_failures(&breaker), (60, 20));
+    }
+}
+
+#[test]
+fn bodies_that_have_not_ended_hide_no_outage() {
+    for breaker in each_rule() {
+        let _before_reset: Vec<_> = (0..100).map(|_| get(&breaker, Script::Endless)).collect();
+        breaker.reset();
+        let _streams = [(); 5].map(|()| get(&breaker, Script::Endless));
+
+        end(&breaker, 5, Outcome::Failure);
+        assert_eq!(breaker.state(), State::Open);
+    }
+}
+
+#[test]
+fn bodies_that_overlap_and_all_break_off_open_the_circuit() {
+    for breaker in each_rule() {
+        let mut last = get(&breaker, Script::Breaks);
+        for _ in 0..10 {
+            let Ok(()) = breaker.check() else { break };
+            let next = get(&breaker, Script::Breaks);
+            read(&mut last);
+            last = next;
+        }
+        assert_eq!(breaker.state(), State::Open);
+    }
+}
+
 #[test]
 fn a_call_is_slow_if_its_headers_are_but_not_if_its_body_is() {
     let (breaker, clock) = build(CircuitBreaker::builder().slow_calls(SECOND, 100));

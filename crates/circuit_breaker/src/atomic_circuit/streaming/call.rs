@@ -20,8 +20,18 @@ pub(crate) struct StreamingCall {
     circuit: Arc<dyn EndStreaming>,
     /// `None` once the outcome was recorded.
     ticket: Option<Ticket>,
-    /// The number of a probe in `StreamingProbes`.
-    probe: Option<u64>,
+    entry: Entry,
+}
+
+/// Where the circuit keeps track of a streaming call.
+#[derive(Clone, Copy)]
+enum Entry {
+    /// Under this number in `StreamingProbes`.
+    Probe(u64),
+    /// In this round of `OpenBodies`.
+    Body(u64),
+    /// Nowhere, because the rules disregard the call.
+    None,
 }
 
 impl StreamingCall {
@@ -35,18 +45,22 @@ impl StreamingCall {
 
         // A long download is not a slow call.
         ticket.started_at = Time::from_nanos(u64::MAX);
-        let probe = ticket.is_probe().then(|| circuit.add_streaming_probe(ticket));
+        let entry = match ticket.kind {
+            CallKind::Probe => Entry::Probe(circuit.add_streaming_probe(ticket)),
+            CallKind::Counted if ticket.epoch == circuit.epoch() => Entry::Body(circuit.open_bodies.add()),
+            _ => Entry::None,
+        };
 
         Some(Self {
             circuit,
             ticket: Some(ticket),
-            probe,
+            entry,
         })
     }
 
     pub(crate) fn end(mut self, outcome: Outcome) {
         if let Some(ticket) = self.ticket.take() {
-            self.circuit.end_streaming(ticket, self.probe, outcome);
+            self.circuit.end_streaming(ticket, self.entry, outcome);
         }
     }
 }
@@ -59,22 +73,23 @@ impl Drop for StreamingCall {
             } else {
                 Outcome::Success
             };
-            self.circuit.end_streaming(ticket, self.probe, outcome);
+            self.circuit.end_streaming(ticket, self.entry, outcome);
         }
     }
 }
 
 /// A circuit with any clock.
 trait EndStreaming: Send + Sync {
-    fn end_streaming(&self, ticket: Ticket, probe: Option<u64>, outcome: Outcome);
+    fn end_streaming(&self, ticket: Ticket, entry: Entry, outcome: Outcome);
     fn on_panic(&self) -> Outcome;
 }
 
 impl<C: Clock> EndStreaming for AtomicCircuit<C> {
-    fn end_streaming(&self, ticket: Ticket, probe: Option<u64>, outcome: Outcome) {
-        match probe {
-            Some(probe) => self.end_streaming_probe(ticket, probe, outcome),
-            None => self.finish(ticket, outcome),
+    fn end_streaming(&self, ticket: Ticket, entry: Entry, outcome: Outcome) {
+        match entry {
+            Entry::Probe(probe) => self.end_streaming_probe(ticket, probe, outcome),
+            Entry::Body(round) => self.end_body(ticket, round, outcome),
+            Entry::None => self.finish(ticket, outcome),
         }
     }
 
@@ -84,6 +99,23 @@ impl<C: Clock> EndStreaming for AtomicCircuit<C> {
 }
 
 impl<C: Clock> AtomicCircuit<C> {
+    fn end_body(&self, ticket: Ticket, round: u64, outcome: Outcome) {
+        let is_credited = !self.open_bodies.remove(round) && ticket.epoch == self.epoch();
+        if is_credited && outcome == Outcome::Success {
+            self.locked.lock().count_outcome(outcome, false);
+            self.telemetry.count(CallEnd::Success);
+        } else {
+            self.finish_body(ticket, outcome);
+        }
+    }
+
+    fn finish_body(&self, mut ticket: Ticket, outcome: Outcome) {
+        if ticket.kind == CallKind::Counted && outcome == Outcome::Failure {
+            ticket.kind = CallKind::BrokenOff;
+        }
+        self.finish(ticket, outcome);
+    }
+
     /// Starts the time after which a probe passes, and returns the probe's number.
     fn add_streaming_probe(&self, ticket: Ticket) -> u64 {
         let mut locked = self.locked.lock();
@@ -128,6 +160,6 @@ impl<C: Clock> AtomicCircuit<C> {
         drop(locked);
 
         self.emit(event);
-        self.finish(ticket, outcome);
+        self.finish_body(ticket, outcome);
     }
 }
