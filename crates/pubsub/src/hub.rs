@@ -25,6 +25,7 @@ use crate::{
 };
 
 mod cycle;
+mod grace;
 mod handler;
 mod matches;
 mod queue;

@@ -44,10 +44,11 @@ pub enum Overflow {
     /// [`Overloaded`](crate::ErrorKind::Overloaded), and publishes nothing. That happens if the task reads the full
     /// subscription itself, or if the task that reads it waits in turn to publish to this one.
     ///
-    /// The bus takes the task that has last received from a subscription for its reader, until another task polls
-    /// it. So move a subscription to its task before you receive from it. A task that the bus has seen reading and
-    /// publishing at the same time, as with `join!`, always waits. Until then, it is taken for one that does them
-    /// in turn, so a subscriber that may stall at its first message needs a task of its own.
+    /// The first such publish fails after 5 seconds, and later ones at once while the same task reads.
+    ///
+    /// The bus takes the task that has last received from a subscription for its reader. So if you receive, move the
+    /// subscription to another task and fill it, that task has to poll it within those 5 seconds. So does another
+    /// branch of a `join!`, until the bus has once seen it read during a publish. From then on, both may stall.
     Block,
     /// The oldest queued message is dropped.
     #[default]

@@ -57,6 +57,8 @@ struct State {
     woken_by: Option<Runner>,
     /// Under `Overflow::Block`: the tasks that handle the messages, by reader number. See `handler.rs`.
     handlers: Vec<(usize, Task)>,
+    /// Whether a publish to this queue has failed with a deadlock since `handlers` was last set.
+    has_deadlocked: bool,
     is_closed: bool,
 }
 
@@ -216,6 +218,16 @@ impl Queue {
         let mut state = self.state.lock();
         state.handlers.retain(|(number, _)| *number != reader);
         state.handlers.extend(handler.map(|task| (reader, task)));
+        state.has_deadlocked = false;
+    }
+
+    pub(super) fn note_deadlock(&self) {
+        self.state.lock().has_deadlocked = true;
+    }
+
+    /// Returns whether the current handlers have been in a deadlock before.
+    pub(super) fn has_deadlocked(&self) -> bool {
+        self.state.lock().has_deadlocked
     }
 
     /// Returns the handler of each reader, or nothing if any reader has none.

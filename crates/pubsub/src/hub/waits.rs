@@ -1,8 +1,8 @@
 //! Makes publishers wait, and fails one whose wait would never end.
 //!
 //! A publish that cannot go on is registered as a *wait*. It waits for the tasks that read the full queue (see
-//! `handler.rs`), and these may have waits of their own. The wait that closes a cycle fails (see `cycle.rs`). A
-//! cycle can span several buses, so there is one registry for the process.
+//! `handler.rs`), and these may have waits of their own. The wait that closes a cycle (see `cycle.rs`) fails if
+//! the cycle lasts (see `grace.rs`). A cycle can span several buses, so there is one registry for the process.
 //!
 //! A publish to several queues keeps the capacity that it has *reserved* in one while it waits for the next. If
 //! that closes a cycle, nothing has to fail: it releases its reservations, and starts again with the full queue.
@@ -21,14 +21,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{
-    runtime::Handle,
-    task::{coop, yield_now},
-};
+use tokio::task::coop;
 
 use super::{
     Channel, Undelivered,
     cycle::{self, Blockers, Cycle, WaitId},
+    grace,
     handler::HANDLED,
     queue::{Queue, Reservation},
     task::{Runner, RunnerCounts, Slot, Task},
@@ -74,14 +72,15 @@ async fn reserve<'a>(
     // Without Tokio's budget, the wait is woken only when it has got its capacity.
     let mut reservation = pin!(coop::unconstrained(queue.reserve()));
     let mut registration: Option<Registration> = None;
-    let mut pause = None;
+    let mut suspicion = None;
+    let id = next_id();
 
     poll_fn(|context| {
-        // Each poll has a new wait, because the call may have moved to another task.
+        // Each poll registers the wait anew, because the call may have moved to another task.
         let must_release = registration
             .take()
             .is_some_and(|last| last.0.must_release.load(Ordering::Acquire));
-        let wait = Wait::new(context.waker(), Some(Arc::clone(channel)), reserved);
+        let wait = Wait::new(id, context.waker(), Some(Arc::clone(channel)), reserved);
         let waker = Waker::from(Arc::clone(&wait));
         if let Poll::Ready(reservation) = reservation.as_mut().poll(&mut Context::from_waker(&waker)) {
             return Poll::Ready(Ok(Some(reservation)));
@@ -92,30 +91,29 @@ async fn reserve<'a>(
 
         let registration = registration.insert(Registration::new(wait));
         if registration.is_deadlocked() {
-            let pause = pause.get_or_insert_with(|| Box::pin(let_others_run()));
+            let (first_new_id, pause) =
+                suspicion.get_or_insert_with(|| (next_id(), Box::pin(grace::pause(queue.has_deadlocked()))));
             ready!(pause.as_mut().poll(context));
 
-            if registration.withdraw_if_deadlocked() {
+            if registration.withdraw_if_deadlocked(*first_new_id) {
+                queue.note_deadlock();
                 return Poll::Ready(Err(Undelivered::Deadlock));
             }
+
+            // A cycle with newer waits needs a pause of its own.
+            context.waker().wake_by_ref();
         }
 
-        pause = None;
+        suspicion = None;
         Poll::Pending
     })
     .await
 }
 
-/// Lets the tasks that are ready run first. A subscription may just have been moved to one of them, or be polled
-/// by another branch of this task.
-async fn let_others_run() {
-    yield_now().await;
-
-    // A yield does not wait for other threads. A new task is queued behind those that were spawned before it.
-    if let Ok(runtime) = Handle::try_current() {
-        let _ = runtime.spawn(yield_now()).await;
-    }
-    yield_now().await;
+/// Returns a number that is higher than those of all earlier waits.
+fn next_id() -> WaitId {
+    static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+    NEXT_ID.fetch_add(1, Ordering::Relaxed)
 }
 
 /// Whether `runner` has begun a publish that has not ended.
@@ -154,7 +152,7 @@ impl Registration {
     /// Registers a publish that only yields to the runtime. That shows whether its task reads in the meantime.
     #[cold]
     pub(crate) fn yielding(waker: &Waker) -> Self {
-        Self::new(Wait::new(waker, None, &[]))
+        Self::new(Wait::new(next_id(), waker, None, &[]))
     }
 
     fn new(wait: Arc<Wait>) -> Self {
@@ -170,7 +168,7 @@ impl Registration {
             return false;
         }
 
-        let (cycle, reservers) = REGISTRY.lock().find_cycle(&self.0);
+        let (cycle, reservers) = REGISTRY.lock().find_cycle(&self.0, WaitId::MAX);
         if cycle == Some(Cycle::ThroughReservations) {
             // The newest wait gives way if it can, so that older ones keep their places in line.
             if self.0.reserved.is_empty() {
@@ -182,10 +180,11 @@ impl Registration {
         cycle == Some(Cycle::OfTasks)
     }
 
-    /// Decides and withdraws under one lock, so that only one wait of a cycle fails.
-    fn withdraw_if_deadlocked(&self) -> bool {
+    /// Decides and withdraws under one lock, so that only one wait of a cycle fails. Disregards the waits from
+    /// `first_new_id` on.
+    fn withdraw_if_deadlocked(&self, first_new_id: WaitId) -> bool {
         let mut registry = REGISTRY.lock();
-        let is_deadlocked = registry.find_cycle(&self.0).0 == Some(Cycle::OfTasks);
+        let is_deadlocked = registry.find_cycle(&self.0, first_new_id).0 == Some(Cycle::OfTasks);
         if is_deadlocked {
             registry.remove(&self.0);
         }
@@ -218,12 +217,10 @@ struct Wait {
 }
 
 impl Wait {
-    fn new(waker: &Waker, channel: Option<Arc<Channel>>, reserved: &[QueueId]) -> Arc<Self> {
-        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
-
+    fn new(id: WaitId, waker: &Waker, channel: Option<Arc<Channel>>, reserved: &[QueueId]) -> Arc<Self> {
         let task = Task::current(Some(waker));
         Arc::new(Self {
-            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            id,
             task,
             slot: task.runner.slot(),
             waker: waker.clone(),
@@ -279,15 +276,16 @@ impl Registry {
         }
     }
 
-    /// Collects the waits that `start` depends on, and searches them for a cycle. Also returns those of them that
-    /// have reservations.
-    fn find_cycle(&self, start: &Arc<Wait>) -> (Option<Cycle>, Vec<Arc<Wait>>) {
+    /// Collects the waits below `first_new_id` that `start` depends on, and searches them for a cycle. Also returns
+    /// those of them that have reservations.
+    fn find_cycle(&self, start: &Arc<Wait>, first_new_id: WaitId) -> (Option<Cycle>, Vec<Arc<Wait>>) {
         let mut graph = HashMap::new();
         let mut reservers = Vec::new();
         let mut unvisited = vec![start];
 
         while let Some(wait) = unvisited.pop() {
-            if !graph.contains_key(&wait.id)
+            if wait.id < first_new_id
+                && !graph.contains_key(&wait.id)
                 && let Some(queue) = wait.full_queue()
             {
                 graph.insert(wait.id, self.blockers(queue, &mut unvisited));

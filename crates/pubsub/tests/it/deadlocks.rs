@@ -1,15 +1,21 @@
 //! Under `Overflow::Block`, a publish that waits for its own task fails, and any other keeps waiting.
 
-use std::{future::pending, time::Duration};
+use std::{
+    future::pending,
+    pin::pin,
+    task::{Context, Waker},
+    time::Duration,
+};
 
 use pubsub::{Bus, ErrorKind, Event, Memory, Message, Options, Overflow, Result, Subscription};
 use tokio::{
     join, select,
     sync::oneshot,
     task::{JoinHandle, yield_now},
-    time::timeout,
+    time::{Instant, timeout},
 };
 
+const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
 
 fn blocking(capacity: usize) -> Options {
@@ -38,6 +44,12 @@ async fn read_and_fill(bus: &Memory, topic: &str, subscription: &mut Subscriptio
     publish(bus, topic).await.unwrap();
 }
 
+async fn publish_to_own_subscription(bus: &Memory) -> Result<()> {
+    let mut own = subscribe(bus, "a", blocking(1)).await;
+    read_and_fill(bus, "a", &mut own).await;
+    publish(bus, "a").await
+}
+
 /// Starts a task that has received from `subscription`, which is full again, and then publishes to `to`.
 async fn spawn_handler(
     (bus, topic, mut subscription): (&Memory, &'static str, Subscription),
@@ -55,7 +67,11 @@ async fn spawn_handler(
 
 /// Lets an hour pass on the paused clock, which moves only when all tasks wait.
 async fn stall() {
-    timeout(HOUR, pending::<()>()).await.unwrap_err();
+    stall_for(HOUR).await;
+}
+
+async fn stall_for(duration: Duration) {
+    timeout(duration, pending::<()>()).await.unwrap_err();
 }
 
 /// Reads `count` messages, and stalls after each.
@@ -107,9 +123,11 @@ async fn a_handler_with_follow_ups_gets_through_a_burst_whose_publisher_only_wai
     });
     yield_now().await;
 
+    let start = Instant::now();
     let burst = publish_many(&bus, "orders.placed", 300);
     timeout(HOUR, burst).await.unwrap().unwrap();
-    assert!(timeout(HOUR, handler).await.unwrap().unwrap() > 0);
+    assert!(timeout(HOUR, handler).await.unwrap().unwrap() > 1);
+    assert_eq!(start.elapsed(), 5 * SECOND, "only the first failure is delayed");
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,7 +156,7 @@ async fn a_subscriber_whose_wait_is_over_closes_no_cycle() {
     let sender = bus.clone();
     let other = tokio::spawn(async move {
         read_and_fill(&sender, "b", &mut theirs).await;
-        let mut call = std::pin::pin!(publish(&sender, "a"));
+        let mut call = pin!(publish(&sender, "a"));
         timeout(Duration::ZERO, &mut call).await.unwrap_err();
         pending::<()>().await;
     });
@@ -269,4 +287,88 @@ async fn a_handler_may_select_between_publishing_and_reading() {
         result = publish_many(&bus, "a", 5) => result.unwrap(),
         () = read_slowly(&mut own, 100) => unreachable!("there are fewer messages"),
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_subscription_may_move_to_a_task_that_starts_late_and_then_stalls() {
+    let bus = Memory::new();
+    let mut subscription = subscribe(&bus, "a", blocking(1)).await;
+    read_and_fill(&bus, "a", &mut subscription).await;
+
+    let subscriber = tokio::spawn(async move {
+        stall_for(4 * SECOND).await;
+        read_slowly(&mut subscription, 6).await;
+    });
+    publish_many(&bus, "a", 5).await.unwrap();
+    subscriber.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_joined_subscriber_may_pause_before_it_has_overlapped_with_a_publish() {
+    let bus = Memory::new();
+    let mut subscription = subscribe(&bus, "a", blocking(1)).await;
+    publish(&bus, "a").await.unwrap();
+
+    let subscriber = async {
+        subscription.next().await.unwrap();
+        stall_for(4 * SECOND).await;
+        read_slowly(&mut subscription, 5).await;
+    };
+    join!(biased; subscriber, async { publish_many(&bus, "a", 5).await.unwrap() });
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cycle_that_has_ended_does_not_count_toward_the_next_one() {
+    let bus = Memory::new();
+    let mut own = subscribe(&bus, "a", blocking(1)).await;
+    read_and_fill(&bus, "a", &mut own).await;
+
+    let mut theirs = subscribe(&bus, "b", blocking(1)).await;
+    let sender = bus.clone();
+    let other = tokio::spawn(async move {
+        read_and_fill(&sender, "b", &mut theirs).await;
+        for _ in 0..3 {
+            timeout(4 * SECOND, publish(&sender, "a")).await.unwrap_err();
+        }
+        read_slowly(&mut theirs, 2).await;
+    });
+    stall_for(SECOND).await;
+
+    publish(&bus, "b").await.unwrap();
+    other.await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadlock_is_not_held_against_the_next_task_that_reads() {
+    let bus = Memory::new();
+    let subscription = subscribe(&bus, "a", blocking(1)).await;
+    let handler = spawn_handler((&bus, "a", subscription), (&bus, "a")).await;
+    let (result, mut subscription) = handler.await.unwrap();
+    result.unwrap_err();
+
+    subscription.next().await.unwrap();
+    let subscriber = tokio::spawn(async move {
+        stall_for(SECOND).await;
+        read_slowly(&mut subscription, 2).await;
+    });
+    publish_many(&bus, "a", 2).await.unwrap();
+    subscriber.await.unwrap();
+}
+
+#[test]
+fn a_publish_waits_for_its_own_task_without_a_runtime() {
+    let bus = Memory::new();
+    let mut call = pin!(publish_to_own_subscription(&bus));
+
+    let mut context = Context::from_waker(Waker::noop());
+    for _ in 0..10 {
+        assert!(call.as_mut().poll(&mut context).is_pending());
+    }
+}
+
+#[test]
+fn a_deadlock_is_found_in_a_runtime_without_timers() {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let result = runtime.block_on(publish_to_own_subscription(&Memory::new()));
+    assert_eq!(result.unwrap_err().kind(), ErrorKind::Overloaded);
 }
