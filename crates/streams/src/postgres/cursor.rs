@@ -30,9 +30,16 @@
 //!
 //! That leaves rows that somebody inserts with ids of their choice, and a sequence that is set back and catches up
 //! between two fetches. Such records are found late, by a search from the lowest id every ten minutes.
+//!
+//! # If the horizon cannot rise
+//!
+//! A search takes steps, and stops after a second, so that the next fetch continues it. That works only below the
+//! horizon, which stays where it is if the role may not read `pg_locks`, or if a writer stalls before it has a
+//! transaction id. The search then takes a single step without that limit.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     time::Duration,
 };
 
@@ -43,6 +50,8 @@ use tokio::time::Instant;
 const LIST_INTERVAL: Duration = Duration::from_secs(1);
 const LIST_AFTER_RECORDS: usize = 1_024;
 const FULL_SEARCH_INTERVAL: Duration = Duration::from_secs(600);
+/// A horizon rises with the second list at the latest, unless it is stuck.
+const STUCK_AFTER: Duration = Duration::from_secs(5);
 
 /// What one reader knows about the pending records of a stream. The default knows nothing.
 #[derive(Default)]
@@ -59,6 +68,10 @@ pub(super) struct Cursor {
     listed_at: Option<Instant>,
     records_since_list: usize,
     full_search_at: Option<Instant>,
+    /// Since when the horizon has not risen, although higher ids were drawn.
+    behind_since: Option<Instant>,
+    /// Applies only to the next search. If that times out, the one after it gets a reply, which may raise the horizon.
+    is_one_step: bool,
 }
 
 /// A horizon that waits for the writers of one list. Most of them end before the next list, and need no watching.
@@ -76,6 +89,7 @@ pub(super) struct Search {
     pub(super) run: Option<Vec<u8>>,
     pub(super) last_id: i64,
     pub(super) lists_writers: bool,
+    pub(super) is_one_step: bool,
 }
 
 /// What a committed call of `stream_fetch3` has found.
@@ -121,7 +135,13 @@ impl Cursor {
             last_id: self.last_id,
             lists_writers: self.records_since_list >= LIST_AFTER_RECORDS
                 || self.listed_at.is_none_or(|at| now >= at + LIST_INTERVAL),
+            is_one_step: mem::take(&mut self.is_one_step),
         }
+    }
+
+    /// Makes the next search find the oldest record of each partition, however long that takes.
+    pub(super) const fn search_in_one_step(&mut self) {
+        self.is_one_step = true;
     }
 
     /// Notes the result of the latest search. If that was lost, the cursor is still valid without it.
@@ -145,11 +165,16 @@ impl Cursor {
         self.starts.extend(report.starts);
 
         self.records_since_list = self.records_since_list.saturating_add(report.records);
+        let old_horizon = self.horizon;
         if let Some(writers) = report.writers {
             self.raise_horizon(writers);
             self.listed_at = Some(now);
             self.records_since_list = 0;
         }
+
+        let is_behind = self.horizon == old_horizon && self.last_id >= self.horizon.max(1);
+        self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(now));
+        self.is_one_step = self.behind_since.is_some_and(|since| now >= since + STUCK_AFTER);
     }
 
     /// `writers` were listed after `last_id` was read.
@@ -224,6 +249,27 @@ mod tests {
             cursor.advance(report, now);
         }
         assert_eq!(cursor.search(&[0, 1, 2], now).starts, [20, 10, 5]);
+    }
+
+    #[test]
+    fn a_search_takes_one_step_only_while_the_horizon_is_stuck() {
+        let (mut cursor, start) = (Cursor::default(), Instant::now());
+        let later = start + STUCK_AFTER;
+        let stalled = [(Some("a"), None)];
+
+        cursor.advance(listed(9, &stalled), start);
+        assert!(!cursor.search(&[], start).is_one_step);
+
+        cursor.advance(listed(19, &stalled), later);
+        assert!(cursor.search(&[], later).is_one_step);
+        // That search got no reply.
+        assert!(!cursor.search(&[], later).is_one_step);
+
+        // An idle stream is not stuck.
+        for now in [later, later, later + STUCK_AFTER] {
+            cursor.advance(listed(19, &[]), now);
+            assert!(!cursor.search(&[], now).is_one_step);
+        }
     }
 
     #[test]

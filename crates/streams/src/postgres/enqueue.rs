@@ -25,6 +25,9 @@ const ENQUEUE: &str = "WITH target AS (SELECT stream, partitions FROM patterns.s
         FROM target t, unnest($2, $3, $4, $5) WITH ORDINALITY r (hash, key, payload, headers, place) ORDER BY r.place
     )
     SELECT stream FROM target";
+/// Takes the place of [`ENQUEUE`] for no records. An empty insert would lock the table without giving the transaction an
+/// id, and [consumers](super::cursor) cannot watch such a writer.
+const FIND: &str = "SELECT stream FROM patterns.streams1 WHERE name = $1";
 
 impl PostgresStream {
     /// Adds records to a transaction of `sqlx` or [another driver](Transaction), so that your rows and the records are
@@ -65,8 +68,8 @@ impl PostgresStream {
     /// streams in the schema.
     ///
     /// While an old snapshot is open, as during `pg_dump`, the server keeps a deleted row for each enqueued record. A
-    /// running consumer skips them, and a new one reads them once. Each append to the same stream reads them all, so
-    /// do not mix the two calls on a busy stream.
+    /// consumer reads them only when it starts and every ten minutes. Each append to the same stream reads them all,
+    /// so do not mix the two calls on a busy stream.
     ///
     /// # Permissions
     ///
@@ -130,7 +133,12 @@ impl Inner {
         let mut values = batch.values(&self.stream_id);
         values[0] = (&name, Type::TEXT);
 
-        if tx.query(&self.postgres, OP, ENQUEUE, &values).await?.is_empty() {
+        let (sql, values) = if records.is_empty() {
+            (FIND, &values[..1])
+        } else {
+            (ENQUEUE, &values[..])
+        };
+        if tx.query(&self.postgres, OP, sql, values).await?.is_empty() {
             let text = format!("the database of the transaction has no stream {}", excerpt(name));
             return Err(Error::new(ErrorKind::Config, BACKEND, OP, text));
         }

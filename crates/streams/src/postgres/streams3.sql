@@ -34,7 +34,8 @@ END $$;
 -- moved 4,096 records, it stops after 100 ms, because appends wait for those locks.
 --
 -- A partition is searched from its id in `_starts` on. Once a transaction in `_watched` has ended, the search begins no later than its id in
--- `_floors`. No other transaction can still commit an id below `_horizon`. `_last_id` only sets the size of the search's steps.
+-- `_floors`. No other transaction can still commit an id below `_horizon`. `_last_id` only sets the size of the search's steps. With 0, it
+-- takes a single step, however long that lasts.
 --
 -- Returns a row for each partition whose start changes, with the new one. For each watched transaction that had ended before the search, it
 -- returns a row with its id and no partition.
@@ -138,7 +139,7 @@ END $$;
 --   -6  the watched transaction `number` has ended
 --   -7  `number` is the new start of the partition
 CREATE FUNCTION patterns.stream_fetch3(_stream int, _read int[], _next bigint[], _each int, _most int, _starts bigint[], _horizon bigint,
-    _watched bigint[], _floors bigint[], _run bytea, _last_id bigint, _list_writers boolean)
+    _watched bigint[], _floors bigint[], _run bytea, _last_id bigint, _list_writers boolean, _in_one_step boolean)
 RETURNS TABLE (partition int, "position" bigint, key bytea, payload bytea, headers bytea, number bigint) LANGUAGE plpgsql AS $$
 DECLARE
     _now record := patterns.stream_last_id3();
@@ -165,7 +166,8 @@ BEGIN
     IF (CASE WHEN _now.last_id > 0 THEN true ELSE EXISTS (SELECT FROM patterns.stream_pending2 n WHERE n.stream = _stream) END) THEN
         RETURN QUERY SELECT coalesce(m.partition, -1), CASE WHEN m.partition IS NULL THEN -6 ELSE -7 END::bigint,
             NULL::bytea, NULL::bytea, NULL::bytea, m.number
-        FROM patterns.stream_move3(_stream, _read, _starts, _horizon, _watched, _floors, _now.last_id) m;
+        FROM patterns.stream_move3(_stream, _read, _starts, _horizon, _watched, _floors,
+            CASE WHEN _in_one_step THEN 0 ELSE _now.last_id END) m;
     END IF;
 
     RETURN QUERY SELECT f.partition, f.position, f.key, f.payload, f.headers, NULL::bigint FROM (
@@ -180,11 +182,12 @@ BEGIN
 END $$;
 
 -- Counts the pending records of each partition. The partitions share the pages of the table, so a scan in the order of the index would read
--- each page once for each of them.
-CREATE FUNCTION patterns.stream_count_pending3(_stream int) RETURNS TABLE (partition int, records bigint) LANGUAGE sql STABLE
-SET enable_indexscan = off SET enable_indexonlyscan = off SET enable_sort = off SET jit = off AS $$
-    SELECT n.partition, count(*) FROM patterns.stream_pending2 n WHERE n.stream = _stream GROUP BY n.partition
-$$;
+-- each page once for each of them. A plan that does not know the stream would read the backlogs of the others too.
+CREATE FUNCTION patterns.stream_count_pending3(_stream int) RETURNS TABLE (partition int, records bigint) LANGUAGE plpgsql STABLE
+SET enable_indexscan = off SET enable_indexonlyscan = off SET enable_sort = off SET jit = off SET plan_cache_mode = force_custom_plan AS $$
+BEGIN
+    RETURN QUERY SELECT n.partition, count(*) FROM patterns.stream_pending2 n WHERE n.stream = _stream GROUP BY n.partition;
+END $$;
 
 -- Returns the `low` of each group in a partition. The key of the progress has the name before the partition, so without the names, each
 -- call would read the rows of all partitions.

@@ -29,8 +29,9 @@ const LIMIT_SENDING_SQL: &str = "(SELECT CASE WHEN version() LIKE '%linux%'
 const STORE: &str = "SELECT * FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)";
 const STORE_AND_FETCH: &str =
     "SELECT *, NULL::bigint FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, '{}', '{}', 0, 0)
-    UNION ALL SELECT * FROM patterns.stream_fetch3($1, $7, $8, $9, $10, $12, $13, $14, $15, $16, $17, $18)";
-const MOVE: &str = "SELECT * FROM patterns.stream_fetch3($1, $2, '{}', 0, 0, $3, $4, $5, $6, $7, $8, $9)";
+    UNION ALL SELECT * FROM patterns.stream_fetch3($1, $7, $8, $9, $10, $12, $13, $14, $15, $16, $17, $18, $19)";
+const MOVE: &str =
+    "SELECT * FROM patterns.stream_fetch3($1, $2, '{}', 0, 0, $3, $4, $5, $6, $7, $8, $9, $10)";
 
 /// The positions of the rows in which `stream_fetch3` reports to the cursor.
 mod reported {
@@ -67,6 +68,9 @@ impl Inner {
         partitions: &[i32],
         cursor: &mut Cursor,
     ) -> Result<()> {
+        // If a call moves nothing, the caller concludes that the partitions are locked.
+        cursor.search_in_one_step();
+
         let values: [Value<'_>; 1] = [(&partitions, Type::INT4_ARRAY)];
         let rows = self
             .query_with_cursor(op, MOVE, &values, partitions, cursor)
@@ -84,7 +88,7 @@ impl Inner {
         cursor: &mut Cursor,
     ) -> Result<Vec<Row>> {
         let search = cursor.search(partitions, Instant::now());
-        let search_values: [Value<'_>; 7] = [
+        let search_values: [Value<'_>; 8] = [
             (&search.starts, Type::INT8_ARRAY),
             (&search.horizon, Type::INT8),
             (&search.watched, Type::INT8_ARRAY),
@@ -92,6 +96,7 @@ impl Inner {
             (&search.run, Type::BYTEA),
             (&search.last_id, Type::INT8),
             (&search.lists_writers, Type::BOOL),
+            (&search.is_one_step, Type::BOOL),
         ];
 
         let rows = self

@@ -10,6 +10,7 @@ use streams::{
     backend::{Entry, FetchRequest, Member},
 };
 use testkit::{Backend, Failed, PostgresServer, RoundTrips, Test, Trials, block_on_cores, tests};
+use tokio::time::Instant;
 
 mod costs;
 mod late;
@@ -23,13 +24,16 @@ pub(crate) fn trials() -> Trials {
         a_backlog_arrives_in_order,
         a_backlog_in_a_locked_partition_does_not_hold_up_the_others,
         a_backlog_needs_no_permission_for_plpgsql,
+        a_new_group_starts_behind_the_backlog_of_an_old_stream,
         a_few_pending_records_cost_no_further_request,
         a_count_fails_if_the_pending_records_cannot_be_read,
         costs::beside_an_old_snapshot_a_job_costs_no_more_than_the_first,
+        costs::a_transaction_that_has_enqueued_nothing_makes_no_job_cost_more,
         costs::the_records_of_a_stalled_transaction_are_not_read_again_and_again,
         costs::idle_fetches_do_not_keep_reading_a_backlog_that_was_rolled_back,
         costs::a_member_takes_over_without_reading_the_backlog,
         costs::a_count_reads_each_page_of_the_backlog_once,
+        costs::a_count_does_not_read_the_backlog_of_another_stream,
         costs::a_trim_reads_a_few_pages_for_each_partition,
         late::an_id_can_be_drawn_before_its_transaction_has_an_id,
         late::a_long_transaction_keeps_its_order_in_any_form,
@@ -39,6 +43,7 @@ pub(crate) fn trials() -> Trials {
     ];
     let slow = tests![|test, program| block_on_cores(test(program))?;
         half_a_million_records_arrive_before_their_table_is_analyzed,
+        a_record_arrives_although_no_search_can_continue_the_last_one,
     ]
     .extended();
 
@@ -72,6 +77,14 @@ impl Queue {
     fn fill(&self, count: usize) -> Result<(), Failed> {
         self.server.sql(&fill_sql(count))?;
         Ok(())
+    }
+
+    /// Opens a stream with so many partitions and past ids that a search in steps takes seconds.
+    async fn open_old_stream(&self) -> Result<PostgresStream, Failed> {
+        self.server
+            .sql("SELECT setval('patterns.stream_pending2_id_seq', 1e18::bigint)")?;
+        let postgres = connect(&format!("{}?timeout=60s", self.server.url())).await?;
+        Ok(PostgresStream::open_with_partitions(postgres, "old", 4_096).await?)
     }
 
     /// Enqueues a [`ROUND`] of records and fetches them, `count` times.
@@ -182,6 +195,33 @@ async fn a_backlog_needs_no_permission_for_plpgsql(program: &str) -> Result<(), 
 
     let jobs = open(&format!("postgres://app@{}/postgres", queue.server.addr())).await?;
     assert_eq!(drain(&mut *join(&jobs).await?).await?, 5_000);
+    Ok(())
+}
+
+async fn a_new_group_starts_behind_the_backlog_of_an_old_stream(program: &str) -> Result<(), Failed> {
+    let queue = Queue::start(program).await?;
+    let old = queue.open_old_stream().await?;
+    queue.fill(4_096)?;
+
+    old.create_group_at_end("workers").await?;
+    assert_eq!(old.waiting("workers").await?, 0);
+    Ok(())
+}
+
+/// A transaction that has the lock of a writer but no id keeps each search at the lowest id.
+async fn a_record_arrives_although_no_search_can_continue_the_last_one(program: &str) -> Result<(), Failed> {
+    let queue = Queue::start(program).await?;
+    let mut member = join(&queue.open_old_stream().await?).await?;
+    let stalled = queue.postgres.connection().await?;
+    stalled
+        .batch_execute("BEGIN; PREPARE unused AS INSERT INTO patterns.stream_pending2 DEFAULT VALUES")
+        .await?;
+    queue.fill(1)?;
+
+    let started = Instant::now();
+    while fetch(&mut *member, &[]).await?.is_empty() {
+        assert!(started.elapsed() < Duration::from_secs(60), "the record is stuck");
+    }
     Ok(())
 }
 

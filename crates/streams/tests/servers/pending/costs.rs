@@ -20,17 +20,34 @@ fn statistic(queue: &Queue, query: &str) -> Result<usize, Failed> {
 pub(super) async fn beside_an_old_snapshot_a_job_costs_no_more_than_the_first(
     program: &str,
 ) -> Result<(), Failed> {
-    const ROUNDS: usize = 40;
-
     let queue = Queue::start(program).await?;
-    let mut member = join(&queue.jobs).await?;
     let dump = queue.postgres.connection().await?;
     dump.batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT 1")
         .await?;
 
+    expect_cheap_jobs(&queue).await
+}
+
+pub(super) async fn a_transaction_that_has_enqueued_nothing_makes_no_job_cost_more(
+    program: &str,
+) -> Result<(), Failed> {
+    let queue = Queue::start(program).await?;
+    let mut connection = queue.postgres.connection().await?;
+    let tx = connection.transaction().await?;
+    tx.batch_execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        .await?;
+    queue.jobs.enqueue_in(&tx, &[]).await?;
+
+    expect_cheap_jobs(&queue).await
+}
+
+async fn expect_cheap_jobs(queue: &Queue) -> Result<(), Failed> {
+    const ROUNDS: usize = 40;
+
+    let mut member = join(&queue.jobs).await?;
     queue.pass_rounds(&mut *member, ROUNDS).await?;
 
-    let per_job = statistic(&queue, PENDING_ENTRIES)? / (ROUNDS * ROUND);
+    let per_job = statistic(queue, PENDING_ENTRIES)? / (ROUNDS * ROUND);
     assert!((1..=6).contains(&per_job), "{per_job} index entries for each job");
     Ok(())
 }
@@ -116,6 +133,23 @@ pub(super) async fn a_count_reads_each_page_of_the_backlog_once(program: &str) -
 
     let passes = (statistic(&queue, PAGES_READ)? - before) / pages;
     assert!((1..=2).contains(&passes), "each page was read {passes} times");
+    Ok(())
+}
+
+pub(super) async fn a_count_does_not_read_the_backlog_of_another_stream(program: &str) -> Result<(), Failed> {
+    const ROWS_READ: &str =
+        "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables WHERE relname = 'stream_pending2'";
+
+    let queue = Queue::start(program).await?;
+    let other = PostgresStream::open(queue.postgres.clone(), "other").await?;
+    other.create_group_at_end("workers").await?;
+    queue.server.sql(
+        "INSERT INTO patterns.stream_pending2 (stream, partition, payload) SELECT 1, 0, '' FROM generate_series(1, 20000);
+         ANALYZE patterns.stream_pending2",
+    )?;
+
+    assert_eq!(other.waiting("workers").await?, 0);
+    assert_eq!(statistic(&queue, ROWS_READ)?, 0);
     Ok(())
 }
 

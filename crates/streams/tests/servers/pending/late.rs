@@ -79,6 +79,12 @@ pub(super) async fn a_long_transaction_keeps_its_order_in_any_form(program: &str
             format!("RELEASE a; SAVEPOINT c; {two}; ROLLBACK TO c; {two}"),
             "COMMIT".into(),
         ],
+        // The rollback releases the lock on the table.
+        [
+            format!("BEGIN; SAVEPOINT a; {two}"),
+            format!("ROLLBACK TO a; {one}"),
+            format!("{two}; COMMIT"),
+        ],
         [
             format!("BEGIN; {one}"),
             format!("{two}; PREPARE TRANSACTION 'p'"),
