@@ -299,11 +299,20 @@ async fn a_record_waits_while_its_dead_letters_cannot_be_opened() {
     assert_eq!((consumer.stats().dead, jobs.opens.load(Relaxed)), (2, opens));
 }
 
-/// A target that never takes the payload `large`, and nothing at all before `opens_at`.
+/// A target that takes no batch with the payload `large`, and nothing at all before `opens_at`.
 #[derive(Debug)]
 struct Topic {
     stream: Memory,
     opens_at: Instant,
+}
+
+impl Topic {
+    fn opening_in(time: Duration) -> Self {
+        Self {
+            stream: Memory::new("topic"),
+            opens_at: Instant::now() + time,
+        }
+    }
 }
 
 impl Stream for Topic {
@@ -313,10 +322,11 @@ impl Stream for Topic {
     }
 
     async fn append(&self, records: Vec<Record>) -> streams::Outcomes<streams::EntryId> {
+        let is_too_large = records.iter().any(|record| record.payload() == "large");
         let append = |record: Record| {
             if Instant::now() < self.opens_at {
                 Err(Error::new(ErrorKind::Config, "test", "append", "wrong password"))
-            } else if record.payload() == "large" {
+            } else if is_too_large {
                 Err(Error::new(ErrorKind::Invalid, "test", "append", "too large"))
             } else {
                 self.stream.try_append(record)
@@ -332,10 +342,7 @@ async fn a_relay_outlasts_an_outage_and_gives_up_only_what_its_target_rejects() 
     outbox
         .try_append(Record::new("code").with_max_age(MINUTE))
         .unwrap();
-    let topic = Topic {
-        stream: Memory::new("topic"),
-        opens_at: Instant::now() + HOUR,
-    };
+    let topic = Topic::opening_in(HOUR);
     streams::relay(&outbox, "relay", &topic, pass(HOUR + MINUTE))
         .await
         .unwrap();
@@ -348,4 +355,45 @@ async fn a_relay_outlasts_an_outage_and_gives_up_only_what_its_target_rejects() 
             "{letters:?}"
         );
     }
+}
+
+/// Appends a record for each of 100 keys, which cover all partitions.
+fn append_to_many_keys(stream: &Memory, payload: &'static str) {
+    for number in 0..100 {
+        let record = Record::new(payload).with_key(format!("{payload}-{number}"));
+        stream.try_append(record).unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_relay_gives_up_no_record_that_was_only_in_a_rejected_batch() {
+    let outbox = jobs(&["large"]);
+    append_to_many_keys(&outbox, "small");
+    let topic = Topic::opening_in(Duration::ZERO);
+    streams::relay(&outbox, "relay", &topic, pass(MINUTE))
+        .await
+        .unwrap();
+
+    assert_eq!(letters(&outbox).await.len(), 1);
+    assert_eq!(work(&topic, MINUTE, async |_| Ok(())).await, ["small"; 100]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_relay_hands_over_a_partition_whose_letter_cannot_be_written() {
+    let outbox = Restricted::new(jobs(&[]));
+    append_to_many_keys(&outbox.stream, "large");
+    let topic = Topic::opening_in(Duration::ZERO);
+
+    let first = streams::relay(&outbox, "relay", &topic, pass(3 * MINUTE));
+    let second = async {
+        pass(MINUTE).await;
+        let stop = async {
+            pass(MINUTE / 2).await;
+            append_to_many_keys(&outbox.stream, "small");
+            pass(MINUTE / 2).await;
+            assert_eq!(outbox.waiting("relay").await.unwrap(), 100);
+        };
+        streams::relay(&outbox, "relay", &topic, stop).await
+    };
+    tokio::try_join!(first, second).unwrap();
 }
