@@ -345,7 +345,9 @@ impl<'a, T: Target> Replay<'a, T> {
             self.throttle = ReplayThrottle::new();
         }
 
-        if self.schedule.is_empty() {
+        // A hint whose letter is refused can wait for as long as one that keeps failing.
+        let has_letters = self.consumer.shared.queue.lock().has_dead();
+        if self.schedule.is_empty() && !has_letters {
             if let Some(version) = self.audited_version.filter(|_| self.is_idle && has_hints) {
                 self.shared.forget_missing_hints(self.consumer, version).await;
             }

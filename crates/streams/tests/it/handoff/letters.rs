@@ -134,3 +134,20 @@ async fn a_redriven_hint_lets_no_message_overtake_an_inherited_one() {
     assert_eq!((second.stats().refused, second.waiting()), (1, 1));
     assert_eq!(second.send(message("k", "later")).await.unwrap(), Sent::Hinted);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_inherited_hint_whose_letter_cannot_be_written_holds_up_only_its_key() {
+    let shop = Shop::default();
+    let hints = Restricted::new(Memory::new("hints"));
+    let first = build(Handoff::builder(), &shop, &hints.stream).await;
+    store(&first, &["bad"]).await;
+    drop(first);
+
+    shop.close(false);
+    let second = Handoff::builder().build(shop.clone(), hints).await.unwrap();
+    pass(MINUTE).await;
+
+    for (key, sent) in [("other", Sent::Delivered), ("k", Sent::Hinted)] {
+        assert_eq!(second.send(message(key, "live")).await.unwrap(), sent);
+    }
+}
