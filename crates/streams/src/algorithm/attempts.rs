@@ -8,8 +8,8 @@
 //!   handler, that is neither a failure nor a crash.
 //! - After a crash, nobody knows which of the fetched records had reached a handler, so each counts one
 //!   attempt, but no failure. A crash makes the group give up a record only if it happens in an attempt that was
-//!   known to reach the limit of attempts or of crashes. A consumer runs one such attempt at a time, so a record
-//!   that crashes it takes no other record along.
+//!   known to reach the limit of attempts or of crashes. A consumer runs one such attempt at a time, so a crash
+//!   gives up at most one record.
 //! - A handler that exceeds its time limit in a live consumer has failed. That is no crash.
 
 use std::time::Duration;
