@@ -33,7 +33,9 @@ pub(super) fn remember_name(stream: SharedStream, backend: &Backend, name: &str)
         None => open(&backend, &name).await,
     };
     let letters_name = dead_letter_name(name);
-    let dead_letters = DeadLetterOpener::new((backend.clone(), letters_name.clone()), open_letters);
+    // The server has passed the check. Refusing it at the first letter would only hold up the worker.
+    let backend = backend.clone().unchecked();
+    let dead_letters = DeadLetterOpener::new((backend, letters_name.clone()), open_letters);
     Arc::new(Substituted {
         stream,
         dead_letters,

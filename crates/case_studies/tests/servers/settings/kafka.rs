@@ -96,6 +96,25 @@ pub(super) async fn a_worker_refuses_only_letters_that_expire_by_default(url: &s
     Ok(())
 }
 
+pub(super) async fn a_worker_refuses_compacted_letters_when_it_joins(url: &str) -> Outcome {
+    for (option, expected) in [("", true), ("?durable=false", false)] {
+        let kafka = connect(&format!("{url}{option}")).await?;
+        let jobs = KafkaStream::builder()
+            .partitions(1)
+            .open(kafka.clone(), &unique("jobs"))
+            .await?;
+        let name = format!("{}.dead", jobs.name());
+        let letters = create(&kafka, &name, &[(POLICY, "compact")]).await?;
+
+        let joined = Consumer::join(&jobs, "workers", Options::new()).await;
+        assert_eq!(is_refused(joined, POLICY), expected, "{option}");
+
+        letters.remove().await?;
+        jobs.remove().await?;
+    }
+    Ok(())
+}
+
 pub(super) async fn letters_are_deleted_once_they_are_done_and_every_group_has_read_them(
     url: &str,
 ) -> Outcome {
