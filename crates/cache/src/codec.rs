@@ -155,13 +155,19 @@ impl<V: serde::Serialize + serde::de::DeserializeOwned> Codec<V> for Json {
     }
 
     fn encode(&self, value: &V, out: &mut Vec<u8>) -> Result<()> {
-        backends::__private::json::write_checked(out, value).map_err(|error| {
-            let error = backends::__private::excerpt(error);
-            let message = format!("the value cannot be stored as JSON: {error}");
-            crate::Error::new(crate::ErrorKind::Invalid, "json", "encode", message)
-        })?;
+        use backends::__private::{excerpt, json};
 
-        fields::append_marks(value, out);
+        let invalid = |error: json::Error| {
+            let message = format!("the value cannot be stored as JSON: {}", excerpt(error));
+            crate::Error::new(crate::ErrorKind::Invalid, "json", "encode", message)
+        };
+
+        let start = out.len();
+        json::write_checked(out, value).map_err(invalid)?;
+
+        // A reader looks for the marks of the value that it gets, which may omit more fields than `value` does.
+        let read: V = json::from_slice(&out[start..]).map_err(invalid)?;
+        fields::append_marks(&read, out);
         Ok(())
     }
 

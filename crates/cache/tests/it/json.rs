@@ -186,6 +186,18 @@ fn an_entry_of_the_same_or_a_later_release_is_a_hit() {
 }
 
 #[test]
+fn a_field_that_is_omitted_only_after_reading_is_a_hit() {
+    #[derive(Serialize, Deserialize)]
+    struct Greeted {
+        #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+        greeting: Option<String>,
+    }
+
+    let greeting = Some("hello".to_owned());
+    assert!(is_hit::<Greeted>(&Greeted { greeting }));
+}
+
+#[test]
 fn an_entry_stays_plain_json() {
     assert_eq!(payload(&WithOption::default()), br#"{"age":0,"ban":null}"#);
     assert_eq!(payload(&Skipping::default()).trim_ascii_end(), br#"{"age":0}"#);
