@@ -8,11 +8,14 @@
 )]
 
 use std::{
+    future::poll_fn,
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
-    thread,
+    task::Poll,
     time::Duration,
 };
 
@@ -171,13 +174,17 @@ impl Rounds {
     }
 }
 
+impl<T, S, L> TaskGuard<T, S, L> {
+    /// Keeps the engine from starting another task.
+    fn disarm(&mut self) {
+        self.0 = Weak::new();
+    }
+}
+
 impl<T, S, L> Drop for TaskGuard<T, S, L> {
     fn drop(&mut self) {
-        // If the runtime has ended, the next use of the engine starts another task. After a panic, each use
-        // would only repeat that, so it is left to `health` to report the stalled recovery.
-        if !thread::panicking()
-            && let Some(engine) = self.0.upgrade()
-        {
+        // If the runtime has ended, the next use of the engine starts another task.
+        if let Some(engine) = self.0.upgrade() {
             engine.upkeep.has_task.store(false, Ordering::Relaxed);
         }
     }
@@ -196,24 +203,37 @@ impl Drop for WatchGuard<'_> {
     }
 }
 
-/// Runs rounds until the engine is closed or gone.
+/// The body of the background task.
 fn run_in_background<T: Value, S: Send + Sync + 'static, L: SagaLog>(
-    guard: TaskGuard<T, S, L>,
+    mut guard: TaskGuard<T, S, L>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let mut rounds = Rounds::default();
-        loop {
-            sleep(INTERVAL).await;
-            let Some(engine) = guard.0.upgrade().filter(|engine| !engine.running.is_closed()) else {
-                return;
-            };
-
-            if engine.upkeep.watches.load(Ordering::Relaxed) == 0 {
-                rounds.run_next(&engine, Scope::OwnKind).await;
-                engine.vitals.next_sweep.set(engine.now() + micros(INTERVAL));
-            }
-        }
+        let mut rounds = pin!(run_rounds(Weak::clone(&guard.0)));
+        poll_fn(move |cx| {
+            catch_unwind(AssertUnwindSafe(|| rounds.as_mut().poll(cx))).unwrap_or_else(|_| {
+                // Another task would only repeat the panic, so it is left to `health` to report the stalled recovery.
+                guard.disarm();
+                Poll::Ready(())
+            })
+        })
+        .await;
     })
+}
+
+/// Runs rounds until the engine is closed or gone.
+async fn run_rounds<T: Value, S: Send + Sync + 'static, L: SagaLog>(engine: Weak<Inner<T, S, L>>) {
+    let mut rounds = Rounds::default();
+    loop {
+        sleep(INTERVAL).await;
+        let Some(engine) = engine.upgrade().filter(|engine| !engine.running.is_closed()) else {
+            return;
+        };
+
+        if engine.upkeep.watches.load(Ordering::Relaxed) == 0 {
+            rounds.run_next(&engine, Scope::OwnKind).await;
+            engine.vitals.next_sweep.set(engine.now() + micros(INTERVAL));
+        }
+    }
 }
 
 /// Deletes the sagas whose retention has passed. After an error, the rest is left to the next call.

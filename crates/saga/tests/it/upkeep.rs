@@ -1,6 +1,10 @@
 //! An engine recovers abandoned sagas and removes old ones by itself, but only where that is its job.
 
-use std::time::Duration;
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    pin::pin,
+    time::Duration,
+};
 
 use saga::{Engine, EngineBuilder, ManualClock, Memory, Saga, SagaLog, Step, Time};
 use tokio::{
@@ -43,11 +47,6 @@ async fn an_engine_that_is_closed_dropped_or_manual_recovers_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_saga_in_progress_does_not_keep_a_dropped_engine_recovering() {
-    async fn wait_or_ship(seconds: &mut u64, _: &saga::Call) -> saga::HandlerResult {
-        sleep(Duration::from_secs(*seconds)).await;
-        Ok(())
-    }
-
     let site = Site::new();
     site.abandon("x").await;
     let saga = Saga::new([Step::new("ship", wait_or_ship)]);
@@ -88,6 +87,54 @@ fn an_engine_recovers_in_the_runtime_that_uses_it() {
             assert!(outcome.unwrap().is_completed());
         });
     }
+}
+
+#[test]
+fn an_engine_recovers_after_a_panic_has_ended_its_runtime() {
+    let site = Site::new();
+    let engine = site.builder("ship").build().unwrap();
+    let serve = async {
+        engine.health().await.unwrap();
+        sleep(MINUTE).await;
+        resume_unwind(Box::new("a bug elsewhere"))
+    };
+    let served: Result<(), _> = catch_unwind(AssertUnwindSafe(|| paused_runtime().block_on(serve)));
+    served.unwrap_err();
+
+    paused_runtime().block_on(async {
+        site.abandon("x").await;
+        assert!(engine.outcome("x", MINUTE).await.unwrap().unwrap().is_completed());
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_engine_in_memory_does_not_take_over_a_saga_that_it_still_runs() {
+    let site = Site::new();
+    let saga = Saga::new([Step::new("ship", wait_or_ship)]);
+    let builder = Engine::builder(saga, (), site.log.clone()).clock(site.clock.clone());
+    let engine = builder.build().unwrap();
+
+    // While the future is not polled, its lease is not renewed, as in a step that blocks its thread.
+    let mut stalled = pin!(engine.execute("stalled", 2));
+    timeout(SECOND, &mut stalled).await.unwrap_err();
+    site.abandon("x").await;
+    sleep(MINUTE).await;
+
+    assert_eq!(site.outcome("x").await, "completed");
+    assert!(stalled.await.unwrap().is_completed());
+}
+
+#[test]
+fn an_engine_in_memory_recovers_a_saga_that_ended_with_its_runtime() {
+    let site = Site::new();
+    let saga = Saga::new([Step::new("ship", wait_or_ship)]);
+    let builder = Engine::builder(saga, (), site.log.clone()).clock(site.clock.clone());
+    let engine = builder.build().unwrap();
+    assert!(paused_runtime().block_on(engine.start("x", 2)).unwrap());
+    site.clock.advance(MINUTE);
+
+    let outcome = paused_runtime().block_on(engine.outcome("x", MINUTE));
+    assert!(outcome.unwrap().unwrap().is_completed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -190,6 +237,11 @@ impl Site {
         let history = saga::Operator::new(self.log.clone()).show(&id.into()).await;
         history.unwrap().unwrap().outcome()
     }
+}
+
+async fn wait_or_ship(seconds: &mut u64, _: &saga::Call) -> saga::HandlerResult {
+    sleep(Duration::from_secs(*seconds)).await;
+    Ok(())
 }
 
 fn paused_runtime() -> Runtime {
