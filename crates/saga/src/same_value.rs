@@ -14,6 +14,10 @@ use serde_json::Value as Json;
 
 use crate::Value;
 
+/// How many nested arrays are checked for their order. Each level hashes all that it contains, so without a limit, a
+/// large and deeply nested value would block its thread for seconds.
+const MAX_ORDERED_DEPTH: u32 = 8;
+
 /// The names of the fields in a value, at every depth. The elements of an array share one `Fields`.
 #[derive(Default)]
 struct Fields(HashMap<String, Self>);
@@ -60,7 +64,7 @@ fn compare<T: Value>(stored: &[u8], given: &[u8]) -> Option<bool> {
         return None;
     }
 
-    repeat_in_reordered_arrays(&mut given, &stored);
+    repeat_in_reordered_arrays(&mut given, &stored, 0);
     Some(is_read_as_stored(&given))
 }
 
@@ -94,10 +98,10 @@ fn remove_fields(value: &mut Json, fields: &Fields, except: &Fields) {
 }
 
 /// Repeats an element in each array of `value` that has another order in `other`. Both have the same
-/// [`unordered_hash`].
-fn repeat_in_reordered_arrays(value: &mut Json, other: &Json) {
+/// [`unordered_hash`], and lie within `depth` arrays.
+fn repeat_in_reordered_arrays(value: &mut Json, other: &Json, depth: u32) {
     match (value, other) {
-        (Json::Array(elements), Json::Array(others)) => {
+        (Json::Array(elements), Json::Array(others)) if depth < MAX_ORDERED_DEPTH => {
             let hashes = elements.iter().map(unordered_hash);
             if !hashes.eq(others.iter().map(unordered_hash)) {
                 elements.extend(elements.first().cloned());
@@ -105,13 +109,13 @@ fn repeat_in_reordered_arrays(value: &mut Json, other: &Json) {
             }
 
             for (element, other) in elements.iter_mut().zip(others) {
-                repeat_in_reordered_arrays(element, other);
+                repeat_in_reordered_arrays(element, other, depth + 1);
             }
         }
         (Json::Object(members), Json::Object(others)) => {
             for (name, member) in members {
                 if let Some(other) = others.get(name) {
-                    repeat_in_reordered_arrays(member, other);
+                    repeat_in_reordered_arrays(member, other, depth);
                 }
             }
         }

@@ -42,6 +42,15 @@ async fn the_order_in_lists_and_tuples_matters() {
 }
 
 #[tokio::test]
+async fn the_order_is_compared_in_up_to_eight_nested_lists() {
+    let nested = |depth, list| (1..depth).fold(json!(list), |inner, _| json!([inner]));
+
+    assert!(!is_retry(nested(8, [1, 2]), nested(8, [2, 1])).await);
+    assert!(is_retry(nested(100, [1, 2]), nested(100, [2, 1])).await);
+    assert!(!is_retry(nested(100, [1, 2]), nested(100, [1, 3])).await);
+}
+
+#[tokio::test]
 async fn another_element_or_entry_is_another_value() {
     assert!(!is_retry(HashSet::from([1, 2]), HashSet::from([1, 3])).await);
     assert!(!is_retry(vec![1, 1, 2], vec![1, 2, 2]).await);
