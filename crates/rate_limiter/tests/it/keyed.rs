@@ -141,3 +141,17 @@ async fn a_limiter_that_is_opened_in_memory_follows_the_paused_clock() {
         assert_eq!(limiter.allow("ann").await.unwrap(), is_allowed);
     }
 }
+
+#[tokio::test]
+async fn a_limiter_that_is_opened_in_memory_keeps_its_usage_under_the_same_name() {
+    let backend = Backend::open("memory:").await.unwrap();
+    let opened = RateLimiter::open(&backend, "api", "100/h sliding-window-log");
+    let mut limiter = opened.await.unwrap();
+    assert!(limiter.acquire("ann", 60).await.unwrap().is_allowed());
+
+    let larger: Limit = "200/h sliding-window-log".parse().unwrap();
+    for (name, left) in [("api", 140), ("exports", 200)] {
+        limiter.set_limit(larger.clone().named(name));
+        assert_eq!(limiter.remaining("ann").await.unwrap().tokens, left, "{name}");
+    }
+}
