@@ -110,6 +110,7 @@ use std::{fmt, hash::Hash, sync::Arc};
 use clock::Clock;
 use tower_layer::Layer;
 
+pub(crate) use self::decide::LocalStore;
 pub use self::{
     builder::RateLimitBuilder,
     client_ip::{ClientIp, ClientIpText},
@@ -159,8 +160,10 @@ pub enum OnStoreError {
     /// down nor lifts the limit.
     ///
     /// Each process counts these requests separately, starting from a full quota, and the store never learns of
-    /// them. Every request still waits for the store to fail. To shorten that wait, or to divide the quota among
-    /// your processes, wrap the store in a `Fallback`.
+    /// them. Layers share that count if they have clones of one limiter.
+    ///
+    /// Every request still waits for the store to fail. To shorten that wait, or to divide the quota among your
+    /// processes, wrap the store in a `Fallback`.
     ///
     /// If the store is in memory itself, for example one that was closed, the request is rejected with 503.
     #[default]

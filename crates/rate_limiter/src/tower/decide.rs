@@ -1,12 +1,20 @@
 //! What the HTTP layer needs of a limiter: a decision at once if it is in memory, or else a future.
 
-use std::{future::ready, hash::Hash, sync::OnceLock};
+use std::{
+    future::ready,
+    hash::Hash,
+    sync::{Arc, OnceLock},
+};
 
 use backends::Result;
 use clock::{Clock, TokioClock};
 
 use super::SendFields;
 use crate::{Decision, Limit, Memory, Plan, RateLimiter, Request, Store, store::Remaining};
+
+/// Counts the requests for which a limiter's store has failed. The first failure creates it. It belongs to the limiter,
+/// so that the layers of several routes do not each grant the whole quota.
+pub(crate) type LocalStore = Arc<OnceLock<Result<Memory<Vec<u8>, Limit, TokioClock>>>>;
 
 /// A limiter that the layer can use: an in-memory [`RateLimiter`], or [`OverStore`] for any [`Store`].
 pub trait Decide<K>: Limited {
@@ -64,8 +72,6 @@ pub trait Limited: Send + Sync + 'static {
 #[derive(Debug)]
 pub struct OverStore<S> {
     limiter: RateLimiter<S>,
-    /// Counts the requests for which the store has failed. The first failure creates it.
-    local: OnceLock<Result<Memory<Vec<u8>, Limit, TokioClock>>>,
 }
 
 impl<S> OverStore<S> {
@@ -77,10 +83,7 @@ impl<S> OverStore<S> {
 
 impl<S> From<RateLimiter<S>> for OverStore<S> {
     fn from(limiter: RateLimiter<S>) -> Self {
-        Self {
-            limiter,
-            local: OnceLock::new(),
-        }
+        Self { limiter }
     }
 }
 
@@ -133,7 +136,7 @@ impl<S: Store, K: AsRef<[u8]> + Send> Decide<K> for OverStore<S> {
         parts: &mut Vec<Remaining>,
     ) -> Option<Decision> {
         let create = || Memory::builder().clock(TokioClock::new()).build();
-        let local = self.local.get_or_init(create).as_ref().ok()?;
+        let local = self.limiter.local.get_or_init(create).as_ref().ok()?;
 
         let key = key.as_ref();
         let limit = plan.map_or(self.limiter.limit(), Plan::limit).in_memory();

@@ -75,6 +75,19 @@ fn the_limit_holds_in_this_process_after_any_error() {
 }
 
 #[test]
+fn the_layers_of_one_limiter_share_its_quota_in_this_process() {
+    let status = |limiter| {
+        let layer = RateLimitLayer::over_store(OverStore::from(limiter), user);
+        call(&mut layer.build().unwrap().layer(Mock::default()), request("ann")).status()
+    };
+    let new = || failing(ErrorKind::Unavailable).into_shared();
+
+    let limiter = new();
+    let limiters = [limiter.clone(), limiter.clone(), limiter, new()];
+    assert_eq!(limiters.map(status), [201, 201, 429, 201]);
+}
+
+#[test]
 fn a_plan_holds_in_this_process() {
     let plan = Plan::counting("calls", "pro", "9/s and 3/h".parse().unwrap()).unwrap();
     let builder = RateLimitLayer::over_store(OverStore::from(failing(ErrorKind::Unavailable)), user);
