@@ -11,7 +11,8 @@
 //!   the rate. The decision says *when* an admitted request may go ahead. The bucket holds `burst` tokens.
 //!
 //! **Bound.** Like the token bucket, the meter admits at most `burst + rate * t` in any window of length t.
-//! The queue releases at most `rate * t` plus one request, as long as callers wait out their delays.
+//! The queue releases at most `rate * t` plus one request, as long as callers wait out their delays. Both
+//! can exceed their bound by the tokens that are refunded in the window.
 
 use crate::{
     BucketState, Decision, Quota, QuotaError, Rule,
