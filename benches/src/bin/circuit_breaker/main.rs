@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    future::poll_fn,
     hint::black_box,
     path::PathBuf,
     pin::pin,
@@ -67,6 +68,8 @@ fn run(args: &Args) -> Result<Verdict, BoxError> {
             ("rate over 100 calls", over_calls()?, least),
             ("rate over 30 s", over_time(&coarse)?, 0.5),
             ("slow calls", slow_calls(&coarse)?, 0.5),
+            ("async, ready at once", async_calls(0)?, 0.5),
+            ("async, waits once", async_calls(1)?, 0.5),
         ] {
             let name = format!("{name}, {threads} thr");
             if name.contains(&args.only) {
@@ -122,7 +125,7 @@ fn over_time(coarse: &CoarseClock) -> Subjects {
     Ok(vec![
         ours("precise clock", rule(), PreciseClock::new())?,
         ours("coarse clock", rule(), coarse.clone())?,
-        seatbelt(),
+        seatbelt(0),
         failsafe_default(),
     ])
 }
@@ -138,8 +141,38 @@ fn slow_calls(coarse: &CoarseClock) -> Subjects {
     Ok(vec![
         ours("precise clock", rule(), PreciseClock::new())?,
         ours("coarse clock", rule(), coarse.clone())?,
-        seatbelt(),
+        seatbelt(0),
     ])
+}
+
+/// Calls that return `Pending` this often. We time those that do, to tell a timeout from a caller that has left.
+fn async_calls(waits: u32) -> Subjects {
+    let breaker = CircuitBreaker::builder().build()?;
+    let ours = Subject::new("CircuitBreaker", Role::Ours, move |()| {
+        complete(breaker.call_async(|| answer_after(waits))).is_ok()
+    });
+    Ok(vec![ours, seatbelt(waits)])
+}
+
+/// Polls a future that needs no waker until it is ready.
+fn complete<F: Future>(future: F) -> F::Output {
+    let mut future = pin!(future);
+    loop {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            return output;
+        }
+    }
+}
+
+fn answer_after(waits: u32) -> impl Future<Output = Result<(), ()>> {
+    let mut left = black_box(waits);
+    poll_fn(move |_| {
+        if left == 0 {
+            return Poll::Ready(answer());
+        }
+        left -= 1;
+        Poll::Pending
+    })
 }
 
 /// The called function. It is not inlined, so that the compiler cannot predict its result.
@@ -177,7 +210,7 @@ fn recloser(role: Role) -> Subject<()> {
 }
 
 /// A rate over 30 s.
-fn seatbelt() -> Subject<()> {
+fn seatbelt(waits: u32) -> Subject<()> {
     use seatbelt::{RecoveryInfo, ResilienceContext, breaker::Breaker};
 
     let context: ResilienceContext<(), Result<(), ()>> = ResilienceContext::new(tick::Clock::new_tokio());
@@ -187,12 +220,8 @@ fn seatbelt() -> Subject<()> {
             Err(()) => RecoveryInfo::retry(),
         })
         .rejected_input_error(|(), _| ());
-    let service = (layer, Execute::new(|()| async { answer() })).into_service();
+    let service = (layer, Execute::new(move |()| answer_after(waits))).into_service();
     Subject::new("seatbelt", Role::Rival, move |()| {
-        let call = pin!(service.execute(()));
-        matches!(
-            call.poll(&mut Context::from_waker(Waker::noop())),
-            Poll::Ready(Ok(()))
-        )
+        complete(service.execute(())).is_ok()
     })
 }
