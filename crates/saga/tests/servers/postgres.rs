@@ -42,6 +42,7 @@ pub(crate) fn trials() -> Trials {
         a_connection_that_ends_inside_a_barrier_is_no_refusal,
         a_repeated_step_that_fails_is_no_refusal,
         an_effect_fails_if_its_transaction_cannot_commit,
+        an_effect_that_commits_by_itself_fails_but_keeps_its_response,
     ];
     let on_one_thread = tests![|test, url| testkit::block_on(test(url))?;
         batches::concurrent_writes_share_a_transaction,
@@ -354,6 +355,28 @@ async fn an_effect_fails_if_its_transaction_cannot_commit(url: &str) -> Result<(
 
     bank.refund(CHARGE).await.unwrap();
     assert_eq!(bank.payments().await?, (0, 0));
+    drop(connection);
+    bank.drop_schema().await
+}
+
+async fn an_effect_that_commits_by_itself_fails_but_keeps_its_response(url: &str) -> Result<(), Failed> {
+    let bank = Bank::open(url, &schema()).await?;
+    let mut connection = bank.postgres.connection().await?;
+
+    let tx = connection.transaction().await?;
+    let hasty = async {
+        tx.batch_execute("COMMIT").await?;
+        Ok(7)
+    };
+    let acted = bank.barrier.act_in(&tx, CHARGE, hasty).await;
+    assert_eq!(acted.unwrap_err().class(), RetryClass::Transient);
+    tx.rollback().await?;
+
+    let tx = connection.transaction().await?;
+    let repeated = bank.barrier.act_in(&tx, CHARGE, async { Ok(8) }).await;
+    assert_eq!(repeated.unwrap(), 7);
+    tx.commit().await?;
+
     drop(connection);
     bank.drop_schema().await
 }
