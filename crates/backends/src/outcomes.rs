@@ -1,13 +1,16 @@
 //! [`Outcomes`]: the results of a batch, which can fail in part.
 
-use std::{ops::Deref, slice, vec};
+use std::{
+    ops::{Deref, DerefMut},
+    slice, vec,
+};
 
 use crate::Result;
 
 /// One result for each item of a batch, in the order of the items.
 ///
 /// Some items can fail while others succeed, so the compiler warns if you ignore this. Call [`all`](Self::all)
-/// to fail if any item has failed, or index or iterate to look at each result.
+/// to fail if any item has failed, or use it like a `Vec` to look at each result.
 ///
 /// ```
 /// use backends::{Error, Outcomes};
@@ -33,10 +36,16 @@ impl<T> Outcomes<T> {
 }
 
 impl<T> Deref for Outcomes<T> {
-    type Target = [Result<T>];
+    type Target = Vec<Result<T>>;
 
     fn deref(&self) -> &Self::Target {
         &self.0
+    }
+}
+
+impl<T> DerefMut for Outcomes<T> {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
     }
 }
 
@@ -92,5 +101,10 @@ mod tests {
         ];
         let error = Outcomes::from_iter(failed).all().unwrap_err();
         assert_eq!(error.to_string(), "first");
+    }
+
+    #[test]
+    fn a_single_result_can_be_taken_out() {
+        assert_eq!(Outcomes::from_iter([Ok(1), Ok(2)]).remove(1).unwrap(), 2);
     }
 }
