@@ -61,7 +61,9 @@ pub(crate) fn trials() -> Trials {
     );
 
     let setup = Setup::compiled(|incident: &Incident, promtool| {
-        incident.record().assert_fires(promtool, incident.alert);
+        incident
+            .record()
+            .assert_fires(promtool, &incident.expected_alerts());
         Ok(())
     });
     let suite = Suite::new(incidents, |incident| incident.alert).extended();
@@ -69,6 +71,14 @@ pub(crate) fn trials() -> Trials {
 }
 
 impl Incident {
+    fn expected_alerts(&self) -> Vec<&'static str> {
+        match self.alert {
+            // The hint that expires is also a dead letter.
+            "StreamRecordsLost" => vec![self.alert, "DeadLetters"],
+            alert => vec![alert],
+        }
+    }
+
     fn record(&self) -> Scrapes {
         let recorder = PrometheusBuilder::new().build_recorder();
         let mut scrapes = Scrapes::new(recorder.handle());

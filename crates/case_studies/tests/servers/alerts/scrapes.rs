@@ -45,18 +45,19 @@ impl Scrapes {
         self.texts.extend([text; PHASE_MINUTES].map(str::to_owned));
     }
 
-    /// Checks that no rule fires in the first phase, and that only `alert` fires in the second.
-    pub(super) fn assert_fires(&self, promtool: &str, alert: &str) {
+    /// Checks that no rule fires in the first phase, and that only `alerts` fire in the second.
+    pub(super) fn assert_fires(&self, promtool: &str, alerts: &[&str]) {
         assert_eq!(self.texts.len(), 2 * PHASE_MINUTES);
         self.assert_help_texts();
 
         let fired = r#"group by (alertname) (max_over_time(ALERTS{alertstate="firing"}[1h]))"#;
+        let sample = |alert| json!({ "labels": format!(r#"{{alertname="{alert}"}}"#), "value": 1 });
         let checks = json!([
             { "expr": fired, "eval_time": format!("{}m", PHASE_MINUTES - 1), "exp_samples": [] },
             {
                 "expr": fired,
                 "eval_time": format!("{}m", self.texts.len() - 1),
-                "exp_samples": [{ "labels": format!(r#"{{alertname="{alert}"}}"#), "value": 1 }],
+                "exp_samples": alerts.iter().map(sample).collect::<Vec<_>>(),
             },
         ]);
         let test = json!({
