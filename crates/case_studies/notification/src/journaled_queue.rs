@@ -409,18 +409,23 @@ impl<J: Journal> Queue for JournaledQueue<J> {
         Box::pin(async move { self.read("status", |queue| queue.status(id)) })
     }
 
-    fn dead_letters(&self, max: usize) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {
-        Box::pin(async move { self.read("dead letters", |queue| queue.dead_letters(max)) })
+    fn dead_letters(
+        &self,
+        after: Option<(u64, Channel)>,
+        max: usize,
+    ) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {
+        Box::pin(async move { self.read("dead letters", |queue| queue.dead_letters(after, max)) })
     }
 
-    fn recurring(&self, max: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
-        Box::pin(async move { self.read("recurring", |queue| queue.recurring(max)) })
+    fn recurring(&self, after: Option<u64>, max: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
+        Box::pin(async move { self.read("recurring", |queue| queue.recurring(after, max)) })
     }
 
-    fn send_again(&self, id: u64, channel: Channel) -> BoxFuture<'_, Result<bool>> {
+    fn send_again<'a>(&'a self, letters: &'a [(u64, Channel)]) -> BoxFuture<'a, Result<usize>> {
         let this = self.clone();
+        let letters = letters.to_vec();
         let work = async move {
-            this.change("send again", |queue, now| queue.send_again(now, id, channel))
+            this.change("send again", |queue, now| queue.send_again(now, &letters))
                 .await
         };
 
@@ -502,16 +507,20 @@ macro_rules! delegate_queue {
                 self.0.status(id)
             }
 
-            fn dead_letters(&self, max: usize) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {
-                self.0.dead_letters(max)
+            fn dead_letters(
+                &self,
+                after: Option<(u64, Channel)>,
+                max: usize,
+            ) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {
+                self.0.dead_letters(after, max)
             }
 
-            fn recurring(&self, max: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
-                self.0.recurring(max)
+            fn recurring(&self, after: Option<u64>, max: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
+                self.0.recurring(after, max)
             }
 
-            fn send_again(&self, id: u64, channel: Channel) -> BoxFuture<'_, Result<bool>> {
-                self.0.send_again(id, channel)
+            fn send_again<'a>(&'a self, letters: &'a [(u64, Channel)]) -> BoxFuture<'a, Result<usize>> {
+                self.0.send_again(letters)
             }
 
             fn counts(&self) -> BoxFuture<'_, Result<Counts>> {

@@ -190,16 +190,20 @@ impl Queue for Memory {
         Box::pin(async move { Ok(self.queue.with(|queue, _| queue.status(id))) })
     }
 
-    fn dead_letters(&self, max: usize) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {
-        Box::pin(async move { Ok(self.queue.with(|queue, _| queue.dead_letters(max))) })
+    fn dead_letters(
+        &self,
+        after: Option<(u64, Channel)>,
+        max: usize,
+    ) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {
+        Box::pin(async move { Ok(self.queue.with(|queue, _| queue.dead_letters(after, max))) })
     }
 
-    fn recurring(&self, max: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
-        Box::pin(async move { Ok(self.queue.with(|queue, _| queue.recurring(max))) })
+    fn recurring(&self, after: Option<u64>, max: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
+        Box::pin(async move { Ok(self.queue.with(|queue, _| queue.recurring(after, max))) })
     }
 
-    fn send_again(&self, id: u64, channel: Channel) -> BoxFuture<'_, Result<bool>> {
-        Box::pin(async move { Ok(self.queue.with(|queue, now| queue.send_again(now, id, channel))) })
+    fn send_again<'a>(&'a self, letters: &'a [(u64, Channel)]) -> BoxFuture<'a, Result<usize>> {
+        Box::pin(async move { Ok(self.queue.with(|queue, now| queue.send_again(now, letters))) })
     }
 
     fn counts(&self) -> BoxFuture<'_, Result<Counts>> {

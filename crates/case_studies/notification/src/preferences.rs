@@ -4,9 +4,13 @@
 //! worker has read the old flags and not yet handed its message over. So each worker has a [`Gate`] that it
 //! enters for that time, and an opt-out waits until all workers that are inside have left.
 
-use std::sync::{
-    OnceLock,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    collections::BTreeSet,
+    ops::Bound,
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use backends::Result;
@@ -37,6 +41,8 @@ pub struct Preferences {
     gates: Box<[Gate]>,
     /// The indexes of the gates that no worker has.
     free_gates: Mutex<Vec<usize>>,
+    /// The recipients with an address that is gone, so that listing them does not read all rows.
+    unreachable: Mutex<BTreeSet<RecipientId>>,
 }
 
 /// The two words of one recipient. The number of the recipient is the index of the row.
@@ -127,6 +133,7 @@ impl Preferences {
             mandatory_bits: mandatory.fold(0, |bits, category| bits | opt_out_bits(category, Channels::ALL)),
             gates: (0..MAX_WORKERS).map(|_| Gate::default()).collect(),
             free_gates: Mutex::new((0..MAX_WORKERS).rev().collect()),
+            unreachable: Mutex::default(),
         }
     }
 
@@ -207,6 +214,7 @@ impl Preferences {
         self.row_or_allocate(recipient)?
             .flags
             .store(stored, Ordering::SeqCst);
+        self.index_unreachable(recipient);
         Ok(())
     }
 
@@ -223,13 +231,43 @@ impl Preferences {
 
     /// Marks the address on `channel` as gone, so that nothing is sent there.
     pub(crate) async fn mark_unreachable(&self, recipient: RecipientId, channel: Channel) -> Result<()> {
-        self.set_and_wait_for_workers(recipient, unreachable_bits(channel.into()))
-            .await
+        self.set(recipient, unreachable_bits(channel.into()))?;
+        self.index_unreachable(recipient);
+        self.wait_for_workers().await;
+        Ok(())
     }
 
     /// Marks the addresses on `channels` as valid again.
     pub(crate) fn mark_reachable(&self, recipient: RecipientId, channels: Channels) -> Result<()> {
-        self.clear(recipient, unreachable_bits(channels))
+        self.clear(recipient, unreachable_bits(channels))?;
+        self.index_unreachable(recipient);
+        Ok(())
+    }
+
+    /// Up to `max` recipients after `after` who have an address that is gone, by number.
+    pub(crate) fn unreachable(&self, after: Option<RecipientId>, max: usize) -> Vec<RecipientId> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let index = self.unreachable.lock();
+        index
+            .range((start, Bound::Unbounded))
+            .take(max)
+            .copied()
+            .collect()
+    }
+
+    pub(crate) fn unreachable_count(&self) -> usize {
+        self.unreachable.lock().len()
+    }
+
+    /// Updates the index after the flags have changed.
+    fn index_unreachable(&self, recipient: RecipientId) {
+        // The flags are read under the lock, so the last of several concurrent calls sees all their changes.
+        let mut index = self.unreachable.lock();
+        if self.flags(recipient).0 & unreachable_bits(Channels::ALL) == 0 {
+            index.remove(&recipient);
+        } else {
+            index.insert(recipient);
+        }
     }
 
     /// Notes that another recipient has the same address, so that workers also check the opt-outs of that
@@ -258,14 +296,22 @@ impl Preferences {
 
     /// Sets `bits` in the flags, and waits for all workers that may have read the flags before that.
     async fn set_and_wait_for_workers(&self, recipient: RecipientId, bits: u64) -> Result<()> {
-        self.row_or_allocate(recipient)?
-            .flags
-            .fetch_or(bits, Ordering::SeqCst);
+        self.set(recipient, bits)?;
+        self.wait_for_workers().await;
+        Ok(())
+    }
 
+    async fn wait_for_workers(&self) {
         // A worker that enters its gate from now on sees the new flags.
         for gate in &self.gates {
             gate.wait_for_exit().await;
         }
+    }
+
+    fn set(&self, recipient: RecipientId, bits: u64) -> Result<()> {
+        self.row_or_allocate(recipient)?
+            .flags
+            .fetch_or(bits, Ordering::SeqCst);
         Ok(())
     }
 

@@ -278,7 +278,7 @@ async fn notifications(meter: &Meter) -> Outcome {
         while center.queue().counts().await?.open > 0 {
             yield_now().await;
         }
-        Ok(center.queue().dead_letters(10).await.map(drop)?)
+        Ok(center.queue().dead_letters(None, 10).await.map(drop)?)
     };
     let outcome = meter.check(send, others).await;
     center.close(Duration::ZERO).await;

@@ -4,7 +4,7 @@
 //! The letters are ordered by the ids of their notifications, so the *oldest* is the one that was accepted
 //! first. The *journal* collects the changes that a durable queue has to store.
 
-use std::mem;
+use std::{mem, ops::Bound};
 
 use clock::Time;
 
@@ -34,9 +34,10 @@ pub(crate) struct EvictedLetter {
 }
 
 impl DeliveryQueue {
-    /// The `max` newest dead letters.
-    pub(crate) fn dead_letters(&self, max: usize) -> Vec<DeadLetter> {
-        let newest = self.dead_letters.iter().rev().take(max);
+    /// The `max` newest dead letters that are older than `after`.
+    pub(crate) fn dead_letters(&self, after: Option<(u64, Channel)>, max: usize) -> Vec<DeadLetter> {
+        let end = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let newest = self.dead_letters.range((Bound::Unbounded, end)).rev().take(max);
         newest
             .filter_map(|(&(id, channel), dead)| {
                 let entry = &self.entries[*self.slots.get(&id)? as usize];
@@ -47,6 +48,7 @@ impl DeliveryQueue {
                     attempts: entry.deliveries[channel as usize].attempts,
                     at: dead.at,
                     why: dead.reason.clone(),
+                    content: entry.content.clone(),
                 })
             })
             .collect()
@@ -57,8 +59,17 @@ impl DeliveryQueue {
         mem::take(&mut self.evicted)
     }
 
+    /// Queues dead letters again, and returns how many of them existed.
+    pub(crate) fn send_again(&mut self, now: Time, letters: &[(u64, Channel)]) -> usize {
+        let mut count = 0;
+        for &(id, channel) in letters {
+            count += usize::from(self.requeue_dead_letter(now, id, channel));
+        }
+        count
+    }
+
     /// Queues a dead letter again, with a new lifetime. Returns whether it existed.
-    pub(crate) fn send_again(&mut self, now: Time, id: u64, channel: Channel) -> bool {
+    fn requeue_dead_letter(&mut self, now: Time, id: u64, channel: Channel) -> bool {
         let Some(&slot) = self.slots.get(&id) else {
             return false;
         };

@@ -7,7 +7,7 @@
 //! The queue holds each notification as an `Entry` in a *slot*, an index into its `entries`. The `journal_*`
 //! methods note a change for a durable queue to store.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Bound, sync::Arc, time::Duration};
 
 use clock::Time;
 
@@ -153,9 +153,10 @@ impl DeliveryQueue {
         true
     }
 
-    /// The `max` oldest recurring notifications.
-    pub(crate) fn recurring(&self, max: usize) -> Vec<Recurring> {
-        let oldest = self.recurring.iter().take(max);
+    /// The `max` oldest recurring notifications that are newer than `after`.
+    pub(crate) fn recurring(&self, after: Option<u64>, max: usize) -> Vec<Recurring> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let oldest = self.recurring.range((start, Bound::Unbounded)).take(max);
         oldest.filter_map(|id| self.describe_recurring(*id)).collect()
     }
 

@@ -117,10 +117,14 @@ impl Snapshot {
         // If one of the two lists cannot be read, the page shows it as empty.
         let letters = center
             .queue()
-            .dead_letters(MAX_DEAD_LETTERS)
+            .dead_letters(None, MAX_DEAD_LETTERS)
             .await
             .unwrap_or_default();
-        let recurring = center.queue().recurring(MAX_RECURRING).await.unwrap_or_default();
+        let recurring = center
+            .queue()
+            .recurring(None, MAX_RECURRING)
+            .await
+            .unwrap_or_default();
 
         Self {
             accepted: counts.accepted,

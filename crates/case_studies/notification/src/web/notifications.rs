@@ -161,7 +161,7 @@ pub(super) async fn cancel(State(app): State<AppState>, Path(id): Path<u64>, bod
 
 /// `GET /recurring`.
 pub(super) async fn recurring(State(app): State<AppState>) -> HandlerResult {
-    let recurring = app.center.queue().recurring(MAX_LISTED).await?;
+    let recurring = app.center.queue().recurring(None, MAX_LISTED).await?;
     Ok(json::response(
         StatusCode::OK,
         &RecurringView::list(app.recipients(), &recurring),
@@ -170,7 +170,7 @@ pub(super) async fn recurring(State(app): State<AppState>) -> HandlerResult {
 
 /// `GET /dead-letters`.
 pub(super) async fn dead_letters(State(app): State<AppState>) -> HandlerResult {
-    let letters = app.center.queue().dead_letters(MAX_LISTED).await?;
+    let letters = app.center.queue().dead_letters(None, MAX_LISTED).await?;
     Ok(json::response(
         StatusCode::OK,
         &DeadLetterView::list(app.recipients(), letters),
@@ -184,7 +184,7 @@ pub(super) async fn send_again(
     body: Bytes,
 ) -> HandlerResult {
     json::refuse_members(&body)?;
-    if !app.center.queue().send_again(id, channel).await? {
+    if app.center.queue().send_again(&[(id, channel)]).await? == 0 {
         return Ok(json::not_found("dead letter"));
     }
     Ok(json::response(StatusCode::ACCEPTED, &json!({ "id": id })))

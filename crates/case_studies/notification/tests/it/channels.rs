@@ -434,8 +434,15 @@ async fn what_a_mail_server_refuses_is_told_apart() {
         );
     }
 
-    let letters = center.queue().dead_letters(1).await.unwrap();
-    assert!(center.queue().send_again(letters[0].id, Email).await.unwrap());
+    let letters = center.queue().dead_letters(None, 1).await.unwrap();
+    assert_eq!(
+        center
+            .queue()
+            .send_again(&[(letters[0].id, Email)])
+            .await
+            .unwrap(),
+        1
+    );
     until("it arrives", || sink.mails().len() == 5).await;
     center.close(LONG).await;
 }
@@ -534,7 +541,7 @@ async fn what_a_gateway_refuses_goes_to_the_dead_letters() {
         State::Dead
     );
 
-    let letters = center.queue().dead_letters(1).await.unwrap();
+    let letters = center.queue().dead_letters(None, 1).await.unwrap();
     assert_eq!(
         (&*letters[0].why, asked.lock().unwrap().len()),
         ("HTTP 422: as the test wants it", 1)

@@ -197,15 +197,41 @@ cases! {
         settle(queue, &take(queue, Push).await[0], SENT).await;
         let sms = take(queue, Sms).await.remove(0);
         settle(queue, &sms, dead()).await;
-        let messages = queue.dead_letters(9).await.unwrap();
+        let messages = queue.dead_letters(None, 9).await.unwrap();
         assert_eq!((messages.len(), messages[0].id, messages[0].channel, &*messages[0].why), (1, id, Sms, "refused"));
         clock.advance(LONG);
-        assert!(queue.send_again(id, Sms).await.unwrap() && !queue.send_again(id, Sms).await.unwrap());
+        assert_eq!(queue.send_again(&[(id, Sms)]).await.unwrap(), 1);
+        assert_eq!(queue.send_again(&[(id, Sms)]).await.unwrap(), 0);
         let new = take(queue, Sms).await.remove(0);
         assert!(new.expires > clock.now() && new.attempt == 1 && new.name() != sms.name());
         settle(queue, &new, SENT).await;
-        assert!(take(queue, Email).await.is_empty() && queue.dead_letters(9).await.unwrap().is_empty());
+        assert!(take(queue, Email).await.is_empty() && queue.dead_letters(None, 9).await.unwrap().is_empty());
         assert_eq!(state(queue, id).await, [State::Sent; 3]);
+    }
+
+    async fn dead_letters_are_paged_and_sent_again_together(queue, _clock) => {
+        let mut ids = Vec::new();
+        for subject in ["old", "new"] {
+            ids.push(put(queue, Notification::new(ADA).content(Content::message(subject, ""))).await);
+        }
+        for channel in [Email, Sms] {
+            for message in take(queue, channel).await {
+                settle(queue, &message, dead()).await;
+            }
+        }
+
+        let first_page = queue.dead_letters(None, 3).await.unwrap();
+        let listed: Vec<_> = first_page.iter().map(|letter| (letter.id, letter.channel)).collect();
+        assert_eq!(listed, [(ids[1], Sms), (ids[1], Email), (ids[0], Sms)]);
+        assert_eq!(first_page[0].content.as_ref().unwrap().field("subject"), Some("new"));
+
+        assert_eq!(queue.send_again(&listed).await.unwrap(), 3);
+        assert_eq!((take(queue, Email).await.len(), take(queue, Sms).await.len()), (1, 2));
+
+        // The next page follows a letter that is gone.
+        let rest = queue.dead_letters(Some(listed[2]), 3).await.unwrap();
+        assert_eq!((rest.len(), rest[0].id, rest[0].channel), (1, ids[0], Email));
+        assert!(queue.dead_letters(Some((ids[0], Email)), 3).await.unwrap().is_empty());
     }
 
     async fn there_is_only_so_much_room(queue, _clock) with Settings { capacity: 4, ..Settings::default() } => {
@@ -246,7 +272,7 @@ cases! {
         }
         let counts = queue.counts().await.unwrap();
         assert_eq!((counts.dead, counts.forgotten, counts.open), (2, 1, 0));
-        assert_eq!(queue.dead_letters(9).await.unwrap().len(), 2);
+        assert_eq!(queue.dead_letters(None, 9).await.unwrap().len(), 2);
     }
 
     async fn what_is_not_sent_is_counted_by_its_reason(queue, _clock) => {
@@ -266,7 +292,7 @@ cases! {
         let id = put(queue, only(Email).at(schedule).content(hello.clone())).await;
         look(queue).await;
         assert!(take(queue, Email).await.is_empty(), "it is noon");
-        let listed = queue.recurring(9).await.unwrap();
+        let listed = queue.recurring(None, 9).await.unwrap();
         assert_eq!((listed.len(), listed[0].id, listed[0].next), (1, id, clock.now() + 3 * HOUR));
         clock.advance(3 * HOUR);
         look(queue).await;
@@ -284,7 +310,7 @@ cases! {
         settle(queue, &second[0], SENT).await;
         clock.advance(2 * DAY);
         look(queue).await;
-        assert!(take(queue, Email).await.len() == 1 && queue.recurring(9).await.unwrap().is_empty());
+        assert!(take(queue, Email).await.len() == 1 && queue.recurring(None, 9).await.unwrap().is_empty());
         assert_eq!(state(queue, id).await[0], State::Expired);
     }
 
@@ -301,7 +327,7 @@ cases! {
         assert_eq!(queue.cancel(id).await.unwrap(), Sms.into());
         clock.advance(DAY);
         look(queue).await;
-        assert!(take(queue, Sms).await.is_empty() && queue.recurring(9).await.unwrap().is_empty());
+        assert!(take(queue, Sms).await.is_empty() && queue.recurring(None, 9).await.unwrap().is_empty());
     }
 
     async fn a_digest_is_one_message_with_all_that_came(queue, clock) => {

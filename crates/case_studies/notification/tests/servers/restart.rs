@@ -186,15 +186,15 @@ async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
     let again = after.put(&[only(Email).key("k")], &[]).await.unwrap()[0];
     assert_eq!((again.id, again.known), (id, true));
 
-    let messages = after.dead_letters(9).await.unwrap();
+    let messages = after.dead_letters(None, 9).await.unwrap();
     assert_eq!((messages.len(), &*messages[0].why), (1, "552 too large"));
-    assert!(after.send_again(id, Email).await.unwrap());
+    assert_eq!(after.send_again(&[(id, Email)]).await.unwrap(), 1);
     assert_eq!(take(&*after, Email).await[0].round, 1);
     assert_eq!(after.secret([2; 32]).await, [1; 32]);
     drop((recipients, after));
 
     let last = open(place, &clock).await;
-    assert!(last.dead_letters(9).await.unwrap().is_empty());
+    assert!(last.dead_letters(None, 9).await.unwrap().is_empty());
     assert!(take(&*last, Email).await[0].repeat);
 }
 
@@ -450,7 +450,7 @@ async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
     }
 
     assert!(take(&*after, Sms).await.is_empty());
-    let recurring = after.recurring(9).await.unwrap();
+    let recurring = after.recurring(None, 9).await.unwrap();
     assert_eq!(
         (recurring.len(), recurring[0].id, recurring[0].recurrence),
         (1, ids[0], recurrence)
@@ -511,7 +511,7 @@ async fn a_move_to_another_zone_holds_and_leaves_fixed_zones_alone(place: &Place
             .unwrap();
     }
 
-    let listed = open(place, &clock).await.recurring(9).await.unwrap();
+    let listed = open(place, &clock).await.recurring(None, 9).await.unwrap();
     let listed: Vec<_> = listed.iter().map(|one| (one.zone, one.next)).collect();
     assert_eq!(
         listed,

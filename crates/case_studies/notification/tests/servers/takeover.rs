@@ -474,7 +474,7 @@ mod own_redis {
         queue.secret([1; 32]).await.unwrap();
         queue.hand_over().await;
         let queue = open(&address).await.open().await.unwrap();
-        assert_eq!(queue.dead_letters(9).await.unwrap().len(), 1);
+        assert_eq!(queue.dead_letters(None, 9).await.unwrap().len(), 1);
         server.command(&["ACL", "SETUSER", "app", "+unlink"]).unwrap();
         queue.remove().await.unwrap();
 

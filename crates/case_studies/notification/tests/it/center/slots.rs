@@ -168,8 +168,8 @@ impl Queue for SlowQueue {
         self.memory.content_bytes()
     }
 
-    fn recurring(&self, max: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
-        self.memory.recurring(max)
+    fn recurring(&self, after: Option<u64>, max: usize) -> BoxFuture<'_, Result<Vec<Recurring>>> {
+        self.memory.recurring(after, max)
     }
 
     fn room(&self) -> BoxFuture<'_, ()> {
@@ -192,12 +192,16 @@ impl Queue for SlowQueue {
         self.memory.status(id)
     }
 
-    fn dead_letters(&self, max: usize) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {
-        self.memory.dead_letters(max)
+    fn dead_letters(
+        &self,
+        after: Option<(u64, Channel)>,
+        max: usize,
+    ) -> BoxFuture<'_, Result<Vec<DeadLetter>>> {
+        self.memory.dead_letters(after, max)
     }
 
-    fn send_again(&self, id: u64, channel: Channel) -> BoxFuture<'_, Result<bool>> {
-        self.memory.send_again(id, channel)
+    fn send_again<'a>(&'a self, letters: &'a [(u64, Channel)]) -> BoxFuture<'a, Result<usize>> {
+        self.memory.send_again(letters)
     }
 
     fn counts(&self) -> BoxFuture<'_, Result<Counts>> {

@@ -163,10 +163,10 @@ async fn check(place: &Place) -> Result {
     check_due(&opened).await?;
     check_scheduled(&opened).await?;
 
-    let [dead] = &opened.queue.dead_letters(9).await?[..] else {
+    let [dead] = &opened.queue.dead_letters(None, 9).await?[..] else {
         panic!("expected one dead letter");
     };
-    assert!(opened.queue.send_again(dead.id, Channel::Email).await?);
+    assert_eq!(opened.queue.send_again(&[(dead.id, Channel::Email)]).await?, 1);
     let sent_again = opened.take_all(Channel::Email).await?;
     assert_eq!(sent_again["dead"].name(), format!("{:x}.1.email", dead.id));
     Ok(())
@@ -339,7 +339,7 @@ impl Opened {
             }
         }
 
-        for dead in self.queue.dead_letters(100).await? {
+        for dead in self.queue.dead_letters(None, 100).await? {
             let (id, channel, to, at) = (dead.id, dead.channel, dead.to.0, dead.at.as_nanos());
             lines.push(format!(
                 "{id} {channel} to {to}: {} {at} {}",
