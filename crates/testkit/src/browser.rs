@@ -6,6 +6,7 @@
 use std::{
     env, io,
     io::{BufRead, BufReader, Write},
+    mem,
     os::unix::process::CommandExt,
     path::Path,
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
@@ -65,12 +66,16 @@ pub struct Browser {
 #[derive(Debug)]
 pub struct Page<'a> {
     browser: &'a mut Browser,
-    /// The id by which commands address this page.
-    session: String,
+    /// The tab that is shown, and gets the commands.
+    tab: Tab,
     /// The id of its browser context, which holds the cookies.
     context: String,
     width: u32,
 }
+
+/// A tab of a [`Page`]. It has the id by which commands address it.
+#[derive(Clone, Debug, Default)]
+pub struct Tab(String);
 
 impl Browser {
     /// The path of the program: `CHROMIUM_BIN`, or else a browser in `PATH`.
@@ -158,30 +163,15 @@ impl Browser {
     /// Returns an error if the browser does not respond, or cannot reach the URL.
     pub fn open(&mut self, url: &str, width: u32) -> Result<Page<'_>, Failed> {
         let context = self.create("Target.createBrowserContext", &json!({}), "browserContextId")?;
-        let blank_page = json!({"url": "about:blank", "browserContextId": context});
-        let target = self.create("Target.createTarget", &blank_page, "targetId")?;
-        // With `flatten`, commands for the page go over the same pipe, and carry its `sessionId`.
-        let attachment = json!({"targetId": target, "flatten": true});
-        let session = self.create("Target.attachToTarget", &attachment, "sessionId")?;
-
         self.console.clear();
 
         let mut page = Page {
             browser: self,
-            session,
+            tab: Tab::default(),
             context,
             width,
         };
-
-        // The first two make the page send its console output and its errors as events, which `check` looks
-        // at.
-        for method in ["Runtime.enable", "Log.enable", "Page.enable"] {
-            page.send_command(method, &json!({}))?;
-        }
-
-        let screen = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": width < 600});
-        page.send_command("Emulation.setDeviceMetricsOverride", &screen)?;
-        page.go(url)?;
+        page.open_tab(url)?;
         Ok(page)
     }
 
@@ -245,8 +235,64 @@ fn console_output(event: &Value) -> Option<String> {
 }
 
 impl Page<'_> {
-    fn send_command(&mut self, method: &str, parameters: &Value) -> Result<Value, Failed> {
-        self.browser.send_command(Some(&self.session), method, parameters)
+    /// Sends a command of the protocol to the tab that is shown, and returns the result.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the browser refuses the command.
+    pub fn send_command(&mut self, method: &str, parameters: &Value) -> Result<Value, Failed> {
+        self.browser.send_command(Some(&self.tab.0), method, parameters)
+    }
+
+    /// Opens `url` in another tab with the same cookies, and shows it. Returns the tab that this hides.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the URL cannot be reached.
+    pub fn open_tab(&mut self, url: &str) -> Result<Tab, Failed> {
+        let browser = &mut *self.browser;
+        let blank_page = json!({"url": "about:blank", "browserContextId": self.context});
+        let target = browser.create("Target.createTarget", &blank_page, "targetId")?;
+        // With `flatten`, commands for the page go over the same pipe, and carry its `sessionId`.
+        let attachment = json!({"targetId": target, "flatten": true});
+        let session = browser.create("Target.attachToTarget", &attachment, "sessionId")?;
+        let previous = self.switch_to(Tab(session))?;
+
+        // The first two make the page send its console output and its errors as events, which `check` looks
+        // at.
+        for method in ["Runtime.enable", "Log.enable", "Page.enable"] {
+            self.send_command(method, &json!({}))?;
+        }
+
+        let width = self.width;
+        let screen = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": width < 600});
+        self.send_command("Emulation.setDeviceMetricsOverride", &screen)?;
+        self.go(url)?;
+        Ok(previous)
+    }
+
+    /// Shows another tab. Returns the tab that this hides.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the tab is closed.
+    pub fn switch_to(&mut self, tab: Tab) -> Result<Tab, Failed> {
+        let previous = mem::replace(&mut self.tab, tab);
+        self.send_command("Page.bringToFront", &json!({}))?;
+        Ok(previous)
+    }
+
+    /// Makes the requests of the tab fail as if the service were down, or lets them pass again.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the browser does not respond.
+    pub fn set_offline(&mut self, is_offline: bool) -> Result<(), Failed> {
+        let network =
+            json!({"offline": is_offline, "latency": 0, "downloadThroughput": -1, "uploadThroughput": -1});
+        self.send_command("Network.enable", &json!({}))?;
+        self.send_command("Network.emulateNetworkConditions", &network)
+            .map(drop)
     }
 
     /// Navigates to `url`, as from the address bar.
@@ -286,6 +332,17 @@ impl Page<'_> {
         self.until_value(expression, |value| *value == true)
     }
 
+    /// Waits until the text of the element that `selector` finds contains `text`.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`until`](Self::until).
+    pub fn until_text(&mut self, selector: &str, text: &str) -> Result<(), Failed> {
+        self.until(&format!(
+            "document.querySelector({selector:?})?.textContent.includes({text:?})"
+        ))
+    }
+
     /// Waits until `holds` accepts the value of a JavaScript expression.
     fn until_value(&mut self, expression: &str, mut holds: impl FnMut(&Value) -> bool) -> Result<(), Failed> {
         let result = poll(TIMEOUT, || match self.value(expression) {
@@ -301,13 +358,58 @@ impl Page<'_> {
         })
     }
 
-    /// Clicks in the middle of the element that `selector` finds, once it is visible, not covered, and does
-    /// not move from one frame to the next.
+    /// Clicks in the middle of the element that `selector` finds, once it is visible, enabled, not covered,
+    /// and does not move from one frame to the next.
     ///
     /// # Errors
     ///
     /// Returns an error if there is no such element within 20 s.
     pub fn click(&mut self, selector: &str) -> Result<(), Failed> {
+        self.click_around(selector, |_| Ok(()))
+    }
+
+    /// Like [`click`](Self::click), and calls `meanwhile` while the button of the mouse is down.
+    ///
+    /// # Errors
+    ///
+    /// The errors of `click` and of `meanwhile`.
+    pub fn click_around(
+        &mut self,
+        selector: &str,
+        meanwhile: impl FnOnce(&mut Self) -> Result<(), Failed>,
+    ) -> Result<(), Failed> {
+        let position = self.find_center(selector)?;
+        self.send_mouse("mousePressed", &position, 1)?;
+        meanwhile(self)?;
+        self.send_mouse("mouseReleased", &position, 1)
+    }
+
+    /// Double-clicks, and calls `between` after the first click, for example to wait for its response.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`click`](Self::click) and of `between`.
+    pub fn double_click(
+        &mut self,
+        selector: &str,
+        between: impl FnOnce(&mut Self) -> Result<(), Failed>,
+    ) -> Result<(), Failed> {
+        let position = self.find_center(selector)?;
+        self.send_mouse("mousePressed", &position, 1)?;
+        self.send_mouse("mouseReleased", &position, 1)?;
+        between(self)?;
+        self.send_mouse("mousePressed", &position, 2)?;
+        self.send_mouse("mouseReleased", &position, 2)
+    }
+
+    fn send_mouse(&mut self, kind: &str, position: &Value, count: u32) -> Result<(), Failed> {
+        let event =
+            json!({"type": kind, "x": position[0], "y": position[1], "button": "left", "clickCount": count});
+        self.send_command("Input.dispatchMouseEvent", &event).map(drop)
+    }
+
+    /// Waits until an element can be clicked, and returns its middle as `[x, y]`.
+    fn find_center(&mut self, selector: &str) -> Result<Value, Failed> {
         // The script looks for the element twice, two frames apart. It returns `[x, y]` only if the element
         // is on top at that point both times.
         let find_center = format!(
@@ -317,7 +419,8 @@ impl Page<'_> {
                     element?.scrollIntoView({{ block: 'center', behavior: 'instant' }});
                     const box = element?.getBoundingClientRect() ?? {{}};
                     const [x, y] = [box.x + box.width / 2, box.y + box.height / 2];
-                    return element?.contains(document.elementFromPoint(x || -1, y || -1)) && [x, y];
+                    const isOnTop = element?.contains(document.elementFromPoint(x || -1, y || -1));
+                    return isOnTop && !element.disabled && [x, y];
                 }};
                 const before = find();
                 await new Promise(requestAnimationFrame);
@@ -333,12 +436,25 @@ impl Page<'_> {
             found.is_array()
         })?;
 
-        for kind in ["mousePressed", "mouseReleased"] {
-            let event =
-                json!({"type": kind, "x": position[0], "y": position[1], "button": "left", "clickCount": 1});
-            self.send_command("Input.dispatchMouseEvent", &event)?;
-        }
+        Ok(position)
+    }
 
+    /// Presses the key `Tab` or `Enter`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error for another key.
+    pub fn press(&mut self, key: &str) -> Result<(), Failed> {
+        let (code, text) = match key {
+            "Tab" => (9, ""),
+            "Enter" => (13, "\r"),
+            _ => return Err(format!("the key {key} is unknown").into()),
+        };
+
+        for kind in ["keyDown", "keyUp"] {
+            let event = json!({"type": kind, "key": key, "windowsVirtualKeyCode": code, "text": text});
+            self.send_command("Input.dispatchKeyEvent", &event)?;
+        }
         Ok(())
     }
 
@@ -365,6 +481,18 @@ impl Page<'_> {
         self.send_command("DOM.setFileInputFiles", &files).map(drop)
     }
 
+    /// Forgets the console output so far. The browser reports each failed request there, also an expected one.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the browser does not respond.
+    pub fn clear_console(&mut self) -> Result<(), Failed> {
+        // The round trip collects the output that is still in the pipe.
+        self.value("0")?;
+        self.browser.console.clear();
+        Ok(())
+    }
+
     /// Checks that the page fits the width of the viewport, and that it has written nothing to the console
     /// since it was opened.
     ///
@@ -389,7 +517,7 @@ impl Page<'_> {
 
 impl Drop for Page<'_> {
     fn drop(&mut self) {
-        // This closes the page and deletes its cookies. An error is ignored, because the browser may have
+        // This closes the tabs and deletes their cookies. An error is ignored, because the browser may have
         // ended.
         let _ = self.browser.send_command(
             None,

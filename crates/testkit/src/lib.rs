@@ -60,7 +60,7 @@ mod wait;
 
 pub use backend::Backend;
 pub use binary::{Binary, Ended, Report, Running};
-pub use browser::{Browser, Page};
+pub use browser::{Browser, Page, Tab};
 pub use cassandra::{CassandraCluster, CassandraServer};
 pub use fault_proxy::{Direction, FaultProxy, Traffic};
 pub use functions::Test;
