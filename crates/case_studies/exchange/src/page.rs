@@ -148,7 +148,7 @@ impl Page {
         // This page has no users, so the place for the name form or the logout button stays empty.
         let header = HEADER.replace("{{user}}", "");
         let body = format!("{header}{MARKET}<script>\n{FOLLOW}{MARKET_SCRIPT}</script>");
-        self.routes(get(Html(document(TITLE, &body))))
+        self.routes(get(Html(document(TITLE, &maud::PreEscaped(body)))))
     }
 
     /// The router for the service in [`http`](crate::http), whose page also has the forms of its viewer.
@@ -188,7 +188,7 @@ fn service_page(access: &Access, headers: &HeaderMap) -> Response {
         access.public_url(),
         CONTENT_SECURITY_POLICY,
         TITLE,
-        &format!("{body}<script>\n{script}</script>"),
+        &maud::PreEscaped(format!("{body}<script>\n{script}</script>")),
     )
 }
 

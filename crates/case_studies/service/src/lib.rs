@@ -1,5 +1,6 @@
 //! [access]: crate::Access
 //! [followed]: crate::Followed
+//! [list]: crate::list
 //! [openapi]: crate::openapi
 //! [ownership]: crate::ownership
 //! [page]: crate::page
@@ -24,7 +25,11 @@ mod access;
 mod excerpt;
 mod followed;
 #[cfg(feature = "http")]
+pub mod list;
+#[cfg(feature = "http")]
 mod login;
+#[cfg(feature = "http")]
+mod logins;
 #[cfg(feature = "http")]
 pub mod openapi;
 #[cfg(feature = "http")]
@@ -52,6 +57,8 @@ pub use access::{Access, Permit};
 #[doc(inline)]
 pub use backends::__private::quote;
 pub use followed::{Followed, Follower, Update};
+#[cfg(feature = "http")]
+pub use logins::Login;
 #[cfg(feature = "http")]
 pub use problem::Problem;
 #[cfg(feature = "http")]

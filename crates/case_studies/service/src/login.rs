@@ -1,4 +1,4 @@
-//! The pages on which a browser gets and loses the cookie with the token of its user.
+//! The pages on which a browser gets and loses the cookie with the token of its user, and the page of an error.
 //!
 //! A browser without a token is sent to `/login?next=PATH`. The form keeps `next` in a hidden field, and a
 //! successful login redirects there.
@@ -8,17 +8,17 @@ use std::sync::Arc;
 use axum::{
     Router,
     extract::{Request, State},
-    http::{StatusCode, Uri, header},
+    http::{HeaderMap, HeaderValue, StatusCode, Uri, header},
     response::{IntoResponse, Response},
     routing::get,
 };
+use maud::{Markup, html};
 use url::{Position, Url};
 
 use crate::{
     Access, Problem, PublicUrl,
-    page::Text,
     request::{self, field, parameter},
-    response::{HandlerResult, html, redirect, with_header},
+    response::{self, HandlerResult, redirect},
 };
 
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; img-src data:; \
@@ -29,7 +29,7 @@ const MAX_FORM_SIZE: usize = 16 << 10;
 const MAX_NEXT_LENGTH: usize = 2048;
 
 /// The state of the handlers.
-struct Login {
+struct Pages {
     access: Access,
     title: &'static str,
 }
@@ -39,6 +39,34 @@ impl Access {
     /// user, and `/login/check`, which responds with 401 if it needs one. `title` is the name of the service.
     pub fn login<S: Clone + Send + Sync + 'static>(&self, title: &'static str) -> Router<S> {
         routes(self, title).with_state(())
+    }
+
+    /// For the header of a page: the button to log out, or the link to log in. Empty without tokens.
+    #[must_use]
+    pub fn session_control(&self, headers: &HeaderMap) -> Markup {
+        html! {
+            @if self.is_logged_in(headers) {
+                form.session method="post" action="logout" data-login-cookie=(self.login_cookie_name()) {
+                    button.quiet { "Log out" }
+                }
+            } @else if !self.is_open() {
+                a.session href="login" { "Log in" }
+            }
+        }
+    }
+
+    /// A problem as a page, with its status. `headers` are those of the request.
+    #[must_use]
+    pub fn error_page(&self, headers: &HeaderMap, problem: &Problem) -> Response {
+        let body = html! {
+            header { h1 { (problem.title()) } (self.session_control(headers)) }
+            // The script of a form shows the text of this element.
+            p.card #problem { (problem.detail()) }
+            p { a href="./" { "Home page" } }
+        };
+
+        let page = response::html(self.public_url(), CONTENT_SECURITY_POLICY, problem.title(), &body);
+        problem.finish(page)
     }
 }
 
@@ -54,40 +82,41 @@ fn routes(access: &Access, title: &'static str) -> Router {
         .route("/login/check", get(check_token))
         .route("/logout", logout.clone())
         .route("/logout/", logout)
-        .with_state(Arc::new(Login {
+        .with_state(Arc::new(Pages {
             access: access.clone(),
             title,
         }))
 }
 
-async fn show_form(State(login): State<Arc<Login>>, uri: Uri) -> Response {
-    let next = return_path(login.access.public_url(), parameter(&uri, "next"));
+async fn show_form(State(pages): State<Arc<Pages>>, uri: Uri) -> Response {
+    let next = return_path(pages.access.public_url(), parameter(&uri, "next"));
     // A service without tokens needs no login.
-    if login.access.is_open() {
+    if pages.access.is_open() {
         redirect(&next)
     } else {
-        login_page(&login, &next, "")
+        login_page(&pages, &next, None)
     }
 }
 
-async fn go_home(State(login): State<Arc<Login>>) -> Response {
-    redirect(&login.access.public_url().base())
+async fn go_home(State(pages): State<Arc<Pages>>) -> Response {
+    redirect(&pages.access.public_url().base())
 }
 
-async fn check_token(State(login): State<Arc<Login>>, request: Request) -> HandlerResult {
-    login.access.authenticate(&request)?;
+async fn check_token(State(pages): State<Arc<Pages>>, request: Request) -> HandlerResult {
+    pages.access.authenticate(&request)?;
     Ok((StatusCode::NO_CONTENT, [(header::CACHE_CONTROL, "no-store")]).into_response())
 }
 
 /// `POST /login`: sets the cookie and redirects if the token is valid, and otherwise shows the form again.
-async fn log_in(State(login): State<Arc<Login>>, request: Request) -> HandlerResult {
-    let access = &login.access;
+async fn log_in(State(pages): State<Arc<Pages>>, request: Request) -> HandlerResult {
+    let access = &pages.access;
     // Each address has a quota of wrong tokens. It is checked before the token is, so that a client without
     // quota cannot tell a right guess from a wrong one.
     let client = access.client(&request);
     access.may_guess(client)?;
     access.check_origin(&request)?;
 
+    let headers = request.headers().clone();
     let body = request::body(request, MAX_FORM_SIZE).await?;
     // A missing token is treated as a wrong one.
     let token = field(&body, "token").unwrap_or_default();
@@ -95,26 +124,33 @@ async fn log_in(State(login): State<Arc<Login>>, request: Request) -> HandlerRes
     let next = return_path(access.public_url(), field(&body, "next"));
 
     if access.is_valid_token(token) {
-        return Ok(with_header(
-            redirect(&next),
-            header::SET_COOKIE,
-            &access.cookie(token),
-        ));
+        return Ok(replace_login(access, &headers, token, &next));
     }
 
     // Charge the wrong token to the quota.
     access.guessed(client);
-    let page = login_page(&login, &next, "<p class=\"bad\">No owner has this token.</p>");
+    let page = login_page(&pages, &next, Some("No owner has this token."));
     Ok(Problem::new(StatusCode::FORBIDDEN, "the access token is not valid").finish(page))
 }
 
-async fn log_out(State(login): State<Arc<Login>>, request: Request) -> HandlerResult {
-    let access = &login.access;
+async fn log_out(State(pages): State<Arc<Pages>>, request: Request) -> HandlerResult {
+    let access = &pages.access;
     access.check_origin(&request)?;
 
-    let response = redirect(&format!("{}/login", access.public_url().path()));
-    // A cookie without a token deletes the stored one.
-    Ok(with_header(response, header::SET_COOKIE, &access.cookie("")))
+    let login_path = format!("{}/login", access.public_url().path());
+    Ok(replace_login(access, request.headers(), "", &login_path))
+}
+
+/// Ends the login that a browser has, begins one with `token` unless that is empty, and redirects to `path`.
+fn replace_login(access: &Access, headers: &HeaderMap, token: &str, path: &str) -> Response {
+    access.end_login(headers);
+
+    let mut response = redirect(path);
+    // Valid tokens have only characters that a header may have.
+    for cookie in access.cookies(token).into_iter().flat_map(HeaderValue::try_from) {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
+    }
+    response
 }
 
 /// The path to go to after the login: `next` if it is a page of this service, and else the home page. Anyone
@@ -143,24 +179,25 @@ fn resolve_within_service(public: &PublicUrl, path: &str) -> Option<Url> {
     (is_same_origin && is_below_base && !looks_like_host).then_some(url)
 }
 
-/// The login page. `note` is HTML above the field.
-fn login_page(login: &Login, next: &str, note: &str) -> Response {
-    // Browsers want a user name beside a password, under which they store it.
-    let body = format!(
-        "<header><h1>{}</h1></header>\n<form class=\"card\" method=\"post\" action=\"login\">\n{note}\
-         <input name=\"user\" value=\"token\" autocomplete=\"username\" hidden>\n\
-         <input name=\"next\" value=\"{}\" type=\"hidden\">\n\
-         <label for=\"token\">Your token</label>\n\
-         <input id=\"token\" name=\"token\" type=\"password\" autocomplete=\"current-password\" required autofocus>\n\
-         <p><button>Log in</button></p>\n</form>",
-        Text(login.title),
-        Text(next),
-    );
+/// The login page, with an `error` above the field.
+fn login_page(pages: &Pages, next: &str, error: Option<&str>) -> Response {
+    let body = html! {
+        header { h1 { (pages.title) } }
+        form.card method="post" action="login" {
+            @if let Some(error) = error { p.bad { (error) } }
+            // Browsers want a user name beside a password, under which they store it.
+            input name="user" value="token" autocomplete="username" hidden;
+            input name="next" value=(next) type="hidden";
+            label for="token" { "Your token" }
+            input #token name="token" type="password" autocomplete="current-password" required autofocus;
+            p { button { "Log in" } }
+        }
+    };
 
-    html(
-        login.access.public_url(),
+    response::html(
+        pages.access.public_url(),
         CONTENT_SECURITY_POLICY,
-        login.title,
+        pages.title,
         &body,
     )
 }

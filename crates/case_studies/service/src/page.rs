@@ -1,8 +1,14 @@
 //! The parts that the pages of all case studies share. Feature `http`.
 //!
-//! A page is one document with its style and its script inline, so it loads nothing from elsewhere.
+//! A page is one document with its style inline, so it loads nothing from elsewhere. It is built with [`maud`],
+//! which escapes every value, and its script sets only text and attributes. So the text of users stays text.
 
-use std::fmt::{self, Write};
+use std::{
+    fmt::{self, Write},
+    hash::{BuildHasher, RandomState},
+};
+
+use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use crate::PublicUrl;
 
@@ -14,39 +20,101 @@ pub use live::Live;
 /// phone.
 pub const STYLE: &str = include_str!("page/style.css");
 
-/// A function for the scripts of pages: `follow(path, {state, change, connected})` follows the events of a
-/// [`Live`], and reconnects after the connection or the server was lost. It includes [`SESSION`].
+/// The functions that the scripts of pages share. It belongs at the end of the body, before the page's own
+/// script. The comments in it describe the arguments.
+///
+/// | functions | purpose |
+/// |---|---|
+/// | `onSubmit`, `onClick`, `requestJson` | forms and buttons that act once, and show their errors |
+/// | `follow` | follows the events of a [`Live`] while the tab is shown, and reconnects |
+/// | `element`, `setText`, `updateRows` | changes rows in place, so that a click, the focus and typed text survive |
+/// | `pagedList`, `showPager` | pages and filters a [list](crate::list) |
+/// | `fetchOrLogin`, `checkLogin`, `isLoginCurrent` | leaves the page when its login has ended |
+pub const SCRIPT: &str = concat!(
+    include_str!("page/session.js"),
+    include_str!("page/follow.js"),
+    include_str!("page/rows.js"),
+    include_str!("page/forms.js"),
+    include_str!("page/list.js"),
+);
+
+/// The part of [`SCRIPT`] that follows events.
 pub const FOLLOW: &str = concat!(include_str!("page/session.js"), include_str!("page/follow.js"));
 
-/// Functions for the scripts of pages, which send the viewer to the login after a 401, and back afterwards:
-/// `fetchOrLogin(path, options)` in place of `fetch`, and `checkLogin()` for when a WebSocket has closed. The
-/// page needs the `<base>` of [`document_at`].
+/// The part of [`SCRIPT`] that leaves the page when its login has ended.
 pub const SESSION: &str = include_str!("page/session.js");
 
 /// The button that ends a session of [`Access::login`](crate::Access::login).
 pub const LOGOUT: &str =
     "<form method=\"post\" action=\"logout\"><button class=\"quiet\">Log out</button></form>";
 
-/// A whole document. `title` is text, `body` is HTML.
+/// The name of the field that [`key_field`] adds to a form.
+pub const KEY_FIELD: &str = "idempotency_key";
+
+/// A whole document.
 #[must_use]
-pub fn document(title: &str, body: &str) -> String {
-    write_document("", title, body)
+pub fn document(title: &str, body: &Markup) -> String {
+    write_document(None, title, body)
 }
 
 /// A whole [`document`] of a service that may have a path in its public URL: relative links in `body` begin
 /// there, whatever the path of the page is.
 #[must_use]
-pub fn document_at(public: &PublicUrl, title: &str, body: &str) -> String {
-    write_document(&format!("<base href=\"{}\">\n", Text(public.base())), title, body)
+pub fn document_at(public: &PublicUrl, title: &str, body: &Markup) -> String {
+    write_document(Some(public.base()), title, body)
 }
 
-fn write_document(base: &str, title: &str, body: &str) -> String {
-    format!(
-        "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n{base}\
-         <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n<link rel=\"icon\" href=\"data:,\">\n\
-         <title>{}</title>\n<style>\n{STYLE}</style>\n</head>\n<body>\n{body}\n</body>\n</html>\n",
-        Text(title)
-    )
+fn write_document(base: Option<String>, title: &str, body: &Markup) -> String {
+    let document = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                @if let Some(base) = base { base href=(base); }
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                link rel="icon" href="data:,";
+                title { (title) }
+                (style(STYLE))
+            }
+            body { (body) }
+        }
+    };
+    document.into_string()
+}
+
+/// An inline style sheet. It is not escaped, so it has to be a constant.
+#[must_use]
+pub fn style(sheet: &'static str) -> Markup {
+    html! { style { (PreEscaped(sheet)) } }
+}
+
+/// An inline script: [`SCRIPT`], and then the `parts` of the page. They are not escaped, so they have to be
+/// constants. Pass values to them in `data-` attributes.
+#[must_use]
+pub fn script(parts: &[&'static str]) -> Markup {
+    html! {
+        script {
+            (PreEscaped(SCRIPT))
+            @for part in parts { (PreEscaped(part)) }
+        }
+    }
+}
+
+/// The hidden field [`KEY_FIELD`] with a new idempotency key, for a form with `method="post"`.
+///
+/// [`SCRIPT`] submits a form with this field itself, once, and renews the key when the input changes. The
+/// handler has to redirect after a success. If it responds with a [`Problem`](crate::Problem) or an
+/// [error page](crate::Access::error_page), the form shows the reason and keeps its input.
+#[must_use]
+pub fn key_field() -> Markup {
+    html! { input type="hidden" name=(KEY_FIELD) value=(unique_id()); }
+}
+
+/// 32 hexadecimal digits that differ from those of every other call, in any process. They are no secret.
+pub(crate) fn unique_id() -> String {
+    // The keys of each `RandomState` are different, and derive from the system's source of randomness.
+    let random = RandomState::new();
+    format!("{:016x}{:016x}", random.hash_one(0), random.hash_one(1))
 }
 
 /// Formats a number as `1,234,567`.
@@ -109,6 +177,7 @@ mod tests {
             text,
             "&lt;b title=&quot;x&quot; id=&#39;y&#39;&gt;Müller &amp; Söhne&lt;/b&gt;"
         );
-        assert!(document("</title><script>", "").contains("<title>&lt;/title&gt;&lt;script&gt;</title>"));
+        let page = document("</title><script>", &html! {});
+        assert!(page.contains("<title>&lt;/title&gt;&lt;script&gt;</title>"));
     }
 }

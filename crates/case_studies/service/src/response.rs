@@ -9,6 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use backends::{Error, ErrorKind};
+use maud::Markup;
 use serde::Serialize;
 
 use super::{Problem, PublicUrl};
@@ -43,8 +44,8 @@ pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
     }
 }
 
-/// A [`typed`] response with a page, and its content security policy. `title` is text, `body` is HTML.
-pub fn html(public: &PublicUrl, policy: &'static str, title: &str, body: &str) -> Response {
+/// A [`typed`] response with a page, and its content security policy.
+pub fn html(public: &PublicUrl, policy: &'static str, title: &str, body: &Markup) -> Response {
     let page = typed(
         StatusCode::OK,
         "text/html; charset=utf-8",

@@ -9,9 +9,10 @@
 use std::sync::Arc;
 
 use axum::{Json, Router, extract::Path, http::StatusCode, response::Html, routing::get};
+use maud::{Markup, html};
 use parking_lot::Mutex;
 use serde::Serialize;
-use service::page::{FOLLOW, Live, document};
+use service::page::{Live, document, script, style};
 
 use crate::{Board, Place, Podium, Score, Standing};
 
@@ -116,10 +117,7 @@ impl Page {
         let live = self.0.live.clone();
         let page = self.clone();
         let board = Arc::new(board);
-        let html = document(
-            "Leaderboard",
-            &format!("{BODY}<script>\n{FOLLOW}{SCRIPT}</script>"),
-        );
+        let html = document("Leaderboard", &body());
 
         Router::new()
             .route("/", get(move || async { Html(html) }))
@@ -147,5 +145,27 @@ impl Page {
 
 backends::impl_debug!(Page { live: 0.live });
 
-const BODY: &str = include_str!("page/body.html");
-const SCRIPT: &str = include_str!("page/script.js");
+/// The script fills it.
+fn body() -> Markup {
+    html! {
+        (style(include_str!("page/style.css")))
+        header { h1 { "Leaderboard" } span #link .soft role="status" { "connecting" } }
+        dl.figures #figures {}
+        div.columns {
+            section.card { h2 { "In the lead" } ol #board {} }
+            section.card {
+                h2 { "Find a participant" }
+                form #find {
+                    div {
+                        label for="number" { "Number" }
+                        input #number inputmode="numeric" autocomplete="off" required;
+                    }
+                    button { "Find" }
+                }
+                p #found role="status" {}
+            }
+        }
+        template #row { li { span.rank {} span.name {} span.move {} span.points {} } }
+        (script(&[include_str!("page/script.js")]))
+    }
+}

@@ -4,7 +4,10 @@ use std::{convert::Infallible, time::Duration};
 
 use axum::{
     body::Body,
-    http::header::{CACHE_CONTROL, CONTENT_TYPE},
+    http::{
+        HeaderName,
+        header::{CACHE_CONTROL, CONTENT_TYPE},
+    },
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -77,7 +80,7 @@ impl Live {
     }
 
     /// The response to a browser's `new EventSource(..)`. It ends when the last clone of this `Live` is
-    /// dropped.
+    /// dropped, and behind a [guard](crate::Access::guard) also when the browser logs out.
     #[must_use]
     pub fn events(&self) -> Response {
         let events = stream::unfold(self.0.follow(), |mut follower| async {
@@ -91,7 +94,12 @@ impl Live {
             Some((Ok::<_, Infallible>(event), follower))
         });
 
-        let headers = [(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")];
+        let headers = [
+            (CONTENT_TYPE, "text/event-stream"),
+            (CACHE_CONTROL, "no-cache"),
+            // Without this, nginx holds events back until its buffer is full.
+            (HeaderName::from_static("x-accel-buffering"), "no"),
+        ];
         (headers, Body::from_stream(events)).into_response()
     }
 }

@@ -93,7 +93,12 @@ impl Service {
 
     /// A whole page. `title` is text, `body` is HTML.
     fn page(&self, title: &str, body: &str) -> Response {
-        html(self.public_url(), CONTENT_SECURITY_POLICY, title, body)
+        html(
+            self.public_url(),
+            CONTENT_SECURITY_POLICY,
+            title,
+            &maud::PreEscaped(body.to_owned()),
+        )
     }
 
     /// Redirects to a page of the service after a form, so that the page can be reloaded.

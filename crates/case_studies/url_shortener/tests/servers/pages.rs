@@ -23,7 +23,7 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     let target = serve(|_| {
         Router::new().route(
             "/guide",
-            get(async || Html(document("Guide", "<h1>You are there</h1>"))),
+            get(async || Html(document("Guide", &maud::html! { h1 { "You are there" } }))),
         )
     })?;
 

@@ -1,7 +1,7 @@
-//! The pages and their forms. They work without JavaScript; the script only keeps the leaders up to date.
+//! The pages and their forms. They work without JavaScript; the script keeps a board up to date.
 //!
 //! A page shows only the forms that the roles of its viewer permit. A board has a table for each of its
-//! numbered *seasons*, and a *place* is the position of a row in a table. [`Text`] escapes HTML.
+//! numbered *seasons*, and a *place* is the position of a row in a table.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -11,28 +11,21 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
+use maud::{Markup, html};
 use serde_json::{Map, Value};
 use service::{
     Problem, Role,
-    page::{FOLLOW, LOGOUT, Text},
-    request::{self, parameter, wants_page},
+    list::{self, Frame},
+    page::{self, KEY_FIELD},
+    request::{self, wants_page},
     response::{self, HandlerResult, typed, with_header},
 };
 
-use super::{Service, changes::Changes, format::title, html, problems::from_store};
-use crate::{BoardInfo, Row, search};
+use super::{Service, changes::Changes, format::title, forms, html, problems::from_store};
+use crate::{BoardInfo, Row, backend::Query, named::search::find, search};
 
 const SCRIPT: &str = include_str!("script.js");
-const NEW_BOARD_FORM: &str = include_str!("new_board.html");
-const NEW_BOARD_FIELDS: [&str; 7] = [
-    "name",
-    "title",
-    "scoring",
-    "decimals",
-    "ties",
-    "length",
-    "time_zone",
-];
+const STYLE: &str = include_str!("style.css");
 const MAX_FORM_BYTES: usize = 16 << 10;
 
 /// Allows a page to run and load only what this service provides.
@@ -54,12 +47,17 @@ pub(super) enum Selection {
 }
 
 /// The table on the page of a board.
+#[derive(Default)]
 struct Listing {
     heading: &'static str,
     rows: Vec<Row>,
     highlighted_id: Option<String>,
-    /// The HTML below the rows.
-    footer: String,
+    /// The text in the filter.
+    text: String,
+    has_previous: bool,
+    /// The place after which the next page begins.
+    next: Option<u64>,
+    total: Option<u64>,
 }
 
 /// `GET /boards.js`
@@ -67,52 +65,62 @@ pub(super) async fn script() -> Response {
     typed(
         StatusCode::OK,
         "text/javascript; charset=utf-8",
-        // `FOLLOW` is the code for following server-sent events, which the services share.
-        format!("{FOLLOW}{SCRIPT}").into(),
+        format!("{}{SCRIPT}", page::SCRIPT).into(),
     )
 }
 
 /// `GET /`
 pub(super) async fn home(State(service): State<Arc<Service>>, headers: HeaderMap, uri: Uri) -> Response {
-    let after = parameter(&uri, "after").unwrap_or_default();
-    let result = service
-        .boards
-        .boards(&after, BOARDS_PER_PAGE, service.now())
-        .await;
-    let boards = match result {
-        Ok(boards) => boards,
-        Err(error) => return error_page(&service, &from_store(error)),
+    let result = home_page(&service, &headers, &uri).await;
+    result.unwrap_or_else(|problem| error_page(&service, &headers, &problem))
+}
+
+async fn home_page(service: &Service, headers: &HeaderMap, uri: &Uri) -> HandlerResult {
+    let query = list::Query::parse(uri, BOARDS_PER_PAGE, BOARDS_PER_PAGE)?;
+    let boards = service.find_boards(&query).await?;
+    let frame = Frame {
+        id: "boards",
+        hint: "Part of a name or title",
+        text: &query.text,
+        has_previous: query.after.is_some(),
+        shown: Some(boards.items.len()),
+        next: boards.next.map(String::from),
+        ..Frame::default()
     };
 
-    let session = session_control(&service, &headers);
-    let may_have_more = boards.len() == BOARDS_PER_PAGE;
-    let list = html::board_list(&boards, may_have_more);
-    let form = if service.access.may(&headers, Role::Operate) {
-        NEW_BOARD_FORM
-    } else {
-        ""
+    let body = html! {
+        header { h1 { "Leaderboards" } (service.access.session_control(headers)) }
+        @if boards.items.is_empty() && query.text.is_empty() && !frame.has_previous {
+            p.card.soft { "No boards yet." }
+        } @else {
+            section.card { (frame.around(&html::board_table(&boards.items))) }
+        }
+        div.cards {
+            @if service.access.may(headers, Role::Operate) { (forms::new_board()) }
+            (html::api_card(service.access.public_url()))
+        }
     };
-    let api = html::api_card(service.access.public_url());
-
-    let body = format!(
-        "<header><h1>Leaderboards</h1>{session}</header>\n{list}<div class=\"cards\">\n{form}{api}</div>\n\
-         <script src=\"boards.js\"></script>"
-    );
-    page(&service, "Leaderboards", &body)
+    Ok(document(service, "Leaderboards", &body))
 }
 
 /// `POST /`: the form for a new board.
-pub(super) async fn create(State(service): State<Arc<Service>>, request: Request) -> Response {
+pub(super) async fn create(
+    State(service): State<Arc<Service>>,
+    headers: HeaderMap,
+    request: Request,
+) -> Response {
     match create_board(&service, request).await {
         Ok(name) => redirect_to_board(&service, &name),
-        Err(problem) => error_page(&service, &problem),
+        Err(problem) => error_page(&service, &headers, &problem),
     }
 }
 
 /// Returns the name of the new board.
 async fn create_board(service: &Service, request: Request) -> Result<String, Problem> {
     let body = request::body(request, MAX_FORM_BYTES).await?;
-    let mut fields = request::form(&body, &NEW_BOARD_FIELDS)?;
+    let mut fields = request::form(&body, &forms::NEW_BOARD_FIELDS)?;
+    // A second board of the same name is refused anyway.
+    fields.remove(KEY_FIELD);
     // A missing name becomes the empty one, which is refused below as invalid.
     let name = fields.remove("name").unwrap_or_default().trim().to_owned();
     let changes = Changes::parse(form_as_json(fields).as_bytes())?;
@@ -182,52 +190,50 @@ pub(super) async fn board(
         .await
         .map_err(from_store)?;
 
-    let mut body = format!(
-        "<header><h1>{}</h1><span id=\"link\" class=\"soft\" role=\"status\"></span><a href=\"./\">All boards</a>{}</header>\n",
-        Text(title(board)),
-        session_control(service, headers),
-    );
-    body += &html::season_summary(board, season);
+    let may = |role| is_present_season && service.access.may(headers, role);
+    let path = format!("boards/{}", board.name);
+    let season_text = season.to_string();
+    let earlier_season = [("season", &*season_text)];
 
-    // Only a viewer who may report points can act on the warning.
-    let may_report = is_present_season && service.access.may(headers, Role::Write);
-    if is_live && may_report {
-        let warning = Text(html::warning(&listing.rows));
-        body += &format!("<p id=\"warning\" class=\"bad\" role=\"status\">{warning}</p>\n");
-    }
-    body += &table_card(board, season, &listing, is_live);
-
-    body += "<div class=\"cards\">\n";
-    body += &html::search_form(board, season);
-    if may_report {
-        body += &html::report_form(board);
-    }
-    if season > 1 {
-        body += &html::earlier_season_card(board, season);
-    }
-    body += "</div>\n<script src=\"boards.js\"></script>";
-
-    Ok(page(service, title(board), &body))
-}
-
-/// The HTML of a listing. The script keeps it up to date if it `is_live`.
-fn table_card(board: &BoardInfo, season: u32, listing: &Listing, is_live: bool) -> String {
-    let Listing { heading, footer, .. } = listing;
-    let rows = html::rows(board, &listing.rows, listing.highlighted_id.as_deref());
-
-    // The script follows the events that this attribute names.
-    let events = if is_live {
-        format!(" data-events=\"boards/{}/events\"", board.name)
-    } else {
-        String::new()
+    let frame = Frame {
+        id: "leaders",
+        hint: "Name or id",
+        path: &path,
+        // A live page goes on with the next season, so its links name none.
+        parameters: if is_present_season { &[] } else { &earlier_season },
+        text: &listing.text,
+        has_previous: listing.has_previous,
+        shown: Some(listing.rows.len()),
+        next: listing.next.map(|place| place.to_string()),
+        total: listing.total,
     };
+    let table = html::table(
+        &html::row_views(board, &listing.rows),
+        listing.highlighted_id.as_deref(),
+    );
 
-    format!(
-        "<section class=\"card\"><h2>{heading}</h2>\n<div class=\"scroll\"><table>\n\
-         <thead><tr><th class=\"number\">Rank</th><th>Name</th><th class=\"number\">Points</th></tr></thead>\n\
-         <tbody id=\"rows\" data-season=\"{season}\"{events}>{rows}</tbody>\n</table></div>\n\
-         <div id=\"more\">{footer}</div></section>\n"
-    )
+    let body = html! {
+        header {
+            h1 { (title(board)) }
+            span #link .soft role="status" {}
+            a href="./" { "All boards" }
+            (service.access.session_control(headers))
+        }
+        (html::season_summary(board, season))
+        p #removed .bad role="status" {}
+        // Only a viewer who may report points can act on the warning.
+        @if is_live && may(Role::Write) { p #warning .bad role="status" { (html::warning(&listing.rows)) } }
+        section.card #table data-live=[is_live.then_some(&path)] {
+            h2 { (listing.heading) }
+            (frame.around(&table))
+        }
+        div.cards {
+            @if may(Role::Write) { (forms::report(board)) }
+            @if may(Role::Operate) { (forms::end_season(board)) }
+            (html::earlier_season_card(board, season))
+        }
+    };
+    Ok(document(service, title(board), &body))
 }
 
 async fn read_listing(
@@ -236,17 +242,18 @@ async fn read_listing(
     season: u32,
     selection: Selection,
 ) -> backends::Result<Listing> {
-    let name = &board.name;
-
     match selection {
         Selection::Leaders { after } => {
-            let rows = service.boards.rows(name, season, after, html::PAGE_ROWS).await?;
-            let footer = html::paging(board, season, after, &rows);
+            let page = service
+                .read_rows(&board.name, season, after, html::PAGE_ROWS)
+                .await?;
             Ok(Listing {
                 heading: "Leaders",
-                rows,
-                highlighted_id: None,
-                footer,
+                rows: page.rows,
+                has_previous: after > 0,
+                next: page.next,
+                total: (season == board.season.number).then_some(board.participants),
+                ..Listing::default()
             })
         }
         Selection::Participant(id) => read_neighbours(service, board, season, id).await,
@@ -260,21 +267,15 @@ async fn read_neighbours(
     season: u32,
     id: String,
 ) -> backends::Result<Listing> {
-    let rows = service
-        .boards
-        .around(&board.name, season, &id, NEIGHBOURS)
-        .await?;
-    let footer = if rows.is_empty() {
-        format!("<p>{} has no points.</p>", Text(&id))
-    } else {
-        html::first_page_link(board, season)
-    };
-
     Ok(Listing {
         heading: "Neighbours",
-        rows,
+        rows: service
+            .boards
+            .around(&board.name, season, &id, NEIGHBOURS)
+            .await?,
         highlighted_id: Some(id),
-        footer,
+        has_previous: true,
+        ..Listing::default()
     })
 }
 
@@ -286,53 +287,42 @@ async fn read_matches(
     text: String,
     after: u64,
 ) -> backends::Result<Listing> {
-    let name = &board.name;
-    let mut matches = search(&*service.boards, name, season, &text, after, html::PAGE_ROWS).await?;
+    let (boards, name) = (&*service.boards, &*board.name);
+    let matches = search(boards, name, season, &text, after, html::PAGE_ROWS).await?;
+    let mut rows = matches.rows;
 
-    // A search covers only so many rows. The participant with exactly this id is looked up directly, and so
-    // is on the first page however far down the row is.
-    let is_first_page = after == 0;
-    if is_first_page && !matches.rows.iter().any(|row| *row.id == *text) {
-        // With 0 neighbours, the result is the row of the participant alone, if there is one.
-        let exact_match = service.boards.around(name, season, &text, 0).await?;
-        matches.rows.extend(exact_match);
-    }
+    // The first page begins with those who have exactly this name or id, however many longer names are ahead of them.
+    if after == 0 {
+        let whole = Query::whole(&text);
+        let is_exact = |row: &Row| whole.matches(&row.id, row.name.as_deref());
 
-    let has_all_matches = is_first_page && matches.next.is_none();
-    if has_all_matches && let [only] = &matches.rows[..] {
-        return read_neighbours(service, board, season, only.id.to_string()).await;
-    }
+        if let Some(next) = matches.next {
+            rows.extend(
+                find(boards, name, season, &whole, next, html::PAGE_ROWS)
+                    .await?
+                    .rows,
+            );
+        }
+        // A search covers only so many rows, but an id is found at any place.
+        if !rows.iter().any(|row| *row.id == *text) {
+            rows.extend(boards.around(name, season, &text, 0).await?);
+        }
+        rows.sort_by_key(|row| !is_exact(row));
 
-    let mut footer = String::new();
-    if matches.rows.is_empty() {
-        let so_far = if matches.next.is_some() { " so far" } else { "" };
-        footer = format!("<p>No name or id{so_far} contains {}.</p>", Text(&text));
-    }
-    footer += &html::first_page_link(board, season);
-    if let Some(next) = matches.next {
-        footer += &html::search_link(board, season, &text, next);
+        if let ([only], None) = (&rows[..], matches.next) {
+            return read_neighbours(service, board, season, only.id.to_string()).await;
+        }
     }
 
     Ok(Listing {
         heading: "Found",
-        rows: matches.rows,
-        highlighted_id: Some(text),
-        footer,
+        rows,
+        highlighted_id: Some(text.clone()),
+        text,
+        has_previous: after > 0,
+        next: matches.next,
+        total: None,
     })
-}
-
-/// The button to log out or, for a visitor of public boards, the link to log in.
-fn session_control(service: &Service, headers: &HeaderMap) -> &'static str {
-    let roles = [Role::Read, Role::Write, Role::Operate];
-
-    // A service without tokens has no login.
-    if service.access.is_open() {
-        ""
-    } else if roles.into_iter().any(|role| service.access.may(headers, role)) {
-        LOGOUT
-    } else {
-        "<a class=\"login\" href=\"login\">Log in</a>"
-    }
 }
 
 /// Middleware: sends a browser whose form was refused with 401 to the login, and from there back to the page
@@ -346,9 +336,9 @@ pub(super) async fn login_after_expired_form(
         return next.run(request).await;
     }
 
-    // The form for points is on the page of its board, and the form for a new board on the home page.
-    let form_path = request.uri().path().strip_suffix("/points").unwrap_or("/");
-    let form_page: Uri = form_path.parse().unwrap_or_default();
+    // A form is on the page of its board, `/boards/NAME`, and the form for a new board on the home page.
+    let form_path: Vec<_> = request.uri().path().split('/').take(3).collect();
+    let form_page: Uri = form_path.join("/").parse().unwrap_or_default();
 
     let response = next.run(request).await;
     if response.status() == StatusCode::UNAUTHORIZED {
@@ -358,13 +348,12 @@ pub(super) async fn login_after_expired_form(
     }
 }
 
-pub(super) fn error_page(service: &Service, problem: &Problem) -> Response {
-    let body = format!(
-        "<header><h1>{}</h1></header>\n<p class=\"card\">{}</p>\n<p><a href=\"./\">All boards</a></p>",
-        problem.title(),
-        Text(problem)
-    );
-    problem.finish(page(service, problem.title(), &body))
+pub(super) fn error_page(service: &Service, headers: &HeaderMap, problem: &Problem) -> Response {
+    with_header(
+        service.access.error_page(headers, problem),
+        header::VARY,
+        "accept",
+    )
 }
 
 /// The response to a form, so that the browser can reload the page without sending the form again.
@@ -373,8 +362,8 @@ pub(super) fn redirect_to_board(service: &Service, name: &str) -> Response {
     (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
 }
 
-fn page(service: &Service, title: &str, body: &str) -> Response {
-    let body = format!("{}{body}", html::STYLE);
+fn document(service: &Service, title: &str, body: &Markup) -> Response {
+    let body = html! { (page::style(STYLE)) (body) script src="boards.js" {} };
     let page = response::html(service.access.public_url(), CONTENT_SECURITY_POLICY, title, &body);
 
     // Programs get JSON from the same URL, so caches must tell the responses apart by `Accept`.
