@@ -10,3 +10,4 @@ mod rate_limiter;
 mod saga;
 mod schedule;
 mod streams;
+mod webhook_signatures;

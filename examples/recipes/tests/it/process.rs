@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    process::Child,
+    process::{Child, Command},
     thread,
     time::Duration,
 };
@@ -26,11 +26,14 @@ pub(crate) struct Process {
 
 impl Process {
     pub(crate) fn start(program: &'static str, arguments: &str) -> Self {
+        Self::spawn(Binary::new(program).command(arguments))
+    }
+
+    pub(crate) fn spawn(mut command: Command) -> Self {
         let scratch = Scratch::new().expect("a directory");
         let output = File::create(scratch.path().join("output")).expect("a file");
         let log = File::create(scratch.path().join("log")).expect("a file");
 
-        let mut command = Binary::new(program).command(arguments);
         let child = command
             .stdout(output)
             .stderr(log)

@@ -87,13 +87,18 @@ async fn one_tenants_hanging_endpoints_do_not_hold_up_another_tenant() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn the_sender_gives_up_on_410_retries_429_and_follows_no_redirect() -> Result<(), Failed> {
+async fn the_sender_disables_an_endpoint_on_410_retries_429_and_follows_no_redirect() -> Result<(), Failed> {
     let mut endpoints = Endpoints::start().await?;
-    let webhooks = ["/gone", "/moved", "/busy"].map(|path| endpoints.webhook(1, path));
+    let mut webhooks =
+        Vec::from(["/gone", "/gone", "/moved", "/busy"].map(|path| endpoints.webhook(1, path)));
+    // With their key, this one shows that both webhooks to `/gone` have ended.
+    let key = format!("http://{}/gone", endpoints.address);
+    webhooks.push(endpoints.webhook(1, "/last").with_key(key));
 
     let data = Scratch::new()?;
-    let sender = start_sender(&data, webhooks.into()).await?;
+    let sender = start_sender(&data, webhooks).await?;
     endpoints.wait_for("/busy", 2).await?;
+    endpoints.wait_for("/last", 1).await?;
     sender.terminate();
 
     let requests = endpoints.wait_for("/moved", 1).await?;
@@ -103,8 +108,34 @@ async fn the_sender_gives_up_on_410_retries_429_and_follows_no_redirect() -> Res
     let webhooks = streams::open(&backend, "webhooks").await?;
     let dead = streams::open(&backend, "webhooks.dead").await?;
     let letters = DeadLetters::new(&dead, &webhooks).list(10, |_| true).await?;
-    let reasons: Vec<_> = letters.iter().map(|letter| &letter.origin.reason).collect();
-    assert_eq!(reasons, ["410 Gone"]);
+    let mut reasons: Vec<_> = letters.iter().map(|letter| &letter.origin.reason).collect();
+    reasons.sort();
+    assert_eq!(reasons, ["410 Gone", "the endpoint is disabled"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_sender_obeys_retry_after_with_503_and_as_a_date_but_not_with_500() -> Result<(), Failed> {
+    let mut endpoints = Endpoints::start().await?;
+    let paths = ["/down", "/closed", "/broken"];
+
+    let data = Scratch::new()?;
+    let sender = start_sender(&data, paths.map(|path| endpoints.webhook(1, path)).into()).await?;
+    for path in paths {
+        endpoints.wait_for(path, 1).await?;
+    }
+    sender.terminate();
+
+    let backend = Backend::open(&data.path().to_string_lossy()).await?;
+    let webhooks = streams::open(&backend, "webhooks").await?;
+    let blocked = webhooks.blocked_keys("senders", 10).await?;
+    let waits_long = paths.map(|path| {
+        let blocked = blocked
+            .iter()
+            .find(|blocked| blocked.key.ends_with(path.as_bytes()));
+        blocked.is_some_and(|blocked| blocked.retry_in.as_secs() > 1_800)
+    });
+    assert_eq!(waits_long, [true, true, false], "{blocked:?}");
     Ok(())
 }
 
@@ -151,10 +182,15 @@ impl Endpoints {
                 _ = hanging.acquire().await;
             }
 
+            let retry_after =
+                |status: StatusCode, value: &str| (status, [(header::RETRY_AFTER, value)]).into_response();
             match uri.path() {
                 "/gone" => StatusCode::GONE.into_response(),
                 "/moved" => Redirect::to("/healthy").into_response(),
-                "/busy" => (StatusCode::TOO_MANY_REQUESTS, [(header::RETRY_AFTER, "1")]).into_response(),
+                "/busy" => retry_after(StatusCode::TOO_MANY_REQUESTS, "1"),
+                "/down" => retry_after(StatusCode::SERVICE_UNAVAILABLE, "3600"),
+                "/closed" => retry_after(StatusCode::TOO_MANY_REQUESTS, "Fri, 01 Jan 2100 00:00:00 GMT"),
+                "/broken" => retry_after(StatusCode::INTERNAL_SERVER_ERROR, "3600"),
                 _ => StatusCode::OK.into_response(),
             }
         };
