@@ -34,6 +34,7 @@ impl Gateway {
         Self { url, messages }
     }
 
+    /// The bodies of the requests, each with a member `repeat` that says whether its headers marked it as one.
     pub(crate) fn messages(&self) -> Vec<Value> {
         self.messages.lock().unwrap().clone()
     }
@@ -46,16 +47,20 @@ impl Gateway {
 fn answer(stream: TcpStream, seen: &Mutex<Vec<Value>>) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     loop {
-        let body = read_body(&mut stream)?;
-        seen.lock().unwrap().push(serde_json::from_slice(&body)?);
+        let (head, body) = read_request(&mut stream)?;
+        let mut message: Value = serde_json::from_slice(&body)?;
+        message["repeat"] = head.contains("x-possible-repeat: yes").into();
+        seen.lock().unwrap().push(message);
+
         stream
             .get_mut()
             .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")?;
     }
 }
 
-/// Reads a request, and returns its body.
-pub(crate) fn read_body(stream: &mut impl BufRead) -> io::Result<Vec<u8>> {
+/// Reads a request, and returns its head and its body.
+pub(crate) fn read_request(stream: &mut impl BufRead) -> io::Result<(String, Vec<u8>)> {
+    let mut head = String::new();
     let mut length = 0;
     loop {
         let mut line = String::new();
@@ -70,11 +75,12 @@ pub(crate) fn read_body(stream: &mut impl BufRead) -> io::Result<Vec<u8>> {
         if line == "\r\n" {
             break;
         }
+        head.push_str(&line);
     }
 
     let mut body = vec![0; length];
     stream.read_exact(&mut body)?;
-    Ok(body)
+    Ok((head, body))
 }
 
 /// Sends a request to the service, which may die meanwhile.

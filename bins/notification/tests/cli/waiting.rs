@@ -13,7 +13,7 @@ use testkit::{Backend, RedisServer, Scratch, Server, Test, Trials, eventually, t
 
 use crate::{
     BINARY,
-    gateway::{Gateway, ask, read_body},
+    gateway::{Gateway, ask, read_request},
 };
 
 const LONG: Duration = Duration::from_secs(60);
@@ -54,7 +54,9 @@ fn by_default_a_priority_has_a_head_start_of_an_hour() {
 fn aging_applies_in_memory_and_on_disk() {
     let directory = Scratch::new().unwrap();
     without_aging_the_oldest_message_goes_first("memory:");
-    without_aging_the_oldest_message_goes_first(directory.path().to_str().unwrap());
+
+    let flags = format!("--data '{}' --aging 0s", directory.path().display());
+    assert_eq!(first_of_low_and_high(&flags), "low");
 }
 
 fn without_aging_the_oldest_message_goes_first(backend: &str) {
@@ -68,12 +70,10 @@ fn a_load_test_leaves_the_messages_in_a_directory() {
 }
 
 fn a_load_test_leaves_the_messages_of_a_service(backend: &str) {
-    // Each start of the service has one permit, so the second message waits for the restart.
+    // The second message waits for a start without the limit.
     let gateway = Gateway::start();
-    let mut service = serve(&format!(
-        "--backend {backend} --sms {} --limit 'sms 1/day'",
-        gateway.url
-    ));
+    let flags = format!("--backend {backend} --sms {}", gateway.url);
+    let mut service = serve(&format!("{flags} --limit 'sms 1/day'"));
     post(&service, "high", 1);
     post(&service, "low", 1);
     eventually(LONG, "the first message arrives", || gateway.count() == 1);
@@ -82,7 +82,7 @@ fn a_load_test_leaves_the_messages_of_a_service(backend: &str) {
     let ended = BINARY.run(&format!("bench --backend {backend} --people 100 --requests 64"));
     assert_eq!(ended.code, Some(0), "{ended:?}");
 
-    service.restart().unwrap();
+    let _service = serve(&flags);
     eventually(LONG, "the second message arrives", || gateway.count() == 2);
     assert_eq!(gateway.messages()[1]["text"], "low");
 }
@@ -105,19 +105,19 @@ fn first_of_low_and_high(flags: &str) -> Value {
 
 fn receive(gateway: &TcpListener) -> (TcpStream, Value) {
     let (stream, _) = gateway.accept().unwrap();
-    let body = read_body(&mut BufReader::new(&stream)).unwrap();
+    let (_, body) = read_request(&mut BufReader::new(&stream)).unwrap();
     (stream, serde_json::from_slice(&body).unwrap())
 }
 
 /// Sends `count` messages whose text is their priority.
-fn post(service: &Server, priority: &str, count: usize) {
+pub(crate) fn post(service: &Server, priority: &str, count: usize) {
     let phones: Vec<_> = (0..count).map(|index| format!("+120255501{index:02}")).collect();
     let body = json!({ "to": phones, "text": priority, "priority": priority, "channels": ["sms"] });
     let (status, response) = ask(service.addr(), "POST", "/notifications", &body).unwrap();
     assert_eq!(status, 202, "{response}");
 }
 
-fn serve(flags: &str) -> Server {
+pub(crate) fn serve(flags: &str) -> Server {
     let arguments = |port: u16, _: &Path| {
         let command = BINARY.command(&format!("serve --listen 127.0.0.1:{port} {flags}"));
         command

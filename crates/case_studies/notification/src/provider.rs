@@ -41,6 +41,9 @@ pub struct OutgoingMessage {
     pub repeat: bool,
     /// Since when it has been due.
     pub queued: Time,
+    /// When its notification first became due. A retry or a postponement moves `queued`, but not this time, unless
+    /// the queue was opened again meanwhile.
+    pub first_queued: Time,
     /// When its lifetime ends.
     pub expires: Time,
     /// What it says.
@@ -68,8 +71,10 @@ impl OutgoingMessage {
 /// |---|---|
 /// | temporary: SMTP 4xx, HTTP 425, 429, 503, or any rejection with `Retry-After` | `Later` |
 /// | SMTP 4.1.x or 4.2.x for the recipient, such as a full mailbox | `RecipientDeferred` |
+/// | HTTP 401 or 403 from a push service, as for a subscription to another key | `RecipientDeferred` |
 /// | your account is rejected: SMTP 530, 534, 535, 538, or HTTP 401, 402, 403, 407 | `Later` |
-/// | HTTP 408, 500, 502, 504, or no reply | `Unknown`, so the retry is marked as a duplicate |
+/// | a mail server rejects the sender, denies relaying, or reports a daily limit (5.4.5) | `Later` |
+/// | HTTP 408, 500, 502, 504, 409 from an SMS gateway, or no reply | `Unknown`, so the retry is marked as a duplicate |
 /// | SMTP 5.1.x for the recipient, or HTTP 404, 410 from a push service | `Gone` |
 /// | any other rejection | `Refused`, which makes a dead letter |
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,6 +102,9 @@ pub enum Outcome {
     Busy,
     /// It is unknown whether the provider has the message: the connection broke, or no reply came.
     Unknown {
+        /// The pause that the provider requested, if any. It can only lengthen the backoff, because each retry may
+        /// be a duplicate.
+        after: Option<Duration>,
         /// What was observed.
         why: Box<str>,
     },
@@ -192,7 +200,8 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// Lets a cancellation or an opt-out stop a message that [waits in a provider](Provider::send_in_turn).
+/// Tells the center what a message [waits for in a provider](Provider::send_in_turn), so that a cancellation or an
+/// opt-out can still stop it, or so that it gets more time.
 pub trait Wait: Sync {
     /// Begins a wait. Nothing of the message may be sent until it ends.
     fn begin(&self);
@@ -201,6 +210,10 @@ pub trait Wait: Sync {
     /// without sending it, and its outcome is ignored.
     #[must_use]
     fn end(&self) -> bool;
+
+    /// Adds `extra` to the [timeout](crate::Builder::timeout) of this attempt, for a server that has the message and
+    /// may be slow to confirm it. Only the first call counts.
+    fn extend_timeout(&self, extra: Duration);
 }
 
 /// The workers of a channel, and the size of their batches.

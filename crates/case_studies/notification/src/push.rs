@@ -4,9 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use backends::Result;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use clock::{Clock, WallClock};
-use hyper::{
-    Request, StatusCode, Uri,
+use clock::{Clock, Time, WallClock};
+use hashbrown::HashMap;
+use parking_lot::Mutex;
+use reqwest_0_12::{
+    StatusCode,
     header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE},
 };
 use ring::{
@@ -18,11 +20,14 @@ use ring::{
     signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair},
 };
 use serde_json::json;
+use service::quote;
+use url::Url;
 
 use crate::{
-    http_client::{Client, outcome_of, parse_url},
+    address::Address,
+    http_client::{Client, ProviderResponse, outcome_of, parse_url},
     invalid,
-    notification::Priority,
+    notification::{Channel, Priority},
     profile::{Profile, Subscription},
     provider::{BoxFuture, Outcome, OutgoingMessage, Provider},
     recipients::Recipients,
@@ -85,10 +90,12 @@ impl VapidKey {
 backends::impl_debug!(VapidKey { public: public() });
 
 /// Sends messages to browsers, over the push services at which they subscribed.
+///
+/// The browser gets JSON, `{"id": .., "title": "..", "text": "..", "repeat": false}`. The text is cut so that this
+/// fits into 2,800 bytes.
 pub struct Push {
     client: Client,
-    key: VapidKey,
-    contact: Box<str>,
+    tokens: Tokens,
     services: Vec<Box<str>>,
     recipients: Arc<Recipients>,
     templates: Arc<Templates>,
@@ -98,20 +105,23 @@ impl Push {
     /// The push services of the major browsers. `*.` stands for any subdomain.
     pub const SERVICES: &'static [&'static str] = &[
         "https://fcm.googleapis.com",
+        // Chromium, and Chrome outside its stable channel.
+        "https://jmt17.google.com",
         "https://*.push.services.mozilla.com",
         "https://*.push.apple.com",
         "https://*.notify.windows.com",
     ];
 
-    /// Signs messages with `key`. Push services can reach the operator at `contact`, like
-    /// `mailto:admin@example.com`.
+    /// Signs messages with `key`. Push services can reach the operator at `contact`: an e-mail address, with or
+    /// without `mailto:`, or the URL of a web page.
     ///
-    /// The addresses come from browsers. Only those at `services` are used, so a forged subscription cannot
-    /// make this service send requests to other hosts.
+    /// The addresses come from browsers. Only those at the origins in `services` are used, so a forged
+    /// subscription cannot make this service send requests to other hosts.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](backends::ErrorKind::Invalid) if encrypted connections cannot be set up.
+    /// [`Invalid`](backends::ErrorKind::Invalid) if `contact` or one of `services` is malformed, or if encrypted
+    /// connections cannot be set up.
     pub fn new(
         key: VapidKey,
         contact: &str,
@@ -119,19 +129,17 @@ impl Push {
         recipients: Arc<Recipients>,
         templates: Arc<Templates>,
     ) -> Result<Self> {
-        let services = services.into_iter().map(Into::into).collect();
+        let services = services.into_iter().map(|service| parse_service(&service.into()));
         Ok(Self {
             client: Client::new()?,
-            key,
-            contact: contact.into(),
-            services,
+            tokens: Tokens::new(key, parse_contact(contact)?),
+            services: services.collect::<Result<_>>()?,
             recipients,
             templates,
         })
     }
 
     async fn push(&self, message: &OutgoingMessage) -> Outcome {
-        const TOKEN_LIFETIME: Duration = Duration::from_secs(12 * 3_600);
         /// The longest lifetime that push services accept: four weeks.
         const MAX_TTL: Duration = Duration::from_secs(28 * 24 * 3_600);
 
@@ -143,7 +151,7 @@ impl Push {
             return Outcome::NoAddress;
         };
 
-        let Some((uri, origin)) = allowed_origin(&subscription.endpoint, &self.services) else {
+        let Some((url, origin)) = allowed_origin(&subscription.endpoint, &self.services) else {
             return Outcome::Refused {
                 why: "this push service is not allowed".into(),
             };
@@ -162,40 +170,135 @@ impl Push {
             };
         };
 
-        let now = WallClock.now();
-        let token_expires = unix_seconds(now + TOKEN_LIFETIME);
-        let Ok(token) = self.key.sign(&origin, &self.contact, token_expires) else {
+        let Ok(token) = self.tokens.get(&origin, &WallClock) else {
             return Outcome::Later {
                 after: None,
                 why: "the system cannot provide random numbers".into(),
             };
         };
 
-        let request = Request::builder()
+        let request = self
+            .client
+            .post(url)
             .header(CONTENT_TYPE, "application/octet-stream")
             .header(CONTENT_ENCODING, "aes128gcm")
-            .header("ttl", message.expires.since(now).min(MAX_TTL).as_secs())
+            .header(
+                "ttl",
+                message.expires.since(WallClock.now()).min(MAX_TTL).as_secs(),
+            )
             .header("urgency", urgency(message.priority))
             // A push service keeps one message for each topic, so this replaces an earlier attempt that the
             // browser has not fetched yet. `round` counts how often the message was sent again from the dead
             // letters.
             .header("topic", format!("{:x}-{}", message.id, message.round))
-            .header(AUTHORIZATION, token);
+            .header(AUTHORIZATION, token)
+            .body(body);
 
-        match self.client.post(&uri, request, body).await {
-            Ok(response) if matches!(response.status, StatusCode::NOT_FOUND | StatusCode::GONE) => {
-                Outcome::Gone {
-                    why: format!("HTTP {}: the subscription has expired", response.status.as_u16()).into(),
-                }
-            }
-            // The push service of Windows responds so when it is called too often.
-            Ok(response) if response.status == StatusCode::NOT_ACCEPTABLE => Outcome::Later {
-                after: response.retry_after,
-                why: response.reason,
-            },
-            result => outcome_of(result),
+        match self.client.send(request).await {
+            Ok(response) => outcome_of_push(response),
+            failed => outcome_of(failed),
         }
     }
+}
+
+/// The tokens by which push services identify the sender. Apple asks for a new one at most once an hour.
+struct Tokens {
+    key: VapidKey,
+    contact: Box<str>,
+    /// By origin, the latest token and the time at which it was signed.
+    signed: Mutex<HashMap<Box<str>, (String, Time)>>,
+}
+
+impl Tokens {
+    fn new(key: VapidKey, contact: Box<str>) -> Self {
+        Self {
+            key,
+            contact,
+            signed: Mutex::default(),
+        }
+    }
+
+    /// Returns the value of the header `Authorization` for the push service at `origin`.
+    fn get(&self, origin: &str, clock: &impl Clock) -> Result<String, Unspecified> {
+        const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
+        const RENEW_AFTER: Duration = Duration::from_secs(3_600);
+        /// Subscriptions can name any number of subdomains.
+        const MAX_ORIGINS: usize = 1_024;
+
+        // The clock is read under the lock, so that only one that was set back is behind a stored time.
+        let mut signed = self.signed.lock();
+        let now = clock.now();
+        if let Some((token, signed_at)) = signed.get(origin)
+            && (*signed_at..*signed_at + RENEW_AFTER).contains(&now)
+        {
+            return Ok(token.clone());
+        }
+
+        let token = self
+            .key
+            .sign(origin, &self.contact, unix_seconds(now + LIFETIME))?;
+        if signed.len() >= MAX_ORIGINS {
+            signed.clear();
+        }
+        signed.insert(origin.into(), (token.clone(), now));
+        Ok(token)
+    }
+}
+
+fn outcome_of_push(response: ProviderResponse) -> Outcome {
+    let after = response.retry_after;
+    match response.status {
+        StatusCode::NOT_FOUND | StatusCode::GONE => Outcome::Gone {
+            why: format!("HTTP {}: the subscription has expired", response.status.as_u16()).into(),
+        },
+        // This subscription was made for another key, which says nothing about the others. It is not gone,
+        // because the operator may bring that key back.
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Outcome::RecipientDeferred {
+            after,
+            why: format!(
+                "the push service denies access to this subscription: {}",
+                response.reason
+            )
+            .into(),
+        },
+        // The push service of Windows responds so when it is called too often.
+        StatusCode::NOT_ACCEPTABLE => Outcome::Later {
+            after,
+            why: response.reason,
+        },
+        _ => outcome_of(Ok(response)),
+    }
+}
+
+/// Returns the contact as a URL, since Apple refuses every message otherwise.
+fn parse_contact(text: &str) -> Result<Box<str>> {
+    if parse_url(text).is_ok() {
+        return Ok(text.trim().into());
+    }
+
+    let address = text.trim().trim_start_matches("mailto:");
+    let address = Address::parse(Channel::Email, address).map_err(|_| {
+        let example = "mailto:admin@example.com or https://example.com";
+        invalid(
+            "configure",
+            format!("{} is not a contact like {example}", quote(text)),
+        )
+    })?;
+    Ok(format!("mailto:{}", address.text).into())
+}
+
+/// Returns the origin of a push service in the form in which endpoints are compared with it.
+fn parse_service(text: &str) -> Result<Box<str>> {
+    let url = parse_url(text)
+        .ok()
+        .filter(|url| url.path() == "/" && url.query().is_none());
+    let url = url.ok_or_else(|| {
+        invalid(
+            "configure",
+            "a push service has to be an origin like https://push.example.com, without a path",
+        )
+    })?;
+    Ok(url.origin().ascii_serialization().into())
 }
 
 const fn urgency(priority: Priority) -> &'static str {
@@ -206,11 +309,10 @@ const fn urgency(priority: Priority) -> &'static str {
     }
 }
 
-/// Writes the JSON that the browser gets, and cuts the text to what push services accept: 4,096 bytes,
-/// encryption included.
+/// Writes the JSON that the browser gets, and cuts the text to what all push services accept.
 fn payload(message: &OutgoingMessage, rendered: &Message) -> String {
-    /// Leaves room for the header and the authentication tag that the encryption adds.
-    const MAX_BYTES: usize = 3_900;
+    /// Mozilla forwards a message to Android encrypted and in base64, and has 4,096 bytes for that.
+    const MAX_BYTES: usize = 2_800;
     /// Leaves most of the space to the text.
     const MAX_TITLE_BYTES: usize = 200;
 
@@ -226,17 +328,17 @@ fn payload(message: &OutgoingMessage, rendered: &Message) -> String {
         if body.len() <= MAX_BYTES || text_limit == 0 {
             return body;
         }
-        text_limit = text_limit / 4 * 3;
+        text_limit = text.len() * MAX_BYTES / body.len();
     }
 }
 
-/// The URI and the origin of `endpoint`, if it belongs to one of `services`.
-fn allowed_origin(endpoint: &str, services: &[Box<str>]) -> Option<(Uri, String)> {
-    let uri = parse_url(endpoint).ok()?;
-    let origin = format!("{}://{}", uri.scheme_str()?, uri.authority()?).to_lowercase();
+/// The URL and the origin of `endpoint`, if it belongs to one of `services`.
+fn allowed_origin(endpoint: &str, services: &[Box<str>]) -> Option<(Url, String)> {
+    let url = parse_url(endpoint).ok()?;
+    let origin = url.origin().ascii_serialization();
 
     let is_allowed = services.iter().any(|service| matches_origin(service, &origin));
-    is_allowed.then_some((uri, origin))
+    is_allowed.then_some((url, origin))
 }
 
 /// Whether `origin` is `service`, in which `*.` stands for any subdomain.
@@ -380,11 +482,33 @@ mod tests {
     }
 
     #[test]
+    fn a_token_is_renewed_after_an_hour_or_if_the_clock_is_set_back() {
+        let key = VapidKey::from_pkcs8(&VapidKey::generate().unwrap()).unwrap();
+        let tokens = Tokens::new(key, "mailto:admin@example.com".into());
+        let at = |minute: u64| {
+            let now = Time::ZERO + Duration::from_secs(minute * 60);
+            tokens
+                .get("https://push.example", &clock::ManualClock::at(now))
+                .unwrap()
+        };
+
+        let first = at(100);
+        assert_eq!(at(159), first);
+        let second = at(160);
+        assert_ne!(second, first);
+        assert_ne!(at(159), second);
+    }
+
+    #[test]
     fn only_endpoints_of_listed_push_services_are_allowed() {
-        let services: Vec<Box<str>> = Push::SERVICES.iter().map(|service| (*service).into()).collect();
+        let services: Vec<Box<str>> = Push::SERVICES
+            .iter()
+            .map(|service| parse_service(service).unwrap())
+            .collect();
         let check = |endpoint| allowed_origin(endpoint, &services).is_some();
         assert!(
             check("https://fcm.googleapis.com/fcm/send/x")
+                && check("https://jmt17.google.com/fcm/send/x")
                 && check("https://updates.push.services.mozilla.com/x")
         );
 
@@ -396,6 +520,7 @@ mod tests {
             "http://fcm.googleapis.com/",
             "https://fcm.googleapis.com:8443/",
             "https://fcm.googleapis.com@example.com/",
+            "https://example.com\\.push.apple.com/",
         ] {
             assert!(!check(other), "{other}");
         }

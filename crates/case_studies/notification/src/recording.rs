@@ -157,6 +157,7 @@ impl Provider for Recording {
             Some(Fault::Unknown) => {
                 self.keep(message);
                 Some(Outcome::Unknown {
+                    after: None,
                     why: "the connection broke".into(),
                 })
             }

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use backends::Result;
-use hyper::{
-    Request, Uri,
+use reqwest_0_12::{
+    StatusCode,
     header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue},
 };
 use serde_json::json;
+use url::Url;
 
 use crate::{
     address::Address,
@@ -22,12 +23,15 @@ use crate::{
 
 /// Sends text messages over a gateway.
 ///
-/// Each message is posted as JSON, `{"id": .., "to": "+49..", "text": "..", "repeat": false}`. The `id` is
-/// the name of the message, which is also sent as the header `Idempotency-Key`. `repeat` says whether an
-/// earlier attempt may have arrived.
+/// Each message is posted as JSON, `{"id": .., "to": "+49..", "text": ".."}`. The `id` is the name of the
+/// message, which is also sent as the header `Idempotency-Key`. A retry has the same key and body. If an earlier
+/// attempt may have arrived, it also has the header `X-Possible-Repeat: yes`.
+///
+/// The gateway may respond with 409 while it is still at work on an earlier request with that key. The message is
+/// then retried. See [`Outcome`] for other responses.
 pub struct Sms {
     client: Client,
-    gateway: Uri,
+    gateway: Url,
     authorization: Option<HeaderValue>,
     recipients: Arc<Recipients>,
     templates: Arc<Templates>,
@@ -84,21 +88,31 @@ impl Sms {
             Err(refused) => return refused,
         };
 
+        // A gateway refuses a known key with another body, so only the headers may differ between attempts.
         let name = message.name();
-        let body = json!({ "id": name, "to": phone, "text": rendered.text, "repeat": message.repeat });
-        let mut request = Request::builder()
+        let body = json!({ "id": name, "to": phone, "text": rendered.text });
+        let mut request = self
+            .client
+            .post(self.gateway.clone())
             .header(CONTENT_TYPE, "application/json")
-            .header("idempotency-key", name);
+            .header("idempotency-key", name)
+            .body(body.to_string());
 
+        if message.repeat {
+            request = request.header("x-possible-repeat", "yes");
+        }
         if let Some(authorization) = &self.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
 
-        let response = self
-            .client
-            .post(&self.gateway, request, body.to_string().into())
-            .await;
-        outcome_of(response)
+        match self.client.send(request).await {
+            // The earlier request may still succeed, so no other provider must get the message.
+            Ok(response) if response.status == StatusCode::CONFLICT => Outcome::Unknown {
+                after: response.retry_after,
+                why: response.reason,
+            },
+            result => outcome_of(result),
+        }
     }
 }
 
@@ -117,5 +131,5 @@ impl Provider for Sms {
 }
 
 backends::impl_debug!(Sms {
-    gateway: gateway.host()
+    gateway: gateway.host_str()
 });

@@ -97,7 +97,7 @@ pub(super) fn attempt_failed(
     #[cfg(feature = "tracing")]
     if let Outcome::Later { why: reason, .. }
     | Outcome::RecipientDeferred { why: reason, .. }
-    | Outcome::Unknown { why: reason } = outcome
+    | Outcome::Unknown { why: reason, .. } = outcome
     {
         let &OutgoingMessage {
             id, channel, attempt, ..

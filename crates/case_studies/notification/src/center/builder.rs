@@ -24,11 +24,10 @@ use crate::{
     recording::Recording,
 };
 
-/// Configures a [`Center`]. By default, it has a queue in memory, and [records](Recording) messages instead
-/// of sending them.
+/// Configures a [`Center`]. It needs at least one [provider](Self::provider), and has a queue in memory by default.
 ///
-/// Once one channel has a provider that sends, recipients are [unreachable](crate::DropReason::Unreachable)
-/// on channels that have none.
+/// Recipients are [unreachable](crate::DropReason::Unreachable) on channels without a provider. But if all
+/// providers only [record](Recording) their messages, so do those channels.
 #[derive(Debug)]
 pub struct Builder {
     recipients: Arc<Recipients>,
@@ -100,7 +99,8 @@ impl Builder {
         Self { backoff, ..self }
     }
 
-    /// Sets how long a provider may take to reply. The default is 30 seconds.
+    /// Sets how long a provider may take to reply. The default is 30 seconds. A mail server has ten more
+    /// minutes to confirm a mail that it has received.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
@@ -110,9 +110,15 @@ impl Builder {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](backends::ErrorKind::Invalid) for a channel without a general worker or with a batch size
-    /// of zero, and for more than 256 workers.
+    /// [`Invalid`](backends::ErrorKind::Invalid) without any provider, for a channel without a general worker or
+    /// with a batch size of zero, and for more than 256 workers. [`Config`](backends::ErrorKind::Config) if the
+    /// queue is [durable](Queue::is_durable), and recipients were added that have no store.
     pub fn start(self) -> Result<Center> {
+        if self.providers.iter().all(Vec::is_empty) {
+            let text = "no channel has a provider; add one, or a `Recording` to send nothing";
+            return Err(invalid("start", text));
+        }
+
         let any_provider_sends = self
             .providers
             .iter()
@@ -143,6 +149,10 @@ impl Builder {
         let queue = self
             .queue
             .unwrap_or_else(|| Arc::new(Memory::with(Default::default(), Arc::clone(&self.clock))));
+        if queue.is_durable() {
+            self.recipients.require_store()?;
+        }
+
         let dispatcher = Arc::new(Dispatcher {
             recipients: self.recipients,
             queue,

@@ -17,9 +17,10 @@ use lettre::{
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
+use tokio_rustls::rustls::pki_types::ServerName;
 use url::Url;
 
-use super::connection_limit::ConnectionLimit;
+use super::{connection_limit::ConnectionLimit, reply::blames_recipient};
 use crate::{idn, notification::Priority, provider::Wait};
 
 const NOT_A_URL: &str = "this is not a URL like smtp://127.0.0.1:25";
@@ -99,7 +100,7 @@ impl Failure {
         let is_permanent = self.code.is_some_and(|code| code >= 500);
         self.stage == Stage::Recipient
             && !self.is_closed()
-            && (is_permanent || super::blames_recipient(&self.reply_text))
+            && (is_permanent || blames_recipient(&self.reply_text))
     }
 
     fn is_closed(&self) -> bool {
@@ -119,9 +120,9 @@ impl Failure {
 }
 
 impl Server {
-    /// Reads a URL as [`Email::new`](crate::Email::new) describes it. Its path is the name for the greeting.
-    /// An error does not repeat the URL, which may have a password.
-    pub(super) fn parse(url: &str) -> Result<Self, &'static str> {
+    /// Reads a URL as [`Email::new`](crate::Email::new) describes it. Its path is the name for the greeting,
+    /// or else `sender_domain`. An error does not repeat the URL, which may have a password.
+    pub(super) fn parse(url: &str, sender_domain: &str) -> Result<Self, &'static str> {
         // A password with an unescaped `/`, `?` or `#` is refused: the rest of it would be read as the path,
         // the query or the fragment.
         let user_info = url.split_once("://").and_then(|(_, rest)| rest.rsplit_once('@'));
@@ -139,6 +140,8 @@ impl Server {
         let credentials = parse_credentials(&url)?;
 
         let client_id = match url.path().trim_matches('/') {
+            "" if is_full_host_name(sender_domain) => ClientId::Domain(sender_domain.to_owned()),
+            // Servers that check the greeting prefer an address to a name like `localhost`.
             "" => ClientId::default(),
             name => ClientId::Domain(name.to_owned()),
         };
@@ -178,7 +181,7 @@ impl Server {
                 return Err(Failure::local(Stage::Waiting, None, "all connections are busy"));
             };
 
-            let Err(failure) = self.send_now(from, to, mail).await else {
+            let Err(failure) = self.send_now(from, to, mail, wait).await else {
                 self.limit.raise();
                 return Ok(());
             };
@@ -192,9 +195,15 @@ impl Server {
     }
 
     /// Sends one mail, over an idle connection if there is one, and otherwise over a new one.
-    async fn send_now(&self, from: &Address, to: &Address, mail: &[u8]) -> Result<(), Failure> {
+    async fn send_now(
+        &self,
+        from: &Address,
+        to: &Address,
+        mail: &[u8],
+        wait: Option<&dyn Wait>,
+    ) -> Result<(), Failure> {
         if let Some(connection) = self.take_idle() {
-            match self.send_over(connection, from, to, mail).await {
+            match self.send_over(connection, from, to, mail, wait).await {
                 // Servers end sessions that were idle or have had many mails, with all kinds of replies. The
                 // text was not sent yet, so it is safe to try a new connection.
                 Err(failure) if failure.stage != Stage::Mail && !failure.concerns_recipient() => {
@@ -208,7 +217,7 @@ impl Server {
         }
 
         let connection = self.connect().await?;
-        self.send_over(connection, from, to, mail).await
+        self.send_over(connection, from, to, mail, wait).await
     }
 
     /// Sends one mail, and keeps the connection unless it may be the cause of a failure.
@@ -218,8 +227,9 @@ impl Server {
         from: &Address,
         to: &Address,
         mail: &[u8],
+        wait: Option<&dyn Wait>,
     ) -> Result<(), Failure> {
-        let result = deliver(&mut connection, from, to, mail).await;
+        let result = deliver(&mut connection, from, to, mail, wait).await;
 
         let is_usable = match &result {
             Ok(()) => true,
@@ -277,7 +287,7 @@ impl Server {
                 connection
                     .starttls(parameters.clone(), &self.client_id)
                     .await
-                    .map_err(Failure::at(Stage::Connection))?;
+                    .map_err(|error| self.starttls_failure(error))?;
             }
             Tls::Required(_) => {
                 let reason =
@@ -289,6 +299,15 @@ impl Server {
         }
 
         if let Some(credentials) = &self.credentials {
+            if connection
+                .server_info()
+                .get_auth_mechanism(DEFAULT_MECHANISMS)
+                .is_none()
+            {
+                let reason = "the mail server offers no login by PLAIN or LOGIN, and others such as OAuth are not supported";
+                return Err(Failure::local(Stage::Connection, None, reason));
+            }
+
             connection
                 .auth(DEFAULT_MECHANISMS, credentials)
                 .await
@@ -296,6 +315,22 @@ impl Server {
         }
         Ok(connection)
     }
+
+    fn starttls_failure(&self, error: Error) -> Failure {
+        let mut failure = Failure::at(Stage::Connection)(error);
+
+        // Plain text is not suggested for a password, or where the URL requires encryption.
+        if self.credentials.is_none() && matches!(self.tls, Tls::Opportunistic(_)) {
+            let remedy = "repair the server, or allow plain text by ?tls=none";
+            failure.description = format!("STARTTLS failed ({}); {remedy}", failure.description).into();
+        }
+        failure
+    }
+}
+
+/// Whether a domain in ASCII is a valid host name with several labels.
+fn is_full_host_name(domain: &str) -> bool {
+    domain.contains('.') && !domain.contains(['_', '['])
 }
 
 /// The login in a URL; `None` if that has no password.
@@ -326,18 +361,25 @@ fn choose_encryption(url: &Url, host: &str) -> Result<(u16, Tls), &'static str> 
         ("smtp", "tls=required") => (587, Tls::Required(parameters()?)),
         ("smtp", "tls=opportunistic") => (587, Tls::Opportunistic(parameters()?)),
         // By default, a password leaves this machine only encrypted.
-        ("smtp", "") if has_password && is_this_machine => (25, Tls::Opportunistic(unverified_tls(host)?)),
-        ("smtp", "") if has_password => (25, Tls::Required(parameters()?)),
-        ("smtp", "" | "tls=none") => (25, Tls::None),
+        ("smtp", "") if has_password && !is_this_machine => (25, Tls::Required(parameters()?)),
+        ("smtp", "") => (25, Tls::Opportunistic(unverified_tls(host)?)),
+        ("smtp", "tls=none") => (25, Tls::None),
         ("smtp", _) => return Err(WRONG_QUERY),
         _ => return Err(NOT_A_URL),
     })
 }
 
-/// TLS that accepts any certificate, for a server on this machine, to which plain text is allowed as well.
-/// Its certificate is usually self-signed, or has the public name of the machine.
+/// TLS that accepts any certificate, for a server to which plain text is allowed as well. The certificate of such
+/// a relay is usually self-signed, or has another name.
 fn unverified_tls(host: &str) -> Result<TlsParameters, &'static str> {
-    TlsParameters::builder(host.to_owned())
+    // The handshake needs a well-formed name, but a resolver also accepts hosts like `127.1`.
+    let name = if ServerName::try_from(host).is_ok() {
+        host
+    } else {
+        "invalid"
+    };
+
+    TlsParameters::builder(name.to_owned())
         .dangerous_accept_invalid_certs(true)
         .dangerous_accept_invalid_hostnames(true)
         .build()
@@ -350,7 +392,11 @@ async fn deliver(
     from: &Address,
     to: &Address,
     mail: &[u8],
+    wait: Option<&dyn Wait>,
 ) -> Result<(), Failure> {
+    /// RFC 5321, section 4.5.3.2.6. A server that scans a mail for a long time usually delivers it anyway.
+    const CONFIRMATION_TIME: Duration = Duration::from_secs(600);
+
     let supports = |extension| connection.server_info().supports_feature(extension);
     let mut parameters = Vec::new();
     if !from.user().is_ascii() || !to.user().is_ascii() {
@@ -379,6 +425,10 @@ async fn deliver(
         .await
         .map_err(Failure::at(Stage::Recipient))?;
     connection.command(Data).await.map_err(Failure::at(Stage::Data))?;
+
+    if let Some(wait) = wait {
+        wait.extend_timeout(CONFIRMATION_TIME);
+    }
     connection.message(mail).await.map_err(Failure::at(Stage::Mail))?;
     Ok(())
 }
@@ -395,9 +445,13 @@ backends::impl_debug!(Server { host, port });
 mod tests {
     use super::*;
 
+    fn parse(url: &str) -> Result<Server, &'static str> {
+        Server::parse(url, "example.com")
+    }
+
     #[test]
     fn a_url_gives_the_host_the_port_and_the_login() {
-        let server = Server::parse("smtps://me%40shop:a%2Bb%25@bücher.example/shop.example").unwrap();
+        let server = parse("smtps://me%40shop:a%2Bb%25@bücher.example/shop.example").unwrap();
         assert_eq!((&*server.host, server.port), ("xn--bcher-kva.example", 465));
         assert_eq!(
             server.credentials,
@@ -411,7 +465,7 @@ mod tests {
             "smtp://a:2525?tls=opportunistic",
         ];
 
-        assert_eq!(ports.map(|url| Server::parse(url).unwrap().port), [25, 587, 2525]);
+        assert_eq!(ports.map(|url| parse(url).unwrap().port), [25, 587, 2525]);
         // Each is refused, and no error shows the password.
         for wrong in [
             "",
@@ -423,21 +477,21 @@ mod tests {
             "smtps://a?tls=none",
             "smtp://me:12/secret@a",
         ] {
-            assert!(!Server::parse(wrong).unwrap_err().contains("secret"), "{wrong}");
+            assert!(!parse(wrong).unwrap_err().contains("secret"), "{wrong}");
         }
     }
 
     #[test]
     fn a_password_that_needs_escapes_is_refused_with_that_cause() {
         for password in ["a+b/c", "12/c", "a?b", "a#b", "a@b?c"] {
-            let error = Server::parse(&format!("smtp://me:{password}@mail.example:587")).unwrap_err();
+            let error = parse(&format!("smtp://me:{password}@mail.example:587")).unwrap_err();
             assert!(error.contains("%2F"), "{password}: {error}");
         }
     }
 
     #[test]
     fn a_password_leaves_the_machine_only_encrypted_unless_the_url_says_otherwise() {
-        let tls = |url| Server::parse(url).unwrap().tls;
+        let tls = |url| parse(url).unwrap().tls;
 
         assert!(matches!(
             tls("smtp://me:secret@mail.example:587"),
@@ -449,6 +503,6 @@ mod tests {
         ));
         assert!(matches!(tls("smtp://me:secret@[::1]"), Tls::Opportunistic(_)));
         assert!(matches!(tls("smtp://me:secret@mail.example?tls=none"), Tls::None));
-        assert!(matches!(tls("smtp://mail.example"), Tls::None));
+        assert!(matches!(tls("smtp://mail.example"), Tls::Opportunistic(_)));
     }
 }

@@ -85,7 +85,7 @@ async fn send_to(app: &AppState, to: RecipientId, channel: Channel) -> Result<Te
             TestResult::not_sent("failed", why)
         }
         Outcome::Busy => TestResult::not_sent("failed", "the provider is busy"),
-        Outcome::Unknown { why } => TestResult::not_sent("unknown", why),
+        Outcome::Unknown { why, .. } => TestResult::not_sent("unknown", why),
         Outcome::Refused { why } => TestResult::not_sent("refused", why),
         Outcome::Gone { why } => TestResult::not_sent("unreachable", why),
         // The recipient has an address, so what is missing is a provider that can use it.

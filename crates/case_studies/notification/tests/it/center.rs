@@ -20,6 +20,7 @@ use rate_limiter::{Direct, Limit};
 
 use crate::world::{ADA, LONG, SECOND, Scripted, later, look, noon, recipients, until};
 
+mod expiry;
 #[cfg(feature = "tracing")]
 mod log;
 mod outcomes;
@@ -354,6 +355,7 @@ async fn an_attempt_of_unknown_end_is_repeated_under_the_same_name_and_marked() 
     let provider = Scripted::new(|message| match message.attempt {
         1 => Some(later()),
         2 => Some(Outcome::Unknown {
+            after: None,
             why: "the connection broke after DATA".into(),
         }),
         _ => Some(Outcome::Sent),
@@ -680,8 +682,12 @@ async fn a_provider_that_is_down_is_left_alone_until_it_is_up() {
 
 #[tokio::test]
 async fn what_cannot_work_is_refused() {
+    let without_provider = Center::builder(recipients()).start().unwrap_err();
+    assert!(without_provider.to_string().contains("no channel has a provider"));
+
     let staff = |general, lot| {
         Center::builder(recipients())
+            .provider(Sms, Arc::new(Recording::new()), vec![])
             .workers(
                 Sms,
                 WorkerConfig {

@@ -1,40 +1,27 @@
 //! Real channels, against servers that the tests start on loopback.
 
-use std::{
-    collections::HashSet,
-    env,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::HashSet, env, sync::Arc, time::Duration};
 
-use axum::{
-    Router,
-    body::Bytes,
-    http::{HeaderMap, StatusCode},
-};
-use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use base64::Engine;
 use notification::{
-    Backoff, Category, Center, Channel,
-    Channel::{Email, Push, Sms},
-    Content, Email as Mail, Links, Notification, Priority, Profile, Provider, Push as WebPush, RecipientId,
-    Recipients, Route, Sms as Texts, State, Subscription, Template, Templates, VapidKey,
-};
-use ring::{
-    aead::{AES_128_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
-    agreement::{ECDH_P256, EphemeralPrivateKey, UnparsedPublicKey, agree_ephemeral},
-    hkdf::{HKDF_SHA256, KeyType, Salt},
-    rand::{SecureRandom, SystemRandom},
-    signature::{self, ECDSA_P256_SHA256_FIXED},
+    Backoff, Category, Center, Channel, Channel::Email, Content, Email as Mail, Links, Notification, Outcome,
+    Profile, Provider, RecipientId, Recipients, Route, State, Template, Templates,
 };
 use smtp::Sink;
-use tokio::net::TcpListener;
 
 use crate::world::{LONG, until};
 
 mod addresses;
 mod circuit;
 mod connections;
+mod gateway;
+mod http;
+mod push;
+mod replies;
+mod sms;
 mod smtp;
+mod tls;
+mod unsubscribe;
 
 const SOON: Backoff = Backoff::forever()
     .first(Duration::from_millis(1))
@@ -86,6 +73,18 @@ async fn end(center: &Center, channel: Channel, notification: Notification) -> S
     };
 
     tokio::time::timeout(LONG, over).await.unwrap()
+}
+
+/// Makes one attempt, without the queue.
+async fn attempt(center: &Center, channel: Channel, to: RecipientId) -> Outcome {
+    let content = Content::message("", "Hi");
+    center.send_test(channel, to, 0, content).await.unwrap()
+}
+
+/// Lets `time` pass at once, with all timers that end in it.
+async fn skip(time: Duration) {
+    let passing = async { tokio::time::timeout(time, std::future::pending::<()>()).await };
+    testkit::fast_forward(passing).await.unwrap_err();
 }
 
 #[tokio::test]
@@ -238,7 +237,8 @@ async fn a_mail_has_the_headers_that_we_wrote_and_no_others() {
         "{news}"
     );
 
-    let link = links.unsubscribe(ada, 0, Email);
+    let link = links.unsubscribe(&recipients, ada, 0, Email);
+    assert_eq!(header(news, "Auto-Submitted"), "auto-generated");
     assert_eq!(header(news, "List-Unsubscribe"), format!("<{link}>"));
     assert_eq!(
         header(news, "List-Unsubscribe-Post"),
@@ -396,8 +396,6 @@ async fn what_a_mail_server_refuses_is_told_apart() {
         // The address is valid, but the message is refused.
         (Some("550-5.7.1@example.com"), State::Dead),
         (Some("554-5.6.0@example.com"), State::Dead),
-        // Servers that check the recipient first report problems with the sender here.
-        (Some("550-5.1.8@example.com"), State::Dead),
         (Some("550-relay@example.com"), State::Dead),
         // The server does not support SMTPUTF8.
         (Some("jörg@example.com"), State::Dead),
@@ -419,10 +417,10 @@ async fn what_a_mail_server_refuses_is_told_apart() {
     assert_eq!(header(&sink.mails()[0], "To"), "info@xn--bcher-kva.example");
     // From here on, the address is always the same.
     for (command, reply, expected) in [
-        ("MAIL", "550 5.1.1 who are you", State::Dead),
         ("DATA", "550 5.1.1 no", State::Dead),
         ("RCPT", "550 no such user here", State::Dead),
         // Problems with the account of the service are temporary.
+        ("MAIL", "550 5.1.1 who are you", State::Sent),
         ("MAIL", "530 5.7.0 Authentication required", State::Sent),
         ("MAIL", "550 5.7.1 Client was not authenticated", State::Sent),
     ] {
@@ -443,287 +441,6 @@ async fn what_a_mail_server_refuses_is_told_apart() {
             .unwrap(),
         1
     );
-    until("it arrives", || sink.mails().len() == 5).await;
-    center.close(LONG).await;
-}
-
-/// The requests that an HTTP provider got.
-type Asked = Arc<Mutex<Vec<(HeaderMap, Bytes)>>>;
-
-/// An HTTP provider on loopback that gives one response after the other, and then repeats the last one.
-async fn gateway(answers: &'static [(u16, &'static str)]) -> (String, Asked) {
-    let asked = Asked::default();
-    let seen = Arc::clone(&asked);
-
-    let app = Router::new().fallback(async move |headers: HeaderMap, body: Bytes| {
-        let mut seen = seen.lock().unwrap();
-        let (status, after) = answers[seen.len().min(answers.len() - 1)];
-        seen.push((headers, body));
-
-        (
-            StatusCode::from_u16(status).unwrap(),
-            [("retry-after", after)],
-            "as the test wants it",
-        )
-    });
-
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    tokio::spawn(async { axum::serve(listener, app).await.unwrap() });
-    (url, asked)
-}
-
-#[tokio::test]
-async fn a_text_message_is_posted_until_the_gateway_takes_it_and_always_under_one_key() {
-    let answers = &[
-        (429, "0"),
-        (401, ""),
-        (402, ""),
-        (403, ""),
-        (406, "0"),
-        (503, ""),
-        (500, ""),
-        (502, ""),
-        (200, ""),
-    ];
-
-    let (url, asked) = gateway(answers).await;
-    let (recipients, ada) = recipients(Profile {
-        phone: Some("+491234".into()),
-        ..Profile::default()
-    })
-    .await;
-
-    let texts = Texts::new(&url, Some("Bearer 314159"), Arc::clone(&recipients), templates()).unwrap();
-    assert!(!format!("{texts:?}").contains("314159"));
-
-    let center = start(recipients, Sms, Arc::new(texts));
-    let notification = Notification::new(ada).content(Content::message("", "Code \"1\""));
-    assert_eq!(end(&center, Sms, notification.clone()).await, State::Sent);
-
-    let asked = asked.lock().unwrap().clone();
-    assert_eq!(asked.len(), answers.len());
-
-    for (place, (headers, body)) in asked.iter().enumerate() {
-        let body: serde_json::Value = serde_json::from_slice(body).unwrap();
-        assert_eq!(
-            (&body["to"], &body["text"]),
-            (&"+491234".into(), &"Code \"1\"".into())
-        );
-
-        // After 500 or 502, it is unknown whether the gateway has sent the message.
-        assert_eq!(body["repeat"], place >= 7);
-        assert_eq!(headers["idempotency-key"], asked[0].0["idempotency-key"]);
-        assert!(headers["authorization"] == "Bearer 314159" && headers["content-type"] == "application/json");
-    }
-
-    center.close(LONG).await;
-}
-
-#[tokio::test]
-async fn what_a_gateway_refuses_goes_to_the_dead_letters() {
-    let (url, asked) = gateway(&[(422, "")]).await;
-    let (recipients, ada) = recipients(Profile {
-        phone: Some("+491234".into()),
-        ..Profile::default()
-    })
-    .await;
-
-    let texts = Texts::new(&url, None, Arc::clone(&recipients), templates()).unwrap();
-    let center = start(recipients, Sms, Arc::new(texts));
-    assert_eq!(
-        end(
-            &center,
-            Sms,
-            Notification::new(ada).content(Content::message("", "x"))
-        )
-        .await,
-        State::Dead
-    );
-
-    let letters = center.queue().dead_letters(None, 1).await.unwrap();
-    assert_eq!(
-        (&*letters[0].why, asked.lock().unwrap().len()),
-        ("HTTP 422: as the test wants it", 1)
-    );
-    center.close(LONG).await;
-}
-
-#[tokio::test]
-async fn a_gateway_that_wants_centuries_of_rest_keeps_no_worker() {
-    let (url, _) = gateway(&[(503, "18446744073709551615")]).await;
-    let (recipients, ada) = recipients(Profile {
-        phone: Some("+491234".into()),
-        ..Profile::default()
-    })
-    .await;
-
-    let texts = Texts::new(&url, None, Arc::clone(&recipients), templates()).unwrap();
-    let center = start(recipients, Sms, Arc::new(texts));
-    let notification = Notification::new(ada)
-        .route(Route::all(Sms.into()))
-        .content(Content::message("", "x"));
-
-    center.send(notification).await.unwrap();
-
-    let waits = async {
-        while center.queue().counts().await.unwrap().waiting[Sms as usize] == 0 {
-            tokio::task::yield_now().await;
-        }
-    };
-
-    tokio::time::timeout(LONG, waits).await.unwrap();
-    center.close(LONG).await;
-}
-
-struct Length(usize);
-
-impl KeyType for Length {
-    fn len(&self) -> usize {
-        self.0
-    }
-}
-
-fn derive<const N: usize>(salt: &[u8], secret: &[u8], info: &[&[u8]]) -> [u8; N] {
-    let mut key = [0; N];
-    Salt::new(HKDF_SHA256, salt)
-        .extract(secret)
-        .expand(info, Length(N))
-        .unwrap()
-        .fill(&mut key)
-        .unwrap();
-
-    key
-}
-
-/// A browser that has subscribed, and can read one message.
-struct Browser {
-    private: EphemeralPrivateKey,
-    public: Vec<u8>,
-    auth: [u8; 16],
-}
-
-impl Browser {
-    fn new() -> Self {
-        let random = SystemRandom::new();
-        let private = EphemeralPrivateKey::generate(&ECDH_P256, &random).unwrap();
-        let public = private.compute_public_key().unwrap().as_ref().to_vec();
-        let mut auth = [0; 16];
-        random.fill(&mut auth).unwrap();
-
-        Self {
-            private,
-            public,
-            auth,
-        }
-    }
-
-    fn subscription(&self, endpoint: &str) -> Subscription {
-        Subscription {
-            endpoint: endpoint.into(),
-            p256dh: BASE64_URL_SAFE_NO_PAD.encode(&self.public).into(),
-            auth: BASE64_URL_SAFE_NO_PAD.encode(self.auth).into(),
-        }
-    }
-
-    fn read(self, body: &[u8]) -> serde_json::Value {
-        let salt = &body[..16];
-        let sender = &body[21..86];
-        let sealed = &body[86..];
-
-        let key = agree_ephemeral(
-            self.private,
-            &UnparsedPublicKey::new(&ECDH_P256, sender),
-            |secret| derive::<32>(&self.auth, secret, &[b"WebPush: info\0", &self.public, sender]),
-        );
-
-        let key = key.unwrap();
-        let nonce = Nonce::assume_unique_for_key(derive(salt, &key, &[b"Content-Encoding: nonce\0"]));
-        let key: [u8; 16] = derive(salt, &key, &[b"Content-Encoding: aes128gcm\0"]);
-        let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &key).unwrap());
-        let mut text = sealed.to_vec();
-        let text = key.open_in_place(nonce, Aad::empty(), &mut text).unwrap();
-        serde_json::from_slice(text.strip_suffix(&[2]).unwrap()).unwrap()
-    }
-}
-
-#[tokio::test]
-async fn a_browser_can_read_its_push_message_and_the_push_service_can_identify_the_sender() {
-    let (url, asked) = gateway(&[(406, ""), (201, ""), (410, "")]).await;
-    let browser = Browser::new();
-    let subscription = browser.subscription(&format!("{url}/send/1"));
-
-    let (recipients, ada) = recipients(Profile {
-        push: Some(subscription),
-        ..Profile::default()
-    })
-    .await;
-
-    let key = VapidKey::from_pkcs8(&VapidKey::generate().unwrap()).unwrap();
-    let public = key.public();
-
-    let push = WebPush::new(
-        key,
-        "mailto:admin@example.com",
-        [url.as_str()],
-        Arc::clone(&recipients),
-        templates(),
-    );
-
-    let center = start(Arc::clone(&recipients), Push, Arc::new(push.unwrap()));
-    let text = "ä".repeat(5_000);
-    let notification = Notification::new(ada)
-        .priority(Priority::High)
-        .content(Content::message("Hello", &text));
-    let notification = notification.within(Duration::from_secs(365 * 24 * 3_600));
-    assert_eq!(end(&center, Push, notification.clone()).await, State::Sent);
-
-    // The first response is the one of Windows for too many requests. The second request succeeds.
-    let (headers, body) = asked.lock().unwrap()[1].clone();
-    assert!(body.len() <= 4_096, "{} bytes", body.len());
-
-    let message = browser.read(&body);
-    assert_eq!(
-        (&message["title"], &message["repeat"]),
-        (&"Hello".into(), &false.into())
-    );
-    assert!(text.starts_with(message["text"].as_str().unwrap()));
-
-    // The longest lifetime that push services accept.
-    assert_eq!(headers["ttl"], "2419200");
-    assert!(headers["urgency"] == "high" && headers["content-encoding"] == "aes128gcm");
-
-    let value = headers["authorization"].to_str().unwrap();
-    let (token, known) = value
-        .strip_prefix("vapid t=")
-        .unwrap()
-        .split_once(", k=")
-        .unwrap();
-
-    assert_eq!(known, public);
-    let (signed, signature) = token.rsplit_once('.').unwrap();
-    let key = signature::UnparsedPublicKey::new(
-        &ECDSA_P256_SHA256_FIXED,
-        BASE64_URL_SAFE_NO_PAD.decode(known).unwrap(),
-    );
-
-    key.verify(
-        signed.as_bytes(),
-        &BASE64_URL_SAFE_NO_PAD.decode(signature).unwrap(),
-    )
-    .unwrap();
-
-    let claims = BASE64_URL_SAFE_NO_PAD
-        .decode(signed.split_once('.').unwrap().1)
-        .unwrap();
-    assert_eq!(
-        serde_json::from_slice::<serde_json::Value>(&claims).unwrap()["aud"],
-        url
-    );
-
-    // The browser has unsubscribed, so its address is not used again.
-    assert_eq!(end(&center, Push, notification.clone()).await, State::Unreachable);
-    assert_eq!(end(&center, Push, notification).await, State::Unreachable);
-    assert_eq!(asked.lock().unwrap().len(), 3);
+    until("it arrives", || sink.mails().len() == 6).await;
     center.close(LONG).await;
 }

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use notification::{
     Category, Channel::Email, Content, Email as Mail, Links, Notification, Profile, Recipients, State,
 };
 
-use super::{end, recipients, smtp::Sink, start, templates};
+use super::{end, header, recipients, smtp::Sink, start, templates};
 
 #[tokio::test]
 async fn unusual_addresses_get_their_mail() {
@@ -47,6 +48,46 @@ async fn the_domain_of_a_sender_may_have_underscores() {
 }
 
 #[tokio::test]
+async fn the_name_of_a_sender_needs_no_quotation_marks() {
+    for name in [
+        "Fern Supply, Ltd.",
+        "Fern (Orders)",
+        "Fern: Bücher; [EU]",
+        "Fern @ Home",
+    ] {
+        for written in [name.to_owned(), format!("\"{name}\"")] {
+            let mail = send(&format!("{written} <shop@example.com>"), "ada@example.com").await;
+
+            let from = header(&mail, "From");
+            let encoded = from.strip_suffix(" <shop@example.com>").expect(&from);
+            let decoded = match encoded.strip_prefix("=?utf-8?b?") {
+                Some(word) => BASE64_STANDARD.decode(word.trim_end_matches("?=")).unwrap(),
+                None => encoded
+                    .strip_prefix('"')
+                    .expect(&from)
+                    .trim_end_matches('"')
+                    .into(),
+            };
+            assert_eq!(decoded, name.as_bytes(), "{from}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_greeting_has_the_domain_of_the_sender_if_that_is_a_full_host_name() {
+    for (from, path, greeting) in [
+        ("shop@bücher.example", "", "EHLO xn--bcher-kva.example"),
+        ("shop@example.com", "/mail.shop.example", "EHLO mail.shop.example"),
+        ("shop@localhost", "", "EHLO [127.0.0.1]"),
+        ("shop@shop_dev.example", "", "EHLO [127.0.0.1]"),
+    ] {
+        let sink = Sink::start(0).await;
+        send_over(&(sink.url() + path), from, "ada@example.com").await;
+        assert_eq!(sink.commands()[0], greeting);
+    }
+}
+
+#[tokio::test]
 async fn a_malformed_sender_is_refused() {
     let sink = Sink::start(0).await;
     let recipients = Arc::new(Recipients::new([Category::new("news")]).unwrap());
@@ -58,8 +99,12 @@ async fn a_malformed_sender_is_refused() {
         "Shop <shop@a_b.example",
         "a@a_b.example, b@a_b.example",
         "shop@a_b.example\r\nBcc: all",
+        "Fern, Ltd.\r\nBcc: all <shop@example.com>",
+        "ann@example.com, Fern <shop@example.com>",
+        "Ann <ann@example.com>, Fern <shop@example.com>",
+        "Fern, Ltd. <ann@example.com, shop@example.com>",
     ] {
-        assert!(provider(&sink, from, &recipients).is_err(), "{from}");
+        assert!(provider(&sink.url(), from, &recipients).is_err(), "{from}");
     }
 }
 
@@ -67,12 +112,17 @@ async fn a_malformed_sender_is_refused() {
 async fn send(from: &str, to: &str) -> String {
     let sink = Sink::start(0).await;
     sink.enable_utf8();
+    send_over(&sink.url(), from, to).await;
+    sink.mails().remove(0)
+}
+
+async fn send_over(url: &str, from: &str, to: &str) {
     let profile = Profile {
         email: Some(to.into()),
         ..Profile::default()
     };
     let (recipients, ada) = recipients(profile).await;
-    let provider = provider(&sink, from, &recipients).unwrap();
+    let provider = provider(url, from, &recipients).unwrap();
     let center = start(recipients, Email, Arc::new(provider));
 
     let hello = Notification::new(ada).content(Content::message("Hello", "Ada"));
@@ -81,10 +131,9 @@ async fn send(from: &str, to: &str) -> String {
         State::Sent,
         "from {from} to {to}"
     );
-    sink.mails().remove(0)
 }
 
-fn provider(sink: &Sink, from: &str, recipients: &Arc<Recipients>) -> backends::Result<Mail> {
+fn provider(url: &str, from: &str, recipients: &Arc<Recipients>) -> backends::Result<Mail> {
     let links = Links::new("https://shop.example", [1; 32]);
-    Mail::new(&sink.url(), from, Arc::clone(recipients), templates(), links)
+    Mail::new(url, from, Arc::clone(recipients), templates(), links)
 }

@@ -5,19 +5,15 @@ use std::time::Duration;
 use notification::{
     Center, Channel::Email, Content, Notification, Outcome, Priority, RecipientId, Route, State,
 };
+use tokio::net::TcpListener;
 
-use super::{end, header, mail_center, mail_center_for, smtp::Sink};
+use super::{attempt, end, header, mail_center, mail_center_for, skip, smtp::Sink};
 use crate::world::{LONG, until};
 
 fn mail(to: RecipientId, subject: &str) -> Notification {
     Notification::new(to)
         .route(Route::all(Email.into()))
         .content(Content::message(subject, "Hi"))
-}
-
-async fn attempt(center: &Center, to: RecipientId) -> Outcome {
-    let content = Content::message("", "Hi");
-    center.send_test(Email, to, 0, content).await.unwrap()
 }
 
 #[tokio::test]
@@ -39,7 +35,11 @@ async fn a_kept_connection_that_fails_before_the_text_is_replaced_within_the_att
         let (center, ada) = mail_center(&sink.url()).await;
 
         for _ in 0..3 {
-            assert_eq!(attempt(&center, ada).await, Outcome::Sent, "{command}: {reply}");
+            assert_eq!(
+                attempt(&center, Email, ada).await,
+                Outcome::Sent,
+                "{command}: {reply}"
+            );
         }
         assert_eq!(sink.mails().len(), 3);
     }
@@ -52,13 +52,13 @@ async fn a_kept_connection_that_fails_after_the_text_fails_the_attempt_and_is_no
         sink.limit_sessions(".", reply);
         let (center, ada) = mail_center(&sink.url()).await;
 
-        assert_eq!(attempt(&center, ada).await, Outcome::Sent);
-        match attempt(&center, ada).await {
+        assert_eq!(attempt(&center, Email, ada).await, Outcome::Sent);
+        match attempt(&center, Email, ada).await {
             Outcome::Unknown { .. } if reply.is_empty() => {}
             Outcome::Later { .. } if !reply.is_empty() => {}
             other => panic!("{reply}: {other:?}"),
         }
-        assert_eq!(attempt(&center, ada).await, Outcome::Sent, "{reply}");
+        assert_eq!(attempt(&center, Email, ada).await, Outcome::Sent, "{reply}");
     }
 }
 
@@ -70,7 +70,7 @@ async fn a_refused_recipient_is_tried_once_and_costs_no_connection() {
         let (center, ada) = mail_center_for(&url, address).await;
 
         for _ in 0..3 {
-            assert_ne!(attempt(&center, ada).await, Outcome::Sent);
+            assert_ne!(attempt(&center, Email, ada).await, Outcome::Sent);
         }
         assert_eq!((sink.refused(), sink.logins()), (3, 1), "{address}");
     }
@@ -158,4 +158,41 @@ async fn a_mail_in_transfer_cannot_be_cancelled() {
 
     until("the server has the mail", || sink.mails().len() == 1).await;
     assert!(center.queue().cancel(id).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_server_has_ten_minutes_to_confirm_a_mail() {
+    for (minutes, failures) in [(9, 0), (11, 1)] {
+        let sink = Sink::start(0).await;
+        let held = sink.hold().await;
+        let (center, ada) = mail_center(&sink.url()).await;
+        center.send(mail(ada, "news")).await.unwrap();
+
+        until("the server has the mail", || sink.mails().len() == 1).await;
+        skip(Duration::from_secs(minutes * 60)).await;
+        drop(held);
+        center.close(LONG).await;
+
+        let counts = center.queue().counts().await.unwrap();
+        assert_eq!(
+            counts.failed[Email as usize].min(1),
+            failures,
+            "{minutes} minutes"
+        );
+        if failures == 0 {
+            assert_eq!((counts.sent[Email as usize], sink.mails().len()), (1, 1));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_server_that_hangs_before_the_text_has_only_the_usual_time() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (center, ada) = mail_center(&format!("smtp://{}", listener.local_addr().unwrap())).await;
+    center.send(mail(ada, "news")).await.unwrap();
+
+    let _silent = listener.accept().await.unwrap();
+    skip(Duration::from_secs(40)).await;
+
+    assert_ne!(center.queue().counts().await.unwrap().failed, [0; 3]);
 }

@@ -12,10 +12,9 @@ use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
 };
-use tokio_rustls::{
-    TlsAcceptor,
-    rustls::{ServerConfig, crypto::ring, pki_types::PrivateKeyDer},
-};
+use tokio_rustls::TlsAcceptor;
+
+use super::tls::Identity;
 
 /// Runs on loopback until the end of the test.
 pub(super) struct Sink(Arc<State>, SocketAddr);
@@ -30,9 +29,10 @@ struct State {
     connections: AtomicUsize,
     /// Zero for no limit.
     max_connections: AtomicUsize,
-    has_tls: AtomicBool,
+    tls: Mutex<Option<TlsAcceptor>>,
     has_utf8: AtomicBool,
     mails: Mutex<Vec<String>>,
+    commands: Mutex<Vec<String>>,
     /// The response to a kind of command, until a new connection has got it.
     refusal: Mutex<Option<(&'static str, &'static str)>>,
     /// The response to a kind of command from the second mail of each connection on.
@@ -89,7 +89,11 @@ impl Sink {
 
     /// Accepts `STARTTLS` from now on, with a self-signed certificate for another name.
     pub(super) fn enable_tls(&self) {
-        self.0.has_tls.store(true, Ordering::SeqCst);
+        self.enable_tls_with(Identity::new("mail.example").acceptor());
+    }
+
+    pub(super) fn enable_tls_with(&self, acceptor: TlsAcceptor) {
+        *self.0.tls.lock().unwrap() = Some(acceptor);
     }
 
     /// Offers `SMTPUTF8` from now on, which addresses outside ASCII need.
@@ -104,6 +108,11 @@ impl Sink {
 
     pub(super) fn mails(&self) -> Vec<String> {
         self.0.mails.lock().unwrap().clone()
+    }
+
+    /// The commands of all connections. Those that came encrypted begin with `TLS `.
+    pub(super) fn commands(&self) -> Vec<String> {
+        self.0.commands.lock().unwrap().clone()
     }
 
     pub(super) fn logins(&self) -> usize {
@@ -127,15 +136,16 @@ impl State {
         }
         stream.write_all(b"220 sink ESMTP\r\n").await?;
 
-        let starts_tls = self.talk(&mut stream).await?;
+        let starts_tls = self.talk(&mut stream, "").await?;
         if starts_tls {
-            self.talk(self_signed_tls().accept(stream).await?).await?;
+            let acceptor = self.tls.lock().unwrap().clone().unwrap();
+            self.talk(acceptor.accept(stream).await?, "TLS ").await?;
         }
         Ok(())
     }
 
-    /// Replies to commands, and returns whether the last one has started TLS.
-    async fn talk(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> std::io::Result<bool> {
+    /// Replies to commands, and returns whether the last one has started TLS. Records them with `prefix`.
+    async fn talk(&self, stream: impl AsyncRead + AsyncWrite + Unpin, prefix: &str) -> std::io::Result<bool> {
         let mut stream = BufReader::new(stream);
         let mut line = String::new();
         let mut mails_begun = 0;
@@ -144,6 +154,9 @@ impl State {
             if stream.read_line(&mut line).await? == 0 {
                 return Ok(false);
             }
+
+            let recorded = format!("{prefix}{}", line.trim_end());
+            self.commands.lock().unwrap().push(recorded);
 
             let command = line.get(..4).unwrap_or_default();
             mails_begun += usize::from(command == "MAIL");
@@ -203,7 +216,7 @@ impl State {
     }
 
     fn starttls_reply(&self) -> &'static str {
-        if self.has_tls.load(Ordering::SeqCst) {
+        if self.tls.lock().unwrap().is_some() {
             "220 2.0.0 go on"
         } else {
             "454 4.7.0 TLS is not available now"
@@ -226,19 +239,6 @@ impl State {
 
         "250 2.1.5 ok".to_owned()
     }
-}
-
-fn self_signed_tls() -> TlsAcceptor {
-    let made = rcgen::generate_simple_self_signed(["mail.example".to_owned()]).unwrap();
-    let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-    #[allow(deprecated, reason = "the same provider as in `backends`")]
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], key)
-        .unwrap();
-    TlsAcceptor::from(Arc::new(config))
 }
 
 async fn read_mail(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<String> {
