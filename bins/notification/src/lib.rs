@@ -7,6 +7,7 @@ mod check;
 mod demo;
 mod drive;
 mod ledger;
+mod limits;
 mod probes;
 mod remote_queue;
 mod report;

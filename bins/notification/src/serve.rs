@@ -23,7 +23,9 @@ use servicekit::{Server, Service, ServiceArgs};
 
 use crate::{
     channels::{ChannelArgs, load_or_create_push_key, read_secret},
-    demo, remote_queue,
+    demo,
+    limits::{self, Limiter},
+    remote_queue,
 };
 
 const SERVICE: Service = Service {
@@ -45,15 +47,19 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The text below the flags in `--help`.
 const NOTES: &str = "\
 Providers:
+  - Once a channel has had a server, the service does not start without its flag. To give the channel
+    up, start once with --smtp none, --sms none or --push none. Its waiting messages are then lost.
   - Once any channel has a provider, the channels without one reach nobody, so a notification falls
     back to the next of its channels.
   - A message is retried after a temporary failure, after no reply, and if the provider rejects your
-    account. If the address is gone (SMTP 5.1.x, or 404 or 410 from a push service), it is not used
-    until you save it again. Any other rejection makes a dead letter.
+    account or sender. If the address is gone (SMTP 5.1.x, or 404 or 410 from a push service), it is
+    not used until you save it again. Any other rejection makes a dead letter.
   - Ten consecutive failures stop a channel for ten seconds. Rejections that concern only one
-    recipient (SMTP 4.1.x, 4.2.x, or a reply about the mailbox) do not count.
-  - Some mail servers reject the default greeting, EHLO [127.0.0.1]. To send your own host name, add
-    it as the path of the URL: smtps://user:password@mail.example.com/shop.example.com";
+    recipient (SMTP 4.1.x, 4.2.x, a reply about the mailbox, 401 or 403 for a push) do not count.
+  - The SMS gateway gets an Idempotency-Key, and X-Possible-Repeat if an earlier attempt may have arrived.
+  - A mail server has to offer the login PLAIN or LOGIN, since OAuth is not supported.
+  - A mail server is greeted with the domain of --from. To send another host name, add it as the
+    path of the URL: smtps://user:password@mail.example.com/shop.example.com";
 
 #[expect(clippy::doc_markdown, reason = "shown as help, where brackets would be noise")]
 #[derive(Debug, Args)]
@@ -105,6 +111,7 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
         args.service.log.start_without("patterns.notification");
     }
     args.check_backend()?;
+    args.check_public_url()?;
 
     let templates = Arc::new(args.read_templates()?);
     let server = Server::start(&args.service, &SERVICE).await?;
@@ -121,8 +128,8 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
         };
         let queue = queue?;
 
-        let center = match args.start(&server, &templates, &queue, &backend).await {
-            Ok(center) => center,
+        let running = match args.start(&server, &templates, &queue, &backend).await {
+            Ok(running) => running,
             // `wait_for` does not block: it makes the server respond with 503 and this reason.
             Err(error) if is_queue_lost(&error) => {
                 server.wait_for(LEASE_EXPIRED);
@@ -136,19 +143,19 @@ async fn run(args: &ServeArgs) -> anyhow::Result<()> {
         };
 
         // The service now runs, until a signal arrives or another process takes over the queue.
-        let is_asked_to_end = server.unless_asked(queue.lost()).await.is_none();
+        let is_asked_to_end = server.unless_asked(running.until_lost(&queue)).await.is_none();
         if is_asked_to_end {
             // First no more requests are accepted, then the workers finish their messages, and only then may
             // another process take over.
             let closed = server.close().await;
-            center.close(DRAIN_TIMEOUT).await;
+            running.close().await;
             queue.release().await;
             return closed;
         }
 
         // Another process has taken over: stop sending, and stand by again.
         server.wait_for(LEASE_EXPIRED);
-        center.close(DRAIN_TIMEOUT).await;
+        running.center.close(DRAIN_TIMEOUT).await;
     }
 }
 
@@ -177,12 +184,41 @@ async fn check_health(center: Center, backend: Backend) -> backends::Result<()> 
     Ok(())
 }
 
+/// The service while this process owns the queue.
+struct Running {
+    center: Center,
+    /// Those of the channels that have a server.
+    limiters: Vec<Arc<Limiter>>,
+}
+
+impl Running {
+    /// Keeps the stored usage of the limits up to date, until another process has taken over.
+    async fn until_lost(&self, queue: &OpenQueue) {
+        tokio::select! {
+            () = queue.lost() => {}
+            () = limits::keep_saving(&self.limiters, self.center.queue()) => {}
+        }
+    }
+
+    /// Lets the workers finish their messages, and stores what they have used of the limits.
+    async fn close(self) {
+        // The workers may take a while, and the process may be killed before they are done.
+        let queue = self.center.queue();
+        tokio::select! {
+            () = self.center.close(DRAIN_TIMEOUT) => {}
+            () = limits::keep_saving(&self.limiters, queue) => {}
+        }
+
+        if let Err(error) = limits::save(&self.limiters, queue).await {
+            tracing::warn!(target: servicekit::LOG, %error, "the latest usage of --limit could not be stored");
+        }
+    }
+}
+
 /// The data of the service.
 struct ServiceData {
     queue: Arc<dyn Queue>,
     recipients: Arc<Recipients>,
-    /// Signs the links by which recipients opt out.
-    link_secret: [u8; 32],
 }
 
 /// The queue that this process owns.
@@ -236,12 +272,29 @@ impl OpenQueue {
 impl ServeArgs {
     /// Refuses ScyllaDB, which can store recipients but no queue.
     fn check_backend(&self) -> Result<(), Usage> {
+        // The recipients at `--people-url` have a name, wherever the queue is.
+        if self.people_url.is_none() {
+            self.service.check_name_separates(&SERVICE)?;
+        }
+
         if let Some(url) = &self.service.backend
             && Config::parse(url).is_ok_and(|config| config.scheme() == Scheme::Scylla)
         {
             let text =
                 "--backend takes redis://.., kafka://.. or postgres://..; --people-url takes scylla://..";
             return Err(Usage(text.to_owned()));
+        }
+        Ok(())
+    }
+
+    /// Refuses to send real mails whose links to unsubscribe lead nowhere.
+    fn check_public_url(&self) -> anyhow::Result<()> {
+        // Mails of a binding category have no such link.
+        let has_links = self.parse_categories().0.iter().any(|category| !category.binding);
+        if has_links && self.service.public_url.is_none() && self.channels.has_remote_mail_server()? {
+            let text = "--smtp names another machine, so mails need links to unsubscribe that their recipients can \
+                        open; set the address of this service with --public-url";
+            return Err(Usage(text.to_owned()).into());
         }
         Ok(())
     }
@@ -304,32 +357,27 @@ impl ServeArgs {
 
     async fn load_data(&self, open_queue: &OpenQueue, clock: &Arc<dyn Clock>) -> anyhow::Result<ServiceData> {
         let (categories, renames) = self.parse_categories();
-        // A durable queue stores this secret only if it has none yet.
-        let new_secret = Links::new_secret()?;
 
         let queue: Arc<dyn Queue>;
         let mut store: Arc<dyn RecipientStore>;
-        let link_secret;
         match open_queue {
             OpenQueue::Memory => {
                 return Ok(ServiceData {
                     queue: Arc::new(Memory::with(self.settings(), Arc::clone(clock))),
                     recipients: Arc::new(Recipients::new(categories)?),
-                    link_secret: new_secret,
                 });
             }
             OpenQueue::Disk(disk, _) => {
                 queue = Arc::new(disk.clone());
                 store = Arc::new(disk.clone());
-                link_secret = disk.secret(new_secret).await?;
             }
             OpenQueue::Server(remote) => {
                 queue = Arc::new(remote.clone());
                 store = Arc::new(remote.clone());
-                link_secret = remote.secret(new_secret).await?;
             }
         }
 
+        self.channels.check_servers(&*queue).await?;
         let mut has_had_recipients = queue.counts().await.map(|counts| counts.open + counts.dead > 0)?;
 
         // `--people-url` moves the recipients to a database of their own. It is opened last, since that
@@ -350,7 +398,6 @@ impl ServeArgs {
         Ok(ServiceData {
             queue,
             recipients: Arc::new(Recipients::open_by_name(categories, &renames, store).await?),
-            link_secret,
         })
     }
 
@@ -361,16 +408,14 @@ impl ServeArgs {
         templates: &Arc<Templates>,
         open_queue: &OpenQueue,
         backend: &Backend,
-    ) -> anyhow::Result<Center> {
+    ) -> anyhow::Result<Running> {
         let clock: Arc<dyn Clock> = Arc::new(WallClock);
-        let ServiceData {
-            queue,
-            recipients,
-            link_secret,
-        } = self.load_data(open_queue, &clock).await?;
+        let ServiceData { queue, recipients } = self.load_data(open_queue, &clock).await?;
         let public_url = server.access().public_url();
-        let links = Links::new(public_url.as_str(), link_secret);
-        let builder = Center::builder(Arc::clone(&recipients)).queue(queue).clock(clock);
+        let links = Links::open(public_url.as_str(), &queue).await?;
+        let builder = Center::builder(Arc::clone(&recipients))
+            .queue(Arc::clone(&queue))
+            .clock(clock);
 
         let channels = if self.demo {
             self.channels.for_demo()
@@ -378,15 +423,26 @@ impl ServeArgs {
             self.channels.clone()
         };
 
-        let push_key = if channels.has_push() {
+        let push_key = if channels.has_server(Channel::Push) {
             Some(open_queue.push_key().await?)
         } else {
             None
         };
 
-        let center = channels
-            .add_providers(builder, &recipients, templates, &links, push_key)?
-            .start()?;
+        let limiters = channels.limiters();
+        let builder = channels.add_providers(builder, &recipients, templates, &links, push_key, &limiters)?;
+        channels.save_servers(&*queue).await?;
+
+        // Messages that are only recorded use up no quota of a server.
+        let sending = Channel::ALL.into_iter().zip(limiters);
+        let limiters: Vec<_> = sending
+            .filter_map(|(channel, limiter)| limiter.filter(|_| channels.has_server(channel)))
+            .collect();
+        for limiter in &limiters {
+            limiter.restore(&*queue).await?;
+        }
+
+        let center = builder.start()?;
         self.log_undelivered(&center, public_url);
 
         let site = Site {
@@ -406,7 +462,7 @@ impl ServeArgs {
         if self.demo {
             binkit::spawn(demo::run(center.clone()));
         }
-        Ok(center)
+        Ok(Running { center, limiters })
     }
 
     /// Tells operators which messages do not reach their recipients.
@@ -421,7 +477,7 @@ impl ServeArgs {
             tracing::info!(target: servicekit::LOG, "messages on these channels are recorded, not sent: {recorded}");
         }
 
-        if public.is_local() && self.channels.sends_mail() {
+        if public.is_local() && self.channels.has_server(Channel::Email) {
             tracing::warn!(
                 "e-mails have links to {public}, which recipients cannot open; set the address of this service with --public-url"
             );

@@ -7,7 +7,7 @@ use std::{fs, process::ExitCode};
 use backends::{Config, Postgres, tokio_postgres_0_7::tokio_postgres::Client};
 use cache::{PostgresSource, Source as _};
 use cqrs::{EventStore as _, NewEvents, StreamId};
-use notification::ServerQueue;
+use notification::{Queue, ServerQueue};
 use rate_limiter::{Limit, RateLimiter};
 use saga::{Engine, HandlerResult, Key, PostgresBarrier, PostgresLog, Saga, SagaLog as _, SagaOutcome, Step};
 use streams::{Consumer, Options, PostgresStream, Record, Stream as _};

@@ -37,7 +37,8 @@ fn an_opt_out_stays_with_the_name_of_its_category() {
     drop(service);
 
     let refused = BINARY.run(&format!(
-        "serve --listen 127.0.0.1:0 {}",
+        "serve --listen 127.0.0.1:0 --sms {} {}",
+        gateway.url,
         flags("billing,letters")
     ));
     assert!(refused.stderr.contains("letters=news"), "{refused:?}");

@@ -15,6 +15,7 @@ use testkit::{Backend, Binary, RedisServer, Scratch, Test, Trials, eventually, t
 mod categories;
 mod gateway;
 mod kills;
+mod restarts;
 mod restore;
 mod waiting;
 
@@ -24,6 +25,7 @@ fn main() -> ExitCode {
     let suite = tests![
         what_makes_no_sense_is_refused_with_a_reason,
         a_public_url_that_recipients_cannot_open_is_reported_when_mails_go_out,
+        a_mail_server_on_another_machine_needs_a_public_url_if_mails_have_links,
         a_secret_is_read_without_what_editors_add,
         a_directory_may_have_a_name_that_begins_with_an_at_sign,
         each_recipient_gets_the_wanted_messages_and_no_others,
@@ -50,6 +52,7 @@ fn main() -> ExitCode {
     let mut trials = Trials::from(suite.and(on_servers).and(on_own_redis));
     trials.add("categories", categories::trials());
     trials.add("kills", kills::trials());
+    trials.add("restarts", restarts::trials());
     trials.add("restore", restore::trials());
     trials.add("waiting", waiting::trials());
     trials.main()
@@ -74,6 +77,11 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             "category",
         ),
         ("serve --backend memory: --aging soon", "not a duration"),
+        ("serve --backend memory: --limit 100/s", "like 'email 100/s'"),
+        (
+            "serve --backend memory: --limit 'sms 100/day'",
+            "100/day fixed-window",
+        ),
         ("serve --sms-authorization x", "--sms"),
     ] {
         let ended = BINARY.run(args);
@@ -94,7 +102,10 @@ fn a_public_url_that_recipients_cannot_open_is_reported_when_mails_go_out() {
         ("", false),
         (&*server, true),
         (&format!("{server} --public-url http://localhost/news"), true),
-        (&format!("{server} --public-url https://example.com/news"), false),
+        (
+            &format!("{server} --public-url https://example.com/news --trust-proxy none --tokens none"),
+            false,
+        ),
     ] {
         let mut command = BINARY.command(&format!("serve --backend memory: --listen 127.0.0.1:0 {flags}"));
         let mut service = command
@@ -115,6 +126,22 @@ fn a_public_url_that_recipients_cannot_open_is_reported_when_mails_go_out() {
             is_reported,
             "{flags}: {said}"
         );
+    }
+}
+
+fn a_mail_server_on_another_machine_needs_a_public_url_if_mails_have_links() {
+    // No mail is sent in this test, so nothing connects to these servers.
+    let remote = "--backend memory: --smtp smtp://mail.invalid";
+    BINARY.refuses(&format!("serve --listen 127.0.0.1:0 {remote}"), 2, "--public-url");
+
+    let folder = Scratch::new().unwrap();
+    for flags in [
+        &format!("{remote} --public-url http://localhost/news"),
+        &format!("{remote} --categories security!"),
+        "--backend memory: --smtp smtp://LocalHost",
+        "--backend memory: --smtp smtp://[::1]:2525",
+    ] {
+        assert!(starts_in(&folder, flags), "{flags}");
     }
 }
 

@@ -39,11 +39,12 @@ pub use recent::Event;
 ///
 /// ```
 /// use std::sync::Arc;
-/// use notification::{Category, Center, Content, Notification, Recipients};
+/// use notification::{Category, Center, Channel, Content, Notification, Recipients, Recording};
 ///
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> backends::Result<()> {
-/// let center = Center::builder(Arc::new(Recipients::new([Category::new("news")])?)).start()?;
+/// let recipients = Arc::new(Recipients::new([Category::new("news")])?);
+/// let center = Center::builder(recipients).provider(Channel::Email, Arc::new(Recording::new()), vec![]).start()?;
 /// let ada = center.recipients().find_or_add("ada").await?;
 ///
 /// let id = center.send(Notification::new(ada).content(Content::message("Hello", "Welcome!"))).await?;
@@ -55,7 +56,8 @@ pub use recent::Event;
 /// # Waiting and retries
 ///
 /// A failed message is retried after the pause that [`Backoff`](crate::Backoff) sets. It becomes a dead
-/// letter when it expires, even if the circuit is open at that time.
+/// letter when it expires, even if the circuit is open at that time. So does a message with a lifetime of an hour
+/// or more that expires behind a rate limit or a backlog, or while no center runs.
 ///
 /// Under a rate limit, the channel's most urgent message goes next. The priorities take turns to probe an
 /// open circuit, each with the message that has failed least often. A message that has failed once can
@@ -242,6 +244,7 @@ impl Center {
             round: 0,
             repeat: false,
             queued: now,
+            first_queued: now,
             expires: now + 2 * dispatcher.timeout,
             content: Some(content.into()),
             // The message is in no queue, so nothing reads its handle.

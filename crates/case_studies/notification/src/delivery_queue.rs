@@ -426,6 +426,9 @@ impl DeliveryQueue {
     fn enqueue(&mut self, due_at: Time, slot: u32, channel: Channel) {
         let entry = &mut self.entries[slot as usize];
         entry.deliveries[channel as usize].state = State::Queued;
+        if entry.first_queued == Time::ZERO {
+            entry.first_queued = due_at;
+        }
 
         // Workers sleep only while there is nothing for them, so only the first message has to wake them.
         let queued_by_priority = &mut self.counts.queued[channel as usize];

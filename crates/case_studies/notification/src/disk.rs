@@ -5,7 +5,7 @@
 
 use std::{fs::File, sync::Arc};
 
-use backends::{Error, ErrorKind, Result, Retry};
+use backends::{Result, Retry};
 use clock::{Clock, Time};
 use service::ownership;
 
@@ -40,7 +40,7 @@ pub(super) const LOCK: &str = "notification.lock";
 /// let directory = backends::Disk::open("./data").await?;
 /// let disk = Arc::new(Disk::open(directory, Settings::default(), Arc::new(clock::WallClock)).await?);
 /// let recipients = Recipients::open([Category::new("news")], disk.clone()).await?;
-/// let center = Center::builder(Arc::new(recipients)).queue(disk).start()?;
+/// let builder = Center::builder(Arc::new(recipients)).queue(disk);
 /// # Ok(())
 /// # }
 /// ```
@@ -71,6 +71,7 @@ impl Disk {
         directory
             .migrate("notification_additions", rows::ADDITIONS)
             .await?;
+        directory.migrate("notification_values", rows::VALUES).await?;
         let stored = directory.read("open", rows::load).await?;
 
         let journal = DiskJournal {
@@ -78,31 +79,6 @@ impl Disk {
             _lock: lock,
         };
         Ok(Self(JournaledQueue::new(journal, settings, clock, stored)))
-    }
-
-    /// The secret of this directory. If it has none yet, `new` is stored and returned. Links that are signed
-    /// with it stay valid after a restart.
-    ///
-    /// # Errors
-    ///
-    /// Errors of the directory.
-    ///
-    /// # Cancel safety
-    ///
-    /// The next call returns the same secret.
-    pub async fn secret(&self, new: [u8; 32]) -> Result<[u8; 32]> {
-        let secret = self
-            .directory()
-            .write("secret", move |connection| rows::secret(connection, new))
-            .await?;
-        secret.ok_or_else(|| {
-            Error::new(
-                ErrorKind::Corrupt,
-                BACKEND,
-                "secret",
-                "the stored secret for signing links is corrupt",
-            )
-        })
     }
 
     fn directory(&self) -> &backends::Disk {
@@ -153,6 +129,18 @@ impl Journal for DiskJournal {
                 .await
         })
     }
+
+    fn get_or_insert<'a>(&'a self, name: &'a str, new: &'a [u8]) -> BoxFuture<'a, Result<Box<[u8]>>> {
+        let (name, new) = (name.to_owned(), new.to_vec());
+        let write = move |connection: &_| rows::get_or_insert_value(connection, &name, &new);
+        Box::pin(self.directory.write("keep", write))
+    }
+
+    fn set<'a>(&'a self, name: &'a str, value: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+        let (name, value) = (name.to_owned(), value.to_vec());
+        let write = move |connection: &_| rows::set_value(connection, &name, &value);
+        Box::pin(self.directory.write("keep", write))
+    }
 }
 
 /// Stores `changes`. Waits while the disk is full or the database is locked.
@@ -185,14 +173,13 @@ impl RecipientStore for Disk {
         })
     }
 
-    fn save(&self, record: RecipientRecord) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            self.directory()
-                .write("save", move |connection| {
-                    rows::save_recipient(connection, &record)
-                })
-                .await
-        })
+    fn save(&self, records: Vec<RecipientRecord>) -> BoxFuture<'_, Result<()>> {
+        let save = move |connection: &_| {
+            records
+                .iter()
+                .try_for_each(|record| rows::save_recipient(connection, record))
+        };
+        Box::pin(self.directory().write("save", save))
     }
 
     fn load_category_names(&self) -> BoxFuture<'_, Result<Option<String>>> {

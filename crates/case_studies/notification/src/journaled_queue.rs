@@ -58,6 +58,12 @@ pub(super) trait Journal: fmt::Debug + Send + Sync + 'static {
     /// Stores `changes`, and then `entry` instead of the one with its id.
     fn replace(&self, changes: Vec<Change>, entry: Entry) -> PendingWrite<()>;
 
+    /// See [`Queue::get_or_insert`].
+    fn get_or_insert<'a>(&'a self, name: &'a str, new: &'a [u8]) -> BoxFuture<'a, Result<Box<[u8]>>>;
+
+    /// See [`Queue::set`].
+    fn set<'a>(&'a self, name: &'a str, value: &'a [u8]) -> BoxFuture<'a, Result<()>>;
+
     /// Fails if another process owns the queue.
     fn check_ownership(&self, _op: &'static str) -> Result<()> {
         Ok(())
@@ -436,6 +442,18 @@ impl<J: Journal> Queue for JournaledQueue<J> {
         Box::pin(async { self.read("counts", DeliveryQueue::counts) })
     }
 
+    fn is_durable(&self) -> bool {
+        true
+    }
+
+    fn get_or_insert<'a>(&'a self, name: &'a str, new: &'a [u8]) -> BoxFuture<'a, Result<Box<[u8]>>> {
+        self.journal.get_or_insert(name, new)
+    }
+
+    fn set<'a>(&'a self, name: &'a str, value: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+        self.journal.set(name, value)
+    }
+
     fn tend(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.queue.run_timers())
     }
@@ -525,6 +543,18 @@ macro_rules! delegate_queue {
 
             fn counts(&self) -> BoxFuture<'_, Result<Counts>> {
                 self.0.counts()
+            }
+
+            fn is_durable(&self) -> bool {
+                self.0.is_durable()
+            }
+
+            fn get_or_insert<'a>(&'a self, name: &'a str, new: &'a [u8]) -> BoxFuture<'a, Result<Box<[u8]>>> {
+                self.0.get_or_insert(name, new)
+            }
+
+            fn set<'a>(&'a self, name: &'a str, value: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+                self.0.set(name, value)
             }
 
             fn tend(&self) -> BoxFuture<'_, ()> {

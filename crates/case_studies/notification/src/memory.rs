@@ -1,10 +1,11 @@
 //! A queue of notifications in memory. Most methods only forward to `SharedQueue`, whose `with` calls a
-//! closure under its lock, with the queue and the current time. This file adds the idempotency keys.
+//! closure under its lock, with the queue and the current time. This file adds the idempotency keys and the named values.
 
 use std::sync::Arc;
 
 use backends::Result;
 use clock::{Clock, WallClock};
+use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use crate::{
@@ -29,11 +30,14 @@ const BACKEND: &str = "memory";
 /// let settings = Settings { capacity: 10_000, ..Settings::default() };
 /// let queue = Memory::with(settings, Arc::new(clock::WallClock));
 /// ```
-#[derive(Debug)]
 pub struct Memory {
     queue: SharedQueue,
     keys: Mutex<IdempotencyKeys>,
+    values: Mutex<HashMap<Box<str>, Box<[u8]>>>,
 }
+
+// Omits the values, since they are secrets.
+backends::impl_debug!(Memory { queue, keys });
 
 impl Memory {
     /// A queue with the default [`Settings`] and the clock of this machine.
@@ -48,6 +52,7 @@ impl Memory {
         Self {
             queue: SharedQueue::in_memory(settings, clock, BACKEND),
             keys: Mutex::default(),
+            values: Mutex::default(),
         }
     }
 
@@ -208,6 +213,28 @@ impl Queue for Memory {
 
     fn counts(&self) -> BoxFuture<'_, Result<Counts>> {
         Box::pin(async { Ok(self.queue.with(|queue, _| queue.counts())) })
+    }
+
+    fn is_durable(&self) -> bool {
+        false
+    }
+
+    fn get_or_insert<'a>(&'a self, name: &'a str, new: &'a [u8]) -> BoxFuture<'a, Result<Box<[u8]>>> {
+        Box::pin(async move {
+            Ok(self
+                .values
+                .lock()
+                .entry(name.into())
+                .or_insert_with(|| new.into())
+                .clone())
+        })
+    }
+
+    fn set<'a>(&'a self, name: &'a str, value: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.values.lock().insert(name.into(), value.into());
+            Ok(())
+        })
     }
 
     fn tend(&self) -> BoxFuture<'_, ()> {

@@ -18,8 +18,7 @@ use crate::{
 /// Opens the queue `name` and its recipients where `backend` says: in memory, in a directory, on Redis, Kafka
 /// or PostgreSQL.
 ///
-/// The queue is the one that `ServerQueue` opens under this name. A directory has one queue, whatever the
-/// name is.
+/// The queue is the one that `ServerQueue` opens under this name. A directory has only one queue.
 ///
 /// One process owns the queue at a time. This call waits until no other process does, so a service that also
 /// has other tasks calls it in a task of its own. Call it once in a process.
@@ -52,7 +51,8 @@ use crate::{
 /// this crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a name that the storage refuses;
 /// [`Corrupt`](backends::ErrorKind::Corrupt) if a stored value is damaged; permanent errors of the storage.
 ///
-/// Also returns [`Config`](backends::ErrorKind::Config) if the server's settings [lose acknowledged writes](Backend::choose).
+/// Also returns [`Config`](backends::ErrorKind::Config) if the server's settings [lose acknowledged writes](Backend::choose),
+/// and for a second name in a directory.
 ///
 /// # Cancel safety
 ///
@@ -76,7 +76,10 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue
     match storage {
         Storage::Memory => open_in_memory(backend, name).await,
         #[cfg(feature = "disk")]
-        Storage::Disk(disk) => stand_by(disk, name).await.map(as_queue_and_store),
+        Storage::Disk(disk) => {
+            service::ownership::claim_name(backend, "notifications", name).await?;
+            stand_by(disk, name).await.map(as_queue_and_store)
+        }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => ServerQueue::redis(redis.clone(), name)?
             .stand_by()
@@ -150,9 +153,10 @@ impl RecipientStore for MemoryRecipientStore {
         })
     }
 
-    fn save(&self, record: RecipientRecord) -> BoxFuture<'_, Result<()>> {
+    fn save(&self, records: Vec<RecipientRecord>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.records.lock().insert(record.person.0, record);
+            let numbered = records.into_iter().map(|record| (record.person.0, record));
+            self.records.lock().extend(numbered);
             Ok(())
         })
     }

@@ -29,12 +29,16 @@ pub trait RecipientStore: fmt::Debug + Send + Sync + 'static {
     /// Errors of the backend.
     fn load(&self, from: RecipientId, max: usize) -> BoxFuture<'_, Result<Vec<RecipientRecord>>>;
 
-    /// Stores `record` instead of the recipient's last one.
+    /// Stores each of `records` instead of the recipient's last one, in one write if the backend can.
+    ///
+    /// After an error, a crash or a dropped call, a record may be stored only if all before it are, since the
+    /// numbers of recipients must not have a gap.
     ///
     /// # Errors
     ///
-    /// Errors of the backend.
-    fn save(&self, record: RecipientRecord) -> BoxFuture<'_, Result<()>>;
+    /// [`Invalid`](backends::ErrorKind::Invalid) if a record can never be stored, and then none is; errors of the
+    /// backend.
+    fn save(&self, records: Vec<RecipientRecord>) -> BoxFuture<'_, Result<()>>;
 
     /// The text that [`save_category_names`](Self::save_category_names) has stored last, if any.
     ///

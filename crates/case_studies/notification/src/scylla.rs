@@ -187,6 +187,27 @@ impl CqlRecipientStore {
         }
     }
 
+    async fn save_one(&self, record: &RecipientRecord) -> Result<()> {
+        let page = page_of(record.person);
+        let unanswered = self.unanswered.lock().get(&record.person).copied();
+        let mut min_epoch = unanswered.map_or(*self.epochs.start(), |epoch| epoch + 1);
+
+        loop {
+            let epoch = self.fence("save", page, min_epoch).await?;
+
+            // The entry stays after an error, and if this future is dropped.
+            self.unanswered.lock().insert(record.person, epoch);
+            let was_applied = self.write(page, record, epoch).await?;
+            self.unanswered.lock().remove(&record.person);
+            if was_applied {
+                return Ok(());
+            }
+
+            // The partition has a later epoch. `fence` finds out whether it is one of this process.
+            min_epoch = epoch + 1;
+        }
+    }
+
     /// Writes `record` to its row of `page`, if that partition still has `epoch`. Returns whether it has.
     async fn write(&self, page: i32, record: &RecipientRecord, epoch: i64) -> Result<bool> {
         let [zone, quiet, email, phone, endpoint, p256dh, auth] = stored_profile::encode(&record.profile);
@@ -294,26 +315,12 @@ impl RecipientStore for CqlRecipientStore {
         })
     }
 
-    fn save(&self, record: RecipientRecord) -> BoxFuture<'_, Result<()>> {
+    fn save(&self, records: Vec<RecipientRecord>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let page = page_of(record.person);
-            let unanswered = self.unanswered.lock().get(&record.person).copied();
-            let mut min_epoch = unanswered.map_or(*self.epochs.start(), |epoch| epoch + 1);
-
-            loop {
-                let epoch = self.fence("save", page, min_epoch).await?;
-
-                // The entry stays after an error, and if this future is dropped.
-                self.unanswered.lock().insert(record.person, epoch);
-                let was_applied = self.write(page, &record, epoch).await?;
-                self.unanswered.lock().remove(&record.person);
-                if was_applied {
-                    return Ok(());
-                }
-
-                // The partition has a later epoch. `fence` finds out whether it is one of this process.
-                min_epoch = epoch + 1;
+            for record in &records {
+                self.save_one(record).await?;
             }
+            Ok(())
         })
     }
 

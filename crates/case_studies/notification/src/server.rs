@@ -179,65 +179,6 @@ impl ServerQueue {
         PostgresStorage::migration(schema)
     }
 
-    /// The secret of this queue, which is `new` if it has none yet. Links that are signed with it stay valid
-    /// whichever process owns the queue.
-    ///
-    /// # Errors
-    ///
-    /// [`Closed`](ErrorKind::Closed) if another process owns the queue; [`Corrupt`](ErrorKind::Corrupt) if
-    /// the stored secret is damaged; errors of the server.
-    ///
-    /// # Cancel safety
-    ///
-    /// The next call returns the same secret.
-    pub async fn secret(&self, new: [u8; 32]) -> Result<[u8; 32]> {
-        let secret = self.get_or_insert("links", &new).await?;
-        let backend = self.journal().backend();
-        (*secret).try_into().map_err(|_| {
-            Error::new(
-                ErrorKind::Corrupt,
-                backend,
-                "secret",
-                "the stored secret for signing links is corrupt",
-            )
-        })
-    }
-
-    /// Returns the value that is stored under `name`, which is `new` if there is none yet. It is meant for
-    /// keys that every owner of the queue needs.
-    ///
-    /// # Errors
-    ///
-    /// [`Invalid`](ErrorKind::Invalid) for a value that is too long; [`Closed`](ErrorKind::Closed) if another
-    /// process owns the queue; errors of the server.
-    ///
-    /// # Cancel safety
-    ///
-    /// The next call returns the same value.
-    pub async fn get_or_insert(&self, name: &str, new: &[u8]) -> Result<Box<[u8]>> {
-        let journal = self.journal();
-        journal.check_size("keep", new)?;
-        journal.check_writable("keep")?;
-
-        let (value, written) = {
-            let mut secrets = journal.secrets.lock();
-            if let Some(known) = secrets.get(name) {
-                // The call that has inserted it may still be waiting for the server. `flush` waits for that
-                // write, so that no caller uses a value that a crash could lose.
-                (known.clone(), journal.writer.flush("keep"))
-            } else {
-                secrets.insert(name.into(), new.into());
-                let written = journal
-                    .writer
-                    .write("keep", |batch| batch.set(Key::Secret(name.into()), new));
-                (new.into(), written)
-            }
-        };
-
-        journal.wait_for("keep", written).await?;
-        Ok(value)
-    }
-
     /// Waits until another process has taken over, since the lease of this one expired. This queue can then
     /// do nothing more, and the process may stand by again.
     ///
@@ -483,20 +424,26 @@ impl RecipientStore for ServerQueue {
         })
     }
 
-    fn save(&self, record: RecipientRecord) -> BoxFuture<'_, Result<()>> {
+    fn save(&self, records: Vec<RecipientRecord>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let journal = self.journal();
-            let bytes = record::encode_recipient(&record);
-            journal.check_size("save", &bytes)?;
+            let mut encoded = Vec::with_capacity(records.len());
+            for record in &records {
+                let bytes = record::encode_recipient(record);
+                journal.check_size("save", &bytes)?;
+                encoded.push((record.person.0, bytes.into_boxed_slice()));
+            }
             journal.check_writable("save")?;
 
             // Under the lock, saves reach the copy in memory and the server in the same order.
             let written = {
                 let mut recipients = journal.recipients.lock();
-                let written = journal
-                    .writer
-                    .write("save", |batch| batch.set(Key::Recipient(record.person.0), &bytes));
-                recipients.insert(record.person.0, bytes.into());
+                let written = journal.writer.write("save", |batch| {
+                    for (number, bytes) in &encoded {
+                        batch.set(Key::Recipient(*number), bytes);
+                    }
+                });
+                recipients.extend(encoded);
                 written
             };
 
@@ -519,20 +466,6 @@ impl RecipientStore for ServerQueue {
     }
 
     fn save_category_names(&self, names: String) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let journal = self.journal();
-            journal.check_size("save", names.as_bytes())?;
-            journal.check_writable("save")?;
-
-            let written = {
-                let mut secrets = journal.secrets.lock();
-                secrets.insert(CATEGORY_NAMES.into(), names.as_bytes().into());
-                journal.writer.write("save", |batch| {
-                    batch.set(Key::Secret(CATEGORY_NAMES.into()), &names);
-                })
-            };
-
-            journal.wait_for("save", written).await
-        })
+        Box::pin(async move { self.set(CATEGORY_NAMES, names.as_bytes()).await })
     }
 }

@@ -34,6 +34,8 @@ pub(crate) struct Entry {
     pub(crate) route: Route,
     /// When the notification starts, or when its next channel is tried; zero for neither.
     pub(crate) starts_at: Time,
+    /// When the first of its messages entered a lane; zero before that. It is not stored.
+    pub(crate) first_queued: Time,
     pub(crate) expires: Time,
     /// By channel.
     pub(crate) deliveries: [Delivery; 3],
@@ -108,6 +110,7 @@ impl Entry {
             is_stopped: false,
             route: notification.route,
             starts_at,
+            first_queued: Time::ZERO,
             expires: starts_at + notification.lifetime.unwrap_or(default_lifetime),
             deliveries,
             content: notification.content.clone(),
@@ -202,6 +205,7 @@ impl Entry {
             round: delivery.round,
             repeat: delivery.may_have_arrived,
             queued: queued.due_at,
+            first_queued: self.first_queued,
             expires: self.expires,
             content: self.content.clone(),
             handle: handle.to_bits(),

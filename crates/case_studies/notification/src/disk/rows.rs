@@ -8,6 +8,7 @@
 //! | `notification_keys` | each idempotency key, with the fingerprint of its request |
 //! | `notification_people` | each recipient |
 //! | `notification_secret` | the secret with which links are signed |
+//! | `notification_values` | each other named value |
 //! | `notification_categories` | the names of the categories, as one text |
 //!
 //! Times are nanoseconds since 1970. Writes may overtake each other, so `version` counts the changes of a
@@ -25,7 +26,7 @@ use crate::{
     delivery_queue::{Change, Delivery, Entry, Progress},
     journaled_queue::{NewEntry, StoredDeadLetter, StoredQueue},
     notification::{Channel, Priority, RecipientId, Route},
-    queue::Receipt,
+    queue::{LINK_SECRET, Receipt},
     recipient_store::RecipientRecord,
     stored_entry::{self, StoredPlan, VERSION},
     stored_profile,
@@ -63,6 +64,10 @@ pub(super) const ADDITIONS: &[&str] = &["
     ALTER TABLE notification_keys ADD COLUMN fingerprint INTEGER;
 "];
 
+/// The table of named values. It is counted apart as well, since 0.1.12 refuses more [`ADDITIONS`].
+pub(super) const VALUES: &[&str] =
+    &["CREATE TABLE notification_values (name TEXT PRIMARY KEY, value BLOB NOT NULL) STRICT;"];
+
 /// Reads everything but the recipients.
 pub(super) fn load(connection: &Connection) -> Result<StoredQueue> {
     // SQLite keeps the highest id that the table has ever had, also after that row was deleted.
@@ -99,6 +104,7 @@ fn read_entry(row: &Row<'_>) -> Result<Entry> {
         is_stopped: false,
         route: Route::from_bits(route),
         starts_at: time(at),
+        first_queued: Time::ZERO,
         expires: time(expires),
         deliveries: decode_versioned(legs, stored_entry::decode_deliveries)
             .ok_or_else(|| damaged(row, "legs"))?,
@@ -367,20 +373,38 @@ fn delete(connection: &Connection, id: u64) -> Result<()> {
     )
 }
 
-/// Returns the secret, which is `new` if there is none yet; `None` if it is damaged.
-pub(super) fn secret(connection: &Connection, new: [u8; 32]) -> Result<Option<[u8; 32]>> {
-    let sql = "SELECT secret FROM notification_secret";
-    let stored: Option<Vec<u8>> = connection.query_row(sql, [], |row| row.get(0)).optional()?;
-    if let Some(stored) = stored {
-        return Ok(stored.try_into().ok());
+/// Returns the value with this name, which is `new` if there is none yet.
+pub(super) fn get_or_insert_value(connection: &Connection, name: &str, new: &[u8]) -> Result<Box<[u8]>> {
+    let read = |row: &Row<'_>| row.get::<_, Vec<u8>>(0);
+    let stored = if name == LINK_SECRET {
+        connection.query_row("SELECT secret FROM notification_secret", [], read)
+    } else {
+        connection.query_row(
+            "SELECT value FROM notification_values WHERE name = ?1",
+            [name],
+            read,
+        )
+    };
+    if let Some(stored) = stored.optional()? {
+        return Ok(stored.into());
     }
 
-    execute(
-        connection,
-        "INSERT INTO notification_secret (secret) VALUES (?1)",
-        [new.as_slice()],
-    )?;
-    Ok(Some(new))
+    set_value(connection, name, new)?;
+    Ok(new.into())
+}
+
+pub(super) fn set_value(connection: &Connection, name: &str, value: &[u8]) -> Result<()> {
+    if name == LINK_SECRET {
+        execute(connection, "DELETE FROM notification_secret", [])?;
+        return execute(
+            connection,
+            "INSERT INTO notification_secret (secret) VALUES (?1)",
+            [value],
+        );
+    }
+
+    let sql = "INSERT OR REPLACE INTO notification_values (name, value) VALUES (?1, ?2)";
+    execute(connection, sql, params![name, value])
 }
 
 pub(super) fn load_recipients(

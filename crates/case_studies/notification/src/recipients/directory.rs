@@ -20,6 +20,8 @@ pub(super) struct Directory {
     entries: Vec<DirectoryEntry>,
     by_name: HashMap<Arc<str>, RecipientId>,
     by_address: HashMap<Box<str>, Vec<RecipientId>>,
+    /// Whether no recipient may be added, because a restart would forget its number, but not its notifications.
+    pub(super) lacks_store: bool,
 }
 
 #[derive(Clone, Debug)]

@@ -90,6 +90,12 @@ impl ServerJournal {
         values.iter().try_for_each(|value| self.check_size("put", value))
     }
 
+    /// Call this under the lock of `secrets`, so that values reach memory and the server in the same order.
+    fn write_value(&self, name: &str, value: &[u8]) -> PendingWrite<()> {
+        self.writer
+            .write("keep", |batch| batch.set(Key::Secret(name.into()), value))
+    }
+
     /// Adds the greatest id so far, which may be `id`, to the batch. The stored id thus never goes back.
     fn add_last_id(&self, batch: &mut WriteBatch, id: u64) {
         let last_id = self.last_id.fetch_max(id, Ordering::Relaxed).max(id);
@@ -213,6 +219,42 @@ impl Journal for ServerJournal {
         self.writer.write("replace", |batch| {
             self.add_changes(batch, changes);
             batch.set(Key::Notification(entry.id), value);
+        })
+    }
+
+    fn get_or_insert<'a>(&'a self, name: &'a str, new: &'a [u8]) -> BoxFuture<'a, Result<Box<[u8]>>> {
+        Box::pin(async move {
+            self.check_size("keep", new)?;
+            self.check_writable("keep")?;
+
+            let (value, written) = {
+                let mut secrets = self.secrets.lock();
+                if let Some(known) = secrets.get(name) {
+                    // The call that has inserted it may still be waiting for the server. `flush` waits for that
+                    // write, so that no caller uses a value that a crash could lose.
+                    (known.clone(), self.writer.flush("keep"))
+                } else {
+                    secrets.insert(name.into(), new.into());
+                    (new.into(), self.write_value(name, new))
+                }
+            };
+
+            self.wait_for("keep", written).await?;
+            Ok(value)
+        })
+    }
+
+    fn set<'a>(&'a self, name: &'a str, value: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.check_size("keep", value)?;
+            self.check_writable("keep")?;
+
+            let written = {
+                let mut secrets = self.secrets.lock();
+                secrets.insert(name.into(), value.into());
+                self.write_value(name, value)
+            };
+            self.wait_for("keep", written).await
         })
     }
 

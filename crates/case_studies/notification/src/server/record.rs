@@ -81,6 +81,7 @@ pub(crate) fn decode_notification(id: u64, bytes: &[u8]) -> Option<StoredNotific
     let mut entry = Entry {
         id,
         generation: 0,
+        first_queued: Time::ZERO,
         version: progress.version,
         tenant: decoder.u32()?,
         to: RecipientId(decoder.u32()?),

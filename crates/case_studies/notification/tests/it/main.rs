@@ -7,6 +7,7 @@ mod center;
 #[cfg(feature = "channels")]
 mod channels;
 mod quiet;
+mod recipients;
 #[cfg(feature = "http")]
 mod web;
 #[allow(dead_code, reason = "the tests of queues include it too")]

@@ -100,7 +100,7 @@ async fn the_last_process_that_opened_the_register_has_all_recipients_and_alone_
             profile: Profile::default(),
             choices: u64::MAX,
         };
-        others.save(record).await.unwrap();
+        others.save(vec![record]).await.unwrap();
     }
 
     let found = others.load(RecipientId(9_999), 2).await.unwrap();

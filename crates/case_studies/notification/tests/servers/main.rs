@@ -8,6 +8,8 @@ use testkit::Trials;
 
 #[cfg(feature = "scylla")]
 mod cql;
+#[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
+mod durable;
 #[cfg(all(feature = "kafka", feature = "redis"))]
 mod open;
 #[cfg(feature = "http")]
@@ -29,6 +31,8 @@ fn main() -> ExitCode {
     let mut trials = Trials::default();
     #[cfg(feature = "scylla")]
     trials.add("cql", cql::trials());
+    #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
+    trials.add("durable", durable::trials());
     trials.add("queue", queue::trials());
     #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
     trials.add("restart", restart::trials());

@@ -163,15 +163,6 @@ impl Opened {
             Self::Server(queue) => Arc::new(queue.clone()),
         }
     }
-
-    pub(crate) async fn secret(&self, new: [u8; 32]) -> [u8; 32] {
-        match self {
-            #[cfg(feature = "disk")]
-            Self::Disk(disk) => disk.secret(new).await.unwrap(),
-            #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
-            Self::Server(queue) => queue.secret(new).await.unwrap(),
-        }
-    }
 }
 
 /// Runs `case` in a new place.

@@ -164,7 +164,7 @@ async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
     )
     .await;
 
-    assert_eq!(before.secret([1; 32]).await, [1; 32]);
+    assert_eq!(before.secret([1; 32]).await.unwrap(), [1; 32]);
     drop((recipients, before));
 
     let after = open(place, &clock).await;
@@ -190,7 +190,7 @@ async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
     assert_eq!((messages.len(), &*messages[0].why), (1, "552 too large"));
     assert_eq!(after.send_again(&[(id, Email)]).await.unwrap(), 1);
     assert_eq!(take(&*after, Email).await[0].round, 1);
-    assert_eq!(after.secret([2; 32]).await, [1; 32]);
+    assert_eq!(after.secret([2; 32]).await.unwrap(), [1; 32]);
     drop((recipients, after));
 
     let last = open(place, &clock).await;

@@ -208,6 +208,18 @@ impl Queue for SlowQueue {
         self.memory.counts()
     }
 
+    fn is_durable(&self) -> bool {
+        self.memory.is_durable()
+    }
+
+    fn get_or_insert<'a>(&'a self, name: &'a str, new: &'a [u8]) -> BoxFuture<'a, Result<Box<[u8]>>> {
+        self.memory.get_or_insert(name, new)
+    }
+
+    fn set<'a>(&'a self, name: &'a str, value: &'a [u8]) -> BoxFuture<'a, Result<()>> {
+        self.memory.set(name, value)
+    }
+
     fn tend(&self) -> BoxFuture<'_, ()> {
         self.memory.tend()
     }

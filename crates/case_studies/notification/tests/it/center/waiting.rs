@@ -46,6 +46,18 @@ async fn the_next_permit_goes_to_the_most_urgent_message() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn by_default_a_normal_message_passes_a_campaign_that_is_minutes_old() {
+    let provider = working();
+    let center = start(&provider, vec![limit("2/s burst 1")]);
+    send_newsletter(&center, 1_000).await;
+    pass(120 * SECOND).await;
+
+    let normal = center.send(only(Email)).await.unwrap();
+    pass(2 * SECOND).await;
+    assert!(ids(&provider).contains(&normal));
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_open_circuit_uses_no_permits_and_probes_with_the_most_urgent_message() {
     let provider = working();
     let breaker = open_circuit(10 * SECOND);

@@ -10,6 +10,7 @@ use notification::{
     Queue, Quiet, RecipientId, Recipients, Route, Schedule, ServerQueue, State, Subscription, Verdict, Zone,
     backend::{ProviderKind, RecipientRecord, RecipientStore, Settled},
 };
+use stored_data::NEXT;
 
 use crate::{
     Result,
@@ -39,6 +40,8 @@ struct Opened {
 pub(super) fn kinds() -> Vec<Kind> {
     vec![
         Kind::new("notifications", "fb60be5", Medium::BACKENDS, check).written_by(write),
+        Kind::new("notification_values", NEXT, &[Medium::Disk], check_values).written_by(write_values),
+        Kind::new("named_unsubscribe_link", NEXT, &[Medium::Files], check_named_link),
         Kind::new(
             "unsubscribe_link",
             "fb60be5",
@@ -250,8 +253,33 @@ async fn check_scheduled(opened: &Opened) -> Result {
 /// Links like this one are in emails that have been sent.
 async fn check_unsubscribe_link(_: &Place) -> Result {
     let links = Links::new("https://example.com", SECRET);
-    let read = links.read("AQABEXABAYJl8Y-nhjas8zZsXPkU3a0F5GXQioPqzhLLnRT19kpi");
+    let recipients = Recipients::new([Category::new("news")])?;
+    let read = links.read(
+        &recipients,
+        "AQABEXABAYJl8Y-nhjas8zZsXPkU3a0F5GXQioPqzhLLnRT19kpi",
+    );
     assert_eq!(read, Some((RecipientId(70_000), 1, Channel::Sms)));
+    Ok(())
+}
+
+async fn check_named_link(_: &Place) -> Result {
+    let recipients = Recipients::new([Category::new("news")])?;
+    let ada = recipients.find_or_add("ada").await?;
+
+    let link = "AQAAAAAAABEdVZnColhtLYh-Mz6KvxMvOANjHR2FkdUkUOAhHTxg?to=uBE3RfE_z9io";
+    let read = Links::new("https://example.com", SECRET).read(&recipients, link);
+    assert_eq!(read, Some((ada, 0, Channel::Email)));
+    Ok(())
+}
+
+async fn write_values(place: &Place) -> Result {
+    let opened = Opened::open(place, SECRET).await?;
+    Ok(opened.queue.set("other", &[0, 255]).await?)
+}
+
+async fn check_values(place: &Place) -> Result {
+    let opened = Opened::open(place, SECRET).await?;
+    assert_eq!(&*opened.queue.get_or_insert("other", &[1]).await?, [0, 255]);
     Ok(())
 }
 
