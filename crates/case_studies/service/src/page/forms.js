@@ -22,7 +22,10 @@ async function requestJson(method, path, { json, key, headers, ...options } = {}
     options.body = JSON.stringify(json);
   }
 
-  const response = await fetchInTime(path, { method, headers, ...options });
+  return readJson(await fetchInTime(path, { method, headers, ...options }));
+}
+
+async function readJson(response) {
   const { ok, status } = response;
   if (ok && (status === 204 || response.headers.get("content-length") === "0")) return undefined;
 

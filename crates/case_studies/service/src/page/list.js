@@ -19,8 +19,18 @@ function showPager(root, { shown, next = null, total = null }) {
   });
 }
 
+// Loads one page of a list. Without a `member`, the body is a bare array, and the header Link leads to the next page.
+async function loadListing(url, member) {
+  const response = await fetchInTime(url, { headers: { accept: "application/json" } });
+  const body = await readJson(response);
+  if (member) return { body, items: body[member], next: body.next ?? null, total: body.total };
+
+  const link = /<([^>]*)>; rel="next"/.exec(response.headers.get("link"));
+  return { body, items: body, next: link && new URL(link[1], url).searchParams.get("after") };
+}
+
 // Fills the <tbody> of a list from the array `member` at `path`, which takes `q`, `after` and `limit`. `key` and `row` are
-// those of `updateRows`. `loaded` receives each response.
+// those of `updateRows`. `loaded` receives the body of each response.
 //
 // Returns `reload()`, which loads the page that is shown again, and `filter()`, which returns the text of the filter.
 function pagedList(root, { path, member, key, row, limit = 20, loaded = () => {} }) {
@@ -42,21 +52,21 @@ function pagedList(root, { path, member, key, row, limit = 20, loaded = () => {}
     const request = ++newestRequest;
     isLoading = true;
     isStale = false;
-    const outcome = await requestJson("GET", url).then(body => ({ body }), error => ({ error }));
+    const outcome = await loadListing(url, member).catch(error => ({ error }));
     // The viewer has asked for another page meanwhile.
     if (request !== newestRequest) return;
 
     isLoading = false;
     showStatus(root, outcome.error?.message ?? "", "bad");
-    if (outcome.body) show(outcome.body);
+    if (!outcome.error) show(outcome);
     if (isStale) await load();
   }
 
-  function show(body) {
-    const items = body[member];
-    next = body.next ?? null;
+  function show(listing) {
+    const { body, items, total } = listing;
+    next = listing.next;
     updateRows(root.querySelector("tbody"), items, key, row);
-    showPager(root, { shown: items.length, next, total: body.total });
+    showPager(root, { shown: items.length, next, total });
     root.querySelector(".pager .first").hidden = cursors.length < 2;
     root.querySelector(".pager .previous").hidden = cursors.length < 1;
     loaded(body);
