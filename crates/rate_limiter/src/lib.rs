@@ -1,7 +1,7 @@
 // The README links to files. These targets replace its own, because the first definition of a link wins.
 #![doc = include_str!("doc_links.txt")]
 // The examples of the README need these features.
-#![cfg_attr(any(not(doctest), all(feature = "fallback", feature = "lease", feature = "redis", feature = "tower", feature = "wait")), doc = include_str!("../README.md"))]
+#![cfg_attr(any(not(doctest), all(feature = "fallback", feature = "lease", feature = "redis", feature = "semaphore", feature = "tower", feature = "wait")), doc = include_str!("../README.md"))]
 //!
 //! ## How a request travels
 //!
@@ -67,6 +67,12 @@ mod response;
 mod rule;
 #[cfg(feature = "scylla")]
 pub mod scylla;
+#[cfg(feature = "semaphore")]
+#[cfg_attr(
+    not(any(feature = "redis", feature = "postgres")),
+    expect(dead_code, reason = "only servers need a keeper")
+)]
+mod semaphore;
 pub mod sliding_window_counter;
 pub mod sliding_window_log;
 mod store;
@@ -104,6 +110,8 @@ pub use refusal::{Denied, Refusal};
 #[cfg(feature = "tokio")]
 pub use reservation::AsyncReservation;
 pub use reservation::Reservation;
+#[cfg(feature = "semaphore")]
+pub use semaphore::{Permit, Semaphore};
 pub use store::{DynStore, Store};
 #[cfg(feature = "wait")]
 pub use wait::{KeyedWait, KeyedWaitUnder};

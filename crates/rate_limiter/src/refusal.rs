@@ -6,7 +6,7 @@ use backends::{Error, ErrorKind, Retry, RetryClass};
 
 use crate::Decision;
 
-/// The error returned when a request does not get its tokens.
+/// The error returned when a request does not get its tokens, or its permit from a semaphore.
 ///
 /// With the feature `http`, it is an axum response: 429 for a denial.
 ///

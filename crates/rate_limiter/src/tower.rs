@@ -111,6 +111,8 @@ use clock::Clock;
 use tower_layer::Layer;
 
 pub(crate) use self::decide::LocalStore;
+#[cfg(feature = "semaphore")]
+pub use self::semaphore::{PermitBody, SemaphoreLayer, SemaphoreService};
 pub use self::{
     builder::RateLimitBuilder,
     client_ip::{ClientIp, ClientIpText},
@@ -137,6 +139,8 @@ mod forwarded;
 mod future;
 mod grpc;
 mod key;
+#[cfg(feature = "semaphore")]
+mod semaphore;
 mod service;
 
 /// The version of the IETF draft that the `RateLimit` headers follow. The headers may change with the next

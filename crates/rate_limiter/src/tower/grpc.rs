@@ -57,6 +57,31 @@ impl Protocol {
             _ => Self::Http,
         }
     }
+
+    /// Has `on_denied` build the response for `denial` in this protocol.
+    pub(super) fn respond<B>(self, on_denied: &impl OnDenied<B>, denial: &Denial<'_>) -> Response<B> {
+        if self == Self::Http {
+            return on_denied.respond(denial);
+        }
+
+        let mut response = on_denied.respond_to_grpc(denial);
+        if self == Self::MalformedGrpc && response.status().is_success() {
+            *response.status_mut() = denial.status();
+        }
+        response
+    }
+
+    /// The same for a request without a key. `reason` names a mistake in the setup that may be the cause.
+    pub(super) fn respond_without_key<B>(
+        self,
+        on_denied: &impl OnDenied<B>,
+        reason: Option<&str>,
+    ) -> Response<B> {
+        match reason {
+            Some(reason) if self == Self::Http => on_denied.respond_without_key(reason),
+            _ => self.respond(on_denied, &Denial::NoKey),
+        }
+    }
 }
 
 /// Builds the response for `denial`, with the HTTP status 200. `body` has to be empty.

@@ -339,10 +339,7 @@ impl<L: Limited, F, R> Inner<L, F, R> {
         #[cfg(not(feature = "tracing"))]
         let _ = earlier_refusals;
 
-        match protocol {
-            Protocol::Http => self.on_denied.respond_without_key(reason),
-            Protocol::Grpc | Protocol::MalformedGrpc => self.respond(&Denial::NoKey, protocol),
-        }
+        protocol.respond_without_key(&self.on_denied, Some(reason))
     }
 
     fn refuse<ResBody>(&self, denial: &Denial<'_>, fields: Fields, protocol: Protocol) -> Response<ResBody>
@@ -350,23 +347,8 @@ impl<L: Limited, F, R> Inner<L, F, R> {
         R: OnDenied<ResBody>,
     {
         self.counts.count_refusal(denial);
-        let mut response = self.respond(denial, protocol);
+        let mut response = protocol.respond(&self.on_denied, denial);
         fields.add_to(&mut response);
-        response
-    }
-
-    fn respond<ResBody>(&self, denial: &Denial<'_>, protocol: Protocol) -> Response<ResBody>
-    where
-        R: OnDenied<ResBody>,
-    {
-        if protocol == Protocol::Http {
-            return self.on_denied.respond(denial);
-        }
-
-        let mut response = self.on_denied.respond_to_grpc(denial);
-        if protocol == Protocol::MalformedGrpc && response.status().is_success() {
-            *response.status_mut() = denial.status();
-        }
         response
     }
 }

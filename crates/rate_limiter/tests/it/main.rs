@@ -20,6 +20,8 @@ mod names;
 mod overtaken;
 mod plans;
 mod reservations;
+#[cfg(feature = "semaphore")]
+mod semaphore;
 mod shadow;
 #[cfg(all(feature = "fallback", feature = "lease", feature = "tower"))]
 mod stacks;

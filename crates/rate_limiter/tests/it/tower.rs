@@ -5,6 +5,8 @@ mod fields;
 mod grpc;
 mod over_http;
 mod plans;
+#[cfg(feature = "semaphore")]
+mod semaphore;
 mod service;
 pub(crate) mod store_errors;
 

@@ -13,6 +13,8 @@ mod period;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod redis;
+#[cfg(all(feature = "semaphore", feature = "redis", feature = "postgres"))]
+mod semaphore;
 
 #[cfg(all(feature = "scylla", feature = "wait", feature = "lease", feature = "fallback"))]
 testkit::keyspace!("limits", |cql| rate_limiter::CqlStore::create(cql, "limits")
@@ -21,6 +23,10 @@ testkit::keyspace!("limits", |cql| rate_limiter::CqlStore::create(cql, "limits")
 fn main() -> ExitCode {
     #[cfg(all(feature = "redis", feature = "fallback", feature = "tower"))]
     if let Some(code) = redis::faults::processes::child() {
+        return code;
+    }
+    #[cfg(all(feature = "semaphore", feature = "redis", feature = "postgres"))]
+    if let Some(code) = semaphore::processes::child() {
         return code;
     }
 
@@ -33,6 +39,8 @@ fn main() -> ExitCode {
     trials.add("paxos", paxos::trials());
     #[cfg(feature = "postgres")]
     trials.add("postgres", postgres::trials());
+    #[cfg(all(feature = "semaphore", feature = "redis", feature = "postgres"))]
+    trials.add("semaphore", semaphore::trials());
 
     let code = trials.main();
     #[cfg(all(feature = "scylla", feature = "wait", feature = "lease", feature = "fallback"))]

@@ -1,0 +1,333 @@
+//! The keeper of a semaphore on a server. Callers only record what they want in the [`Tickets`] of their key, and one
+//! task sends the requests of all keys in batches.
+//!
+//! So a caller that is dropped never interrupts a request, and a release needs no runtime. The task runs only while
+//! there are tickets.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    future::poll_fn,
+    hash::{BuildHasher as _, RandomState},
+    mem,
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
+
+use backends::{Error, ErrorKind, Result};
+use parking_lot::Mutex;
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, oneshot, watch},
+    task::JoinSet,
+    time::{Instant, sleep_until, timeout},
+};
+
+use super::{
+    ALL_TAKEN, Terms,
+    server::{Request, Server},
+    tickets::{Listener, Status, Tickets},
+};
+use crate::Refusal;
+
+type Key = Arc<[u8]>;
+
+pub(super) struct Keeper {
+    server: Box<dyn Server>,
+    epoch: Instant,
+    state: Mutex<State>,
+    /// Tells the task that a request is due.
+    wake: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The tickets of each key, and the time under which it is in the schedule.
+    keys: HashMap<Key, (Tickets, Option<Instant>)>,
+    /// When the keys without a request in flight need their next one.
+    schedule: BTreeSet<(Instant, Key)>,
+    /// Starts at a random number, which keeps the ids of different processes apart.
+    last_id: u128,
+    has_task: bool,
+}
+
+/// Leaves its queue when it is dropped.
+pub(super) struct Ticket {
+    keeper: Arc<Keeper>,
+    key: Key,
+    id: u128,
+    lease: Duration,
+    status: watch::Receiver<Status>,
+    /// Gets the result of the release.
+    listener: Option<Listener>,
+}
+
+impl Keeper {
+    pub(super) fn new(server: impl Server) -> Arc<Self> {
+        let random = || u128::from(RandomState::new().hash_one(0));
+        let state = State {
+            // The top bit is clear, so that counting cannot overflow.
+            last_id: (random() << 63) ^ random(),
+            ..State::default()
+        };
+
+        Arc::new(Self {
+            server: Box::new(server),
+            epoch: Instant::now(),
+            state: Mutex::new(state),
+            wake: Notify::new(),
+        })
+    }
+
+    pub(super) async fn acquire(
+        self: &Arc<Self>,
+        key: &[u8],
+        terms: Terms,
+        max_wait: Duration,
+    ) -> Result<Ticket, Refusal> {
+        let mut ticket = self.add_ticket(key.into(), terms, !max_wait.is_zero());
+        let status = &mut ticket.status;
+
+        if !max_wait.is_zero() {
+            let is_decided = |status: &Status| !matches!(status, Status::Asking | Status::Waiting);
+            let _ = timeout(max_wait, status.wait_for(is_decided)).await;
+        }
+        // Even if the time is up, a denial has to mean that all permits were taken.
+        let _ = status.wait_for(|status| !matches!(status, Status::Asking)).await;
+
+        let (is_abandoned, status) = (status.has_changed().is_err(), status.borrow().clone());
+        match status {
+            Status::Held { .. } => Ok(ticket),
+            Status::Failed(error) => Err(error.into()),
+            Status::Asking | Status::Waiting if is_abandoned => Err(self.abandoned().into()),
+            Status::Asking | Status::Waiting | Status::Denied => Err(ALL_TAKEN),
+        }
+    }
+
+    pub(super) async fn held(self: &Arc<Self>, key: &[u8]) -> Result<u32> {
+        let (listener, result) = oneshot::channel();
+        self.listen(&key.into(), listener);
+        result.await.map_err(|_| self.abandoned())?
+    }
+
+    fn listen(self: &Arc<Self>, key: &Key, listener: Listener) {
+        self.change(key, |tickets, _| tickets.listen(listener));
+    }
+
+    fn add_ticket(self: &Arc<Self>, key: Key, terms: Terms, may_wait: bool) -> Ticket {
+        let (id, status) = self.change(&key, |tickets, id| (id, tickets.add(id, terms, may_wait)));
+        Ticket {
+            keeper: Arc::clone(self),
+            key,
+            id,
+            lease: terms.lease,
+            status,
+            listener: None,
+        }
+    }
+
+    /// Changes the tickets of `key`, and has the task send the news. `change` also gets an unused id.
+    fn change<T>(self: &Arc<Self>, key: &Key, change: impl FnOnce(&mut Tickets, u128) -> T) -> T {
+        let mut state = self.state.lock();
+        state.last_id += 1;
+        let id = state.last_id;
+
+        let (tickets, due) = state.keys.entry(Arc::clone(key)).or_default();
+        let had_news = tickets.has_news();
+        let result = change(tickets, id);
+
+        // A key keeps its place in the schedule, unless it has just become urgent.
+        if due.is_none() || (tickets.has_news() && !had_news) {
+            state.reschedule(key);
+        }
+
+        let needs_task = !state.keys.is_empty() && !mem::replace(&mut state.has_task, true);
+        drop(state);
+
+        if needs_task {
+            let task = Task(Some(Arc::clone(self)));
+            // Without a runtime the task is dropped, and the server's tickets are left to expire.
+            if let Ok(runtime) = Handle::try_current() {
+                runtime.spawn(task.run());
+            }
+        } else {
+            self.wake.notify_one();
+        }
+        result
+    }
+
+    fn abandoned(&self) -> Error {
+        Error::new(
+            ErrorKind::Unavailable,
+            self.server.backend(),
+            "semaphore",
+            "the runtime has shut down",
+        )
+    }
+}
+
+impl State {
+    /// Puts `key` into the schedule, or forgets it if it has nothing left to do.
+    fn reschedule(&mut self, key: &Key) {
+        let Some((tickets, due)) = self
+            .keys
+            .get_mut(key)
+            .filter(|(tickets, _)| !tickets.is_in_flight())
+        else {
+            return;
+        };
+
+        if let Some(old) = *due {
+            self.schedule.remove(&(old, Arc::clone(key)));
+        }
+
+        *due = tickets.next_request(Instant::now());
+        match *due {
+            Some(due) => drop(self.schedule.insert((due, Arc::clone(key)))),
+            None => drop(self.keys.remove(key)),
+        }
+    }
+
+    /// Starts up to `max` of the requests that are due.
+    fn start_batch(&mut self, max: usize) -> Vec<Request> {
+        let now = Instant::now();
+        let mut batch = Vec::new();
+
+        while batch.len() < max
+            && self.schedule.first().is_some_and(|(due, _)| *due <= now)
+            && let Some((_, key)) = self.schedule.pop_first()
+            && let Some((tickets, due)) = self.keys.get_mut(&key)
+        {
+            *due = None;
+            match tickets.start_request(now) {
+                Some(changes) => batch.push(Request { key, changes }),
+                None => self.reschedule(&key),
+            }
+        }
+        batch
+    }
+}
+
+/// The task of a keeper, which it holds until it has no more work.
+struct Task(Option<Arc<Keeper>>);
+
+impl Task {
+    async fn run(mut self) {
+        let Some(keeper) = self.0.clone() else { return };
+        let batching = keeper.server.batching();
+        let mut in_flight = JoinSet::new();
+
+        loop {
+            while in_flight.len() < batching.max_in_flight {
+                let batch = keeper.state.lock().start_batch(batching.max_requests);
+                if batch.is_empty() {
+                    break;
+                }
+
+                let keeper = Arc::clone(&keeper);
+                in_flight.spawn(async move { (keeper.server.exchange(&batch).await, batch) });
+            }
+
+            let next_due = {
+                let mut state = keeper.state.lock();
+                if state.keys.is_empty() {
+                    state.keys.shrink_to(batching.max_requests);
+                    state.has_task = false;
+                    self.0 = None;
+                    return;
+                }
+                state.schedule.first().map(|(due, _)| *due)
+            };
+
+            let has_room = in_flight.len() < batching.max_in_flight;
+            tokio::select! {
+                biased;
+                Some(ended) = in_flight.join_next() => {
+                    // The runtime is shutting down.
+                    let Ok((replies, batch)) = ended else { return };
+                    finish_batch(&keeper, &batch, replies);
+                }
+                () = keeper.wake.notified() => {}
+                () = sleep_until(next_due.unwrap_or(keeper.epoch)), if has_room && next_due.is_some() => {}
+            }
+        }
+    }
+}
+
+fn finish_batch(keeper: &Keeper, batch: &[Request], replies: Vec<Result<Vec<u32>>>) {
+    let mut state = keeper.state.lock();
+    let mut replies = replies.into_iter();
+
+    for Request { key, changes } in batch {
+        // An empty reply is rejected as unexpected.
+        let reply = replies.next().unwrap_or(Ok(Vec::new()));
+        if let Some((tickets, _)) = state.keys.get_mut(key) {
+            tickets.finish_request(changes, &reply, keeper.server.backend(), keeper.epoch);
+        }
+        state.reschedule(key);
+    }
+}
+
+/// If the runtime shuts down, pending calls fail, and permits are lost when their leases end. The next call starts a
+/// new task.
+impl Drop for Task {
+    fn drop(&mut self) {
+        if let Some(keeper) = &self.0 {
+            let mut state = keeper.state.lock();
+            state.has_task = false;
+            state.schedule.clear();
+
+            // Dropping the tickets wakes their owners, so the lock is released first.
+            let keys = mem::take(&mut state.keys);
+            drop(state);
+            drop(keys);
+        }
+    }
+}
+
+impl Ticket {
+    pub(super) async fn lost(&self) {
+        let mut changes = self.status.clone();
+        let is_lost = || !self.status.borrow().is_held();
+
+        loop {
+            let Status::Held { until } = *changes.borrow_and_update() else {
+                return;
+            };
+
+            tokio::select! {
+                biased;
+                // After a stall, the owner may poll before the runtime has fired its timers.
+                () = poll_fn(|_| if is_lost() { Poll::Ready(()) } else { Poll::Pending }) => return,
+                Ok(()) = changes.changed() => {}
+                () = sleep_until(until) => {}
+            }
+        }
+    }
+
+    pub(super) async fn release(mut self) -> Result<()> {
+        let keeper = Arc::clone(&self.keeper);
+        let (listener, result) = oneshot::channel();
+        self.listener = Some(listener);
+        drop(self);
+
+        result.await.map_err(|_| keeper.abandoned())?.map(drop)
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        let was_granted = match *self.status.borrow() {
+            Status::Denied | Status::Failed(_) => return,
+            Status::Asking | Status::Waiting => false,
+            Status::Held { .. } => true,
+        };
+
+        self.keeper.change(&self.key, |tickets, _| {
+            tickets.leave(self.id, self.lease, was_granted);
+            if let Some(listener) = self.listener.take() {
+                tickets.listen(listener);
+            }
+        });
+    }
+}

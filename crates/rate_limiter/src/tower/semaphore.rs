@@ -1,0 +1,212 @@
+//! The layer that limits the concurrent requests of each key with a [`Semaphore`].
+
+use std::{
+    mem,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use backends::BoxFuture;
+use http::{Request, Response, header::RETRY_AFTER};
+use http_body::{Body, Frame, SizeHint};
+use pin_project_lite::pin_project;
+use tower_layer::Layer;
+use tower_service::Service;
+
+use super::{Denial, KeyFn, OnDenied, OnStoreError, ProblemJson, counts::Counters, grpc::Protocol};
+use crate::{Error, Permit, Refusal, Semaphore};
+
+/// Limits how many requests of each key are in progress, with a [`Semaphore`]. Requires the `semaphore` feature.
+///
+/// ```
+/// use axum::{Router, extract::Request, routing::get};
+/// use rate_limiter::{Backend, Semaphore, tower::SemaphoreLayer};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> rate_limiter::Result<()> {
+/// let exports = Semaphore::open(&Backend::open("memory:").await?, "exports", 3).await?;
+/// let tenant = |request: &Request| request.headers().get("x-tenant").cloned();
+/// let app: Router = Router::new()
+///     .route("/export", get(|| async { "rows" }))
+///     .layer(SemaphoreLayer::new(exports, tenant));
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The key comes from a [`KeyFn`], and has to be bytes or a string. A request holds one permit until the body of its
+/// response has ended or is dropped, unless its [cost](KeyFn::cost) is zero. A WebSocket holds none after the upgrade.
+/// A request whose permit is [lost](Permit::lost) runs to its end.
+///
+/// | request | status |
+/// |---|---|
+/// | all permits are taken | 429, with `Retry-After: 1` |
+/// | no key | 403 |
+/// | the store failed | 503 |
+///
+/// A rejected gRPC call gets a gRPC status instead.
+pub struct SemaphoreLayer<F, R = ProblemJson> {
+    semaphore: Semaphore,
+    key_fn: Arc<F>,
+    on_denied: Arc<R>,
+    counts: Arc<Counters>,
+}
+
+/// A service that limits its concurrent requests, created by [`SemaphoreLayer`].
+pub struct SemaphoreService<S, F, R = ProblemJson> {
+    inner: S,
+    layer: SemaphoreLayer<F, R>,
+}
+
+pin_project! {
+    /// The body of a response from a [`SemaphoreService`]. It holds the request's permit until it has ended.
+    pub struct PermitBody<B> {
+        #[pin]
+        body: B,
+        permit: Option<Permit>,
+    }
+}
+
+impl<F> SemaphoreLayer<F> {
+    /// Creates a layer that takes a permit from `semaphore` for the key of each request.
+    pub fn new(semaphore: Semaphore, key: F) -> Self {
+        Self {
+            semaphore,
+            key_fn: Arc::new(key),
+            on_denied: Arc::new(ProblemJson),
+            counts: Arc::default(),
+        }
+    }
+
+    /// Sets what builds the response to a rejected request. With tonic, pass [`GrpcStatus`](super::GrpcStatus).
+    pub fn on_denied<R>(self, on_denied: R) -> SemaphoreLayer<F, R> {
+        SemaphoreLayer {
+            semaphore: self.semaphore,
+            key_fn: self.key_fn,
+            on_denied: Arc::new(on_denied),
+            counts: self.counts,
+        }
+    }
+}
+
+impl<F, R> SemaphoreLayer<F, R> {
+    fn refuse<B>(&self, refusal: Refusal, protocol: Protocol) -> Response<B>
+    where
+        R: OnDenied<B>,
+    {
+        let Refusal::Denied(denied) = refusal else {
+            let error = Error::from(refusal);
+            self.counts
+                .report_store_error(error.backend(), &error, OnStoreError::Deny);
+            self.counts.count_store_failure();
+            return protocol.respond(&*self.on_denied, &Denial::StoreFailed(&error));
+        };
+
+        let (policy, retry_after) = ("concurrency", denied.retry_after());
+        let mut response = protocol.respond(&*self.on_denied, &Denial::Denied { policy, retry_after });
+        response
+            .headers_mut()
+            .entry(RETRY_AFTER)
+            .or_insert(retry_after.as_secs().into());
+        response
+    }
+}
+
+impl<S, F, R> Layer<S> for SemaphoreLayer<F, R> {
+    type Service = SemaphoreService<S, F, R>;
+
+    fn layer(&self, inner: S) -> Self::Service {
+        let layer = self.clone();
+        SemaphoreService { inner, layer }
+    }
+}
+
+impl<S, F, R, ReqBody, ResBody> Service<Request<ReqBody>> for SemaphoreService<S, F, R>
+where
+    S: Service<Request<ReqBody>, Response = Response<ResBody>, Future: Send> + Clone + Send + 'static,
+    F: KeyFn<ReqBody, Key: AsRef<[u8]> + Send + 'static> + Send + Sync + 'static,
+    R: OnDenied<ResBody> + Send + Sync + 'static,
+    ReqBody: Send + 'static,
+{
+    type Response = Response<PermitBody<ResBody>>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Self::Response, S::Error>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<ReqBody>) -> Self::Future {
+        // The future takes the inner service that `poll_ready` has found ready, and leaves a clone.
+        let clone = self.clone();
+        let Self { mut inner, layer } = mem::replace(self, clone);
+
+        Box::pin(async move {
+            let with_permit =
+                |response: Response<_>, permit| response.map(|body| PermitBody { body, permit });
+            if layer.key_fn.cost(&request) == 0 {
+                return Ok(with_permit(inner.call(request).await?, None));
+            }
+
+            let protocol = Protocol::of(&request);
+            let Some(key) = layer.key_fn.key(&request) else {
+                let response = protocol.respond_without_key(&*layer.on_denied, layer.key_fn.missing());
+                return Ok(with_permit(response, None));
+            };
+
+            Ok(match layer.semaphore.try_acquire(key).await {
+                Ok(permit) => with_permit(inner.call(request).await?, Some(permit)),
+                Err(refusal) => with_permit(layer.refuse(refusal, protocol), None),
+            })
+        })
+    }
+}
+
+impl<B: Body> Body for PermitBody<B> {
+    type Data = B::Data;
+    type Error = B::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+        let mut this = self.project();
+        let frame = ready!(this.body.as_mut().poll_frame(context));
+
+        if !matches!(frame, Some(Ok(_))) || this.body.is_end_stream() {
+            *this.permit = None;
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl<F, R> Clone for SemaphoreLayer<F, R> {
+    fn clone(&self) -> Self {
+        Self {
+            semaphore: self.semaphore.clone(),
+            key_fn: Arc::clone(&self.key_fn),
+            on_denied: Arc::clone(&self.on_denied),
+            counts: Arc::clone(&self.counts),
+        }
+    }
+}
+
+impl<S: Clone, F, R> Clone for SemaphoreService<S, F, R> {
+    fn clone(&self) -> Self {
+        self.layer.layer(self.inner.clone())
+    }
+}
+
+backends::impl_debug!(<F, R> SemaphoreLayer { semaphore });
+
+backends::impl_debug!(<S, F, R> SemaphoreService { layer });
+
+backends::impl_debug!(<B> PermitBody { permit });
