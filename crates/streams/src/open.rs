@@ -1,6 +1,6 @@
 //! [`open`]: a stream on a backend that is chosen at run time, by a URL or a path.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use backends::{__private::compile_once, Backend, BoxFuture, Name, Result, Storage};
 
@@ -14,11 +14,18 @@ use crate::KafkaStream;
 use crate::PostgresStream;
 #[cfg(feature = "redis")]
 use crate::RedisStream;
-use crate::{DynStream, memory};
+use crate::{DynStream, Memory, memory};
 
 #[cfg(feature = "redis")]
 mod redis;
 mod substitute;
+
+pub(crate) use substitute::remember_name;
+
+/// The storages that can hold a stream.
+pub(crate) const STORAGES: &[&str] = &["memory", "disk", "redis", "kafka", "postgres"];
+/// Those in which a tool can find the streams of another process.
+pub(crate) const STORAGES_OF_TOOLS: &[&str] = &["disk", "redis", "kafka", "postgres"];
 
 /// A stream whose backend is chosen at run time, as returned by [`open`]. Clones refer to the same stream.
 ///
@@ -75,7 +82,7 @@ pub type SharedStream = Arc<dyn DynStream>;
 /// A dropped call may have created the stream.
 pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStream>> {
     let stream = open_boxed(backend, name).await?;
-    Ok(substitute::remember_name(stream, backend, name))
+    Ok(remember_name(stream, backend, name))
 }
 
 /// Opens the stream `name` like [`open`], but returns `None` instead of creating it. The stream can have any number
@@ -92,56 +99,68 @@ pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStream>> {
 /// Cancel safe.
 pub async fn open_existing(backend: &Backend, name: &str) -> Result<Option<SharedStream>> {
     let stream = open_existing_boxed(backend, name).await?;
-    Ok(stream.map(|stream| substitute::remember_name(stream, backend, name)))
+    Ok(stream.map(|stream| remember_name(stream, backend, name)))
 }
 
 fn open_existing_boxed(backend: &Backend, name: &str) -> impl Future<Output = Result<Option<SharedStream>>> {
     compile_once(find_and_open(backend, name))
 }
 
-#[allow(clippy::unused_async, reason = "it awaits nothing without features")]
 async fn find_and_open(backend: &Backend, name: &str) -> Result<Option<SharedStream>> {
     let name = Name::new(name)?;
-    // If only the in-memory backend is compiled in, the name is validated but not used.
-    let _ = &name;
     // A tool has to reach the records on any server.
-    let backend = &backend.clone().unchecked();
+    let backend = backend.clone().unchecked();
+    let storage = backend.choose("streams", STORAGES_OF_TOOLS).await?;
 
-    match backend
-        .choose("streams", &["disk", "redis", "kafka", "postgres"])
-        .await?
-    {
+    let opened = open_stored(storage, &stored_name(storage, name)).await?;
+    Ok(opened.map(Opened::into_shared))
+}
+
+/// The name under which a storage keeps a stream, unless that is memory.
+pub(crate) fn stored_name<'a>(storage: &Storage, name: Name<'a>) -> Cow<'a, str> {
+    match storage.name() {
+        "kafka" => name.portable_without_colons(),
+        _ => name.portable(),
+    }
+}
+
+/// Opens the stream that is stored as `name`, if it exists.
+#[allow(clippy::unused_async, reason = "it awaits nothing without features")]
+pub(crate) async fn open_stored(storage: &Storage, name: &str) -> Result<Option<Opened>> {
+    // If only the in-memory backend is compiled in, the name is not used.
+    let _ = name;
+
+    match storage {
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => {
-            if !DiskStream::exists(disk, &name.portable()).await? {
+            if !DiskStream::exists(disk, name).await? {
                 return Ok(None);
             }
-            open(backend, name.as_str()).await.map(Some)
+            Ok(Some(Opened::Disk(DiskStream::open(disk.clone(), name).await?)))
         }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => {
-            let name = name.portable();
-            let Some(partitions) = RedisStream::stored_partitions(redis, &name).await? else {
+            let Some(partitions) = RedisStream::stored_partitions(redis, name).await? else {
                 return Ok(None);
             };
-            let stream = RedisStream::open_with_partitions(redis.clone(), &name, partitions).await?;
-            Ok(Some(Arc::new(stream)))
+            let stream = RedisStream::open_with_partitions(redis.clone(), name, partitions).await?;
+            Ok(Some(Opened::Redis(stream)))
         }
         #[cfg(feature = "kafka")]
         Storage::Kafka(kafka) => {
-            if !KafkaStream::exists(kafka, &name.portable_without_colons()).await? {
+            if !KafkaStream::exists(kafka, name).await? {
                 return Ok(None);
             }
-            open(backend, name.as_str()).await.map(Some)
+            let stream = KafkaStream::builder().open(kafka.clone(), name).await?;
+            Ok(Some(Opened::Kafka(stream)))
         }
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => {
-            let name = name.portable();
-            let Some(partitions) = PostgresStream::stored_partitions(postgres, &name).await? else {
+            let Some(partitions) = PostgresStream::stored_partitions(postgres, name).await? else {
                 return Ok(None);
             };
-            let stream = PostgresStream::open_with_partitions(postgres.clone(), &name, partitions).await?;
-            Ok(Some(Arc::new(stream)))
+            let stream = PostgresStream::open_with_partitions(postgres.clone(), name, partitions).await?;
+            Ok(Some(Opened::Postgres(stream)))
         }
         other => Err(other.not_compiled("streams")),
     }
@@ -149,31 +168,27 @@ async fn find_and_open(backend: &Backend, name: &str) -> Result<Option<SharedStr
 
 /// Boxed, so that the stores are compiled in this crate, and not again in each caller.
 fn open_boxed<'a>(backend: &'a Backend, name: &'a str) -> BoxFuture<'a, Result<Arc<dyn DynStream>>> {
-    Box::pin(choose_and_open(backend, name))
+    Box::pin(async move { choose_and_open(backend, name).await.map(Opened::into_shared) })
 }
 
-async fn choose_and_open(backend: &Backend, name: &str) -> Result<SharedStream> {
+pub(crate) async fn choose_and_open(backend: &Backend, name: &str) -> Result<Opened> {
     let name = Name::new(name)?;
 
-    let storage = backend
-        .choose("streams", &["memory", "disk", "redis", "kafka", "postgres"])
-        .await?;
-
-    Ok(match storage {
-        Storage::Memory => Arc::new(memory::open(backend, name.as_str()).await?),
+    Ok(match backend.choose("streams", STORAGES).await? {
+        Storage::Memory => Opened::Memory(memory::open(backend, name.as_str()).await?),
         #[cfg(feature = "disk")]
-        Storage::Disk(disk) => Arc::new(DiskStream::open(disk.clone(), &name.portable()).await?),
+        Storage::Disk(disk) => Opened::Disk(DiskStream::open(disk.clone(), &name.portable()).await?),
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => {
             let name = name.portable();
             check_separate(redis, &name).await?;
-            Arc::new(RedisStream::open(redis.clone(), &name).await?)
+            Opened::Redis(RedisStream::open(redis.clone(), &name).await?)
         }
         #[cfg(feature = "kafka")]
         Storage::Kafka(kafka) => {
             let mut builder = KafkaStream::builder();
             builder.is_for_letters = name.as_str().ends_with(crate::dead::SUFFIX);
-            Arc::new(
+            Opened::Kafka(
                 builder
                     .open(kafka.clone(), &name.portable_without_colons())
                     .await?,
@@ -181,8 +196,37 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<SharedStream> 
         }
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => {
-            Arc::new(PostgresStream::open(postgres.clone(), &name.portable()).await?)
+            Opened::Postgres(PostgresStream::open(postgres.clone(), &name.portable()).await?)
         }
         other => return Err(other.not_compiled("streams")),
     })
+}
+
+/// A stream that still has the type of its backend.
+pub(crate) enum Opened {
+    Memory(Memory),
+    #[cfg(feature = "disk")]
+    Disk(DiskStream),
+    #[cfg(feature = "redis")]
+    Redis(RedisStream),
+    #[cfg(feature = "kafka")]
+    Kafka(KafkaStream),
+    #[cfg(feature = "postgres")]
+    Postgres(PostgresStream),
+}
+
+impl Opened {
+    pub(crate) fn into_shared(self) -> SharedStream {
+        match self {
+            Self::Memory(stream) => Arc::new(stream),
+            #[cfg(feature = "disk")]
+            Self::Disk(stream) => Arc::new(stream),
+            #[cfg(feature = "redis")]
+            Self::Redis(stream) => Arc::new(stream),
+            #[cfg(feature = "kafka")]
+            Self::Kafka(stream) => Arc::new(stream),
+            #[cfg(feature = "postgres")]
+            Self::Postgres(stream) => Arc::new(stream),
+        }
+    }
 }

@@ -3,7 +3,11 @@
 //! A record points into a shared slice of bodies. Usually that slice has one body. Records that arrive
 //! together from Kafka share one slice, which saves an allocation for each.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -145,6 +149,12 @@ impl Record {
         self.headers()
             .find(|(existing, _)| *existing == name)
             .map(|(_, value)| &value[..])
+    }
+
+    /// The time in a header that counts milliseconds since 1970.
+    pub(crate) fn time_header(&self, name: &str) -> Option<SystemTime> {
+        let millis = str::from_utf8(self.header(name)?).ok()?.parse().ok()?;
+        SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(millis))
     }
 
     /// Returns the total size of the payload, key and headers in bytes.

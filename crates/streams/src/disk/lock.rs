@@ -60,6 +60,15 @@ pub(super) fn path(directory: &Path, stream: &str) -> PathBuf {
     directory.join(format!("streams-{stream}.lock"))
 }
 
+/// The streams that have a file in the directory. One that cannot be read counts as empty.
+#[cfg(feature = "jobs")]
+pub(super) fn streams(directory: &Path) -> impl Iterator<Item = String> {
+    fs::read_dir(directory).into_iter().flatten().filter_map(|file| {
+        let name = file.ok()?.file_name().into_string().ok()?;
+        Some(name.strip_prefix("streams-")?.strip_suffix(".lock")?.to_owned())
+    })
+}
+
 impl Lock {
     /// Waits until no other process uses the stream.
     ///

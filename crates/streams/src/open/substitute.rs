@@ -22,7 +22,7 @@ struct Substituted {
 }
 
 /// Makes `stream`, which was opened as `name`, find its dead letters by that name.
-pub(super) fn remember_name(stream: SharedStream, backend: &Backend, name: &str) -> SharedStream {
+pub(crate) fn remember_name(stream: SharedStream, backend: &Backend, name: &str) -> SharedStream {
     if stream.name() == name {
         return stream;
     }

@@ -63,6 +63,18 @@ impl StreamTelemetry {
         }
     }
 
+    /// Counts the records that a move of timers has appended.
+    #[cfg(all(
+        feature = "jobs",
+        any(feature = "disk", feature = "postgres", feature = "redis")
+    ))]
+    pub(crate) fn count_appended(&self, records: u64) {
+        drop(Append {
+            telemetry: self,
+            counts: [records as usize, 0, 0],
+        });
+    }
+
     /// Sets the gauges of a group's backlog, and returns the number of its records.
     pub(crate) fn waiting(&self, group: &str, backlog: &Backlog) -> u64 {
         if cfg!(feature = "metrics") {
