@@ -7,13 +7,13 @@
 use backends::Result;
 use linkify::{LinkFinder, LinkKind};
 use serde::Deserialize;
-use service::{page::Text, quote};
+use service::quote;
 
 use crate::{content::Content, invalid};
 
 mod escape;
 
-use escape::{Format, Writer};
+use escape::{Format, Writer, escape_html};
 
 /// The template of a message. `{{name}}` stands for a field of the notification.
 ///
@@ -242,7 +242,7 @@ fn text_to_html(text: &str) -> String {
     {
         html.push_str("<p>");
         for span in finder.spans(paragraph) {
-            let escaped = Text(span.as_str()).to_string();
+            let escaped = escape_html(span.as_str());
             let is_web_address = escaped.starts_with("https://") || escaped.starts_with("http://");
             let is_link = span.kind().is_some();
 

@@ -8,11 +8,15 @@
 //! | `GET /recurring` | lists the notifications that are sent again and again | read |
 //! | `GET`, `PUT`, `PATCH /people/{name}` | returns, replaces or changes the [`ContactDetails`] of a recipient; the response to `GET` can be written back | read; write |
 //! | `PUT`, `DELETE /people/{name}/opt-outs/{category}/{channel}` | opts out, and in again | operate |
-//! | `GET /dead-letters`, `POST /dead-letters/{id}/{channel}` | lists the dead letters; sends one again | operate |
+//! | `GET /dead-letters` | lists the dead letters | operate |
+//! | `POST /dead-letters/{id}/{channel}`, `/dead-letters/resend` | sends one again; sends all again that a filter selects | operate |
+//! | `GET /blocked`, `DELETE /blocked/{name}` | lists the recipients whose address a provider has reported as gone; sends to one of them again | operate |
 //! | `POST /channels/{channel}/test` | sends a test message at once, and responds with the outcome | operate |
 //! | `GET`, `POST /unsubscribe/{token}` | the target of links in e-mails: `GET` asks for a confirmation, `POST` opts out at once, as the button of a mail program does | |
 //! | `GET /`, `/events` | the page, and its live data | read |
 //! | `GET /health`, `/openapi.json` | whether the queue responds; the description of this interface as OpenAPI 3.1 | |
+//!
+//! A list takes a search text as `q`. If it is longer than `limit`, the header `Link` leads to its next page.
 //!
 //! [`Site::router`] checks the roles of tokens. Without tokens, the service is meant for a trusted network, or
 //! behind a proxy that checks permissions. Only the links to unsubscribe are meant for the public.
@@ -24,17 +28,13 @@ use std::sync::Arc;
 use axum::{
     Router,
     extract::{DefaultBodyLimit, State},
-    http::{HeaderMap, StatusCode, header},
+    http::{StatusCode, header},
     middleware::map_response,
     response::{IntoResponse, Response},
-    routing::{get, post, put},
+    routing::{delete, get, post, put},
 };
 use serde_json::json;
-use service::{
-    Access, Role,
-    openapi::refuse_misleading_parameters,
-    page::{FOLLOW, LOGOUT},
-};
+use service::{Access, Role, openapi::refuse_misleading_parameters};
 
 use crate::{center::Center, link::Links, template::Templates};
 
@@ -42,8 +42,10 @@ mod contact;
 mod feed;
 mod idempotency;
 mod json;
+mod lists;
 mod new_notification;
 mod notifications;
+mod page;
 mod recipients;
 mod state;
 mod test_message;
@@ -56,6 +58,7 @@ use json::HandlerResult;
 pub(crate) use json::bare_message;
 pub use new_notification::NewNotification;
 use state::AppState;
+use views::{BlockedView, DeadLetterView, RecurringView};
 
 const OPENAPI: &str = include_str!("web/api.json");
 const MAX_BODY_BYTES: usize = 64 << 10;
@@ -63,15 +66,15 @@ const MAX_BODY_BYTES: usize = 64 << 10;
 /// The parts from which the service is made.
 ///
 /// ```no_run
-/// # async fn example(center: notification::Center) -> Result<(), Box<dyn std::error::Error>> {
-/// use std::sync::Arc;
+/// # use std::sync::Arc;
+/// # async fn example(center: notification::Center, queue: Arc<dyn notification::Queue>) -> Result<(), Box<dyn std::error::Error>> {
 /// use notification::{Links, Templates, web::Site};
 /// use service::{Access, PublicUrl};
 ///
 /// let site = Site {
-///     center,
+///     links: Links::open("http://127.0.0.1:8090", &queue).await?,
 ///     templates: Arc::new(Templates::new([])?),
-///     links: Links::new("http://127.0.0.1:8090", Links::new_secret()?),
+///     center,
 /// };
 /// let access = Access::new(PublicUrl::parse("http://127.0.0.1:8090")?, "notifications");
 /// axum::serve(tokio::net::TcpListener::bind("127.0.0.1:8090").await?, site.router(&access)).await?;
@@ -97,11 +100,11 @@ impl Site {
         // This task updates the live data. Its reference is weak, so it ends when the routes are dropped.
         tokio::spawn(feed::publish_until_dropped(
             Arc::downgrade(&app.center),
-            app.feeds.clone(),
+            app.live.clone(),
         ));
 
         let for_senders = Router::new()
-            .route("/", get(page))
+            .route("/", get(page::show))
             .route("/events", get(events))
             .route("/notifications", post(notifications::accept))
             .route(
@@ -110,7 +113,7 @@ impl Site {
                     .put(notifications::replace)
                     .delete(notifications::cancel),
             )
-            .route("/recurring", get(notifications::recurring))
+            .route("/recurring", get(lists::page::<RecurringView>))
             .route(
                 "/people/{name}",
                 get(recipients::get).put(recipients::put).patch(recipients::patch),
@@ -122,8 +125,11 @@ impl Site {
                 "/people/{name}/opt-outs/{category}/{channel}",
                 put(recipients::opt_out).delete(recipients::opt_in),
             )
-            .route("/dead-letters", get(notifications::dead_letters))
-            .route("/dead-letters/{id}/{channel}", post(notifications::send_again));
+            .route("/dead-letters", get(lists::page::<DeadLetterView>))
+            .route("/dead-letters/resend", post(lists::send_all_again))
+            .route("/dead-letters/{id}/{channel}", post(lists::send_again))
+            .route("/blocked", get(lists::page::<BlockedView>))
+            .route("/blocked/{name}", delete(lists::unblock));
 
         let protect =
             |routes, read, write| access.guard(refuse_misleading_parameters(routes, OPENAPI), read, write);
@@ -144,19 +150,8 @@ impl Site {
     }
 }
 
-async fn page(State(app): State<AppState>, headers: HeaderMap) -> Response {
-    let permissions = json!({ "write": app.access.may(&headers, Role::Write), "operate": app.access.may(&headers, Role::Operate) });
-    let page = include_str!("web/page.html")
-        .replace("{{logout}}", if app.access.is_open() { "" } else { LOGOUT })
-        .replace("{{may}}", &permissions.to_string());
-
-    // `FOLLOW` is the script that follows the live data.
-    app.html("Notifications", &format!("<script>\n{FOLLOW}</script>\n{page}"))
-}
-
-/// The live data of the page. Only operators get the dead letters.
-async fn events(State(app): State<AppState>, headers: HeaderMap) -> Response {
-    app.feeds.events(app.access.may(&headers, Role::Operate))
+async fn events(State(app): State<AppState>) -> Response {
+    app.live.events()
 }
 
 async fn openapi() -> Response {

@@ -6,7 +6,11 @@
 
 use std::fmt::Write;
 
-use service::page::Text;
+/// Escapes text for the content of an element, and for an attribute in either kind of quotation marks.
+pub(super) fn escape_html(text: &str) -> String {
+    // maud leaves `'` alone, since it writes only double quotes itself. A user's template may have single ones.
+    maud::html! { (text) }.into_string().replace('\'', "&#39;")
+}
 
 /// The part of a message that is being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,12 +123,11 @@ impl Writer {
     }
 
     fn push_html_escaped(&mut self, value: &str) {
-        // Writing to a string does not fail. `Text` escapes the characters that HTML reserves.
         if matches!(
             self.context,
             HtmlContext::Content | HtmlContext::Value { quote: Some(_), .. }
         ) {
-            let _ = write!(self.output, "{}", Text(value));
+            self.output.push_str(&escape_html(value));
             return;
         }
 

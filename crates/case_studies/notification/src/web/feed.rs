@@ -3,12 +3,11 @@
 
 use std::{sync::Weak, time::Duration};
 
-use axum::response::Response;
 use serde::Serialize;
 use service::page::Live;
 use tokio::time::sleep;
 
-use super::views::{DeadLetterView, EventView, RecurringView};
+use super::views::EventView;
 use crate::{
     center::Center,
     notification::{Channel, Priority},
@@ -17,31 +16,7 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// The event streams for operators, and for those who may only read.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Feeds {
-    operators: Live,
-    readers: Live,
-}
-
-impl Feeds {
-    pub(super) fn events(&self, is_operator: bool) -> Response {
-        if is_operator {
-            self.operators.events()
-        } else {
-            self.readers.events()
-        }
-    }
-
-    fn publish(&self, mut snapshot: Snapshot) -> serde_json::Result<()> {
-        self.operators.publish(&snapshot)?;
-        // Only operators may see the dead letters.
-        snapshot.letters = None;
-        self.readers.publish(&snapshot)
-    }
-}
-
-/// All that the page shows. The numbers are those of [`Counts`].
+/// What the page shows beside its lists. Most numbers are those of [`Counts`].
 #[derive(Serialize)]
 struct Snapshot {
     accepted: u64,
@@ -51,9 +26,9 @@ struct Snapshot {
     sent_per_s: u64,
     channels: [ChannelCounts; 3],
     recent: Vec<EventView>,
-    /// `None` for those who may not see the dead letters.
-    letters: Option<Vec<DeadLetterView>>,
-    recurring: Vec<RecurringView>,
+    /// The number of recipients with a blocked address.
+    blocked: usize,
+    has_recurring: bool,
 }
 
 #[derive(Serialize)]
@@ -79,7 +54,7 @@ struct ChannelCounts {
 
 /// Publishes snapshots until the center is dropped or its queue is closed. It does so without viewers, too:
 /// a new viewer gets the last snapshot first, which must not be an old one.
-pub(super) async fn publish_until_dropped(center: Weak<Center>, feeds: Feeds) {
+pub(super) async fn publish_until_dropped(center: Weak<Center>, live: Live) {
     /// The number of intervals over which the rate is measured.
     const WINDOW: usize = 8;
 
@@ -99,7 +74,7 @@ pub(super) async fn publish_until_dropped(center: Weak<Center>, feeds: Feeds) {
         let sent_per_s = sent_in_window * 1_000 / window_ms;
 
         let snapshot = Snapshot::take(&center, &counts, sent_per_s).await;
-        if feeds.publish(snapshot).is_err() {
+        if live.publish(&snapshot).is_err() {
             return;
         }
 
@@ -111,20 +86,7 @@ pub(super) async fn publish_until_dropped(center: Weak<Center>, feeds: Feeds) {
 
 impl Snapshot {
     async fn take(center: &Center, counts: &Counts, sent_per_s: u64) -> Self {
-        const MAX_DEAD_LETTERS: usize = 8;
-        const MAX_RECURRING: usize = 20;
-
-        // If one of the two lists cannot be read, the page shows it as empty.
-        let letters = center
-            .queue()
-            .dead_letters(None, MAX_DEAD_LETTERS)
-            .await
-            .unwrap_or_default();
-        let recurring = center
-            .queue()
-            .recurring(None, MAX_RECURRING)
-            .await
-            .unwrap_or_default();
+        let first_recurring = center.queue().recurring(None, 1).await;
 
         Self {
             accepted: counts.accepted,
@@ -138,8 +100,8 @@ impl Snapshot {
                 .iter()
                 .map(|event| EventView::new(center, event))
                 .collect(),
-            letters: Some(DeadLetterView::list(center.recipients(), letters)),
-            recurring: RecurringView::list(center.recipients(), &recurring),
+            blocked: center.recipients().blocked_count(),
+            has_recurring: first_recurring.is_ok_and(|found| !found.is_empty()),
         }
     }
 }

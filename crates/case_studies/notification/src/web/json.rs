@@ -58,11 +58,20 @@ pub(super) fn refuse_members(body: &[u8]) -> backends::Result<()> {
 }
 
 /// An error that is sent as a response.
-pub(super) struct ErrorResponse(Error);
+pub(super) enum ErrorResponse {
+    Failed(Error),
+    Refused(Problem),
+}
 
 impl From<Error> for ErrorResponse {
     fn from(error: Error) -> Self {
-        Self(error)
+        Self::Failed(error)
+    }
+}
+
+impl From<Problem> for ErrorResponse {
+    fn from(problem: Problem) -> Self {
+        Self::Refused(problem)
     }
 }
 
@@ -78,16 +87,21 @@ pub(crate) fn bare_message(error: &Error) -> String {
 
 impl IntoResponse for ErrorResponse {
     fn into_response(self) -> Response {
+        let cause = match self {
+            Self::Failed(cause) => cause,
+            Self::Refused(problem) => return problem.into_response(),
+        };
+
         // Other errors may name servers, files and users, so their text is for the log only.
         let is_for_client = matches!(
-            self.0.kind(),
+            cause.kind(),
             ErrorKind::Invalid | ErrorKind::Conflict | ErrorKind::Overloaded
         );
-        let message = is_for_client.then(|| bare_message(&self.0));
+        let message = is_for_client.then(|| bare_message(&cause));
 
         // `Problem` has a status and a general text for each kind of error. `finish` adds headers such as
         // `Retry-After`, and attaches the error for the log.
-        let problem = Problem::from(self.0);
+        let problem = Problem::from(cause);
         let text = message.as_deref().unwrap_or(problem.detail());
         problem.finish(error(problem.status(), text))
     }
@@ -150,7 +164,7 @@ mod tests {
     #[test]
     fn a_storage_that_is_too_slow_asks_the_client_to_try_again() {
         let error = Error::new(ErrorKind::Timeout, "redis", "put", "no reply");
-        let response = ErrorResponse(error).into_response();
+        let response = ErrorResponse::from(error).into_response();
         assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
         assert_eq!(response.headers()[header::RETRY_AFTER], "1");
     }
@@ -159,7 +173,8 @@ mod tests {
     async fn storage_error_details_are_logged_but_not_sent_to_the_client() {
         for kind in [ErrorKind::Unavailable, ErrorKind::Config, ErrorKind::Corrupt] {
             // The log takes the error from the extensions of the response, which the client does not get.
-            let response = ErrorResponse(Error::new(kind, "redis", "put", "10.0.0.7:6379")).into_response();
+            let response =
+                ErrorResponse::from(Error::new(kind, "redis", "put", "10.0.0.7:6379")).into_response();
             assert!(
                 response
                     .extensions()

@@ -20,7 +20,7 @@ use crate::{
     address::split_list,
     content::Content,
     invalid,
-    notification::{Channel, Notification, Priority, RecipientId, Route},
+    notification::{Channel, Channels, Notification, Priority, RecipientId, Route},
     profile::Profile,
     recipients::Recipients,
 };
@@ -88,8 +88,10 @@ pub(super) struct Posted {
 #[derive(Debug)]
 pub(super) struct Addressed {
     pub(super) notification: Notification,
-    /// The recipient has no address for it yet.
+    /// The recipient has no address for it yet, or only blocked ones.
     pub(super) is_unreachable: bool,
+    /// Its channels on which the recipient's address is blocked.
+    pub(super) blocked: Channels,
 }
 
 /// A recipient of a request, who may have to be added.
@@ -182,19 +184,23 @@ impl Posted {
             let mut notification = common.clone();
             self.timing.apply(target.profile.zone, now, &mut notification)?;
 
-            let is_unreachable = !check_reachable(app, target, &notification)?;
-            addressed.push(Addressed {
-                notification,
-                is_unreachable,
-            });
+            check_has_address(app, target, &notification)?;
+            addressed.push(Addressed::new(app, target, notification));
         }
 
         // All checks have passed, so new recipients may be added now.
-        for (target, Addressed { notification, .. }) in targets.into_iter().zip(&mut addressed) {
-            notification.to = match target.id {
-                Some(id) => id,
-                None => app.find_or_add(&target.name).await?,
-            };
+        let mut new_names = Vec::new();
+        let mut new_ids = Vec::new();
+        for (target, Addressed { notification, .. }) in targets.iter().zip(&mut addressed) {
+            if let Some(id) = target.id {
+                notification.to = id;
+            } else {
+                new_names.push(&*target.name);
+                new_ids.push(&mut notification.to);
+            }
+        }
+        for (to, id) in new_ids.into_iter().zip(app.find_or_add_all(&new_names).await?) {
+            *to = id;
         }
         Ok(addressed)
     }
@@ -286,6 +292,27 @@ impl Posted {
     }
 }
 
+impl Addressed {
+    /// A blocked address is reported but not refused, since one bounce must not stop a whole list.
+    fn new(app: &AppState, target: &Target, notification: Notification) -> Self {
+        let all_blocked = target
+            .id
+            .map_or(Channels::NONE, |id| app.recipients().blocked_channels(id));
+        let route = notification.route;
+        let can_reach =
+            |channel| !all_blocked.contains(channel) && app.center.can_reach(channel, &target.profile);
+
+        Self {
+            notification,
+            is_unreachable: !route.order().any(can_reach),
+            blocked: route
+                .order()
+                .filter(|channel| all_blocked.contains(*channel))
+                .collect(),
+        }
+    }
+}
+
 impl Target {
     fn find(recipients: &Recipients, name: &str) -> Result<Self> {
         if let Some(id) = recipients.find_any_spelling(name) {
@@ -350,12 +377,12 @@ fn names_in<'a>(recipients: &Recipients, to: &'a str) -> Vec<&'a str> {
     }
 }
 
-/// Whether any channel of the notification can reach the recipient. If none can, that is an error, unless the
-/// notification is for later: the recipient may have an address by then.
-fn check_reachable(app: &AppState, target: &Target, notification: &Notification) -> Result<bool> {
+/// Fails if no channel of the notification has an address for the recipient, unless the notification is for
+/// later: the recipient may have one by then.
+fn check_has_address(app: &AppState, target: &Target, notification: &Notification) -> Result<()> {
     let channels = || notification.route.order();
     if channels().any(|channel| app.center.can_reach(channel, &target.profile)) {
-        return Ok(true);
+        return Ok(());
     }
 
     // A new name with `@` or `+` was meant as an address. If it is not valid, the error of the parser says
@@ -368,7 +395,7 @@ fn check_reachable(app: &AppState, target: &Target, notification: &Notification)
 
     let is_for_later = notification.at.is_some();
     if is_for_later {
-        return Ok(false);
+        return Ok(());
     }
 
     // If the recipient has an address on one of the channels, what is missing is a server for that channel.

@@ -1,4 +1,4 @@
-//! HTTP handlers for notifications, from their acceptance to the dead letters.
+//! HTTP handlers for notifications, from their acceptance until they leave.
 
 use axum::{
     body::Bytes,
@@ -11,18 +11,14 @@ use serde_json::{Map, Value, json};
 use super::{
     idempotency::send_once,
     json::{self, HandlerResult},
-    new_notification::Posted,
+    new_notification::{Addressed, Posted},
     state::AppState,
-    views::{DeadLetterView, RecurringView},
 };
 use crate::{
     invalid,
     notification::Channel,
     queue::{Receipt, State as DeliveryState},
 };
-
-/// The length limit of the lists of recurring notifications and of dead letters.
-const MAX_LISTED: usize = 1_000;
 
 const KEY_REUSED: &str =
     "this key was used for another notification, so this one is not sent; give each one a key of its own";
@@ -34,6 +30,14 @@ pub(super) async fn accept(State(app): State<AppState>, headers: HeaderMap, body
     // An idempotency key in the body goes before one in the header.
     if posted.members.key.is_none() {
         posted.members.key = idempotency_key(&headers)?;
+    }
+    // An empty key is usually a variable that was not set, and all such requests would share it.
+    if posted.members.key.as_deref() == Some("") {
+        return Err(invalid(
+            "read",
+            "the idempotency key is empty; give each notification its own, or send none",
+        )
+        .into());
     }
 
     // While this is held, no recipient changes the time zone. Such a change moves the recipient's waiting
@@ -61,7 +65,7 @@ pub(super) async fn accept(State(app): State<AppState>, headers: HeaderMap, body
 
     let mut described = Vec::with_capacity(receipts.len());
     for (receipt, addressed) in receipts.into_iter().zip(&addressed) {
-        described.push(describe_receipt(receipt, addressed.is_unreachable));
+        described.push(describe_receipt(receipt, addressed));
     }
 
     // Clients that send to one recipient expect the members of its receipt at the top level.
@@ -85,12 +89,15 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<Box<str>>> {
     Ok(key.map(Box::from))
 }
 
-/// A receipt as JSON. `known` says that the idempotency key was accepted before, and `unreachable` that the
-/// recipient has no address for the notification yet.
-fn describe_receipt(receipt: Receipt, is_unreachable: bool) -> Value {
+/// A receipt as JSON. `known` says that the idempotency key was accepted before, `blocked` on which channels
+/// the address is blocked, and `unreachable` that no channel can reach the recipient at present.
+fn describe_receipt(receipt: Receipt, addressed: &Addressed) -> Value {
     let mut described = json!({ "id": receipt.id, "known": receipt.known });
-    if is_unreachable {
+    if addressed.is_unreachable {
         described["unreachable"] = true.into();
+    }
+    if !addressed.blocked.is_empty() {
+        described["blocked"] = addressed.blocked.iter().map(Channel::as_str).collect();
     }
     described
 }
@@ -157,35 +164,4 @@ pub(super) async fn cancel(State(app): State<AppState>, Path(id): Path<u64>, bod
     } else {
         json::response(StatusCode::OK, &json!({ "id": id, "stopped": stopped }))
     })
-}
-
-/// `GET /recurring`.
-pub(super) async fn recurring(State(app): State<AppState>) -> HandlerResult {
-    let recurring = app.center.queue().recurring(None, MAX_LISTED).await?;
-    Ok(json::response(
-        StatusCode::OK,
-        &RecurringView::list(app.recipients(), &recurring),
-    ))
-}
-
-/// `GET /dead-letters`.
-pub(super) async fn dead_letters(State(app): State<AppState>) -> HandlerResult {
-    let letters = app.center.queue().dead_letters(None, MAX_LISTED).await?;
-    Ok(json::response(
-        StatusCode::OK,
-        &DeadLetterView::list(app.recipients(), letters),
-    ))
-}
-
-/// `POST /dead-letters/{id}/{channel}`.
-pub(super) async fn send_again(
-    State(app): State<AppState>,
-    Path((id, channel)): Path<(u64, Channel)>,
-    body: Bytes,
-) -> HandlerResult {
-    json::refuse_members(&body)?;
-    if app.center.queue().send_again(&[(id, channel)]).await? == 0 {
-        return Ok(json::not_found("dead letter"));
-    }
-    Ok(json::response(StatusCode::ACCEPTED, &json!({ "id": id })))
 }

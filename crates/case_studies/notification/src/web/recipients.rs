@@ -35,6 +35,9 @@ struct RecipientView {
     /// How the recipient can be reached.
     reach: ContactDetails,
     opt_outs: OptOuts,
+    /// The channels on which the address is blocked. `PUT` ignores it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    blocked: Vec<Channel>,
 }
 
 /// The names of categories, by channel.
@@ -76,6 +79,7 @@ pub(super) async fn get(State(app): State<AppState>, Path(name): Path<String>) -
         name: name.into(),
         reach: ContactDetails::of(&recipients.profile(id).unwrap_or_default()),
         opt_outs,
+        blocked: recipients.blocked_channels(id).iter().collect(),
     };
     Ok(json::response(StatusCode::OK, &view))
 }
@@ -118,7 +122,11 @@ pub(super) async fn put(
     for change in changes {
         change.apply(recipients, id).await?;
     }
-    Ok(saved(json!({ "name": name }), &profile))
+    Ok(saved(
+        json!({ "name": name }),
+        &profile,
+        recipients.blocked_channels(id),
+    ))
 }
 
 /// Changes only the members that are named; `null` removes one.
@@ -151,12 +159,20 @@ pub(super) async fn patch(
     let profile = save_profile(&app, id, expected.zone, named_addresses, change).await?;
 
     let response = json!({ "name": name, "reach": ContactDetails::of(&profile) });
-    Ok(saved(response, &profile))
+    Ok(saved(response, &profile, app.recipients().blocked_channels(id)))
 }
 
-/// The response to a change of a profile: `members`, and a warning for each address that is not valid.
-fn saved(mut members: Value, profile: &Profile) -> Response {
-    let warnings = warnings(profile);
+/// The response to a change of a profile: `members`, and a warning for each address that is not valid or is
+/// `blocked`.
+fn saved(mut members: Value, profile: &Profile, blocked: Channels) -> Response {
+    let mut warnings = warnings(profile);
+    for channel in blocked
+        .iter()
+        .filter(|channel| profile.channels().contains(*channel))
+    {
+        warnings.push(format!("the address for {channel} is blocked, because a provider has reported it as gone; save it again to use it"));
+    }
+
     if !warnings.is_empty() {
         members["warnings"] = warnings.into();
     }

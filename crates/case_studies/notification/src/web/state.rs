@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use backends::Result;
-use service::{Access, response::html};
+use maud::Markup;
+use service::{Access, page::Live, response::html};
 use tokio::sync::RwLock;
 
-use super::{contact::new_recipient, feed::Feeds};
+use super::contact::new_recipient;
 use crate::{
     center::Center, link::Links, notification::RecipientId, recipients::Recipients, template::Templates,
 };
@@ -18,7 +19,7 @@ pub(super) struct AppState {
     pub(super) center: Arc<Center>,
     pub(super) templates: Arc<Templates>,
     pub(super) links: Arc<Links>,
-    pub(super) feeds: Feeds,
+    pub(super) live: Live,
     /// Written while a recipient moves to another time zone, and read while a notification with local times
     /// is accepted. So none is left behind in the old zone.
     pub(super) zone_lock: Arc<RwLock<()>>,
@@ -31,7 +32,7 @@ impl AppState {
             center: Arc::new(center),
             templates,
             links: Arc::new(links),
-            feeds: Feeds::default(),
+            live: Live::new(),
             zone_lock: Arc::default(),
             access: Arc::new(access),
         }
@@ -53,8 +54,20 @@ impl AppState {
             .await
     }
 
-    /// A page. `title` is text, `body` is HTML.
-    pub(super) fn html(&self, title: &str, body: &str) -> Response {
+    /// Like [`find_or_add`](Self::find_or_add) for each of `names`, with shared writes to the store.
+    pub(super) async fn find_or_add_all(&self, names: &[&str]) -> Result<Vec<RecipientId>> {
+        let mut new = Vec::with_capacity(names.len());
+        for name in names {
+            let (name, profile) = new_recipient(name);
+            Recipients::check_name(&name)?;
+            new.push((name.into(), profile));
+        }
+        self.recipients()
+            .add_all(Recipients::find_any_spelling, &new)
+            .await
+    }
+
+    pub(super) fn html(&self, title: &str, body: &Markup) -> Response {
         const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
                               img-src data:; connect-src 'self'; form-action 'self'; base-uri 'self'; \
                               frame-ancestors 'none'";

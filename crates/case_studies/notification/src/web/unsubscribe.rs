@@ -2,11 +2,11 @@
 //! in the link is signed, and names the recipient, the category and the channel.
 
 use axum::{
-    extract::{Path, State},
-    http::StatusCode,
+    extract::State,
+    http::{StatusCode, Uri},
     response::{IntoResponse, Response},
 };
-use service::page::Text;
+use maud::html;
 
 use super::{json::HandlerResult, state::AppState};
 use crate::notification::{Channel, RecipientId};
@@ -21,36 +21,45 @@ struct OptOut {
 }
 
 /// Asks for a confirmation. It changes nothing, since programs that scan mail follow every link.
-pub(super) async fn confirm(State(app): State<AppState>, Path(token): Path<String>) -> Response {
-    let Some(link) = read_link(&app, &token) else {
+pub(super) async fn confirm(State(app): State<AppState>, uri: Uri) -> Response {
+    let Some(link) = read_link(&app, &uri) else {
         return invalid_link(&app);
     };
 
-    let body = format!(
-        "<main class=\"card\"><h1>No more {}?</h1><form method=\"post\"><p><button>Unsubscribe</button></p></form></main>",
-        Text(link.description)
-    );
+    let body = html! {
+        main.card {
+            h1 { "No more " (link.description) "?" }
+            form method="post" { p { button { "Unsubscribe" } } }
+        }
+    };
     app.html("Unsubscribe", &body)
 }
 
-pub(super) async fn opt_out(State(app): State<AppState>, Path(token): Path<String>) -> HandlerResult {
-    let Some(link) = read_link(&app, &token) else {
+pub(super) async fn opt_out(State(app): State<AppState>, uri: Uri) -> HandlerResult {
+    let Some(link) = read_link(&app, &uri) else {
         return Ok(invalid_link(&app));
     };
     app.recipients()
         .opt_out(link.recipient, link.category, link.channel.into())
         .await?;
+    if let Some(address) = app
+        .links
+        .read_address(uri.query().unwrap_or_default(), link.channel)
+    {
+        app.recipients()
+            .opt_out_former_address(link.recipient, link.category, address)
+            .await?;
+    }
 
-    let body = format!(
-        "<main class=\"card\"><h1>Done</h1><p>You get no more {}.</p></main>",
-        Text(link.description)
-    );
+    let body = html! {
+        main.card { h1 { "Done" } p { "You get no more " (link.description) "." } }
+    };
     Ok(app.html("Unsubscribe", &body))
 }
 
 /// Returns `None` if the link is not valid.
-fn read_link(app: &AppState, token: &str) -> Option<OptOut> {
-    let (recipient, category, channel) = app.links.read(token)?;
+fn read_link(app: &AppState, uri: &Uri) -> Option<OptOut> {
+    let (recipient, category, channel) = app.links.read(app.recipients(), uri.path_and_query()?.as_str())?;
     let topic = &app.recipients().categories().get(usize::from(category))?.name;
     let medium = match channel {
         Channel::Email => "mail",
@@ -67,6 +76,8 @@ fn read_link(app: &AppState, token: &str) -> Option<OptOut> {
 }
 
 fn invalid_link(app: &AppState) -> Response {
-    let body = "<main class=\"card\"><h1>This link is not valid</h1><p>Perhaps it was cut off.</p></main>";
-    (StatusCode::NOT_FOUND, app.html("Unsubscribe", body)).into_response()
+    let body = html! {
+        main.card { h1 { "This link is not valid" } p { "Perhaps it was cut off." } }
+    };
+    (StatusCode::NOT_FOUND, app.html("Unsubscribe", &body)).into_response()
 }

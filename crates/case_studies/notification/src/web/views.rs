@@ -1,16 +1,37 @@
-//! Recurring notifications, dead letters and recent messages, as the service shows them in JSON. Recipients
-//! appear by name, and times in milliseconds since 1970.
+//! Recurring notifications, dead letters, blocked addresses and recent messages, as the service shows them.
+//! Recipients appear by name, and times in milliseconds since 1970.
 
+use std::{fmt, str::FromStr};
+
+use backends::Result;
 use clock::Time;
 use serde::Serialize;
 
+use super::lists::Filter;
 use crate::{
     center::{Center, Event},
     content::Content,
     notification::{Channel, Priority, RecipientId},
-    queue::{DeadLetter, Recurring, Verdict},
+    queue::{DropReason, Verdict},
     recipients::Recipients,
 };
+
+/// A row of a list that can be paged and filtered.
+pub(super) trait Row: Serialize + Send + Sized + 'static {
+    /// The key by which the list is ordered.
+    type Position: Copy + fmt::Display + FromStr + Send;
+
+    /// Up to `max` rows that follow `after`.
+    fn read(
+        center: &Center,
+        after: Option<Self::Position>,
+        max: usize,
+    ) -> impl Future<Output = Result<Vec<Self>>> + Send;
+
+    fn position(&self) -> Self::Position;
+
+    fn matches(&self, filter: &Filter) -> bool;
+}
 
 #[derive(Serialize)]
 pub(super) struct RecurringView {
@@ -30,6 +51,21 @@ pub(super) struct DeadLetterView {
     attempts: u8,
     at: u64,
     why: Box<str>,
+    subject: Option<Box<str>>,
+}
+
+/// The id and the channel of a dead letter, written like `17.email`.
+#[derive(Clone, Copy)]
+pub(super) struct LetterKey(u64, Channel);
+
+/// A recipient with a blocked address.
+#[derive(Serialize)]
+pub(super) struct BlockedView {
+    #[serde(skip)]
+    number: u32,
+    to: Box<str>,
+    channels: Vec<Channel>,
+    addresses: Vec<Box<str>>,
 }
 
 #[derive(Serialize)]
@@ -43,42 +79,133 @@ pub(super) struct EventView {
     outcome: &'static str,
 }
 
-impl RecurringView {
-    pub(super) fn list(recipients: &Recipients, notifications: &[Recurring]) -> Vec<Self> {
+impl Row for RecurringView {
+    type Position = u64;
+
+    async fn read(center: &Center, after: Option<u64>, max: usize) -> Result<Vec<Self>> {
+        let notifications = center.queue().recurring(after, max).await?;
         let views = notifications.iter().map(|notification| Self {
             id: notification.id,
-            to: name(recipients, notification.to),
+            to: name(center.recipients(), notification.to),
             next: millis(notification.next),
             repeat: notification.recurrence.to_string(),
             zone: notification.zone.name(),
             subject: notification.content.as_deref().map(title),
         });
-        views.collect()
+        Ok(views.collect())
+    }
+
+    fn position(&self) -> u64 {
+        self.id
+    }
+
+    fn matches(&self, filter: &Filter) -> bool {
+        filter.accepts_any_text([&self.to, self.subject.as_deref().unwrap_or_default()])
     }
 }
 
-impl DeadLetterView {
-    pub(super) fn list(recipients: &Recipients, letters: Vec<DeadLetter>) -> Vec<Self> {
+impl Row for DeadLetterView {
+    type Position = LetterKey;
+
+    async fn read(center: &Center, after: Option<LetterKey>, max: usize) -> Result<Vec<Self>> {
+        let letters = center.queue().dead_letters(after.map(Into::into), max).await?;
         let views = letters.into_iter().map(|letter| Self {
             id: letter.id,
             channel: letter.channel,
-            to: name(recipients, letter.to),
+            to: name(center.recipients(), letter.to),
             attempts: letter.attempts,
             at: millis(letter.at),
             why: letter.why,
+            subject: letter.content.as_deref().map(title),
         });
-        views.collect()
+        Ok(views.collect())
+    }
+
+    fn position(&self) -> LetterKey {
+        LetterKey(self.id, self.channel)
+    }
+
+    fn matches(&self, filter: &Filter) -> bool {
+        filter.accepts_channel(self.channel)
+            && filter.accepts_time(self.at)
+            && filter.accepts_any_text([&self.to, self.subject.as_deref().unwrap_or_default(), &self.why])
+    }
+}
+
+impl Row for BlockedView {
+    type Position = u32;
+
+    async fn read(center: &Center, after: Option<u32>, max: usize) -> Result<Vec<Self>> {
+        let recipients = center.recipients();
+        let views = recipients
+            .blocked(after.map(RecipientId), max)
+            .into_iter()
+            .map(|id| {
+                let channels = recipients.blocked_channels(id);
+                let profile = recipients.profile(id).unwrap_or_default();
+                // The endpoint of a push subscription means nothing to an operator.
+                let with_address = channels.iter().filter(|channel| *channel != Channel::Push);
+
+                Self {
+                    number: id.0,
+                    to: name(recipients, id),
+                    channels: channels.iter().collect(),
+                    addresses: with_address
+                        .filter_map(|channel| profile.address(channel))
+                        .map(Box::from)
+                        .collect(),
+                }
+            });
+        Ok(views.collect())
+    }
+
+    fn position(&self) -> u32 {
+        self.number
+    }
+
+    fn matches(&self, filter: &Filter) -> bool {
+        let texts = self.addresses.iter().chain([&self.to]).map(|text| &**text);
+        self.channels
+            .iter()
+            .any(|channel| filter.accepts_channel(*channel))
+            && filter.accepts_any_text(texts)
+    }
+}
+
+impl fmt::Display for LetterKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.0, self.1)
+    }
+}
+
+impl FromStr for LetterKey {
+    type Err = ();
+
+    fn from_str(text: &str) -> Result<Self, ()> {
+        let (id, channel) = text.split_once('.').ok_or(())?;
+        Ok(Self(id.parse().map_err(drop)?, channel.parse().map_err(drop)?))
+    }
+}
+
+impl From<LetterKey> for (u64, Channel) {
+    fn from(LetterKey(id, channel): LetterKey) -> Self {
+        (id, channel)
     }
 }
 
 impl EventView {
     pub(super) fn new(center: &Center, event: &Event) -> Self {
+        let is_blocked = center
+            .recipients()
+            .blocked_channels(event.to)
+            .contains(event.channel);
         let outcome = match &event.verdict {
             Verdict::Sent if center.is_recording(event.channel) => "recorded, not sent",
             Verdict::Sent => "sent",
             Verdict::Again { failed: true, .. } => "failed, tried again later",
             Verdict::Again { failed: false, .. } => "put off",
             Verdict::Dead(_) => "given up",
+            Verdict::Dropped(DropReason::Unreachable) if is_blocked => "not sent, address blocked",
             Verdict::Dropped(reason) => reason.as_str(),
         };
 

@@ -21,7 +21,9 @@ use crate::world::{LONG, Scripted, noon, recipients, until};
 
 mod description;
 mod input;
+mod lists;
 mod times;
+mod unsubscribe;
 
 struct Service {
     address: SocketAddr,
@@ -420,7 +422,9 @@ async fn a_link_asks_before_it_unsubscribes_and_the_button_of_a_mail_program_doe
     let service = serve(sends()).await;
     let recipients = service.center.recipients();
     let ada = recipients.find_or_add("ada").await.unwrap();
-    let link = service.links.unsubscribe(ada, 0, Email);
+    let link = service
+        .links
+        .unsubscribe(service.center.recipients(), ada, 0, Email);
     let (status, page) = service.request("GET", &link, "", "").await;
 
     assert!(
@@ -484,14 +488,15 @@ async fn the_page_follows_what_happens_and_sends_dead_letters_again() {
 
             let state: Value = serde_json::from_str(data).unwrap();
             if state["dead"] == 1 {
-                return state;
+                return;
             }
         }
     };
 
-    let state = tokio::time::timeout(LONG, shown).await.unwrap();
+    tokio::time::timeout(LONG, shown).await.unwrap();
+    let letters = service.json("GET", "/dead-letters", &Value::Null).await.1;
     assert_eq!(
-        (&state["letters"][0]["id"], &state["letters"][0]["why"]),
+        (&letters[0]["id"], &letters[0]["why"]),
         (&id, &"<b>no</b>".into())
     );
 
@@ -532,7 +537,9 @@ fn access(tokens: &str) -> Access {
 async fn a_token_may_do_what_its_roles_say() {
     let service = serve_as(sends(), |site, _| site.router(&access(TOKENS))).await;
     let ada = service.center.recipients().find_or_add("ada").await.unwrap();
-    let link = service.links.unsubscribe(ada, 0, Email);
+    let link = service
+        .links
+        .unsubscribe(service.center.recipients(), ada, 0, Email);
     let news = "/people/ada/opt-outs/news/sms";
     let order = r#"{"to": "ada", "text": "Hi"}"#;
     let opted_out = r#"{"name": "ada", "reach": {}, "opt_outs": {"email": ["news"]}}"#;
@@ -547,6 +554,9 @@ async fn a_token_may_do_what_its_roles_say() {
         ("PUT", news, "", [403, 403, 204, 401]),
         ("GET", "/dead-letters", "", [403, 403, 200, 401]),
         ("POST", "/dead-letters/7/sms", "", [403, 403, 404, 401]),
+        ("POST", "/dead-letters/resend", "", [403, 403, 202, 401]),
+        ("GET", "/blocked", "", [403, 403, 200, 401]),
+        ("DELETE", "/blocked/ada", "", [403, 403, 204, 401]),
         ("GET", "/health", "", [200; 4]),
         ("GET", "/openapi.json", "", [200; 4]),
         ("GET", "/nothing", "", [404; 4]),
@@ -595,18 +605,10 @@ async fn dead_letters_are_shown_to_operators_alone() {
     let tokens = "page read-read-read-read read\nann all-all-all-all-all";
     let service = serve_as(sends(), |site, _| site.router(&access(tokens))).await;
 
-    for (token, expected) in [
-        ("read-read-read-read", json!(null)),
-        ("all-all-all-all-all", json!([])),
-    ] {
+    for (token, is_shown) in [("read-read-read-read", false), ("all-all-all-all-all", true)] {
         let header = format!("authorization: Bearer {token}\r\n");
-        let (_, events) = service.request("GET", "/events", &header, "").await;
-        let data = events
-            .lines()
-            .find_map(|line| line.strip_prefix("data: "))
-            .unwrap();
-
-        assert_eq!(serde_json::from_str::<Value>(data).unwrap()["letters"], expected);
+        let (_, page) = service.request("GET", "/", &header, "").await;
+        assert_eq!(page.contains("id=\"dead-letters\""), is_shown, "{token}");
     }
 }
 

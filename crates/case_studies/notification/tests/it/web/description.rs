@@ -40,9 +40,12 @@ async fn every_operation_answers_as_it_is_described() {
     let is_dead = async { while service.center.queue().counts().await.unwrap().dead == 0 {} };
     tokio::time::timeout(LONG, is_dead).await.unwrap();
 
-    let link = service
-        .links
-        .unsubscribe(service.center.recipients().find("ada").unwrap(), 0, Email);
+    let link = service.links.unsubscribe(
+        service.center.recipients(),
+        service.center.recipients().find("ada").unwrap(),
+        0,
+        Email,
+    );
     let repeated = json!({ "to": "ada", "text": "Hi", "repeat": "daily 09:00" });
     let id = service.json("POST", "/notifications", &repeated).await.1["id"].to_string();
     let whole = json!({ "name": "ada", "reach": {}, "opt_outs": { "sms": ["news"] } });
@@ -60,6 +63,9 @@ async fn every_operation_answers_as_it_is_described() {
 
     let mut seen = BTreeSet::new();
     for (path, methods) in description["paths"].as_object().unwrap() {
+        // A dead letter that was sent again has to fail once more.
+        service.advance(0).await;
+
         let id = if path.starts_with("/dead-letters") {
             &dead
         } else {
@@ -113,7 +119,7 @@ async fn every_operation_answers_as_it_is_described() {
                     assert!(response.is_object(), "not described: {what}");
 
                     if response["content"]["text/html"].is_object() {
-                        assert!(text.starts_with("<!doctype html>"), "{what}");
+                        assert!(text.starts_with("<!DOCTYPE html>"), "{what}");
                         seen.insert((
                             operation["operationId"].as_str().unwrap().to_owned(),
                             status < 400,

@@ -398,7 +398,12 @@ async fn a_write_refuses_what_it_does_not_know_and_every_error_is_short() {
     );
     assert_eq!(service.request("DELETE", &path, "", "").await.0, 200);
 
-    let link = service.links.unsubscribe(notification::RecipientId(0), 0, Email);
+    let link = service.links.unsubscribe(
+        service.center.recipients(),
+        notification::RecipientId(0),
+        0,
+        Email,
+    );
     assert_eq!(
         service
             .request("POST", &format!("{link}?utm_source=mail"), "", "")

@@ -1,0 +1,177 @@
+//! HTTP handlers for the lists: recurring notifications, dead letters and blocked addresses.
+//!
+//! A page begins after a *position*, which is the key of the last row of the page before. So reading a whole list
+//! takes linear time, and rows that come or go meanwhile make it neither skip nor repeat another one.
+
+use std::ops::RangeInclusive;
+
+use axum::{
+    body::Bytes,
+    extract::{Path, State},
+    http::{StatusCode, Uri, header},
+    response::IntoResponse,
+};
+use backends::Result;
+use serde_json::json;
+use service::{
+    list::{Listing, Query},
+    request::{number, parameter},
+    response::with_header,
+};
+use tokio::task::yield_now;
+use url::form_urlencoded;
+
+use super::{
+    json::{self, HandlerResult},
+    state::AppState,
+    views::{DeadLetterView, Row},
+};
+use crate::{
+    center::Center,
+    notification::{Channel, Channels},
+};
+
+const MAX_PAGE_ROWS: usize = 1_000;
+/// How many rows are read or changed under the lock of the queue at a time.
+const BATCH_ROWS: usize = 256;
+
+/// Selects rows by the parameters of a request. A condition on something that a list lacks has no effect.
+pub(super) struct Filter {
+    query: Query,
+    channel: Option<Channel>,
+    /// In milliseconds since 1970.
+    times: RangeInclusive<u64>,
+}
+
+/// `GET` of the list that consists of `R`.
+pub(super) async fn page<R: Row>(State(app): State<AppState>, uri: Uri) -> HandlerResult {
+    let filter = Filter::parse(&uri)?;
+    let limit = filter.query.limit;
+
+    // One more row shows whether there is a next page.
+    let rows: Vec<R> = select(&app.center, &filter, filter.query.cursor()?, limit + 1).await?;
+    let listing = Listing::cut(rows, limit, R::position);
+
+    // The body is a plain array, so the cursor goes into a header.
+    let response = json::response(StatusCode::OK, &listing.items);
+    let Some(next) = listing.next else {
+        return Ok(response);
+    };
+
+    let parameters = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(parameters.filter(|(name, _)| name != "after"))
+        .append_pair("after", &next.to_string())
+        .finish();
+    Ok(with_header(
+        response,
+        header::LINK,
+        &format!("<?{query}>; rel=\"next\""),
+    ))
+}
+
+/// `POST /dead-letters/{id}/{channel}`.
+pub(super) async fn send_again(
+    State(app): State<AppState>,
+    Path((id, channel)): Path<(u64, Channel)>,
+    body: Bytes,
+) -> HandlerResult {
+    json::refuse_members(&body)?;
+    if app.center.queue().send_again(&[(id, channel)]).await? == 0 {
+        return Ok(json::not_found("dead letter"));
+    }
+    Ok(json::response(StatusCode::ACCEPTED, &json!({ "id": id })))
+}
+
+/// `POST /dead-letters/resend`.
+pub(super) async fn send_all_again(State(app): State<AppState>, uri: Uri, body: Bytes) -> HandlerResult {
+    json::refuse_members(&body)?;
+    let filter = Filter::parse(&uri)?;
+
+    // A letter that fails again at once keeps its position, which is behind `after` by then. So it is sent once.
+    let mut after = None;
+    let mut count = 0;
+    loop {
+        let letters: Vec<DeadLetterView> = select(&app.center, &filter, after, BATCH_ROWS).await?;
+        let Some(last) = letters.last() else { break };
+        after = Some(last.position());
+
+        let keys: Vec<_> = letters.iter().map(|letter| letter.position().into()).collect();
+        count += app.center.queue().send_again(&keys).await?;
+        yield_now().await;
+    }
+    Ok(json::response(StatusCode::ACCEPTED, &json!({ "count": count })))
+}
+
+/// `DELETE /blocked/{name}`.
+pub(super) async fn unblock(
+    State(app): State<AppState>,
+    Path(name): Path<String>,
+    body: Bytes,
+) -> HandlerResult {
+    json::refuse_members(&body)?;
+
+    // The list has exact names, and two recipients may be named by spellings of one address.
+    let recipients = app.recipients();
+    let Some(id) = recipients
+        .find(&name)
+        .or_else(|| recipients.find_any_spelling(&name))
+    else {
+        return Ok(json::not_found("person"));
+    };
+
+    recipients.unblock(id, Channels::ALL).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// The first `max` rows behind `after` that `filter` selects.
+async fn select<R: Row>(
+    center: &Center,
+    filter: &Filter,
+    mut after: Option<R::Position>,
+    max: usize,
+) -> Result<Vec<R>> {
+    let mut selected = Vec::new();
+    loop {
+        let batch = R::read(center, after, BATCH_ROWS).await?;
+        let Some(last) = batch.last() else {
+            return Ok(selected);
+        };
+        after = Some(last.position());
+
+        selected.extend(batch.into_iter().filter(|row| row.matches(filter)));
+        if selected.len() >= max {
+            selected.truncate(max);
+            return Ok(selected);
+        }
+
+        // A search may read the whole list, and reading never waits.
+        yield_now().await;
+    }
+}
+
+impl Filter {
+    fn parse(uri: &Uri) -> Result<Self, json::ErrorResponse> {
+        let since = number(uri, "since", 0, 0..=u64::MAX)?;
+        let until = number(uri, "until", u64::MAX, 0..=u64::MAX)?;
+        let channel = parameter(uri, "channel").map(|name| name.parse());
+
+        Ok(Self {
+            query: Query::parse(uri, MAX_PAGE_ROWS, MAX_PAGE_ROWS)?,
+            channel: channel.transpose()?,
+            times: since..=until,
+        })
+    }
+
+    pub(super) fn accepts_any_text<'a>(&self, texts: impl IntoIterator<Item = &'a str>) -> bool {
+        self.query.matches(texts)
+    }
+
+    pub(super) fn accepts_channel(&self, channel: Channel) -> bool {
+        self.channel.is_none_or(|wanted| wanted == channel)
+    }
+
+    pub(super) fn accepts_time(&self, millis: u64) -> bool {
+        self.times.contains(&millis)
+    }
+}
