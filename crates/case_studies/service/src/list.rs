@@ -79,9 +79,19 @@ impl Query {
     /// Whether one of the `fields` of an item contains the text, in upper or lower case. Without a text, every
     /// item matches.
     pub fn matches(&self, fields: impl IntoIterator<Item = impl AsRef<str>>) -> bool {
-        let mut fields = fields.into_iter();
-        self.text.is_empty()
-            || fields.any(|field| field.as_ref().to_lowercase().contains(&self.lowercase_text))
+        self.lowercase_text.is_empty() || fields.into_iter().any(|field| self.is_in(field.as_ref()))
+    }
+
+    /// The text must not be empty.
+    fn is_in(&self, field: &str) -> bool {
+        let text = &self.lowercase_text;
+        if !field.is_ascii() {
+            return field.to_lowercase().contains(text);
+        }
+
+        // A request may examine many items, so the usual case allocates nothing.
+        let mut windows = field.as_bytes().windows(text.len());
+        windows.any(|window| window.eq_ignore_ascii_case(text.as_bytes()))
     }
 }
 

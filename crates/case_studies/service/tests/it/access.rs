@@ -9,7 +9,10 @@ use axum::{
     http::{HeaderMap, Request, Response},
     routing::{delete, get},
 };
-use service::{Access, Problem, PublicUrl, Role, Tokens, openapi::refuse_misleading_parameters, request};
+use futures_util::{FutureExt, StreamExt};
+use service::{
+    Access, Problem, PublicUrl, Role, Tokens, openapi::refuse_misleading_parameters, page::Live, request,
+};
 use tower_service::Service;
 
 const ANN: &str = "authorization: Bearer ann-0123456789abcdef";
@@ -24,7 +27,8 @@ const DESCRIPTION: &str = r##"{
 }"##;
 
 fn router() -> Router {
-    let tokens = Tokens::parse("ann ann-0123456789abcdef\nben ben-0123456789abcdef read").unwrap();
+    let tokens = "ann ann-0123456789abcdef\nben ben-0123456789abcdef read\nsam sam-0123456789abcdef write";
+    let tokens = Tokens::parse(tokens).unwrap();
     let access = Access::new(PublicUrl::parse("https://example.com/play").unwrap(), "token").tokens(tokens);
 
     let viewer = access.clone();
@@ -169,6 +173,62 @@ async fn another_site_cannot_log_a_user_in_or_out() {
             assert_eq!(response.headers().contains_key("set-cookie"), status == 303);
         }
     }
+}
+
+#[tokio::test]
+async fn a_browser_whose_token_lacks_the_role_can_log_out() {
+    let router = router();
+    let cookie = "cookie: token=sam-0123456789abcdef";
+
+    let page = send(&router, "GET /boards/a", &[cookie, BROWSER], "").await;
+    assert_eq!(page.status(), 403);
+    assert!(page.body().contains("the role read") && page.body().contains("Log out"));
+
+    let for_program = send(&router, "GET /boards/a", &[cookie], "").await;
+    assert_eq!(for_program.headers()["content-type"], "application/problem+json");
+}
+
+/// Logs in as Ann, and returns the header with the cookies.
+async fn log_in(router: &Router, headers: &[&str]) -> String {
+    let response = send(router, "POST /login", headers, "token=ann-0123456789abcdef").await;
+    let cookies = response.headers().get_all("set-cookie").iter();
+    let pairs: Vec<_> = cookies
+        .filter_map(|cookie| cookie.to_str().ok()?.split(';').next())
+        .collect();
+    format!("cookie: {}", pairs.join("; "))
+}
+
+#[tokio::test]
+async fn logging_out_or_in_again_ends_the_streams_of_that_browser_only() {
+    let tokens = Tokens::parse("ann ann-0123456789abcdef").unwrap();
+    let access = Access::new(PublicUrl::parse("https://example.com").unwrap(), "token").tokens(tokens);
+    let live = Live::new();
+    let events = Router::new().route("/events", get(async move || live.events()));
+    let router = access
+        .guard(events, Role::Read, Role::Write)
+        .merge(access.login("Boards"));
+
+    let (laptop, phone) = (log_in(&router, &[]).await, log_in(&router, &[]).await);
+    let mut streams = Vec::new();
+    for header in [&laptop, &laptop, &phone, ANN] {
+        let (name, value) = header.split_once(": ").unwrap();
+        let request = Request::get("/events").header(name, value).body(Body::empty());
+        let response = router.clone().call(request.unwrap()).await.unwrap();
+        assert_eq!(response.headers()["x-accel-buffering"], "no");
+        streams.push(response.into_body().into_data_stream().fuse());
+    }
+    let mut ended = || -> Vec<bool> {
+        let streams = streams.iter_mut();
+        streams
+            .map(|stream| matches!(stream.next().now_or_never(), Some(None)))
+            .collect()
+    };
+
+    assert_eq!(ended(), [false; 4]);
+    send(&router, "POST /logout", &[&laptop], "").await;
+    assert_eq!(ended(), [true, true, false, false]);
+    log_in(&router, &[&phone]).await;
+    assert_eq!(ended(), [true, true, true, false]);
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 
 mod access;
 mod errors;
+mod list;
 mod response;
 mod server;
 mod table;
