@@ -1,6 +1,11 @@
 //! The command `serve`: opens or creates the journal, and runs the exchange as an HTTP service.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs::{self, DirBuilder},
+    io,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
 
 use anyhow::Context;
 use bench::{ExitStatus, Usage, format::parse_count};
@@ -148,7 +153,7 @@ impl Args {
     /// Continues or creates the journal.
     fn open_journal(&self, path: PathBuf) -> anyhow::Result<(Market, JournalFile)> {
         if let Some(directory) = path.parent() {
-            fs::create_dir_all(directory).with_context(|| format!("--data {}", directory.display()))?;
+            create_private_directory(directory).with_context(|| format!("--data {}", directory.display()))?;
         }
 
         // The setup applies only to a new journal. The events of the replay are not needed.
@@ -207,4 +212,12 @@ fn names_server(backend: &str) -> bool {
 /// Whether the value of `--backend` is like `sqlite:data`, and so no path.
 fn has_scheme(backend: &str) -> bool {
     backend.contains(':') && !backend.starts_with(['.', '/'])
+}
+
+/// Creates a missing directory for its owner alone. Its parents get the usual mode, because they may hold other things.
+fn create_private_directory(directory: &Path) -> io::Result<()> {
+    if let Some(parent) = directory.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }

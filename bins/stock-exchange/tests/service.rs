@@ -8,7 +8,7 @@ use std::{
     fs::File,
     io::{self, Read},
     net::{SocketAddr, TcpStream},
-    os::unix::fs::MetadataExt,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst},
     thread,
@@ -376,6 +376,18 @@ fn the_load_over_websockets_checks_a_service() {
     );
 
     server.terminate().unwrap();
+}
+
+#[test]
+fn a_new_directory_is_private_and_an_existing_one_keeps_its_mode() {
+    let (mut server, journal) = start();
+    let directory = journal.parent().unwrap();
+    let mode = || fs::metadata(directory).unwrap().mode() & 0o777;
+    assert_eq!(mode(), 0o700);
+
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o750)).unwrap();
+    server.restart().unwrap();
+    assert_eq!(mode(), 0o750);
 }
 
 #[test]

@@ -11,7 +11,7 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
-    os::unix::fs::MetadataExt,
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
@@ -83,6 +83,9 @@ impl JournalFile {
     /// Opens a journal, or creates it with this setup, and rebuilds the exchange. An existing journal keeps
     /// its own setup. Calls `on_event` for each event since its beginning, or since the snapshot with which
     /// it begins. Blocks the thread.
+    ///
+    /// Only its owner can read a new journal (mode 600). An existing one keeps its mode, also when a snapshot
+    /// replaces it.
     ///
     /// # Errors
     ///
@@ -340,12 +343,19 @@ impl JournalFile {
 backends::impl_debug!(JournalFile { path, len });
 
 const BACKEND: &str = "disk";
+/// The mode of new files, which have the accounts and the orders of all traders.
+const PRIVATE_MODE: u32 = 0o600;
 
 /// Opens or creates the file at `path`, and locks it.
 fn open_locked(path: &Path) -> Result<File> {
     let open_error = |error| io_error("open", ErrorKind::Config, path, error);
     let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(false);
+    options
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(PRIVATE_MODE);
 
     loop {
         let file = options.open(path).map_err(open_error)?;

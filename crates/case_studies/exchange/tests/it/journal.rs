@@ -1,6 +1,6 @@
 //! The journal in a file: what a crash, a power cut or an earlier release leaves behind.
 
-use std::{fs, path::Path};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use backends::{ErrorKind, Result};
 use exchange::{
@@ -172,4 +172,22 @@ fn a_snapshot_replaces_what_led_to_it() {
             assert_eq!(open(&path).unwrap_err().kind(), ErrorKind::Corrupt, "byte {at}");
         }
     }
+}
+
+#[test]
+fn a_new_journal_is_private_and_an_existing_one_keeps_its_mode() {
+    let directory = Scratch::new().unwrap();
+    let path = directory.path().join("x.journal");
+    let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
+    let open_and_compact = || {
+        let (mut journal, market) = JournalFile::open(&path, &setup(4), |_| {}).unwrap();
+        let before = mode();
+        journal.compact(&market).unwrap();
+        [before, mode()]
+    };
+
+    assert_eq!(open_and_compact(), [0o600; 2]);
+
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
+    assert_eq!(open_and_compact(), [0o640; 2]);
 }

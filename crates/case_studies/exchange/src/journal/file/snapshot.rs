@@ -6,13 +6,13 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, fchown},
     path::{Path, PathBuf},
 };
 
 use backends::{ErrorKind, Result};
 
-use super::{CHUNK_LEN, JournalFile, io_error, lock, remove_if_exists, sibling};
+use super::{CHUNK_LEN, JournalFile, PRIVATE_MODE, io_error, lock, remove_if_exists, sibling};
 use crate::{
     journal::{
         frame::{Content, SNAPSHOT_MARKER, write_frame},
@@ -118,7 +118,8 @@ impl JournalFile {
             offset += len as u64;
         }
 
-        new.file.sync_data().map_err(write_error)?;
+        copy_permissions(&self.file, &new.file).map_err(write_error)?;
+        new.file.sync_all().map_err(write_error)?;
         fs::rename(&new.path, &self.path).map_err(write_error)?;
 
         // This flag makes the journal sync its directory before it writes the next record. If a crash undoes
@@ -138,6 +139,19 @@ pub(super) fn remove_temporary(journal: &Path) -> io::Result<()> {
     remove_if_exists(&sibling(journal, SUFFIX))
 }
 
+/// Lets those who can read the journal, such as a backup job, read the file that replaces it.
+fn copy_permissions(journal: &File, new: &File) -> io::Result<()> {
+    let wanted = journal.metadata()?;
+    // This fails unless the process is a member of that group, which must not prevent every compaction.
+    let _ = fchown(new, None, Some(wanted.gid()));
+
+    // Some file systems give all files one mode, and refuse to set it.
+    if new.metadata()?.permissions() == wanted.permissions() {
+        return Ok(());
+    }
+    new.set_permissions(wanted.permissions())
+}
+
 /// Writes a locked file that is a whole journal, and waits until it is on disk.
 fn write_file(path: &Path, header: &[u8], state: &[u8], cancel_reasons: &[u8]) -> io::Result<File> {
     let mut file = File::options()
@@ -145,6 +159,7 @@ fn write_file(path: &Path, header: &[u8], state: &[u8], cancel_reasons: &[u8]) -
         .write(true)
         .create(true)
         .truncate(true)
+        .mode(PRIVATE_MODE)
         .open(path)?;
 
     // The lock belongs to the file, not to its name. It is taken before the rename, so that no
