@@ -118,7 +118,8 @@ impl Service {
     /// `into_make_service_with_connect_info::<SocketAddr>()`.
     pub fn router(&self) -> Router {
         let access = &self.context.access;
-        let routes = self.page.service_router(access).merge(api::routes(&self.context));
+        let page = self.page.service_router(access, self.context.max_price);
+        let routes = page.merge(api::routes(&self.context));
 
         // The guard checks tokens only for `routes`: `GET` and `HEAD` need the role `Read`, and other methods
         // `Write`. The operator's handlers check their tokens themselves, and the OpenAPI description needs

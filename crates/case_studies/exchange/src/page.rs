@@ -10,18 +10,22 @@ use std::{collections::VecDeque, sync::Arc};
 use axum::{
     Router,
     http::HeaderMap,
-    response::{Html, Response},
+    response::Html,
     routing::{MethodRouter, get},
 };
 use parking_lot::Mutex;
 use serde::Serialize;
 use service::{
-    Access, Role,
-    page::{FOLLOW, LOGOUT, Live, document},
+    Access,
+    page::{Live, document},
     response::html,
 };
 
 use crate::{command::Trade, engine::Exchange, order::Side, quote::Quote};
+
+mod markup;
+
+use markup::TITLE;
 
 /// The content of the page. Clones share it.
 ///
@@ -145,17 +149,16 @@ impl Page {
 
     /// The router that serves the paths of the page.
     pub fn router(&self) -> Router {
-        // This page has no users, so the place for the name form or the logout button stays empty.
-        let header = HEADER.replace("{{user}}", "");
-        let body = format!("{header}{MARKET}<script>\n{FOLLOW}{MARKET_SCRIPT}</script>");
-        self.routes(get(Html(document(TITLE, &maud::PreEscaped(body)))))
+        self.routes(get(Html(document(TITLE, &markup::market_page()))))
     }
 
     /// The router for the service in [`http`](crate::http), whose page also has the forms of its viewer.
-    pub(super) fn service_router(&self, access: &Access) -> Router {
+    /// `max_price` is in ticks.
+    pub(super) fn service_router(&self, access: &Access, max_price: u32) -> Router {
         let access = access.clone();
         self.routes(get(move |headers: HeaderMap| async move {
-            service_page(&access, &headers)
+            let body = markup::service_page(&access, &headers, max_price);
+            html(access.public_url(), CONTENT_SECURITY_POLICY, TITLE, &body)
         }))
     }
 
@@ -165,31 +168,6 @@ impl Page {
             .route("/", page)
             .route("/events", get(move || async move { live.events() }))
     }
-}
-
-/// The page with the parts that the roles of its viewer allow.
-fn service_page(access: &Access, headers: &HeaderMap) -> Response {
-    // An *open* service has no tokens, so a trader enters a name instead of logging in.
-    let mut body = HEADER.replace("{{user}}", if access.is_open() { NAME_FORM } else { LOGOUT });
-    let mut script = format!("{FOLLOW}{MARKET_SCRIPT}");
-
-    // The order form comes first, so that a phone shows it without scrolling.
-    if access.may(headers, Role::Write) {
-        body += ORDERS;
-        script += ORDERS_SCRIPT;
-    }
-    body += MARKET;
-    if access.may(headers, Role::Operate) {
-        body += OPERATOR;
-        script += OPERATOR_SCRIPT;
-    }
-
-    html(
-        access.public_url(),
-        CONTENT_SECURITY_POLICY,
-        TITLE,
-        &maud::PreEscaped(format!("{body}<script>\n{script}</script>")),
-    )
 }
 
 /// The last trades of one symbol, the oldest first.
@@ -218,20 +196,6 @@ impl Default for Page {
 }
 
 backends::impl_debug!(Page { live: 0.live });
-
-// `FOLLOW`, which precedes these scripts in the page, is the script that reads the event stream.
-const TITLE: &str = "Stock exchange";
-const HEADER: &str = include_str!("page/header.html");
-const MARKET: &str = include_str!("page/market.html");
-const MARKET_SCRIPT: &str = include_str!("page/market.js");
-const ORDERS: &str = include_str!("page/orders.html");
-const ORDERS_SCRIPT: &str = include_str!("page/orders.js");
-const OPERATOR: &str = include_str!("page/operator.html");
-const OPERATOR_SCRIPT: &str = include_str!("page/operator.js");
-
-/// Where a trader says who they are, on a service without tokens.
-const NAME_FORM: &str = "<form><input name=\"trader\" maxlength=\"64\" required placeholder=\"Your name\" \
-                         aria-label=\"Your name\"><button class=\"quiet\">Trade</button></form>";
 
 /// No other site may show the page in a frame, where a click on that site could send an order.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \

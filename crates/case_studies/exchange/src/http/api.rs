@@ -19,6 +19,7 @@ use axum::{
 use serde::{Deserialize, Serialize};
 use service::{
     Problem,
+    list::{Listing, Query},
     request::{Names, number as query_number, parameter},
     response::{json, with_header},
 };
@@ -38,6 +39,10 @@ use crate::{
 
 /// The description of the API in OpenAPI 3.1.
 pub(super) const DESCRIPTION: &str = include_str!("api.json");
+
+/// The number of items on a page of a list, unless the request has a `limit`.
+pub(super) const DEFAULT_LIMIT: usize = 100;
+pub(super) const MAX_LIMIT: usize = 1_000;
 
 /// The routes that need the role `read`, or `write` for a change.
 pub(super) fn routes(app: &Arc<Context>) -> Router {
@@ -139,60 +144,38 @@ fn order_response(app: &Context, order: &ClientOrder) -> Response {
     json(StatusCode::OK, &OrderView::new(&app.symbols, order))
 }
 
-/// Returns a page of orders, the newest first. `next` in the response is the parameter `before` for
-/// the next page.
+/// Returns a page of orders, the newest first. The cursor is the number of an order.
 async fn list_orders(State(app): App, Trader(trader): Trader, uri: Uri) -> Result<Response, Problem> {
-    #[derive(Serialize)]
-    struct Body<'a> {
-        orders: Vec<OrderView<'a>>,
-        next: Option<u64>,
-    }
-
+    let query = Query::parse(&uri, DEFAULT_LIMIT, MAX_LIMIT)?;
     // The last two arguments of `query_number` are the default and the allowed range.
-    let limit = query_number(&uri, "limit", 100, 1..=1_000)? as usize;
     let before = query_number(&uri, "before", u64::MAX, 1..=u64::MAX)?;
-    let only_open = match parameter(&uri, "status").as_deref() {
-        None | Some("open") => true,
-        Some("all") => false,
-        Some(_) => return Err(Problem::bad_request("status must be open or all")),
+    let before = query.cursor()?.unwrap_or(before);
+    let is_wanted: fn(Status) -> bool = match parameter(&uri, "status").as_deref() {
+        None | Some("open") => |status| status == Status::Open,
+        Some("finished") => |status| status != Status::Open,
+        Some("all") => |_| true,
+        Some(_) => return Err(Problem::bad_request("status must be open, finished or all")),
     };
 
-    // One more than the limit shows whether there is a next page.
-    let read = move |market: &Market| newest_orders(market, &trader, before, only_open, limit + 1);
-    let mut orders = app.sequencer.read(read).await?;
-    let has_more = orders.len() > limit;
-    orders.truncate(limit);
-
-    let body = Body {
-        orders: orders
-            .iter()
-            .map(|order| OrderView::new(&app.symbols, order))
-            .collect(),
-        next: orders.last().filter(|_| has_more).map(|order| order.number),
-    };
-    Ok(json(StatusCode::OK, &body))
-}
-
-/// The orders of a trader with numbers below `before`, the newest first.
-fn newest_orders(
-    market: &Market,
-    trader: &str,
-    before: u64,
-    only_open: bool,
-    limit: usize,
-) -> Vec<ClientOrder> {
-    let Some(trader) = market.trader(trader) else {
-        return Vec::new();
+    let context = Arc::clone(&app);
+    let read = move |market: &Market| {
+        let orders = market
+            .trader(&trader)
+            .into_iter()
+            .flat_map(|trader| market.orders(trader));
+        let wanted = orders
+            .rev()
+            .filter(|order| order.number < before && is_wanted(order.status))
+            .filter(|order| query.matches([&*order.id, context.symbol_name(order.symbol)]));
+        Listing::cut(wanted, query.limit, |order| order.number).map(ClientOrder::clone)
     };
 
-    market
-        .orders(trader)
-        .rev()
-        .filter(|order| order.number < before)
-        .filter(|order| !only_open || order.status == Status::Open)
-        .take(limit)
-        .cloned()
-        .collect()
+    let Listing { items, next, total } = app.sequencer.read(read).await?;
+    let items = items
+        .iter()
+        .map(|order| OrderView::new(&app.symbols, order))
+        .collect();
+    Ok(Listing { items, next, total }.json("orders"))
 }
 
 async fn get_account(State(app): App, Trader(trader): Trader) -> Result<Response, Problem> {
@@ -287,19 +270,23 @@ async fn list_trades(State(app): App, Names(name): Names<String>, uri: Uri) -> R
     struct Body {
         symbol: String,
         trades: Vec<TradeView>,
+        next: Option<u64>,
     }
 
     let symbol = app.known_symbol(&name)?;
-    let limit = query_number(&uri, "limit", 100, 1..=1_000)? as usize;
+    let query = Query::parse(&uri, DEFAULT_LIMIT, MAX_LIMIT)?;
+    let before = query.cursor()?.unwrap_or(u64::MAX);
 
     let read = move |market: &Market| {
-        market
-            .trades(symbol)
-            .rev()
-            .take(limit)
-            .map(TradeView::from)
-            .collect()
+        let trades = market.trades(symbol).rev().filter(|trade| trade.number < before);
+        Listing::cut(trades, query.limit, |trade| trade.number).map(TradeView::from)
     };
-    let trades = app.sequencer.read(read).await?;
-    Ok(json(StatusCode::OK, &Body { symbol: name, trades }))
+    let listing = app.sequencer.read(read).await?;
+
+    let body = Body {
+        symbol: name,
+        trades: listing.items,
+        next: listing.next,
+    };
+    Ok(json(StatusCode::OK, &body))
 }

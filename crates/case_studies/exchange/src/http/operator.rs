@@ -13,10 +13,16 @@ use axum::{
     routing::get,
 };
 use serde::{Deserialize, Serialize};
-use service::{Problem, Role, request::number as query_number, response::json};
+use service::{
+    Problem, Role,
+    list::{Listing, Query},
+    request::number as query_number,
+    response::json,
+};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
+    api::{DEFAULT_LIMIT, MAX_LIMIT},
     context::{App, Context},
     order_request::json_body,
     view::BalanceView,
@@ -31,14 +37,6 @@ pub(super) fn routes(app: &Arc<Context>) -> Router {
         .with_state(Arc::clone(app))
 }
 
-/// A page of the accounts, the one with the highest worth first.
-#[derive(Serialize)]
-struct Accounts {
-    accounts: Vec<Account>,
-    /// The number of all accounts.
-    total: usize,
-}
-
 #[derive(Serialize)]
 struct Account {
     trader: String,
@@ -51,16 +49,19 @@ struct Account {
 async fn list_accounts(State(app): App, request: Request) -> Result<Response, Problem> {
     app.access.permit(&request, Role::Operate)?;
     let offset = query_number(request.uri(), "offset", 0, 0..=u32::MAX.into())? as usize;
-    let limit = query_number(request.uri(), "limit", 100, 1..=1_000)? as usize;
+    let query = Query::parse(request.uri(), DEFAULT_LIMIT, MAX_LIMIT)?;
+    let offset = query.cursor()?.unwrap_or(offset);
 
     let accounts = app
         .sequencer
-        .read(move |market| by_worth(market, offset, limit))
+        .read(move |market| by_worth(market, offset, &query))
         .await?;
-    Ok(json(StatusCode::OK, &accounts))
+    Ok(accounts.json("accounts"))
 }
 
-fn by_worth(market: &Market, offset: usize, limit: usize) -> Accounts {
+/// A page of the matching accounts, the one with the highest worth first. The cursor is the number of accounts
+/// to skip.
+fn by_worth(market: &Market, offset: usize, query: &Query) -> Listing<Account, usize> {
     let names = market.names();
     // Symbols are numbered from 0, and the first number without a quote ends them.
     let quotes = (0..).map_while(|symbol| market.quote(symbol));
@@ -68,21 +69,22 @@ fn by_worth(market: &Market, offset: usize, limit: usize) -> Accounts {
 
     // Of two accounts with the same worth, the older one is first.
     let mut ranking: Vec<_> = (0..names.len() as u32)
+        .filter(|trader| query.matches([&names[*trader as usize]]))
         .map(|trader| (Reverse(worth(market, trader, &last_prices)), trader))
         .collect();
     ranking.sort_unstable();
 
-    let page = ranking.into_iter().skip(offset).take(limit);
+    let total = Some(ranking.len() as u64);
+    let page = Listing::cut(ranking.into_iter().skip(offset), query.limit, |_| {
+        offset + query.limit
+    });
     let accounts = page.map(|(Reverse(worth), trader)| Account {
         trader: names[trader as usize].to_string(),
         worth,
         cash: market.exchange().accounts().cash(trader).into(),
         open_orders: market.open_orders(trader),
     });
-    Accounts {
-        accounts: accounts.collect(),
-        total: names.len(),
-    }
+    Listing { total, ..accounts }
 }
 
 /// The cash of a trader, plus their shares at the last prices. A symbol that has never traded has the last

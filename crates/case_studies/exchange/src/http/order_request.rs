@@ -148,7 +148,10 @@ impl OrderRequest {
     fn price(&self, app: &Context) -> Result<u32, Problem> {
         match self.price {
             Some(price) if (1..=app.max_price).contains(&price) => Ok(price),
-            Some(_) => Err(invalid(format!("a price must be from 1 to {}", app.max_price))),
+            Some(_) => Err(invalid(format!(
+                "a price must be from 1 to {} ticks",
+                app.max_price
+            ))),
             None => Err(missing("price")),
         }
     }

@@ -20,7 +20,7 @@ use futures_util::{
 };
 use serde::Serialize;
 use service::{
-    Problem, Role, Update,
+    Login, Problem, Role, Update,
     openapi::resembles,
     request::{form, json, parameter},
 };
@@ -41,6 +41,8 @@ struct Socket {
     trader: Arc<str>,
     /// Whether the client has the role `write`. Without it, every request is refused.
     may_trade: bool,
+    /// The connection ends when its browser logs out.
+    login: Login,
     /// The symbols whose books it gets; `None` for all.
     symbols: Option<Vec<u32>>,
     outbox: Arc<Outbox>,
@@ -59,6 +61,7 @@ const MAX_REQUESTS_PER_MESSAGE: usize = 10_000;
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// A client that reads nothing for so long is gone.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
+const LOGGED_OUT: &str = "this browser has logged out";
 
 /// The handler of `/ws`.
 pub(super) async fn open(
@@ -70,6 +73,7 @@ pub(super) async fn open(
 
     let socket = Socket {
         may_trade: app.access.may(request.headers(), Role::Write),
+        login: app.access.login_of(request.headers()),
         symbols: wanted_symbols(&app, request.uri())?,
         app,
         trader,
@@ -115,10 +119,11 @@ fn wanted_symbols(app: &Context, uri: &Uri) -> Result<Option<Vec<u32>>, Problem>
 }
 
 impl Socket {
-    /// Serves the connection until the client leaves or stops reading, or the service ends.
+    /// Serves the connection until the client leaves, logs out or stops reading, or the service ends.
     async fn run(mut self, connection: WebSocket) {
         let (mut sink, mut stream) = connection.split();
         let mut closing = self.app.closing.subscribe();
+        let mut login = self.login.clone();
         let mut books = self.app.sequencer.books();
         // An empty list of symbols asks for no books at all.
         let wants_books = self.symbols.as_ref().is_none_or(|symbols| !symbols.is_empty());
@@ -134,7 +139,7 @@ impl Socket {
         // The first message has the open orders. Books and requests wait until it is sent.
         let mut has_sent_open_orders = false;
 
-        loop {
+        let (code, reason) = loop {
             let may_read = has_sent_open_orders && self.in_flight < MAX_IN_FLIGHT;
             // Each branch yields the messages to send, unless it continues or leaves the loop.
             let messages = tokio::select! {
@@ -161,17 +166,20 @@ impl Socket {
                     self.books_message(&books).into_iter().collect()
                 }
                 _ = ping.tick() => vec![Message::Ping(Default::default())],
-                () = closing.wait_for(|closing| *closing).map(drop) => break,
+                () = closing.wait_for(|closing| *closing).map(drop) => {
+                    break (close_code::RESTART, "the service is shutting down");
+                }
+                () = login.ended() => break (close_code::POLICY, LOGGED_OUT),
             };
 
             let is_sent = send(&mut sink, messages).await;
             if !is_sent {
                 return;
             }
-        }
+        };
 
         // The connection ends here, so it does not matter whether the client takes these messages.
-        send(&mut sink, self.last_messages()).await;
+        send(&mut sink, self.last_messages(code, reason)).await;
     }
 
     /// Requests all open orders, and every change from then on. Fails if the service has ended.
@@ -244,6 +252,10 @@ impl Socket {
     }
 
     fn validate(&self, request: &OrderRequest) -> Result<Request, Problem> {
+        // A request may be read before the loop notices the logout.
+        if self.login.has_ended() {
+            return Err(Problem::new(StatusCode::UNAUTHORIZED, LOGGED_OUT));
+        }
         if !self.may_trade {
             return Err(Problem::new(
                 StatusCode::FORBIDDEN,
@@ -314,17 +326,14 @@ impl Socket {
             .is_none_or(|symbols| symbols.contains(&symbol))
     }
 
-    /// What is still in the outbox when the service ends, and the frame that closes the connection.
-    fn last_messages(&mut self) -> Vec<Message> {
+    /// What is still in the outbox at the end, and the frame that closes the connection.
+    fn last_messages(&mut self, code: u16, reason: &'static str) -> Vec<Message> {
         // Take what is there without waiting. It no longer matters whether the outbox has dropped changes.
         let (items, _) = self.outbox.take().now_or_never().unwrap_or_default();
         let mut messages = self.order_messages(&items);
 
-        let reason = Utf8Bytes::from_static("the service is shutting down");
-        messages.push(Message::Close(Some(CloseFrame {
-            code: close_code::RESTART,
-            reason,
-        })));
+        let reason = Utf8Bytes::from_static(reason);
+        messages.push(Message::Close(Some(CloseFrame { code, reason })));
         messages
     }
 }

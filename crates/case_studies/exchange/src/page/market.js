@@ -13,13 +13,6 @@ let isPaused = false;
 // Whether a drawing is scheduled.
 let isDue = false;
 
-function element(name, text, kind) {
-  const node = document.createElement(name);
-  if (text !== undefined) node.textContent = text;
-  if (kind) node.className = kind;
-  return node;
-}
-
 // Applies an event: the whole state, or a change with only the new prices and trades.
 function applyUpdate(all, isWhole) {
   for (const symbol of all.symbols) {
@@ -32,11 +25,8 @@ function applyUpdate(all, isWhole) {
   }
   chosen = symbols.has(chosen) ? chosen : symbols.keys().next().value;
   isPaused = all.figures.some(([name, value]) => name === "Trading" && value === "paused");
-  by("figures").replaceChildren(...all.figures.map(([name, value]) => {
-    const figure = element("div");
-    figure.append(element("dt", name), element("dd", value));
-    return figure;
-  }));
+  const figure = ([name, value]) => element("div", {}, element("dt", {}, name), element("dd", {}, value));
+  updateRows(by("figures"), all.figures, ([name]) => name, figure);
   if (!isDue) requestAnimationFrame(draw);
   isDue = true;
 }
@@ -45,47 +35,47 @@ function draw() {
   isDue = false;
   for (const symbol of symbols.values()) drawButton(symbol);
   const { name, prices, trades, bids, asks } = symbols.get(chosen);
-  by("name").textContent = prices.length ? `${name} ${price(prices.at(-1))}` : name;
+  setText(by("name"), prices.length ? `${name} ${price(prices.at(-1))}` : name);
   drawLine(prices);
+
   const deepest = Math.max(1, ...bids.concat(asks).map(([, quantity]) => quantity));
-  const level = ([ticks, quantity], isBid) => {
-    const row = element("tr");
-    const cells = [element("td", grouped(quantity), "number"), element("td", price(ticks), `number ${isBid ? "good" : "bad"}`)];
-    row.style.setProperty("--share", `${100 * quantity / deepest}%`);
-    row.append(...isBid ? cells : cells.reverse());
-    return row;
-  };
-  // Empty rows keep the page still while orders and trades arrive.
-  const fill = (rows, columns) => {
-    while (rows.length < DEPTH) {
-      const empty = element("tr");
-      empty.append(...Array.from({ length: columns }, () => element("td")));
-      rows.push(empty);
-    }
-    return rows;
-  };
-  by("bids").replaceChildren(...fill(bids.slice(0, DEPTH).map(each => level(each, true)), 2));
-  by("asks").replaceChildren(...fill(asks.slice(0, DEPTH).map(each => level(each, false)), 2));
-  by("trades").replaceChildren(...fill(trades.toReversed().slice(0, DEPTH).map(([ticks, quantity, isBuy]) => {
-    const row = element("tr");
-    row.append(element("td", isBuy ? "buys" : "sells", isBuy ? "good" : "bad"), element("td", price(ticks), "number"), element("td", grouped(quantity), "number"));
-    return row;
-  }), 3));
+  drawTable(by("bids"), 2, bids, level => levelRow(level, deepest, true));
+  drawTable(by("asks"), 2, asks, level => levelRow(level, deepest, false));
+  drawTable(by("trades"), 3, trades.toReversed(), tradeRow);
   dispatchEvent(new Event("market"));
+}
+
+// Empty rows keep the page still while orders and trades arrive.
+function drawTable(body, columns, items, row) {
+  const emptyRow = () => element("tr", {}, ...Array.from({ length: columns }, () => element("td")));
+  const places = [...Array(DEPTH).keys()];
+  updateRows(body, places, place => place, place => place < items.length ? row(items[place]) : emptyRow());
+}
+
+function numberCell(...children) {
+  return element("td", { class: "number" }, ...children);
+}
+
+function levelRow([ticks, quantity], deepest, isBid) {
+  const cells = [numberCell(grouped(quantity)), element("td", { class: `number ${isBid ? "good" : "bad"}` }, price(ticks))];
+  return element("tr", { style: `--share: ${100 * quantity / deepest}%` }, ...isBid ? cells : cells.reverse());
+}
+
+function tradeRow([ticks, quantity, isBuy]) {
+  const side = element("td", { class: isBuy ? "good" : "bad" }, isBuy ? "buys" : "sells");
+  return element("tr", {}, side, numberCell(price(ticks)), numberCell(grouped(quantity)));
 }
 
 const buttons = new Map();
 function drawButton({ name, prices }) {
   let button = buttons.get(name);
   if (!button) {
-    button = element("button");
-    button.type = "button";
+    button = element("button", { type: "button", title: "Change in the last minute" });
     const line = document.createElementNS("http://www.w3.org/2000/svg", "svg");
     line.setAttribute("viewBox", `0 0 ${LINE} 100`);
     line.setAttribute("preserveAspectRatio", "none");
     line.append(document.createElementNS("http://www.w3.org/2000/svg", "polyline"));
-    button.append(element("strong", name), element("span", "", "last"), element("span"), element("span", "", "change"), line);
-    button.title = "Change in the last minute";
+    button.append(element("strong", {}, name), element("span", { class: "last" }), element("span"), element("span", { class: "change" }), line);
     button.addEventListener("click", () => { chosen = name; draw(); });
     buttons.set(name, button);
     by("symbols").append(button);
@@ -124,8 +114,4 @@ function drawLine(prices) {
 follow("events", {
   state: all => { symbols.clear(); applyUpdate(all, true); },
   change: change => applyUpdate(change, false),
-  connected: is => {
-    by("link").textContent = is ? "live" : "not connected, trying again";
-    by("link").className = is ? "good" : "bad";
-  },
 });

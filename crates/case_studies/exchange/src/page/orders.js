@@ -2,17 +2,24 @@
 //
 // A request is sent at once or never: prices may have moved by the time that a lost connection is back.
 
-// The open orders and the newest finished ones, by id.
-const ownOrders = new Map();
-// The ids of the orders whose request has no response yet.
+// The open orders, by id.
+const openOrders = new Map();
+// The orders that have ended last, by id, in the order in which they ended.
+const finishedOrders = new Map();
+// The requests that have no response yet, with the functions that settle their promises.
 const pending = new Set();
+const MAX_OPEN_SHOWN = 100;
 const MAX_FINISHED = 10;
 const MAX_SHARES = 2 ** 32 - 1;
+const MAX_PRICE = Number(by("order").dataset.maxPrice);
 const RECONNECT_MS = 1000;
+const RESPONSE_TIMEOUT_MS = 30_000;
 let socket;
 let account;
-let isAccountDue = false;
-let isLeaving = false;
+let isRefreshDue = false;
+let hasMoreFinished = false;
+// The list "All orders", once it has been opened.
+let allOrders;
 
 // The URL of a route. On a service without tokens, it names the trader of this page.
 function address(path) {
@@ -23,13 +30,8 @@ function address(path) {
 }
 
 // The JSON at a route, or undefined. After a failure, the next message of the WebSocket loads it again.
-async function load(path) {
-  try {
-    const response = await fetchOrLogin(address(path));
-    return response.ok ? await response.json() : undefined;
-  } catch {
-    return undefined;
-  }
+function load(path) {
+  return requestJson("GET", address(path)).catch(() => undefined);
 }
 
 // Reads a price as ticks; undefined unless it has exactly one meaning. Both 10.50 and 10,50 are 1050 ticks. Thousands
@@ -57,7 +59,8 @@ function readForm() {
   if (order.type === "market") return { order };
 
   order.price = parsePrice(by("price").value.trim());
-  return order.price ? { order } : { problem: "Write the price like 10.50 or 10,50." };
+  if (!order.price) return { problem: "Write the price like 10.50 or 10,50." };
+  return order.price <= MAX_PRICE ? { order } : { problem: `The price must be from ${price(1)} to ${price(MAX_PRICE)}.` };
 }
 
 // What an order costs or yields. For a market order, it is an estimate from the best prices of the book.
@@ -88,14 +91,9 @@ function isConnected() {
   return navigator.onLine && socket?.readyState === WebSocket.OPEN;
 }
 
-// Unchanged text is left alone, so that a screen reader does not repeat it.
-function setText(id, text) {
-  if (by(id).textContent !== text) by(id).textContent = text;
-}
-
 function drawForm() {
   const { order, problem } = readForm();
-  setText("total", problem ?? describeTotal(order));
+  setText(by("total"), problem ?? describeTotal(order));
   by("price").disabled = by("type").value === "market";
 
   let label = "Place the order";
@@ -103,8 +101,8 @@ function drawForm() {
     const verb = order.side === "buy" ? "Buy" : "Sell";
     label = `${verb} ${grouped(order.quantity)} ${order.symbol} at ${order.price ? price(order.price) : "any price"}`;
   }
-  setText("send", obstacle() ?? label);
-  by("send").disabled = obstacle() !== undefined;
+  setText(by("send"), obstacle() ?? label);
+  by("send").disabled = obstacle() !== undefined || isBusy(by("order"));
 }
 
 function drawSymbols() {
@@ -123,102 +121,122 @@ function drawAccount() {
   if (shares.held) held.push(`${grouped(shares.held)} ${chosen}`);
 
   const free = `${trader} has ${price(cash.free)} and ${grouped(shares.free)} ${chosen} free`;
-  setText("account", held.length ? `${free}; open orders hold ${held.join(" and ")}` : free);
+  setText(by("account"), held.length ? `${free}; open orders hold ${held.join(" and ")}` : free);
 }
 
 const averagePrice = order => price(Math.round(order.value / order.filled));
 
 function orderRow(order) {
-  const name = element("td", `${order.side} ${order.symbol}`, order.side === "buy" ? "good" : "bad");
-  const limit = element("td", order.price ? price(order.price) : "any", "number");
+  const { id, side, symbol, filled, quantity, status, reason } = order;
+  const cancel = () => onClick(element("button", { class: "quiet" }, "Cancel"), () => send({ action: "cancel", id }));
 
-  const traded = element("td", `${grouped(order.filled)} of ${grouped(order.quantity)}`, "number");
-  if (order.filled) traded.append(element("small", `at ${averagePrice(order)}`));
-
-  const status = element("td");
-  if (order.status === "open") {
-    const cancel = element("button", "Cancel", "quiet");
-    cancel.addEventListener("click", () => send({ action: "cancel", id: order.id }));
-    status.append(cancel);
-  } else {
-    status.append(order.status, element("small", order.reason));
-  }
-
-  const row = element("tr");
-  row.append(name, limit, traded, status);
-  return row;
+  return element("tr", {},
+    element("td", { class: side === "buy" ? "good" : "bad" }, `${side} ${symbol}`),
+    numberCell(order.price ? price(order.price) : "any"),
+    numberCell(`${grouped(filled)} of ${grouped(quantity)}`, filled > 0 && element("small", {}, `at ${averagePrice(order)}`)),
+    status === "open" ? element("td", {}, cancel()) : element("td", {}, status, element("small", {}, reason)),
+  );
 }
 
+// Shows the open orders, the newest first, and below them those that have ended last.
 function drawOrders() {
-  const newest = [...ownOrders.values()].sort((one, other) => other.number - one.number);
-  const finished = newest.filter(order => order.status !== "open");
-  for (const order of finished.slice(MAX_FINISHED)) ownOrders.delete(order.id);
+  const open = [...openOrders.values()].sort((one, other) => other.number - one.number);
+  const shown = [...open.slice(0, MAX_OPEN_SHOWN), ...[...finishedOrders.values()].reverse()];
+  updateRows(by("own"), shown, order => order.id, orderRow);
 
-  by("own").replaceChildren(...newest.filter(order => ownOrders.has(order.id)).map(orderRow));
+  const notes = [];
+  if (open.length > MAX_OPEN_SHOWN) notes.push(`Showing ${MAX_OPEN_SHOWN} of ${grouped(open.length)} open orders.`);
+  if (hasMoreFinished) notes.push(`Showing ${MAX_FINISHED} finished orders; there are more.`);
+  unlessPressed(by("own-cut"), () => setText(by("own-cut"), notes.join(" ")));
 }
 
-function report(text, className = "") {
-  by("sent").textContent = text;
-  by("sent").className = className;
+function remember(order) {
+  if (order.status === "open") return openOrders.set(order.id, order);
+
+  openOrders.delete(order.id);
+  // Setting a key that is there would keep its place.
+  finishedOrders.delete(order.id);
+  finishedOrders.set(order.id, order);
+  if (finishedOrders.size > MAX_FINISHED) {
+    finishedOrders.delete(finishedOrders.keys().next().value);
+    hasMoreFinished = true;
+  }
 }
 
-function reportOutcome(order) {
-  const reason = order.reason ? ` (${order.reason})` : "";
-  const paid = order.filled ? ` at ${averagePrice(order)}` : "";
-  report(`${order.side} ${grouped(order.quantity)} ${order.symbol}: ${order.status}${reason}, ${grouped(order.filled)} traded${paid}`);
-}
+// Starts again from the list of all open orders, and loads those that have ended without a message.
+async function restart(open) {
+  const wereOpen = [...openOrders.keys()];
+  openOrders.clear();
+  open.forEach(remember);
 
-async function loadFinished() {
-  const { orders = [] } = await load(`orders?status=all&limit=${MAX_FINISHED}`) ?? {};
-  // What the WebSocket has sent meanwhile is newer.
-  for (const order of orders) if (!ownOrders.has(order.id)) ownOrders.set(order.id, order);
+  const ended = wereOpen.filter(id => !openOrders.has(id)).slice(0, MAX_FINISHED);
+  const [newest, ...endedOrders] = await Promise.all([
+    load(`orders?status=finished&limit=${MAX_FINISHED}`),
+    ...ended.map(id => load(`orders/${id}`)),
+  ]);
+  if (newest?.next) hasMoreFinished = true;
+
+  // An old order that has just ended must not be pushed out by the newest ones, so it comes after them.
+  const known = [...finishedOrders.values()];
+  const missed = newest?.orders.filter(order => !finishedOrders.has(order.id)).reverse() ?? [];
+  const newestKnown = Math.max(0, ...known.map(order => order.number));
+  const older = missed.filter(order => order.number < newestKnown);
+  const newer = missed.filter(order => order.number > newestKnown);
+
+  finishedOrders.clear();
+  [...older, ...known, ...newer, ...endedOrders.filter(Boolean)].forEach(remember);
   drawOrders();
 }
 
-// Loads the account a little later, since many orders may change at once.
-function scheduleAccount() {
-  if (isAccountDue) return;
-  isAccountDue = true;
+// Loads the account and the list of all orders a little later, since many orders may change at once.
+function scheduleRefresh() {
+  if (isRefreshDue) return;
+  isRefreshDue = true;
 
   setTimeout(async () => {
-    isAccountDue = false;
-    if (isLeaving) return;
+    isRefreshDue = false;
+    if (by("history").open) allOrders?.reload();
     account = await load("account") ?? account;
-    drawAccount();
+    unlessPressed(by("account"), drawAccount);
   }, 100);
+}
+
+function describeOutcome(order) {
+  const reason = order.reason ? ` (${order.reason})` : "";
+  const paid = order.filled ? ` at ${averagePrice(order)}` : "";
+  return `${order.side} ${grouped(order.quantity)} ${order.symbol}: ${order.status}${reason}, ${grouped(order.filled)} traded${paid}`;
 }
 
 function onMessage(event) {
   const { open, orders = [], errors = [] } = JSON.parse(event.data);
-  if (open) {
-    ownOrders.clear();
-    loadFinished();
-  }
+  if (open) restart(open);
+  orders.forEach(remember);
 
-  for (const order of open ?? orders) {
-    ownOrders.set(order.id, order);
-    if (pending.delete(order.id)) reportOutcome(order);
-  }
-  for (const { id, detail } of errors) {
-    pending.delete(id);
-    report(detail, "bad");
+  for (const { request, resolve, reject } of pending) {
+    // A trade that changes an order is not the response to its cancellation.
+    const order = orders.find(({ id, status }) => id === request.id && (request.action !== "cancel" || status !== "open"));
+    const error = errors.find(({ id }) => id === request.id);
+    if (error) reject(new Error(error.detail));
+    else if (order) resolve(order);
   }
 
   drawOrders();
-  scheduleAccount();
+  scheduleRefresh();
 }
 
 function onClose() {
-  if (pending.size) report("The connection was lost. When it is back, your orders show whether the request arrived.", "bad");
-  pending.clear();
+  const lost = new Error("The connection was lost. When it is back, your orders show whether the request arrived.");
+  for (const { reject } of pending) reject(lost);
   drawForm();
 
   // A WebSocket does not show the status with which it was refused.
-  if (!isLeaving) checkLogin();
+  checkLogin();
   setTimeout(connect, RECONNECT_MS);
 }
 
 function connect() {
+  if (!isLoginCurrent()) return;
+
   const url = address("ws?symbols=");
   url.protocol = url.protocol.replace("http", "ws");
   socket = new WebSocket(url);
@@ -227,21 +245,42 @@ function connect() {
   socket.onclose = onClose;
 }
 
-function send(request) {
-  if (!isConnected()) return report("Not connected: nothing was sent.", "bad");
+// Sends a request, and returns a description of its order after the response.
+async function send(request) {
+  if (!isLoginCurrent() || !isConnected()) throw new Error("Not connected: nothing was sent.");
 
-  pending.add(request.id);
-  report("Sent, waiting for the exchange.", "soft");
-  socket.send(JSON.stringify(request));
+  const waiting = { request };
+  const response = new Promise((resolve, reject) => Object.assign(waiting, { resolve, reject }));
+  const timer = setTimeout(() => waiting.reject(new Error("The exchange does not answer. Try again.")), RESPONSE_TIMEOUT_MS);
+  pending.add(waiting);
+
+  try {
+    socket.send(JSON.stringify(request));
+    return describeOutcome(await response);
+  } finally {
+    clearTimeout(timer);
+    pending.delete(waiting);
+  }
 }
 
-by("order").addEventListener("submit", event => {
-  event.preventDefault();
+// The key is the id of the order, which the exchange places only once.
+onSubmit(by("order"), ({ key }) => {
   const { order, problem } = readForm();
-  if (problem) return report(problem, "bad");
+  if (problem) throw new Error(problem);
 
-  const id = `${Date.now().toString(36)}-${Math.random().toString(36).slice(2)}`;
-  send({ id, ...order });
+  showStatus(by("order"), "Sent, waiting for the exchange.", "soft");
+  return send({ id: key, ...order });
+});
+
+// A form that stops being busy enables its button, but the connection may have been lost meanwhile.
+new MutationObserver(drawForm).observe(by("order"), { attributeFilter: ["aria-busy"] });
+
+by("history").addEventListener("toggle", () => {
+  if (!by("history").open) return;
+  if (allOrders) return allOrders.reload();
+
+  const path = address("orders?status=all");
+  allOrders = pagedList(by("all-orders"), { path, member: "orders", key: order => order.id, row: orderRow });
 });
 
 // A market order has no limit that would bound a slip, so it takes the button itself.
@@ -260,9 +299,7 @@ by("order").addEventListener("input", event => {
 addEventListener("market", () => {
   drawSymbols();
   drawForm();
-  drawAccount();
+  unlessPressed(by("account"), drawAccount);
 });
 
-// After the logout, the service would refuse further requests.
-addEventListener("beforeunload", () => { isLeaving = true; });
 connect();

@@ -16,6 +16,7 @@ use tower_service::Service as _;
 
 mod description;
 mod limits;
+mod lists;
 mod operator;
 mod socket;
 

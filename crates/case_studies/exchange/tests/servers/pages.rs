@@ -13,6 +13,11 @@ pub(crate) fn trials() -> Trials {
         ("exchange_service", exchange_service),
         ("exchange_order_form", order_form),
         ("exchange_roles", roles),
+        ("exchange_double_click", double_click),
+        ("exchange_lost_response", lost_response),
+        ("exchange_cancel_while_trading", cancel_while_trading),
+        ("exchange_old_order", old_order),
+        ("exchange_logout_in_another_tab", logout_in_another_tab),
     ])
 }
 
@@ -90,13 +95,6 @@ const TOKENS: &str = "ann 6fd1c0a8f1e94d0b read write\n\
                       eve 71aa1f7c66aa4d3c read\n\
                       ops 5f6e1f7c66aa4d3c read write operate";
 
-/// Waits until the text of an element contains `text`.
-fn until_text(page: &mut Page<'_>, selector: &str, text: &str) -> Result<(), Failed> {
-    page.until(&format!(
-        "document.querySelector({selector:?})?.textContent.includes({text:?})"
-    ))
-}
-
 /// Replaces the value of a field.
 fn set(page: &mut Page<'_>, id: &str, value: &str) -> Result<(), Failed> {
     page.value(&format!(
@@ -124,7 +122,7 @@ fn place(page: &mut Page<'_>, side: &str, symbol: &str, price: &str, report: &st
     set(page, "price", price)?;
 
     page.click("#send:enabled")?;
-    until_text(page, "#sent", report)?;
+    page.until_text("#sent", report)?;
     look(page)
 }
 
@@ -138,28 +136,27 @@ fn exchange_service(browser: &mut Browser, width: u32) -> Result<(), Failed> {
 
     log_in(page, "ben")?;
     place(page, "buy", "ELM", "", "buy 10 ELM: filled, 10 traded at 10.05")?;
-    until_text(page, "#own tr", "at 10.05")?;
+    page.until_text("#own tr", "at 10.05")?;
     place(page, "buy", "ELM", "", "cancelled (the book had no more shares")?;
     page.click("header form button")?;
 
     log_in(page, "ann")?;
     place(page, "buy", "OAK", "9,5", "buy 10 OAK: open, 0 traded")?;
-    until_text(page, "#own tr", "9.50")?;
-    until_text(page, "#own tr:nth-child(2)", "filled")?;
-    until_text(
-        page,
+    page.until_text("#own tr", "9.50")?;
+    page.until_text("#own tr:nth-child(2)", "filled")?;
+    page.until_text(
         "#account",
         "ann has 100,005.50 and 1,000 OAK free; open orders hold 95.00",
     )?;
     page.until("document.querySelectorAll('#bids td.number').length === 2")?;
 
     page.click("#own button")?;
-    until_text(page, "#own tr", "its trader asked for it")?;
+    page.until_text("#own tr", "its trader asked for it")?;
     page.until("document.querySelectorAll('#bids td.number').length === 0")?;
 
     page.click("#symbols button:nth-child(2)")?;
-    until_text(page, "#trades", "10.05")?;
-    until_text(page, "#account", "ann has 100,100.50 and 990 ELM free")?;
+    page.until_text("#trades", "10.05")?;
+    page.until_text("#account", "ann has 100,100.50 and 990 ELM free")?;
     look(page)
 }
 
@@ -168,15 +165,15 @@ fn order_form(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     let page = &mut browser.open(&exchange_below_a_path("")?, width)?;
     page.write("header input", "cleo")?;
     page.click("header form button")?;
-    until_text(page, "#account", "cleo has 100,000.00 and 1,000 OAK free")?;
+    page.until_text("#account", "cleo has 100,000.00 and 1,000 OAK free")?;
     page.until("by('send').getBoundingClientRect().bottom + scrollY < 600")?;
 
     // Neither the side nor a market order is a default.
     page.click("#send:enabled")?;
-    until_text(page, "#sent", "Choose Buy or Sell")?;
+    page.until_text("#sent", "Choose Buy or Sell")?;
     page.click("#order input[value=buy]")?;
     page.click("#send")?;
-    until_text(page, "#sent", "Write the price")?;
+    page.until_text("#sent", "Write the price")?;
 
     for (price, total) in [
         ("10,50", "at most 105.00"),
@@ -185,10 +182,12 @@ fn order_form(browser: &mut Browser, width: u32) -> Result<(), Failed> {
         ("1e3", "Write the price"),
         ("1,050.00", "at most 10,500.00"),
         ("0", "Write the price"),
+        ("20000", "from 0.01 to 10,485.76"),
+        ("10485.76", "at most 104,857.60"),
         ("10.5", "at most 105.00"),
     ] {
         set(page, "price", price)?;
-        until_text(page, "#total", total)?;
+        page.until_text("#total", total)?;
     }
 
     // The event is cancelled if the key must not submit the form.
@@ -200,7 +199,7 @@ fn order_form(browser: &mut Browser, width: u32) -> Result<(), Failed> {
 
     // A click without a connection is not sent later: the next order is the only one.
     page.value("socket.close(); by('order').requestSubmit()")?;
-    until_text(page, "#sent", "nothing was sent")?;
+    page.until_text("#sent", "nothing was sent")?;
     page.until("isConnected()")?;
     place(page, "sell", "OAK", "20", "sell 10 OAK: open")?;
     page.until("document.querySelectorAll('#own tr').length === 1")
@@ -219,14 +218,164 @@ fn roles(browser: &mut Browser, width: u32) -> Result<(), Failed> {
 
     log_in(page, "ops")?;
     place(page, "sell", "OAK", "20", "open")?;
-    page.value("loadAccounts(); 0")?;
-    until_text(page, "#accounts", "ops100,000.00")?;
+    page.value("accountList.reload()")?;
+    page.until_text("#accounts", "ops100,000.00")?;
 
-    page.click("#pause:enabled")?;
-    until_text(page, "#send:disabled", "Trading is paused")?;
+    page.double_click("#pause", |page| {
+        page.until_text("#pause:enabled", "Resume trading")
+    })?;
+    assert_eq!(page.value("isBusy(by('pause'))")?, false);
+    page.until_text("#send:disabled", "Trading is paused")?;
     look(page)?;
     page.click("#pause")?;
-    until_text(page, "#send:enabled", "Sell 10 OAK at 20.00")
+    page.until_text("#send:enabled", "Sell 10 OAK at 20.00")
+}
+
+/// Opens the page of Cleo, on a service without tokens.
+fn open_as_cleo(browser: &mut Browser, width: u32) -> Result<Page<'_>, Failed> {
+    let url = format!("{}/?trader=cleo", exchange_below_a_path("")?);
+    let mut page = browser.open(&url, width)?;
+    page.until("!by('send').disabled")?;
+    Ok(page)
+}
+
+/// Places an order for OAK through the API, as another program would.
+fn post_order(page: &mut Page<'_>, trader: &str, order: &str) -> Result<(), Failed> {
+    let options = format!("{{ json: {{ symbol: 'OAK', {order} }} }}");
+    page.value(&format!(
+        "requestJson('POST', 'orders?trader={trader}', {options})"
+    ))?;
+    Ok(())
+}
+
+/// Waits until the form is ready again, and asserts how many orders the service has of this page's trader.
+fn assert_orders(page: &mut Page<'_>, count: u64) -> Result<(), Failed> {
+    page.until("!by('send').disabled")?;
+    let orders = page.value("load('orders?status=all').then(({ orders }) => orders.length)")?;
+    assert_eq!(orders, count);
+    Ok(())
+}
+
+/// A double click places one order, even if the response comes between its halves. Another click places another.
+fn double_click(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let page = &mut open_as_cleo(browser, width)?;
+    page.click("#order input[value=sell]")?;
+    set(page, "price", "20")?;
+
+    page.double_click("#send", |page| assert_orders(page, 1))?;
+    assert_orders(page, 1)?;
+    page.click("#send")?;
+    assert_orders(page, 2)?;
+    look(page)
+}
+
+/// An order whose response was lost is placed once when the trader tries again.
+fn lost_response(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let page = &mut open_as_cleo(browser, width)?;
+    page.click("#order input[value=sell]")?;
+    set(page, "price", "20")?;
+
+    page.value("socket.onmessage = ({ data }) => data.includes('orders') && socket.close()")?;
+    page.click("#send")?;
+    page.until_text("#sent", "The connection was lost")?;
+    page.click("#send")?;
+    page.until_text("#sent", "sell 10 OAK: open")?;
+    assert_orders(page, 1)
+}
+
+/// Trades and new orders take neither the focus nor a click from the button Cancel.
+fn cancel_while_trading(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    const CANCEL: &str = "#own [data-key=first] button";
+    let page = &mut open_as_cleo(browser, width)?;
+    post_order(
+        page,
+        "cleo",
+        "id: 'first', side: 'sell', price: 1000, quantity: 10",
+    )?;
+    page.until_text(CANCEL, "Cancel")?;
+
+    page.value(&format!("document.querySelector({CANCEL:?}).focus()"))?;
+    post_order(page, "ben", "side: 'buy', price: 1000, quantity: 1")?;
+    page.until_text("#own", "1 of 10")?;
+    assert_eq!(
+        page.value(&format!("document.activeElement.matches({CANCEL:?})"))?,
+        true
+    );
+
+    page.click_around(CANCEL, |page| {
+        post_order(page, "ben", "side: 'buy', price: 1000, quantity: 1")?;
+        post_order(
+            page,
+            "cleo",
+            "id: 'second', side: 'sell', price: 2000, quantity: 5",
+        )?;
+        page.until("openOrders.has('second')")
+    })?;
+    page.until_text("#own [data-key=first]", "cancelled")?;
+    page.until_text("#own [data-key=second]", "Cancel")?;
+    look(page)
+}
+
+/// An open order is above the finished ones, and stays when it fills. Those that are not shown can be found.
+fn old_order(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let page = &mut open_as_cleo(browser, width)?;
+    for (id, price) in [("old", 1_000), ("dear", 2_000)] {
+        post_order(
+            page,
+            "cleo",
+            &format!("id: '{id}', side: 'sell', price: {price}, quantity: 1"),
+        )?;
+    }
+    for number in 0..20 {
+        post_order(
+            page,
+            "cleo",
+            &format!("id: 'n{number}', side: 'sell', type: 'market', quantity: 1"),
+        )?;
+    }
+    page.until_text("#own [data-key=n19]", "cancelled")?;
+    page.until_text("#own [data-key=old]:nth-child(2)", "Cancel")?;
+    page.until_text("#own-cut", "Showing 10 finished orders; there are more.")?;
+
+    post_order(page, "ben", "side: 'buy', price: 1000, quantity: 1")?;
+    page.until_text("#own [data-key=old]:nth-child(2)", "filled")?;
+
+    // The other one fills while the page gets no messages.
+    page.value("socket.onmessage = null")?;
+    post_order(page, "ben", "side: 'buy', price: 2000, quantity: 1")?;
+    page.value("socket.close()")?;
+    page.until_text("#own [data-key=dear]:first-child", "filled")?;
+    page.until_text("#own [data-key=old]:nth-child(2)", "filled")?;
+
+    page.click("#history summary")?;
+    page.until_text("#all-orders .count", "Showing 20; there are more.")?;
+    page.click("#all-orders .next")?;
+    page.until_text("#listed [data-key=old]", "filled")?;
+    look(page)
+}
+
+/// A tab does not trade for anyone after another tab has logged out, and in as someone else.
+fn logout_in_another_tab(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let url = exchange_below_a_path(TOKENS)? + "/";
+    let page = &mut browser.open(&url, width)?;
+    log_in(page, "ann")?;
+    place(page, "sell", "OAK", "20", "open")?;
+
+    let first_tab = page.open_tab(&url)?;
+    page.click("header form button")?;
+    log_in(page, "ben")?;
+    page.switch_to(first_tab)?;
+
+    // The tab may be loading, or be at the login already. If it still has the filled-in form, that must not work.
+    let _ = page.value("document.getElementById('order')?.requestSubmit()");
+    page.until("location.pathname.endsWith('/login') || by('account').textContent.startsWith('ben has')")?;
+
+    page.go(&url)?;
+    assert_orders(page, 0)?;
+    page.click("header form button")?;
+    page.clear_console()?;
+    log_in(page, "ann")?;
+    assert_orders(page, 1)
 }
 
 /// Serves an exchange without orders, and returns its URL.

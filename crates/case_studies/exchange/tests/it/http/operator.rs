@@ -18,7 +18,7 @@ async fn accounts_are_listed_by_their_worth() {
     let ann = json!({"trader": "ann", "worth": 1_598_000, "cash": {"free": 1_011_200, "held": 0}, "open_orders": 1});
     assert_eq!(
         site.get("ops", "/accounts").await,
-        json!({"accounts": [ben, ann], "total": 2})
+        json!({"accounts": [ben, ann], "next": null, "total": 2})
     );
     assert_eq!(
         site.get("ops", "/accounts?offset=1&limit=1").await["accounts"],

@@ -1,14 +1,19 @@
 //! The WebSocket, over a real connection.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
+use axum::{body::Body, http::Request};
 use futures_util::{SinkExt, StreamExt};
 use serde_json::{Value, json};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    time::timeout,
+};
 use tokio_tungstenite::{
     WebSocketStream, client_async,
     tungstenite::{self, Message, client::IntoClientRequest},
 };
+use tower_service::Service as _;
 
 use super::{Site, TOKENS, description::matches, order, token};
 
@@ -313,4 +318,49 @@ async fn another_site_cannot_open_it() {
             other => assert!(is_open && other.is_ok(), "{origin}: {other:?}"),
         }
     }
+}
+
+#[tokio::test]
+async fn logging_out_closes_the_sockets_of_that_browser_only() {
+    let site = Site::open(TOKENS);
+    let address = serve(&site).await;
+    let cookies = |login| {
+        format!(
+            "exchange-token={}; exchange-token-login={login}",
+            token("ann").unwrap()
+        )
+    };
+    let (here, elsewhere) = (cookies(1), cookies(2));
+    let mut ended = connect(address, "/ws?symbols=", &[("cookie", &here)])
+        .await
+        .unwrap();
+    let mut other = connect(address, "/ws?symbols=", &[("cookie", &elsewhere)])
+        .await
+        .unwrap();
+    for socket in [&mut ended, &mut other] {
+        assert_eq!(
+            socket.next().await.unwrap().unwrap(),
+            Message::text(r#"{"open":[]}"#)
+        );
+    }
+
+    let logout = Request::post("/logout")
+        .header("cookie", &here)
+        .body(Body::empty());
+    let response = site.router.clone().call(logout.unwrap()).await.unwrap();
+    assert_eq!(response.status(), 303);
+
+    let last = timeout(Duration::from_secs(15), ended.next()).await.unwrap();
+    assert!(
+        matches!(&last, Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) == 1008),
+        "{last:?}"
+    );
+
+    let request = order("a", "sell", 1_000, 1).to_string();
+    other.send(Message::text(request)).await.unwrap();
+    let response = other.next().await.unwrap().unwrap();
+    assert!(
+        response.to_text().unwrap().contains(r#""status":"open""#),
+        "{response}"
+    );
 }
