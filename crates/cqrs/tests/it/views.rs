@@ -384,7 +384,20 @@ async fn read_after_waits_for_the_history_of_other_streams() {
     history.add(&vec![Happened::Deposited(1); 5_000], None).unwrap();
     let bob = StreamId::new("account", "bob").unwrap();
     let old = link.store().append_now(&bob, 0, &history).unwrap().position;
-    let written = link.deposit("ann").await;
+
+    // Each process assigns names to shards in its own way.
+    let shard_of = |key: &String| {
+        let stream = StreamId::new("account", key).unwrap();
+        Memory::new()
+            .append_now(&stream, 0, &history)
+            .unwrap()
+            .position
+            .shard
+    };
+    let mut keys = (0..).map(|number| format!("ann{number}"));
+    let written = link
+        .deposit(&keys.find(|key| shard_of(key) != old.shard).unwrap())
+        .await;
     assert_ne!(written.shard, old.shard);
 
     // The view sees the write after 100 ms, and all of the history after 500 ms.
