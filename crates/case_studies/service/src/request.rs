@@ -70,6 +70,28 @@ pub async fn body(request: Request, max_bytes: usize) -> Result<Bytes, Problem> 
     })
 }
 
+/// Calls `parse` with a body. A large one is parsed on a blocking thread, so that other requests are not held up.
+///
+/// If the future is dropped, `parse` runs to its end.
+///
+/// # Errors
+///
+/// Returns the error of `parse`, and 500 if it panics on that thread.
+pub async fn parse<T: Send + 'static>(
+    body: Bytes,
+    parse: impl FnOnce(&[u8]) -> Result<T, Problem> + Send + 'static,
+) -> Result<T, Problem> {
+    /// Up to this size, parsing takes about a millisecond at most.
+    const MAX_INLINE_BYTES: usize = 32 << 10;
+
+    if body.len() <= MAX_INLINE_BYTES {
+        return parse(&body);
+    }
+
+    let parsed = tokio::task::spawn_blocking(move || parse(&body)).await;
+    parsed.map_err(|_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the request body could not be parsed"))?
+}
+
 /// A number of bytes in the largest unit that it reaches, rounded down.
 fn format_size(bytes: usize) -> String {
     const KIB: usize = 1024;

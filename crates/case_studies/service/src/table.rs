@@ -28,7 +28,7 @@
 //! # Ok::<(), service::table::LineError>(())
 //! ```
 //!
-//! Tables are read from memory. A file that is not UTF-8 is copied first.
+//! Tables are read from memory. A file that is not UTF-8 is copied first. A line has at most 1 MiB.
 
 mod choice;
 mod column;
@@ -39,6 +39,7 @@ mod layout;
 mod number;
 mod reader;
 pub(crate) mod records;
+mod size;
 pub(crate) mod time;
 mod writer;
 
@@ -47,5 +48,6 @@ pub use column::Column;
 pub use error::{Errors, LineError};
 pub use number::Decimal;
 pub use reader::{Row, Table};
+pub use size::count_lines;
 pub use time::DateOrder;
 pub use writer::Writer;

@@ -50,7 +50,11 @@ pub(super) struct KnownLabels<'a> {
 
 impl KnownLabels<'_> {
     pub(super) fn contains(self, cell: &str) -> bool {
-        self.columns.iter().any(|column| column.rank(cell).is_some()) || self.choice.has_label(cell)
+        // Each comparison skips all punctuation, so a long cell would be read once for every known label.
+        const MAX_LABEL_BYTES: usize = 256;
+
+        let is_known = |column: &Column| column.rank(cell).is_some();
+        (cell.len() <= MAX_LABEL_BYTES && self.columns.iter().any(is_known)) || self.choice.has_label(cell)
     }
 }
 

@@ -26,7 +26,10 @@ pub(super) fn decode(file: &[u8]) -> Result<Cow<'_, str>, LineError> {
 
     if let Some(offset) = text.find('\0') {
         let message = "this is not text; save the file as CSV in UTF-8";
-        return Err(LineError::new(1 + count_line_breaks(&text[..offset]), message));
+        return Err(LineError::new(
+            1 + count_line_breaks(&text.as_bytes()[..offset]),
+            message,
+        ));
     }
     if is_malformed {
         let offset = text.find(char::REPLACEMENT_CHARACTER).unwrap_or_default();
@@ -34,7 +37,10 @@ pub(super) fn decode(file: &[u8]) -> Result<Cow<'_, str>, LineError> {
             "the file is in {}, but this line is not; save it as CSV in UTF-8",
             encoding.name()
         );
-        return Err(LineError::new(1 + count_line_breaks(&text[..offset]), message));
+        return Err(LineError::new(
+            1 + count_line_breaks(&text.as_bytes()[..offset]),
+            message,
+        ));
     }
 
     Ok(text)

@@ -13,6 +13,7 @@ use super::{
     encoding, formula, layout,
     number::NumberFormat,
     records::{Record, Records},
+    size,
     time::DateFormat,
 };
 use crate::{excerpt::shorten, quote};
@@ -73,11 +74,19 @@ impl<'a> Table<'a> {
     ///
     /// # Errors
     ///
-    /// Fails if the file is empty or not text, has a stray quotation mark, has the same label twice, has
-    /// rows of the table above its header, or lacks a chosen column.
+    /// Fails if the file is empty or not text, has a line of more than 1 MiB, a stray quotation mark, the same label
+    /// twice or rows of the table above its header, or lacks a chosen column.
     pub fn read(file: &'a [u8], columns: &[Column], choice: &ColumnChoice) -> Result<Self, LineError> {
         let known = KnownLabels { columns, choice };
-        let text = encoding::decode(file)?;
+        size::check_lines(file)?;
+        let text = match encoding::decode(file)? {
+            Cow::Borrowed(text) => Cow::Borrowed(size::without_empty_end(text)),
+            Cow::Owned(mut text) => {
+                text.truncate(size::without_empty_end(&text).len());
+                Cow::Owned(text)
+            }
+        };
+
         let declared = layout::declared_separator(&text);
         let separator = declared.unwrap_or_else(|| layout::detect_separator(&text, known));
 

@@ -114,7 +114,7 @@ impl<'a> Records<'a> {
         }
 
         self.unread = rest;
-        self.line += count_line_breaks(&text[..length]);
+        self.line += count_line_breaks(&text.as_bytes()[..length]);
 
         let cell = text[..length].trim_matches(is_padding);
         Ok(if cell.contains('"') {
@@ -187,10 +187,10 @@ fn find_closing_quote(text: &str) -> Option<usize> {
 }
 
 /// Counts `\n`, `\r\n` and `\r`.
-pub(super) fn count_line_breaks(text: &str) -> u64 {
+pub(super) fn count_line_breaks<'a>(text: impl IntoIterator<Item = &'a u8>) -> u64 {
     let mut count = 0;
     let mut previous = 0;
-    for byte in text.bytes() {
+    for &byte in text {
         match byte {
             b'\r' => count += 1,
             b'\n' if previous != b'\r' => count += 1,

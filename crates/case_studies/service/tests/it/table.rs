@@ -310,3 +310,35 @@ fn any_file_is_read_or_refused_with_a_line() {
 fn any_cell_is_read_as_it_was_written() {
     check_mutations(&["A, \"b\"\r\nc;d", "'=1\t|", "-5", "=\"a\""], properties::cell);
 }
+
+#[test]
+fn a_line_of_more_than_a_mebibyte_is_refused_with_its_number() {
+    let file = |length: usize| {
+        format!(
+            "id,points,remark\r\nann,1\r\nben,2,{}\r\ncid,3",
+            "x".repeat(length - 6)
+        )
+    };
+
+    assert_eq!(read(file(1 << 20)).unwrap(), ["ann=1", "ben=2", "cid=3"]);
+    let error = read(file((1 << 20) + 1)).unwrap_err().to_string();
+    assert!(
+        error.contains("line 3") && error.contains("longer than 1 MiB"),
+        "{error}"
+    );
+}
+
+#[test]
+fn empty_lines_count_unless_they_end_the_file() {
+    let utf16: Vec<u8> = "a,1\r\n,\r\nb,2\r\n,\r\n"
+        .encode_utf16()
+        .flat_map(u16::to_le_bytes)
+        .collect();
+
+    assert_eq!(service::table::count_lines(b"a,1\r\n,\r\nb,2\r\n,\r\n,\r\n"), 3);
+    assert_eq!(service::table::count_lines(&utf16), 3);
+    assert_eq!(
+        read(format!("id;points\nann;1{}", "\n;".repeat(1 << 20))).unwrap(),
+        ["ann=1"]
+    );
+}
