@@ -1,12 +1,11 @@
 //! Lets one process at a time own the data in a directory. The others *stand by*: they wait for its lock, and
 //! take over when it ends.
 
-use std::{error::Error as StdError, fs, io, iter, process};
+use std::{error::Error as StdError, fs, io, iter, process, sync::Arc};
 #[cfg(feature = "lock")]
 use std::{fs::File, io::Write, path::Path};
 
-#[cfg(feature = "lock")]
-use backends::{Error, ErrorKind, Result};
+use backends::{__private::in_memory, Backend, Error, ErrorKind, Result};
 #[cfg(feature = "lock")]
 use rustix::fs::{FlockOperation, flock};
 
@@ -21,6 +20,30 @@ pub fn this_process() -> String {
         "" => format!("process {}", process::id()),
         host => format!("process {} on {host}", process::id()),
     }
+}
+
+/// Remembers the name under which `backend` has opened the data in its directory. A directory has only one set of
+/// `what`, such as `links`, so a second name would share it with the first.
+///
+/// Cancel safe.
+///
+/// # Errors
+///
+/// [`Config`](ErrorKind::Config) if this `backend`, or a clone of it, has opened `what` under another name.
+pub async fn claim_name(backend: &Backend, what: &str, name: &str) -> Result<()> {
+    #[derive(Clone)]
+    struct FirstName(Arc<str>);
+
+    let FirstName(first) = in_memory(backend, what, async |_| Ok(()), || Ok(FirstName(name.into()))).await?;
+    if *first == *name {
+        return Ok(());
+    }
+
+    let message = format!(
+        "a directory has only one set of {what}, which is open as {first:?}; give {name:?} a directory of its own, or \
+         use a server"
+    );
+    Err(Error::new(ErrorKind::Config, "disk", "open", message))
 }
 
 /// Whether an error, or one of its causes, says that another process has locked a file.

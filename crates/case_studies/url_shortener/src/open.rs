@@ -22,8 +22,8 @@ const DISK_CACHE_LINKS: usize = 100_000;
 /// PostgreSQL.
 ///
 /// On a server, `name` distinguishes the store from others there, as it does for `RedisStore::open`. Wrap
-/// such a store in a `Cached`, so that redirects need no round trip. A directory has one store, whatever the
-/// name is, and comes with a cache of 100,000 links.
+/// such a store in a `Cached`, so that redirects need no round trip. A directory has only one store, which
+/// comes with a cache of 100,000 links.
 ///
 /// ```
 /// use url_shortener::{Shortener, CreateRequest};
@@ -45,7 +45,8 @@ const DISK_CACHE_LINKS: usize = 100_000;
 /// crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a name that the storage refuses;
 /// otherwise if the storage is not available.
 ///
-/// Also returns [`Config`](backends::ErrorKind::Config) if the server's settings [lose acknowledged writes](Backend::choose).
+/// Also returns [`Config`](backends::ErrorKind::Config) if the server's settings [lose acknowledged writes](Backend::choose),
+/// and for a second name in a directory.
 ///
 /// # Cancel safety
 ///
@@ -73,10 +74,13 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
             in_memory(backend, name, health, create_store).await?
         }
         #[cfg(feature = "disk")]
-        Storage::Disk(disk) => Arc::new(Cached::new(
-            DiskStore::open(disk.clone()).await?,
-            DISK_CACHE_LINKS,
-        )?),
+        Storage::Disk(disk) => {
+            service::ownership::claim_name(backend, "links", name).await?;
+            Arc::new(Cached::new(
+                DiskStore::open(disk.clone()).await?,
+                DISK_CACHE_LINKS,
+            )?)
+        }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => Arc::new(RedisStore::open(redis.clone(), name).await?),
         #[cfg(feature = "scylla")]

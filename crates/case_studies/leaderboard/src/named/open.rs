@@ -14,8 +14,8 @@ use crate::{DynStore, MemoryStore, backend::Store};
 
 /// Opens the boards `name` where `backend` says: in memory, in a directory, on Redis, or on Kafka.
 ///
-/// Any number of processes share the boards of a server. A directory has one set of boards, whatever the name
-/// is, and one process at a time owns them: this call waits until no other process does. Call it once in a
+/// Any number of processes share the boards of a server. A directory has only one set of boards,
+/// and one process at a time owns them: this call waits until no other process does. Call it once in a
 /// process.
 ///
 /// ```
@@ -47,7 +47,8 @@ use crate::{DynStore, MemoryStore, backend::Store};
 /// crate is not enabled; [`Invalid`](backends::ErrorKind::Invalid) for a name that the storage refuses; the
 /// errors of the storage.
 ///
-/// Also returns [`Config`](backends::ErrorKind::Config) if the server's settings [lose acknowledged writes](Backend::choose).
+/// Also returns [`Config`](backends::ErrorKind::Config) if the server's settings [lose acknowledged writes](Backend::choose),
+/// and for a second name in a directory.
 ///
 /// # Cancel safety
 ///
@@ -69,7 +70,10 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
     match storage {
         Storage::Memory => Ok(Arc::new(open_in_memory(backend, name).await?)),
         #[cfg(feature = "disk")]
-        Storage::Disk(disk) => Ok(Arc::new(DiskStore::stand_by(disk.clone()).await?)),
+        Storage::Disk(disk) => {
+            service::ownership::claim_name(backend, "boards", name).await?;
+            Ok(Arc::new(DiskStore::stand_by(disk.clone()).await?))
+        }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => Ok(Arc::new(RedisStore::new(redis.clone(), name)?)),
         #[cfg(feature = "kafka")]
