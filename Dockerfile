@@ -1,7 +1,7 @@
 # One image with all commands. A service keeps its data in /data, and needs nothing else to write to:
 #   docker build --tag patterns .
 #   docker run --read-only --publish 127.0.0.1:8090:8090 --volume short-urls:/data patterns \
-#     url-shortener serve --listen 0.0.0.0:8090 --data /data
+#     url-shortener serve --listen 0.0.0.0:8090 --data /data --tokens none
 
 FROM rust:1.95.0-trixie AS build
 WORKDIR /source

@@ -14,7 +14,7 @@ Examples:
   realtime-dashboard serve                       http://127.0.0.1:8090, with its data in out/realtime-dashboard
   realtime-dashboard serve --backend redis://10.0.0.7
                                                  boards on Redis; several services can share them
-  realtime-dashboard serve --listen 0.0.0.0:8090 --tokens tokens.txt --public-url https://example.com/boards
+  realtime-dashboard serve --tokens tokens.txt --public-url https://example.com/boards --trust-proxy 127.0.0.1
                                                  behind a proxy, for owners of tokens
 
   curl -X PUT http://127.0.0.1:8090/boards/game -d '{\"scoring\": \"sum\"}'
@@ -53,6 +53,7 @@ pub(crate) fn serve(args: &ServeArgs) -> anyhow::Result<ExitStatus> {
 
 async fn run(args: &ServiceArgs, public_reading: bool) -> anyhow::Result<()> {
     let name = args.checked_name(&SERVICE, "boards")?;
+    args.check_name_separates(&SERVICE)?;
     let server = Server::start(args, &SERVICE).await?;
 
     // `unless_asked` and `until_asked` wait for the request to shut down: `SIGTERM` or Ctrl-C.

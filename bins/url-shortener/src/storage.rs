@@ -38,6 +38,7 @@ pub(crate) async fn open_for_service(
     user: User,
 ) -> anyhow::Result<(Builder, String)> {
     let name = service.checked_name(&SERVICE, "links")?;
+    service.check_name_separates(&SERVICE)?;
     if let Some(backend) = &service.backend {
         prepare("--backend", backend).await?;
     }

@@ -19,33 +19,24 @@ pub struct Server(server::Server);
 impl Server {
     /// Starts the log, reads the flags, and listens. Requests get 503 until [`serve`](Self::serve) is called.
     ///
-    /// A service that listens beyond this machine without tokens logs a warning that says what is open.
-    ///
     /// # Errors
     ///
     /// Returns an error for wrong flags, a file of tokens that cannot be read, and an address that is in use.
+    /// Flags are also wrong if they let other machines reach the service without `--tokens`, or put it behind TLS
+    /// without `--trust-proxy`.
     pub fn start<'a>(args: &'a ServiceArgs, service: &'a Service) -> BoxFuture<'a, anyhow::Result<Self>> {
         // Boxed, so that it is compiled once, in this crate, for all binaries.
         Box::pin(Self::listen(args, service))
     }
 
     async fn listen(args: &ServiceArgs, service: &Service) -> anyhow::Result<Self> {
+        args.check_exposure(service)?;
         args.log.start();
 
         let listener = http::listen("--listen", args.listen).await?;
         let bound = listener.local_addr()?;
         let access = args.access(service, server::local_address(bound))?;
-        let is_exposed = access.is_open() && !bound.ip().is_loopback();
-
-        let server = server::Server::start(listener, access, Limits::default())?;
-        if is_exposed {
-            tracing::warn!(
-                "every client that reaches {bound} can {}; restrict this with --tokens",
-                // What an anonymous client can do with this service, in words.
-                service.open
-            );
-        }
-        Ok(Self(server))
+        Ok(Self(server::Server::start(listener, access, Limits::default())?))
     }
 
     /// The address by which this machine reaches the server.

@@ -49,6 +49,8 @@ async fn a_service_responds_while_it_waits_and_says_when_it_is_ready() {
         "127.0.0.1:0",
         "--public-url",
         "https://example.com/go",
+        "--trust-proxy=none",
+        "--tokens=none",
     ];
 
     let args = Args::parse_from(flags).service;
