@@ -16,7 +16,7 @@ import arguments
 import changes
 import plan
 import programs
-from prerequisites import BROWSER, CURL, SQLITE, Setup, provide_promtool
+from prerequisites import BROWSER, CURL, SQLITE, Setup, provide_unpacked
 from programs import CARGO, ROOT, Outcome, Program, cancel_on_error
 from scheduler import Scheduler
 from servers import Servers, backends, choose_runtime, fetch, reserve, runnable
@@ -39,7 +39,10 @@ def run(options: argparse.Namespace, setup: Setup) -> int:
 
     names = selected_packages(options, workspace)
     if wanted.extended and "case_studies" in names:
-        provide_promtool(setup)
+        # Newer releases of Debian and Ubuntu have a package for the tool alone.
+        provide_unpacked(setup, "promtool", ["promtool", "prometheus"], "the tests of alerts")
+    if wanted.extended and "patterns" in names:
+        provide_unpacked(setup, "nginx", ["nginx"], "the tests behind a proxy")
     if "url_shortener" in names:
         setup.provide(SQLITE)
     if "notification-bin" in names:

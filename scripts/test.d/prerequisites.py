@@ -119,19 +119,18 @@ def add_tool_to_path(tool: str) -> None:
         os.environ["PATH"] = path.stdout.strip()
 
 
-def provide_promtool(setup: Setup) -> None:
-    """Puts promtool on the path. Debian's package is only unpacked, because installing it would start a Prometheus server."""
-    home = ROOT / (os.environ.get("BACKENDS_HOME") or ".backends") / "dist" / "promtool"
-    os.environ["PATH"] += f"{os.pathsep}{home / 'usr' / 'bin'}"
+def provide_unpacked(setup: Setup, program: str, packages: list[str], needed_by: str) -> None:
+    """Puts a program on the path, from the first of Debian's packages that has it. Installing one would start its server."""
+    home = ROOT / (os.environ.get("BACKENDS_HOME") or ".backends") / "dist" / program
+    os.environ["PATH"] += "".join(f"{os.pathsep}{home / 'usr' / directory}" for directory in ["bin", "sbin"])
 
-    # Newer releases of Debian and Ubuntu have a package for the tool alone.
-    for package in ["promtool", "prometheus"]:
-        if not shutil.which("promtool") and shutil.which("apt-get"):
+    for package in packages:
+        if not shutil.which(program) and shutil.which("apt-get"):
             with tempfile.TemporaryDirectory() as downloads:
                 subprocess.run(["apt-get", "download", package], cwd=downloads, capture_output=True, check=False)
                 for archive in Path(downloads).glob("*.deb"):
                     home.mkdir(parents=True, exist_ok=True)
                     succeeds("dpkg-deb", "--extract", str(archive), str(home))
 
-    if not shutil.which("promtool"):
-        setup.skip("the tests of alerts, since promtool is missing: it comes with Prometheus")
+    if not shutil.which(program):
+        setup.skip(f"{needed_by}, since {program} is missing: it comes with the package {packages[-1]}")

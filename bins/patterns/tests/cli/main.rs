@@ -17,6 +17,7 @@ use testkit::{Binary, Scratch, Trials, tests};
 
 mod compare;
 mod figures;
+mod nginx;
 mod queues;
 mod readmes;
 mod reports;
@@ -64,6 +65,7 @@ fn main() -> ExitCode {
     trials.add("sweeps", sweeps::trials());
     trials.add("screens", screens::trials());
     trials.add("figures", figures::trials());
+    trials.add("nginx", nginx::trials());
     trials.add("queues", queues::trials());
     trials.add("readmes", readmes::trials());
     trials.add("reports", reports::trials());

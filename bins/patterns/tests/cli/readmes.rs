@@ -60,7 +60,7 @@ fn the_link_has_its_new_target() {
     assert_shows(&service, "api/links/sale", &["https://example.com/new"]);
 }
 
-fn serve(command: &str) -> Server {
+pub(crate) fn serve(command: &str) -> Server {
     let arguments = |port, _: &Path| {
         let line = format!("{command} --backend memory: --listen 127.0.0.1:{port}");
         line.split(' ').map(str::to_owned).collect()
