@@ -3,4 +3,7 @@
 //! Implement [`Store`], and describe the backend by a [`Capability`]. The type is then also a
 //! [`DynStore`](crate::DynStore), which the service over HTTP takes.
 
-pub use crate::named::store::{Capability, Store};
+pub use crate::named::{
+    query::Query,
+    store::{Capability, Store},
+};

@@ -15,6 +15,7 @@ pub(crate) mod kafka;
 pub(crate) mod local;
 pub(crate) mod open;
 mod order;
+pub(crate) mod query;
 mod ranking;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;

@@ -21,7 +21,7 @@
 //! A table may have any common encoding, separator and number format, and titles above its header. The columns
 //! `id`, `points` and `name` are found by their labels, including synonyms such as `Player` and `Score`. Without
 //! a header, they must be in that order. The response lists the used and ignored columns, or all invalid lines.
-//! The limits are 200 columns and 64 KiB per line. Plain lines like `ann,300` are the fastest format.
+//! The limits are 200 columns, 1 MiB per line, and 100,000 lines. Plain lines like `ann,300` are the fastest format.
 //!
 //! If a table has no header and all its names are dates, times or numbers, or all its ids are dates beside a third
 //! column, its points are counted and the response has a `warning`. To read `Ann,7,3000` by its third column, add
@@ -49,13 +49,19 @@ use axum::{
 };
 use clock::{Clock, Time, WallClock};
 use parking_lot::Mutex;
-use service::{Access, Problem, Role, openapi::refuse_misleading_parameters, page::Live};
+use service::{
+    Access, Problem, Role,
+    list::{self, Listing},
+    openapi::refuse_misleading_parameters,
+    page::Live,
+};
 
-use crate::{BoardInfo, DynStore};
+use crate::{BoardInfo, DynStore, Matches};
 
 mod api;
 mod changes;
 mod format;
+mod forms;
 mod html;
 mod json;
 mod live;
@@ -120,6 +126,7 @@ impl Service {
             )
             .route("/boards/{board}/events", get(live::events))
             .route("/boards/{board}/seasons/{season}", delete(api::remove_season))
+            .route("/boards/{board}/seasons/{season}/end", post(api::end_season))
             .route(
                 "/boards/{board}/participants/{id}",
                 get(api::participant).delete(api::remove_participant),
@@ -162,6 +169,57 @@ impl Service {
         board
             .map_err(problems::from_store)?
             .ok_or_else(|| problems::no_board(name))
+    }
+
+    /// A page of the boards whose name or title matches. It examines at most 10,000 boards.
+    async fn find_boards(&self, query: &list::Query) -> Result<Listing<BoardInfo, Box<str>>, Problem> {
+        const MAX_EXAMINED: usize = 10_000;
+
+        // One more than the limit shows whether there is a next page.
+        let step = if query.text.is_empty() {
+            query.limit + 1
+        } else {
+            500
+        };
+        let mut after: Box<str> = query.after.as_deref().unwrap_or_default().into();
+        let mut found = Vec::new();
+
+        for _ in 0..MAX_EXAMINED / step {
+            let boards = self.boards.boards(&after, step, self.now()).await;
+            let boards = boards.map_err(problems::from_store)?;
+            let last = boards.get(step - 1).map(|board| board.name.clone());
+            found.extend(
+                boards
+                    .into_iter()
+                    .filter(|board| query.matches([&board.name, &board.title])),
+            );
+
+            match last {
+                Some(last) if found.len() <= query.limit => after = last,
+                _ => return Ok(Listing::cut(found, query.limit, |board| board.name.clone())),
+            }
+        }
+
+        Ok(Listing {
+            items: found,
+            next: Some(after),
+            total: None,
+        })
+    }
+
+    /// A page of rows, and the `after` of the next page if there is one.
+    async fn read_rows(
+        &self,
+        board: &str,
+        season: u32,
+        after: u64,
+        limit: usize,
+    ) -> backends::Result<Matches> {
+        // One more row shows whether there is a next page.
+        let mut rows = self.boards.rows(board, season, after, limit + 1).await?;
+        let next = (rows.len() > limit).then_some(after + limit as u64);
+        rows.truncate(limit);
+        Ok(Matches { rows, next })
     }
 
     /// Waits until this process has read the changes of all others, which on Kafka arrive a moment later. A

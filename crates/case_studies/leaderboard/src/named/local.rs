@@ -22,11 +22,12 @@ use parking_lot::{Mutex, MutexGuard};
 use super::{
     batch::check_id,
     command::{Command, Report},
+    query::Query,
     requests::RequestId,
     state::{Outcome, State},
     store::{Capability, Store, check_board_name},
 };
-use crate::{Batch, BoardInfo, Options, Reported, Row, Seasons, Settings};
+use crate::{Batch, BoardInfo, Matches, Options, Reported, Row, Seasons, Settings};
 
 /// Applies commands to a [`State`] in their order.
 pub(super) trait Journal: fmt::Debug + Send + Sync + 'static {
@@ -109,6 +110,19 @@ impl<J: Journal> Store for J {
 
     async fn rows(&self, board: &str, season: u32, after: u64, max: usize) -> Result<Vec<Row>> {
         self.read(|state| state.rows(board, season, after, max))
+    }
+
+    async fn matching_rows(
+        &self,
+        board: &str,
+        season: u32,
+        query: &Query,
+        after: u64,
+        max: usize,
+    ) -> Result<Matches> {
+        let matches =
+            self.read(|state| Some(state.table(board, season)?.matching_rows(query, after, max)))?;
+        Ok(matches.unwrap_or_default())
     }
 
     async fn around(&self, board: &str, season: u32, id: &str, neighbours: usize) -> Result<Vec<Row>> {

@@ -4,6 +4,7 @@
 
 use backends::Result;
 
+use super::query::Query;
 use crate::{DynStore, Row};
 
 /// The rows that are read at once.
@@ -12,7 +13,7 @@ const PAGE_ROWS: usize = 1_000;
 const MAX_PAGES: usize = 100;
 
 /// The result of a [`search`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Matches {
     /// The rows that match, in the order of their places.
@@ -21,7 +22,8 @@ pub struct Matches {
     pub next: Option<u64>,
 }
 
-/// Finds up to `max` participants of a season whose name or id contains `text`, in upper or lower case.
+/// Finds up to `max` participants of a season whose name or id contains `text`, whatever its case and
+/// accents are.
 ///
 /// A call examines at most 100,000 rows, from the first one after the place `after`. [`Matches::next`] says
 /// where to continue. A participant whose place changes meanwhile may be missed, or found twice.
@@ -36,18 +38,28 @@ pub async fn search(
     board: &str,
     season: u32,
     text: &str,
+    after: u64,
+    max: usize,
+) -> Result<Matches> {
+    find(boards, board, season, &Query::part(text), after, max).await
+}
+
+pub(crate) async fn find(
+    boards: &dyn DynStore,
+    board: &str,
+    season: u32,
+    query: &Query,
     mut after: u64,
     max: usize,
 ) -> Result<Matches> {
-    let text = fold_case(text.trim());
     let mut rows = Vec::new();
 
     for _ in 0..MAX_PAGES {
-        let page = boards.rows(board, season, after, PAGE_ROWS).await?;
-        let is_last_page = page.len() < PAGE_ROWS;
-        after += page.len() as u64;
+        let page = boards
+            .matching_rows(board, season, query, after, PAGE_ROWS)
+            .await?;
 
-        for row in page.into_iter().filter(|row| is_match(row, &text)) {
+        for row in page.rows {
             // This match is one too many, so the next call has to begin with it.
             if rows.len() == max {
                 return Ok(Matches {
@@ -58,9 +70,10 @@ pub async fn search(
             rows.push(row);
         }
 
-        if is_last_page {
+        let Some(next) = page.next else {
             return Ok(Matches { rows, next: None });
-        }
+        };
+        after = next;
         // A store in memory never waits, so other tasks would not run.
         tokio::task::yield_now().await;
     }
@@ -69,14 +82,4 @@ pub async fn search(
         rows,
         next: Some(after),
     })
-}
-
-fn is_match(row: &Row, text: &str) -> bool {
-    let name = row.name.as_deref().unwrap_or_default();
-    fold_case(name).contains(text) || fold_case(&row.id).contains(text)
-}
-
-/// Upper case, since in lower case `ß` differs from `ss`, and a Greek sigma has two forms.
-fn fold_case(text: &str) -> String {
-    text.to_uppercase()
 }

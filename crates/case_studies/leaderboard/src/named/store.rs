@@ -6,7 +6,8 @@ use backends::{BoxFuture, Error, Result};
 use clock::Time;
 use service::quote;
 
-use crate::{Batch, Options, Scoring, Season, Settings};
+use super::query::Query;
+use crate::{Batch, Matches, Options, Scoring, Season, Settings};
 
 /// A board and its present season.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -192,6 +193,33 @@ backends::contract! {
             after: u64,
             max: usize,
         ) -> impl Future<Output = Result<Vec<Row>>> + Send;
+
+        /// Those of the [`rows`](Self::rows) that match `query`. [`Matches::next`] is `None` if the table had fewer than
+        /// `max` rows to examine. Cancel safe.
+        ///
+        /// The default reads all of them, and then filters.
+        ///
+        /// # Errors
+        ///
+        /// The errors of the backend.
+        fn matching_rows(
+            &self,
+            board: &str,
+            season: u32,
+            query: &Query,
+            after: u64,
+            max: usize,
+        ) -> impl Future<Output = Result<Matches>> + Send {
+            let rows = self.rows(board, season, after, max);
+            let query = query.clone();
+
+            async move {
+                let mut rows = rows.await?;
+                let next = (rows.len() == max).then_some(after.saturating_add(max as u64));
+                rows.retain(|row| query.matches(&row.id, row.name.as_deref()));
+                Ok(Matches { rows, next })
+            }
+        }
 
         /// The row of a participant, with up to `neighbours` rows before it and as many after it. It is empty
         /// if the participant has no points. Cancel safe.

@@ -11,8 +11,8 @@ use std::{cmp::Ordering, hash::BuildHasher, mem};
 
 use hashbrown::{DefaultHashBuilder, HashTable, hash_table};
 
-use super::{id::Id, order::Order, ranking::Ranking};
-use crate::{Batch, Entry, MAX_POINTS, Row, Scoring, Ties};
+use super::{id::Id, order::Order, query::Query, ranking::Ranking};
+use crate::{Batch, Entry, MAX_POINTS, Matches, Row, Scoring, Ties};
 
 /// The merit before the first report and after a removal. It is below every other.
 const NO_MERIT: i64 = i64::MIN;
@@ -142,6 +142,22 @@ impl Table {
 
     /// Up to `max` rows after the first `offset`.
     pub(crate) fn rows(&mut self, offset: u64, max: usize) -> Vec<Row> {
+        self.rows_if(offset, max, |_| true)
+    }
+
+    /// Those of the [`rows`](Self::rows) that match `query`. The others are not copied.
+    pub(crate) fn matching_rows(&mut self, query: &Query, offset: u64, max: usize) -> Matches {
+        let is_match =
+            |participant: &Participant| query.matches(participant.id.as_str(), participant.name.as_deref());
+        let end = offset.saturating_add(max as u64);
+
+        Matches {
+            rows: self.rows_if(offset, max, is_match),
+            next: (end <= self.ranked).then_some(end),
+        }
+    }
+
+    fn rows_if(&mut self, offset: u64, max: usize, is_wanted: impl Fn(&Participant) -> bool) -> Vec<Row> {
         self.update_order();
 
         let skipped = usize::try_from(offset).unwrap_or(usize::MAX);
@@ -158,6 +174,10 @@ impl Table {
         for key in keys {
             let (place, rank) = numbering.next(key.merit);
             let participant = &self.participants[key.index as usize];
+            if !is_wanted(participant) {
+                continue;
+            }
+
             rows.push(Row {
                 place,
                 rank,

@@ -15,20 +15,20 @@ use service::{Access, PublicUrl, Tokens};
 use tower_service::Service as _;
 
 /// A service without sockets.
-struct Site {
+pub(crate) struct Site {
     router: Router,
     clock: ManualClock,
 }
 
 #[derive(Debug)]
-struct Reply {
-    status: u16,
+pub(crate) struct Reply {
+    pub(crate) status: u16,
     headers: HeaderMap,
-    text: String,
+    pub(crate) text: String,
 }
 
 impl Site {
-    fn new(tokens: Option<&str>) -> Self {
+    pub(crate) fn new(tokens: Option<&str>) -> Self {
         Self::with(tokens, |access| access)
     }
 
@@ -52,7 +52,7 @@ impl Site {
     }
 
     /// Sends a request such as `GET /boards`, with headers as `name: value`.
-    async fn send(&self, line: &str, headers: &[&str], body: &str) -> Reply {
+    pub(crate) async fn send(&self, line: &str, headers: &[&str], body: &str) -> Reply {
         let (method, path) = line.split_once(' ').unwrap();
         let mut request = Request::builder()
             .method(method)
@@ -76,7 +76,7 @@ impl Site {
     }
 
     /// Sends JSON, and expects a success.
-    async fn json(&self, line: &str, body: &Value) -> Value {
+    pub(crate) async fn json(&self, line: &str, body: &Value) -> Value {
         let reply = self
             .send(line, &["content-type: application/json"], &body.to_string())
             .await;
@@ -86,7 +86,7 @@ impl Site {
 }
 
 impl Reply {
-    fn json(&self) -> Value {
+    pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.text).unwrap_or_default()
     }
 
@@ -617,7 +617,7 @@ async fn every_operation_answers_as_it_is_described() {
         }
     }
 
-    assert_eq!(operations.len(), 10, "{operations:?}");
+    assert_eq!(operations.len(), 11, "{operations:?}");
 }
 
 #[tokio::test]

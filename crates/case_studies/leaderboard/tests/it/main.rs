@@ -5,3 +5,5 @@
 #[cfg(feature = "http")]
 mod http;
 mod memory;
+#[cfg(feature = "http")]
+mod pages;

@@ -6,7 +6,7 @@ use clock::{ManualClock, Time};
 use leaderboard::{Board, Leaderboard, Score};
 use service::{Access, PublicUrl, Tokens};
 use testkit::{
-    Browser, Failed, Trials,
+    Browser, Failed, Page, Trials,
     pages::{self, below, look, serve, settled},
 };
 
@@ -18,6 +18,8 @@ pub(crate) fn trials() -> Trials {
         ("named_boards", named_boards),
         ("public_race", public_race),
         ("wrong_columns", wrong_columns),
+        ("forms_act_once", forms_act_once),
+        ("changes_of_an_open_board", changes_of_an_open_board),
     ])
 }
 
@@ -75,7 +77,7 @@ fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.click("form button")?;
     page.until("location.pathname === '/play/boards/summer'")?;
     page.until("document.querySelector('#link').textContent === 'live'")?;
-    page.until("document.body.innerText.includes('No points yet')")?;
+    page.until("document.body.innerText.includes('Nothing found')")?;
     look(&mut page)?;
 
     let report = |id: &str, count: u32| {
@@ -88,7 +90,7 @@ fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     // Points that another client reports appear by themselves.
     page.value(&report("first-", 1))?;
     page.until("document.querySelector('#rows').innerText.includes('first-0')")?;
-    page.until("!document.body.innerText.includes('No points yet')")?;
+    page.until("!document.body.innerText.includes('Nothing found')")?;
     page.write("#id", "ann")?;
     page.write("#points", "12345")?;
     page.write("#shown", "Ann <b>")?;
@@ -99,8 +101,8 @@ fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.until("document.querySelector('#rows tr').innerText.includes('player-119')")?;
     page.until("document.querySelector('#participants').textContent === '122'")?;
     look(&mut page)?;
-    page.write("#participant", "ann")?;
-    page.click("form:not([method]) button")?;
+    page.write("#leaders [name=q]", "ann")?;
+    page.click("#leaders form button")?;
     page.until("document.querySelector('#rows strong')?.textContent === 'Ann <b>'")?;
     page.until("document.querySelectorAll('#rows tr').length === 6")?;
     look(&mut page)?;
@@ -109,8 +111,8 @@ fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.go(&format!("{address}/play/boards/summer"))?;
     page.until("document.querySelector('#link').textContent === 'live'")?;
     clock.advance(Duration::from_secs(7 * 86_400));
-    page.until("document.querySelector('#rows')?.dataset.season === '2'")?;
-    page.until("document.body.innerText.includes('No points yet')")?;
+    page.until("document.querySelector('#season').textContent === '2'")?;
+    page.until("document.body.innerText.includes('Nothing found')")?;
     look(&mut page)?;
     page.click("a[href='boards/summer?season=1']")?;
     page.until("document.body.innerText.includes('Final table of season 1')")?;
@@ -199,10 +201,73 @@ fn public_race(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.until("location.pathname === '/login' && !!document.querySelector('[type=password]')")?;
     page.write("[type=password]", TOKEN)?;
     page.click("form button")?;
-    page.until("location.pathname === '/boards/race' && !!document.querySelector('#participant')")?;
+    page.until("location.pathname === '/boards/race' && !!document.querySelector('#leaders')")?;
 
-    page.write("#participant", "www")?;
-    page.click("form:not([method]) button")?;
+    page.write("#leaders [name=q]", "www")?;
+    page.click("#leaders form button")?;
     page.until("document.querySelector('#rows strong')?.textContent.length === 100")?;
     look(&mut page)
+}
+
+/// Opens the live page of the board `game`, whose points add up.
+fn open_game<'a>(browser: &'a mut Browser, width: u32) -> Result<Page<'a>, Failed> {
+    let address = serve(|address| {
+        let access = Access::new(PublicUrl::parse(address).unwrap(), "boards-token");
+        leaderboard::http::Service::new(Arc::new(leaderboard::MemoryStore::default()), access).router()
+    })?;
+
+    let mut page = browser.open(&address, width)?;
+    page.value(r#"fetch('boards/game', {method: 'PUT', body: '{"scoring": "sum"}'}).then(() => 1)"#)?;
+    page.go(&format!("{address}/boards/game"))?;
+    page.until_text("#link", "live")?;
+    Ok(page)
+}
+
+fn forms_act_once(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let mut page = open_game(browser, width)?;
+
+    // Two submissions that both come before the first response.
+    page.write("#id", "ann")?;
+    page.write("#points", "100")?;
+    page.value("[1, 2].map(() => document.querySelector('#report').requestSubmit()).length")?;
+    page.until("document.querySelector('#id')?.value === '' && document.readyState === 'complete'")?;
+    let points =
+        "fetch('boards/game').then(response => response.json()).then(body => body.leaders[0].points)";
+    assert_eq!(page.value(points)?, 100);
+
+    page.click("#end [type=checkbox]")?;
+    page.click("#end button")?;
+    page.until_text("#season", "2")?;
+    page.until("document.readyState === 'complete' && !document.querySelector('[aria-busy]')")?;
+
+    // A refused form keeps its input.
+    page.click("header a")?;
+    page.until("!!document.querySelector('#create') && document.readyState === 'complete'")?;
+    page.write("#name", "game")?;
+    page.write("#title", "Second")?;
+    page.click("#create button")?;
+    page.until_text("#create [role=status]", "There is a board game already")?;
+    assert_eq!(page.value("document.querySelector('#title').value")?, "Second");
+    Ok(())
+}
+
+fn changes_of_an_open_board(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let mut page = open_game(browser, width)?;
+    page.write("#id", "half typed")?;
+
+    let change = r#"{"title": "Cup", "season_ends": "2100-01-31T12:00:00Z"}"#;
+    page.value(&format!(
+        "fetch('boards/game', {{method: 'PATCH', body: '{change}'}}).then(() => 1)"
+    ))?;
+    page.until_text("h1", "Cup")?;
+    page.until_text("#ends", "31 Jan 2100")?;
+
+    page.value("fetch('boards/game/seasons/1/end', {method: 'POST'}).then(() => 1)")?;
+    page.until_text("#earlier", "Final table of season 1")?;
+    assert_eq!(page.value("document.querySelector('#id').value")?, "half typed");
+    look(&mut page)?;
+
+    page.value("fetch('boards/game', {method: 'DELETE'}).then(() => 1)")?;
+    page.until_text("#removed", "This board has been removed")?;
+    Ok(())
 }

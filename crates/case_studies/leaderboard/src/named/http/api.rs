@@ -6,22 +6,27 @@
 use std::sync::Arc;
 
 use axum::{
+    body::Bytes,
     extract::{Request, State},
     http::{HeaderMap, StatusCode, Uri, header},
     response::{IntoResponse, Response},
 };
 use backends::Retry;
+use clock::Time;
 use serde::Serialize;
 use service::{
     Problem,
+    list::{self, Listing},
+    page::KEY_FIELD,
     request::{self, Names, idempotency_key, parameter, wants_page},
     response::{self, HandlerResult, typed, with_header},
     table::ColumnChoice,
 };
+use url::form_urlencoded;
 
 use super::{
     DESCRIPTION, Service,
-    changes::Changes,
+    changes::{Changes, present_settings},
     json::{BoardJson, RowJson},
     pages::{self, Selection},
     points::{Format, Layout, parse_choice},
@@ -44,30 +49,16 @@ pub(super) async fn describe() -> Response {
 
 /// `GET /boards`
 pub(super) async fn list(State(service): State<Arc<Service>>, headers: HeaderMap, uri: Uri) -> HandlerResult {
-    #[derive(Serialize)]
-    struct Body<'a> {
-        boards: Vec<BoardJson<'a>>,
-        next: Option<&'a str>,
-    }
-
     if wants_page(&headers) {
         return Ok(pages::home(State(service), headers, uri).await);
     }
 
-    let limit = request::number(&uri, "limit", DEFAULT_LIMIT, 1..=500)? as usize;
-    let after = parameter(&uri, "after").unwrap_or_default();
+    let query = list::Query::parse(&uri, DEFAULT_LIMIT as usize, 500)?;
+    let Listing { items, next, total } = service.find_boards(&query).await?;
 
-    // One more shows whether there is a next page.
-    let boards = service
-        .boards
-        .boards(&after, limit + 1, service.now())
-        .await
-        .map_err(from_store)?;
-    let body = Body {
-        boards: boards.iter().take(limit).map(BoardJson::new).collect(),
-        next: (boards.len() > limit).then(|| &*boards[limit - 1].name),
-    };
-    Ok(json(StatusCode::OK, &body))
+    let items = items.iter().map(BoardJson::new).collect();
+    let response = Listing { items, next, total }.json("boards");
+    Ok(with_header(response, header::VARY, "accept"))
 }
 
 /// `GET /boards/NAME`
@@ -107,7 +98,7 @@ async fn read_board(service: &Service, name: &str, headers: &HeaderMap, uri: &Ur
     let limit = request::number(uri, "limit", DEFAULT_LIMIT, 1..=1_000)? as usize;
     let page = match search_text {
         Some(text) => search(&*service.boards, name, season, &text, after, limit).await,
-        None => read_rows(service, name, season, after, limit).await,
+        None => service.read_rows(name, season, after, limit).await,
     };
     let Matches { rows, next } = page.map_err(from_store)?;
 
@@ -118,21 +109,6 @@ async fn read_board(service: &Service, name: &str, headers: &HeaderMap, uri: &Ur
         next,
     };
     Ok(json(StatusCode::OK, &body))
-}
-
-/// A page of rows, and the `after` of the next page if there is one.
-async fn read_rows(
-    service: &Service,
-    board: &str,
-    season: u32,
-    after: u64,
-    limit: usize,
-) -> backends::Result<Matches> {
-    // One more row shows whether there is a next page.
-    let mut rows = service.boards.rows(board, season, after, limit + 1).await?;
-    let next = (rows.len() > limit).then_some(after + limit as u64);
-    rows.truncate(limit);
-    Ok(Matches { rows, next })
 }
 
 /// `PUT /boards/NAME`: creates a board, or changes it.
@@ -205,6 +181,55 @@ pub(super) async fn remove(
     Ok(no_content())
 }
 
+/// `POST /boards/NAME/seasons/NUMBER/end`. The number makes it safe to repeat.
+pub(super) async fn end_season(
+    State(service): State<Arc<Service>>,
+    Names((name, season)): Names<(String, u32)>,
+    headers: HeaderMap,
+) -> Response {
+    let result = end_if_present(&service, &name, season).await.map(|()| {
+        if wants_page(&headers) {
+            pages::redirect_to_board(&service, &name)
+        } else {
+            no_content()
+        }
+    });
+    or_error_page(&service, &headers, result)
+}
+
+async fn end_if_present(service: &Service, name: &str, season: u32) -> Result<(), Problem> {
+    let _settings_guard = service.settings_lock.lock().await;
+    service.catch_up().await?;
+
+    // The store takes only an end that lies in the future, so the change is dated a moment back.
+    let now = service.now();
+    let just_before = Time::from_nanos(now.as_nanos().saturating_sub(1));
+    let board = service.boards.board(name, now).await.map_err(from_store)?;
+    let board = board.ok_or_else(|| no_board(name))?;
+
+    check_season(season, &board)?;
+    if season == board.season.number {
+        let (mut settings, options) = present_settings(&board);
+        settings.season_ends = Some(now);
+        let saved = service
+            .boards
+            .save_with_options(name, &settings, &options, just_before);
+        saved.await.map_err(from_store)?;
+    }
+    Ok(())
+}
+
+/// Refuses the number of a season that has not begun.
+fn check_season(season: u32, board: &BoardInfo) -> Result<(), Problem> {
+    let present = board.season.number;
+    if (1..=present).contains(&season) {
+        return Ok(());
+    }
+    Err(Problem::not_found(format!(
+        "there is no such season; the board has seasons 1 to {present}"
+    )))
+}
+
 /// `DELETE /boards/NAME/seasons/NUMBER`. It first catches up with other processes, so that it checks the
 /// number against the current settings.
 pub(super) async fn remove_season(
@@ -215,13 +240,7 @@ pub(super) async fn remove_season(
     refuse_body(request).await?;
     service.catch_up().await?;
 
-    let present = service.board(&name).await?.season.number;
-    if !(1..=present).contains(&season) {
-        return Err(Problem::not_found(format!(
-            "there is no such season; the board has seasons 1 to {present}"
-        )));
-    }
-
+    check_season(season, &service.board(&name).await?)?;
     service
         .boards
         .remove_season(&name, season)
@@ -257,10 +276,17 @@ async fn receive_points(
     let choice = parse_choice(&parameter(request.uri(), "columns").unwrap_or_default())?;
     let body = request::body(request, MAX_BODY_BYTES).await?;
     let content_type = request::text(headers, header::CONTENT_TYPE).unwrap_or_default();
+    let format = Format::detect(content_type, &body)?;
+
+    // A browser cannot add a header to a form, so the form of the page has its key in a field.
+    let mut fields = form_urlencoded::parse(if format == Format::Form { &body } else { &[] });
+    let key_field = fields.find(|(field, key)| field == KEY_FIELD && !key.is_empty());
+    let idempotency_key = idempotency_key.or(key_field.as_ref().map(|(_, key)| &**key));
+
     let upload = Upload {
-        format: Format::detect(content_type, &body)?,
+        format,
         choice,
-        body: &body,
+        body: body.clone(),
         idempotency_key,
     };
 
@@ -285,7 +311,7 @@ async fn receive_points(
 struct Upload<'a> {
     format: Format,
     choice: ColumnChoice,
-    body: &'a [u8],
+    body: Bytes,
     idempotency_key: Option<&'a str>,
 }
 
@@ -300,7 +326,9 @@ async fn count_points(service: &Service, board: &str, upload: &Upload<'_>, decim
         layout: Option<Layout>,
     }
 
-    let (batch, layout) = upload.format.read(upload.body, &upload.choice, decimals)?;
+    let (format, choice) = (upload.format, upload.choice.clone());
+    let read = move |body: &[u8]| format.read(body, &choice, decimals);
+    let (batch, layout) = request::parse(upload.body.clone(), read).await?;
 
     let result = service
         .boards
@@ -477,7 +505,7 @@ fn trimmed_parameter(uri: &Uri, name: &str) -> Option<String> {
 /// Sends an error as a page to a browser, and as `application/problem+json` to a program.
 fn or_error_page(service: &Service, headers: &HeaderMap, result: HandlerResult) -> Response {
     match result {
-        Err(problem) if wants_page(headers) => pages::error_page(service, &problem),
+        Err(problem) if wants_page(headers) => pages::error_page(service, headers, &problem),
         result => result.into_response(),
     }
 }

@@ -262,7 +262,7 @@ impl SeasonEnd {
 }
 
 /// The settings that would leave a board as it is.
-fn present_settings(info: &BoardInfo) -> (Settings, Options) {
+pub(super) fn present_settings(info: &BoardInfo) -> (Settings, Options) {
     let settings = Settings {
         title: info.title.clone(),
         scoring: info.scoring,

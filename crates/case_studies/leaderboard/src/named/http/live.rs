@@ -10,23 +10,24 @@ use std::{
 
 use axum::extract::State;
 use serde::Serialize;
-use service::{
-    page::{Live, grouped},
-    request::Names,
-    response::HandlerResult,
-};
+use service::{page::Live, request::Names, response::HandlerResult};
 
-use super::{Service, html};
+use super::{
+    Service,
+    format::{season_end, title},
+    html::{self, RowView},
+};
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What `script.js` puts into an open page. `rows` and `more`, the links below them, are HTML.
+/// What `script.js` puts into an open page.
 #[derive(PartialEq, Serialize)]
 struct Update {
+    title: String,
     season: u32,
-    participants: String,
-    rows: String,
-    more: String,
+    ends: String,
+    participants: u64,
+    rows: Vec<RowView>,
     warning: &'static str,
 }
 
@@ -92,10 +93,11 @@ async fn read_update(service: &Service, name: &str) -> backends::Result<Option<U
     let rows = service.boards.rows(name, season, 0, html::PAGE_ROWS).await?;
 
     Ok(Some(Update {
+        title: title(&board).to_owned(),
         season,
-        participants: grouped(board.participants),
-        rows: html::rows(&board, &rows, None),
-        more: html::paging(&board, season, 0, &rows),
+        ends: season_end(&board),
+        participants: board.participants,
+        rows: html::row_views(&board, &rows),
         warning: html::warning(&rows),
     }))
 }

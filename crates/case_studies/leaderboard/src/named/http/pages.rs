@@ -186,6 +186,10 @@ pub(super) async fn board(
     let is_present_season = season == board.season.number;
     // Only the first page of the present leaders is updated by the script.
     let is_live = is_present_season && matches!(selection, Selection::Leaders { after: 0 });
+    let wanted_id = match &selection {
+        Selection::Participant(id) => Some(id.clone()),
+        _ => None,
+    };
     let listing = read_listing(service, board, season, selection)
         .await
         .map_err(from_store)?;
@@ -225,6 +229,7 @@ pub(super) async fn board(
         @if is_live && may(Role::Write) { p #warning .bad role="status" { (html::warning(&listing.rows)) } }
         section.card #table data-live=[is_live.then_some(&path)] {
             h2 { (listing.heading) }
+            @if let Some(id) = wanted_id.filter(|_| listing.rows.is_empty()) { p { (id) " has no points." } }
             (frame.around(&table))
         }
         div.cards {

@@ -91,7 +91,7 @@ pub(super) fn parse_choice(text: &str) -> Result<ColumnChoice, Problem> {
 }
 
 fn read_form(body: &[u8], batch: &mut Batch) -> Result<(), Problem> {
-    let fields = request::form(body, &["id", "points", "name"])?;
+    let fields = request::form(body, &["id", "points", "name", service::page::KEY_FIELD])?;
     let (Some(id), Some(points)) = (fields.get("id"), fields.get("points")) else {
         return Err(invalid("a form needs id and points fields"));
     };

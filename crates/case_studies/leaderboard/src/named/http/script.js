@@ -1,22 +1,51 @@
-// Keeps the leaders on the page of a board up to date, and suggests the viewer's time zone for a new board.
+// Keeps the page of a board up to date, and suggests the viewer's time zone for a new board.
 const byId = id => document.getElementById(id);
 
-const rows = byId("rows");
-if (rows?.dataset.events) follow(rows.dataset.events, {
-  state: update => {
-    // The next season has begun, which has another page.
-    if (String(update.season) !== rows.dataset.season) return location.reload();
+// The path of the board, if the page is live.
+const boardPath = byId("table")?.dataset.live;
+if (boardPath) follow(`${boardPath}/events`, { state: showBoard, connected: showLink });
 
-    rows.innerHTML = update.rows;
-    byId("more").innerHTML = update.more;
-    byId("participants").textContent = update.participants;
-    if (byId("warning")) byId("warning").textContent = update.warning;
-  },
-  connected: isConnected => {
-    byId("link").textContent = isConnected ? "live" : "not connected, trying again";
-    byId("link").className = isConnected ? "good" : "bad";
-  },
-});
+function showBoard(board) {
+  document.title = board.title;
+  setText(document.querySelector("h1"), board.title);
+  setText(byId("participants"), board.participants.toLocaleString("en"));
+  setText(byId("ends"), board.ends);
+  setText(byId("removed"), "");
+  if (byId("warning")) setText(byId("warning"), board.warning);
+  if (byId("season").textContent !== String(board.season)) showSeason(board.season);
+
+  updateRows(byId("rows"), board.rows, row => row.id, row => element("tr", {},
+    element("td", { class: "number" }, row.rank),
+    element("td", { class: "name" }, row.name, row.shows_id && element("span", { class: "soft" }, ` (${row.id})`)),
+    element("td", { class: "number" }, row.points)));
+
+  const shown = board.rows.length;
+  showPager(byId("leaders"), { shown, total: board.participants, next: board.participants > shown ? shown : null });
+}
+
+function showSeason(season) {
+  setText(byId("season"), season);
+
+  const earlier = byId("earlier").querySelector("a");
+  earlier.href = `${boardPath}?season=${season - 1}`;
+  setText(earlier, `Final table of season ${season - 1}`);
+  byId("earlier").hidden = season === 1;
+
+  // The viewer's consent to end a season does not pass to the next one.
+  byId("end")?.reset();
+  byId("end")?.setAttribute("action", `${boardPath}/seasons/${season}/end`);
+}
+
+// A browser does not show why a stream has ended, so this asks whether the board is gone.
+async function showLink(isConnected) {
+  showConnection(isConnected);
+  if (isConnected) return;
+
+  const status = await requestJson("GET", `${boardPath}?limit=1`).then(() => 200, error => error.status);
+  if (status !== 404) return;
+  setText(byId("removed"), "This board has been removed.");
+  updateRows(byId("rows"), []);
+}
 
 const timeZone = byId("time_zone");
 if (timeZone) timeZone.value = Intl.DateTimeFormat().resolvedOptions().timeZone ?? "UTC";

@@ -59,10 +59,6 @@ function moved(row, place, isNew) {
 follow("events", {
   state: all => { board = []; show(all); },
   change: show,
-  connected: is => {
-    by("link").textContent = is ? "live" : "not connected, trying again";
-    by("link").className = is ? "good" : "bad";
-  },
 });
 
 by("find").addEventListener("submit", async event => {
@@ -74,8 +70,8 @@ by("find").addEventListener("submit", async event => {
     by("found").textContent = response.ok ? `${name}: place ${grouped(rank)}, ${grouped(points)} points`
       : response.status === 404 ? `${number} has no points.`
       : response.status === 400 ? "That is not the number of a participant."
-      : "The board does not response; try again.";
+      : "The board does not respond; try again.";
   } catch {
-    by("found").textContent = "The server does not response; try again.";
+    by("found").textContent = "The server does not respond; try again.";
   }
 });

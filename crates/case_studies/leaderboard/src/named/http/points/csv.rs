@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, num::NonZeroUsize};
 use serde::Serialize;
 use service::{
     quote,
-    table::{ColumnChoice, Errors, LineError, Row, Table},
+    table::{ColumnChoice, Errors, LineError, Row, Table, count_lines},
 };
 
 use super::{
@@ -18,9 +18,8 @@ use crate::{Batch, Entry};
 /// What a spreadsheet calls a row that adds up the others.
 const TOTAL_LABELS: [&str; 4] = ["total", "totals", "sum", "grand total"];
 
-/// More than the rows of a batch, since titles and cells with line breaks take lines too.
+/// More than the rows of a batch, since titles, empty rows and cells with line breaks take lines too.
 const MAX_LINES: usize = 10 * Batch::MAX_LEN;
-const MAX_LINE_BYTES: usize = 64 << 10;
 /// Every number of so many digits is within the range of points.
 const MAX_PLAIN_DIGITS: usize = 15;
 
@@ -143,19 +142,13 @@ pub(super) fn read_table(file: &[u8], choice: &ColumnChoice, batch: &mut Batch) 
 
 /// Refuses a file that is far beyond the limits, before the table reader spends several passes on it.
 fn check_size(file: &[u8]) -> Result<(), LineError> {
-    let lines = file.split(|byte| matches!(byte, b'\n' | b'\r'));
-    let filled_lines = lines.filter(|line| line.iter().any(u8::is_ascii_alphanumeric));
-
-    for (index, line) in filled_lines.enumerate() {
-        if index == MAX_LINES {
-            return Err(too_many_rows(1));
-        }
-        if line.len() > MAX_LINE_BYTES {
-            let message = format!("a line of the file has more than {MAX_LINE_BYTES} bytes");
-            return Err(LineError::new(1, message));
-        }
+    if count_lines(file) > MAX_LINES as u64 {
+        let message = format!(
+            "a request has up to {} rows in {MAX_LINES} lines, counting empty ones; split the file",
+            Batch::MAX_LEN
+        );
+        return Err(LineError::new(1, message));
     }
-
     Ok(())
 }
 

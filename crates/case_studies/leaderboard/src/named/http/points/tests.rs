@@ -417,7 +417,12 @@ fn errors_name_their_cause_and_line() {
             &too_many_rows.repeat(11),
             "line 1: a request has up to 10000",
         ),
-        (CSV, &long_id, "has more than 65536 bytes"),
+        (CSV, &long_id.repeat(6), "line 1: this line is longer than 1 MiB"),
+        (
+            CSV,
+            &format!("id,points\n{}ann,1", ",\n".repeat(100_000)),
+            "counting empty ones",
+        ),
         (FORM, "id=ann", "a form needs id and points"),
         (FORM, "id=ann&points=1&score=2", "\"score\" is unknown"),
         (FORM, "id=a&points=1&id=b&points=2", "is given twice"),
