@@ -250,3 +250,19 @@ async fn positions_of_deleted_records_are_not_used_again_after_a_restart() {
     let id = open().await.append_one(Record::new("new")).await.unwrap();
     assert_eq!(id, EntryId::at_offset(0, 5));
 }
+
+#[tokio::test]
+async fn a_record_that_is_appended_while_the_first_group_joins_is_not_skipped() {
+    let scratch = Scratch::new().unwrap();
+    let disk = Disk::open(scratch.path()).await.unwrap();
+
+    for round in 0..30 {
+        let stream = DiskStream::open(disk.clone(), &format!("s{round}"))
+            .await
+            .unwrap();
+        let join = stream.join("g", Duration::from_secs(5));
+        let (member, id) = tokio::join!(join, stream.append_one(Record::new("paid")));
+        assert!(member.is_ok() && id.is_ok());
+        assert_eq!(stream.waiting("g").await.unwrap(), 1);
+    }
+}
