@@ -161,8 +161,8 @@ impl Worker {
     /// repeated job cannot be written as JSON. [`Unsupported`](ErrorKind::Unsupported) for a schedule on Kafka. Also returns
     /// the errors of [`open`](crate::open()) and [`Consumer::join`].
     ///
-    /// Later, [`Closed`](ErrorKind::Closed) if the backend or one of the streams is closed. The other kinds then shut down
-    /// too.
+    /// Later, [`Closed`](ErrorKind::Closed) if the stream of a kind is closed, or its group is removed. The other kinds
+    /// then shut down too.
     ///
     /// # Cancel safety
     ///

@@ -34,6 +34,15 @@ mod full_disk;
 mod idle;
 #[cfg(feature = "conformance")]
 mod inbox;
+#[cfg(all(
+    feature = "disk",
+    feature = "jobs",
+    feature = "kafka",
+    feature = "redis",
+    feature = "tokio-postgres-0_7",
+    any(feature = "sqlx-0_8", feature = "sqlx-0_9")
+))]
+mod jobs;
 mod kills;
 #[cfg(feature = "redis")]
 mod late_reads;
@@ -97,6 +106,15 @@ fn main() -> ExitCode {
     trials.add("idle", idle::trials());
     #[cfg(feature = "conformance")]
     trials.add("inbox", inbox::trials());
+    #[cfg(all(
+        feature = "disk",
+        feature = "jobs",
+        feature = "kafka",
+        feature = "redis",
+        feature = "tokio-postgres-0_7",
+        any(feature = "sqlx-0_8", feature = "sqlx-0_9")
+    ))]
+    trials.add("jobs", jobs::trials());
     trials.add("operations", operations::trials());
     #[cfg(all(feature = "kafka", feature = "postgres"))]
     trials.add("peek", peek::trials());

@@ -1,0 +1,280 @@
+//! Jobs on every storage. `conformance` has the cases that all timers must pass, and the other modules what only one
+//! storage has.
+
+#![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
+
+use std::time::{Duration, SystemTime};
+
+use clock::{Clock as _, WallClock};
+use serde::{Deserialize, Serialize};
+use streams::{
+    Backend, Delivery, Options,
+    jobs::{Job, Jobs, Worker},
+};
+use testkit::{
+    Backend as Storage, Failed, PostgresServer, Scratch, Setup, Test, Trials, block_on_cores, tests, unique,
+    with_postgres_user,
+};
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::JoinHandle,
+    time::{interval, timeout},
+};
+
+mod conformance;
+mod kafka;
+mod operators;
+mod postgres;
+mod redis;
+
+const MILLI: Duration = Duration::from_millis(1);
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_secs(3_600);
+const DEADLINE: Duration = Duration::from_secs(60);
+
+pub(crate) fn trials() -> Trials {
+    let everywhere = tests![|test, url| block_on_cores(async { test(Site::open(url).await?).await })?;
+        conformance::a_job_runs_when_it_is_due_and_no_sooner,
+        conformance::a_job_that_is_not_due_holds_up_nothing_and_raises_no_alert,
+        conformance::a_unique_job_is_replaced_and_cancelled_until_it_is_queued,
+        conformance::jobs_with_the_same_unique_key_never_run_at_once,
+        conformance::ordered_jobs_run_in_the_order_in_which_they_are_due,
+        conformance::each_timer_is_either_cancelled_or_appended_once,
+        conformance::a_burst_is_moved_whole,
+        conformance::a_schedule_fires_once_for_all_workers,
+        conformance::one_missed_run_is_made_up,
+        conformance::an_earlier_schedule_replaces_the_stored_run_and_a_later_one_does_not,
+        conformance::jobs_without_a_key_are_spread,
+        conformance::a_dead_job_is_counted_and_has_its_time,
+        conformance::idle_workers_start_jobs_in_time,
+    ]
+    .on(Storage::Memory, Test::setup())
+    .on(Storage::Disk, in_directory())
+    .on(Storage::Redis, Test::setup())
+    .on(Storage::Valkey, Test::setup())
+    .on(Storage::RedisCluster, Test::setup())
+    .on_postgres("", Test::setup);
+
+    let on_disk = tests![|test, path| block_on_cores(test(path))?; operators::streams_on_disk_are_listed];
+    let on_kafka = tests![|test, url| block_on_cores(test(url))?; kafka::only_plain_and_ordered_jobs_work];
+    let on_postgres = tests![|test, url| block_on_cores(test(&with_postgres_user(url)))?;
+        postgres::jobs_are_committed_with_their_transaction,
+        postgres::the_first_job_of_a_kind_can_be_in_a_transaction_with_a_snapshot,
+        postgres::an_open_transaction_holds_back_only_its_own_key,
+        postgres::a_locked_partition_does_not_hold_up_a_move,
+    ];
+    let on_own_postgres = tests![|test, program| block_on_cores(test(program))?;
+        operators::streams_in_postgres_are_listed,
+        postgres::a_transaction_on_another_database_is_refused,
+        postgres::concurrent_pushes_share_statements,
+        postgres::the_printed_migration_is_all_that_jobs_need,
+    ];
+    let on_own_redis = tests![|test, program| block_on_cores(test(program))?;
+        operators::streams_on_redis_are_listed,
+        redis::a_full_server_refuses_new_jobs_and_drains,
+        redis::a_missing_permission_neither_loses_nor_repeats_a_job,
+    ];
+    let with_paused_clock = tests![|test, program| testkit::block_on(test(program))?;
+        redis::a_job_that_was_not_announced_is_found_soon_after_one_that_was,
+    ];
+    let idle_postgres = tests![|test, program| block_on_cores(test(program))?;
+        postgres::an_idle_worker_makes_few_transactions,
+    ];
+    let idle_redis =
+        tests![|test, program| block_on_cores(test(program))?; redis::an_idle_worker_sends_few_commands];
+
+    let own_postgres = || Test::setup().at(PostgresServer::find());
+    everywhere
+        .and(on_disk.on(Storage::Disk, in_directory()))
+        .and(on_kafka.on(Storage::Kafka, Test::setup()))
+        .and(on_postgres.on(Storage::Postgres, Test::setup()))
+        .and(on_own_postgres.on(Storage::Postgres, own_postgres()))
+        .and(on_own_redis.on_own_redis(Test::setup))
+        .and(with_paused_clock.on_own_redis(Test::setup))
+        .and(idle_postgres.extended().on(Storage::Postgres, own_postgres()))
+        .and(idle_redis.extended().on_own_redis(Test::setup))
+        .into()
+}
+
+fn in_directory() -> Setup<Test> {
+    Setup::compiled(|test: &Test, _| (test.run)(&Scratch::new()?.path().to_string_lossy()))
+}
+
+#[derive(Serialize, Deserialize)]
+struct Task(u64);
+
+impl Job for Task {
+    const KIND: &str = "task";
+}
+
+/// Further kinds.
+#[derive(Serialize, Deserialize)]
+struct Other<const N: usize>(String);
+
+impl<const N: usize> Job for Other<N> {
+    const KIND: &str = ["a", "b", "c", "d"][N];
+}
+
+/// A queue that no other test uses.
+struct Site {
+    url: String,
+    name: String,
+    backend: Backend,
+    jobs: Jobs,
+}
+
+/// A call of a handler.
+#[derive(Debug)]
+struct Run {
+    number: u64,
+    delivery: Delivery,
+    started_at: SystemTime,
+}
+
+/// Collects the runs of [`Task`] in any number of workers.
+struct Runs {
+    sender: mpsc::Sender<Run>,
+    receiver: mpsc::Receiver<Run>,
+}
+
+/// A worker in its own task.
+struct Running(oneshot::Sender<()>, JoinHandle<streams::Result<()>>);
+
+impl Site {
+    async fn open(url: &str) -> Result<Self, Failed> {
+        let url = if url.is_empty() { "memory:" } else { url };
+        let (name, backend) = (unique("jobs"), Backend::open(url).await?.unchecked());
+        Ok(Self {
+            jobs: Jobs::open(&backend, &name).await?,
+            url: url.to_owned(),
+            name,
+            backend,
+        })
+    }
+
+    /// The same queue as another process would have it.
+    async fn other_process(&self) -> Result<Jobs, Failed> {
+        let backend = match self.url.contains("://") {
+            true => Backend::open(&self.url).await?.unchecked(),
+            false => self.backend.clone(),
+        };
+        Ok(Jobs::open(&backend, &self.name).await?)
+    }
+
+    /// The stream of [`Task`].
+    async fn stream(&self) -> streams::Result<streams::SharedStream> {
+        streams::open(&self.backend, &format!("{}.task", self.name)).await
+    }
+
+    /// The scheduled, waiting and dead jobs of [`Task`].
+    async fn counts(&self) -> [u64; 3] {
+        let counts = self.jobs.counts::<Task>().await.unwrap();
+        [counts.scheduled, counts.waiting, counts.dead]
+    }
+
+    async fn until_counts_are(&self, expected: [u64; 3]) {
+        until(&format!("the counts are {expected:?}"), async || {
+            self.counts().await == expected
+        })
+        .await;
+    }
+}
+
+impl Runs {
+    fn new() -> Self {
+        let (sender, receiver) = mpsc::channel(10_000);
+        Self { sender, receiver }
+    }
+
+    /// A worker that reports its runs here. A short lease lets several of them divide the partitions soon.
+    fn worker(&self, jobs: &Jobs) -> Worker {
+        self.worker_with(jobs, Options::new().lease(4 * SECOND))
+    }
+
+    fn worker_with(&self, jobs: &Jobs, options: Options) -> Worker {
+        let sender = self.sender.clone();
+        jobs.worker().on_with(options, move |Task(number), delivery| {
+            let run = Run {
+                number,
+                delivery,
+                started_at: now(),
+            };
+            sender.try_send(run).unwrap();
+            async { Ok(()) }
+        })
+    }
+
+    async fn next(&mut self) -> Run {
+        timeout(DEADLINE, self.receiver.recv()).await.unwrap().unwrap()
+    }
+
+    async fn numbers(&mut self, count: usize) -> Vec<u64> {
+        let mut numbers = Vec::new();
+        while numbers.len() < count {
+            numbers.push(self.next().await.number);
+        }
+        numbers
+    }
+
+    /// The runs so far. A record that is delivered again counts once.
+    fn drain(&mut self) -> Vec<Run> {
+        let mut runs: Vec<_> = std::iter::from_fn(|| self.receiver.try_recv().ok()).collect();
+        runs.sort_by_key(|run| run.delivery.id());
+        runs.dedup_by_key(|run| run.delivery.id());
+        runs
+    }
+}
+
+impl Running {
+    fn start(worker: Worker) -> Self {
+        let (stop, stopped) = oneshot::channel();
+        Self(stop, tokio::spawn(worker.run_until(stopped)))
+    }
+
+    async fn stop(self) -> Result<(), Failed> {
+        drop(self.0);
+        Ok(self.1.await??)
+    }
+}
+
+/// Starts a worker with five kinds and the default options, and waits until it has handled a job.
+async fn start_five_kinds(site: &Site) -> Result<Running, Failed> {
+    async fn ignore<const N: usize>(_: Other<N>, _: Delivery) -> streams::HandlerResult {
+        Ok(())
+    }
+
+    let worker = site.jobs.worker().on(async |_: Task, _| Ok(()));
+    let worker = worker
+        .on(ignore::<0>)
+        .on(ignore::<1>)
+        .on(ignore::<2>)
+        .on(ignore::<3>);
+    let running = Running::start(worker.repeat(streams::jobs::Schedule::every(10_000 * HOUR), Task(0)));
+
+    site.jobs.push(&Task(1)).after(HOUR).await?;
+    site.jobs.push(&Task(2)).await?;
+    site.until_counts_are([2, 0, 0]).await;
+    Ok(running)
+}
+
+fn now() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_nanos(WallClock.now().as_nanos())
+}
+
+async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let mut ticks = interval(20 * MILLI);
+    let holds = async {
+        while !condition().await {
+            ticks.tick().await;
+        }
+    };
+    assert!(
+        timeout(DEADLINE, holds).await.is_ok(),
+        "timed out waiting until {what}"
+    );
+}
+
+/// Waits until the time of day is `time`, at which something becomes due or a measurement ends.
+async fn until_time(time: SystemTime) {
+    until("the time has come", async || now() >= time).await;
+}
