@@ -105,7 +105,7 @@ pub(crate) fn import(args: &ImportArgs) -> anyhow::Result<ExitStatus> {
     }
 
     // The outer result is that of the storage, and the inner one that of the import.
-    let report = storage.with_links(async |service, _| Ok(service.import(&contents, &options).await))?;
+    let report = storage.with_links(async |service, _| Ok(service.import(contents, &options).await))?;
     let report =
         report.map_err(|problem| anyhow!("{file_name}: {problem}; run the import again to complete it"))?;
 

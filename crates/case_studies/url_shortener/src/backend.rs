@@ -4,7 +4,7 @@
 //! to [`Shortener::builder`](crate::Shortener::builder).
 
 pub use crate::{
-    clicks::{Batch, Click},
+    clicks::{Batch, Click, ClickCounts},
     details::Change,
-    store::{BoxFuture, Capability, ClickStore, NewLink, Store},
+    store::{BoxFuture, Capability, ClickStore, ImportedLink, NewLink, Store},
 };

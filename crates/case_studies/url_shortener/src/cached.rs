@@ -6,15 +6,16 @@ use std::{sync::Arc, time::Duration};
 use backends::{Error, ErrorKind, Result};
 use cache::{Cache, Floor, Memory, Reads, Row, Source, SourceError, Version, WriteError};
 use clock::Time;
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, sync::Semaphore};
 
-use self::texts::{LinkText, Texts};
+use self::{block::Block, texts::Texts};
 use super::{
     ClickTotals, Clicks, Code, Created, DetailedLink, Link,
-    backend::{Batch, Capability, Change, ClickStore, NewLink, Store},
+    backend::{Batch, Capability, Change, ClickCounts, ClickStore, ImportedLink, NewLink, Store},
     details::Pattern,
 };
 
+mod block;
 mod texts;
 
 /// Caches the most requested links in the memory of this process, so that most redirects need no look-up in
@@ -23,12 +24,13 @@ mod texts;
 /// What this process changes or removes takes effect at once; what another process does with the same store,
 /// within a minute. Unknown codes are not cached, so a new link works at once.
 ///
-/// Searches use a copy of the texts of an owner's links, about 150 bytes for each, which is read in the
-/// background. What another process has changed is found by its new text after some minutes at most.
+/// Searches use a copy of the texts of an owner's links, about 150 bytes for each, which the first
+/// search reads in the background. What another process has changed is found by its new text after some minutes at most.
 #[derive(Debug)]
 pub struct Cached<S: Store> {
     cache: LinkCache<S>,
     texts: Arc<Texts>,
+    store_searches: Semaphore,
 }
 
 type LinkCache<S> = Cache<Code, Arc<DetailedLink>, LinkSource<S>, Memory<Code, Arc<DetailedLink>>>;
@@ -45,6 +47,8 @@ const REMOVED: Version = Version::new(2).unwrap();
 
 /// The number of links that are read at once when all links of an owner are needed.
 const PAGE_SIZE: usize = 2_000;
+/// The most searches that read the store at once. They may take seconds, and redirects need its connections too.
+const MAX_STORE_SEARCHES: usize = 2;
 
 impl<S: Store> Cached<S> {
     /// Caches at most `links` links of `store`. Starts a thread that reads the clock.
@@ -60,7 +64,8 @@ impl<S: Store> Cached<S> {
             .negative_ttl(None);
         Ok(Self {
             cache: cache.build()?,
-            texts: Arc::default(),
+            texts: Arc::new(Texts::new()),
+            store_searches: Semaphore::new(MAX_STORE_SEARCHES),
         })
     }
 
@@ -137,9 +142,7 @@ impl<S: Store> Cached<S> {
         let mut last = after.copied();
         let mut found = Vec::new();
         while found.len() < limit {
-            let codes = self
-                .texts
-                .find(owner, pattern, last.as_ref(), limit - found.len());
+            let codes = self.texts.find(owner, pattern, last, limit - found.len()).await;
             let Some(codes) = codes else { return Ok(None) };
             if codes.is_empty() {
                 break;
@@ -178,17 +181,23 @@ impl<S: Store> Cached<S> {
 }
 
 /// The texts of all links of an owner, the newest first; `None` if the store fails, or if they are too many.
-async fn read_texts(store: &impl Store, owner: &str) -> Option<Vec<LinkText>> {
-    let mut texts = Vec::new();
+async fn read_texts(store: &impl Store, owner: &str) -> Option<Vec<Arc<Block>>> {
+    let mut blocks = Vec::new();
+    let mut count = 0;
     let mut after = None;
 
-    while texts.len() <= texts::MAX_LINKS {
-        let page = store.search(owner, "", after.as_ref(), PAGE_SIZE).await.ok()?;
+    while count <= texts::MAX_LINKS {
+        let page = store
+            .search(owner, "", after.as_ref(), Block::CAPACITY)
+            .await
+            .ok()?;
         let Some(last) = page.last() else {
-            return Some(texts);
+            return Some(blocks);
         };
+
         after = Some(last.link.code);
-        texts.extend(page.iter().map(|link| LinkText::new(link)));
+        count += page.len();
+        blocks.push(Arc::new(Block::of_newest_first(&page)));
     }
 
     None
@@ -246,12 +255,25 @@ impl<S: Store> Store for Cached<S> {
         Ok(created)
     }
 
+    async fn import(&self, links: &[ImportedLink<'_>]) -> Result<Vec<Created>> {
+        let imported = self.store().import(links).await;
+        // The cache may still have removed links with these aliases. A failed call may have created some too.
+        for alias in links.iter().filter_map(|link| link.alias.as_ref()) {
+            let _ = self.cache.invalidate(alias, Floor::UNKNOWN).await;
+        }
+        imported
+    }
+
     async fn find(&self, code: &Code) -> Result<Option<Arc<Link>>> {
         Ok(self.cache.get(code).await?.map(|found| Arc::clone(&found.link)))
     }
 
     async fn find_detailed(&self, code: &Code) -> Result<Option<Arc<DetailedLink>>> {
         self.cache.get(code).await
+    }
+
+    async fn find_many(&self, codes: &[Code]) -> Result<Vec<Option<Arc<DetailedLink>>>> {
+        self.store().find_many(codes).await
     }
 
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
@@ -277,22 +299,21 @@ impl<S: Store> Store for Cached<S> {
         after: Option<&Code>,
         limit: usize,
     ) -> Result<Vec<Arc<DetailedLink>>> {
-        let pattern = Pattern::new(text);
         // An empty search is a plain list, which the store serves directly.
         if text.trim().is_empty() {
-            let links = self.store().search(owner, text, after, limit).await?;
-            if links.len() == limit {
-                // The owner has more than a page of links, and may search them next. So their texts are read
-                // ahead.
-                self.spawn_text_loader(owner);
-            }
-            return Ok(links);
+            return self.store().search(owner, text, after, limit).await;
         }
 
-        match self.search_texts(owner, &pattern, after, limit).await? {
-            Some(found) => Ok(found),
-            None => self.store().search(owner, text, after, limit).await,
+        if let Some(found) = self
+            .search_texts(owner, &Pattern::new(text), after, limit)
+            .await?
+        {
+            return Ok(found);
         }
+
+        // The semaphore is never closed.
+        let _permit = self.store_searches.acquire().await;
+        self.store().search(owner, text, after, limit).await
     }
 
     async fn remove(&self, code: &Code, owner: &str) -> Result<bool> {
@@ -369,6 +390,10 @@ impl<S: Store + ClickStore> ClickStore for Cached<S> {
 
     async fn clicks(&self, code: &Code, hour: u32) -> Result<Vec<Clicks>> {
         self.store().clicks(code, hour).await
+    }
+
+    async fn click_counts(&self, codes: &[Code]) -> Result<Vec<ClickCounts>> {
+        self.store().click_counts(codes).await
     }
 
     async fn totals(&self) -> Result<ClickTotals> {

@@ -25,6 +25,42 @@ pub struct Clicks {
     pub clicks: u64,
 }
 
+/// All clicks that a link has ever had.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClickCounts {
+    /// The clicks of people, including imported ones.
+    pub people: u64,
+    /// The clicks that another service has counted.
+    pub imported: u64,
+    /// The requests of bots.
+    pub bots: u64,
+}
+
+impl ClickCounts {
+    /// Sums the rows of a link.
+    #[must_use]
+    pub fn of(rows: &[Clicks]) -> Self {
+        let mut counts = Self::default();
+        for row in rows {
+            counts.add(row.referrer.as_str(), row.clicks);
+        }
+        counts
+    }
+
+    /// Adds clicks from a referrer in its [stored form](Referrer::as_str).
+    pub(super) fn add(&mut self, referrer: &str, clicks: u64) {
+        if referrer == Referrer::BOT {
+            self.bots = self.bots.saturating_add(clicks);
+            return;
+        }
+
+        self.people = self.people.saturating_add(clicks);
+        if referrer == Referrer::IMPORTED {
+            self.imported = self.imported.saturating_add(clicks);
+        }
+    }
+}
+
 /// The origin of a click: the host of the referring page, without the rest of its address.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Referrer(Box<str>);
@@ -49,18 +85,21 @@ impl Referrer {
     /// No person: a search engine, the preview of a messenger, or another program.
     #[must_use]
     pub fn bot() -> Self {
-        Self("!".into())
+        Self(Self::BOT.into())
     }
 
     /// The clicks that another service has counted, in a file that was imported.
     #[must_use]
     pub fn imported() -> Self {
-        Self("<".into())
+        Self(Self::IMPORTED.into())
     }
+
+    const BOT: &str = "!";
+    const IMPORTED: &str = "<";
 
     /// The stored forms of bots and of imported clicks, which do not count towards
     /// [`MAX_PER_HOUR`](Self::MAX_PER_HOUR).
-    pub(super) const UNLIMITED: [&str; 2] = ["!", "<"];
+    pub(super) const UNLIMITED: [&str; 2] = [Self::BOT, Self::IMPORTED];
 
     /// Whether further clicks with such a referrer may count as [`other`](Self::other).
     pub(super) fn is_limited(&self) -> bool {

@@ -9,20 +9,17 @@
 
 use std::sync::Arc;
 
-use backends::{
-    Disk, Result,
-    rusqlite_0_39::rusqlite::{OptionalExtension, params},
-};
+use backends::{Disk, Result, rusqlite_0_39::rusqlite::params};
 use clock::Time;
 
 use self::{
     create::OwnedNewLink,
-    rows::{SELECT_LINK, TITLE, URL, list_bound, number_of, parse_code, parse_detailed, parse_link},
+    rows::{SELECT_LINK, TITLE, URL, find, list_bound, number_of, parse_code, parse_detailed, parse_link},
     schema::MIGRATIONS,
 };
 use super::{
     ClickTotals, Clicks, Code, Created, DetailedLink, Key, Link, Numbering,
-    backend::{Batch, Capability, Change, ClickStore, NewLink, Store},
+    backend::{Batch, Capability, Change, ClickCounts, ClickStore, ImportedLink, NewLink, Store},
     details::Pattern,
     store::full,
 };
@@ -83,6 +80,16 @@ impl Store for DiskStore {
             .disk
             .write("create", move |connection| new.create_once(connection, numbering));
         // `None` means that the store has no code left.
+        created.await?.ok_or_else(|| full("disk"))
+    }
+
+    async fn import(&self, links: &[ImportedLink<'_>]) -> Result<Vec<Created>> {
+        let numbering = self.numbering;
+        let links: Vec<_> = links.iter().map(OwnedNewLink::imported).collect();
+
+        let created = self.disk.write("import", move |connection| {
+            create::create_all(connection, numbering, &links)
+        });
         created.await?.ok_or_else(|| full("disk"))
     }
 
@@ -150,15 +157,22 @@ impl Store for DiskStore {
         let code = *code;
         let numbering = self.numbering;
 
-        let found = self.disk.read("find", move |connection| {
-            let Some(number) = number_of(connection, numbering, &code)? else {
-                return Ok(None);
-            };
+        self.disk
+            .read("find", move |connection| find(connection, numbering, &code))
+            .await
+    }
 
-            let mut statement = connection.prepare_cached(&format!("{SELECT_LINK} WHERE number = ?1"))?;
-            statement
-                .query_row([number.cast_signed()], |row| parse_detailed(row, numbering))
-                .optional()
+    async fn find_many(&self, codes: &[Code]) -> Result<Vec<Option<Arc<DetailedLink>>>> {
+        let codes = codes.to_vec();
+        let numbering = self.numbering;
+
+        let found = self.disk.read("find", move |connection| {
+            // Without a transaction, each statement would lock and unlock the file.
+            let snapshot = connection.unchecked_transaction()?;
+            codes
+                .iter()
+                .map(|code| find(&snapshot, numbering, code))
+                .collect()
         });
 
         found.await
@@ -265,8 +279,14 @@ impl Store for DiskStore {
 
     async fn owners(&self) -> Result<Vec<Box<str>>> {
         let owners = self.disk.read("owners", |connection| {
-            let mut select =
-                connection.prepare_cached("SELECT DISTINCT owner FROM short_links WHERE NOT is_removed")?;
+            // Each step finds the next owner in the index, where `DISTINCT` would read every link.
+            let sql = "WITH RECURSIVE owners (name) AS (
+                    SELECT min(owner) FROM short_links WHERE NOT is_removed
+                    UNION ALL
+                    SELECT (SELECT min(owner) FROM short_links WHERE NOT is_removed AND owner > name)
+                    FROM owners WHERE name IS NOT NULL
+                ) SELECT name FROM owners WHERE name IS NOT NULL";
+            let mut select = connection.prepare_cached(sql)?;
             select.query_map([], |row| row.get(0))?.collect()
         });
 
@@ -315,6 +335,13 @@ impl ClickStore for DiskStore {
             .read("clicks", move |connection| {
                 clicks::of_link(connection, &code, hour)
             })
+            .await
+    }
+
+    async fn click_counts(&self, codes: &[Code]) -> Result<Vec<ClickCounts>> {
+        let codes = codes.to_vec();
+        self.disk
+            .read("clicks", move |connection| clicks::counts(connection, &codes))
             .await
     }
 

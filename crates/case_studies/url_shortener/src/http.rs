@@ -75,11 +75,11 @@ pub struct Service {
     shortener: Shortener,
     access: Access,
     /// Limits how many links each owner creates.
-    create_limiter: RateLimiter<rate_limiter::Memory<String>>,
+    create_limiter: RateLimiter<rate_limiter::Memory<Vec<u8>>>,
     redirect: Redirect,
     /// Imports run one at a time: each holds its file in memory, and two of one file would both add its
     /// clicks.
-    import_lock: Mutex<()>,
+    import_lock: Arc<Mutex<()>>,
 }
 
 /// The status code of redirects.
@@ -122,7 +122,7 @@ impl Service {
             access,
             create_limiter: RateLimiter::in_memory(limit),
             redirect: Redirect::default(),
-            import_lock: Mutex::new(()),
+            import_lock: Arc::default(),
         }
     }
 
@@ -162,6 +162,7 @@ impl Service {
         refuse_misleading_parameters(router, api::DESCRIPTION)
             .fallback(visit::visit)
             .merge(app.access.login("Short URLs"))
+            .method_not_allowed_fallback(method_not_allowed)
             .layer(map_response_with_state(Arc::clone(&app), pages::show_problem))
             .with_state(app)
     }
@@ -180,28 +181,44 @@ impl Service {
         let url = self.short_url(code);
         url.split_once("://").map_or("", |(_, rest)| rest).to_owned()
     }
+}
 
-    /// Whether a link would lead back to this service: to the host and port of the public URL, and to its
-    /// path or below.
-    fn is_own_url(&self, target: &Target<'_>) -> bool {
-        let public_url = self.public_url();
-        let (Ok(parsed_target), Ok(parsed_public)) =
-            (Url::parse(target.as_str()), Url::parse(public_url.as_str()))
-        else {
-            return false;
-        };
+async fn method_not_allowed() -> Problem {
+    Problem::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "see the header Allow for the methods of this path",
+    )
+}
 
-        // `example.com.` is the same host as `example.com`.
-        let host = target.host();
-        let is_same_host = host.strip_suffix('.').unwrap_or(host) == public_url.host();
-        let is_same_port = custom_port(&parsed_target) == custom_port(&parsed_public);
-        let is_within_path = match parsed_target.path().strip_prefix(public_url.path()) {
-            Some(subpath) => subpath.is_empty() || subpath.starts_with('/'),
-            None => false,
-        };
-
-        is_same_host && is_same_port && is_within_path
+/// Refuses a link that leads back to the service at `public_url`, since it could form a loop.
+fn refuse_loop(public_url: &PublicUrl, target: &Target<'_>) -> Result<(), CreateError> {
+    if is_own_url(public_url, target) {
+        return Err(CreateError::RefusedHost(target.host().to_owned()));
     }
+    Ok(())
+}
+
+/// Whether a link leads to the host and port of the public URL, and to its path or below.
+fn is_own_url(public_url: &PublicUrl, target: &Target<'_>) -> bool {
+    // `example.com.` is the same host as `example.com`.
+    let host = target.host();
+    if host.strip_suffix('.').unwrap_or(host) != public_url.host() {
+        return false;
+    }
+
+    let (Ok(parsed_target), Ok(parsed_public)) =
+        (Url::parse(target.as_str()), Url::parse(public_url.as_str()))
+    else {
+        return false;
+    };
+
+    let is_same_port = custom_port(&parsed_target) == custom_port(&parsed_public);
+    let is_within_path = match parsed_target.path().strip_prefix(public_url.path()) {
+        Some(subpath) => subpath.is_empty() || subpath.starts_with('/'),
+        None => false,
+    };
+
+    is_same_port && is_within_path
 }
 
 /// The port of a URL, unless it is the default one of `http` or `https`.

@@ -21,6 +21,8 @@ pub mod backend;
 mod cached;
 mod clicks;
 mod code;
+#[cfg(any(feature = "redis", feature = "scylla"))]
+mod concurrent;
 mod details;
 #[cfg(feature = "disk")]
 mod disk;
@@ -36,6 +38,8 @@ mod postgres;
 #[cfg(feature = "redis")]
 mod redis;
 mod relay;
+#[cfg(any(feature = "disk", feature = "postgres", feature = "redis"))]
+mod rewind;
 #[cfg(feature = "scylla")]
 mod scylla;
 mod shortener;

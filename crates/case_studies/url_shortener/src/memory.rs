@@ -21,6 +21,7 @@ use backends::{Error, ErrorKind, Result};
 use clock::Time;
 use hashbrown::{DefaultHashBuilder, HashTable, hash_table::Entry};
 use parking_lot::Mutex;
+use tokio::task::yield_now;
 
 use self::{
     aliases::{Aliases, ClaimError},
@@ -34,7 +35,7 @@ use self::{
 };
 use super::{
     ClickTotals, Clicks, Code, Created, DetailedLink, Details, Link, Numbering, Target,
-    backend::{Batch, Capability, Change, ClickStore, NewLink, Store},
+    backend::{Batch, Capability, Change, ClickCounts, ClickStore, ImportedLink, NewLink, Store},
     details::Pattern,
     store::full,
     system::from_seconds,
@@ -96,6 +97,8 @@ struct SharedEntry {
 const SHARDS: usize = 1_024;
 /// The number of codes whose memory [`Memory::resolve_each`] fetches in parallel.
 const PREFETCH_BATCH: usize = 64;
+/// The number of links that a search reads before it lets its thread serve other tasks.
+const SEARCH_SLICE: usize = 4_096;
 
 impl Memory {
     /// An empty store.
@@ -482,6 +485,20 @@ impl Store for Memory {
         self.create_now(new, now)
     }
 
+    async fn import(&self, links: &[ImportedLink<'_>]) -> Result<Vec<Created>> {
+        let mut outcomes = Vec::with_capacity(links.len());
+        for link in links {
+            let created = self.create(&link.as_new(), link.created).await?;
+            if let Created::New(code) = created
+                && let Some(details) = link.details()
+            {
+                self.change(&code, link.owner, &details).await?;
+            }
+            outcomes.push(created);
+        }
+        Ok(outcomes)
+    }
+
     async fn find(&self, code: &Code) -> Result<Option<Arc<Link>>> {
         self.check_open("find")?;
         Ok(self
@@ -517,6 +534,14 @@ impl Store for Memory {
         Ok(self
             .slot_of(code)
             .and_then(|(number, slot)| self.to_detailed(number, slot, *code)))
+    }
+
+    async fn find_many(&self, codes: &[Code]) -> Result<Vec<Option<Arc<DetailedLink>>>> {
+        let mut found = Vec::with_capacity(codes.len());
+        for code in codes {
+            found.push(self.find_detailed(code).await?);
+        }
+        Ok(found)
     }
 
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
@@ -569,7 +594,7 @@ impl Store for Memory {
         let pattern = Pattern::new(text);
         let fits_code = pattern.fits_code();
 
-        let found = self.links_of(owner, after).filter_map(|(number, slot)| {
+        let matching = |number: u32, slot: &Slot| {
             let url = self.current_url(number, slot)?;
             let is_in_text = self.changes.with_title(number, |title| pattern.is_in(url, title));
 
@@ -582,9 +607,20 @@ impl Store for Memory {
                 .code_of(number, slot)
                 .filter(|code| is_in_text || pattern.is_in_code(code))?;
             self.to_detailed(number, slot, code)
-        });
+        };
 
-        Ok(found.take(limit).collect())
+        let mut found = Vec::new();
+        for (scanned, (number, slot)) in (1..).zip(self.links_of(owner, after)) {
+            if found.len() == limit {
+                break;
+            }
+
+            found.extend(matching(number, slot));
+            if scanned % SEARCH_SLICE == 0 {
+                yield_now().await;
+            }
+        }
+        Ok(found)
     }
 
     async fn owners(&self) -> Result<Vec<Box<str>>> {
@@ -635,6 +671,12 @@ impl ClickStore for Memory {
     async fn clicks(&self, code: &Code, hour: u32) -> Result<Vec<Clicks>> {
         self.check_open("clicks")?;
         Ok(self.clicks.lock().of_link(code, hour))
+    }
+
+    async fn click_counts(&self, codes: &[Code]) -> Result<Vec<ClickCounts>> {
+        self.check_open("clicks")?;
+        let counts = |code| ClickCounts::of(&self.clicks.lock().of_link(code, 0));
+        Ok(codes.iter().map(counts).collect())
     }
 
     async fn totals(&self) -> Result<ClickTotals> {

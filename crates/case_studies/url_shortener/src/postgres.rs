@@ -6,7 +6,8 @@
 //! `is_shared` if every request of its owner for its URL gets it.
 //!
 //! Look-ups by code and owner say `store = (SELECT $1)`. The planner expects no rows for a store that
-//! is newer than its statistics, and might otherwise take an index that makes it read all links.
+//! is newer than its statistics, and might otherwise take an index that makes it read all links. For the same
+//! reason they say `is_removed = (SELECT false)`, which rules out the partial index of an owner's links.
 
 use std::{ops::Range, sync::Arc};
 
@@ -26,14 +27,16 @@ use self::batches::Batches;
 use super::{
     ClickTotals, Clicks, Code, Created, DetailedLink, Details, IdempotencyKey, Key, Link, Numbering,
     Referrer, Target,
-    backend::{Batch, Capability, Change, ClickStore, NewLink, Store},
+    backend::{Batch, Capability, Change, ClickCounts, ClickStore, ImportedLink, NewLink, Store},
     details::Pattern,
+    rewind::lowest_number,
     store::full,
     system::{from_seconds, seconds},
     words::is_barred,
 };
 
 mod batches;
+mod bulk;
 
 const BACKEND: &str = "postgres";
 /// How many numbers for codes a process takes at once. Those that it does not use are lost.
@@ -219,9 +222,11 @@ impl PostgresStore {
 
     /// Reserves a range of numbers that no other process gets.
     async fn reserve_numbers(&self) -> Result<Range<u64>> {
-        let sql = "UPDATE patterns.short_stores1 SET next = next + $2 WHERE store = $1 RETURNING next";
+        let sql = "UPDATE patterns.short_stores1 SET next = greatest(next, $3) + $2 WHERE store = $1 RETURNING next";
         let count = NUMBERS_PER_RANGE.cast_signed();
-        let rows = self.query("create", sql, &[(&count, Type::INT8)]).await?;
+        let lowest = lowest_number().cast_signed();
+        let values: [Value<'_>; 2] = [(&count, Type::INT8), (&lowest, Type::INT8)];
+        let rows = self.query("create", sql, &values).await?;
 
         // The statement returns the counter after the increase, which is the end of the range.
         let end = column::<i64>("create", first_row("create", &rows)?, 0)?.unsigned_abs();
@@ -324,6 +329,10 @@ impl Store for PostgresStore {
         }
     }
 
+    async fn import(&self, links: &[ImportedLink<'_>]) -> Result<Vec<Created>> {
+        bulk::import(self, links).await
+    }
+
     async fn find(&self, code: &Code) -> Result<Option<Arc<Link>>> {
         Ok(self
             .find_detailed(code)
@@ -335,7 +344,7 @@ impl Store for PostgresStore {
     async fn remove(&self, code: &Code, owner: &str) -> Result<bool> {
         let with = "WITH changed AS (
                 UPDATE patterns.short_links1 SET url = '', title = '', is_shared = false, is_removed = true
-                WHERE store = (SELECT $1) AND code = $2 AND owner = $3 AND NOT is_removed RETURNING code
+                WHERE store = (SELECT $1) AND code = $2 AND owner = $3 AND is_removed = (SELECT false) RETURNING code
             ), clicks AS (DELETE FROM patterns.short_clicks1 WHERE store = $1 AND code = $2 AND EXISTS (SELECT FROM changed))";
 
         let values: [Value<'_>; 2] = [(&code.as_str(), Type::TEXT), (&owner, Type::TEXT)];
@@ -363,11 +372,15 @@ impl Store for PostgresStore {
         rows.first().map(|row| parse_link("find", row)).transpose()
     }
 
+    async fn find_many(&self, codes: &[Code]) -> Result<Vec<Option<Arc<DetailedLink>>>> {
+        bulk::find_many(self, codes).await
+    }
+
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
         // A null argument keeps the stored value. A link that gets another URL is no longer shared.
         let sql = "UPDATE patterns.short_links1 SET is_shared = is_shared AND url = coalesce($4, url), url = coalesce($4, url),
                 title = coalesce($5, title), passes_query = coalesce($6, passes_query)
-             WHERE store = (SELECT $1) AND code = $2 AND owner = $3 AND NOT is_removed RETURNING 1";
+             WHERE store = (SELECT $1) AND code = $2 AND owner = $3 AND is_removed = (SELECT false) RETURNING 1";
 
         let values: [Value<'_>; 5] = [
             (&code.as_str(), Type::TEXT),
@@ -382,7 +395,7 @@ impl Store for PostgresStore {
     /// Deletes the row of a removed link with this alias, so that the alias can be used again.
     async fn free(&self, alias: &Code, owner: &str) -> Result<bool> {
         let with = "WITH changed AS (
-                DELETE FROM patterns.short_links1 WHERE store = $1 AND code = $2 AND owner = $3 AND is_alias AND is_removed RETURNING code
+                DELETE FROM patterns.short_links1 WHERE store = (SELECT $1) AND code = $2 AND owner = $3 AND is_alias AND is_removed RETURNING code
             ), clicks AS (DELETE FROM patterns.short_clicks1 WHERE store = $1 AND code = $2 AND EXISTS (SELECT FROM changed))";
         let values: [Value<'_>; 2] = [(&alias.as_str(), Type::TEXT), (&owner, Type::TEXT)];
         Ok(self.count_changed("free", with, &values).await? > 0)
@@ -397,6 +410,12 @@ impl Store for PostgresStore {
     ) -> Result<Vec<Arc<DetailedLink>>> {
         let pattern = Pattern::new(text);
         let mut found = Vec::new();
+        // An empty text matches every link, so no more than `limit` have to be read.
+        let page_size = if text.trim().is_empty() {
+            limit
+        } else {
+            SEARCH_PAGE_SIZE
+        };
 
         // The pattern is matched in this process, so the owner's links are read page by page until enough
         // match.
@@ -404,7 +423,7 @@ impl Store for PostgresStore {
         while found.len() < limit
             && let Some(start) = before
         {
-            let page = self.page(owner, start, SEARCH_PAGE_SIZE).await?;
+            let page = self.page(owner, start, page_size).await?;
             before = page.last().map(|(position, _)| *position);
             let matching = page
                 .into_iter()
@@ -418,7 +437,14 @@ impl Store for PostgresStore {
     }
 
     async fn owners(&self) -> Result<Vec<Box<str>>> {
-        let sql = "SELECT DISTINCT owner FROM patterns.short_links1 WHERE store = $1 AND NOT is_removed";
+        // Each step finds the next owner in the index, where `DISTINCT` would read every link.
+        let sql = "WITH RECURSIVE owners (name) AS (
+                (SELECT owner FROM patterns.short_links1 WHERE store = $1 AND NOT is_removed ORDER BY owner LIMIT 1)
+                UNION ALL
+                SELECT (SELECT owner FROM patterns.short_links1 WHERE store = $1 AND NOT is_removed AND owner > name
+                    ORDER BY owner LIMIT 1)
+                FROM owners WHERE name IS NOT NULL
+            ) SELECT name FROM owners WHERE name IS NOT NULL";
         let rows = self.select("owners", sql, &[]).await?;
         rows.iter()
             .map(|row| Ok(column::<&str>("owners", row, 0)?.into()))
@@ -495,6 +521,10 @@ impl ClickStore for PostgresStore {
         let rows = self.select("clicks", sql, &values).await?;
 
         rows.iter().map(parse_clicks).collect()
+    }
+
+    async fn click_counts(&self, codes: &[Code]) -> Result<Vec<ClickCounts>> {
+        bulk::click_counts(self, codes).await
     }
 
     async fn totals(&self) -> Result<ClickTotals> {

@@ -9,7 +9,7 @@ use clock::Time;
 use self::client::Client;
 use super::{
     ClickTotals, Clicks, Code, Created, DetailedLink, Link,
-    backend::{Batch, Capability, Change, ClickStore, NewLink, Store},
+    backend::{Batch, Capability, Change, ClickCounts, ClickStore, ImportedLink, NewLink, Store},
     details::Pattern,
 };
 
@@ -66,6 +66,10 @@ impl Store for RedisStore {
         self.0.create(new, now).await
     }
 
+    async fn import(&self, links: &[ImportedLink<'_>]) -> Result<Vec<Created>> {
+        self.0.import(links).await
+    }
+
     async fn find(&self, code: &Code) -> Result<Option<Arc<Link>>> {
         Ok(self.0.find("find", code).await?.map(|stored| stored.link))
     }
@@ -76,6 +80,13 @@ impl Store for RedisStore {
             .find("find", code)
             .await?
             .map(|stored| Arc::new(stored.into())))
+    }
+
+    async fn find_many(&self, codes: &[Code]) -> Result<Vec<Option<Arc<DetailedLink>>>> {
+        let found = self.0.find_many(codes).await?.into_iter();
+        Ok(found
+            .map(|found| found.map(|stored| Arc::new(stored.into())))
+            .collect())
     }
 
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
@@ -167,6 +178,10 @@ impl ClickStore for RedisStore {
 
     async fn clicks(&self, code: &Code, hour: u32) -> Result<Vec<Clicks>> {
         self.0.clicks(code, hour).await
+    }
+
+    async fn click_counts(&self, codes: &[Code]) -> Result<Vec<ClickCounts>> {
+        self.0.click_counts(codes).await
     }
 
     async fn totals(&self) -> Result<ClickTotals> {

@@ -24,7 +24,7 @@ use tokio::time::sleep;
 
 use super::{
     ClickTotals, Clicks, Code, Created, DetailedLink, Link, Referrer,
-    backend::{Batch, Capability, Change, Click, ClickStore, NewLink, Store},
+    backend::{Batch, Capability, Change, Click, ClickCounts, ClickStore, ImportedLink, NewLink, Store},
 };
 
 /// A store that sends its clicks over a bus.
@@ -219,6 +219,10 @@ impl<S: Store, B: Bus + 'static> Store for Relay<S, B> {
         self.store.create(new, now).await
     }
 
+    async fn import(&self, links: &[ImportedLink<'_>]) -> Result<Vec<Created>> {
+        self.store.import(links).await
+    }
+
     async fn find(&self, code: &Code) -> Result<Option<Arc<Link>>> {
         self.store.find(code).await
     }
@@ -233,6 +237,10 @@ impl<S: Store, B: Bus + 'static> Store for Relay<S, B> {
 
     async fn find_detailed(&self, code: &Code) -> Result<Option<Arc<DetailedLink>>> {
         self.store.find_detailed(code).await
+    }
+
+    async fn find_many(&self, codes: &[Code]) -> Result<Vec<Option<Arc<DetailedLink>>>> {
+        self.store.find_many(codes).await
     }
 
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
@@ -301,6 +309,10 @@ impl<S: ClickStore, B: Bus + 'static> ClickStore for Relay<S, B> {
 
     async fn clicks(&self, code: &Code, hour: u32) -> Result<Vec<Clicks>> {
         self.store.clicks(code, hour).await
+    }
+
+    async fn click_counts(&self, codes: &[Code]) -> Result<Vec<ClickCounts>> {
+        self.store.click_counts(codes).await
     }
 
     async fn totals(&self) -> Result<ClickTotals> {

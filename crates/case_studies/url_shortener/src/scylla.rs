@@ -22,7 +22,8 @@ use self::{
 };
 use super::{
     ClickTotals, Clicks, Code, Created, DetailedLink, Details, Link,
-    backend::{Batch, Capability, Change, ClickStore, NewLink, Store},
+    backend::{Batch, Capability, Change, ClickCounts, ClickStore, ImportedLink, NewLink, Store},
+    concurrent::run_all,
     details::Pattern,
 };
 
@@ -67,6 +68,10 @@ impl CqlStore {
     pub fn id(&self) -> u32 {
         self.0.numbering.id()
     }
+
+    async fn sum_clicks(&self, code: &Code) -> Result<ClickCounts> {
+        Ok(ClickCounts::of(&self.clicks(code, 0).await?))
+    }
 }
 
 impl Store for CqlStore {
@@ -76,6 +81,10 @@ impl Store for CqlStore {
 
     async fn create(&self, new: &NewLink<'_>, now: Time) -> Result<Created> {
         compile_once(self.0.create(new, now)).await
+    }
+
+    async fn import(&self, links: &[ImportedLink<'_>]) -> Result<Vec<Created>> {
+        compile_once(self.0.import(links)).await
     }
 
     async fn find(&self, code: &Code) -> Result<Option<Arc<Link>>> {
@@ -102,6 +111,10 @@ impl Store for CqlStore {
             link: Arc::new(stored.link),
             details,
         })))
+    }
+
+    async fn find_many(&self, codes: &[Code]) -> Result<Vec<Option<Arc<DetailedLink>>>> {
+        run_all(codes.iter().map(|code| self.find_detailed(code)).collect()).await
     }
 
     async fn change(&self, code: &Code, owner: &str, change: &Change<'_>) -> Result<bool> {
@@ -198,6 +211,10 @@ impl ClickStore for CqlStore {
 
     async fn clicks(&self, code: &Code, hour: u32) -> Result<Vec<Clicks>> {
         compile_once(self.0.clicks(code, hour)).await
+    }
+
+    async fn click_counts(&self, codes: &[Code]) -> Result<Vec<ClickCounts>> {
+        run_all(codes.iter().map(|code| self.sum_clicks(code)).collect()).await
     }
 
     async fn totals(&self) -> Result<ClickTotals> {

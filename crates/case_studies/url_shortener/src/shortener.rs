@@ -270,14 +270,11 @@ impl Shortener {
             .map_err(CreateError::Store)
     }
 
-    /// Creates an imported link, with the time at which the other service created it. Its alias may be a
-    /// reserved word.
+    /// The store, for the calls on many links at once. Unlike `create`, they accept an alias that is a reserved
+    /// word.
     #[cfg(feature = "http")]
-    pub(super) async fn create_at(&self, new: &NewLink<'_>, created: Option<Time>) -> Result<Created> {
-        self.0
-            .store
-            .create(new, created.unwrap_or_else(|| self.now()))
-            .await
+    pub(super) fn store(&self) -> &dyn DynStore {
+        &*self.0.store
     }
 
     /// Stores imported numbers of clicks in the current hour, as one batch of a writer of its own.
@@ -302,12 +299,6 @@ impl Shortener {
             clicks: clicks.collect(),
         };
         self.0.store.add(&batch).await
-    }
-
-    /// Whether the links are on a server, and not in memory or in a directory.
-    #[cfg(feature = "http")]
-    pub(super) fn is_on_server(&self) -> bool {
-        self.0.store.identity().is_some()
     }
 
     /// The URL as links store it, if they may lead there.

@@ -11,7 +11,7 @@ use clock::Time;
 
 use super::{
     ClickTotals, Clicks, Code, DetailedLink, Target,
-    backend::{Batch, Change},
+    backend::{Batch, Change, ClickCounts},
     system::seconds,
     target::renormalize,
 };
@@ -86,6 +86,51 @@ impl NewLink<'_> {
 
         let is_same_link = *link.owner == *self.owner && renormalize(&link.url) == self.target.as_str();
         is_same_link && link.is_live(now) && has_same_lifetime
+    }
+}
+
+/// A link of an imported file, with its details.
+#[derive(Clone, Debug)]
+pub struct ImportedLink<'a> {
+    /// The owner.
+    pub owner: &'a str,
+    /// The URL.
+    pub target: Target<'a>,
+    /// An alias to use instead of a code.
+    pub alias: Option<Code>,
+    /// When the link was first created, which may be long ago.
+    pub created: Time,
+    /// When the link stops working.
+    pub expires: Option<Time>,
+    /// The title; empty if the link has none.
+    pub title: &'a str,
+    /// Whether the query of a request is added to the URL.
+    pub passes_query: bool,
+}
+
+impl ImportedLink<'_> {
+    /// The request that creates the link, without its details.
+    #[must_use]
+    pub const fn as_new(&self) -> NewLink<'_> {
+        NewLink {
+            owner: self.owner,
+            target: &self.target,
+            alias: self.alias,
+            expires: self.expires,
+            unique: false,
+            request: None,
+        }
+    }
+
+    /// The change that gives the link its details; `None` if it has none.
+    #[must_use]
+    pub fn details(&self) -> Option<Change<'_>> {
+        let has_details = !self.title.is_empty() || self.passes_query;
+        has_details.then_some(Change {
+            target: None,
+            title: Some(self.title),
+            passes_query: Some(self.passes_query),
+        })
     }
 }
 
@@ -176,6 +221,18 @@ backends::contract! {
         /// or its codes are used up.
         fn create(&self, new: &NewLink<'_>, now: Time) -> impl Future<Output = Result<Created>> + Send;
 
+        /// Creates different links in this order, and returns for each what [`create`](Self::create) would.
+        /// The new ones get their details, and the others stay as they are. Pass a few thousand links at most.
+        ///
+        /// Not cancel safe: a failed or dropped call may have created any of the links, possibly without its
+        /// details or its entry in the list. A repetition adds that entry, and creates a link twice only if it
+        /// expires and has no alias.
+        ///
+        /// # Errors
+        ///
+        /// As for [`create`](Self::create) and [`change`](Self::change).
+        fn import(&self, links: &[ImportedLink<'_>]) -> impl Future<Output = Result<Vec<Created>>> + Send;
+
         /// The link of a code, even if it has expired or was removed. Cancel safe.
         ///
         /// # Errors
@@ -211,6 +268,14 @@ backends::contract! {
         ///
         /// Fails if the backend is not available, or was closed.
         fn find_detailed(&self, code: &Code) -> impl Future<Output = Result<Option<Arc<DetailedLink>>>> + Send;
+
+        /// What [`find_detailed`](Self::find_detailed) returns for each code, without a round trip for each
+        /// and without a cache. Pass a few thousand codes at most. Cancel safe.
+        ///
+        /// # Errors
+        ///
+        /// Fails if the backend is not available, or was closed.
+        fn find_many(&self, codes: &[Code]) -> impl Future<Output = Result<Vec<Option<Arc<DetailedLink>>>>> + Send;
 
         /// Changes a link; returns `false` if `owner` has no link with this code. From then on, a link with
         /// another URL is separate: a request for the old or the new URL gets another code.
@@ -312,6 +377,13 @@ backends::contract! {
         ///
         /// Fails if the backend is not available, or was closed.
         fn clicks(&self, code: &Code, hour: u32) -> impl Future<Output = Result<Vec<Clicks>>> + Send;
+
+        /// The sums of all clicks on each code. Pass a few thousand codes at most. Cancel safe.
+        ///
+        /// # Errors
+        ///
+        /// Fails if the backend is not available, or was closed.
+        fn click_counts(&self, codes: &[Code]) -> impl Future<Output = Result<Vec<ClickCounts>>> + Send;
 
         /// The totals of all clicks in the store. Cancel safe.
         ///

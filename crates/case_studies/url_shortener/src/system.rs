@@ -28,9 +28,14 @@ pub(super) const fn from_seconds(seconds: u64) -> Time {
 /// Formats seconds since 1970 as `2026-12-21T13:30:00Z`.
 #[cfg(feature = "http")]
 pub(super) fn utc(seconds: u64) -> String {
+    timestamp(seconds).to_string()
+}
+
+/// Converts seconds since 1970.
+#[cfg(feature = "http")]
+pub(super) fn timestamp(seconds: u64) -> jiff::Timestamp {
     // The conversion cannot fail: a `Time` ends in the year 2554, long before the last timestamp.
-    let timestamp = jiff::Timestamp::from_second(seconds.cast_signed());
-    timestamp.unwrap_or_default().to_string()
+    jiff::Timestamp::from_second(seconds.cast_signed()).unwrap_or_default()
 }
 
 /// Formats seconds since 1970 as `2026-12-21 13:30`, for people.

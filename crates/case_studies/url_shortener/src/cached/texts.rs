@@ -3,33 +3,34 @@
 //! The *text* of a link is its code, title and URL. The texts of an owner are read in the background, and
 //! read again when they are old. In between, each search adds the newest links with `add_newest`.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::HashMap, num::NonZero, slice, sync::Arc, thread::available_parallelism, time::Duration,
+};
 
 use clock::{Clock, Time, WallClock};
 use memchr::memmem::Finder;
 use parking_lot::Mutex;
+use tokio::{sync::Semaphore, task::spawn_blocking};
 
+use super::block::Block;
 use crate::{Code, DetailedLink, details::Pattern};
 
 /// The texts by owner.
-#[derive(Debug, Default)]
-pub(super) struct Texts(Mutex<HashMap<Box<str>, OwnerTexts>>);
+#[derive(Debug)]
+pub(super) struct Texts {
+    owners: Mutex<HashMap<Box<str>, OwnerTexts>>,
+    /// Limits long scans to half of the CPUs, so that redirects keep the others.
+    scans: Arc<Semaphore>,
+}
 
 #[derive(Debug, Default)]
 struct OwnerTexts {
-    /// The oldest link first; `None` until all were read.
-    links: Option<Vec<LinkText>>,
+    /// The oldest block first; `None` until all were read. A search scans clones of them, without the lock.
+    blocks: Option<Vec<Arc<Block>>>,
     loaded_at: Time,
     is_loading: bool,
-    /// New texts that must be applied again once the load in progress has finished.
-    changed_while_loading: Vec<LinkText>,
-}
-
-/// A link, with its code, title and URL in lower case.
-#[derive(Clone, Debug)]
-pub(super) struct LinkText {
-    code: Code,
-    text: Box<str>,
+    /// Changes that must be applied again once the load in progress has finished.
+    changed_while_loading: Vec<Arc<DetailedLink>>,
 }
 
 /// Texts are dropped at this age, because other processes may have changed links meanwhile.
@@ -38,35 +39,29 @@ const MAX_AGE: Duration = Duration::from_secs(600);
 const REFRESH_AFTER: Duration = Duration::from_secs(60);
 /// The maximum number of links of an owner whose texts are kept. With texts of 100 bytes, that is 150 MB.
 pub(super) const MAX_LINKS: usize = 1 << 20;
+/// A scan of this many blocks takes less time than handing it to another thread.
+const MAX_INLINE_BLOCKS: usize = 4;
 
-impl LinkText {
-    pub(super) fn new(DetailedLink { link, details }: &DetailedLink) -> Self {
-        let text = format!("{}\n{}\n{}", link.code, details.title, link.url);
+impl Texts {
+    pub(super) fn new() -> Self {
+        let cpus = available_parallelism().map_or(1, NonZero::get);
         Self {
-            code: link.code,
-            text: text.to_lowercase().into(),
+            owners: Mutex::default(),
+            scans: Arc::new(Semaphore::new(cpus.div_ceil(2))),
         }
     }
 
-    fn contains_any(&self, finders: &[Finder<'_>]) -> bool {
-        finders
-            .iter()
-            .any(|finder| finder.find(self.text.as_bytes()).is_some())
-    }
-}
-
-impl Texts {
     /// Whether the links of an owner have to be read now. The caller then reads them, and calls
     /// [`finish_loading`](Self::finish_loading).
     pub(super) fn start_loading(&self, owner: &str) -> bool {
         let now = WallClock.now();
-        let mut owners = self.0.lock();
+        let mut owners = self.owners.lock();
         // Drop the expired texts of all owners, so that those who no longer search take no memory.
         owners.retain(|_, texts| texts.is_loading || now.since(texts.loaded_at) < MAX_AGE);
 
         let texts = owners.entry(owner.into()).or_default();
         // After a load that failed or found too many links, the next one waits longer.
-        let reload_after = if texts.links.is_some() {
+        let reload_after = if texts.blocks.is_some() {
             REFRESH_AFTER
         } else {
             MAX_AGE
@@ -80,17 +75,17 @@ impl Texts {
     }
 
     /// Stores the links that were read, the newest first; `None` if they could not be read, or are too many.
-    pub(super) fn finish_loading(&self, owner: &str, links: Option<Vec<LinkText>>) {
-        let mut owners = self.0.lock();
+    pub(super) fn finish_loading(&self, owner: &str, blocks: Option<Vec<Arc<Block>>>) {
+        let mut owners = self.owners.lock();
         let Some(texts) = owners.get_mut(owner) else {
             return;
         };
 
         texts.is_loading = false;
         texts.loaded_at = WallClock.now();
-        texts.links = links.map(|mut links| {
-            links.reverse();
-            links
+        texts.blocks = blocks.map(|mut blocks| {
+            blocks.reverse();
+            blocks
         });
 
         for changed in std::mem::take(&mut texts.changed_while_loading) {
@@ -100,33 +95,30 @@ impl Texts {
 
     /// Drops the texts of an owner whose links were reassigned; the next search loads them again.
     pub(super) fn forget(&self, owner: &str) {
-        self.0.lock().remove(owner);
+        self.owners.lock().remove(owner);
     }
 
     /// Replaces the text of a link that this process has changed.
-    pub(super) fn change(&self, link: &DetailedLink) {
-        if let Some(texts) = self.0.lock().get_mut(&*link.link.owner) {
-            texts.change(LinkText::new(link));
+    pub(super) fn change(&self, link: &Arc<DetailedLink>) {
+        if let Some(texts) = self.owners.lock().get_mut(&*link.link.owner) {
+            texts.change(Arc::clone(link));
         }
     }
 
     /// Adds those links in `newest` that have no text yet. `newest` has the latest links of the owner from
     /// the store, the newest first. `limit` is how many were requested, so the store may have more if the
     /// list is full. Returns `false` if the texts cannot be used.
-    pub(super) fn add_newest(
-        &self,
-        owner: &str,
-        newest: &[std::sync::Arc<DetailedLink>],
-        limit: usize,
-    ) -> bool {
-        let mut owners = self.0.lock();
-        let Some(links) = owners.get_mut(owner).and_then(|texts| texts.links.as_mut()) else {
+    pub(super) fn add_newest(&self, owner: &str, newest: &[Arc<DetailedLink>], limit: usize) -> bool {
+        let mut owners = self.owners.lock();
+        let Some(blocks) = owners.get_mut(owner).and_then(|texts| texts.blocks.as_mut()) else {
             return false;
         };
 
         // Look at twice `limit` texts, since the latest ones may belong to links that were removed since.
-        let latest_texts = &links[links.len().saturating_sub(2 * limit)..];
-        let has_text = |code: Code| latest_texts.iter().any(|text| text.code == code);
+        let has_text = |code: Code| {
+            let newest_first = blocks.iter().rev().flat_map(|block| block.codes().iter().rev());
+            newest_first.take(2 * limit).any(|other| *other == code)
+        };
 
         // The links before the first one that has a text are new.
         let new_count = match newest.iter().position(|found| has_text(found.link.code)) {
@@ -136,48 +128,77 @@ impl Texts {
             None => newest.len(),
         };
 
-        let oldest_first = newest[..new_count].iter().rev();
-        links.extend(oldest_first.map(|found| LinkText::new(found)));
+        for link in newest[..new_count].iter().rev() {
+            match blocks.last_mut() {
+                Some(last) if last.codes().len() < Block::CAPACITY => Arc::make_mut(last).push(link),
+                _ => blocks.push(Arc::new(Block::of_newest_first(slice::from_ref(link)))),
+            }
+        }
         true
     }
 
     /// Up to `limit` links of an owner whose text may match, the newest first, behind `after`; `None` if the
     /// texts cannot be used.
-    pub(super) fn find(
+    pub(super) async fn find(
         &self,
         owner: &str,
         pattern: &Pattern,
-        after: Option<&Code>,
+        after: Option<Code>,
         limit: usize,
     ) -> Option<Vec<Code>> {
-        let owners = self.0.lock();
-        let links = owners.get(owner)?.links.as_ref()?;
+        let blocks = self.owners.lock().get(owner)?.blocks.clone()?;
+        if blocks.len() <= MAX_INLINE_BLOCKS {
+            return scan(&blocks, pattern, after, limit);
+        }
 
-        let end = match after {
-            None => links.len(),
-            Some(after) => links.iter().rposition(|link| link.code == *after)?,
-        };
-
-        let finders: Vec<_> = pattern.texts().map(Finder::new).collect();
-        let newest_first = links[..end].iter().rev();
-        let matching = newest_first.filter(|link| link.contains_any(&finders));
-
-        Some(matching.take(limit).map(|link| link.code).collect())
+        // The scan owns the permit, since it goes on if the caller is dropped.
+        let permit = Arc::clone(&self.scans).acquire_owned().await.ok()?;
+        let pattern = pattern.clone();
+        let found = spawn_blocking(move || {
+            let _permit = permit;
+            scan(&blocks, &pattern, after, limit)
+        });
+        found.await.ok()?
     }
 }
 
 impl OwnerTexts {
     /// Replaces the text of a link. A load in progress may have read the old text, so it is replaced again
     /// then.
-    fn change(&mut self, changed: LinkText) {
-        if let Some(links) = &mut self.links
-            && let Some(link) = links.iter_mut().rfind(|link| link.code == changed.code)
+    fn change(&mut self, changed: Arc<DetailedLink>) {
+        if let Some(blocks) = &mut self.blocks
+            && let Some((index, position)) = locate(blocks, &changed.link.code)
         {
-            link.text.clone_from(&changed.text);
+            Arc::make_mut(&mut blocks[index]).replace(position, &changed);
         }
 
         if self.is_loading {
             self.changed_while_loading.push(changed);
         }
     }
+}
+
+/// The newest `limit` links behind `after` whose text may match; `None` if `after` has no text.
+fn scan(blocks: &[Arc<Block>], pattern: &Pattern, after: Option<Code>, limit: usize) -> Option<Vec<Code>> {
+    let (last_index, last_end) = match after {
+        Some(after) => locate(blocks, &after)?,
+        None => (blocks.len(), 0),
+    };
+
+    let finders: Vec<_> = pattern.texts().map(Finder::new).collect();
+    let partial = blocks.get(last_index).map(|block| (block, last_end));
+    let whole = blocks[..last_index]
+        .iter()
+        .rev()
+        .map(|block| (block, block.codes().len()));
+
+    let newest_first = partial.into_iter().chain(whole);
+    let matching = newest_first.flat_map(|(block, end)| block.find(&finders, end));
+    Some(matching.take(limit).collect())
+}
+
+/// The index of the block that has a link, and the position of the link in it.
+fn locate(blocks: &[Arc<Block>], code: &Code) -> Option<(usize, usize)> {
+    let mut newest_first = blocks.iter().enumerate().rev();
+    newest_first.find_map(|(index, block)| Some((index, block.position(code)?)))
 }

@@ -6,7 +6,7 @@ use backends::rusqlite_0_39::rusqlite::{self, Connection, params};
 use super::rows::unsigned;
 use crate::{
     ClickTotals, Clicks, Code, Referrer,
-    backend::{Batch, Click},
+    backend::{Batch, Click, ClickCounts},
 };
 
 /// Adds a batch, unless it was added before. Runs in one write transaction.
@@ -103,6 +103,24 @@ pub(super) fn of_link(
         })
     })?;
     rows.collect()
+}
+
+/// The sums of all clicks on each code.
+pub(super) fn counts(connection: &Connection, codes: &[Code]) -> rusqlite::Result<Vec<ClickCounts>> {
+    // Without a transaction, each statement would lock and unlock the file.
+    let snapshot = connection.unchecked_transaction()?;
+    let mut select = snapshot.prepare_cached("SELECT referrer, clicks FROM short_clicks WHERE code = ?1")?;
+
+    let mut all_counts = Vec::with_capacity(codes.len());
+    for code in codes {
+        let mut counts = ClickCounts::default();
+        let mut rows = select.query([code.as_str()])?;
+        while let Some(row) = rows.next()? {
+            counts.add(row.get_ref(0)?.as_str()?, unsigned(row, 1)?);
+        }
+        all_counts.push(counts);
+    }
+    Ok(all_counts)
 }
 
 pub(super) fn delete(connection: &Connection, code: &Code) -> rusqlite::Result<()> {

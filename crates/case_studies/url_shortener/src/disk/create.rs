@@ -1,4 +1,4 @@
-//! Creates a link in SQLite, within one write transaction.
+//! Creates links in SQLite, within one write transaction.
 //!
 //! Every link gets the next number, which is its code unless it has an alias. A link is *shared* if it has
 //! neither an alias nor an expiry: its owner gets it again for the same URL.
@@ -6,8 +6,14 @@
 use backends::rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension, params};
 use clock::Time;
 
-use super::rows::{invalid_code, unsigned};
-use crate::{Code, Created, IdempotencyKey, Numbering, backend::NewLink, system::seconds, words::is_barred};
+use super::rows::{invalid_code, number_of_generated, unsigned};
+use crate::{
+    Code, Created, IdempotencyKey, Numbering,
+    backend::{ImportedLink, NewLink},
+    rewind::lowest_number,
+    system::seconds,
+    words::is_barred,
+};
 
 /// The contents of a new link, owned for the writer thread.
 pub(super) struct OwnedNewLink {
@@ -20,6 +26,21 @@ pub(super) struct OwnedNewLink {
     now: u64,
     /// The idempotency key, and the digest of the request.
     request: Option<(String, i64)>,
+    title: String,
+    passes_query: bool,
+}
+
+/// Creates links in this order. `None` if no code is left for one of them.
+pub(super) fn create_all(
+    connection: &Connection,
+    numbering: Numbering,
+    links: &[OwnedNewLink],
+) -> rusqlite::Result<Option<Vec<Created>>> {
+    let mut numbers = Numbers::new(numbering);
+    links
+        .iter()
+        .map(|link| link.create(connection, &mut numbers))
+        .collect()
 }
 
 impl OwnedNewLink {
@@ -34,6 +55,16 @@ impl OwnedNewLink {
             request: new
                 .request
                 .map(|request| (request.key.to_owned(), request.digest.cast_signed())),
+            title: String::new(),
+            passes_query: false,
+        }
+    }
+
+    pub(super) fn imported(link: &ImportedLink<'_>) -> Self {
+        Self {
+            title: link.title.to_owned(),
+            passes_query: link.passes_query,
+            ..Self::new(&link.as_new(), link.created)
         }
     }
 
@@ -44,8 +75,9 @@ impl OwnedNewLink {
         connection: &Connection,
         numbering: Numbering,
     ) -> rusqlite::Result<Option<Created>> {
+        let mut numbers = Numbers::new(numbering);
         let Some((key, digest)) = &self.request else {
-            return self.create(connection, numbering);
+            return self.create(connection, &mut numbers);
         };
 
         // Delete expired responses first, so that their keys count as new.
@@ -57,7 +89,7 @@ impl OwnedNewLink {
             return Ok(Some(earlier));
         }
 
-        let created = self.create(connection, numbering)?;
+        let created = self.create(connection, &mut numbers)?;
         if let Some(response) = created {
             self.store_response(connection, key, *digest, response)?;
         }
@@ -111,18 +143,18 @@ impl OwnedNewLink {
 
     /// Creates the link or finds the same one, without regard to an idempotency key. `None` if no code is
     /// left.
-    fn create(&self, connection: &Connection, numbering: Numbering) -> rusqlite::Result<Option<Created>> {
+    fn create(&self, connection: &Connection, numbers: &mut Numbers) -> rusqlite::Result<Option<Created>> {
         if let Some(alias) = &self.alias {
-            return self.create_with_alias(connection, numbering, alias);
+            return self.create_with_alias(connection, numbers, alias);
         }
 
         if self.is_shared
             && let Some(number) = self.find_shared(connection)?
         {
-            return Ok(numbering.code(number).map(Created::Same));
+            return Ok(numbers.numbering.code(number).map(Created::Same));
         }
 
-        self.insert(connection, numbering)
+        self.insert(connection, numbers)
     }
 
     /// The number of the shared link that the owner has for this URL.
@@ -139,7 +171,7 @@ impl OwnedNewLink {
     fn create_with_alias(
         &self,
         connection: &Connection,
-        numbering: Numbering,
+        numbers: &mut Numbers,
         alias: &Code,
     ) -> rusqlite::Result<Option<Created>> {
         let sql = "SELECT owner = ?2 AND url = ?3 AND expires IS NULL AND NOT is_removed FROM short_links WHERE alias = ?1";
@@ -154,53 +186,95 @@ impl OwnedNewLink {
             None => {}
         }
 
-        // The alias may be the code of a number that was assigned or skipped before.
-        let next = next_number(connection)?;
-        if numbering.number(alias).is_some_and(|number| number < next) {
+        // Most numbers are skipped and never used, so only the code of a link counts as taken.
+        if number_of_generated(connection, numbers.numbering, alias)?.is_some() {
             return Ok(Some(Created::AliasTaken));
         }
-        self.insert(connection, numbering)
+        self.insert(connection, numbers)
     }
 
-    /// Inserts the link under the next number whose code is neither an alias nor offensive; `None` if no
-    /// number is left.
-    fn insert(&self, connection: &Connection, numbering: Numbering) -> rusqlite::Result<Option<Created>> {
-        let mut select_alias = connection.prepare_cached("SELECT 1 FROM short_links WHERE alias = ?1")?;
-        let mut number = next_number(connection)?;
-        let code = loop {
-            let Some(code) = numbering.code(number) else {
-                return Ok(None);
-            };
-
-            if !is_barred(&code) && !select_alias.exists([code.as_str()])? {
-                break code;
-            }
-            number += 1;
+    /// Inserts the link under a new number; `None` if no number is left.
+    fn insert(&self, connection: &Connection, numbers: &mut Numbers) -> rusqlite::Result<Option<Created>> {
+        let Some((number, code)) = numbers.take(connection, self.alias)? else {
+            return Ok(None);
         };
 
-        let sql = "INSERT INTO short_links (number, alias, owner, url, created, expires, is_shared) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7)";
-        let alias = self.alias.as_ref().map(Code::as_str);
-
+        let sql = "INSERT INTO short_links (number, alias, owner, url, created, expires, is_shared, title, passes_query)
+            VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)";
         let row = params![
             number.cast_signed(),
-            alias,
+            self.alias.as_ref().map(Code::as_str),
             self.owner,
             self.url,
             self.now.cast_signed(),
             self.expires.map(u64::cast_signed),
             self.is_shared,
+            self.title,
+            self.passes_query,
         ];
 
         connection.prepare_cached(sql)?.execute(row)?;
-        Ok(Some(Created::New(self.alias.unwrap_or(code))))
+        Ok(Some(Created::New(code)))
     }
 }
 
-/// The next free number, above all rows. Only rows of aliases are ever deleted, and no code was made of their
-/// numbers.
-fn next_number(connection: &Connection) -> rusqlite::Result<u64> {
+/// Numbers the links that one transaction creates.
+struct Numbers {
+    numbering: Numbering,
+    /// `None` until the first number is needed.
+    next: Option<u64>,
+}
+
+impl Numbers {
+    const fn new(numbering: Numbering) -> Self {
+        Self {
+            numbering,
+            next: None,
+        }
+    }
+
+    /// The number and the code for a new link; `None` if no number is left. Without an `alias`, it skips the
+    /// numbers whose code is an alias or offensive.
+    fn take(
+        &mut self,
+        connection: &Connection,
+        alias: Option<Code>,
+    ) -> rusqlite::Result<Option<(u64, Code)>> {
+        let first = match self.next {
+            Some(next) => next,
+            None => first_free_number(connection)?,
+        };
+
+        for number in first..Numbering::CODES {
+            let code = match alias {
+                Some(alias) => Some(alias),
+                None => self.usable_code(connection, number)?,
+            };
+
+            if let Some(code) = code {
+                self.next = Some(number + 1);
+                return Ok(Some((number, code)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn usable_code(&self, connection: &Connection, number: u64) -> rusqlite::Result<Option<Code>> {
+        let Some(code) = self.numbering.code(number).filter(|code| !is_barred(code)) else {
+            return Ok(None);
+        };
+
+        let mut select_alias = connection.prepare_cached("SELECT 1 FROM short_links WHERE alias = ?1")?;
+        Ok((!select_alias.exists([code.as_str()])?).then_some(code))
+    }
+}
+
+/// A number above those of all rows, including rows that a restore has lost. Only rows of aliases are ever
+/// deleted, and no code was made of their numbers.
+fn first_free_number(connection: &Connection) -> rusqlite::Result<u64> {
     let sql = "SELECT coalesce(max(number) + 1, 0) FROM short_links";
-    connection
+    let above_rows = connection
         .prepare_cached(sql)?
-        .query_row([], |row| unsigned(row, 0))
+        .query_row([], |row| unsigned(row, 0))?;
+    Ok(above_rows.max(lowest_number()))
 }

@@ -22,6 +22,22 @@ const IS_REMOVED: usize = 6;
 pub(super) const TITLE: usize = 7;
 const PASSES_QUERY: usize = 8;
 
+/// The link that `code` leads to, even if it was removed.
+pub(super) fn find(
+    connection: &Connection,
+    numbering: Numbering,
+    code: &Code,
+) -> rusqlite::Result<Option<Arc<DetailedLink>>> {
+    let Some(number) = number_of(connection, numbering, code)? else {
+        return Ok(None);
+    };
+
+    let mut select = connection.prepare_cached(&format!("{SELECT_LINK} WHERE number = ?1"))?;
+    select
+        .query_row([number.cast_signed()], |row| parse_detailed(row, numbering))
+        .optional()
+}
+
 pub(super) fn parse_detailed(row: &Row<'_>, numbering: Numbering) -> rusqlite::Result<Arc<DetailedLink>> {
     let link = parse_link(row, numbering)?;
     let details = Details {
@@ -70,17 +86,29 @@ pub(super) fn number_of(
     code: &Code,
 ) -> rusqlite::Result<Option<u64>> {
     // A text that looks like a generated code may still be an alias.
-    if let Some(number) = numbering.number(code) {
-        let sql = "SELECT 1 FROM short_links WHERE number = ?1 AND alias IS NULL";
-        if connection.prepare_cached(sql)?.exists([number.cast_signed()])? {
-            return Ok(Some(number));
-        }
+    if let Some(number) = number_of_generated(connection, numbering, code)? {
+        return Ok(Some(number));
     }
 
     let mut select = connection.prepare_cached("SELECT number FROM short_links WHERE alias = ?1")?;
     select
         .query_row([code.as_str()], |row| unsigned(row, 0))
         .optional()
+}
+
+/// The number of the link for which `code` was generated.
+pub(super) fn number_of_generated(
+    connection: &Connection,
+    numbering: Numbering,
+    code: &Code,
+) -> rusqlite::Result<Option<u64>> {
+    let Some(number) = numbering.number(code) else {
+        return Ok(None);
+    };
+
+    let sql = "SELECT 1 FROM short_links WHERE number = ?1 AND alias IS NULL";
+    let exists = connection.prepare_cached(sql)?.exists([number.cast_signed()])?;
+    Ok(exists.then_some(number))
 }
 
 /// The number below which a list continues, since lists go from new to old. Without `after`, it is above all

@@ -15,7 +15,7 @@ use service::{
     request::{is_reading, parameter},
 };
 
-use super::Service;
+use super::{Service, refuse_loop};
 use crate::{Code, CreateError, CreateRequest, Created, DetailedLink, Edit, Target};
 
 /// The links that a permitted request concerns.
@@ -78,28 +78,66 @@ impl Service {
         })
     }
 
-    /// Charges new links to the quota of the sender or, without tokens, of the address.
-    pub(super) fn charge_quota(&self, permit: &Permit, links: u32) -> Result<(), Problem> {
-        let address = permit.client.map(|client| client.to_string()).unwrap_or_default();
-        // An *open* service has no tokens. Its clients whose address is unknown share the quota of the empty
-        // key.
-        let key = if self.access.is_open() {
-            &*address
-        } else {
-            &*permit.owner
-        };
-
-        match self.create_limiter.try_acquire(key, links)? {
+    /// Charges a new link to the quota of the sender.
+    pub(super) fn charge_quota(&self, permit: &Permit) -> Result<(), Problem> {
+        match self
+            .create_limiter
+            .try_acquire(self.quota_key(permit).as_bytes(), 1)?
+        {
+            Decision::Allowed { .. } => Ok(()),
             Decision::Denied { retry_after } => Err(Problem::too_many(
                 "too many links were created in a short time",
                 retry_after,
             )),
-            // The request has more links than the whole quota, so waiting would not help.
+            Decision::NeverFits { .. } => Err(Problem::new(
+                StatusCode::FORBIDDEN,
+                "the quota allows no new links",
+            )),
+        }
+    }
+
+    /// Charges the new links of a file to the quota of the sender. A dry run fails alike, but takes nothing.
+    pub(super) async fn charge_import(
+        &self,
+        permit: &Permit,
+        links: u64,
+        is_dry_run: bool,
+    ) -> Result<(), Problem> {
+        const REMEDY: &str = "use the command `patterns url-shortener import`, which has no limit, or start \
+             the service with a higher --create-quota";
+
+        let key = self.quota_key(permit);
+        let cost = u32::try_from(links).unwrap_or(u32::MAX);
+        let decision = if is_dry_run {
+            self.create_limiter.peek(key, cost).await?
+        } else {
+            self.create_limiter.try_acquire(key.as_bytes(), cost)?
+        };
+
+        match decision {
+            Decision::Allowed { .. } => Ok(()),
+            Decision::Denied { retry_after } => {
+                let what =
+                    format!("the file has {links} new links, more than are left of the quota ({REMEDY})");
+                Err(Problem::too_many(&what, retry_after))
+            }
+            // Waiting would not help.
             Decision::NeverFits { burst } => {
-                let detail = format!("without tokens, at most {burst} links can be created in one request");
+                let detail = format!(
+                    "the file has {links} new links, but a service without tokens takes at most {burst} at once; {REMEDY}"
+                );
                 Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail))
             }
-            Decision::Allowed { .. } => Ok(()),
+        }
+    }
+
+    /// Whose quota a request uses: that of its owner or, without tokens, of its address.
+    fn quota_key(&self, permit: &Permit) -> String {
+        if self.access.is_open() {
+            // Clients whose address is unknown share the quota of the empty key.
+            permit.client.map(|client| client.to_string()).unwrap_or_default()
+        } else {
+            permit.owner.to_string()
         }
     }
 
@@ -134,10 +172,10 @@ impl Service {
     }
 
     /// Refuses a URL of this service, which could form a loop. The shortener checks everything else.
-    pub(super) fn refuse_own_url(&self, url: &str) -> Result<(), CreateError> {
+    fn refuse_own_url(&self, url: &str) -> Result<(), CreateError> {
         match Target::new(url) {
-            Ok(target) if self.is_own_url(&target) => Err(CreateError::RefusedHost(target.host().to_owned())),
-            _ => Ok(()),
+            Ok(target) => refuse_loop(self.public_url(), &target),
+            Err(_) => Ok(()),
         }
     }
 

@@ -1,18 +1,22 @@
 //! Exports links as a CSV file, which an import reads back as the same links in the same order.
 
-use std::{collections::VecDeque, sync::Arc};
-
-use futures_util::future::try_join_all;
-use service::{Problem, table::Writer};
-
-use super::{Service, statistics::ClickCounts};
-use crate::{
-    Code, DetailedLink,
-    system::{seconds, utc},
+use std::{
+    collections::VecDeque,
+    fmt::{Display, Write},
+    sync::Arc,
 };
 
-/// The number of links in a chunk of the file. Their clicks are read concurrently.
-const CHUNK_SIZE: usize = 256;
+use service::{Problem, PublicUrl, table::Writer};
+
+use super::Service;
+use crate::{
+    Code, DetailedLink, Link,
+    backend::ClickCounts,
+    system::{seconds, timestamp},
+};
+
+/// The number of links in a chunk of the file. A chunk takes two calls of the store.
+const CHUNK_SIZE: usize = 1_000;
 
 /// The columns of an exported file. If links of all owners are exported, `owner` follows.
 const COLUMNS: [&str; 9] = [
@@ -114,29 +118,57 @@ impl Service {
         links: &[Arc<DetailedLink>],
         has_owner_column: bool,
     ) -> Result<(), Problem> {
-        let counts = try_join_all(links.iter().map(|found| self.click_counts(&found.link.code))).await?;
+        let codes: Vec<Code> = links.iter().map(|found| found.link.code).collect();
+        let counts = self.shortener.store().click_counts(&codes).await?;
 
+        let mut cells = Cells::default();
         for (found, counts) in links.iter().zip(counts) {
-            let owner = has_owner_column.then(|| found.link.owner.to_string());
-            writer.row(self.cells(found, counts).into_iter().chain(owner));
+            let DetailedLink { link, details } = &**found;
+            cells.fill(self.public_url(), link, counts);
+
+            // In the order of `COLUMNS`.
+            let row = [
+                link.code.as_str(),
+                &cells.short_url,
+                &link.url,
+                &details.title,
+                &cells.created,
+                &cells.expires,
+                if details.passes_query { "true" } else { "false" },
+                &cells.people,
+                &cells.bots,
+            ];
+            writer.row(row.into_iter().chain(has_owner_column.then_some(&*link.owner)));
         }
         Ok(())
     }
+}
 
-    /// The cells of a link, in the order of [`COLUMNS`].
-    fn cells(&self, DetailedLink { link, details }: &DetailedLink, counts: ClickCounts) -> [String; 9] {
-        [
-            link.code.to_string(),
-            self.short_url(&link.code),
-            link.url.to_string(),
-            details.title.to_string(),
-            utc(seconds(link.created)),
-            link.expires
-                .map(|expires| utc(seconds(expires)))
-                .unwrap_or_default(),
-            details.passes_query.to_string(),
-            counts.people.to_string(),
-            counts.bots.to_string(),
-        ]
+/// The cells of a row that have to be formatted. All rows of a chunk reuse their memory.
+#[derive(Default)]
+struct Cells {
+    short_url: String,
+    created: String,
+    expires: String,
+    people: String,
+    bots: String,
+}
+
+impl Cells {
+    fn fill(&mut self, public_url: &PublicUrl, link: &Link, counts: ClickCounts) {
+        replace(&mut self.short_url, format_args!("{public_url}/{}", link.code));
+        replace(&mut self.created, timestamp(seconds(link.created)));
+        match link.expires {
+            Some(expires) => replace(&mut self.expires, timestamp(seconds(expires))),
+            None => self.expires.clear(),
+        }
+        replace(&mut self.people, counts.people);
+        replace(&mut self.bots, counts.bots);
     }
+}
+
+fn replace(cell: &mut String, value: impl Display) {
+    cell.clear();
+    // Writing to a string cannot fail.
+    let _ = write!(cell, "{value}");
 }

@@ -4,7 +4,7 @@
 //!
 //! 1. [`Plan::read`] turns the file into a list of links, and reports the lines that are wrong.
 //! 2. The plan is compared with the store, which shows the links that exist and the names that are taken.
-//! 3. The links are stored in batches: first the links, then their titles, then their clicks.
+//! 3. The links are stored in batches: first the links with their titles, then their clicks.
 //!
 //! The last step also adds the title and the clicks that an existing link lacks. An interrupted import is
 //! therefore completed by the next one, and a repeated import changes nothing.
@@ -12,24 +12,27 @@
 //! A link is *named* if its row gives the path of its short URL, which becomes its alias. An *unnamed* link
 //! gets a generated code. An *own export* is a file that this service has written.
 
-use std::collections::{BTreeSet, HashSet};
+use std::{
+    collections::{BTreeSet, HashSet},
+    panic::resume_unwind,
+    sync::Arc,
+};
 
-use axum::http::StatusCode;
 use backends::__private::compile_once;
-use futures_util::future::try_join_all;
 use service::{
     Permit, Problem,
     table::{ColumnChoice, DateOrder},
 };
-use tokio::task::{coop::unconstrained, yield_now};
-
-use self::plan::{Plan, PlannedLink};
-use super::{Service, statistics::ClickCounts};
-use crate::{
-    Code, CreateError, Created, Details, Edit, Link, Numbering, Referrer, Target, backend::NewLink,
-    target::renormalize,
+use tokio::{
+    sync::OwnedMutexGuard,
+    task::{spawn_blocking, yield_now},
 };
 
+use self::plan::{Plan, PlannedLink};
+use super::Service;
+use crate::{Code, Link, Numbering, target::renormalize};
+
+mod batch;
 mod columns;
 mod plan;
 mod report;
@@ -37,8 +40,11 @@ mod row;
 
 pub use report::{ImportReport, LineMessage, UsedColumn};
 
-/// The maximum number of links that are read or written concurrently.
-const BATCH_SIZE: usize = 256;
+/// The number of links in one call of the store.
+const BATCH_SIZE: usize = 1_000;
+
+/// Held by the one import that may run.
+type Turn = OwnedMutexGuard<()>;
 
 /// The options of [`Service::import`].
 #[derive(Clone, Debug, Default)]
@@ -124,8 +130,8 @@ impl Service {
     ///
     /// - two columns could have the same role, such as `keyword` and `alias`.
     /// - a column only might hold the codes, as in `Team,Website`.
-    /// - there is no column of codes, but an unused one has paths like `/spring`, short URLs, or words below a
-    ///   label like `short`, `id` or `Promo code`. Choose `code:` to make new codes.
+    /// - there is no column of codes, but an unused one has paths like `/spring`, short URLs, distinct values
+    ///   like `aB3xZ`, or words below a label like `short`, `id` or `Promo code`. Choose `code:` to make new codes.
     ///
     /// # Lines
     ///
@@ -139,7 +145,8 @@ impl Service {
     ///   the URL, or an unlabelled cell after it that is neither a code nor a title. Quote such URLs, or label
     ///   all columns.
     ///
-    /// Times without a zone are UTC. An unreadable creation time causes a warning, and the link is dated today.
+    /// Times without a zone are UTC. An expiry date without a time includes that day. An unreadable creation time
+    /// causes a warning, and the link is dated today. `NULL` is an empty cell, unless it is the only name of a link.
     ///
     /// # Limitations
     ///
@@ -147,26 +154,35 @@ impl Service {
     /// - An import cannot tell an alias of seven letters and digits from a generated code. A line without a name
     ///   but with the same owner, URL and expiry time therefore gets no new code, and its title and clicks go to
     ///   the alias.
-    /// - Importing an export restores the same links in the same order, so on a server it writes them one at a
-    ///   time.
     ///
     /// # Errors
     ///
     /// 413 for more than [`max_links`](ImportOptions::max_links). 409 if a name is taken while the import
     /// runs, and 503 if the store fails; some links may exist then.
-    pub async fn import(&self, file: &[u8], options: &ImportOptions) -> Result<ImportReport, Problem> {
-        let _import_guard = self.import_lock.lock().await;
-        compile_once(self.run_import(file, options, None)).await
+    pub async fn import(
+        &self,
+        file: impl Into<Vec<u8>>,
+        options: &ImportOptions,
+    ) -> Result<ImportReport, Problem> {
+        let file = file.into();
+        let turn = self.import_turn().await;
+        compile_once(self.run_import(turn, file, options, None)).await
     }
 
-    /// Runs an import; the caller holds `import_lock`. New links count towards the quota of `quota_payer`.
+    /// Waits until no other import runs.
+    pub(super) async fn import_turn(&self) -> Turn {
+        Arc::clone(&self.import_lock).lock_owned().await
+    }
+
+    /// Runs an import. New links count towards the quota of `quota_payer`.
     pub(super) async fn run_import(
         &self,
-        file: &[u8],
+        turn: Turn,
+        file: Vec<u8>,
         options: &ImportOptions,
         quota_payer: Option<&Permit>,
     ) -> Result<ImportReport, Problem> {
-        let mut plan = Plan::read(self, file, options).await?;
+        let (mut plan, _turn) = self.read_plan(turn, file, options).await?;
         self.mark_existing_named_links(&mut plan).await?;
         self.mark_existing_unnamed_links(&mut plan).await?;
 
@@ -180,14 +196,14 @@ impl Service {
         }
 
         count_links(&plan.links, &mut report);
-        if options.dry_run {
-            return Ok(report);
-        }
-
         if let Some(permit) = quota_payer
             && report.created > 0
         {
-            self.charge_quota(permit, u32::try_from(report.created).unwrap_or(u32::MAX))?;
+            self.charge_import(permit, report.created, options.dry_run)
+                .await?;
+        }
+        if options.dry_run {
+            return Ok(report);
         }
 
         // Lists show the link that was created last at the top, so the oldest link is created first.
@@ -195,17 +211,35 @@ impl Service {
             plan.links.reverse();
         }
 
-        for batch in plan.links.chunks(BATCH_SIZE) {
-            // The links of an own export keep their exact order.
-            let codes = self.create_batch(batch, plan.is_own_export).await?;
-            self.add_missing_details_and_clicks(batch, &codes, plan.is_own_export)
-                .await?;
-
+        for links in plan.links.chunks(BATCH_SIZE) {
+            batch::store(&self.shortener, links, plan.is_own_export).await?;
             // A store in memory never waits, and would keep the thread from serving redirects.
             yield_now().await;
         }
 
         Ok(report)
+    }
+
+    /// Reads a file on a blocking thread, since a large one takes seconds. That thread goes on if the caller is
+    /// dropped, so it holds the turn meanwhile.
+    async fn read_plan(
+        &self,
+        turn: Turn,
+        file: Vec<u8>,
+        options: &ImportOptions,
+    ) -> Result<(Plan, Turn), Problem> {
+        let shortener = self.shortener.clone();
+        let public_url = self.public_url().clone();
+        let options = options.clone();
+
+        let reading =
+            spawn_blocking(move || Ok((Plan::read(&shortener, &public_url, &file, &options)?, turn)));
+        reading
+            .await
+            .unwrap_or_else(|error| match error.try_into_panic() {
+                Ok(panic) => resume_unwind(panic),
+                Err(_) => Err(Problem::unavailable("the service is shutting down")),
+            })
     }
 
     /// Marks the named links that exist, and takes the lines whose name is taken out of the plan.
@@ -214,11 +248,16 @@ impl Service {
 
         for batch in plan.links.chunks_mut(BATCH_SIZE) {
             let names: Vec<Code> = batch.iter().filter_map(|link| link.name).collect();
-            let found = try_join_all(names.iter().map(|name| self.shortener.find(name))).await?;
+            if names.is_empty() {
+                continue;
+            }
+            let found = self.shortener.store().find_many(&names).await?;
+            yield_now().await;
 
             let named = batch.iter_mut().filter(|link| link.name.is_some());
             for (link, stored) in named.zip(found) {
-                let Some(stored) = stored else { continue };
+                let Some(found) = stored else { continue };
+                let stored = &found.link;
                 let name = stored.code;
 
                 let is_same_link = *stored.owner == *link.owner && *renormalize(&stored.url) == *link.url;
@@ -227,8 +266,7 @@ impl Service {
                     // A line with several names gets one error.
                     let is_first_error = wrong_lines.insert(link.line);
                     if is_first_error {
-                        plan.report
-                            .add_error(link.line, name_is_taken(&stored, &link.url));
+                        plan.report.add_error(link.line, name_is_taken(stored, &link.url));
                     }
                     continue;
                 }
@@ -255,8 +293,8 @@ impl Service {
         for owner in owners {
             let mut after = None;
             loop {
-                // Go through all links of the owner, in pages of 1,000.
-                let page = self.shortener.list(&owner, after.as_ref(), 1_000).await?;
+                let page = self.shortener.list(&owner, after.as_ref(), BATCH_SIZE).await?;
+                yield_now().await;
                 let Some(last) = page.last() else { break };
                 after = Some(last.code);
 
@@ -272,107 +310,6 @@ impl Service {
         }
 
         Ok(())
-    }
-
-    /// Creates the links of a batch that do not exist, and returns the codes of all. With `keep_order`, they
-    /// are created in the order of the batch even on a server, which takes a round trip for each.
-    async fn create_batch(&self, batch: &[PlannedLink], keep_order: bool) -> Result<Vec<Code>, Problem> {
-        // A server may run concurrent requests in any order.
-        if keep_order && self.shortener.is_on_server() {
-            let mut codes = Vec::with_capacity(batch.len());
-            for link in batch {
-                codes.push(self.create_planned(link).await?);
-            }
-            return Ok(codes);
-        }
-
-        // A local store takes writes in the order in which they start. `unconstrained` starts all of them at
-        // once; otherwise the runtime would defer some, and resume them in another order.
-        unconstrained(try_join_all(batch.iter().map(|link| self.create_planned(link)))).await
-    }
-
-    /// Returns the code of a link, and creates the link unless it exists.
-    async fn create_planned(&self, link: &PlannedLink) -> Result<Code, Problem> {
-        if let Some(code) = link.existing {
-            return Ok(code);
-        }
-
-        let target = Target::new(&link.url).map_err(CreateError::Unfit)?;
-        let new = NewLink {
-            owner: &link.owner,
-            target: &target,
-            alias: link.name,
-            expires: link.expires,
-            unique: false,
-            request: None,
-        };
-
-        match self.shortener.create_at(&new, link.created).await? {
-            Created::New(code) | Created::Same(code) => Ok(code),
-            Created::AliasTaken | Created::RequestDiffers => {
-                let detail = format!("line {}: its name was taken during the import", link.line);
-                Err(Problem::new(StatusCode::CONFLICT, detail))
-            }
-        }
-    }
-
-    /// Stores the titles and the clicks that the links of a batch lack.
-    async fn add_missing_details_and_clicks(
-        &self,
-        batch: &[PlannedLink],
-        codes: &[Code],
-        is_own_export: bool,
-    ) -> Result<(), Problem> {
-        let links = || batch.iter().zip(codes);
-        try_join_all(links().map(|(link, code)| self.add_missing_details(link, code))).await?;
-        let stored = try_join_all(links().map(|(link, _)| self.stored_clicks(link))).await?;
-
-        let mut missing = Vec::new();
-        for ((link, code), stored) in links().zip(stored) {
-            // Only the clicks that the store lacks are added. An export of this service may come from this
-            // very store, so it is compared with all clicks of people. Other files are compared with earlier
-            // imports.
-            let counted = if is_own_export {
-                stored.people
-            } else {
-                stored.imported
-            };
-            missing.push((*code, Referrer::imported(), link.clicks.saturating_sub(counted)));
-            missing.push((*code, Referrer::bot(), link.bots.saturating_sub(stored.bots)));
-        }
-
-        missing.retain(|(_, _, count)| *count > 0);
-        Ok(self.shortener.add_clicks(missing).await?)
-    }
-
-    /// Sets the details of a link, unless it has some: its owner may have changed them since an import.
-    async fn add_missing_details(&self, link: &PlannedLink, code: &Code) -> Result<(), Problem> {
-        if link.title.is_empty() && !link.passes_query {
-            return Ok(());
-        }
-
-        if link.existing.is_some() {
-            let stored = self.shortener.find_detailed(code).await?;
-            if stored.is_some_and(|stored| stored.details != Details::default()) {
-                return Ok(());
-            }
-        }
-
-        let edit = Edit {
-            url: None,
-            title: Some(&link.title),
-            passes_query: Some(link.passes_query),
-        };
-        self.shortener.change(code, &link.owner, edit).await?;
-        Ok(())
-    }
-
-    /// The clicks that a link had before this import, if the file has clicks to compare them with.
-    async fn stored_clicks(&self, link: &PlannedLink) -> Result<ClickCounts, Problem> {
-        match &link.existing {
-            Some(code) if link.clicks > 0 || link.bots > 0 => self.click_counts(code).await,
-            _ => Ok(ClickCounts::default()),
-        }
     }
 }
 

@@ -8,7 +8,11 @@ use ::redis::{Cmd, cmd};
 use backends::{Error, Result};
 
 use super::client::Client;
-use crate::{ClickTotals, Clicks, Code, Referrer, backend::Batch};
+use crate::{
+    ClickTotals, Clicks, Code, Referrer,
+    backend::{Batch, ClickCounts},
+    concurrent::run_all,
+};
 
 /// The maximum number of rows in one call of the script, since the server blocks other clients meanwhile. A
 /// larger batch is added in *parts*.
@@ -95,6 +99,38 @@ impl Client {
         rows.retain(|row| row.hour >= first_hour);
         rows.sort_unstable();
         Ok(rows)
+    }
+
+    /// The sums of all clicks on each code. One round trip shows which links have any.
+    pub(super) async fn click_counts(&self, codes: &[Code]) -> Result<Vec<ClickCounts>> {
+        let commands: Vec<Cmd> = codes
+            .iter()
+            .map(|code| cmd("EXISTS").arg(self.keys.clicked_days(code)).take())
+            .collect();
+        let replies = self
+            .send_all("clicks", &commands)
+            .await
+            .map_err(Error::mark_idempotent)?;
+
+        let mut clicked = Vec::new();
+        for (index, reply) in replies.into_iter().enumerate() {
+            if self.decode("clicks", reply)? {
+                clicked.push(index);
+            }
+        }
+
+        let sum = |index: &usize| self.sum_clicks(&codes[*index]);
+        let sums = run_all(clicked.iter().map(sum).collect()).await?;
+
+        let mut counts = vec![ClickCounts::default(); codes.len()];
+        for (index, sum) in clicked.into_iter().zip(sums) {
+            counts[index] = sum;
+        }
+        Ok(counts)
+    }
+
+    async fn sum_clicks(&self, code: &Code) -> Result<ClickCounts> {
+        Ok(ClickCounts::of(&self.clicks(code, 0).await?))
     }
 
     pub(super) async fn delete_clicks(&self, code: &Code) -> Result<()> {

@@ -3,7 +3,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use ::redis::{Cmd, FromRedisValue, Value, cmd};
@@ -20,6 +20,8 @@ pub(super) struct Client {
     pub(super) keys: Keys,
     pub(super) numbering: Numbering,
     pub(super) scripts: Scripts,
+    /// The number that this process has taken last.
+    pub(super) last_number: AtomicU64,
     is_closed: AtomicBool,
 }
 
@@ -53,6 +55,7 @@ impl Client {
             // A placeholder until the key is read below, which needs this client.
             numbering: Numbering::Sequential,
             scripts,
+            last_number: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
         };
 

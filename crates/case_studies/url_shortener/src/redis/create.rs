@@ -10,14 +10,25 @@
 //!
 //! A process may die between any two steps. A request that finds an existing link therefore repeats step 4.
 
+use std::sync::atomic::Ordering;
+
 use ::redis::{Cmd, Value, cmd};
 use backends::Result;
 use clock::Time;
 
-use super::{client::Client, read::StoredLink};
+use super::{client::Client, keys::field, read::StoredLink};
 use crate::{
-    Code, Created, IdempotencyKey, backend::NewLink, store::full, system::seconds, words::is_barred,
+    Code, Created, IdempotencyKey,
+    backend::{ImportedLink, NewLink},
+    concurrent::run_all,
+    rewind::lowest_number,
+    store::full,
+    system::seconds,
+    words::is_barred,
 };
+
+/// Further fields in the hash of a new link, each as its name and its value.
+type Fields<'a> = &'a [(&'a str, &'a str)];
 
 impl Client {
     pub(super) async fn create(&self, new: &NewLink<'_>, now: Time) -> Result<Created> {
@@ -30,7 +41,7 @@ impl Client {
         let (mut created, number) = if new.is_shared() {
             self.put_shared(new, now).await?
         } else {
-            self.put(new, now, self.take_number().await?).await?
+            self.put(new, &[], now, self.take_number().await?).await?
         };
         // An outcome without a code is a refusal, such as an alias that is taken.
         let Some(code) = created.code() else {
@@ -56,9 +67,55 @@ impl Client {
         Ok(created)
     }
 
+    /// Lists are sorted by number. So once each link has its number, the server may store them in any order.
+    pub(super) async fn import(&self, links: &[ImportedLink<'_>]) -> Result<Vec<Created>> {
+        let numbers = self.take_usable_numbers(links.len()).await?;
+        let numbered = links.iter().zip(numbers);
+        run_all(
+            numbered
+                .map(|(link, number)| self.import_link(link, number))
+                .collect(),
+        )
+        .await
+    }
+
+    async fn import_link(&self, link: &ImportedLink<'_>, number: u64) -> Result<Created> {
+        let new = &link.as_new();
+        let title = (!link.title.is_empty()).then_some((field::TITLE, link.title));
+        let passes_query = link.passes_query.then_some((field::PASSES_QUERY, "1"));
+        let details: Vec<_> = title.into_iter().chain(passes_query).collect();
+
+        let (created, number) = if new.is_shared() {
+            let claim_key = self.keys.claim(new.owner, new.target.as_str());
+            match self.parse_claim(self.read("import", cmd("GET").arg(&claim_key)).await?)? {
+                Some(existing) => existing,
+                None => {
+                    self.put_and_claim(new, &details, link.created, number, &claim_key)
+                        .await?
+                }
+            }
+        } else {
+            self.put(new, &details, link.created, number).await?
+        };
+
+        if let Some(code) = created.code() {
+            self.add_to_list(link.owner, &code, number).await?;
+        } else if let Some(alias) = link.alias {
+            // A link that expires never counts as the same one, but an interrupted import may have created it.
+            self.ensure_listed(link.owner, &alias).await?;
+        }
+        Ok(created)
+    }
+
     /// Stores a link under its alias, or under the first number from `number` on whose code is neither taken
     /// nor offensive. Returns the outcome, and the number of the link.
-    async fn put(&self, new: &NewLink<'_>, now: Time, mut number: u64) -> Result<(Created, u64)> {
+    async fn put(
+        &self,
+        new: &NewLink<'_>,
+        fields: Fields<'_>,
+        now: Time,
+        mut number: u64,
+    ) -> Result<(Created, u64)> {
         loop {
             let code = match new.alias {
                 Some(alias) => alias,
@@ -73,7 +130,7 @@ impl Client {
                 continue;
             }
 
-            let Some(existing) = self.insert_if_absent(code, number, new, now).await? else {
+            let Some(existing) = self.insert_if_absent(code, number, new, fields, now).await? else {
                 return Ok((Created::New(code), number));
             };
 
@@ -98,6 +155,7 @@ impl Client {
         code: Code,
         number: u64,
         new: &NewLink<'_>,
+        fields: Fields<'_>,
         now: Time,
     ) -> Result<Option<StoredLink>> {
         // The script stores the link in a hash, or replies with the fields of the existing one. An empty
@@ -106,13 +164,16 @@ impl Client {
             Some(time) => seconds(time).to_string(),
             None => String::new(),
         };
-        let arguments = [
+        let mut arguments = vec![
             new.owner.to_owned(),
             new.target.as_str().to_owned(),
             seconds(now).to_string(),
             expires,
             number.to_string(),
         ];
+        for (name, value) in fields {
+            arguments.extend([*name, *value].map(str::to_owned));
+        }
 
         let reply = self
             .run_script("create", &self.scripts.put, self.keys.link(&code), &arguments)
@@ -125,24 +186,34 @@ impl Client {
         let claim_key = self.keys.claim(new.owner, new.target.as_str());
 
         // Taking the number at once saves a round trip, and unused numbers are fine.
-        let commands = [self.take_number_command(), cmd("GET").arg(&claim_key).take()];
+        let commands = [self.take_numbers_command(1), cmd("GET").arg(&claim_key).take()];
         let [number, claim] = self.send("create", commands).await?;
-        if let Some(existing) = self.parse_claim(claim)? {
-            return Ok(existing);
-        }
+        let number = self.parse_last_number(number)?;
 
-        let (created, number) = self.put(new, now, self.decode("create", number)?).await?;
+        match self.parse_claim(claim)? {
+            Some(existing) => Ok(existing),
+            None => self.put_and_claim(new, &[], now, number, &claim_key).await,
+        }
+    }
+
+    /// Stores a shared link like [`put`](Self::put), and claims its URL. Returns the link that has the claim.
+    async fn put_and_claim(
+        &self,
+        new: &NewLink<'_>,
+        fields: Fields<'_>,
+        now: Time,
+        number: u64,
+        claim_key: &str,
+    ) -> Result<(Created, u64)> {
+        let (created, number) = self.put(new, fields, now, number).await?;
         let Created::New(code) = created else {
             return Ok((created, number));
         };
 
         let commands = [
             // Claims the URL. The `GET` reads the winner in the same round trip.
-            cmd("SETNX")
-                .arg(&claim_key)
-                .arg(format!("{code} {number}"))
-                .take(),
-            cmd("GET").arg(&claim_key).take(),
+            cmd("SETNX").arg(claim_key).arg(format!("{code} {number}")).take(),
+            cmd("GET").arg(claim_key).take(),
         ];
         let [is_first, claim] = self.send("create", commands).await?;
         if self.decode("create", is_first)? {
@@ -155,11 +226,44 @@ impl Client {
     }
 
     async fn take_number(&self) -> Result<u64> {
-        self.write("create", &mut self.take_number_command()).await
+        let [reply] = self.send("create", [self.take_numbers_command(1)]).await?;
+        self.parse_last_number(reply)
     }
 
-    fn take_number_command(&self) -> Cmd {
-        cmd("HINCRBY").arg(self.keys.settings()).arg("next").arg(1).take()
+    /// Takes `count` ascending numbers whose codes are not offensive.
+    async fn take_usable_numbers(&self, count: usize) -> Result<Vec<u64>> {
+        let is_usable = |number: &u64| self.numbering.code(*number).is_none_or(|code| !is_barred(&code));
+
+        let mut numbers = Vec::with_capacity(count);
+        while numbers.len() < count {
+            let missing = (count - numbers.len()) as u64;
+            let [reply] = self.send("import", [self.take_numbers_command(missing)]).await?;
+            let last = self.parse_last_number(reply)?;
+            numbers.extend((last.saturating_sub(missing - 1)..=last).filter(is_usable));
+        }
+        Ok(numbers)
+    }
+
+    /// The command that takes `count` numbers, and replies with the last one.
+    fn take_numbers_command(&self, count: u64) -> Cmd {
+        let lowest = lowest_number();
+        let key = self.keys.settings();
+
+        // Under load the counter is ahead of the clock, and the server is spared the script.
+        if self.last_number.load(Ordering::Relaxed) > lowest {
+            return cmd("HINCRBY").arg(key).arg("next").arg(count).take();
+        }
+
+        // The text is sent, since a server may not know the hash, and the command shares its round trip.
+        let mut script = cmd("EVAL");
+        script.arg(include_str!("numbers.lua")).arg(1).arg(key);
+        script.arg(count).arg(lowest).take()
+    }
+
+    fn parse_last_number(&self, reply: Value) -> Result<u64> {
+        let number = self.decode("create", reply)?;
+        self.last_number.store(number, Ordering::Relaxed);
+        Ok(number)
     }
 
     /// Parses a claim, `CODE NUMBER`; `None` if the URL is not claimed.
@@ -225,14 +329,18 @@ impl Client {
 
     /// Returns an earlier response, after making sure that its link is listed.
     async fn replay(&self, owner: &str, response: Created) -> Result<Created> {
-        if let Some(code) = response.code()
-            && let Some(stored) = self.find_owned("create", &code, owner).await?
-            && !stored.link.is_removed
-        {
-            self.add_to_list(owner, &code, stored.number).await?;
+        if let Some(code) = response.code() {
+            self.ensure_listed(owner, &code).await?;
         }
-
         Ok(response)
+    }
+
+    /// Adds a link to the list of `owner`, if it belongs there.
+    async fn ensure_listed(&self, owner: &str, code: &Code) -> Result<()> {
+        match self.find_owned("create", code, owner).await? {
+            Some(stored) if !stored.link.is_removed => self.add_to_list(owner, code, stored.number).await,
+            _ => Ok(()),
+        }
     }
 
     async fn add_to_list(&self, owner: &str, code: &Code, number: u64) -> Result<()> {

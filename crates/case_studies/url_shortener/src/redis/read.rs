@@ -106,6 +106,12 @@ impl Client {
         *cursor = Cursor::below(*last_number);
 
         let codes: Vec<Code> = entries.iter().filter_map(|(code, _)| Code::new(code)).collect();
+        let links = self.find_many(&codes).await?;
+        Ok(Some(links.into_iter().flatten().collect()))
+    }
+
+    /// The link of each code, in one round trip.
+    pub(super) async fn find_many(&self, codes: &[Code]) -> Result<Vec<Option<StoredLink>>> {
         let commands: Vec<Cmd> = codes
             .iter()
             .map(|code| cmd("HGETALL").arg(self.keys.link(code)).take())
@@ -115,11 +121,10 @@ impl Client {
             .await
             .map_err(Error::mark_idempotent)?;
 
-        let mut links = Vec::with_capacity(codes.len());
-        for (code, fields) in codes.into_iter().zip(replies) {
-            links.extend(self.parse_link(code, fields)?);
-        }
-        Ok(Some(links))
+        let replies = codes.iter().zip(replies);
+        replies
+            .map(|(code, fields)| self.parse_link(*code, fields))
+            .collect()
     }
 
     /// The owners that have a list. No key names them all, so this scans the server.

@@ -14,14 +14,19 @@
 use std::hash::BuildHasher;
 
 use backends::{Error, Result};
-use clock::Time;
+use clock::{Clock, Time, WallClock};
 
 use super::{
     client::{BACKEND, Client, to_timestamp, unset_if_none},
     read::{LIST_PARTS, part_of},
 };
 use crate::{
-    Code, Created, IdempotencyKey, backend::NewLink, store::full, system::seconds, words::is_barred,
+    Code, Created, IdempotencyKey,
+    backend::{ImportedLink, NewLink},
+    concurrent::run_all,
+    store::full,
+    system::seconds,
+    words::is_barred,
 };
 
 /// The row of an idempotency key.
@@ -42,11 +47,7 @@ impl Client {
         }
 
         // Steps 1 and 2. An outcome without a code, such as a taken alias, is final.
-        let (mut created, number) = if new.is_shared() {
-            self.put_shared(new, now).await?
-        } else {
-            self.put(new, now).await?
-        };
+        let (mut created, number) = self.put_and_claim(new, now, None).await?;
         let Some(code) = created.code() else {
             return Ok(created);
         };
@@ -72,15 +73,71 @@ impl Client {
         Ok(created)
     }
 
+    /// Lists are sorted by number. So once each link has its number, they may be stored in any order.
+    pub(super) async fn import(&self, links: &[ImportedLink<'_>]) -> Result<Vec<Created>> {
+        let mut imports = Vec::with_capacity(links.len());
+        for link in links {
+            imports.push(self.import_link(link, self.take_usable_number().await?));
+        }
+        run_all(imports).await
+    }
+
+    async fn import_link(&self, link: &ImportedLink<'_>, number: u64) -> Result<Created> {
+        let (created, number) = self
+            .put_and_claim(&link.as_new(), link.created, Some(number))
+            .await?;
+
+        if let Some(code) = created.code() {
+            self.add_to_list(link.owner, &code, number).await?;
+        } else if let Some(alias) = link.alias {
+            // A link that expires never counts as the same one, but an interrupted import may have created it.
+            self.ensure_listed(link.owner, &alias).await?;
+        }
+
+        if let Created::New(code) = created
+            && let Some(details) = link.details()
+        {
+            self.change(&code, link.owner, &details).await?;
+        }
+        Ok(created)
+    }
+
+    /// Takes a number whose code is not offensive.
+    async fn take_usable_number(&self) -> Result<u64> {
+        loop {
+            let number = self.take_number(WallClock.now()).await?;
+            if self.numbering.code(number).is_none_or(|code| !is_barred(&code)) {
+                return Ok(number);
+            }
+        }
+    }
+
+    /// Steps 1 and 2. `reserved` is a number that was taken for the link.
+    async fn put_and_claim(
+        &self,
+        new: &NewLink<'_>,
+        now: Time,
+        reserved: Option<u64>,
+    ) -> Result<(Created, u64)> {
+        if new.is_shared() {
+            self.put_shared(new, now, reserved).await
+        } else {
+            self.put(new, now, reserved).await
+        }
+    }
+
     /// Stores a link under its alias, or under the first number whose code is neither taken nor offensive.
     /// Returns the outcome, and the number of the link.
-    async fn put(&self, new: &NewLink<'_>, now: Time) -> Result<(Created, u64)> {
+    async fn put(&self, new: &NewLink<'_>, now: Time, mut reserved: Option<u64>) -> Result<(Created, u64)> {
         let url = new.target.as_str();
         let created_at = to_timestamp(now);
         let expires = unset_if_none(new.expires.map(to_timestamp));
 
         loop {
-            let number = self.take_number(now).await?;
+            let number = match reserved.take() {
+                Some(number) => number,
+                None => self.take_number(now).await?,
+            };
             let code = match new.alias {
                 Some(alias) => alias,
                 None => self.numbering.code(number).ok_or_else(|| full(BACKEND))?,
@@ -122,7 +179,12 @@ impl Client {
     }
 
     /// Returns the shared link of an owner and URL with its number, and creates it if necessary.
-    async fn put_shared(&self, new: &NewLink<'_>, now: Time) -> Result<(Created, u64)> {
+    async fn put_shared(
+        &self,
+        new: &NewLink<'_>,
+        now: Time,
+        reserved: Option<u64>,
+    ) -> Result<(Created, u64)> {
         if let Some(existing) = self.read_claim(new).await? {
             return Ok(existing);
         }
@@ -143,7 +205,7 @@ impl Client {
         };
 
         // Step 1, and then step 2. The lock is held until both are done.
-        let (created, number) = self.put(new, now).await?;
+        let (created, number) = self.put(new, now, reserved).await?;
         let Some(code) = created.code() else {
             return Ok((created, number));
         };
@@ -273,14 +335,18 @@ impl Client {
 
     /// Returns an earlier response, after making sure that its link is listed.
     async fn replay(&self, owner: &str, response: Created) -> Result<Created> {
-        if let Some(code) = response.code()
-            && let Some(stored) = self.find_owned(&code, owner).await?
-            && !stored.link.is_removed
-        {
-            self.add_to_list(owner, &code, stored.number).await?;
+        if let Some(code) = response.code() {
+            self.ensure_listed(owner, &code).await?;
         }
-
         Ok(response)
+    }
+
+    /// Adds a link to the list of `owner`, if it belongs there.
+    async fn ensure_listed(&self, owner: &str, code: &Code) -> Result<()> {
+        match self.find_owned(code, owner).await? {
+            Some(stored) if !stored.link.is_removed => self.add_to_list(owner, code, stored.number).await,
+            _ => Ok(()),
+        }
     }
 
     /// Writes the entry of a link in the list of an owner. A list is split into partitions, its *parts*, by

@@ -18,6 +18,8 @@ use url_shortener::{
 };
 
 mod description;
+#[cfg(feature = "cache")]
+mod large;
 mod owners;
 mod reports;
 mod security;

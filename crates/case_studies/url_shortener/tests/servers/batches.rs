@@ -1,14 +1,22 @@
-//! On PostgreSQL, concurrent calls create their links in one statement.
+//! On PostgreSQL, concurrent calls create their links in one statement, and no call reads more rows than it needs.
+
+use std::time::{Duration, Instant};
 
 use backends::{Config, ErrorKind, Postgres};
 use testkit::{Backend, Failed, Test, Trials, block_on, tests, unique};
 use tokio::task::JoinSet;
-use url_shortener::{CreateError, CreateRequest, PostgresStore, Shortener};
+use url_shortener::{Code, CreateError, CreateRequest, DynStore, PostgresStore, Shortener, backend::Change};
+
+use crate::bulk::link;
 
 pub(crate) fn trials() -> Trials {
-    tests![|test, url| block_on(test(url))?; links_share_a_commit_but_not_a_failure, a_batch_keeps_the_order_of_its_calls]
-        .on(Backend::Postgres, Test::setup())
-        .into()
+    tests![|test, url| block_on(test(url))?;
+        links_share_a_commit_but_not_a_failure,
+        a_batch_keeps_the_order_of_its_calls,
+        a_store_without_statistics_reads_only_the_rows_that_it_needs,
+    ]
+    .on(Backend::Postgres, Test::setup())
+    .into()
 }
 
 async fn links_share_a_commit_but_not_a_failure(url: &str) -> Result<(), Failed> {
@@ -62,6 +70,57 @@ async fn a_batch_keeps_the_order_of_its_calls(url: &str) -> Result<(), Failed> {
         .rev()
         .map(|number| format!("https://example.com/{number}"));
     assert_eq!(urls, newest_first.collect::<Vec<_>>());
+    Ok(())
+}
+
+async fn a_store_without_statistics_reads_only_the_rows_that_it_needs(url: &str) -> Result<(), Failed> {
+    const LINKS: usize = 3_000;
+    const CHANGED: usize = 20;
+
+    let schema = unique("links").replace('-', "_");
+    let config = Config::parse(&format!("{url}?schema={schema}&max_connections=1&timeout=60s"))?;
+    let store = PostgresStore::open(Postgres::connect(&config).await?, "links").await?;
+    let observer = Postgres::connect(&config).await?;
+    let no_statistics = "ALTER TABLE patterns.short_links1 SET (autovacuum_enabled = false)";
+    observer.query("alter", no_statistics, &[]).await?;
+
+    let links: Vec<_> = (0..LINKS)
+        .map(|number| link("ann", &format!("n{number}"), "https://example.com/"))
+        .collect();
+    for links in links.chunks(100) {
+        let names: Vec<Code> = links.iter().filter_map(|link| link.alias).collect();
+        store.find_many(&names).await?;
+        store.import(links).await?;
+        store.owners().await?;
+        store.search("ann", "", None, 10).await?;
+    }
+
+    let title = Change {
+        title: Some("Title"),
+        ..Change::default()
+    };
+    for name in links[..CHANGED].iter().filter_map(|link| link.alias) {
+        assert!(store.change(&name, "ann", &title).await?);
+        assert!(store.remove(&name, "ann").await?);
+    }
+
+    // A connection reports its statistics when it ends, at the latest.
+    store.close().await?;
+    let sql = "SELECT n_tup_upd, seq_tup_read + (SELECT sum(idx_tup_read)::bigint FROM pg_stat_user_indexes i WHERE i.relid = t.relid)
+        FROM pg_stat_user_tables t WHERE relid = 'patterns.short_links1'::regclass";
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let rows_read: i64 = loop {
+        let rows = observer.query("statistics", sql, &[]).await?;
+        if rows[0].get::<_, i64>(0) == 2 * CHANGED as i64 {
+            break rows[0].get(1);
+        }
+        assert!(Instant::now() < deadline, "the server reports no statistics");
+    };
+
+    observer
+        .query("drop", &format!("DROP SCHEMA {schema} CASCADE"), &[])
+        .await?;
+    assert!(rows_read < LINKS as i64, "{rows_read} rows were read");
     Ok(())
 }
 

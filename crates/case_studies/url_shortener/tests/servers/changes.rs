@@ -451,7 +451,7 @@ async fn links_go_to_another_owner_and_back_with_their_order(store: Arc<dyn DynS
     assert!(store.remove(&sale, "").await.unwrap());
 }
 
-/// The file has more links than one batch of an import.
+/// The file has more links than one batch of an import, except on the slowest store.
 #[cfg(feature = "http")]
 async fn an_export_is_imported_in_its_order(store: Arc<dyn DynStore>) {
     use service::{Access, PublicUrl};
@@ -461,7 +461,7 @@ async fn an_export_is_imported_in_its_order(store: Arc<dyn DynStore>) {
     };
 
     let is_slow = store.capability().backend == "scylla";
-    let names: Vec<String> = (0..if is_slow { 20 } else { 300 })
+    let names: Vec<String> = (0..if is_slow { 20 } else { 1_100 })
         .map(|number| format!("n{number}"))
         .collect();
     let rows: String = names
@@ -478,7 +478,7 @@ async fn an_export_is_imported_in_its_order(store: Arc<dyn DynStore>) {
         .unwrap();
     assert!(!report.refused, "{report}");
 
-    let listed = store.list("ann", None, 500).await.unwrap();
+    let listed = store.list("ann", None, 2_000).await.unwrap();
     assert_eq!(
         listed.iter().map(|link| link.code.as_str()).collect::<Vec<_>>(),
         names

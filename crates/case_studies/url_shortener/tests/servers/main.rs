@@ -8,6 +8,7 @@ use testkit::Trials;
 
 #[cfg(feature = "postgres")]
 mod batches;
+mod bulk;
 mod changes;
 mod clicks;
 #[cfg(feature = "scylla")]
@@ -29,6 +30,7 @@ fn main() -> ExitCode {
     let mut trials = Trials::default();
     #[cfg(feature = "postgres")]
     trials.add("batches", batches::trials());
+    trials.add("bulk", bulk::trials());
     trials.add("changes", changes::trials());
     trials.add("clicks", clicks::trials());
     #[cfg(feature = "scylla")]

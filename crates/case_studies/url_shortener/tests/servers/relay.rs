@@ -17,7 +17,7 @@ use tokio::{sync::Notify, time::timeout};
 use url_shortener::{
     ClickTotals, ClickWorker, Clicks, Code, CreateRequest, Key, Memory, Numbering, Referrer, Relay,
     Shortener,
-    backend::{Batch, Click, ClickStore},
+    backend::{Batch, Click, ClickCounts, ClickStore},
 };
 
 use super::stores::{at, with_stores};
@@ -140,6 +140,10 @@ impl ClickStore for Shaky {
 
     async fn clicks(&self, code: &Code, hour: u32) -> Result<Vec<Clicks>> {
         self.0.store.clicks(code, hour).await
+    }
+
+    async fn click_counts(&self, codes: &[Code]) -> Result<Vec<ClickCounts>> {
+        self.0.store.click_counts(codes).await
     }
 
     async fn totals(&self) -> Result<ClickTotals> {

@@ -1,9 +1,13 @@
-//! The manual's steps for a restore. On a server, a copy of the store under another name stands for the backup.
+//! A restore by the manual's steps reuses no code. On a server, a copy of the store under another name stands for the backup.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::Path,
+    time::{Duration, SystemTime},
+};
 
 use backends::{Config, Disk, Postgres, Redis};
-use testkit::{Backend, Scratch, Test, Trials, block_on, manual, tests, unique};
+use testkit::{Backend, Scratch, Test, Trials, block_on, eventually, manual, tests, unique};
 use url_shortener::{Code, CreateRequest, DiskStore, DynStore, PostgresStore, RedisStore, Shortener};
 
 use crate::cql;
@@ -18,7 +22,8 @@ pub(crate) fn trials() -> Trials {
     ]
     .on(Backend::Disk, Test::setup().at(manual::find("sqlite3")));
     let redis =
-        tests![|test, url| block_on(test(url)); redis_reuses_no_code].on(Backend::Redis, Test::setup());
+        tests![|test, url| block_on(test(url)); redis_reuses_no_code, redis_reuses_no_code_after_a_failover]
+            .on(Backend::Redis, Test::setup());
     let postgres =
         tests![|test, url| block_on(test(url)); postgres_reuses_no_code].on(Backend::Postgres, Test::setup());
     let cql = tests![|test, url| block_on(test(url)); cql_reuses_no_code].on(Backend::Scylla, Test::setup());
@@ -41,7 +46,7 @@ async fn a_directory_is_restored_after_a_crash() {
     manual::run(root, "cp -R live crashed");
     assert!(fs::metadata(root.join("crashed/patterns.db-wal")).unwrap().len() > 0);
     run("cp copy.db", "crashed");
-    run("INSERT INTO short_links", "crashed");
+    let_the_restore_take_time();
 
     let restored = open("crashed").await;
     assert_ne!(shorten(restored.clone(), "new").await, lost);
@@ -95,20 +100,33 @@ async fn redis_reuses_no_code(url: &str) {
     let (name, copy) = (unique("live"), unique("copy"));
     let live = RedisStore::open(redis.clone(), &name).await.unwrap();
 
-    for line in [
-        format!("COPY {{{name}}}:links1 {{{copy}}}:links1"),
-        manual::command(PAGE, "HINCRBY").replacen("links", &copy, 1),
-    ] {
-        let mut command = redis::Cmd::new();
-        command.arg(line.split(' ').collect::<Vec<_>>());
-        command
-            .exec_async(&mut redis.connection().unwrap())
-            .await
-            .unwrap();
-    }
+    let kept = shorten(live.clone(), "kept").await;
+    let mut backup = redis::cmd("COPY");
+    backup
+        .arg(format!("{{{name}}}:links1"))
+        .arg(format!("{{{copy}}}:links1"));
+    backup.exec_async(&mut redis.connection().unwrap()).await.unwrap();
+    let lost = shorten(live, "lost").await;
 
+    let_the_restore_take_time();
     let restored = RedisStore::open(redis, &copy).await.unwrap();
-    assert_ne!(shorten(live, "lost").await, shorten(restored, "new").await);
+    assert!(![kept, lost].contains(&shorten(restored, "new").await));
+}
+
+/// The process outlives a failover to a replica that lacks the last writes.
+async fn redis_reuses_no_code_after_a_failover(url: &str) {
+    let redis = Redis::connect(&Config::parse(url).unwrap()).await.unwrap();
+    let name = unique("live");
+    let store = RedisStore::open(redis.clone(), &name).await.unwrap();
+    let lost = shorten(store.clone(), "lost").await;
+
+    let mut rewind = redis::pipe();
+    rewind.hdel(format!("{{{name}}}:links1"), "next");
+    rewind.del(format!("{name}:links1:l:{lost}"));
+    rewind.exec_async(&mut redis.connection().unwrap()).await.unwrap();
+
+    let_the_restore_take_time();
+    assert_ne!(shorten(store, "new").await, lost);
 }
 
 async fn postgres_reuses_no_code(url: &str) {
@@ -117,17 +135,15 @@ async fn postgres_reuses_no_code(url: &str) {
     let live = PostgresStore::open(postgres.clone(), &name).await.unwrap();
 
     let table = "patterns.short_stores1";
-    for sql in [
-        format!(
-            "INSERT INTO {table} (name, key, next) SELECT '{copy}', key, next FROM {table} WHERE name = '{name}'"
-        ),
-        manual::command(PAGE, table).replace("links", &copy),
-    ] {
-        postgres.query("restore", &sql, &[]).await.unwrap();
-    }
+    let backup = format!(
+        "INSERT INTO {table} (name, key, next) SELECT '{copy}', key, next FROM {table} WHERE name = '{name}'"
+    );
+    postgres.query("backup", &backup, &[]).await.unwrap();
+    let lost = shorten(live, "lost").await;
 
+    let_the_restore_take_time();
     let restored = PostgresStore::open(postgres, &copy).await.unwrap();
-    assert_ne!(shorten(live, "lost").await, shorten(restored, "new").await);
+    assert_ne!(shorten(restored, "new").await, lost);
 }
 
 async fn cql_reuses_no_code(url: &str) {
@@ -150,6 +166,14 @@ async fn cql_reuses_no_code(url: &str) {
     let restored = cql::open(&keyspace.url, &copy).await;
     assert_ne!(shorten(live, "lost").await, shorten(restored, "new").await);
     keyspace.leave().await;
+}
+
+/// A real restore takes seconds, during which the clock passes the numbers of the lost links.
+fn let_the_restore_take_time() {
+    let end = SystemTime::now() + Duration::from_millis(50);
+    eventually(Duration::from_secs(60), "the clock advances", || {
+        SystemTime::now() > end
+    });
 }
 
 async fn shorten(store: impl DynStore, path: &str) -> Code {

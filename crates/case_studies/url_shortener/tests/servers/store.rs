@@ -292,7 +292,7 @@ async fn a_request_that_is_repeated_is_answered_as_before_for_a_day(store: Arc<d
 
 /// The output of a future, or `None` if it has to wait more than `waits` times. It is then dropped, as in a
 /// process that dies.
-async fn cut_off<T>(future: impl Future<Output = T>, waits: usize) -> Option<T> {
+pub(crate) async fn cut_off<T>(future: impl Future<Output = T>, waits: usize) -> Option<T> {
     let mut future = pin!(future);
     let mut left = waits;
     poll_fn(|context| match future.as_mut().poll(context) {

@@ -106,7 +106,7 @@ pub(super) async fn create(State(app): State<App>, request: Request) -> HandlerR
         return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
     }
     // The request counts as one link against the quota of its sender.
-    app.charge_quota(&scope.permit, 1)?;
+    app.charge_quota(&scope.permit)?;
 
     let new_link = CreateRequest {
         owner: &scope.owner,

@@ -58,13 +58,13 @@ pub(super) async fn import(State(app): State<App>, request: Request) -> HandlerR
         .columns(&parameter(request.uri(), "columns").unwrap_or_default())?;
 
     // Wait before the body is read, so that only one file is in memory.
-    let _import_guard = app.import_lock.lock().await;
+    let turn = app.import_turn().await;
     let file = request::body(request, MAX_FILE_BYTES).await?;
 
     // A service without tokens charges the imported links to the caller's quota. A file would otherwise be a
     // way around it.
     let quota_payer = app.access.is_open().then_some(&scope.permit);
-    let report = compile_once(app.run_import(&file, &options, quota_payer)).await?;
+    let report = compile_once(app.run_import(turn, file.into(), &options, quota_payer)).await?;
 
     Ok(if report.refused {
         refusal(&report)

@@ -5,7 +5,7 @@
 //! doubt about the targets or the codes, or if two columns compete for a role. The user then names the columns
 //! by a [`ColumnChoice`].
 
-use std::net::IpAddr;
+use std::{collections::HashSet, net::IpAddr};
 
 use service::quote;
 use service::table::{Column, ColumnChoice, LineError, Table};
@@ -272,7 +272,8 @@ fn check_unused_columns(table: &Table<'_>, choice: &ColumnChoice) -> Result<(), 
             || table.has_label(position, LOOSE_CODE_LABELS)
             || (table.has_label(position, &["url"]) && !choice.has(TARGET));
 
-        if is_mostly(table, position, if words_count { is_path } else { is_short_link }) {
+        let has_paths = is_mostly(table, position, if words_count { is_path } else { is_short_link });
+        if has_paths || has_generated_codes(table, position) {
             let has_codes = is_mostly(table, position, is_code);
             options.push((if has_codes { CODE } else { SHORT_URL }, Some(position)));
         }
@@ -450,6 +451,16 @@ fn assign_code_or_title(table: &mut Table<'_>, position: usize) {
 fn is_mostly(table: &Table<'_>, position: usize, test: fn(&str) -> bool) -> bool {
     let cells: Vec<String> = table.column(position).take(SAMPLE_SIZE).collect();
     2 * cells.iter().filter(|cell| test(cell)).count() > cells.len()
+}
+
+/// Whether the first filled cells of a column look like the codes that a service generates: all are valid and
+/// distinct, and some mix letters with digits, as words and numbers do not.
+fn has_generated_codes(table: &Table<'_>, position: usize) -> bool {
+    let cells: Vec<String> = table.column(position).take(SAMPLE_SIZE).collect();
+    let is_mixed = |cell: &String| is_text(cell) && cell.contains(|c: char| c.is_ascii_digit());
+
+    let mut seen = HashSet::new();
+    cells.iter().all(|cell| is_code(cell) && seen.insert(cell)) && cells.iter().any(is_mixed)
 }
 
 fn is_url(cell: &str) -> bool {

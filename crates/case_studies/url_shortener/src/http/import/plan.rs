@@ -7,14 +7,14 @@ use std::{collections::HashSet, hash::BuildHasher, sync::Arc};
 use axum::http::StatusCode;
 use clock::Time;
 use hashbrown::{DefaultHashBuilder, HashTable};
-use service::{Problem, table::LineError};
+use service::{Problem, PublicUrl, table::LineError};
 
 use super::{
     ImportOptions, ImportReport, UsedColumn,
     columns::{OWNER, TARGET, has_cells_after_target, is_own_export, main_title, open_table, usual_width},
     row::{LinkRow, MAX_IMPORTED_CLICKS, RowReader},
 };
-use crate::{Code, Link, http::Service, target::renormalize};
+use crate::{Code, Link, Shortener, target::renormalize};
 
 /// The valid links of a file, each once and in the order of the file, and the report on the other lines.
 #[derive(Debug, Default)]
@@ -76,8 +76,9 @@ impl PlannedLink {
 impl Plan {
     /// Reads a file. Fails only if it has more links than the options allow. All other errors go into the
     /// report.
-    pub(super) async fn read(
-        service: &Service,
+    pub(super) fn read(
+        shortener: &Shortener,
+        public_url: &PublicUrl,
         file: &[u8],
         options: &ImportOptions,
     ) -> Result<Self, Problem> {
@@ -107,8 +108,9 @@ impl Plan {
 
         let has_owners = table.position(OWNER).is_some();
         let reader = RowReader {
-            service,
-            now: service.shortener.now(),
+            shortener,
+            public_url,
+            now: shortener.now(),
             is_own_export: plan.is_own_export,
             owner: (!has_owners).then(|| options.owner.as_str().into()),
             usual_width: usual_width(&table),
@@ -132,9 +134,6 @@ impl Plan {
                 );
                 return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail));
             }
-
-            // A large file takes seconds, during which the thread has to serve redirects too.
-            tokio::task::coop::consume_budget().await;
         }
 
         Ok(plan)
@@ -154,8 +153,13 @@ impl Plan {
             let is_same_link =
                 earlier.url == link.url && earlier.owner == link.owner && earlier.expires == link.expires;
             if !is_same_link {
+                let remedy = if name.as_str().eq_ignore_ascii_case("null") {
+                    "empty the cells of links that have no name"
+                } else {
+                    "names must be unique"
+                };
                 let message = format!(
-                    "line {} has the name {name}, too, but for a different link; names must be unique",
+                    "line {} has the name {name}, too, but for a different link; {remedy}",
                     earlier.line
                 );
                 return Err(LineError::new(link.line, message));

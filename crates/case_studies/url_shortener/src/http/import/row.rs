@@ -8,7 +8,7 @@ use std::sync::Arc;
 use clock::Time;
 use jiff::Timestamp;
 use service::{
-    quote,
+    PublicUrl, quote,
     table::{LineError, Row},
 };
 
@@ -18,15 +18,17 @@ use super::columns::{
 };
 use super::plan::PlannedLink;
 use crate::{
-    Code, CreateError,
+    Code, CreateError, Shortener,
     details::{MAX_TITLE_CHARS, normalize_title},
-    http::Service,
-    system::from_seconds,
+    http::refuse_loop,
+    system::{from_seconds, seconds},
     words::is_route,
 };
 
 /// The highest number of clicks on an imported link. Sums of such numbers fit into every store.
 pub(super) const MAX_IMPORTED_CLICKS: u64 = 1_000_000_000_000;
+
+const SECS_PER_DAY: u64 = 86_400;
 
 /// The values in a column `status` that mean that a link works, and that it does not.
 const ACTIVE_STATUSES: [&str; 7] = ["active", "enabled", "live", "ok", "published", "true", "1"];
@@ -57,7 +59,8 @@ pub(super) struct LinkRow {
 
 /// Reads the rows of one file.
 pub(super) struct RowReader<'a> {
-    pub(super) service: &'a Service,
+    pub(super) shortener: &'a Shortener,
+    pub(super) public_url: &'a PublicUrl,
     pub(super) now: Time,
     /// In an export of this service, `NULL` is a name or a title like any other. Elsewhere it means "empty".
     pub(super) is_own_export: bool,
@@ -146,9 +149,8 @@ impl RowReader<'_> {
         }
 
         let to_line_error = |error: CreateError| row.error(error.to_string());
-        // A link to this service itself could form a loop.
-        self.service.refuse_own_url(url).map_err(to_line_error)?;
-        let target = self.service.shortener.target(url).map_err(to_line_error)?;
+        let target = self.shortener.target(url).map_err(to_line_error)?;
+        refuse_loop(self.public_url, &target).map_err(to_line_error)?;
         Ok(target.as_str().to_owned())
     }
 
@@ -178,6 +180,12 @@ impl RowReader<'_> {
             if names.len() > MAX_NAMES {
                 return Err(row.error(format!("the link has more than {MAX_NAMES} names")));
             }
+        }
+
+        // `NULL` may be a missing value or a name. As a name it does no harm, while a new code would break the
+        // short URL.
+        if names.is_empty() && row.value(CODE).is_none() {
+            names.extend(Code::new(row.get(CODE)));
         }
 
         Ok(names)
@@ -297,7 +305,19 @@ fn expiry(row: &Row<'_>) -> Result<Option<Time>, LineError> {
         let text = quote(row.get(EXPIRES));
         return Err(row.error(format!("the expiry time {text} is before 1970")));
     };
-    Ok(Some(time))
+
+    // A link that is valid until a day works through that day.
+    let is_whole_day = seconds(time).is_multiple_of(SECS_PER_DAY) && !has_time_of_day(row.get(EXPIRES));
+    Ok(Some(if is_whole_day {
+        from_seconds(seconds(time) + SECS_PER_DAY)
+    } else {
+        time
+    }))
+}
+
+/// Whether a cell with a time says more than a date, which has no colon and at most eight digits.
+fn has_time_of_day(cell: &str) -> bool {
+    cell.contains(':') || cell.bytes().filter(u8::is_ascii_digit).count() > 8
 }
 
 fn click_count(row: &Row<'_>, column: &'static str) -> Result<u64, LineError> {
@@ -312,8 +332,6 @@ fn click_count(row: &Row<'_>, column: &'static str) -> Result<u64, LineError> {
 /// Converts to whole seconds, as links store them; `None` for the first day of 1970 or earlier, which is how
 /// programs write a date that they do not have.
 fn to_time(timestamp: Timestamp) -> Option<Time> {
-    const SECS_PER_DAY: u64 = 86_400;
-
     let seconds = u64::try_from(timestamp.as_second()).ok()?;
     (seconds >= SECS_PER_DAY).then(|| from_seconds(seconds))
 }

@@ -85,7 +85,7 @@ async fn create_link(service: &Service, scope: &Scope, form: &Form) -> Result<Op
     if !LIFETIMES.iter().any(|(seconds, _)| *seconds == lifetime) {
         return Err(Problem::bad_request("choose a lifetime from the list"));
     }
-    service.charge_quota(&scope.permit, 1)?;
+    service.charge_quota(&scope.permit)?;
 
     let new_link = CreateRequest {
         owner: &scope.owner,

@@ -5,7 +5,6 @@
 
 use std::fmt::Write;
 
-use futures_util::future::try_join_all;
 use service::{
     Problem,
     page::{Text, grouped},
@@ -34,7 +33,8 @@ impl Service {
         after: Option<&Code>,
     ) -> Result<String, Problem> {
         let links = self.search(scope, text, after, PAGE_SIZE).await?;
-        let counts = try_join_all(links.iter().map(|found| self.click_counts(&found.link.code))).await?;
+        let codes: Vec<Code> = links.iter().map(|found| found.link.code).collect();
+        let counts = self.shortener.store().click_counts(&codes).await?;
 
         let is_first_page = text.is_empty() && after.is_none();
         if links.is_empty() && is_first_page {

@@ -176,3 +176,12 @@ async fn an_unknown_path_below_api_is_a_problem_in_json() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_wrong_method_is_a_problem_that_names_the_right_ones() {
+    let answer = Site::new().ask("PUT /api/links", &[], "").await;
+
+    assert_eq!((answer.status, answer.header("allow")), (405, "GET,HEAD,POST"));
+    assert_eq!(answer.header("content-type"), "application/problem+json");
+    assert_eq!(answer.json()["status"], 405);
+}

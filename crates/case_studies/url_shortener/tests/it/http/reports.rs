@@ -40,6 +40,7 @@ async fn exported(site: &Site, columns: &[usize]) -> Vec<String> {
 const CODE: usize = 0;
 const TITLE: usize = 3;
 const CREATED: usize = 4;
+const EXPIRES: usize = 5;
 const CLICKS: usize = 7;
 
 fn lines(messages: &Value) -> Vec<u64> {
@@ -248,6 +249,7 @@ async fn old_codes_are_replaced_only_if_the_user_says_so() {
             "short_url:Shortened URL",
         ),
         ("long_url,Tiny\n*,t.example/spring", "", "short_url:Tiny"),
+        ("Token,Long URL\nspring,*\naB3xZ,*2", "", "code:Token"),
         ("1,spring,*", "", "code:2"),
         ("https://t.example/spring,*", "target:2,", "short_url:1"),
         ("spring,*,12", "target:2,", "code:1"),
@@ -262,10 +264,70 @@ async fn old_codes_are_replaced_only_if_the_user_says_so() {
 
         let kept = site();
         import(&kept, &format!("?columns={}", keep.replace(' ', "+")), &file).await;
-        assert_eq!(exported(&kept, &[CODE]).await, ["spring"], "{file}");
+        let codes = exported(&kept, &[CODE]).await;
+        assert_eq!(codes.last().unwrap(), "spring", "{file}");
 
         let (_, report) = import(&site(), &format!("?columns={replace}"), &file).await;
-        assert_eq!(report["new_codes"], 1, "{file}: {report}");
+        assert_eq!(report["new_codes"], codes.len(), "{file}: {report}");
+    }
+}
+
+#[tokio::test]
+async fn a_column_of_words_numbers_or_repeated_values_is_not_taken_for_codes() {
+    for [first, second] in [["Berlin", "Paris"], ["17", "18"], ["Q1", "Q1"], ["B12", "Room 7"]] {
+        let file = format!("Place,Long URL\n{first},https://x.example/1\n{second},https://x.example/2\n");
+        let (_, report) = import(&site(), "", &file).await;
+        assert_eq!(report["new_codes"], 2, "{file}: {report}");
+    }
+}
+
+#[tokio::test]
+async fn null_is_a_name_unless_the_link_has_another() {
+    let site = site();
+    let file = "keyword,short_url,url\n\
+                null,,https://x.example/1\n\
+                NULL,,https://x.example/2\n\
+                NULL,t.example/sale,https://x.example/3\n";
+    assert_eq!(import(&site, "", file).await.1["new_codes"], 0);
+    assert_eq!(exported(&site, &[CODE]).await, ["sale", "NULL", "null"]);
+
+    let (_, report) = import(&site, "", "keyword,url\n\\N,https://x.example/4\n").await;
+    assert_eq!(report["new_codes"], 1);
+
+    let dump = "keyword,url\nNULL,https://x.example/2\nNULL,https://x.example/5\n";
+    let (status, report) = import(&site, "", dump).await;
+    assert_eq!(status, 422);
+    assert!(
+        report["detail"].as_str().unwrap().contains("empty the cells"),
+        "{report}"
+    );
+}
+
+#[tokio::test]
+async fn an_expiry_date_without_a_time_includes_that_day() {
+    const END_OF_DAY: &str = "2031-02-01T00:00:00Z";
+    const START_OF_DAY: &str = "2031-01-31T00:00:00Z";
+
+    for (cell, expires) in [
+        ("2031-01-31", END_OF_DAY),
+        ("31.1.2031", END_OF_DAY),
+        ("31 January 2031", END_OF_DAY),
+        ("20310131", END_OF_DAY),
+        // Serial days of a spreadsheet, and Unix time.
+        ("47879", END_OF_DAY),
+        ("47879.5", "2031-01-31T12:00:00Z"),
+        ("1927584000", START_OF_DAY),
+        ("31.1.31 0:00", START_OF_DAY),
+        (START_OF_DAY, START_OF_DAY),
+    ] {
+        let site = site();
+        import(
+            &site,
+            "",
+            &format!("keyword,url,valid until\na,https://x.example/,{cell}\n"),
+        )
+        .await;
+        assert_eq!(exported(&site, &[EXPIRES]).await, [expires], "{cell}");
     }
 }
 

@@ -400,12 +400,30 @@ async fn without_tokens_a_file_is_no_way_around_the_quota() {
         |builder| builder,
         |service: Service| service.creates("5/h".parse().unwrap()).unwrap(),
     );
-    let file: String = (0..9)
-        .map(|number| format!("https://example.com/{number}\n"))
-        .collect();
+    let file = |name: &str, links: u32| -> String {
+        (0..links)
+            .map(|number| format!("https://example.com/{name}{number}\n"))
+            .collect()
+    };
 
-    assert_eq!(import(&site, file.as_bytes()).await.status, 413);
-    assert!(links(&site).await.is_empty());
+    // A dry run predicts each result, and takes nothing of the quota.
+    for (file, status, stored) in [
+        (file("a", 9), 413, 0),
+        (file("b", 4), 200, 4),
+        (file("c", 2), 429, 4),
+        (file("b", 5), 200, 5),
+    ] {
+        let checked = site.ask("POST /api/import?dry_run=true", &[CSV], &file).await;
+        let imported = import(&site, file.as_bytes()).await;
+
+        for answer in [checked, imported] {
+            assert_eq!(answer.status, status, "{}", answer.text);
+            let names_remedies =
+                answer.text.contains("url-shortener import") && answer.text.contains("--create-quota");
+            assert_eq!(names_remedies, status != 200, "{}", answer.text);
+        }
+        assert_eq!(links(&site).await.len(), stored);
+    }
 }
 
 /// Release 0.1.5 stored a `^` in a path as it was, and the parser now writes `%5E`.
