@@ -27,6 +27,7 @@ const MIGRATIONS: &[(&str, Migration)] = &[
     ("rate-limiter", rate_limiter::PostgresStore::migration),
     ("saga", saga::PostgresLog::migration),
     ("saga-barrier", saga::PostgresBarrier::migration),
+    ("semaphore", rate_limiter::Semaphore::postgres_migration),
     ("streams", streams::PostgresStream::migration),
     ("url-shortener", url_shortener::PostgresStore::migration),
 ];
