@@ -16,7 +16,7 @@ use crate::readmes;
 pub(crate) fn trials() -> Trials {
     tests![|test, _program| test();
         a_link_to_a_long_url_redirects,
-        a_large_table_arrives_and_a_live_page_gets_its_first_state,
+        a_large_body_arrives_and_a_live_page_gets_its_first_state,
         the_exchange_accepts_a_websocket,
     ]
     .on(Backend::Memory, Test::setup().at(manual::find("nginx")))
@@ -29,38 +29,17 @@ fn a_link_to_a_long_url_redirects() {
     let url = format!("https://example.org/{}", "a".repeat(8_000));
 
     let link = format!(r#"{{"url": "{url}", "alias": "sale"}}"#);
-    assert_eq!(
-        proxy
-            .request("POST /go/api/links", "application/json", &link)
-            .status,
-        201
-    );
-    assert_eq!(
-        proxy.request("GET /go/sale", "text/plain", "").header("location"),
-        Some(&*url)
-    );
+    assert_eq!(proxy.request("POST /go/api/links", &link).status, 201);
+    assert_eq!(proxy.request("GET /go/sale", "").header("location"), Some(&*url));
 }
 
-fn a_large_table_arrives_and_a_live_page_gets_its_first_state() {
+fn a_large_body_arrives_and_a_live_page_gets_its_first_state() {
     let proxy = Proxy::start("leaderboard serve");
-    assert_eq!(
-        proxy
-            .request("PUT /go/boards/game", "application/json", "{}")
-            .status,
-        201
-    );
+    assert_eq!(proxy.request("PUT /go/boards/game", "{}").status, 201);
 
     // By default, nginx refuses a body of more than 1 MB.
-    let rows: Vec<_> = (0..10_000)
-        .map(|id| format!("p{id},1,{}", "x".repeat(200)))
-        .collect();
-    let table = format!("id,points,remark\n{}", rows.join("\n"));
-    assert_eq!(
-        proxy
-            .request("POST /go/boards/game/points", "text/csv", &table)
-            .status,
-        200
-    );
+    let points = format!(r#"{{"id": "ann", "points": 1}}{}"#, " ".repeat(2 << 20));
+    assert_eq!(proxy.request("POST /go/boards/game/points", &points).status, 200);
 
     // If nginx buffered the stream, the first state would not arrive before the timeout.
     let mut lines = proxy.open("/go/boards/game/events", "");
@@ -115,11 +94,9 @@ impl Proxy {
         }
     }
 
-    fn request(&self, what: &str, content_type: &str, body: &str) -> HttpResponse {
+    fn request(&self, what: &str, body: &str) -> HttpResponse {
         let mut client = HttpClient::connect(self.nginx.addr()).unwrap();
-        client
-            .request_with(what, &[&format!("content-type: {content_type}")], body)
-            .unwrap()
+        client.request(what, body).unwrap()
     }
 
     /// Sends a `GET`, and returns the lines of the response as they arrive.

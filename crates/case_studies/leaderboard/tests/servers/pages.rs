@@ -170,8 +170,8 @@ fn public_race(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     })?;
 
     let mut page = browser.open(&address, width)?;
-    page.until("document.querySelector('.login') && !document.querySelector('form')")?;
-    page.click(".login")?;
+    page.until("document.querySelector('a.session') && !document.querySelector('form')")?;
+    page.click("a.session")?;
     page.until("!!document.querySelector('[type=password]')")?;
     page.write("[type=password]", TOKEN)?;
     page.click("form button")?;
@@ -194,7 +194,8 @@ fn public_race(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     look(&mut page)?;
 
     // The session ends while the form is open: the login leads back to the board.
-    page.value("fetch('logout', {method: 'POST', redirect: 'manual'}).then(() => 1)")?;
+    let cookie = serde_json::json!({"name": "boards-token", "url": address});
+    page.send_command("Network.deleteCookies", &cookie)?;
     page.write("#id", "late")?;
     page.write("#points", "1")?;
     page.click("#report button")?;
