@@ -30,8 +30,9 @@ pub(crate) struct MemoryTimers {
 /// The time of day at its creation, plus what Tokio's clock has advanced since. A backend has one.
 #[derive(Clone, Copy)]
 struct TokioClock {
-    origin: Instant,
+    /// Read before `origin`, so that the clock is never ahead.
     time_at_origin: u64,
+    origin: Instant,
 }
 
 /// What all handles of a stream's timers share.
@@ -52,8 +53,8 @@ impl MemoryTimers {
     pub(crate) async fn open(backend: &Backend, stream: &Memory) -> Result<Self> {
         let new_clock = || {
             Ok(TokioClock {
-                origin: Instant::now(),
                 time_at_origin: wall_time(),
+                origin: Instant::now(),
             })
         };
 

@@ -253,17 +253,19 @@ pub(super) async fn one_missed_run_is_made_up(site: Site) -> Result<(), Failed> 
     let period = 200 * MILLI;
     let mut runs = Runs::new();
 
-    // This worker only queues the runs.
-    let first = Running::start(site.jobs.worker().repeat(Schedule::every(period), Task(1)));
-    until("the schedule has begun", async || {
-        site.counts().await != [0, 0, 0]
+    // This worker only queues the runs. If it stalls past a run, it may stop before it has stored the next one.
+    let stream = site.stream().await?;
+    until("a stopped worker has left its next run", async || {
+        let first = Running::start(site.jobs.worker().repeat(Schedule::every(period), Task(1)));
+        until("the schedule has begun", async || site.counts().await[0] == 1).await;
+        first.stop().await.unwrap();
+        site.counts().await.iter().sum::<u64>() > stream.waiting("workers").await.unwrap()
     })
     .await;
-    first.stop().await?;
 
     let stopped_at = now();
     until_time(stopped_at + 5 * period).await;
-    let queued = site.stream().await?.waiting("workers").await? as usize;
+    let queued = stream.waiting("workers").await? as usize;
 
     let restarted_at = now();
     let second = Running::start(runs.worker(&site.jobs).repeat(Schedule::every(period), Task(1)));
