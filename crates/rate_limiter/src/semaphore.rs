@@ -11,6 +11,8 @@ use backends::{
     Backend, Error, ErrorKind, Name, Result, Storage,
 };
 
+#[cfg(feature = "redis")]
+use self::redis::RedisServer;
 use self::{keeper::Keeper, memory::Memory};
 use crate::Refusal;
 
@@ -260,7 +262,7 @@ async fn open_store(backend: &Backend, name: &str) -> Result<Store> {
     let store = match backend.choose_volatile("semaphores", &["memory", "redis", "postgres"])? {
         Storage::Memory => Store::Memory(Arc::default()),
         #[cfg(feature = "redis")]
-        Storage::Redis(redis) => Store::Server(Keeper::new(redis::RedisServer::new(redis.clone(), name))),
+        Storage::Redis(redis) => Store::Server(Keeper::new(RedisServer::new(redis.clone(), name))),
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => Store::Server(Keeper::new(
             postgres::PostgresServer::open(postgres.clone(), name).await?,
