@@ -15,6 +15,7 @@ mod exchange_journal;
 mod filter_files;
 mod hosted_filters;
 mod inboxes;
+mod jobs;
 mod leaderboards;
 mod limits;
 mod links;
@@ -26,6 +27,7 @@ mod reactor_progress;
 mod report_files;
 mod saga_recovery;
 mod sagas;
+mod semaphores;
 mod simple_cache;
 mod stream_groups;
 mod stream_retries;
@@ -42,6 +44,7 @@ pub(crate) fn all() -> Vec<Kind> {
         simple_cache::kinds,
         limits::kinds,
         plans::kinds,
+        semaphores::kinds,
         circuits::kinds,
         sagas::kinds,
         saga_recovery::kinds,
@@ -53,6 +56,7 @@ pub(crate) fn all() -> Vec<Kind> {
         stream_groups::kinds,
         stream_retries::kinds,
         inboxes::kinds,
+        jobs::kinds,
         links::kinds,
         notifications::kinds,
         leaderboards::kinds,
