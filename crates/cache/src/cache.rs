@@ -197,20 +197,14 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             }
 
             // If the filter fails, no key is ruled out.
-            let absent_flags = match self.inner.filter.which_are_absent(keys).await {
-                Ok(flags) => flags,
-                Err(_) => {
-                    self.inner.counters.filter_errors.increment();
-                    vec![false; keys.len()]
-                }
-            };
+            let answers = self.inner.filter.which_are_absent(keys).await;
+            let absent_flags = answers.unwrap_or_else(|_| {
+                self.inner.counters.filter_errors.increment();
+                vec![false; keys.len()]
+            });
 
-            let mut allowed = Vec::new();
-            for (key, &is_absent) in keys.iter().zip(&absent_flags) {
-                if !is_absent {
-                    allowed.push(key.clone());
-                }
-            }
+            let allowed = keys.iter().zip(&absent_flags).filter(|(_, absent)| !**absent);
+            let allowed: Vec<K> = allowed.map(|(key, _)| key.clone()).collect();
 
             // There is one value for each allowed key, so the fallback below is not expected to be used.
             let mut values = self.get_many_unfiltered(&allowed).await.into_iter();
@@ -614,7 +608,6 @@ impl<K: Key, V, S: fmt::Debug, T: fmt::Debug> fmt::Debug for Cache<K, V, S, T> {
         f.debug_struct("Cache")
             .field("source", &self.inner.source)
             .field("store", &self.inner.store)
-            .field("flights", &self.inner.flights)
             .finish_non_exhaustive()
     }
 }

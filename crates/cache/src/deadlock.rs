@@ -4,7 +4,10 @@
 //! reads a cache and waits for another flight, that is an edge in a wait-for graph. A wait that would close a
 //! cycle is refused.
 
-use std::{collections::HashMap, fmt};
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt,
+};
 
 use backends::BoxFuture;
 use parking_lot::Mutex;
@@ -17,27 +20,28 @@ tokio::task_local! {
 
 /// The flights that each load waits for, with their keys. This covers all caches of the process, but only
 /// loads that read a cache.
-static WAITS: Mutex<Option<WaitGraph>> = Mutex::new(None);
+static WAITS: Mutex<WaitGraph> = Mutex::new(BTreeMap::new());
 
-/// For each flight, the flights that it waits for.
-type WaitGraph = HashMap<u64, Vec<Edge>>;
-
-/// A flight that is waited for, and the key that it loads.
-struct Edge {
-    flight: u64,
-    key: String,
-}
+/// Has an edge for each wait, from the waiting flight to the awaited one, with the key that the latter loads. A load
+/// may wait for one flight several times, so each edge also has a unique number.
+type WaitGraph = BTreeMap<(u64, u64, u64), String>;
 
 /// Marks `load` as the load of `flight`, so that `begin_wait` knows who waits if `load` reads a cache.
 pub(crate) fn run_as_load<F: Future>(flight: u64, load: F) -> TaskLocalFuture<u64, F> {
     CURRENT_FLIGHT.scope(flight, load)
 }
 
+/// Like [`run_as_load`], for a load that blocks.
+#[inline]
+pub(crate) fn call_as_load<T>(flight: u64, load: impl FnOnce() -> T) -> T {
+    CURRENT_FLIGHT.sync_scope(flight, load)
+}
+
 /// Makes `work`, which will run in another task, a part of the caller's load, if the caller is one.
 pub(crate) fn inherit<T: 'static>(work: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
-    match CURRENT_FLIGHT.try_with(|flight| *flight) {
-        Ok(flight) => Box::pin(run_as_load(flight, work)),
-        Err(_) => work,
+    match current_flight() {
+        Some(flight) => Box::pin(run_as_load(flight, work)),
+        None => work,
     }
 }
 
@@ -58,16 +62,15 @@ pub(crate) fn is_loading() -> bool {
 ///
 /// Returns an error that names the keys if this would create a cycle.
 pub(crate) fn begin_wait(awaited: u64, key: &impl fmt::Debug) -> Result<Option<WaitGuard>, String> {
-    let Ok(waiter) = CURRENT_FLIGHT.try_with(|flight| *flight) else {
+    let Some(waiter) = current_flight() else {
         return Ok(None);
     };
 
     let key = backends::__private::excerpt(format_args!("{key:?}"));
-    let mut waits = WAITS.lock();
-    let graph = waits.get_or_insert_default();
+    let mut graph = WAITS.lock();
 
     // The new wait closes a cycle if `awaited` already waits for `waiter`.
-    if let Some(mut keys) = find_path(graph, awaited, waiter) {
+    if let Some(mut keys) = find_path(&graph, awaited, waiter) {
         // The path ends with the key of the waiter. It is empty if the load waits for itself.
         let waiter_key = keys.last().unwrap_or(&key).clone();
         keys.insert(0, key);
@@ -77,90 +80,40 @@ pub(crate) fn begin_wait(awaited: u64, key: &impl fmt::Debug) -> Result<Option<W
         ));
     }
 
-    graph
-        .entry(waiter)
-        .or_default()
-        .push(Edge { flight: awaited, key });
-    Ok(Some(WaitGuard { waiter, awaited }))
+    let edge = (waiter, awaited, crate::flights::next_id());
+    graph.insert(edge, key);
+    Ok(Some(WaitGuard(edge)))
 }
 
 /// Returns the keys of the flights after `from`, up to and including `to`. Returns `None` unless `from` is
 /// `to`, or waits for it directly or through others.
 fn find_path(graph: &WaitGraph, from: u64, to: u64) -> Option<Vec<String>> {
-    if from == to {
-        return Some(Vec::new());
-    }
-
-    // A depth-first search.
+    // A depth-first search, which records the predecessor and the key of each flight that it reaches.
     let mut visits = HashMap::new();
     let mut stack = vec![from];
-    while let Some(flight) = stack.pop() {
-        let Some(edges) = graph.get(&flight) else {
-            continue;
-        };
-
-        for edge in edges {
-            if visits.contains_key(&edge.flight) {
-                continue;
-            }
-
-            let visit = Visit {
-                predecessor: flight,
-                key: &edge.key,
-            };
-            visits.insert(edge.flight, visit);
-
-            if edge.flight == to {
-                return Some(keys_on_path(&visits, to));
-            }
-            stack.push(edge.flight);
+    while let Some(flight) = stack.pop().filter(|_| !visits.contains_key(&to)) {
+        for (&(_, awaited, _), key) in graph.range((flight, 0, 0)..(flight + 1, 0, 0)) {
+            visits.entry(awaited).or_insert_with(|| {
+                stack.push(awaited);
+                (flight, key)
+            });
         }
     }
 
-    None
-}
-
-/// How the search has reached a flight, and the key of that flight.
-struct Visit<'a> {
-    predecessor: u64,
-    key: &'a str,
-}
-
-/// Follows the predecessors of `last` back to the start of the search, which has no visit.
-fn keys_on_path(visits: &HashMap<u64, Visit<'_>>, last: u64) -> Vec<String> {
-    let mut keys = Vec::new();
-    let mut flight = last;
-    while let Some(visit) = visits.get(&flight) {
-        keys.push(visit.key.to_owned());
-        flight = visit.predecessor;
-    }
-
+    // The graph has no cycle, so the predecessors lead back to `from`, which has no visit.
+    let path = std::iter::successors(visits.get(&to), |(predecessor, _)| visits.get(predecessor));
+    let mut keys: Vec<_> = path.map(|(_, key)| String::clone(key)).collect();
     keys.reverse();
-    keys
+    (from == to || !keys.is_empty()).then_some(keys)
 }
 
 /// The wait of a load for a flight. Dropping it removes that edge from the graph.
 #[derive(Debug)]
-pub(crate) struct WaitGuard {
-    waiter: u64,
-    awaited: u64,
-}
+pub(crate) struct WaitGuard((u64, u64, u64));
 
 impl Drop for WaitGuard {
     fn drop(&mut self) {
-        let mut waits = WAITS.lock();
-        // `begin_wait` has added the edge, so these look-ups succeed.
-        let Some(graph) = waits.as_mut() else { return };
-        let Some(edges) = graph.get_mut(&self.waiter) else {
-            return;
-        };
-
-        if let Some(index) = edges.iter().position(|edge| edge.flight == self.awaited) {
-            edges.swap_remove(index);
-        }
-        if edges.is_empty() {
-            graph.remove(&self.waiter);
-        }
+        WAITS.lock().remove(&self.0);
     }
 }
 
@@ -173,7 +126,7 @@ mod tests {
     fn a_load_leaves_the_graph_with_its_last_wait() {
         let waiter = next_id();
         let wait = || CURRENT_FLIGHT.sync_scope(waiter, || begin_wait(next_id(), &"key").unwrap());
-        let is_in_graph = || WAITS.lock().as_ref().unwrap().contains_key(&waiter);
+        let is_in_graph = || WAITS.lock().keys().any(|edge| edge.0 == waiter);
 
         let [first, second] = [wait(), wait()];
         drop(first);

@@ -14,7 +14,6 @@
 use std::{
     any::Any,
     cell::Cell,
-    fmt,
     hash::{BuildHasher, Hash},
     ops::Range,
     sync::{
@@ -29,8 +28,9 @@ use std::{
 
 use backends::Error;
 use hashbrown::{DefaultHashBuilder, HashMap, hash_map::EntryRef};
-use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
+
+use crate::sync::Mutex;
 
 /// The loads in progress, by key.
 pub(crate) struct Flights<K, V> {
@@ -41,8 +41,9 @@ pub(crate) struct Flights<K, V> {
 
 type Shard<K, V> = Mutex<HashMap<K, Arc<Flight<V>>>>;
 
+/// What the followers of a load share with its leader.
 #[derive(Debug)]
-struct Flight<V> {
+pub(crate) struct Flight<V> {
     /// Unique in this process.
     id: u64,
     /// Whether its leader has already waited in vain for another load of the key.
@@ -60,7 +61,6 @@ struct Progress<V> {
     /// The time from which callers no longer wait for this flight. `None` if the load has a timeout of its
     /// own.
     deadline: Option<Instant>,
-    has_followers: bool,
     /// When the most recent caller among the followers arrived.
     latest_arrival: Option<Instant>,
     result: Option<FlightResult<V>>,
@@ -70,6 +70,8 @@ struct Progress<V> {
 /// joined before the step began.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Step(u64);
+
+pub(crate) const FIRST_STEP: Step = Step(1);
 
 /// The result of a flight for its followers.
 #[derive(Clone, Debug)]
@@ -85,6 +87,17 @@ pub(crate) enum FlightResult<V> {
     Panicked,
     /// Nothing was loaded. Followers must try again.
     Retry,
+}
+
+impl<V> FlightResult<V> {
+    /// Returns the result of a leader that is dropped before it has finished.
+    pub(crate) fn unfinished() -> Self {
+        if thread::panicking() {
+            Self::Panicked
+        } else {
+            Self::Retry
+        }
+    }
 }
 
 pub(crate) type AnyError = Arc<dyn Any + Send + Sync>;
@@ -110,8 +123,8 @@ impl Arrival {
 }
 
 /// The role of a caller in a flight.
-pub(crate) enum Role<K: Eq + Hash, V> {
-    Leader(Leader<K, V>),
+pub(crate) enum Role<L, V> {
+    Leader(L),
     Follower(Follower<V>),
 }
 
@@ -121,7 +134,7 @@ pub(crate) struct Leader<K: Eq + Hash, V> {
     shard: Arc<Shard<K, V>>,
     key: K,
     flight: Arc<Flight<V>>,
-    result: Option<FlightResult<V>>,
+    has_left_shard: bool,
 }
 
 /// A caller that waits for the load.
@@ -144,36 +157,31 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
         }
     }
 
-    /// Joins the flight for `key`, or begins one.
-    pub(crate) fn join(&self, key: &K, arrival: &mut Arrival) -> Role<K, V> {
-        self.join_during(key, arrival, None)
-    }
-
     /// Joins the flight for `key`, or begins one. `period.start` is the current time, and `period.end` the
     /// deadline for a new flight. An existing flight whose own deadline has passed is replaced. Without a
     /// `period`, deadlines are ignored.
-    pub(crate) fn join_during(
+    pub(crate) fn join(
         &self,
         key: &K,
         arrival: &mut Arrival,
         period: Option<&Range<Instant>>,
-    ) -> Role<K, V> {
+    ) -> Role<Leader<K, V>, V> {
         let shard = self.shard(key);
         let mut flights = shard.lock();
 
-        let replaces_overdue = match flights.get(key) {
-            Some(flight) if !flight.is_overdue(period) => {
-                return Role::Follower(flight.add_follower(arrival, period.map(|period| period.start)));
-            }
-            overdue => overdue.is_some(),
-        };
+        let current = flights.get(key);
+        if let Some(follower) = current.and_then(|flight| flight.follow(arrival, period)) {
+            return Role::Follower(follower);
+        }
 
+        let replaces_overdue = current.is_some();
         let leader = Leader::new(shard, key, period.map(|period| period.end), replaces_overdue);
         flights.insert(key.clone(), Arc::clone(&leader.flight));
         Role::Leader(leader)
     }
 
     /// Begins a flight that no caller can join, beside the current one of `key`.
+    #[cfg(feature = "redis")]
     pub(crate) fn begin_detached(&self, key: &K) -> Leader<K, V> {
         Leader::new(self.shard(key), key, None, true)
     }
@@ -190,6 +198,7 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
     }
 
     /// Prevents further callers from joining any of the current flights.
+    #[cfg(feature = "redis")]
     pub(crate) fn detach_all(&self) {
         for shard in &self.shards {
             shard.lock().clear();
@@ -205,6 +214,53 @@ impl<K: Clone + Eq + Hash, V: Clone> Flights<K, V> {
 }
 
 impl<V> Flight<V> {
+    #[inline]
+    fn new(id: u64, deadline: Option<Instant>, is_retry: bool) -> Arc<Self> {
+        Arc::new(Self {
+            id,
+            is_retry,
+            steps: AtomicU64::new(0),
+            progress: Mutex::new(Progress {
+                deadline,
+                latest_arrival: None,
+                result: None,
+            }),
+            finished: Notify::new(),
+        })
+    }
+
+    /// Creates the flight of a load that has begun without one, and is in its [`FIRST_STEP`].
+    pub(crate) fn of_running_load(id: u64, deadline: Instant) -> Arc<Self> {
+        let flight = Self::new(id, Some(deadline), false);
+        flight.begin_step();
+        flight
+    }
+
+    /// Begins a step. Call this before a read. Steps count from 1.
+    pub(crate) fn begin_step(&self) -> Step {
+        Step(self.steps.fetch_add(1, SeqCst) + 1)
+    }
+
+    /// Passes a result to the followers, unless there are none or they have one. The flight must have left its shard,
+    /// so that all other references belong to followers.
+    pub(crate) fn finish(self: &Arc<Self>, result: impl FnOnce() -> FlightResult<V>) {
+        if Arc::strong_count(self) > 1 {
+            self.progress.lock().result.get_or_insert_with(result);
+            self.finished.notify_waiters();
+        }
+    }
+
+    /// Adds a follower, unless the deadline has passed at the start of `period`.
+    pub(crate) fn follow(
+        self: &Arc<Self>,
+        arrival: &mut Arrival,
+        period: Option<&Range<Instant>>,
+    ) -> Option<Follower<V>> {
+        let now = period.map(|period| period.start);
+        let is_overdue = now.is_some_and(|now| self.progress.lock().deadline.is_some_and(|end| now >= end));
+        (!is_overdue).then(|| self.add_follower(arrival, now))
+    }
+
     /// Adds a follower. Call this under the lock of the shard that has the flight.
     fn add_follower(self: &Arc<Self>, arrival: &mut Arrival, now: Option<Instant>) -> Follower<V> {
         let first = *arrival.0.get_or_insert_with(|| FirstJoin {
@@ -214,7 +270,6 @@ impl<V> Flight<V> {
         });
 
         let mut progress = self.progress.lock();
-        progress.has_followers = true;
         progress.latest_arrival = progress.latest_arrival.max(first.time);
 
         Follower {
@@ -227,14 +282,6 @@ impl<V> Flight<V> {
             arrived_at: first.time,
         }
     }
-
-    /// Returns whether the deadline has passed at the start of `period`.
-    #[inline]
-    fn is_overdue(&self, period: Option<&Range<Instant>>) -> bool {
-        let Some(period) = period else { return false };
-        let deadline = self.progress.lock().deadline;
-        deadline.is_some_and(|deadline| period.start >= deadline)
-    }
 }
 
 impl<K: Eq + Hash, V> Leader<K, V> {
@@ -243,24 +290,11 @@ impl<K: Eq + Hash, V> Leader<K, V> {
     where
         K: Clone,
     {
-        let flight = Arc::new(Flight {
-            id: next_id(),
-            is_retry,
-            steps: AtomicU64::new(0),
-            progress: Mutex::new(Progress {
-                deadline,
-                has_followers: false,
-                latest_arrival: None,
-                result: None,
-            }),
-            finished: Notify::new(),
-        });
-
         Self {
             shard: Arc::clone(shard),
             key: key.clone(),
-            flight,
-            result: None,
+            flight: Flight::new(next_id(), deadline, is_retry),
+            has_left_shard: false,
         }
     }
 
@@ -294,60 +328,31 @@ impl<K: Eq + Hash, V> Leader<K, V> {
 
     /// Begins a step. Call this before a read. Steps count from 1.
     pub(crate) fn begin_step(&self) -> Step {
-        Step(self.flight.steps.fetch_add(1, SeqCst) + 1)
+        self.flight.begin_step()
     }
 
-    /// Returns whether callers can still join the flight: it was neither detached nor replaced.
-    pub(crate) fn is_attached(&self) -> bool {
-        self.shard
-            .lock()
-            .get(&self.key)
-            .is_some_and(|flight| Arc::ptr_eq(flight, &self.flight))
-    }
-
-    /// Returns whether a caller has joined the flight so far.
-    pub(crate) fn has_followers(&self) -> bool {
-        self.flight.progress.lock().has_followers
-    }
-
-    /// Ends the flight, and passes the result to its followers.
-    pub(crate) fn finish(mut self, result: FlightResult<V>) {
-        // Dropping `self` does the work.
-        self.result = Some(result);
+    /// Ends the flight, and passes a result to its followers, if it has any.
+    pub(crate) fn finish(&mut self, result: impl FnOnce() -> FlightResult<V>) {
+        // If the flight was detached, another one may have replaced it.
+        if !std::mem::replace(&mut self.has_left_shard, true)
+            && let EntryRef::Occupied(entry) = self.shard.lock().entry_ref(&self.key)
+            && Arc::ptr_eq(entry.get(), &self.flight)
+        {
+            entry.remove();
+        }
+        self.flight.finish(result);
     }
 }
 
 impl<K: Eq + Hash, V> Drop for Leader<K, V> {
     fn drop(&mut self) {
-        // If the flight was detached, another one may have replaced it.
-        let mut flights = self.shard.lock();
-        if let EntryRef::Occupied(entry) = flights.entry_ref(&self.key)
-            && Arc::ptr_eq(entry.get(), &self.flight)
-        {
-            entry.remove();
-        }
-
-        drop(flights);
-
-        // The result for the followers if `finish` was not called.
-        let fallback = if thread::panicking() {
-            FlightResult::Panicked
-        } else {
-            FlightResult::Retry
-        };
-
-        let mut progress = self.flight.progress.lock();
-        // No caller can join any more, so a flight without followers needs no result.
-        if progress.has_followers {
-            progress.result = Some(self.result.take().unwrap_or(fallback));
-            drop(progress);
-            self.flight.finished.notify_waiters();
-        }
+        self.finish(FlightResult::unfinished);
     }
 }
 
 /// Returns an id that no other flight of this process has. Each thread reserves a block of ids, so that
 /// threads seldom write to the shared counter.
+#[inline]
 pub(crate) fn next_id() -> u64 {
     const BLOCK: u64 = 1 << 16;
     static NEXT_BLOCK: AtomicU64 = AtomicU64::new(0);
@@ -377,15 +382,11 @@ impl<V: Clone> Follower<V> {
         self.flight.progress.lock().deadline
     }
 
-    /// Waits for the end of the flight. Returns its result, or `Retry` if that is too old for this
-    /// follower. Cancel-safe.
-    pub(crate) fn wait(self) -> impl Future<Output = FlightResult<V>> {
-        self.wait_with_yield(true)
-    }
-
-    /// Like [`wait`](Self::wait), but yields to the runtime only if it `may_yield`. A runtime cannot resume a
-    /// caller that blocks its thread.
-    pub(crate) async fn wait_with_yield(self, may_yield: bool) -> FlightResult<V> {
+    /// Waits for the end of the flight. Returns its result, or `Retry` if that is too old for this follower.
+    /// Cancel-safe.
+    ///
+    /// This yields to the runtime only if it `may_yield`. A runtime cannot resume a caller that blocks its thread.
+    pub(crate) async fn wait(self, may_yield: bool) -> FlightResult<V> {
         // Created before the check, so that no result is missed in between.
         let finished = self.flight.finished.notified();
         if let Some(flight_result) = self.result() {
@@ -414,14 +415,5 @@ impl<V: Clone> Follower<V> {
             }
             flight_result => flight_result.clone(),
         }
-    }
-}
-
-impl<K, V> fmt::Debug for Flights<K, V> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let in_flight: usize = self.shards.iter().map(|shard| shard.lock().len()).sum();
-        f.debug_struct("Flights")
-            .field("in_flight", &in_flight)
-            .finish_non_exhaustive()
     }
 }

@@ -33,6 +33,15 @@ struct Loaded<V> {
     step: Step,
 }
 
+impl<V: Clone> Loaded<V> {
+    fn for_followers(loaded: &Result<Self>) -> FlightResult<V> {
+        match loaded {
+            Ok(loaded) => FlightResult::Value(loaded.value.clone(), loaded.step),
+            Err(error) => FlightResult::Failed(error.clone()),
+        }
+    }
+}
+
 /// The result of a request for a lease. `L` is the guard that represents a granted one.
 pub(crate) enum LeaseOutcome<L, V> {
     /// The lease was granted. Load the row and fill the entry.
@@ -49,7 +58,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         let mut arrival = Arrival::default();
         loop {
             let has_waited = arrival.has_waited();
-            match self.flights.join(key, &mut arrival) {
+            match self.flights.join(key, &mut arrival, None) {
                 Role::Leader(leader) => {
                     let _wait_guard = self.begin_wait(leader.flight_id(), key)?;
                     return self.run_flight(leader).await;
@@ -60,7 +69,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                         self.counters.coalesced.increment();
                     }
 
-                    match follower.wait().await {
+                    match follower.wait(true).await {
                         FlightResult::Value(value, _) => return Ok(value),
                         FlightResult::Failed(error) => return Err(error),
                         FlightResult::Panicked => return Err(self.leader_panic_error()),
@@ -80,12 +89,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     }
 
     /// Loads the row of a flight, even if the caller is dropped.
-    async fn run_flight(self: &Arc<Self>, leader: Leader<K, V>) -> Result<Option<V>> {
+    async fn run_flight(self: &Arc<Self>, mut leader: Leader<K, V>) -> Result<Option<V>> {
         let inner = Arc::clone(self);
         let load = Box::pin(deadlock::run_as_load(leader.flight_id(), async move {
-            let (value, flight_result) = inner.lead(&leader).await;
-            leader.finish(flight_result);
-            value
+            let loaded = inner.lead(&leader).await;
+            leader.finish(|| Loaded::for_followers(&loaded));
+            loaded.map(|loaded| loaded.value)
         }));
 
         run_to_completion(load)
@@ -93,8 +102,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             .unwrap_or_else(|| Err(self.closed_error("get", RUNTIME_ENDED)))
     }
 
-    /// Loads the row. Returns one result for the leader and one for its followers.
-    async fn lead(self: &Arc<Self>, leader: &Leader<K, V>) -> (Result<Option<V>>, FlightResult<V>) {
+    /// Loads the row, unless another process does.
+    async fn lead(self: &Arc<Self>, leader: &Leader<K, V>) -> Result<Loaded<V>> {
         let outcome = match self.settings.protocol {
             Protocol::Lease => self.acquire_lease(leader, i64::MIN).await,
             // These protocols have no leases. `load_and_fill` stores their rows without one.
@@ -102,20 +111,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
         };
 
         let lease = match outcome {
-            LeaseOutcome::Filled(value, step) => {
-                return (Ok(value.clone()), FlightResult::Value(value, step));
-            }
+            LeaseOutcome::Filled(value, step) => return Ok(Loaded { value, step }),
             LeaseOutcome::Granted(lease) => Some(lease),
             LeaseOutcome::NotGranted => None,
         };
 
-        match self.load_and_fill(lease, leader).await {
-            Ok(loaded) => (
-                Ok(loaded.value.clone()),
-                FlightResult::Value(loaded.value, loaded.step),
-            ),
-            Err(error) => (Err(error.clone()), FlightResult::Failed(error)),
-        }
+        self.load_and_fill(lease, leader).await
     }
 
     /// Requests the lease until it is granted, another process fills the entry, or the wait times out. An existing
@@ -245,15 +246,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             Poll::Pending => self.wait_for_load(load, lease.as_ref(), started).await,
         };
 
-        let row = match result {
-            Ok(row) => row,
-            Err(error) => {
-                self.counters.failed_loads.increment();
-                return Err(error);
-            }
-        };
-
-        self.counters.loads.increment();
+        self.counters.count_load(result.is_ok());
+        let row = result?;
         let mut loaded = Loaded {
             value: row.value.clone(),
             step: load_step,
@@ -369,7 +363,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
     /// Reloads the row, unless another caller or process is loading it, or has already replaced the old entry.
     async fn refresh_now(self: &Arc<Self>, key: &K, old_fresh_until: u64) {
-        let Role::Leader(leader) = self.flights.join(key, &mut Arrival::default()) else {
+        let Role::Leader(mut leader) = self.flights.join(key, &mut Arrival::default(), None) else {
             return;
         };
 
@@ -389,19 +383,12 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
         self.counters.refreshes.increment();
 
-        let flight_result =
-            match deadlock::run_as_load(flight_id, self.load_and_fill(Some(lease), &leader)).await {
-                Ok(loaded) => {
-                    self.cooldowns.record_success(key);
-                    FlightResult::Value(loaded.value, loaded.step)
-                }
-                Err(error) => {
-                    self.cooldowns.record_failure(key, self.rng.next());
-                    FlightResult::Failed(error)
-                }
-            };
-
-        leader.finish(flight_result);
+        let loaded = deadlock::run_as_load(flight_id, self.load_and_fill(Some(lease), &leader)).await;
+        match loaded {
+            Ok(_) => self.cooldowns.record_success(key),
+            Err(_) => self.cooldowns.record_failure(key, self.rng.next()),
+        }
+        leader.finish(|| Loaded::for_followers(&loaded));
     }
 
     fn leader_panic_error(&self) -> Error {

@@ -31,7 +31,14 @@ use responses::{FillResponse, LeaseResponse, LeaseToken, Refusal};
 /// was never used has the state [`Slot::default`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slot<V> {
-    content: Option<Content<V>>,
+    pub(crate) content: Option<Content<V>>,
+    pub(crate) admission: Admission,
+}
+
+/// The part of a [`Slot`] that decides which fills are admitted: its floor and its lease. Most keys have either
+/// this or content, so the store in memory keeps both in the same space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Admission {
     /// Fills with this version or a lower one are rejected until [`floor_until`](Self::floor_until).
     floor: Version,
     floor_until: u64,
@@ -39,31 +46,11 @@ pub struct Slot<V> {
     leased_until: u64,
 }
 
-/// The part of a [`Slot`] that decides which fills are admitted: its floor and its lease. A hit needs
-/// neither, so the store in memory keeps this apart from the content.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Admission {
-    floor: Version,
-    floor_until: u64,
-    lease: Option<LeaseToken>,
-    leased_until: u64,
-}
-
 impl Admission {
-    /// Returns the token of the lease, if one is valid at `now`.
-    pub(crate) fn lease(&self, now: u64) -> Option<LeaseToken> {
-        self.lease.filter(|_| now < self.leased_until)
-    }
-
-    /// Returns the time at which both the lease and the floor have expired.
+    /// Returns the time at which both the lease and the floor have expired. It is 0 if there is neither.
     #[inline]
     pub(crate) fn ends_at(&self) -> u64 {
-        let lease_end = if self.lease.is_some() {
-            self.leased_until
-        } else {
-            0
-        };
-        lease_end.max(self.floor_until)
+        self.lease.map_or(0, |_| self.leased_until).max(self.floor_until)
     }
 }
 
@@ -87,10 +74,7 @@ impl<V> Default for Slot<V> {
     fn default() -> Self {
         Self {
             content: None,
-            floor: Version::ABSENT,
-            floor_until: 0,
-            lease: None,
-            leased_until: 0,
+            admission: Admission::default(),
         }
     }
 }
@@ -113,8 +97,6 @@ impl<V> Slot<V> {
         ms: u64,
         seen: Option<u64>,
     ) -> LeaseResponse<&Content<V>> {
-        let is_held = self.lease.is_some() && now < self.leased_until;
-
         let has_unseen_content = self
             .get(now)
             .is_some_and(|content| seen != Some(content.fresh_until));
@@ -126,14 +108,14 @@ impl<V> Slot<V> {
                 .map_or(LeaseResponse::Granted, LeaseResponse::Filled);
         }
 
-        if is_held {
+        if self.current_lease(now).is_some() {
             return LeaseResponse::Held {
-                for_ms: self.leased_until - now,
+                for_ms: self.admission.leased_until - now,
             };
         }
 
-        self.lease = Some(token);
-        self.leased_until = now.saturating_add(ms);
+        self.admission.lease = Some(token);
+        self.admission.leased_until = now.saturating_add(ms);
         LeaseResponse::Granted
     }
 
@@ -146,10 +128,10 @@ impl<V> Slot<V> {
             return FillResponse::Refused(Refusal::Revoked);
         }
 
-        self.lease = None;
-        if now < self.floor_until && content.version <= self.floor {
+        self.admission.lease = None;
+        if now < self.admission.floor_until && content.version <= self.admission.floor {
             // An absent row has no version of its own, so it cannot be called older than the floor.
-            let is_tie = content.version == self.floor || content.value.is_none();
+            let is_tie = content.version == self.admission.floor || content.value.is_none();
             return FillResponse::Refused(if is_tie { Refusal::Tie } else { Refusal::Older });
         }
 
@@ -162,7 +144,7 @@ impl<V> Slot<V> {
 
         // From now on, the version of the content keeps older rows out, so the floor is no longer needed.
         self.content = Some(content);
-        self.floor_until = 0;
+        self.admission.floor_until = 0;
         FillResponse::Stored
     }
 
@@ -171,48 +153,21 @@ impl<V> Slot<V> {
     pub fn renew(&mut self, now: u64, token: LeaseToken, ms: u64) -> bool {
         let is_valid = self.is_leased_to(token, now);
         if is_valid {
-            self.leased_until = self.leased_until.max(now.saturating_add(ms));
+            self.admission.leased_until = self.admission.leased_until.max(now.saturating_add(ms));
         }
         is_valid
     }
 
-    /// Keeps the content for at least `ms` from now, but not beyond the time at which it becomes stale.
+    /// Returns the token of the lease, if one is valid at `now`.
     #[inline]
-    pub(crate) fn touch(&mut self, now: u64, ms: u64) {
-        if let Some(content) = &mut self.content {
-            let extended = now.saturating_add(ms).min(content.fresh_until);
-            content.expires_at = content.expires_at.max(extended);
-        }
-    }
-
-    /// Creates a slot from the results of [`into_parts`](Self::into_parts).
-    #[inline]
-    pub(crate) fn from_parts(content: Option<Content<V>>, admission: Admission) -> Self {
-        Self {
-            content,
-            floor: admission.floor,
-            floor_until: admission.floor_until,
-            lease: admission.lease,
-            leased_until: admission.leased_until,
-        }
-    }
-
-    /// Splits the slot into its content and the rest.
-    #[inline]
-    pub(crate) fn into_parts(self) -> (Option<Content<V>>, Admission) {
-        let admission = Admission {
-            floor: self.floor,
-            floor_until: self.floor_until,
-            lease: self.lease,
-            leased_until: self.leased_until,
-        };
-        (self.content, admission)
+    pub(crate) fn current_lease(&self, now: u64) -> Option<LeaseToken> {
+        self.admission.lease.filter(|_| now < self.admission.leased_until)
     }
 
     /// Releases the lease if it is still valid.
     pub fn release(&mut self, token: LeaseToken) {
-        if self.lease == Some(token) {
-            self.lease = None;
+        if self.admission.lease == Some(token) {
+            self.admission.lease = None;
         }
     }
 
@@ -222,8 +177,8 @@ impl<V> Slot<V> {
     /// It also rejects rows that are older than the dropped content. If an earlier invalidation set a higher
     /// [`Floor`], the slot keeps the higher one.
     pub fn invalidate(&mut self, now: u64, floor: Floor, keep_ms: u64) {
-        let existing = if now < self.floor_until {
-            self.floor
+        let existing = if now < self.admission.floor_until {
+            self.admission.floor
         } else {
             Version::ABSENT
         };
@@ -234,9 +189,9 @@ impl<V> Slot<V> {
             .get(now)
             .map_or(Floor::UNKNOWN, |content| Floor::below(content.version));
         self.content = None;
-        self.lease = None;
-        self.floor = existing.max(floor.version()).max(below_content.version());
-        self.floor_until = self.floor_until.max(now.saturating_add(keep_ms));
+        self.admission.lease = None;
+        self.admission.floor = existing.max(floor.version()).max(below_content.version());
+        self.admission.floor_until = self.admission.floor_until.max(now.saturating_add(keep_ms));
     }
 
     /// Stores `content` unconditionally, without checking for a lease or a recent invalidation. This is how a plain
@@ -252,16 +207,11 @@ impl<V> Slot<V> {
     /// all expired.
     pub fn ends_at(&self) -> u64 {
         let content_end = self.content.as_ref().map_or(0, |content| content.expires_at);
-        let lease_end = if self.lease.is_some() {
-            self.leased_until
-        } else {
-            0
-        };
-        content_end.max(lease_end).max(self.floor_until)
+        content_end.max(self.admission.ends_at())
     }
 
     #[inline]
     fn is_leased_to(&self, token: LeaseToken, now: u64) -> bool {
-        self.lease == Some(token) && now < self.leased_until
+        self.current_lease(now) == Some(token)
     }
 }

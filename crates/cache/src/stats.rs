@@ -3,9 +3,15 @@
 //! A *load* reads a row from the database, and a *fill* stores it in the cache. A fill needs the key's
 //! *lease*, which an invalidation revokes.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::{
+    cell::Cell,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
-use crate::backend::Refusal;
+use crate::{backend::Refusal, rng::SeededRng};
 
 /// Declares the public snapshot [`Stats`] and the live `Counters`, with the same fields.
 macro_rules! counters {
@@ -27,7 +33,12 @@ macro_rules! counters {
                 #[cfg(feature = "metrics")]
                 backends::__private::telemetry::describe_counter(METRIC, "Reads, loads and invalidations of a cache, by outcome.");
 
-                Self { $($name: StripedCounter::new(backend, cache, stringify!($name)),)* }
+                let stripes = Arc::new(Stripes([const { AtomicU64::new(0) }; CELLS]));
+                let mut columns = 0..;
+                let mut counter = |event| {
+                    StripedCounter::new(Arc::clone(&stripes), columns.next().unwrap_or_default(), [backend, cache, event])
+                };
+                Self { $($name: counter(stringify!($name)),)* }
             }
 
             pub(crate) fn read(&self) -> Stats {
@@ -92,38 +103,66 @@ counters! {
 #[cfg(feature = "metrics")]
 const METRIC: &str = "patterns.cache.events";
 
-const STRIPES: usize = 8;
+const STRIPES: usize = 64;
+/// The stripes below this one each belong to one thread. Further threads share the others.
+const FIRST_SHARED: usize = 56;
+/// A stripe has room for this many counters.
+const COLUMNS: usize = 32;
+const CELLS: usize = STRIPES * COLUMNS;
+const _: () = assert!(size_of::<Stats>() <= size_of::<[u64; COLUMNS]>());
 
-/// A counter for many threads. It is the sum of several *stripes*, each in a cache line of its own, and a
+/// A counter for many threads. It is the sum of several *stripes*, each in cache lines of its own, and a
 /// thread always increments the same one. With the feature `metrics`, it also increments the metric
 /// `patterns.cache.events`, with the labels of [`backends::telemetry`] and its own name as the outcome.
 #[derive(Debug)]
 pub(crate) struct StripedCounter {
-    stripes: [Stripe; STRIPES],
+    stripes: Arc<Stripes>,
+    /// The place of this counter in each stripe.
+    column: usize,
     #[cfg(feature = "metrics")]
     metric: backends::__private::telemetry::Counter,
 }
 
-#[derive(Debug, Default)]
+/// The stripes of all counters of a cache, one after the other.
+#[derive(Debug)]
 #[repr(align(64))]
-struct Stripe(AtomicU64);
+struct Stripes([AtomicU64; CELLS]);
+
+/// A thread's claim to a stripe, in all caches.
+struct Claim(usize);
+
+/// Has a bit for each stripe that belongs to a thread.
+static OWNED: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    // Threads get the stripes in turn, when they first count something.
-    static THREAD_STRIPE: usize = {
-        static THREAD_COUNT: AtomicUsize = AtomicUsize::new(0);
-        THREAD_COUNT.fetch_add(1, Relaxed) % STRIPES
-    };
+    static CLAIM: Claim = Claim::new();
+    /// The stripe of `CLAIM` while that exists. This is quicker to read, because it needs no initialization.
+    static STRIPE: Cell<usize> = const { Cell::new(FIRST_SHARED) };
+}
+
+impl Claim {
+    fn new() -> Self {
+        let is_won = |stripe: &usize| OWNED.fetch_or(1 << stripe, Ordering::Acquire) & (1 << stripe) == 0;
+        let shared = || FIRST_SHARED + SeededRng::new().next() as usize % (STRIPES - FIRST_SHARED);
+        STRIPE.set((0..FIRST_SHARED).find(is_won).unwrap_or_else(shared));
+        Self(STRIPE.get())
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        // The next owner continues from this thread's counts.
+        STRIPE.set(FIRST_SHARED);
+        OWNED.fetch_and(!(1 << self.0), Ordering::Release);
+    }
 }
 
 impl StripedCounter {
-    #[cfg_attr(
-        not(feature = "metrics"),
-        expect(unused_variables, reason = "labels of a metric")
-    )]
-    fn new(backend: &'static str, cache: &str, event: &'static str) -> Self {
+    #[allow(unused_variables, reason = "the labels are only for the metric")]
+    fn new(stripes: Arc<Stripes>, column: usize, [backend, cache, event]: [&str; 3]) -> Self {
         Self {
-            stripes: Default::default(),
+            stripes,
+            column,
             #[cfg(feature = "metrics")]
             metric: {
                 use backends::{
@@ -137,19 +176,45 @@ impl StripedCounter {
 
     #[inline]
     pub(crate) fn increment(&self) {
-        // A thread that is ending may have lost its thread-local value, and then uses stripe 0.
-        let stripe = THREAD_STRIPE.try_with(|stripe| *stripe).unwrap_or_default();
-        self.stripes[stripe].0.fetch_add(1, Relaxed);
+        let stripe = STRIPE.get();
+        if stripe < FIRST_SHARED {
+            // No other thread writes here. An atomic addition would cost as much as the lock of a shard.
+            let cell = self.cell(stripe);
+            cell.store(cell.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+        } else {
+            self.increment_atomically();
+        }
+
         #[cfg(feature = "metrics")]
         self.metric.add(1);
     }
 
     pub(crate) fn sum(&self) -> u64 {
-        self.stripes.iter().map(|stripe| stripe.0.load(Relaxed)).sum()
+        (0..STRIPES)
+            .map(|stripe| self.cell(stripe).load(Ordering::Relaxed))
+            .sum()
+    }
+
+    #[cold]
+    fn increment_atomically(&self) {
+        // A thread that is ending may have given up its claim.
+        let stripe = CLAIM.try_with(|claim| claim.0).unwrap_or(FIRST_SHARED);
+        self.cell(stripe).fetch_add(1, Ordering::Relaxed);
+    }
+
+    #[inline]
+    fn cell(&self, stripe: usize) -> &AtomicU64 {
+        // The remainder changes nothing, but spares the bounds check.
+        &self.stripes.0[(stripe * COLUMNS + self.column) % CELLS]
     }
 }
 
 impl Counters {
+    #[inline]
+    pub(crate) fn count_load(&self, is_ok: bool) {
+        if is_ok { &self.loads } else { &self.failed_loads }.increment();
+    }
+
     pub(crate) fn count_refusal(&self, refusal: Refusal) {
         match refusal {
             Refusal::Revoked => self.refused_revoked.increment(),

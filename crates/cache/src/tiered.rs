@@ -261,21 +261,13 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
 /// which the copy carries. The other fields are those of the copy's own entry in memory.
 fn unwrap_copy<V>(copy: Entry<LocalCopy<V>>) -> Option<Entry<V>> {
     let LocalCopy { value, fresh_until } = copy.value?;
-    let Entry {
-        version,
-        fresh_ms,
-        expires_ms,
-        load_ms,
-        ..
-    } = copy;
-
     Some(Entry {
         value,
-        version,
-        fresh_ms,
-        expires_ms,
+        version: copy.version,
+        fresh_ms: copy.fresh_ms,
+        expires_ms: copy.expires_ms,
         fresh_until,
-        load_ms,
+        load_ms: copy.load_ms,
     })
 }
 

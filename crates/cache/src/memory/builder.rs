@@ -1,26 +1,17 @@
 //! The builder of a store in memory.
 
-use std::{
-    fmt,
-    hash::Hash,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64},
-    },
-    time::Duration,
-};
+use std::{fmt, hash::Hash, sync::OnceLock, time::Duration};
 
 use backends::{Error, ErrorKind, Result};
 use clock::{Clock, CoarseClock};
-use parking_lot::Mutex;
 
-use super::{BACKEND, CachePadded, HashBuilder, Memory, Policy, shard::Shard, weight::WeightLimit};
+use super::{
+    BACKEND, Memory, Policy,
+    shards::{MAX_CAPACITY, MAX_SHARDS, Shards},
+    weight::WeightLimit,
+};
 
 pub(crate) const DEFAULT_CAPACITY: usize = 100_000;
-const MAX_CAPACITY: usize = 1 << 31;
-/// The minimum number of entries that justifies another shard.
-pub(super) const MIN_SHARD_CAPACITY: usize = 512;
-const MAX_SHARDS: usize = 1 << 12;
 
 /// Builds a [`Memory`] store.
 ///
@@ -104,11 +95,9 @@ impl<C: Clock> MemoryBuilder<C> {
     /// For a [`Cache`](crate::Cache), make this more than ten times the number of concurrent loads. In a full
     /// store, their leases get about 10% of the capacity, and a load whose lease is evicted is not cached.
     #[must_use]
-    pub fn max_capacity(self, entries: usize) -> Self {
-        Self {
-            capacity: entries,
-            ..self
-        }
+    pub fn max_capacity(mut self, entries: usize) -> Self {
+        self.capacity = entries;
+        self
     }
 
     /// Sets the eviction policy.
@@ -120,30 +109,21 @@ impl<C: Clock> MemoryBuilder<C> {
     /// Sets the number of shards, which must be a power of two.
     ///
     /// Each shard applies the eviction policy to its own entries. With a single shard, the eviction order is exact,
-    /// but all threads contend for one lock. The default is one shard per 512 entries, rounded down to a power of
-    /// two. This default is capped at about eight shards per CPU, but the cap is never below 64.
+    /// but all threads contend for one lock. By default, a store has at most one shard per 512 entries, and at most 16
+    /// per CPU or 128, whichever is more.
     #[must_use]
-    pub fn shards(self, shards: usize) -> Self {
-        Self {
-            shards: Some(shards),
-            ..self
-        }
+    pub fn shards(mut self, shards: usize) -> Self {
+        self.shards = Some(shards);
+        self
     }
 
     /// Sets the clock used for expiry, for example a `TokioClock` in tests that pause time.
     #[must_use]
     pub fn clock<D: Clock>(self, clock: D) -> MemoryBuilder<D> {
-        let Self {
-            capacity,
-            policy,
-            shards,
-            ..
-        } = self;
-
         MemoryBuilder {
-            capacity,
-            policy,
-            shards,
+            capacity: self.capacity,
+            policy: self.policy,
+            shards: self.shards,
             clock: ClockChoice::Given(clock),
         }
     }
@@ -194,45 +174,37 @@ impl<C: Clock> MemoryBuilder<C> {
         }
     }
 
-    pub(crate) fn build_with<K, V>(
-        self,
-        weight_limit: Option<Arc<WeightLimit<K, V>>>,
-    ) -> Result<Memory<K, V, C>>
+    pub(crate) fn build_with<K, V>(self, weight_limit: Option<WeightLimit<K, V>>) -> Result<Memory<K, V, C>>
     where
         K: Clone + Eq + Hash,
         V: Clone,
     {
-        let Self {
-            capacity,
-            policy,
-            shards,
-            clock,
-        } = self;
-
+        let (capacity, policy, shards) = (self.capacity, self.policy, self.shards);
         let invalid = |message| Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
         if capacity == 0 || capacity > MAX_CAPACITY {
             return invalid(format!("capacity is {capacity}; it must be from 1 to 2^31"));
         }
 
-        let shard_count = shards.unwrap_or_else(|| default_shard_count(capacity));
         let max = MAX_SHARDS.min(capacity);
-        if !shard_count.is_power_of_two() || shard_count > max {
+        if let Some(shard_count) = shards.filter(|count| !count.is_power_of_two() || *count > max) {
             return invalid(format!(
                 "shards is {shard_count}; it must be a power of two, at most {max}"
             ));
         }
 
-        let clock = match clock {
+        let clock = match self.clock {
             ClockChoice::Given(clock) => clock,
             ClockChoice::Shared(start) => start()?,
         };
-        Ok(Memory::with_shards(
-            shard_count,
+        let max_weight = weight_limit.as_ref().map(|limit| limit.max);
+        Ok(Memory {
+            shards: Shards::new(capacity, shards, policy, max_weight),
+            clock,
             capacity,
             policy,
-            clock,
             weight_limit,
-        ))
+            is_named: false,
+        })
     }
 }
 
@@ -244,78 +216,12 @@ impl<K: Clone + Eq + Hash, V: Clone, C: Clock> WeightedBuilder<K, V, C> {
     /// Fails for the same reasons as [`MemoryBuilder::build`], and with [`Config`](ErrorKind::Config) if the
     /// maximum weight is zero.
     pub fn build(self) -> Result<Memory<K, V, C>> {
-        if self.limit.limit() == 0 {
+        if self.limit.max == 0 {
             let message = "the maximum weight must be above zero";
             return Err(Error::new(ErrorKind::Config, BACKEND, "build", message));
         }
-        self.builder.build_with(Some(Arc::new(self.limit)))
+        self.builder.build_with(Some(self.limit))
     }
 }
 
 backends::impl_debug!(<K, V, C: fmt::Debug> WeightedBuilder { builder, limit });
-
-impl<K: Clone + Eq + Hash, V: Clone, C> Memory<K, V, C> {
-    /// Creates a store with the default settings, and the valid capacity that is nearest to `capacity`.
-    pub(crate) fn with_clamped_capacity(
-        capacity: usize,
-        clock: C,
-        weight_limit: Option<WeightLimit<K, V>>,
-    ) -> Self {
-        let capacity = capacity.clamp(1, MAX_CAPACITY);
-        Self::with_shards(
-            default_shard_count(capacity),
-            capacity,
-            Policy::default(),
-            clock,
-            weight_limit.map(Arc::new),
-        )
-    }
-
-    fn with_shards(
-        shard_count: usize,
-        capacity: usize,
-        policy: Policy,
-        clock: C,
-        weight_limit: Option<Arc<WeightLimit<K, V>>>,
-    ) -> Self {
-        let mut shards = Vec::with_capacity(shard_count);
-        for index in 0..shard_count {
-            // The first shards take the remainder of the division, one entry each.
-            let extra = usize::from(index < capacity % shard_count);
-            let shard = Shard::new(capacity / shard_count + extra, policy, weight_limit.clone());
-            shards.push(CachePadded(Mutex::new(shard)));
-        }
-
-        let shards = shards.into_boxed_slice();
-        let closed = AtomicBool::new(false);
-        let hasher = HashBuilder::default();
-
-        Self {
-            shards,
-            hasher,
-            clock,
-            capacity,
-            policy,
-            weight_limit,
-            next_sweep: AtomicU64::new(0),
-            closed,
-            is_named: false,
-        }
-    }
-}
-
-/// Returns the default number of shards: a power of two that suits the CPUs, unless the shards would be too
-/// small.
-fn default_shard_count(capacity: usize) -> usize {
-    let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-    let limit_by_cpus = cpus
-        .saturating_mul(8)
-        .clamp(64, MAX_SHARDS / 2)
-        .next_power_of_two();
-
-    // Round down to a power of two.
-    let full_shards = (capacity / MIN_SHARD_CAPACITY).max(1);
-    let limit_by_capacity = 1 << full_shards.ilog2();
-
-    limit_by_cpus.min(limit_by_capacity)
-}

@@ -1,96 +1,101 @@
 //! The ghost queue of S3-FIFO, which remembers the fingerprints of recently evicted keys. If such a key
 //! returns, it goes directly to the main queue.
+//!
+//! Evictions are numbered. Each is recorded in a ring, with the number of the previous one whose fingerprint has the
+//! same low bits, like the hash chains of LZ77. A search follows such a chain until it is too old, so forgetting the
+//! oldest key takes no work. Each chain has a tiny Bloom filter, which spares most searches.
 
-use hashbrown::HashTable;
-
-/// Marks a position in the ring whose key was removed.
-const UNUSED: u32 = 0;
-
-/// A ring of fingerprints, with an index. Two keys have the same fingerprint with a probability of 2^-32. A
-/// new key is then treated as a recently evicted one.
+/// Two keys have the same fingerprint with a probability of 2^-32. A new key is then treated as a recently evicted
+/// one.
+#[derive(Default)]
 pub(super) struct Ghost {
-    /// The fingerprints in the order of their insertion.
-    ring: Vec<u32>,
-    /// Finds the position in `ring` of a fingerprint.
-    positions: HashTable<u32>,
-    /// The position that is overwritten next.
-    next: usize,
-    capacity: usize,
+    /// Indexed by the low bits of an eviction's number. Empty until the first eviction.
+    ring: Vec<Eviction>,
+    /// Indexed by the low bits of a fingerprint.
+    chains: Vec<Chain>,
+    /// The number of the latest eviction. It wraps around.
+    latest: u32,
+    pub(super) capacity: u32,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Eviction {
+    fingerprint: u32,
+    previous: u32,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Chain {
+    /// The number of its latest eviction.
+    latest: u32,
+    /// Has the [`filter_bit`] of each key in the chain.
+    filter: u32,
 }
 
 impl Ghost {
-    /// Creates a ring for `capacity` keys.
-    pub(super) const fn new(capacity: usize) -> Self {
+    /// Creates a queue that remembers the last `capacity` evictions.
+    pub(super) const fn new(capacity: u32) -> Self {
         Self {
             ring: Vec::new(),
-            positions: HashTable::new(),
-            next: 0,
+            chains: Vec::new(),
+            // The empty chains have the number 0, which has to be too old.
+            latest: capacity,
             capacity,
         }
     }
 
-    pub(super) const fn capacity(&self) -> usize {
-        self.capacity
-    }
-
-    /// Remembers the key with this `hash`. If the ring is full, the oldest key is forgotten.
-    pub(super) fn insert(&mut self, hash: u64) {
-        if self.capacity == 0 {
-            return;
+    #[inline(always)]
+    pub(super) fn insert(&mut self, fingerprint: u32) {
+        if self.ring.is_empty() {
+            self.ring = vec![Eviction::default(); self.capacity.next_power_of_two() as usize];
+            self.chains = vec![Chain::default(); self.ring.len().div_ceil(2)];
         }
 
-        let fingerprint = fingerprint(hash);
-        let position = self.next;
-        self.next = (position + 1) % self.capacity;
+        self.latest = self.latest.wrapping_add(1);
+        let (index, position) = (wrap(fingerprint, &self.chains), wrap(self.latest, &self.ring));
+        let chain = &mut self.chains[index];
 
-        if position == self.ring.len() {
-            self.ring.push(fingerprint);
-        } else {
-            let oldest = std::mem::replace(&mut self.ring[position], fingerprint);
-
-            // The index does not have the oldest key any more if `remove` has taken it.
-            let is_overwritten = |other: &u32| *other as usize == position;
-            if let Ok(entry) = self.positions.find_entry(table_hash(oldest), is_overwritten) {
-                entry.remove();
-            }
-        }
-
-        let ring = &self.ring;
-        let rehash = |other: &u32| table_hash(ring[*other as usize]);
-        self.positions
-            .insert_unique(table_hash(fingerprint), position as u32, rehash);
+        // A chain that is too old starts with an empty filter.
+        let is_recent = self.latest.wrapping_sub(chain.latest) < self.capacity;
+        chain.filter = std::hint::select_unpredictable(is_recent, chain.filter, 0) | filter_bit(fingerprint);
+        let previous = std::mem::replace(&mut chain.latest, self.latest);
+        self.ring[position] = Eviction {
+            fingerprint,
+            previous,
+        };
     }
 
-    /// Returns whether the key is in the ring, and removes it.
-    pub(super) fn remove(&mut self, hash: u64) -> bool {
-        let fingerprint = fingerprint(hash);
-        let ring = &mut self.ring;
-
-        let has_fingerprint = |position: &u32| ring[*position as usize] == fingerprint;
-        let Ok(entry) = self
-            .positions
-            .find_entry(table_hash(fingerprint), has_fingerprint)
-        else {
+    /// Returns whether the key was evicted recently, and forgets it.
+    #[inline(always)]
+    pub(super) fn remove(&mut self, fingerprint: u32) -> bool {
+        let chain = self.chains.get(wrap(fingerprint, &self.chains));
+        let Some(chain) = chain.filter(|chain| chain.filter & filter_bit(fingerprint) != 0) else {
             return false;
         };
 
-        let (position, _) = entry.remove();
-        ring[position as usize] = UNUSED;
-        true
-    }
+        // Each step has to lead to an older eviction, so that the search ends even after the numbers have wrapped.
+        let (mut number, mut ages) = (chain.latest, 0..self.capacity);
+        while ages.contains(&self.latest.wrapping_sub(number)) {
+            let position = wrap(number, &self.ring);
+            let eviction = &mut self.ring[position];
+            if eviction.fingerprint == fingerprint {
+                // That fingerprint belongs to another chain.
+                eviction.fingerprint = !fingerprint;
+                return true;
+            }
 
-    pub(super) fn clear(&mut self) {
-        *self = Self::new(self.capacity);
+            ages.start = self.latest.wrapping_sub(number) + 1;
+            number = eviction.previous;
+        }
+        false
     }
 }
 
-/// Uses bits 8 to 39 of the hash. The cache uses other bits to select a shard, and as the tag in the shard's
-/// hash table. The result is never `UNUSED`.
-fn fingerprint(hash: u64) -> u32 {
-    ((hash >> 8) as u32).max(1)
+/// Returns an index into `items`, whose length is a power of two or 0.
+const fn wrap<T>(number: u32, items: &[T]) -> usize {
+    number as usize & items.len().wrapping_sub(1)
 }
 
-/// Spreads a fingerprint over 64 bits, as the table needs. The factor is 2^64 divided by the golden ratio.
-const fn table_hash(fingerprint: u32) -> u64 {
-    (fingerprint as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+const fn filter_bit(fingerprint: u32) -> u32 {
+    1 << (fingerprint >> 27)
 }

@@ -2,16 +2,23 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use backends::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
 
-use super::{ghost::Ghost, links::Queue};
+use super::{BACKEND, ghost::Ghost, table::Queue};
 
 type Weigh<K, V> = Box<dyn Fn(&K, &V) -> usize + Send + Sync>;
 
-/// The weight limit that all shards of a store share.
+/// The maximum weight of a store, and how to weigh a value.
 pub(crate) struct WeightLimit<K, V> {
     weigh: Weigh<K, V>,
-    max: u64,
+    pub(crate) max: u64,
+}
+
+/// The weights that all shards of a store share.
+#[derive(Default)]
+pub(super) struct Weights {
+    pub(super) max: u64,
     total: AtomicU64,
     /// The part of `total` that is in the small queues of S3-FIFO.
     small: AtomicU64,
@@ -24,14 +31,7 @@ pub(crate) struct WeightLimit<K, V> {
 
 impl<K, V> WeightLimit<K, V> {
     pub(crate) fn new(max: u64, weigh: Weigh<K, V>) -> Self {
-        Self {
-            weigh,
-            max,
-            total: AtomicU64::new(0),
-            small: AtomicU64::new(0),
-            places: AtomicU64::new(0),
-            ghost: Mutex::new(Ghost::new(0)),
-        }
+        Self { weigh, max }
     }
 
     /// Returns the same limit for values that wrap a `V`. One that wraps none weighs nothing.
@@ -40,15 +40,31 @@ impl<K, V> WeightLimit<K, V> {
         K: 'static,
         V: 'static,
     {
-        let Self { weigh, max, .. } = self;
-        WeightLimit::new(
-            max,
-            Box::new(move |key, wrapper| unwrap(wrapper).map_or(0, |value| weigh(key, value))),
-        )
+        let Self { weigh, max } = self;
+        let weigh = move |key: &K, wrapper: &W| unwrap(wrapper).map_or(0, |value| weigh(key, value));
+        WeightLimit::new(max, Box::new(weigh))
     }
 
-    pub(super) fn weigh_value(&self, key: &K, value: Option<&V>) -> u64 {
-        value.map_or(0, |value| (self.weigh)(key, value) as u64)
+    /// Returns the weight of a value, or an error if that alone exceeds the limit.
+    pub(crate) fn weigh(&self, op: &'static str, key: &K, value: &V) -> Result<u64> {
+        let weight = (self.weigh)(key, value) as u64;
+        if weight <= self.max {
+            return Ok(weight);
+        }
+
+        let message = format!(
+            "cannot cache the value: it weighs {weight}, which exceeds the maximum total weight (max_weight)"
+        );
+        Err(Error::new(ErrorKind::Invalid, BACKEND, op, message))
+    }
+}
+
+impl Weights {
+    pub(super) fn new(max: u64) -> Self {
+        Self {
+            max,
+            ..Self::default()
+        }
     }
 
     /// Records that the weight of an entry in `queue` has changed.
@@ -71,10 +87,6 @@ impl<K, V> WeightLimit<K, V> {
         self.small.load(Relaxed) > self.total() / 10
     }
 
-    pub(super) const fn limit(&self) -> u64 {
-        self.max
-    }
-
     pub(super) fn total(&self) -> u64 {
         self.total.load(Relaxed)
     }
@@ -90,17 +102,17 @@ impl<K, V> WeightLimit<K, V> {
     }
 
     /// Remembers an evicted key for about as many evictions as the store has `entries`.
-    pub(super) fn remember_evicted(&self, hash: u64, entries: usize) {
+    pub(super) fn remember_evicted(&self, fingerprint: u32, entries: u32) {
         let mut ghost = self.ghost.lock();
-        if !(entries / 2..=entries * 2).contains(&ghost.capacity()) {
+        if !(entries / 2..=entries.saturating_mul(2)).contains(&ghost.capacity) {
             *ghost = Ghost::new(entries);
         }
-        ghost.insert(hash);
+        ghost.insert(fingerprint);
     }
 
     /// Returns whether the key was evicted recently, and forgets it.
-    pub(super) fn forget_evicted(&self, hash: u64) -> bool {
-        self.ghost.lock().remove(hash)
+    pub(super) fn forget_evicted(&self, fingerprint: u32) -> bool {
+        self.ghost.lock().remove(fingerprint)
     }
 }
 
@@ -111,4 +123,4 @@ fn replace_share(sum: &AtomicU64, before: u64, after: u64) {
     }
 }
 
-backends::impl_debug!(<K, V> WeightLimit { max, total });
+backends::impl_debug!(<K, V> WeightLimit { max });

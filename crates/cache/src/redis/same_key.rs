@@ -120,7 +120,7 @@ impl SameKeyReads {
 
         // The second flight began after this call, so its reply is always recent enough.
         for _ in 0..2 {
-            let follower = match self.flights.join(&key, &mut arrival) {
+            let follower = match self.flights.join(&key, &mut arrival, None) {
                 Role::Follower(follower) => follower,
                 Role::Leader(leader) => {
                     let follower = leader.follow();
@@ -132,7 +132,7 @@ impl SameKeyReads {
                 }
             };
 
-            match follower.wait().await {
+            match follower.wait(true).await {
                 FlightResult::Value(bytes, _) => return Ok(bytes),
                 FlightResult::Failed(error) => return Err(error),
                 _ => {}
@@ -145,7 +145,7 @@ impl SameKeyReads {
     /// Sends the `GET` of a flight, once the lone read of its key has ended.
     async fn lead(
         self: Arc<Self>,
-        leader: Leader<FlightKey, Bytes>,
+        mut leader: Leader<FlightKey, Bytes>,
         mut connection: RedisConnection,
         backend: &'static str,
     ) {
@@ -156,7 +156,8 @@ impl SameKeyReads {
         get.arg("GET").arg(name);
         let step = leader.begin_step();
 
-        leader.finish(match get.query_async::<Value>(&mut connection).await {
+        let reply = get.query_async::<Value>(&mut connection).await;
+        leader.finish(|| match reply {
             Ok(Value::Nil) => FlightResult::Value(None, step),
             Ok(Value::BulkString(bytes)) => FlightResult::Value(Some(bytes.into()), step),
             Ok(_) => FlightResult::Failed(Error::unexpected_reply(backend, "get")),

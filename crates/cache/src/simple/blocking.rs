@@ -1,7 +1,6 @@
 //! Runs the futures of an in-memory cache on the caller's thread, whether or not that belongs to a runtime.
 
 use std::{
-    future::poll_fn,
     pin::pin,
     sync::Arc,
     task::{Context, Poll, Wake, Waker},
@@ -21,16 +20,6 @@ pub(super) fn run<F: Future>(future: F) -> F::Output {
     }
 }
 
-/// Turns a function into a load for [`run`].
-///
-/// The load is pending at its first poll. That tells the cache that it takes time, during which other keys may evict
-/// its lease (the right to store its value). The cache then takes the lease again.
-pub(super) async fn load<T>(function: impl FnOnce() -> T) -> T {
-    let mut next = Poll::Pending;
-    poll_fn(|_| std::mem::replace(&mut next, Poll::Ready(()))).await;
-    function()
-}
-
 /// Blocks until `future` is ready. Returns `None` if [`now`] reaches `deadline` first.
 pub(super) fn timeout_at<F: Future>(deadline: Instant, future: F) -> Option<F::Output> {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
@@ -41,7 +30,7 @@ pub(super) fn timeout_at<F: Future>(deadline: Instant, future: F) -> Option<F::O
         if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return Some(output);
         }
-        thread::park_timeout(deadline.checked_duration_since(now())?);
+        crate::sync::park_timeout(deadline.checked_duration_since(now())?);
     }
 }
 

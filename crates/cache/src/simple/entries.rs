@@ -3,24 +3,22 @@
 //! A *flight* is a load that concurrent callers share. Its *leader* takes the key's *lease*, the right to
 //! fill the entry, which an invalidation revokes.
 
-use std::{convert::Infallible, hash::Hash};
+use std::{convert::Infallible, hash::Hash, ops::Range};
 
 use backends::Result;
+use tokio::time::Instant;
 
-use super::watches::Watches;
+use super::{memory::Loading, watches::Watches};
 use crate::{
     backend::BoxFuture,
-    flights::{Flights, Leader},
-    load::LeaseOutcome,
+    flights::{Arrival, Role},
     rejections::Rejections,
     stats::Counters,
 };
 
 /// All operations except hits in memory. It is object-safe, so that only a cache on a server needs keys and
 /// values that can be encoded.
-pub(super) trait Entries<K, V>: Send + Sync {
-    fn flights(&self) -> &Flights<K, V>;
-
+pub(super) trait Entries<K: Clone + Eq + Hash, V: Clone>: Send + Sync {
     /// Returns `None` if this cache serves no stale values.
     fn watches(&self) -> Option<&Watches<K>>;
 
@@ -32,10 +30,12 @@ pub(super) trait Entries<K, V>: Send + Sync {
     /// `will_load` after a miss, the read may take the lease.
     fn get<'a>(&'a self, key: &'a K, will_load: bool) -> BoxFuture<'a, Lookup<'a, V>>;
 
-    /// Requests the lease for the key of a flight.
-    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseOutcome<BoxLease<'a, V>, V>>
-    where
-        K: Eq + Hash;
+    /// Joins the flight of `key`, or begins one. `period.start` is the current time. A flight whose deadline has
+    /// passed is replaced, and one that has none gets `period.end`.
+    fn join(&self, key: &K, arrival: &mut Arrival, period: &Range<Instant>) -> Role<Leading<'_, K, V>, V>;
+
+    /// Begins a flight that no caller can join, beside the current one of `key`.
+    fn begin_detached(&self, key: &K) -> Leading<'_, K, V>;
 
     fn insert(&self, key: K, value: V) -> BoxFuture<'_, Result<()>>;
 
@@ -50,26 +50,32 @@ pub(super) trait Entries<K, V>: Send + Sync {
     fn close(&self) -> BoxFuture<'_, Result<()>>;
 }
 
+/// The leader of a flight.
+pub(super) enum Leading<'a, K: Clone + Eq + Hash, V: Clone> {
+    /// There is nothing to load, because the entry was filled in the meantime.
+    Filled(V),
+    Memory(Loading<'a, K, V>),
+    #[cfg(feature = "redis")]
+    Redis(
+        &'a dyn super::redis::ServerEntries<K, V>,
+        crate::flights::Leader<K, V>,
+    ),
+}
+
 /// What a read has found.
+#[allow(dead_code, reason = "in memory, it is always a plain miss")]
 pub(super) enum Lookup<'a, V> {
-    #[cfg_attr(
-        not(feature = "redis"),
-        allow(dead_code, reason = "a hit in memory has returned before")
-    )]
     Hit(V),
     /// A miss, with the value that may be returned if the load fails.
     Miss(Option<V>),
     /// A miss whose read has taken the lease.
-    #[cfg_attr(
-        not(feature = "redis"),
-        allow(dead_code, reason = "in memory, that would save nothing")
-    )]
     Leased(BoxLease<'a, V>),
 }
 
 pub(super) type BoxLease<'a, V> = Box<dyn Lease<V> + 'a>;
 
-/// The right to fill an entry. Dropping it releases the lease.
+/// The right to fill an entry on a server. Dropping it releases the lease.
+#[allow(dead_code, reason = "only Redis has such leases")]
 pub(super) trait Lease<V>: Send + Sync {
     /// Keeps the lease valid while the future is polled.
     fn keep_valid(&self) -> BoxFuture<'_, Infallible>;
@@ -78,5 +84,5 @@ pub(super) trait Lease<V>: Send + Sync {
     fn fill(&mut self, value: V) -> BoxFuture<'_, bool>;
 
     /// Lets the leader of a flight take over a lease that a read has taken. The guard must not fill afterwards.
-    fn offer(&mut self) {}
+    fn offer(&mut self);
 }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::{Version, backend::Fill, memory::millis_rounded_down};
+use crate::memory::millis_rounded_down;
 
 /// Returns the lifetime of an entry.
 pub(super) type Lifetime<K, V> = Arc<dyn Fn(&K, &V) -> Duration + Send + Sync>;
@@ -16,6 +16,15 @@ pub(super) struct Expiry<K, V> {
     /// Returns [`Duration::MAX`] for a value that was found.
     pub(super) negative_ttl: Option<Lifetime<K, V>>,
     pub(super) stale_if_error: Duration,
+}
+
+/// How long an entry is kept.
+#[derive(Clone, Copy)]
+pub(super) struct Lifetimes {
+    /// The time until it expires if it is not read. Each read postpones that by the time to idle.
+    pub(super) keep_ms: u64,
+    /// The time until it expires however often it is read. This includes the time in which its value is stale.
+    pub(super) limit_ms: u64,
 }
 
 impl<K, V> Expiry<K, V> {
@@ -34,29 +43,22 @@ impl<K, V> Expiry<K, V> {
             && self.negative_ttl.is_none()
     }
 
-    /// Returns the [`fresh_ms`](crate::backend::Entry::fresh_ms) up to which an entry has outlived its lifetime, and is
-    /// kept only for failed loads.
-    pub(super) fn stale_ms(&self) -> i64 {
-        millis_rounded_down(self.stale_if_error).cast_signed()
+    /// Returns the lifetimes of all entries, unless they depend on the entry.
+    pub(super) fn fixed_lifetimes(&self) -> Option<Lifetimes> {
+        let is_fixed = self.expire_after.is_none() && self.negative_ttl.is_none();
+        is_fixed.then(|| self.lifetimes_within(Duration::MAX))
     }
 
-    /// Returns the entry for `value`. `keep` is the time to idle, by which each read postpones the expiry.
-    /// Stores never postpone it beyond `fresh`, so that includes the time in which the value is stale.
-    pub(super) fn to_fill(&self, key: &K, value: V) -> Fill<V> {
-        let mut lifetime = self.time_to_live.unwrap_or(Duration::MAX);
-        for limit in [&self.expire_after, &self.negative_ttl].into_iter().flatten() {
-            lifetime = lifetime.min(limit(key, &value));
-        }
+    pub(super) fn lifetimes(&self, key: &K, value: &V) -> Lifetimes {
+        let own = [&self.expire_after, &self.negative_ttl].into_iter().flatten();
+        let shortest = own.map(|lifetime| lifetime(key, value)).min();
+        self.lifetimes_within(shortest.unwrap_or(Duration::MAX))
+    }
 
-        let fresh = lifetime.saturating_add(self.stale_if_error);
-        Fill {
-            value: Some(value),
-            // Values have no versions. The highest one is never refused as too old, so the lease alone
-            // decides.
-            version: Version::MAX,
-            fresh,
-            keep: self.time_to_idle.map_or(fresh, |idle| idle.min(fresh)),
-            load_time: Duration::ZERO,
-        }
+    fn lifetimes_within(&self, own: Duration) -> Lifetimes {
+        let lifetime = self.time_to_live.map_or(own, |ttl| ttl.min(own));
+        let limit_ms = millis_rounded_down(lifetime.saturating_add(self.stale_if_error));
+        let keep_ms = limit_ms.min(self.time_to_idle.map_or(limit_ms, millis_rounded_down));
+        Lifetimes { keep_ms, limit_ms }
     }
 }

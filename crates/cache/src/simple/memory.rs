@@ -1,161 +1,347 @@
 //! The entries of a [`SimpleCache`](super::SimpleCache) in the memory of this process.
 //!
-//! A *flight* is a load that concurrent callers share. Its leader holds the key's *lease*, without which it
-//! cannot fill the entry. An insert or an invalidation *detaches* the flight, so that no further caller joins
-//! it, and then revokes the lease.
+//! A shard holds entries and running loads under one lock. A hit takes that lock once. A miss takes it twice: to
+//! find no entry and begin its load, and to end the load and store the value.
+//!
+//! Times and durations are in milliseconds.
 
-use std::{
-    borrow::Borrow,
-    convert::Infallible,
-    future::{pending, ready},
-    hash::Hash,
-    num::NonZeroU64,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-};
+use std::{borrow::Borrow, future::ready, hash::Hash, ops::Range, sync::Arc};
 
 use backends::Result;
-use clock::{Clock, Time};
+use clock::Clock;
 use tokio::time::Instant;
 
+pub(super) use self::loading::Loading;
+use self::loads::Loads;
 use super::{
-    entries::{BoxLease, Entries, Lease, Lookup},
-    expiry::Expiry,
+    entries::{Entries, Leading, Lookup},
+    expiry::{Expiry, Lifetimes},
     sweeps::Sweeps,
     watches::Watches,
 };
 use crate::{
-    Memory,
-    backend::{BoxFuture, Fill, FillResponse, LeaseToken},
-    flights::{self, Flights, Leader},
-    load::LeaseOutcome,
-    memory::{BACKEND, NO_IDLE_TIME, millis_rounded_down},
+    backend::BoxFuture,
+    flights::{Arrival, Role},
+    memory::{BACKEND, Expires, Locked, MAX_MS, Shards, WeightLimit, millis_rounded_down},
     rejections::Rejections,
     stats::Counters,
 };
 
+mod loading;
+mod loads;
+
 pub(super) struct MemoryEntries<K, V> {
     shared: Arc<SharedStore<K, V>>,
     expiry: Expiry<K, V>,
-    /// The time to idle, in milliseconds.
+    /// The terms of every value, unless they depend on it.
+    fixed_terms: Option<Terms>,
+    /// The time to idle, or 0 if reads do not postpone the expiry.
     idle_ms: u64,
-    /// See [`Expiry::stale_ms`].
-    stale_ms: i64,
-    counters: Box<Counters>,
-    rejections: Box<Rejections>,
+    /// How long an entry is kept beyond its lifetime, for failed loads.
+    stale_ms: u64,
+    /// How long an entry has to last for a hit to need no further checks.
+    quick_hit_ms: u64,
+    counters: Counters,
+    rejections: Rejections,
 }
 
 /// What the caches of one name share.
 pub(super) struct SharedStore<K, V> {
-    pub(super) memory: Memory<K, V, ExpiryClock>,
-    pub(super) flights: Flights<K, V>,
+    pub(super) shards: Shards<K, Timed<V>, Loads<K, V>>,
+    /// `None` if entries never expire. The time then stands still, and reading it costs nothing.
+    pub(super) clock: Option<Box<dyn Clock>>,
+    pub(super) weight_limit: Option<WeightLimit<K, V>>,
     pub(super) watches: Watches<K>,
     pub(super) sweeps: Sweeps<K>,
 }
 
-/// The clock by which entries expire.
-#[derive(Debug)]
-pub(super) enum ExpiryClock {
-    /// For entries that never expire. Reading it costs nothing.
-    Stopped,
-    /// The clock of Tokio, which tests can pause, since this instant.
-    Tokio(Instant),
-    Custom(Box<dyn Clock>),
+type Shard<'a, K, V> = Locked<'a, K, Timed<V>, Loads<K, V>>;
+
+pub(super) struct Timed<V> {
+    value: V,
+    expires_at: u64,
 }
 
-impl Clock for ExpiryClock {
-    #[inline]
-    fn now(&self) -> Time {
-        match self {
-            Self::Stopped => Time::from_nanos(0),
-            Self::Tokio(start) => {
-                Time::from_nanos(u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX))
-            }
-            Self::Custom(clock) => clock.now(),
-        }
+impl<V> Expires for Timed<V> {
+    fn expires_at(&self) -> u64 {
+        self.expires_at
     }
 }
+
+/// How long a value is kept, and what it weighs.
+type Terms = (Lifetimes, u64);
 
 impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
     pub(super) fn new(shared: Arc<SharedStore<K, V>>, expiry: Expiry<K, V>, name: &str) -> Self {
-        let idle_ms = expiry.time_to_idle.map_or(NO_IDLE_TIME, millis_rounded_down);
+        let lifetimes = expiry.fixed_lifetimes().filter(|_| shared.weight_limit.is_none());
+        let idle_ms = expiry.time_to_idle.map_or(0, millis_rounded_down);
+        let stale_ms = millis_rounded_down(expiry.stale_if_error);
+
         Self {
             shared,
+            fixed_terms: lifetimes.map(|lifetimes| (lifetimes, 0)),
             idle_ms,
-            stale_ms: expiry.stale_ms(),
+            stale_ms,
+            quick_hit_ms: if idle_ms == 0 { stale_ms } else { MAX_MS },
             expiry,
-            rejections: Box::new(Rejections::new(name)),
-            counters: Box::new(Counters::new(BACKEND, name)),
+            rejections: Rejections::new(name),
+            counters: Counters::new(BACKEND, name),
         }
     }
 
-    /// Returns the value of `key`, and counts the hit.
-    #[inline]
-    pub(super) fn get_from_memory<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<V>
+    /// Returns the value of `key`, and counts the hit or the miss.
+    pub(super) fn get_now<Q: Eq + Hash + ?Sized>(&self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,
     {
-        self.shared.sweeps.record_read();
-        let entry = self.shared.memory.get_and_touch(key, self.idle_ms)?;
-        if entry.fresh_ms <= self.stale_ms {
-            return None;
+        let found = self.read(key, |_, _| ()).ok();
+        match found {
+            Some(_) => self.counters.hits.increment(),
+            None => self.counters.misses.increment(),
         }
+        found
+    }
 
-        self.counters.hits.increment();
-        entry.value
+    /// Returns the value of `key`, or begins its load in `loading`. Does neither, and counts nothing, if the caller may
+    /// have to wait for another load or fall back to a stale value.
+    ///
+    /// Returning the load instead would make each hit copy a large result.
+    #[inline(always)]
+    pub(super) fn get_or_begin<'a, Q>(&'a self, key: &Q, loading: &mut Option<Loading<'a, K, V>>) -> Option<V>
+    where
+        K: Borrow<Q>,
+        Q: Eq + Hash + ToOwned<Owned = K> + ?Sized,
+    {
+        let found = self.read(key, |loads, hash| {
+            if self.stale_ms == 0
+                && let Some(ticket) = loads.begin_first(hash, key)
+            {
+                *loading = Some(Loading::new(self, ticket));
+            }
+        });
+
+        match found {
+            Ok(_) => self.counters.hits.increment(),
+            Err(()) if loading.is_some() => self.counters.misses.increment(),
+            Err(()) => (),
+        }
+        found.ok()
+    }
+
+    /// Stores `value`, unless the cache is closed.
+    pub(super) fn insert_now(&self, key: K, value: V) {
+        let Some(terms) = self.terms(&key, &value) else {
+            // The old value must not stay.
+            return self.shared.remove(&key);
+        };
+
+        let shared = &*self.shared;
+        let (hash, now) = (shared.shards.hash(&key), shared.now_ms());
+        let mut shard = shared.shards.lock(hash);
+
+        // A watch has to learn of the change afterwards, when the key has moved into the entry.
+        let watched_key = shared.watches.is_used().then(|| key.clone());
+
+        shard.loads.revoke(hash, &key);
+        let index = shard.table.index_of(hash, &key);
+        shared.store(shard, now, hash, index, (key, value), terms);
+        watched_key.inspect(|key| shared.watches.changed(key));
     }
 
     pub(super) fn check_open(&self, op: &'static str) -> Result<()> {
-        self.shared.memory.check_open(op)
+        self.shared.shards.check_open(op)
     }
 
     /// Returns the entries that a read would find.
     pub(super) fn to_vec(&self) -> Vec<(K, V)> {
         self.shared.sweeps.record_read();
-        let entries = self.shared.memory.entries();
-        entries
-            .filter(|(_, entry)| entry.fresh_ms > self.stale_ms)
-            .filter_map(|(key, entry)| Some((key, entry.value?)))
-            .collect()
+        self.shared.copy_entries(self.stale_ms).collect()
     }
 
     /// Removes the values that match, whether fresh or stale.
     pub(super) fn invalidate_if(&self, mut matches: impl FnMut(&K, &V) -> bool) {
-        let _sweep = self.shared.sweeps.begin();
+        let shared = &*self.shared;
+        let _sweep = shared.sweeps.begin();
 
-        // Any running load may return a value that matches. After these two steps, it has either stored that value
-        // for the loop to find, or can no longer store it.
-        self.shared.flights.detach_all();
-        self.shared.memory.revoke_leases();
-
-        let derived = self.shared.sweeps.collect_derived(|| {
-            for (key, entry) in self.shared.memory.entries() {
-                if entry.value.is_some_and(|value| matches(&key, &value)) {
-                    self.shared.memory.remove_now(&key);
-                    self.counters.invalidations.increment();
-                }
-            }
-        });
-        for key in derived {
-            self.shared.flights.detach(&key);
-            self.shared.memory.remove_now(&key);
+        // Any running load may return a value that matches. After this step, it has either stored that value for
+        // the loop to find, or can no longer store it.
+        for mut shard in shared.shards.lock_each() {
+            shard.loads.revoke_all();
         }
 
+        let derived = shared.sweeps.collect_derived(|| {
+            for (key, _) in shared.copy_entries(0).filter(|(key, value)| matches(key, value)) {
+                shared.remove(&key);
+                self.counters.invalidations.increment();
+            }
+        });
+        derived.iter().for_each(|key| shared.remove(key));
+
         // A read may hold a stale value that was evicted, so that the loop has not seen it.
-        self.shared.watches.changed_all();
+        shared.watches.changed_all();
     }
 
-    /// Returns the entry for `value`, or records why it cannot be kept.
-    fn to_fill(&self, key: &K, value: V) -> Option<Fill<V>> {
-        let fill = self.expiry.to_fill(key, value);
-        let checked = self.shared.memory.check_weight("fill", key, &fill);
-        checked
-            .inspect_err(|error| self.rejections.record(&self.counters, error))
-            .ok()?;
-        Some(fill)
+    /// Returns the fresh value of `key`. If there is none, this calls `on_miss` before it unlocks the shard.
+    #[inline(always)]
+    fn read<Q, M>(&self, key: &Q, on_miss: impl FnOnce(&mut Loads<K, V>, u64) -> M) -> Result<V, M>
+    where
+        K: Borrow<Q>,
+        Q: Eq + Hash + ?Sized,
+    {
+        let shared = &*self.shared;
+        shared.sweeps.record_read();
+        let (hash, now) = (shared.shards.hash(key), shared.now_ms());
+
+        let mut shard = shared.shards.lock(hash);
+        let Some((index, node)) = shard.table.find(hash, key) else {
+            return Err(on_miss(&mut shard.loads, hash));
+        };
+
+        node.record_use();
+        if node.value.expires_at > now + self.quick_hit_ms {
+            return Ok(node.value.value.clone());
+        }
+        self.read_slowly(shard, index, now, |loads| on_miss(loads, hash))
     }
+
+    /// Continues a read that may postpone the expiry, or whose entry may be stale or expired.
+    #[inline(never)]
+    fn read_slowly<M>(
+        &self,
+        mut shard: Shard<'_, K, V>,
+        index: u32,
+        now: u64,
+        on_miss: impl FnOnce(&mut Loads<K, V>) -> M,
+    ) -> Result<V, M> {
+        let expired = shard.remove_if_expired(now, index);
+        if expired.is_none() {
+            let limit = limit_of(&shard, index);
+            let node = &mut shard.table[index];
+            node.value.expires_at = node.value.expires_at.max(limit.min(now + self.idle_ms));
+            if limit > now + self.stale_ms {
+                return Ok(node.value.value.clone());
+            }
+        }
+
+        let miss = on_miss(&mut shard.loads);
+        drop(shard);
+        Err(miss)
+    }
+
+    /// Returns the terms of `value`, or records why it cannot be kept. This calls functions of the user.
+    fn terms<Q: ToOwned<Owned = K> + ?Sized>(&self, key: &Q, value: &V) -> Option<Terms> {
+        self.fixed_terms
+            .or_else(|| self.own_terms(&key.to_owned(), value))
+    }
+
+    fn own_terms(&self, key: &K, value: &V) -> Option<Terms> {
+        let limit = self.shared.weight_limit.as_ref();
+        let weight = limit.map_or(Ok(0), |limit| limit.weigh("fill", key, value));
+        let weight = weight.inspect_err(|error| self.rejections.record(&self.counters, error));
+        Some((self.expiry.lifetimes(key, value), weight.ok()?))
+    }
+
+    /// Removes a value whose successor cannot be kept, because `stale_if_error` must not go back to it. A fresh
+    /// value stays, because it was stored during the load of that successor.
+    #[cold]
+    fn remove_stale(&self, key: &K) {
+        let (hash, now) = (self.shared.shards.hash(key), self.shared.now_ms());
+        let mut shard = self.shared.shards.lock(hash);
+
+        let index = shard.table.index_of(hash, key);
+        let stale = index.filter(|index| limit_of(&shard, *index) <= now + self.stale_ms);
+        let _removed = stale.and_then(|index| shard.remove(index));
+        drop(shard);
+    }
+}
+
+impl<K: Clone + Eq + Hash, V: Clone> SharedStore<K, V> {
+    #[inline(always)]
+    fn now_ms(&self) -> u64 {
+        let clock = self.clock.as_ref();
+        clock.map_or(0, |clock| clock.now().as_nanos() / 1_000_000)
+    }
+
+    /// Stores a value in its shard, and unlocks that. `old` is the index of the key's node, if it has one. Returns
+    /// `false` if the cache is closed.
+    #[inline(always)]
+    fn store(
+        &self,
+        mut shard: Shard<'_, K, V>,
+        now: u64,
+        hash: u64,
+        old: Option<u32>,
+        (key, value): (K, V),
+        (lifetimes, weight): Terms,
+    ) -> bool {
+        // `close` sets the flag before it clears the shards, so under the lock no value slips through.
+        if self.shards.is_closed() {
+            return false;
+        }
+
+        // What leaves the cache is dropped at the end, without the lock.
+        let expires_at = now + lifetimes.keep_ms;
+        let value = Timed { value, expires_at };
+        let (_replaced, _evicted, index);
+        if let Some(old) = old {
+            (index, _replaced) = (old, std::mem::replace(&mut shard.table[old].value, value));
+            shard.record_fill(index, weight);
+        } else {
+            (index, _evicted) = shard.insert(now, hash, key, value, Some(weight));
+        }
+
+        if lifetimes.keep_ms < lifetimes.limit_ms || shard.table.extra(index).extends_to > 0 {
+            shard.table.extra_mut(index).extends_to = now + lifetimes.limit_ms;
+        }
+
+        self.shards.finish_write(shard, now, hash, index);
+        true
+    }
+
+    /// Removes the entry of `key`, and revokes its loads.
+    fn remove(&self, key: &K) {
+        let hash = self.shards.hash(key);
+        let mut shard = self.shards.lock(hash);
+        shard.loads.revoke(hash, key);
+
+        let index = shard.table.index_of(hash, key);
+        let _removed = index.and_then(|index| shard.remove(index));
+        drop(shard);
+        self.watches.changed(key);
+    }
+
+    /// Removes all entries, and revokes all loads.
+    fn clear(&self) {
+        for mut shard in self.shards.lock_each() {
+            shard.loads.revoke_all();
+            shard.forget_history();
+
+            let indices = shard.table.indices();
+            let _removed: Vec<_> = indices.filter_map(|index| shard.remove(index)).collect();
+            drop(shard);
+        }
+        self.watches.changed_all();
+    }
+
+    /// Copies the entries that have more than `stale_ms` to live, one shard at a time. No lock is held between two
+    /// items, and this does not count as a use.
+    fn copy_entries(&self, stale_ms: u64) -> impl Iterator<Item = (K, V)> {
+        self.shards.lock_each().flat_map(move |shard| {
+            let now = self.now_ms();
+            let copy = |index| {
+                let node = shard.table.get(index)?;
+                let is_wanted = node.value.expires_at > now && limit_of(&shard, index) > now + stale_ms;
+                is_wanted.then(|| (node.key.clone(), node.value.value.clone()))
+            };
+            shard.table.indices().filter_map(copy).collect::<Vec<_>>()
+        })
+    }
+}
+
+/// Returns the time at which a node expires however often it is read.
+fn limit_of<K: Eq, V>(shard: &Shard<'_, K, V>, index: u32) -> u64 {
+    let expires_at = shard.table[index].value.expires_at;
+    expires_at.max(shard.table.extra(index).extends_to)
 }
 
 impl<K, V> Entries<K, V> for MemoryEntries<K, V>
@@ -163,10 +349,6 @@ where
     K: Clone + Eq + Hash + Send + Sync,
     V: Clone + Send + Sync,
 {
-    fn flights(&self) -> &Flights<K, V> {
-        &self.shared.flights
-    }
-
     fn watches(&self) -> Option<&Watches<K>> {
         (self.stale_ms > 0).then_some(&self.shared.watches)
     }
@@ -179,201 +361,67 @@ where
         &self.rejections
     }
 
-    /// Counts a miss. The caller has already tried `get_from_memory`, which ignores only a stale value.
+    /// Counts a miss. The caller has already looked for a fresh value, so this looks only for a stale one.
     fn get<'a>(&'a self, key: &'a K, _: bool) -> BoxFuture<'a, Lookup<'a, V>> {
         self.counters.misses.increment();
-        let stale = if self.stale_ms > 0 {
-            self.shared.memory.get_now(key)
-        } else {
-            None
-        };
-        Box::pin(ready(Lookup::Miss(stale.and_then(|entry| entry.value))))
+        let stale = self.watches().and_then(|_| {
+            let (hash, now) = (self.shared.shards.hash(key), self.shared.now_ms());
+            let mut shard = self.shared.shards.lock(hash);
+            let (_, node) = shard.table.find(hash, key)?;
+            (node.value.expires_at > now).then(|| node.value.value.clone())
+        });
+        Box::pin(ready(Lookup::Miss(stale)))
     }
 
-    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseOutcome<BoxLease<'a, V>, V>> {
-        if self.shared.memory.check_open("lease").is_err() {
-            return Box::pin(ready(LeaseOutcome::NotGranted));
-        }
-
-        let own_token = to_token(leader.flight_id());
-        // A step marks the start of a read, and callers accept a result only if they joined before its step.
-        // So it begins before `share_lease`, which may find an entry.
-        let step = leader.begin_step();
-
-        // A lease that is held belongs to a load that is overdue, or that runs beside this one after failures.
-        // Both loads use it, and the first to succeed is cached.
-        let outcome = match self
-            .shared
-            .memory
-            .share_lease(leader.key(), own_token, self.stale_ms)
-        {
-            Err(entry) => LeaseOutcome::Filled(entry.value, step),
-            Ok(token) => {
-                let lease = MemoryLease {
-                    entries: self,
-                    leader,
-                    token,
-                    has_waited: AtomicBool::new(false),
-                    needs_release: token == own_token,
-                    is_tracked: self.shared.sweeps.track(leader.flight_id()),
-                };
-
-                LeaseOutcome::Granted(Box::new(lease) as BoxLease<'a, V>)
+    fn join(&self, key: &K, arrival: &mut Arrival, period: &Range<Instant>) -> Role<Leading<'_, K, V>, V> {
+        let found = self.read(key, |loads, hash| {
+            match loads.follow(hash, key, arrival, period) {
+                Some(follower) => Role::Follower(follower),
+                None => Role::Leader(Leading::Memory(Loading::new(self, loads.begin(hash, key, true)))),
             }
-        };
+        });
+        found.map_or_else(|role| role, |value| Role::Leader(Leading::Filled(value)))
+    }
 
-        Box::pin(ready(outcome))
+    fn begin_detached(&self, key: &K) -> Leading<'_, K, V> {
+        let found = self.read(key, |loads, hash| {
+            Loading::new(self, loads.begin(hash, key, false))
+        });
+        found.map_or_else(Leading::Memory, Leading::Filled)
     }
 
     fn insert(&self, key: K, value: V) -> BoxFuture<'_, Result<()>> {
-        if let Err(closed) = self.shared.memory.check_open("insert") {
-            return Box::pin(ready(Err(closed)));
-        }
-
-        self.shared.flights.detach(&key);
-        match self.to_fill(&key, value) {
-            Some(fill) => self.shared.memory.put_now(&key, fill),
-            // The old value must not stay.
-            None => self.shared.memory.remove_now(&key),
-        }
-        self.shared.watches.changed(&key);
-        Box::pin(ready(Ok(())))
+        let open = self.check_open("insert");
+        Box::pin(ready(open.map(|()| self.insert_now(key, value))))
     }
 
     fn invalidate(&self, key: K) -> BoxFuture<'_, Result<()>> {
-        self.shared.flights.detach(&key);
-        self.shared.memory.remove_now(&key);
-        self.shared.watches.changed(&key);
+        self.shared.remove(&key);
         self.counters.invalidations.increment();
-        Box::pin(ready(self.shared.memory.check_open("invalidate")))
+        Box::pin(ready(self.check_open("invalidate")))
     }
 
     fn invalidate_all(&self) -> BoxFuture<'_, Result<()>> {
         let _sweep = self.shared.sweeps.begin();
-        self.shared.flights.detach_all();
-        self.shared.memory.clear();
-        self.shared.watches.changed_all();
-        Box::pin(ready(self.shared.memory.check_open("invalidate_all")))
+        self.shared.clear();
+        Box::pin(ready(self.check_open("invalidate_all")))
     }
 
     fn count(&self) -> BoxFuture<'_, Result<u64>> {
-        let memory = &self.shared.memory;
-        let open = memory.check_open("entry_count");
-        Box::pin(ready(open.map(|()| memory.count_content() as u64)))
+        let shards = &self.shared.shards;
+        shards.sweep(self.shared.now_ms(), usize::MAX);
+        let open = self.check_open("entry_count");
+        Box::pin(ready(open.map(|()| shards.stats().entries as u64)))
     }
 
     fn health(&self) -> BoxFuture<'_, Result<()>> {
-        let open = self.shared.memory.check_open("health");
+        let open = self.check_open("health");
         Box::pin(ready(open.and_then(|()| self.rejections.health(&self.counters))))
     }
 
     fn close(&self) -> BoxFuture<'_, Result<()>> {
-        self.shared.memory.mark_closed();
-        // A running load whose flight is still attached would take its lease again, and store its value.
-        self.shared.flights.detach_all();
-        self.shared.memory.clear();
+        self.shared.shards.mark_closed();
+        self.shared.clear();
         Box::pin(ready(Ok(())))
-    }
-}
-
-/// Returns the token for a unique `id`. It is the id plus 1, because a token cannot be 0.
-fn to_token(id: u64) -> LeaseToken {
-    LeaseToken(NonZeroU64::MIN.saturating_add(id))
-}
-
-struct MemoryLease<'a, K: Clone + Eq + Hash, V: Clone> {
-    entries: &'a MemoryEntries<K, V>,
-    leader: &'a Leader<K, V>,
-    token: LeaseToken,
-    /// Whether the load had to wait, so that the leases of many others may have displaced this one.
-    has_waited: AtomicBool,
-    /// Whether this load has taken the lease itself, and no fill has used it up.
-    needs_release: bool,
-    /// Whether the load began during a sweep.
-    is_tracked: bool,
-}
-
-impl<K: Clone + Eq + Hash, V: Clone> MemoryLease<'_, K, V> {
-    /// Takes a lease again if a full store has evicted it. Otherwise, many concurrent loads would evict
-    /// each other's leases, and none of their values would be cached.
-    ///
-    /// An insert or an invalidation detaches the flight before it revokes the lease. If the flight is still
-    /// attached, a missing lease was therefore evicted, or released by the load that it was shared with.
-    fn restore_if_evicted(&mut self) {
-        let memory = &self.entries.shared.memory;
-        let key = self.leader.key();
-
-        if !self.leader.is_attached() {
-            return;
-        }
-
-        // The token is a new one, because other loads may know the old one. If the key has an entry now, no lease
-        // is taken, and the fill is refused.
-        let new_token = to_token(flights::next_id());
-        let Ok(token) = memory.share_lease(key, new_token, self.entries.stale_ms) else {
-            return;
-        };
-
-        // An insert or an invalidation since the first check may have run before the new lease was taken, and
-        // then has not revoked it.
-        if self.leader.is_attached() {
-            self.token = token;
-        } else {
-            memory.release_now(key, new_token);
-        }
-    }
-}
-
-impl<K: Clone + Eq + Hash + Send + Sync, V: Clone + Send + Sync> Lease<V> for MemoryLease<'_, K, V> {
-    fn keep_valid(&self) -> BoxFuture<'_, Infallible> {
-        // The lease does not expire. This is called only once the load has had to wait, so record that.
-        self.has_waited.store(true, Relaxed);
-        Box::pin(pending())
-    }
-
-    fn fill(&mut self, value: V) -> BoxFuture<'_, bool> {
-        let key = self.leader.key();
-        let Some(fill) = self.entries.to_fill(key, value) else {
-            // `stale_if_error` must not go back to an older value. A fresh one was stored during this load.
-            let memory = &self.entries.shared.memory;
-            if memory
-                .get_now(key)
-                .is_some_and(|old| old.fresh_ms <= self.entries.stale_ms)
-            {
-                memory.remove_now(key);
-            }
-            return Box::pin(ready(false));
-        };
-
-        // The value may be derived from an entry that a sweep has removed since.
-        if self.is_tracked && !self.entries.shared.sweeps.admit(self.leader.flight_id(), key) {
-            return Box::pin(ready(false));
-        }
-
-        if self.has_waited.load(Relaxed) {
-            self.restore_if_evicted();
-        }
-
-        let filled = self.entries.shared.memory.fill_now(key, self.token, fill);
-        self.needs_release = false;
-
-        if let FillResponse::Refused(refusal) = filled {
-            self.entries.counters.count_refusal(refusal);
-        }
-        Box::pin(ready(filled == FillResponse::Stored))
-    }
-}
-
-impl<K: Clone + Eq + Hash, V: Clone> Drop for MemoryLease<'_, K, V> {
-    fn drop(&mut self) {
-        if self.is_tracked {
-            self.entries.shared.sweeps.untrack(self.leader.flight_id());
-        }
-        if self.needs_release {
-            self.entries
-                .shared
-                .memory
-                .release_now(self.leader.key(), self.token);
-        }
     }
 }

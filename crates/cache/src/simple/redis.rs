@@ -3,29 +3,35 @@
 //! They are kept by a [`Cache`] without a source. It provides the *leases* (the right to fill an entry, which
 //! an invalidation revokes), and retries failed invalidations.
 
-use std::{borrow::Borrow, convert::Infallible, future::pending, hash::Hash, sync::Arc, time::Duration};
+use std::{
+    borrow::Borrow, convert::Infallible, future::pending, hash::Hash, ops::Range, sync::Arc, time::Duration,
+};
 
 use backends::{Error, ErrorKind, Name, Redis, Result};
 use tokio::time::Instant;
 
+pub(super) use self::lead::lead;
 use super::{
-    entries::{BoxLease, Entries, Lease, Lookup},
-    expiry::Expiry,
+    SimpleBuilder,
+    entries::{BoxLease, Entries, Leading, Lease, Lookup},
+    expiry::{Expiry, Lifetimes},
     watches::Watches,
 };
 use crate::{
-    Cache, Codec, Floor, Key, Reads, RedisStore, Row, Source, Store, Tiered, WriteError,
-    backend::{BoxFuture, Entry},
+    Cache, Codec, Floor, Key, Reads, RedisStore, Row, Source, Store, Tiered, Version, WriteError,
+    backend::{BoxFuture, Entry, Fill},
     builder::MAX_DURATION,
     cache::{Inner, RUNTIME_ENDED},
-    flights::{Flights, Leader},
+    flights::{Arrival, Leader, Role},
     load::{self, LeaseOutcome, run_to_completion},
-    memory::WeightLimit,
+    memory::millis_rounded_down,
     redis::ReadLease,
     rejections::Rejections,
     stats::Counters,
     tiered::LocalCopies,
 };
+
+mod lead;
 
 /// The usual duration of a lease, which is how long a dead process delays the others.
 const LEASE: Duration = Duration::from_secs(3);
@@ -39,44 +45,25 @@ pub(super) struct RedisEntries<K, V> {
     stale_ms: i64,
 }
 
-/// The settings of a cache on Redis.
-pub(super) struct Settings<'a, K, V> {
-    pub(super) name: Name<'a>,
-    pub(super) expiry: Expiry<K, V>,
-    pub(super) load_timeout: Duration,
-}
-
-pub(super) struct CopyLimits<K, V> {
-    pub(super) capacity: usize,
-    pub(super) max_age: Duration,
-    pub(super) weight: Option<WeightLimit<K, V>>,
-}
-
 impl<K: Key, V: Clone + Send + Sync + 'static> RedisEntries<K, V> {
-    /// Opens the entries. `copies` is `None` if none are kept in memory.
+    /// Opens the entries. This takes the weight limit out of `settings`.
     pub(super) fn open(
         redis: Redis,
+        name: Name<'_>,
         codec: impl Codec<V>,
-        settings: Settings<'_, K, V>,
-        copies: Option<CopyLimits<K, V>>,
+        settings: &mut SimpleBuilder<K, V>,
     ) -> Result<Self> {
         let stale_ms = settings.expiry.stale_ms();
 
         // The portable form of a name has no slash, so these keys are apart from those of all other names and
         // patterns.
-        let builder = RedisStore::<K, V>::builder().prefix(format!("{}/cache", settings.name.portable()));
+        let builder = RedisStore::<K, V>::builder().prefix(format!("{}/cache", name.portable()));
         // Each `put` is published, so that other processes drop their copies of the replaced value.
         let store = builder.codec(codec).build::<K, V>(redis).publishing_puts();
 
-        let Some(CopyLimits {
-            capacity,
-            max_age,
-            weight,
-        }) = copies
-        else {
-            let server = Server::new(store, None, settings)?;
+        let Some(max_age) = settings.local_copies.filter(|_| settings.max_capacity > 0) else {
             return Ok(Self {
-                server: Box::new(server),
+                server: Box::new(Server::new(store, None, name, settings)?),
                 copies: None,
                 stale_ms,
             });
@@ -84,19 +71,16 @@ impl<K: Key, V: Clone + Send + Sync + 'static> RedisEntries<K, V> {
 
         // An entry expires if it is not read for `time_to_idle`, and the server does not notice reads of a
         // copy. So a copy must end much sooner, which sends the next read to the server.
-        let max_age = match settings.expiry.time_to_idle {
-            Some(idle) => max_age.min(idle / 10),
-            None => max_age,
-        };
-        let tiered = Tiered::builder(store, capacity, max_age)
-            .weight_limit(weight)
+        let idle = settings.expiry.time_to_idle;
+        let max_age = idle.map_or(max_age, |idle| max_age.min(idle / 10));
+        let tiered = Tiered::builder(store, settings.max_capacity, max_age)
+            .weight_limit(settings.weight_limit.take())
             .stale_if_error(settings.expiry.stale_if_error)
             .build()?;
         let copies = Some(tiered.copies());
-        let server = Server::new(tiered, copies.clone(), settings)?;
 
         Ok(Self {
-            server: Box::new(server),
+            server: Box::new(Server::new(tiered, copies.clone(), name, settings)?),
             copies,
             stale_ms,
         })
@@ -122,14 +106,32 @@ impl<K: Clone + Eq + Hash, V: Clone> RedisEntries<K, V> {
         Some(value)
     }
 
+    /// Returns the value of `key` from its copy or from the server.
+    pub(super) async fn get<Q: Eq + Hash + ToOwned<Owned = K> + ?Sized>(&self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        if let Some(value) = self.get_from_memory(key) {
+            return Some(value);
+        }
+
+        match self.server.get(&key.to_owned(), false).await {
+            Lookup::Hit(value) => Some(value),
+            Lookup::Miss(_) | Lookup::Leased(_) => None,
+        }
+    }
+
     pub(super) fn entries(&self) -> &dyn Entries<K, V> {
         &*self.server
     }
 }
 
 /// Hides the types of the codec and the store.
-trait ServerEntries<K, V>: Entries<K, V> {
+pub(super) trait ServerEntries<K: Clone + Eq + Hash, V: Clone>: Entries<K, V> {
     fn has_queued_invalidations(&self) -> bool;
+
+    /// Requests the lease for the key of a flight.
+    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseOutcome<BoxLease<'a, V>, V>>;
 }
 
 /// A [`RedisStore`], or a [`Tiered`] store around one.
@@ -181,14 +183,19 @@ struct Server<K: Key, V, T> {
 }
 
 impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Server<K, V, T> {
-    fn new(store: T, copies: Option<Arc<LocalCopies<K, V>>>, settings: Settings<'_, K, V>) -> Result<Self> {
+    fn new(
+        store: T,
+        copies: Option<Arc<LocalCopies<K, V>>>,
+        name: Name<'_>,
+        settings: &SimpleBuilder<K, V>,
+    ) -> Result<Self> {
         // The lease of a dead process has to end before the others give up, or all of them would load at once.
         let lease = (settings.load_timeout / 2).clamp(MIN_DURATION, LEASE);
         // `floor` sets how long the cache refuses old versions of a row after an invalidation. These values
         // have no versions, so it can be short. For the same reason, invalidations below pass
         // `Floor::UNKNOWN`.
         let Cache { inner: cache } = Cache::builder(NoSource, store)
-            .name(settings.name.as_str())
+            .name(name.as_str())
             .lease(lease)
             .load_timeout(settings.load_timeout.max(MIN_DURATION))
             .floor(MIN_DURATION)
@@ -197,7 +204,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Server<K, V
         Ok(Self {
             cache,
             copies,
-            expiry: settings.expiry,
+            expiry: settings.expiry.clone(),
             watches: Arc::new(Watches::new()),
         })
     }
@@ -272,6 +279,28 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Server<K, V
     }
 }
 
+impl<K, V> Expiry<K, V> {
+    /// Returns the [`fresh_ms`](Entry::fresh_ms) up to which an entry has outlived its lifetime, and is kept only for
+    /// failed loads.
+    fn stale_ms(&self) -> i64 {
+        millis_rounded_down(self.stale_if_error).cast_signed()
+    }
+
+    /// Returns the entry for `value`. The server never postpones its expiry beyond `fresh`.
+    fn to_fill(&self, key: &K, value: V) -> Fill<V> {
+        let Lifetimes { keep_ms, limit_ms } = self.lifetimes(key, &value);
+        Fill {
+            value: Some(value),
+            // Values have no versions. The highest one is never refused as too old, so the lease alone
+            // decides.
+            version: Version::MAX,
+            fresh: Duration::from_millis(limit_ms),
+            keep: Duration::from_millis(keep_ms),
+            load_time: Duration::ZERO,
+        }
+    }
+}
+
 /// Returns whether a read should *touch* `entry`: postpone its expiry by `idle`, which costs a write.
 fn needs_touch<V>(entry: &Entry<V>, idle: Duration) -> bool {
     // `expires_ms` is the time until the entry expires. If nine tenths of `idle` remain, it was touched
@@ -287,13 +316,19 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> ServerEntri
     fn has_queued_invalidations(&self) -> bool {
         self.cache.retry_queue.len() > 0
     }
+
+    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseOutcome<BoxLease<'a, V>, V>> {
+        Box::pin(async move {
+            match self.cache.acquire_lease(leader, self.expiry.stale_ms()).await {
+                LeaseOutcome::Granted(lease) => LeaseOutcome::Granted(self.boxed_lease(lease, leader.key())),
+                LeaseOutcome::Filled(value, step) => LeaseOutcome::Filled(value, step),
+                LeaseOutcome::NotGranted => LeaseOutcome::NotGranted,
+            }
+        })
+    }
 }
 
 impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Entries<K, V> for Server<K, V, T> {
-    fn flights(&self) -> &Flights<K, V> {
-        &self.cache.flights
-    }
-
     fn watches(&self) -> Option<&Watches<K>> {
         (self.expiry.stale_ms() > 0).then_some(&self.watches)
     }
@@ -322,14 +357,15 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: ServerStore<K, V>> Entries<K, 
         })
     }
 
-    fn lease<'a>(&'a self, leader: &'a Leader<K, V>) -> BoxFuture<'a, LeaseOutcome<BoxLease<'a, V>, V>> {
-        Box::pin(async move {
-            match self.cache.acquire_lease(leader, self.expiry.stale_ms()).await {
-                LeaseOutcome::Granted(lease) => LeaseOutcome::Granted(self.boxed_lease(lease, leader.key())),
-                LeaseOutcome::Filled(value, step) => LeaseOutcome::Filled(value, step),
-                LeaseOutcome::NotGranted => LeaseOutcome::NotGranted,
-            }
-        })
+    fn join(&self, key: &K, arrival: &mut Arrival, period: &Range<Instant>) -> Role<Leading<'_, K, V>, V> {
+        match self.cache.flights.join(key, arrival, Some(period)) {
+            Role::Leader(leader) => Role::Leader(Leading::Redis(self, leader)),
+            Role::Follower(follower) => Role::Follower(follower),
+        }
+    }
+
+    fn begin_detached(&self, key: &K) -> Leading<'_, K, V> {
+        Leading::Redis(self, self.cache.flights.begin_detached(key))
     }
 
     fn insert(&self, key: K, value: V) -> BoxFuture<'_, Result<()>> {

@@ -34,7 +34,7 @@ struct Load<K> {
 /// A running sweep, which ends when this is dropped.
 pub(super) struct Sweep<'a, K>(&'a Sweeps<K>);
 
-impl<K: Clone> Sweeps<K> {
+impl<K> Sweeps<K> {
     pub(super) fn new() -> Self {
         Self {
             running: AtomicU64::new(0),
@@ -57,10 +57,16 @@ impl<K: Clone> Sweeps<K> {
     }
 
     /// Call this before the read, because the sweep may have ended afterwards.
-    #[inline]
+    #[inline(always)]
     pub(super) fn record_read(&self) {
-        if self.running.load(SeqCst) > 0
-            && let Some(flight) = current_flight()
+        if self.running.load(SeqCst) > 0 {
+            self.record_nested_read();
+        }
+    }
+
+    #[cold]
+    fn record_nested_read(&self) {
+        if let Some(flight) = current_flight()
             && let Some(load) = self.loads.lock().get_mut(&flight)
         {
             load.has_read = true;
@@ -71,19 +77,24 @@ impl<K: Clone> Sweeps<K> {
     pub(super) fn track(&self, flight: u64) -> bool {
         let is_running = self.running.load(SeqCst) > 0;
         if is_running {
-            let latest = self.latest.lock().clone();
-            let is_alone = self.running.load(SeqCst) == 1;
-            let load = Load {
-                has_read: false,
-                derived: if is_alone { latest } else { Weak::new() },
-            };
-            self.loads.lock().insert(flight, load);
+            self.add_load(flight);
         }
         is_running
     }
 
+    #[cold]
+    fn add_load(&self, flight: u64) {
+        let latest = self.latest.lock().clone();
+        let is_alone = self.running.load(SeqCst) == 1;
+        let load = Load {
+            has_read: false,
+            derived: if is_alone { latest } else { Weak::new() },
+        };
+        self.loads.lock().insert(flight, load);
+    }
+
     /// Stops tracking a load, and returns whether it may store its value.
-    pub(super) fn admit(&self, flight: u64, key: &K) -> bool {
+    pub(super) fn admit(&self, flight: u64, key: K) -> bool {
         let Some(load) = self.loads.lock().remove(&flight).filter(|load| load.has_read) else {
             return true;
         };
@@ -91,7 +102,7 @@ impl<K: Clone> Sweeps<K> {
         if let Some(derived) = load.derived.upgrade()
             && let Some(keys) = derived.lock().as_mut()
         {
-            keys.push(key.clone());
+            keys.push(key);
             return true;
         }
         false

@@ -4,10 +4,7 @@
 
 use std::{borrow::Borrow, convert::Infallible, fmt, hash::Hash, sync::Arc};
 
-use super::{
-    SimpleBuilder, SimpleCache, blocking,
-    load::{BLOCKING, ErrorSharing, get_or_load},
-};
+use super::{Location, SimpleBuilder, SimpleCache, blocking, memory::MemoryEntries};
 use crate::Stats;
 
 /// An in-memory key-value cache for code that is not async. It needs no runtime, and starts no threads.
@@ -57,11 +54,7 @@ where
     where
         K: Borrow<Q>,
     {
-        let value = self.0.get_from_memory(key);
-        if value.is_none() {
-            self.0.entries().counters().misses.increment();
-        }
-        value
+        self.memory().get_now(key)
     }
 
     /// Returns the cached value of `key`, or runs `load` on this thread and caches its value.
@@ -80,24 +73,25 @@ where
     ///
     /// If the shared load fails with an error type other than `E`, this call tries again, as it does after a panic.
     /// After two such failures, it runs `load` without waiting for other callers.
+    #[inline]
     pub fn try_get_with<Q, E>(&self, key: &Q, load: impl FnOnce() -> Result<V, E>) -> Result<V, Arc<E>>
     where
         K: Borrow<Q>,
         Q: Eq + Hash + ToOwned<Owned = K> + ?Sized,
         E: Send + Sync + 'static,
     {
-        if let Some(value) = self.0.get_from_memory(key) {
+        let loading = &mut None;
+        if let Some(value) = self.memory().get_or_begin(key, loading) {
             return Ok(value);
         }
 
-        let load = blocking::load(|| load().map_err(Arc::new));
-        let miss =
-            get_or_load::<BLOCKING, _, _, _>(&self.0.inner, key.to_owned(), load, ErrorSharing::BY_ARC);
-        blocking::run(miss)
+        let load = || load().map_err(Arc::new);
+        self.0.inner.complete_blocking(key, loading, load)
     }
 
     /// Like [`try_get_with`](Self::try_get_with), for a `load` that cannot fail.
     #[doc(alias = "get_with")]
+    #[inline]
     pub fn get_or_insert_with<Q>(&self, key: &Q, load: impl FnOnce() -> V) -> V
     where
         K: Borrow<Q>,
@@ -111,7 +105,7 @@ where
     ///
     /// **Do not insert rows that you have read**, because that can undo an invalidation. See [`SimpleCache::insert`].
     pub fn insert(&self, key: K, value: V) {
-        drop(blocking::run(self.0.insert(key, value)));
+        self.memory().insert_now(key, value);
     }
 
     /// Removes the entry for `key`, and prevents loads that are already running from caching their values.
@@ -150,6 +144,15 @@ where
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.0.stats()
+    }
+
+    #[inline]
+    fn memory(&self) -> &MemoryEntries<K, V> {
+        match &self.0.inner.location {
+            Location::Memory(memory) => memory,
+            #[cfg(feature = "redis")]
+            Location::Redis(_) => unreachable!("`build_sync` creates a cache in memory"),
+        }
     }
 }
 

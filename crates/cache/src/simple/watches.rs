@@ -4,7 +4,6 @@
 //! `await`, and its future has to be `Send` even if the error is not.
 
 use std::{
-    collections::HashMap,
     hash::Hash,
     sync::{
         Arc,
@@ -12,26 +11,21 @@ use std::{
     },
 };
 
-use parking_lot::Mutex;
+use super::per_key::{PerKey, Share};
 
-/// The keys that reads are watching. The watches of a key share one `Arc`, which a change removes from the map.
+/// The keys that reads are watching. A change removes its key, so that the watches are no longer current.
 pub(super) struct Watches<K> {
-    keys: Mutex<HashMap<K, Arc<()>>>,
+    keys: PerKey<K, ()>,
     /// Whether there ever was a watch. It keeps the lock off the changes of caches without stale values.
     is_used: AtomicBool,
 }
 
-pub(super) struct Watch<'a, K: Eq + Hash> {
-    watches: &'a Watches<K>,
-    key: &'a K,
-    /// `None` only while the watch is dropped.
-    token: Option<Arc<()>>,
-}
+pub(super) type Watch<'a, K> = Share<'a, K, ()>;
 
 impl<K: Clone + Eq + Hash> Watches<K> {
     pub(super) fn new() -> Self {
         Self {
-            keys: Mutex::default(),
+            keys: PerKey::new(),
             is_used: AtomicBool::new(false),
         }
     }
@@ -39,45 +33,24 @@ impl<K: Clone + Eq + Hash> Watches<K> {
     /// Starts to watch `key`. Call this before reading its entry.
     pub(super) fn watch<'a>(&'a self, key: &'a K) -> Watch<'a, K> {
         self.is_used.store(true, Relaxed);
-        let token = Arc::clone(self.keys.lock().entry(key.clone()).or_default());
+        self.keys.share(key, Arc::default)
+    }
 
-        Watch {
-            watches: self,
-            key,
-            token: Some(token),
-        }
+    /// Returns whether a change has to be reported. Ask this under the lock of the change, or later.
+    #[inline]
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used.load(Relaxed)
     }
 
     /// Tells the watches of `key` that it has changed. Call this after changing its entry, so that a read either
     /// finds the new entry or is told.
     pub(super) fn changed(&self, key: &K) {
-        if self.is_used.load(Relaxed) {
-            self.keys.lock().remove(key);
+        if self.is_used() {
+            self.keys.0.lock().remove(key);
         }
     }
 
     pub(super) fn changed_all(&self) {
-        self.keys.lock().clear();
-    }
-}
-
-impl<K: Eq + Hash> Watch<'_, K> {
-    pub(super) fn is_unchanged(&self) -> bool {
-        let keys = self.watches.keys.lock();
-        keys.get(self.key).map(Arc::as_ptr) == self.token.as_ref().map(Arc::as_ptr)
-    }
-}
-
-impl<K: Eq + Hash> Drop for Watch<'_, K> {
-    fn drop(&mut self) {
-        // Under the lock, the count cannot change, so the last watch of a key always removes it.
-        let mut keys = self.watches.keys.lock();
-        self.token = None;
-        if keys
-            .get(self.key)
-            .is_some_and(|token| Arc::strong_count(token) == 1)
-        {
-            keys.remove(self.key);
-        }
+        self.keys.0.lock().clear();
     }
 }

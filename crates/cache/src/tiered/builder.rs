@@ -1,6 +1,6 @@
 //! The builder of a [`Tiered`] store.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use backends::Result;
 
@@ -77,7 +77,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
     pub fn build(self) -> Result<Tiered<K, V, T>> {
         let weight_limit = self
             .weight_limit
-            .map(|limit| Arc::new(limit.for_wrapper(|copy: &LocalCopy<V>| copy.value.as_ref())));
+            .map(|limit| limit.for_wrapper(|copy: &LocalCopy<V>| copy.value.as_ref()));
         let memory = Memory::builder()
             .max_capacity(self.capacity)
             .build_with(weight_limit)?;

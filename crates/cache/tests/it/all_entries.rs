@@ -62,7 +62,7 @@ async fn a_visit_is_not_a_read() {
     assert_eq!(numbers.stats().hits, 0);
 }
 
-/// Fifty loads are running. The smaller cache has evicted most of their leases, and so does not know their keys.
+/// Fifty loads are running, which is more than the smaller cache has room for.
 #[tokio::test]
 async fn running_loads_bring_back_no_matching_value() {
     for capacity in [4, 1_000] {

@@ -420,7 +420,6 @@ async fn a_full_cache_stores_the_values_of_many_concurrent_loads() {
         ages.insert(key, 0).await.unwrap();
     }
 
-    // The store has room for the leases of only some of these loads.
     let mut readers = JoinSet::new();
     for key in 0..50 {
         let ages = ages.clone();
@@ -518,4 +517,76 @@ async fn a_cache_that_is_opened_in_memory_expires_after_an_hour_by_default() {
         advance(SECOND).await;
         assert_eq!(cache.get(&7).await.is_none(), expires, "{cache:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_load_timeout_starts_with_the_first_waiter() {
+    let ages = Ages::builder().load_timeout(10 * SECOND).build();
+    let start = Instant::now();
+    let read_at = async |seconds: u32| {
+        sleep(seconds * SECOND).await;
+        (ages.get_with("ann", slow(1, seconds)).await, start.elapsed())
+    };
+
+    let (_, first, second) = tokio::join!(ages.get_with("ann", slow(60, 0)), read_at(4), read_at(8));
+
+    assert_eq!(first, second);
+    assert_eq!(first.1, 15 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_overdue_load_and_its_successor_do_not_depend_on_each_other() {
+    for fails in [1, 2] {
+        let ages = Ages::builder().load_timeout(10 * SECOND).build();
+        // The load that fails ends first, while both are running.
+        let load = async |number: u32| match number == fails {
+            true => slow(22 - 10 * number, 0).await.and(Err(Down(number))),
+            false => slow(30, number).await,
+        };
+
+        let (_, _) = tokio::join!(ages.get_with("ann", load(1)), ages.get_with("ann", load(2)));
+
+        assert_eq!(ages.get("ann").await, Some(3 - fails));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_keep_entries_from_being_idle_while_others_come_and_go() {
+    let builder = SimpleCache::<u32, u32>::builder().max_capacity(600);
+    let ages = builder.time_to_idle(4 * SECOND).build();
+    for key in 0..50 {
+        ages.insert(key, key).await.unwrap();
+    }
+
+    for round in 1..30 {
+        advance(3 * SECOND).await;
+        for key in 0..50 {
+            assert_eq!(ages.get(&key).await, Some(key), "round {round}");
+        }
+        for key in round * 1_000..round * 1_000 + 200 {
+            ages.insert(key, key).await.unwrap();
+        }
+    }
+
+    assert_eq!(ages.entry_count().await.unwrap(), 50 + 2 * 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_load_replaces_a_stale_value_for_all_caches_of_its_name() {
+    let backend = cache::Backend::open("memory:").await.unwrap();
+    let open = async |stale| {
+        let builder = SimpleCache::<u64, String>::builder().time_to_live(SECOND);
+        let opened = builder
+            .stale_if_error(stale)
+            .open_with(&backend, "names", cache::Raw);
+        opened.await.unwrap()
+    };
+    let (lenient, strict) = (open(60 * SECOND).await, open(Duration::ZERO).await);
+
+    for name in ["ann", "bob"] {
+        lenient.get_or_insert_with(&7, async { name.to_owned() }).await;
+        assert_eq!(strict.to_vec().unwrap(), [(7, name.to_owned())]);
+        advance(SECOND).await;
+    }
+    assert_eq!((lenient.stats().loads, strict.stats().loads), (2, 0));
 }

@@ -256,7 +256,7 @@ fn loads_that_read_each_other_do_not_deadlock() {
     }
 }
 
-/// More loads are running than the cache has room for, so the lease of the first one is evicted.
+/// More loads are running than the cache has room for.
 #[test]
 fn a_slow_load_is_cached_in_a_full_cache() {
     fn nest(numbers: &Numbers, depth: u64) -> u64 {
@@ -336,5 +336,52 @@ fn no_read_is_older_than_a_finished_invalidation() {
         });
 
         callers.into_iter().for_each(join);
+    }
+}
+
+#[test]
+fn a_panic_after_the_load_releases_its_waiters() {
+    let weigh = |_: &u64, value: &u64| {
+        if *value == 1 {
+            resume_unwind(Box::new(()))
+        } else {
+            1
+        }
+    };
+    let numbers = builder().max_weight(10, weigh).build_sync();
+    let load = HeldLoad::start(Place::Thread, &numbers);
+    let callers = waiting_callers(&numbers);
+
+    load.result.send(Ok(1)).unwrap();
+
+    assert!(load.caller.join().is_err());
+    assert_eq!(callers.map(join), [Ok(2); 5]);
+}
+
+/// More threads are running than have counters of their own, and later threads take over those of earlier ones.
+#[test]
+fn the_counts_of_many_threads_are_exact() {
+    const THREADS: u64 = 80;
+    const READS: u64 = 500;
+    let numbers = Numbers::new(10);
+    numbers.insert(1, 1);
+
+    for round in 1..=2 {
+        let all_counting = Barrier::new(THREADS as usize);
+        thread::scope(|scope| {
+            for _ in 0..THREADS {
+                scope.spawn(|| {
+                    assert_eq!(numbers.get(&2), None);
+                    all_counting.wait();
+                    (0..READS).for_each(|_| assert_eq!(numbers.get(&1), Some(1)));
+                });
+            }
+        });
+
+        let stats = numbers.stats();
+        assert_eq!(
+            (stats.misses, stats.hits),
+            (round * THREADS, round * THREADS * READS)
+        );
     }
 }

@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 
 use cache::Policy;
 use proptest::{collection::vec, prelude::*};
+use testkit::SplitMix64;
 
-use super::{read, store, value};
+use super::{POLICIES, read, store, value};
 
 /// The front is first.
 #[derive(Default)]
@@ -97,6 +98,36 @@ impl S3Fifo {
                 return;
             }
             self.main.push_front((key, uses - 1));
+        }
+    }
+}
+
+/// The hash table of a store fills with tombstones, and is rebuilt many times during this test.
+#[test]
+fn the_order_survives_a_long_series_of_evictions_and_removals() {
+    const CAPACITY: usize = 80;
+    let [(lru, _), (s3_fifo, _)] = POLICIES.map(|policy| store(CAPACITY, policy));
+    let (mut lru_model, mut s3_fifo_model) = (Lru::default(), S3Fifo::default());
+    let mut random = SplitMix64(7);
+
+    for step in 0..20_000 {
+        let keys = random.of(&[40, 200, 5_000]);
+        let key = random.below(keys);
+        let expected = [lru_model.read(key), s3_fifo_model.read(key)];
+        let found = [&lru, &s3_fifo].map(|store| read(store, key).is_some());
+        assert_eq!(found, expected, "step {step}");
+
+        if random.below(20) == 0 {
+            [&lru, &s3_fifo].iter().for_each(|store| store.remove_now(&key));
+            lru_model.keys.retain(|other| *other != key);
+            s3_fifo_model.small.retain(|(other, _)| *other != key);
+            s3_fifo_model.main.retain(|(other, _)| *other != key);
+        } else {
+            [&lru, &s3_fifo]
+                .iter()
+                .for_each(|store| store.put_now(&key, value(key)));
+            lru_model.write(key, CAPACITY);
+            s3_fifo_model.write(key, CAPACITY);
         }
     }
 }
