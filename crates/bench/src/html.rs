@@ -130,7 +130,7 @@ fn heading(report: &Report) -> String {
 
 fn header(report: &ExtendedReport) -> String {
     let (css_class, mark) = match report.verdict.exit_code {
-        0 if report.missed_rate().is_some() => ("warn", "!"),
+        0 if report.missed_rate().is_some() || low_share_on_schedule(report).is_some() => ("warn", "!"),
         0 => ("good", "\u{2713}"),
         code if code == ExitStatus::Interrupted.code() => ("warn", "!"),
         _ => ("bad", "\u{2717}"),
@@ -160,6 +160,11 @@ fn header(report: &ExtendedReport) -> String {
     )
 }
 
+/// The share of the planned operations that started in time, if it is too low to call the rate sustained.
+fn low_share_on_schedule(report: &Report) -> Option<f64> {
+    report.summary.on_schedule.filter(|share| *share < 0.99)
+}
+
 fn capitalized(text: &str) -> String {
     let mut chars = text.chars();
     match chars.next() {
@@ -175,7 +180,7 @@ fn notes(report: &ExtendedReport) -> Vec<String> {
     for invariant in report.invariants.iter().filter(|invariant| !invariant.held) {
         let name = shortened(&invariant.name, 200);
         let detail = shortened(&invariant.detail, 400);
-        notes.push(format!("Invariant broken: {name}: {detail}"));
+        notes.push(format!("Check failed: {name}: {detail}"));
     }
 
     notes.extend(
@@ -183,6 +188,7 @@ fn notes(report: &ExtendedReport) -> Vec<String> {
             .warnings()
             .map(|warning| shortened(&capitalized(warning), 400)),
     );
+    notes.extend(report.debug_warning().map(capitalized));
 
     if let Some(batch) = report.batch_description() {
         let of_batches = match report.outcomes_of_work() {
@@ -199,7 +205,7 @@ fn notes(report: &ExtendedReport) -> Vec<String> {
         notes.push("The run was interrupted: the figures below cover the part that ran.".to_owned());
     }
 
-    if let Some(share) = summary.on_schedule.filter(|share| *share < 0.99) {
+    if let Some(share) = low_share_on_schedule(report) {
         notes.push(format!(
             "Only {} of the planned operations started within 10 ms of when they were due: the offered rate was \
              not sustained throughout, and response times include the wait.",

@@ -334,10 +334,16 @@ impl Report {
         };
         match (self.verdict.exit_code, held) {
             (0, 0) => run,
-            (0, 1) => format!("{run}{separator} its invariant held"),
-            (0, _) => format!("{run}{separator} all {held} invariants held"),
+            (0, 1) => format!("{run}{separator} its check passed"),
+            (0, _) => format!("{run}{separator} all {held} checks passed"),
             _ => self.verdict.text.clone(),
         }
+    }
+
+    /// Warns of the figures of a debug build.
+    pub(crate) fn debug_warning(&self) -> Option<&'static str> {
+        let is_debug = self.origin.as_ref()?.profile == "debug";
+        is_debug.then_some("this is a debug build, many times slower than with --release")
     }
 
     /// Says how an open loop fell behind its plan; `None` if it did not.

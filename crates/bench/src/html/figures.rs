@@ -285,7 +285,7 @@ fn invariants(report: &Report) -> Option<Figure> {
     };
 
     Some(Figure {
-        name: "Invariants".to_owned(),
+        name: "Checks".to_owned(),
         value: format!("{held} of {total}"),
         detail,
         is_problem: held < total,

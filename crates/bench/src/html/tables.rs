@@ -18,7 +18,7 @@ pub(super) fn checks(report: &Report) -> String {
         "<p>None was checked.</p>\n".to_owned()
     } else {
         table(
-            "Invariants",
+            "Checks",
             "plain",
             &header_cells(&["result", "must hold", "figures"]),
             &invariants,
@@ -26,7 +26,7 @@ pub(super) fn checks(report: &Report) -> String {
     };
 
     let introduction = "Conditions that a correct run must meet, checked after its last operation.";
-    let mut html = section("Invariants", introduction, &invariants);
+    let mut html = section("Checks", introduction, &invariants);
     if !report.thresholds.is_empty() {
         let rows: String = report.thresholds.iter().map(threshold_row).collect();
         let thresholds = table(

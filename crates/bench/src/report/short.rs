@@ -251,16 +251,8 @@ fn problems(report: &ExtendedReport, screen: &Screen) -> String {
     for warning in report.warnings() {
         add(YELLOW, "warning", warning);
     }
-    if report
-        .origin
-        .as_ref()
-        .is_some_and(|origin| origin.profile == "debug")
-    {
-        add(
-            YELLOW,
-            "warning",
-            "this is a debug build, many times slower than with --release",
-        );
+    if let Some(warning) = report.debug_warning() {
+        add(YELLOW, "warning", warning);
     }
 
     text

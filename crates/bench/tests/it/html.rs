@@ -173,6 +173,21 @@ fn a_closed_loop_says_that_it_knows_service_time_only() {
 }
 
 #[test]
+fn a_debug_build_is_named() {
+    for profile in ["debug", "release"] {
+        let mut origin = bench::Origin::this();
+        origin.profile = profile.to_owned();
+        let mut report = full();
+        report.origin = Some(origin);
+
+        assert_eq!(
+            text_of(&report).contains("This is a debug build"),
+            profile == "debug"
+        );
+    }
+}
+
+#[test]
 fn a_broken_invariant_comes_before_any_figure() {
     let mut report = full();
     report.invariants.push(Invariant {
@@ -182,7 +197,7 @@ fn a_broken_invariant_comes_before_any_figure() {
     });
 
     let page = text_of(&report);
-    let warning = page.find("Invariant broken").unwrap();
+    let warning = page.find("Check failed").unwrap();
     let figure = page.find("Throughput").unwrap();
     assert!(warning < figure);
     assert!(page.contains("1 of 2"));

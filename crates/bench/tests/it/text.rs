@@ -37,7 +37,7 @@ fn a_report_begins_with_the_verdict_and_three_figures() {
     let lines: Vec<_> = text.lines().filter(|line| !line.is_empty()).collect();
     assert_eq!(
         lines[0],
-        "OK  rate-limiter: the run is complete, and its invariant held"
+        "OK  rate-limiter: the run is complete, and its check passed"
     );
 
     for (line, begins) in lines[1..].iter().zip([
@@ -78,6 +78,7 @@ fn an_interrupted_run_and_a_crossed_threshold_are_not_ok() {
 #[test]
 fn the_headline_says_if_the_rate_was_not_sustained() {
     for (operations, on_schedule, conclusion) in [
+        (10_000, 0.995, "the run is complete, and"),
         (9_990, 0.9, "the run is complete, and"),
         (
             5_000,
@@ -96,10 +97,12 @@ fn the_headline_says_if_the_rate_was_not_sustained() {
         report.summary.on_schedule = Some(on_schedule);
 
         let text = beginning(&report);
-        let headline = format!("OK  rate-limiter: {conclusion} its invariant held\n");
+        let headline = format!("OK  rate-limiter: {conclusion} its check passed\n");
         assert!(text.starts_with(&headline), "{text}");
 
-        let has_warning = bench::html::render(&report).contains("class=\"verdict warn\"");
-        assert_eq!(has_warning, conclusion.contains("not sustained"));
+        // The page also points out a stall, and then has no green tick either.
+        let page = bench::html::render(&report);
+        assert_eq!(page.contains("not sustained"), on_schedule < 0.99);
+        assert_eq!(page.contains("class=\"verdict warn\""), on_schedule < 0.99);
     }
 }
