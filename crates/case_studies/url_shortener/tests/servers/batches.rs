@@ -1,10 +1,10 @@
 //! On PostgreSQL, concurrent calls create their links in one statement, and no call reads more rows than it needs.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use backends::{Config, ErrorKind, Postgres};
 use testkit::{Backend, Failed, Test, Trials, block_on, tests, unique};
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::Instant};
 use url_shortener::{Code, CreateError, CreateRequest, DynStore, PostgresStore, Shortener, backend::Change};
 
 use crate::bulk::link;

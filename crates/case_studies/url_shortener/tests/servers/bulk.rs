@@ -29,6 +29,12 @@ pub(crate) fn trials() -> Trials {
         testkit::tests![|test, _| testkit::block_on(test()); the_code_of_a_skipped_number_can_be_an_alias]
             .on(testkit::Backend::Disk, testkit::Test::setup()),
     );
+
+    #[cfg(all(feature = "redis", feature = "http"))]
+    let suite = suite.and(
+        testkit::tests![|test, url| testkit::block_on(test(url)); a_repeated_import_lists_what_a_killed_one_has_stored]
+            .on(testkit::Backend::Redis, testkit::Test::setup()),
+    );
     suite.into()
 }
 
@@ -247,4 +253,41 @@ async fn the_code_of_a_skipped_number_can_be_an_alias() {
         .collect();
     let outcomes = store.import(&links).await.unwrap();
     assert!(outcomes.iter().all(|outcome| matches!(outcome, Created::New(_))));
+}
+
+/// Redis stores a link and its entry in the owner's list in two steps.
+#[cfg(all(feature = "redis", feature = "http"))]
+async fn a_repeated_import_lists_what_a_killed_one_has_stored(url: &str) {
+    use backends::{Config, Redis};
+    use service::{Access, PublicUrl};
+    use url_shortener::{
+        RedisStore, Shortener,
+        http::{COOKIE, ImportOptions, Service},
+    };
+
+    const FILE: &str = "code,url,expires\n\
+                        named,https://example.com/1,\n\
+                        ending,https://example.com/2,2099-01-01\n\
+                        ,https://example.com/3,\n";
+
+    let redis = Redis::connect(&Config::parse(url).unwrap()).await.unwrap();
+    let name = testkit::unique("links");
+    let store: Arc<dyn DynStore> = Arc::new(RedisStore::open(redis.clone(), &name).await.unwrap());
+    let access = Access::new(PublicUrl::parse("https://sho.rt").unwrap(), COOKIE);
+    let service = Service::new(Shortener::builder(Arc::clone(&store)).build(), access);
+    let options = ImportOptions::new("ann");
+
+    assert_eq!(service.import(FILE, &options).await.unwrap().created, 3);
+    let codes = listed(&store, "ann").await;
+
+    let mut lose_list = redis::cmd("DEL");
+    lose_list.arg(format!("{name}:links1:o:ann"));
+    lose_list
+        .exec_async(&mut redis.connection().unwrap())
+        .await
+        .unwrap();
+    assert_eq!(listed(&store, "ann").await, []);
+
+    assert!(!service.import(FILE, &options).await.unwrap().refused);
+    assert_eq!(listed(&store, "ann").await, codes);
 }

@@ -1,12 +1,9 @@
 //! A restore by the manual's steps reuses no code. On a server, a copy of the store under another name stands for the backup.
 
-use std::{
-    fs,
-    path::Path,
-    time::{Duration, SystemTime},
-};
+use std::{fs, path::Path, time::Duration};
 
 use backends::{Config, Disk, Postgres, Redis};
+use clock::{Clock, WallClock};
 use testkit::{Backend, Scratch, Test, Trials, block_on, eventually, manual, tests, unique};
 use url_shortener::{Code, CreateRequest, DiskStore, DynStore, PostgresStore, RedisStore, Shortener};
 
@@ -170,9 +167,9 @@ async fn cql_reuses_no_code(url: &str) {
 
 /// A real restore takes seconds, during which the clock passes the numbers of the lost links.
 fn let_the_restore_take_time() {
-    let end = SystemTime::now() + Duration::from_millis(50);
+    let end = WallClock.now() + Duration::from_millis(50);
     eventually(Duration::from_secs(60), "the clock advances", || {
-        SystemTime::now() > end
+        WallClock.now() > end
     });
 }
 
