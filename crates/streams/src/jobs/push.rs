@@ -7,8 +7,6 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-#[cfg(feature = "tokio-postgres-0_7")]
-use backends::{__private::transaction::Native, tokio_postgres_0_7::tokio_postgres::GenericClient};
 #[cfg(feature = "postgres")]
 use backends::{__private::transaction::Session, transaction::Transaction};
 use backends::{BoxFuture, ErrorKind, Result};
@@ -133,15 +131,8 @@ impl<'a> Push<'a> {
         self.in_session(tx)
     }
 
-    /// Adds the job to a transaction of `tokio-postgres`. This is the twin of [`in_tx`](Self::in_tx). Requires the
-    /// `tokio-postgres-0_7` feature.
-    #[cfg(feature = "tokio-postgres-0_7")]
-    pub fn in_transaction(self, tx: &'a (impl GenericClient + Sync)) -> Self {
-        self.in_session(Native(tx))
-    }
-
     #[cfg(feature = "postgres")]
-    fn in_session(mut self, mut tx: impl Session + 'a) -> Self {
+    pub(crate) fn in_session(mut self, mut tx: impl Session + 'a) -> Self {
         self.transaction = Some(Box::new(|timed, record, request| {
             Box::pin(async move {
                 let Some(postgres) = &timed.postgres else {

@@ -1,5 +1,7 @@
 //! Stores a job in a transaction of the caller, as a timer or as a [pending](crate::postgres::enqueue) record.
 
+#[cfg(feature = "tokio-postgres-0_7")]
+use backends::{__private::transaction::Native, tokio_postgres_0_7::tokio_postgres::GenericClient};
 use backends::{
     __private::{excerpt, transaction::Session},
     Error, ErrorKind, Result,
@@ -17,6 +19,15 @@ const OP: &str = "push";
 
 /// An SQL expression that tells databases apart.
 const DATABASE: &str = "concat(current_database(), ' ', extract(epoch FROM pg_postmaster_start_time()))";
+
+#[cfg(feature = "tokio-postgres-0_7")]
+impl<'a> crate::jobs::Push<'a> {
+    /// Adds the job to a transaction of `tokio-postgres`. This is the twin of [`in_tx`](Self::in_tx). Requires the
+    /// `tokio-postgres-0_7` feature.
+    pub fn in_transaction(self, tx: &'a (impl GenericClient + Sync)) -> Self {
+        self.in_session(Native(tx))
+    }
+}
 
 impl PostgresTimers {
     /// Stores `record` in `tx`: as the timer of `request` if there is one and its condition holds, and else in the stream.
