@@ -104,14 +104,18 @@ fn set(page: &mut Page<'_>, id: &str, value: &str) -> Result<(), Failed> {
 }
 
 fn log_in(page: &mut Page<'_>, name: &str) -> Result<(), Failed> {
-    let line = TOKENS.lines().find(|line| line.starts_with(name)).unwrap();
-
     page.until("location.pathname === '/market/login'")?;
     look(page)?;
+    enter_token(page, name)?;
+    look(page)
+}
+
+fn enter_token(page: &mut Page<'_>, name: &str) -> Result<(), Failed> {
+    let line = TOKENS.lines().find(|line| line.starts_with(name)).unwrap();
+
     page.write("#token", line.split(' ').nth(1).unwrap())?;
     page.click("form button")?;
-    page.until("document.querySelectorAll('#symbols button').length === 2")?;
-    look(page)
+    page.until("document.querySelectorAll('#symbols button').length === 2")
 }
 
 /// Places an order for 10 shares, at the market without a price, and waits for the report.
@@ -361,9 +365,10 @@ fn logout_in_another_tab(browser: &mut Browser, width: u32) -> Result<(), Failed
     log_in(page, "ann")?;
     place(page, "sell", "OAK", "20", "open")?;
 
+    // From here on, the console is not checked: the first tab may get a 401.
     let first_tab = page.open_tab(&url)?;
     page.click("header form button")?;
-    log_in(page, "ben")?;
+    enter_token(page, "ben")?;
     page.switch_to(first_tab)?;
 
     // The tab may be loading, or be at the login already. If it still has the filled-in form, that must not work.
@@ -373,8 +378,7 @@ fn logout_in_another_tab(browser: &mut Browser, width: u32) -> Result<(), Failed
     page.go(&url)?;
     assert_orders(page, 0)?;
     page.click("header form button")?;
-    page.clear_console()?;
-    log_in(page, "ann")?;
+    enter_token(page, "ann")?;
     assert_orders(page, 1)
 }
 
