@@ -3,10 +3,7 @@
 //! A page is one document with its style inline, so it loads nothing from elsewhere. It is built with [`maud`],
 //! which escapes every value, and its script sets only text and attributes. So the text of users stays text.
 
-use std::{
-    fmt::{self, Write},
-    hash::{BuildHasher, RandomState},
-};
+use std::hash::{BuildHasher, RandomState};
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
@@ -37,16 +34,6 @@ pub const SCRIPT: &str = concat!(
     include_str!("page/forms.js"),
     include_str!("page/list.js"),
 );
-
-/// The part of [`SCRIPT`] that follows events.
-pub const FOLLOW: &str = concat!(include_str!("page/session.js"), include_str!("page/follow.js"));
-
-/// The part of [`SCRIPT`] that leaves the page when its login has ended.
-pub const SESSION: &str = include_str!("page/session.js");
-
-/// The button that ends a session of [`Access::login`](crate::Access::login).
-pub const LOGOUT: &str =
-    "<form method=\"post\" action=\"logout\"><button class=\"quiet\">Log out</button></form>";
 
 /// The name of the field that [`key_field`] adds to a form.
 pub const KEY_FIELD: &str = "idempotency_key";
@@ -134,49 +121,12 @@ pub fn grouped(number: impl Into<i128>) -> String {
     text
 }
 
-/// Escapes text for the content of an element and for a quoted attribute.
-#[derive(Clone, Copy, Debug)]
-pub struct Text<T>(pub T);
-
-impl<T: fmt::Display> fmt::Display for Text<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(Escaping(f), "{}", self.0)
-    }
-}
-
-/// Writes text to a formatter, with entities for the characters that have a meaning in HTML.
-struct Escaping<'a, 'b>(&'a mut fmt::Formatter<'b>);
-
-impl Write for Escaping<'_, '_> {
-    fn write_str(&mut self, text: &str) -> fmt::Result {
-        let mut rest = text;
-        while let Some(offset) = rest.find(['&', '<', '>', '"', '\'']) {
-            self.0.write_str(&rest[..offset])?;
-            self.0.write_str(match rest.as_bytes()[offset] {
-                b'&' => "&amp;",
-                b'<' => "&lt;",
-                b'>' => "&gt;",
-                b'"' => "&quot;",
-                _ => "&#39;",
-            })?;
-            rest = &rest[offset + 1..];
-        }
-
-        self.0.write_str(rest)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn user_input_stays_text() {
-        let text = Text("<b title=\"x\" id='y'>Müller & Söhne</b>").to_string();
-        assert_eq!(
-            text,
-            "&lt;b title=&quot;x&quot; id=&#39;y&#39;&gt;Müller &amp; Söhne&lt;/b&gt;"
-        );
         let page = document("</title><script>", &html! {});
         assert!(page.contains("<title>&lt;/title&gt;&lt;script&gt;</title>"));
     }
