@@ -177,9 +177,8 @@ fn notifications(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.until("document.querySelector('#recent td:nth-child(2)').offsetWidth > 250")?;
     look(&mut page)?;
 
-    // A page whose login has ended goes to the login.
-    page.value("fetch('logout', { method: 'POST' }).then(() => true)")?;
-    page.click("#send button")?;
+    // A page whose login has ended goes to the login, perhaps before it has the response.
+    page.value("void fetch('logout', { method: 'POST' })")?;
     page.until("document.querySelector('#token') !== null")
 }
 
@@ -200,12 +199,13 @@ fn request(page: &mut Page<'_>, method: &str, path: &str, body: Option<Value>) -
     ))
 }
 
-/// Posts a notification to each of `count` new recipients. With `repeat`, they are recurring.
+/// Posts a notification to each of `count` new recipients. With `repeat`, they recur, from a distant date on.
 fn post(page: &mut Page<'_>, count: usize, subject: &str, repeat: Option<&str>) -> Result<(), Failed> {
     let to: Vec<_> = (0..count)
         .map(|number| format!("{subject}-{number}@example.com"))
         .collect();
-    let order = json!({ "to": to, "subject": subject, "text": "Hi", "repeat": repeat });
+    let at = repeat.map(|_| "2199-01-01T09:00");
+    let order = json!({ "to": to, "subject": subject, "text": "Hi", "repeat": repeat, "at": at });
 
     let receipt = request(page, "POST", "notifications", Some(order))?;
     assert!(receipt["id"].is_u64(), "{receipt}");
@@ -322,6 +322,11 @@ fn pages_and_filters(browser: &mut Browser, width: u32) -> Result<(), Failed> {
         post(page, 3, "Invoice", repeat)?;
         post(page, 22, "Sale", repeat)?;
     }
+
+    // A list that was loaded while the letters were failing would have other pages.
+    page.until_text("#dead", "25")?;
+    let url = page.value("location.href")?;
+    page.go(url.as_str().unwrap_or_default())?;
 
     for list in ["#recurring", "#letters"] {
         page.until_text(&format!("{list} .count"), "Showing 20; there are more.")?;
