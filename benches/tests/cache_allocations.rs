@@ -9,7 +9,7 @@ use std::{
 };
 
 use allocation_counter::measure;
-use cache::{Memory, Policy, SimpleCache, Version, backend::Fill};
+use cache::{Memory, Policy, SimpleCache, SyncCache, Version, backend::Fill};
 
 const KEYS: u64 = 1_000;
 const MINUTE: Duration = Duration::from_secs(60);
@@ -65,4 +65,24 @@ fn nothing_is_allocated_by_a_hit_of_get_with() {
     let info = measure(|| assert_eq!(read(0), Poll::Ready(Ok(37))));
 
     assert_eq!(info.count_total, 0, "{info:?}");
+}
+
+/// Only the hash table allocates, when it is rebuilt after hundreds of evictions.
+#[test]
+fn a_load_allocates_nothing_of_its_own() {
+    const LOADS: u64 = 10 * KEYS;
+    let builder = || SimpleCache::builder().max_capacity(KEYS).time_to_live(MINUTE);
+    let (simple, sync): (_, SyncCache<u64, u64>) = (builder().build(), builder().build_sync());
+
+    let load = |key| {
+        let read = pin!(simple.get_or_insert_with(&key, ready(key)));
+        assert!(read.poll(&mut Context::from_waker(Waker::noop())).is_ready());
+        sync.get_or_insert_with(&key, || key);
+    };
+    (0..LOADS).for_each(load);
+
+    let info = measure(|| (LOADS..2 * LOADS).for_each(load));
+
+    assert_eq!((simple.stats().loads, sync.stats().loads), (2 * LOADS, 2 * LOADS));
+    assert!(info.count_total < LOADS / 20, "{info:?}");
 }
