@@ -15,7 +15,7 @@
 //! Without [tokens](Access::tokens), anyone who can reach the service may create, see and remove all links. With them,
 //! everything except redirects and previews requires a token: in the header `Authorization: Bearer ..`, or
 //! entered once on a page, which keeps it in a cookie. An owner sees its own links; the role `operate` also
-//! sees those of others, with the query `owner=NAME` or `all=true`.
+//! sees and changes those of others, with the query `owner=NAME` or `all=true`.
 //!
 //! [`Access::guesses`] limits how often an address may request unknown codes. Beyond the limit, all its
 //! requests are refused for a while, so it does not learn which codes exist.
@@ -148,22 +148,18 @@ impl Service {
     pub fn router(self) -> Router {
         let app = Arc::new(self);
 
-        let mut router = Router::new();
-        for (path, route) in pages::routes().into_iter().chain(api::routes()) {
-            // People may type a trailing slash.
-            if path != "/" {
-                router = router.route(&format!("{path}/"), route.clone());
-            }
-            router = router.route(path, route);
-        }
+        // `show_problem` turns the errors of pages into HTML. It copies the headers of each request, so it must
+        // not wrap redirects.
+        let show_problem = map_response_with_state(Arc::clone(&app), pages::show_problem);
+        let pages = router_of(pages::routes()).route_layer(show_problem);
+        let router = pages.merge(router_of(api::routes()));
 
         // `api::DESCRIPTION` is the OpenAPI document, which lists the known parameters. The fallback takes
-        // any path without a route for a code. `show_problem` turns the errors of pages into HTML.
+        // any path without a route for a code.
         refuse_misleading_parameters(router, api::DESCRIPTION)
             .fallback(visit::visit)
             .merge(app.access.login("Short URLs"))
             .method_not_allowed_fallback(method_not_allowed)
-            .layer(map_response_with_state(Arc::clone(&app), pages::show_problem))
             .with_state(app)
     }
 
@@ -181,6 +177,28 @@ impl Service {
         let url = self.short_url(code);
         url.split_once("://").map_or("", |(_, rest)| rest).to_owned()
     }
+
+    /// The code in a short URL of this service, or in the URL of its preview. The scheme may be missing.
+    fn code_in(&self, short_url: &str) -> Option<Code> {
+        let without_scheme = short_url.split_once("://").map_or(short_url, |(_, rest)| rest);
+        let url = Url::parse(&format!("https://{without_scheme}")).ok()?;
+
+        let name = path_within(self.public_url(), &url)?.trim_matches('/');
+        Code::new(name.strip_suffix('+').unwrap_or(name))
+    }
+}
+
+fn router_of(routes: Vec<Route>) -> Router<App> {
+    let mut router = Router::new();
+    for (path, route) in routes {
+        // People may type a trailing slash.
+        if path != "/" {
+            router = router.route(&format!("{path}/"), route.clone());
+        }
+        router = router.route(path, route);
+    }
+
+    router
 }
 
 async fn method_not_allowed() -> Problem {
@@ -200,25 +218,25 @@ fn refuse_loop(public_url: &PublicUrl, target: &Target<'_>) -> Result<(), Create
 
 /// Whether a link leads to the host and port of the public URL, and to its path or below.
 fn is_own_url(public_url: &PublicUrl, target: &Target<'_>) -> bool {
+    // Comparing the host first saves parsing nearly every URL.
+    is_own_host(public_url, target.host())
+        && Url::parse(target.as_str()).is_ok_and(|url| path_within(public_url, &url).is_some())
+}
+
+fn is_own_host(public_url: &PublicUrl, host: &str) -> bool {
     // `example.com.` is the same host as `example.com`.
-    let host = target.host();
-    if host.strip_suffix('.').unwrap_or(host) != public_url.host() {
-        return false;
+    host.strip_suffix('.').unwrap_or(host) == public_url.host()
+}
+
+/// The part of the path of `url` that follows the public URL; `None` if it leads elsewhere.
+fn path_within<'a>(public_url: &PublicUrl, url: &'a Url) -> Option<&'a str> {
+    let public_port = custom_port(&Url::parse(public_url.as_str()).ok()?);
+    if !is_own_host(public_url, url.host_str()?) || custom_port(url) != public_port {
+        return None;
     }
 
-    let (Ok(parsed_target), Ok(parsed_public)) =
-        (Url::parse(target.as_str()), Url::parse(public_url.as_str()))
-    else {
-        return false;
-    };
-
-    let is_same_port = custom_port(&parsed_target) == custom_port(&parsed_public);
-    let is_within_path = match parsed_target.path().strip_prefix(public_url.path()) {
-        Some(subpath) => subpath.is_empty() || subpath.starts_with('/'),
-        None => false,
-    };
-
-    is_same_port && is_within_path
+    let subpath = url.path().strip_prefix(public_url.path())?;
+    (subpath.is_empty() || subpath.starts_with('/')).then_some(subpath)
 }
 
 /// The port of a URL, unless it is the default one of `http` or `https`.

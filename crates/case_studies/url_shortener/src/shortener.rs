@@ -207,7 +207,8 @@ impl Shortener {
     }
 
     /// Creates a short URL like [`create`](Self::create), and applies `edit`. An existing link of the owner is
-    /// edited, too, unless the details are empty. It keeps the details that `edit` does not name.
+    /// edited, too, unless the details are empty. It keeps its title, if it has one, and the details that `edit`
+    /// does not name.
     ///
     /// Not cancel safe, but safe to repeat.
     ///
@@ -218,7 +219,7 @@ impl Shortener {
     pub async fn create_and_edit(
         &self,
         request: CreateRequest<'_>,
-        edit: Edit<'_>,
+        mut edit: Edit<'_>,
     ) -> Result<Created, CreateError> {
         let created = self.create(request).await?;
         let Some(code) = created.code() else {
@@ -231,13 +232,19 @@ impl Shortener {
             return Ok(created);
         }
 
-        // A request with an idempotency key may be a repetition, which must not undo later changes. So it
-        // sets the details only if the link has none.
-        if request.request.is_some() {
-            let stored = self.find_detailed(&code).await.map_err(CreateError::Store)?;
-            let lacks_details = stored.is_some_and(|stored| stored.details == Details::default());
-            if !lacks_details {
+        let is_certainly_new = matches!(created, Created::New(_)) && request.request.is_none();
+        if !is_certainly_new {
+            let Some(stored) = self.find_detailed(&code).await.map_err(CreateError::Store)? else {
                 return Ok(created);
+            };
+
+            // A request with an idempotency key may be a repetition, which must not undo later changes. So it
+            // sets the details only if the link has none.
+            if request.request.is_some() && stored.details != Details::default() {
+                return Ok(created);
+            }
+            if !stored.details.title.is_empty() {
+                edit.title = None;
             }
         }
 

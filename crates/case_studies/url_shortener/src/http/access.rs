@@ -12,11 +12,12 @@ use axum::{
 use rate_limiter::Decision;
 use service::{
     Permit, Problem, Role,
+    list::{Listing, Query},
     request::{is_reading, parameter},
 };
 
 use super::{Service, refuse_loop};
-use crate::{Code, CreateError, CreateRequest, Created, DetailedLink, Edit, Target};
+use crate::{Code, CreateError, CreateRequest, Created, DetailedLink, Edit, Link, Target};
 
 /// The links that a permitted request concerns.
 #[derive(Clone, Debug)]
@@ -75,6 +76,20 @@ impl Service {
             owner: chosen_owner.map_or_else(|| Arc::clone(&permit.owner), Arc::from),
             permit,
             is_all,
+        })
+    }
+
+    /// The scope that contains a link, if the sender of a request is its owner or an operator.
+    pub(super) fn scope_of(&self, link: &Link, request: &Request) -> Option<Scope> {
+        let permit = match self.access.permit(request, Role::Read) {
+            Ok(permit) if *permit.owner == *link.owner => permit,
+            _ => self.access.permit(request, Role::Operate).ok()?,
+        };
+
+        Some(Scope {
+            permit,
+            owner: Arc::from(&*link.owner),
+            is_all: false,
         })
     }
 
@@ -203,9 +218,49 @@ impl Service {
         }
     }
 
+    /// The page of the links of a scope that `query` asks for. A short URL as its text finds that link.
+    pub(super) async fn list(
+        &self,
+        scope: &Scope,
+        query: &Query,
+    ) -> Result<Listing<Arc<DetailedLink>, String>, Problem> {
+        let invalid_cursor = || Problem::bad_request("the parameter `after` must be the code of a link");
+        let after = query.after.as_deref();
+        let after = after
+            .map(|code| Code::new(code).ok_or_else(invalid_cursor))
+            .transpose()?;
+
+        let links = match self.find_by_short_url(scope, &query.text).await? {
+            Some(found) if after.is_none() => vec![found],
+            // One more link shows whether another page follows.
+            _ => {
+                self.search(scope, &query.text, after.as_ref(), query.limit + 1)
+                    .await?
+            }
+        };
+        Ok(Listing::cut(links, query.limit, |found| {
+            found.link.code.to_string()
+        }))
+    }
+
+    /// The link of a scope that has `text` as its short URL.
+    async fn find_by_short_url(
+        &self,
+        scope: &Scope,
+        text: &str,
+    ) -> Result<Option<Arc<DetailedLink>>, Problem> {
+        let Some(code) = self.code_in(text) else {
+            return Ok(None);
+        };
+
+        let found = self.shortener.find_detailed(&code).await?;
+        Ok(found
+            .filter(|found| !found.link.is_removed && (scope.is_all || *found.link.owner == *scope.owner)))
+    }
+
     /// Up to `limit` links of a scope that contain `text`, and that follow the link `after`. They are listed
     /// owner by owner, and the newest first.
-    pub(super) async fn search(
+    async fn search(
         &self,
         scope: &Scope,
         text: &str,

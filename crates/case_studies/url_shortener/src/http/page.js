@@ -1,4 +1,7 @@
-// Copies short URLs, and imports files. `fetchOrLogin` comes from the script that is served before this one.
+// Copies short URLs, and imports and reassigns links. It is served after the shared script of `service::page`.
+
+// A request for a million links takes minutes, and would stop halfway if the page gave up on it.
+const BULK_TIMEOUT_MS = 6 * 3600 * 1000;
 
 for (const button of document.querySelectorAll("button[data-copy]")) {
   if (!navigator.clipboard) continue;
@@ -9,18 +12,20 @@ for (const button of document.querySelectorAll("button[data-copy]")) {
   });
 }
 
+const reassignForm = document.querySelector("#reassign form");
+if (reassignForm) {
+  onSubmit(reassignForm, async () => {
+    const { from, to } = reassignForm.elements;
+    const json = { from: from.value, to: to.value.trim() };
+    await requestJson("POST", "api/reassign", { json, timeout: BULK_TIMEOUT_MS });
+    location.assign("./?all=true");
+  });
+}
+
 const importForm = document.querySelector("#import");
 if (importForm) {
   importForm.hidden = false;
-  importForm.addEventListener("submit", async (event) => {
-    event.preventDefault();
-    showLines([{ text: "…" }]);
-    try {
-      await importFile(event.submitter?.value !== "import");
-    } catch (error) {
-      showLines([{ text: error.message, style: "bad" }]);
-    }
-  });
+  onSubmit(importForm, ({ submitter }) => importFile(submitter?.value !== "import"));
 }
 
 async function importFile(isDryRun) {
@@ -29,16 +34,20 @@ async function importFile(isDryRun) {
   if (dates.value) query.set("dates", dates.value);
   if (columns.value) query.set("columns", columns.value);
 
-  const response = await fetchOrLogin(`api/import?${query}`, {
-    method: "POST",
+  showLines([{ text: "…" }]);
+  const report = await requestJson("POST", `api/import?${query}`, {
     headers: { "content-type": "text/csv" },
     body: file.files[0],
+    timeout: BULK_TIMEOUT_MS,
+  }).catch((error) => {
+    // A file with wrong lines has a report. Other problems, such as a file that is too large, have none.
+    if (error.body?.errors) return error.body;
+    showLines([]);
+    throw error;
   });
-  const report = await response.json();
 
-  // A problem such as a file that is too large has no report.
-  showLines(report.errors ? describeReport(report) : [{ text: report.detail, style: "bad" }]);
-  if (response.ok && !isDryRun) await reloadList();
+  showLines(describeReport(report));
+  if (!report.refused && !isDryRun) await reloadList();
 }
 
 function describeReport(report) {
@@ -74,14 +83,14 @@ function describeMessages(messages, count, style) {
 }
 
 function showLines(lines) {
-  const paragraphs = lines.map(({ text, style }) =>
-    Object.assign(document.createElement("p"), { textContent: text, className: style ?? "" }),
-  );
+  const paragraphs = lines.map(({ text, style }) => element("p", { class: style }, text));
   document.querySelector("#imported").replaceChildren(...paragraphs);
 }
 
 async function reloadList() {
-  const response = await fetchOrLogin("./");
-  const home = new DOMParser().parseFromString(await response.text(), "text/html");
-  document.querySelector("#links").replaceWith(home.querySelector("#links"));
+  const html = await fetchInTime("./", {}).then((response) => response.text()).catch(() => "");
+  const list = new DOMParser().parseFromString(html, "text/html").querySelector("#list");
+  if (!list) throw new Error("The import is done. Reload the page to see its links.");
+
+  unlessPressed(importForm, () => document.querySelector("#list").replaceWith(list));
 }

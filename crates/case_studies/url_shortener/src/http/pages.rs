@@ -3,22 +3,26 @@
 //!
 //! Links in a page are relative to the public URL of the service, which every page names as its `<base>`.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use axum::{
     extract::{Request, State},
-    http::{StatusCode, Uri, header},
+    http::{HeaderMap, StatusCode, Uri, header},
     response::{IntoResponse, Response},
     routing::get,
 };
+use maud::{Markup, html};
 use service::{
     Problem,
-    page::{SESSION, Text},
+    page::{self, KEY_FIELD},
     request,
-    response::{html, typed, with_header},
+    response::{self, typed, with_header},
 };
+use url::form_urlencoded::Serializer;
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::{App, MAX_BODY_BYTES, Route, Service};
+use crate::details::MAX_TITLE_CHARS;
 
 mod home;
 mod list;
@@ -26,6 +30,7 @@ pub(super) mod preview;
 mod statistics;
 
 const SCRIPT: &str = include_str!("page.js");
+const STYLE: &str = include_str!("page.css");
 
 /// Allows a page to run and load only what this service provides.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'self'; connect-src 'self'; \
@@ -33,9 +38,6 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inl
 
 /// The label of the check box `passes_query`.
 const PASSES_QUERY_LABEL: &str = "Add the query of a request, such as ?utm_source=mail";
-
-/// The opening tag of the title of a folded section.
-const SUMMARY: &str = "<summary class=\"soft\" style=\"margin:.5rem 0;cursor:pointer\">";
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -72,33 +74,24 @@ impl IntoResponse for PageProblem {
 
 /// Turns the problem that the handler of a page has returned into a page. A browser without a valid token
 /// goes to the login, and returns to `uri` from there.
-pub(super) async fn show_problem(State(app): State<App>, uri: Uri, mut response: Response) -> Response {
+pub(super) async fn show_problem(
+    State(app): State<App>,
+    uri: Uri,
+    headers: HeaderMap,
+    mut response: Response,
+) -> Response {
     match response.extensions_mut().remove::<Problem>() {
         None => response,
         Some(problem) if problem.status() == StatusCode::UNAUTHORIZED => app.access.login_redirect(&uri),
-        Some(problem) => app.problem_page(&problem),
+        Some(problem) => app.access.error_page(&headers, &problem),
     }
 }
 
 impl Service {
-    pub(super) fn problem_page(&self, problem: &Problem) -> Response {
-        let title = problem.title();
-        let body = format!(
-            "<header><h1>{title}</h1></header>\n<p class=\"card\">{}</p>\n<p><a href=\"./\">Make a short URL</a></p>",
-            Text(problem)
-        );
-        // `finish` gives the page the status and the headers of the problem.
-        problem.finish(self.page(title, &body))
-    }
-
-    /// A whole page. `title` is text, `body` is HTML.
-    fn page(&self, title: &str, body: &str) -> Response {
-        html(
-            self.public_url(),
-            CONTENT_SECURITY_POLICY,
-            title,
-            &maud::PreEscaped(body.to_owned()),
-        )
+    /// A whole page, with the style and the script of this service.
+    fn page(&self, title: &str, body: &Markup) -> Response {
+        let body = html! { (page::style(STYLE)) (body) script src="page.js" defer {} };
+        response::html(self.public_url(), CONTENT_SECURITY_POLICY, title, &body)
     }
 
     /// Redirects to a page of the service after a form, so that the page can be reloaded.
@@ -109,8 +102,7 @@ impl Service {
 }
 
 async fn script() -> Response {
-    // `SESSION` has the functions that send the viewer to the login after a 401.
-    let script = format!("{SESSION}\n{SCRIPT}");
+    let script = format!("{}\n{SCRIPT}", page::SCRIPT);
     typed(StatusCode::OK, "text/javascript; charset=utf-8", script.into())
 }
 
@@ -119,15 +111,15 @@ async fn go_home(State(app): State<App>) -> Response {
     app.redirect_to("")
 }
 
-/// The fields of a submitted form.
+/// The fields of a form.
 #[derive(Default)]
-struct Form(HashMap<String, String>);
+struct Form(BTreeMap<String, String>);
 
 impl Form {
     /// Reads a form that may have these fields, and no others.
     async fn read(request: Request, names: &[&str]) -> Result<Self, Problem> {
         let body = request::body(request, MAX_BODY_BYTES).await?;
-        Ok(Self(request::form(&body, names)?))
+        Ok(Self(request::form(&body, names)?.into_iter().collect()))
     }
 
     /// The trimmed text of a field; empty if it is missing.
@@ -139,20 +131,45 @@ impl Form {
     fn is_checked(&self, name: &str) -> bool {
         self.0.contains_key(name)
     }
+
+    /// The field `title`. It is refused if the link would keep only a part of it.
+    fn title(&self) -> Result<&str, Problem> {
+        let title = self.text("title");
+        if title.chars().count() > MAX_TITLE_CHARS {
+            let detail = format!("a title may have at most {MAX_TITLE_CHARS} characters");
+            return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
+        }
+        Ok(title)
+    }
+
+    /// Identifies a submission by its key and its input. A browser without a script sends the same key again if
+    /// its user goes back and types something else.
+    fn idempotency_key(&self) -> Option<String> {
+        if self.text(KEY_FIELD).is_empty() {
+            return None;
+        }
+
+        let fields = Serializer::new(String::new()).extend_pairs(&self.0).finish();
+        Some(format!("form-{:032x}", xxh3_128(fields.as_bytes())))
+    }
+
+    /// Renders a check box as it is in this form.
+    fn check_box(&self, name: &str, label: &str) -> Markup {
+        html! { p { label { input type="checkbox" name=(name) checked[self.is_checked(name)]; " " (label) } } }
+    }
 }
 
-/// An attribute without a value, such as `checked`, or nothing.
-fn attribute_if(is_set: bool, name: &str) -> String {
-    if is_set { format!(" {name}") } else { String::new() }
+/// Why a form was refused, if it was. The script of the form finds this text by its id.
+fn refusal(problem: Option<&Problem>) -> Markup {
+    html! { @if let Some(problem) = problem { p.bad #problem role="alert" { (problem.detail()) } } }
 }
 
-/// A query such as `q=sale&after=abc`, escaped for an attribute.
-fn query(pairs: &[(&str, &str)]) -> Text<String> {
-    Text(
-        url::form_urlencoded::Serializer::new(String::new())
-            .extend_pairs(pairs)
-            .finish(),
-    )
+/// A path with these query parameters, if there are any.
+fn path_with<'a>(path: &str, parameters: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
+    match Serializer::new(String::new()).extend_pairs(parameters).finish() {
+        query if query.is_empty() => path.to_owned(),
+        query => format!("{path}?{query}"),
+    }
 }
 
 /// The beginning of a long URL, which says the most. The URL is ASCII.

@@ -1,7 +1,7 @@
 //! A plot of clicks over time as SVG. It is as wide as the page: horizontal positions are percentages, so
 //! text has the same size on a phone.
 
-use std::fmt::Write;
+use maud::{Markup, html};
 
 use crate::{Clicks, system::utc_minute};
 
@@ -67,75 +67,70 @@ impl Period {
     }
 
     /// Draws the bars of [`sum_by_bar`](Self::sum_by_bar), with grid lines and labels.
-    pub(super) fn plot(self, sums: &[u64], current_hour: u32) -> String {
+    pub(super) fn plot(self, sums: &[u64], current_hour: u32) -> Markup {
         let peak = sums.iter().copied().max().unwrap_or(0);
         let step = grid_step(peak);
         let grid_lines = peak.max(1).div_ceil(step);
         let axis_max = grid_lines * step;
 
-        let mut svg = format!(
-            "<svg role=\"img\" aria-label=\"Clicks in the last {}\" width=\"100%\" height=\"{}\">\n",
-            self.name,
-            TOP_MARGIN + HEIGHT + BOTTOM_MARGIN
-        );
-
-        for clicks in (0..=grid_lines).map(|line| line * step) {
-            let y = y_of(clicks, axis_max);
-            // Writing to a string cannot fail.
-            let _ = writeln!(
-                svg,
-                "<line x1=\"0\" x2=\"100%\" y1=\"{y:.1}\" y2=\"{y:.1}\" style=\"stroke:var(--line)\"/><text x=\"0\" y=\"{:.1}\">{clicks}</text>",
-                // The label stands just above its line.
-                y - 4.0
-            );
+        html! {
+            svg role="img" aria-label={ "Clicks in the last " (self.name) } width="100%"
+                height=(TOP_MARGIN + HEIGHT + BOTTOM_MARGIN) {
+                @for clicks in (0..=grid_lines).map(|line| line * step) {
+                    @let y = y_of(clicks, axis_max);
+                    line x1="0" x2="100%" y1=(pixels(y)) y2=(pixels(y)) style="stroke:var(--line)" {}
+                    // The label stands just above its line.
+                    text x="0" y=(pixels(y - 4.0)) { (clicks) }
+                }
+                @for (index, &clicks) in (0..).zip(sums) {
+                    // The last bar ends with the current hour, which is at the start of `current_hour + 1`.
+                    @let first_hour = (current_hour + 1).saturating_sub((self.bars - index) * self.hours_per_bar);
+                    (self.bar(index, first_hour, clicks, y_of(clicks, axis_max)))
+                }
+            }
         }
-
-        for (index, &clicks) in (0..).zip(sums) {
-            // The last bar ends with the current hour, which is at the start of `current_hour + 1`.
-            let first_hour = (current_hour + 1).saturating_sub((self.bars - index) * self.hours_per_bar);
-            svg += &self.bar(index, first_hour, clicks, y_of(clicks, axis_max));
-        }
-
-        svg + "</svg>"
     }
 
     /// Draws a bar up to `y`, with a tooltip and, for four of the bars, a label.
-    fn bar(self, index: u32, first_hour: u32, clicks: u64, y: f64) -> String {
+    fn bar(self, index: u32, first_hour: u32, clicks: u64, y: f64) -> Markup {
         let width = (100.0 - LEFT_MARGIN) / f64::from(self.bars);
         let x = LEFT_MARGIN + width * f64::from(index);
         let start = utc_minute(u64::from(first_hour) * 3_600);
         let end = utc_minute(u64::from(first_hour + self.hours_per_bar) * 3_600);
 
-        // The transparent rectangle shows the tooltip above a low bar too.
-        let mut svg = format!(
-            "<g><title>{start} to {end} UTC: {clicks}</title><rect x=\"{x:.2}%\" width=\"{width:.2}%\" y=\"{TOP_MARGIN}\" height=\"{HEIGHT}\" fill=\"transparent\"/>\
-             <rect x=\"{:.2}%\" width=\"{:.2}%\" y=\"{y:.1}\" height=\"{:.1}\" rx=\"2\" style=\"fill:var(--accent)\"/></g>\n",
-            // The visible bar leaves a gap of a tenth of the width on each side.
-            x + 0.1 * width,
-            0.8 * width,
-            TOP_MARGIN + HEIGHT - y,
-        );
-
         // A label in the last eighth of the plot could reach beyond its edge.
         let is_near_right_edge = index + self.bars / 8 >= self.bars;
         let starts_quarter = index.is_multiple_of(self.bars / 4);
-        if starts_quarter && !is_near_right_edge {
-            // `start` is like `2026-12-21 13:30`. Four labels must fit on a phone, so each shows a part of
-            // it: the time, the year and month, or the month and day.
-            let label = match self {
-                DAY => &start[11..],
-                YEAR => &start[..7],
-                _ => &start[5..10],
-            };
-            let _ = writeln!(
-                svg,
-                "<text x=\"{x:.2}%\" y=\"{:.1}\">{label}</text>",
-                TOP_MARGIN + HEIGHT + 18.0
-            );
-        }
+        // `start` is like `2026-12-21 13:30`. Four labels must fit on a phone, so each shows a part of it: the
+        // time, the year and month, or the month and day.
+        let label = match self {
+            DAY => &start[11..],
+            YEAR => &start[..7],
+            _ => &start[5..10],
+        };
 
-        svg
+        html! {
+            g {
+                title { (start) " to " (end) " UTC: " (clicks) }
+                // The transparent rectangle shows the tooltip above a low bar too.
+                rect x=(percent(x)) width=(percent(width)) y=(TOP_MARGIN) height=(HEIGHT) fill="transparent" {}
+                // The visible bar leaves a gap of a tenth of the width on each side.
+                rect x=(percent(x + 0.1 * width)) width=(percent(0.8 * width)) y=(pixels(y))
+                    height=(pixels(TOP_MARGIN + HEIGHT - y)) rx="2" style="fill:var(--accent)" {}
+            }
+            @if starts_quarter && !is_near_right_edge {
+                text x=(percent(x)) y=(pixels(TOP_MARGIN + HEIGHT + 18.0)) { (label) }
+            }
+        }
     }
+}
+
+fn percent(length: f64) -> String {
+    format!("{length:.2}%")
+}
+
+fn pixels(length: f64) -> String {
+    format!("{length:.1}")
 }
 
 /// The vertical position of a number of clicks, if the highest grid line stands for `axis_max`.
@@ -188,6 +183,7 @@ mod tests {
 
         assert!(
             WEEK.plot(&sums, 1_000)
+                .into_string()
                 .contains("<title>1970-02-11 11:00 to 1970-02-11 17:00 UTC: 6</title>")
         );
     }

@@ -31,7 +31,9 @@ pub(super) async fn visit(State(app): State<App>, request: Request) -> Response 
     let Some(code) = Code::new(name) else {
         // This does not count toward the client's limit of unknown codes below: browsers request icons, for
         // example.
-        return app.problem_page(&Problem::not_found("there is no such page"));
+        return app
+            .access
+            .error_page(request.headers(), &Problem::not_found("there is no such page"));
     };
 
     if !is_reading(request.method()) {
@@ -39,24 +41,32 @@ pub(super) async fn visit(State(app): State<App>, request: Request) -> Response 
             StatusCode::METHOD_NOT_ALLOWED,
             "a short URL accepts only GET and HEAD requests",
         );
-        return with_header(app.problem_page(&problem), header::ALLOW, "GET, HEAD");
+        let page = app.access.error_page(request.headers(), &problem);
+        return with_header(page, header::ALLOW, "GET, HEAD");
     }
 
     let client = app.access.client(&request);
     // A client that has asked for too many unknown codes gets no link at all, so it cannot probe for codes.
     let found = match app.access.may_guess(client) {
-        Ok(()) => app.find_live(&code, client).await,
+        Ok(()) => app.find_visited(&code, client).await,
         Err(problem) => Err(problem),
     };
 
-    match found {
+    let response = match found {
         Ok(found) if is_preview => pages::preview::show(&app, &found, &request),
-        Ok(found) => {
+        Ok(found) if found.link.is_live(app.shortener.now()) => {
             app.count_visit(&code, &request);
             app.redirect_to_target(&found, request.uri().query())
         }
-        Err(problem) => app.problem_page(&problem),
-    }
+        Ok(_) => Err(gone()),
+        Err(problem) => Err(problem),
+    };
+    response.unwrap_or_else(|problem| app.access.error_page(request.headers(), &problem))
+}
+
+/// What a visitor learns about a link that does not work any more.
+pub(super) fn gone() -> Problem {
+    Problem::new(StatusCode::GONE, "this short URL has expired, or was removed")
 }
 
 impl Service {
@@ -74,14 +84,10 @@ impl Service {
         }
     }
 
-    /// The link, if it works. An unknown code counts as a wrong guess of the client.
-    async fn find_live(&self, code: &Code, client: Option<IpAddr>) -> Result<Arc<DetailedLink>, Problem> {
+    /// The link, even if it does not work any more. An unknown code counts as a wrong guess of the client.
+    async fn find_visited(&self, code: &Code, client: Option<IpAddr>) -> Result<Arc<DetailedLink>, Problem> {
         match self.shortener.find_detailed(code).await? {
-            Some(found) if found.link.is_live(self.shortener.now()) => Ok(found),
-            Some(_) => Err(Problem::new(
-                StatusCode::GONE,
-                "this short URL has expired, or was removed",
-            )),
+            Some(found) => Ok(found),
             None => {
                 self.access.guessed(client);
                 Err(Problem::not_found(
@@ -95,7 +101,7 @@ impl Service {
         &self,
         DetailedLink { link, details }: &DetailedLink,
         query: Option<&str>,
-    ) -> Response {
+    ) -> Result<Response, Problem> {
         let url = match query {
             Some(query) if details.passes_query => with_query(&link.url, query),
             _ => None,
@@ -103,7 +109,7 @@ impl Service {
 
         // Targets are a single line of ASCII, so this fails only for damaged data.
         let Ok(location) = HeaderValue::from_bytes(url.as_deref().unwrap_or(&link.url).as_bytes()) else {
-            return self.problem_page(&Problem::new(
+            return Err(Problem::new(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "the stored URL is corrupt",
             ));
@@ -114,7 +120,7 @@ impl Service {
         let headers = response.headers_mut();
         headers.insert(header::LOCATION, location);
         headers.insert(header::CACHE_CONTROL, self.redirect.cache_control());
-        response
+        Ok(response)
     }
 }
 

@@ -21,6 +21,7 @@ mod description;
 #[cfg(feature = "cache")]
 mod large;
 mod owners;
+mod pages;
 mod reports;
 mod security;
 mod transfer;

@@ -3,6 +3,7 @@
 use std::fs;
 
 use axum::{Router, response::Html, routing::get};
+use serde_json::json;
 use service::page::document;
 use service::{Access, PublicUrl, Tokens};
 use testkit::{
@@ -15,7 +16,13 @@ use url_shortener::{
 };
 
 pub(crate) fn trials() -> Trials {
-    pages::trials(&[("short_urls", short_urls), ("operator", operator)])
+    pages::trials(&[
+        ("short_urls", short_urls),
+        ("operator", operator),
+        ("double_clicks", double_clicks),
+        ("refused_forms", refused_forms),
+        ("long_list", long_list),
+    ])
 }
 
 fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
@@ -46,12 +53,12 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.click("button[data-copy]")?;
     page.until("document.querySelector('button[data-copy]').textContent === 'Copied'")?;
 
-    page.click("details summary")?;
+    page.click("#change summary")?;
     look(&mut page)?;
     page.write("#title", "How to find us")?;
     page.click("form[action='links/change'] button")?;
     page.until("document.querySelector('h2')?.textContent === 'How to find us'")?;
-    page.click("details:nth-of-type(2) summary")?;
+    page.click("#qr summary")?;
     page.until("document.querySelector('img').naturalWidth > 100")?;
     page.until("(window.png ??= Object.assign(new Image(), { src: 'api/links/our-guide/qr.png' })).naturalWidth > 500")?;
     look(&mut page)?;
@@ -79,7 +86,7 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     let file = scratch.path().join("links.csv");
     fs::write(&file, "keyword,url,title\nmap,https://example.com/map,City map\n")?;
     page.go(&base)?;
-    page.click("body > details summary")?;
+    page.click("#transfer summary")?;
     page.choose("#file", &file)?;
     page.click("button[value=check]")?;
     page.until("document.querySelector('#imported').textContent.startsWith('Checked only: 1 would be new')")?;
@@ -89,14 +96,14 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     look(&mut page)?;
     page.go(&format!("{base}map+"))?;
     page.until("document.querySelector('h2')?.textContent === 'City map'")?;
-    page.click("details:last-of-type summary")?;
+    page.click("#remove summary")?;
     look(&mut page)?;
     page.click("form[action=remove] button")?;
     page.until("document.querySelectorAll('table tr').length === 1")?;
     look(&mut page)?;
 
     fs::write(&file, "url\nnowhere\nexample.com\nnothing\n")?;
-    page.click("body > details summary")?;
+    page.click("#transfer summary")?;
     page.choose("#file", &file)?;
     page.click("button[value=import]")?;
 
@@ -141,19 +148,125 @@ fn operator(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.until("document.querySelector('.figures dd')?.textContent === '0'")?;
     look(&mut page)?;
 
+    page.click("header a[href$='+']")?;
+    page.click("#change summary")?;
+    page.write("#title", "Checked")?;
+    look(&mut page)?;
+    page.click("#change button")?;
+    page.until_text("h2", "Checked")?;
+    page.until_text("#owner", "ben")?;
+    page.click("#qr summary")?;
+    page.until("document.querySelector('img').naturalWidth > 100")?;
+
     // The session ends while the page is open: the next request of its script leads to the login.
     let scratch = Scratch::new()?;
     let file = scratch.path().join("links.csv");
     fs::write(&file, "https://example.com/new\n")?;
     page.go(&format!("{base}/?q=example"))?;
-    page.value("void fetch('logout', { method: 'POST' }).then(() => (window.isOut = true))")?;
-    page.until("window.isOut === true")?;
-    page.click("body > details summary")?;
+    page.click("#transfer summary")?;
     page.choose("#file", &file)?;
+    page.send_command("Network.deleteCookies", &json!({"name": COOKIE, "url": base}))?;
     page.click("button[value=import]")?;
     page.until(
         "location.pathname === '/login' && decodeURIComponent(location.search).endsWith('/?q=example')",
     )
+}
+
+fn double_clicks(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let (shortener, base) = open_service()?;
+    let scratch = Scratch::new()?;
+    let file = scratch.path().join("links.csv");
+    let rows = (0..300).map(|number| format!("n{number},https://example.com/{number}"));
+    fs::write(
+        &file,
+        format!("keyword,url\n{}", rows.collect::<Vec<_>>().join("\n")),
+    )?;
+
+    let mut page = browser.open(&base, width)?;
+    page.click("#transfer summary")?;
+    page.choose("#file", &file)?;
+    page.double_click("button[value=import]", |page| {
+        page.until_text("#list", "there are more")?;
+        page.until("!document.querySelector('[aria-busy]')")
+    })?;
+    page.until("!document.querySelector('[aria-busy]')")?;
+    page.until_text("#imported p", "300 new, 0 existed already")?;
+    look(&mut page)?;
+
+    // The first click would leave the page, so both are made before its response can arrive.
+    page.write("#url", "example.org")?;
+    page.click("#create summary")?;
+    page.click("[name=unique]")?;
+    page.value("for (const click of [1, 2]) document.querySelector('#create button').click()")?;
+    page.until("location.pathname.endsWith('+')")?;
+    assert_eq!(settled(shortener.list("", None, 500))?.len(), 301);
+    Ok(())
+}
+
+fn refused_forms(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let (_, base) = open_service()?;
+    let mut page = browser.open(&base, width)?;
+
+    page.write("#url", "example.com")?;
+    page.click("#create summary")?;
+    page.write("#alias", &"a".repeat(39))?;
+    page.write("#title", "Flyer")?;
+    page.click("#create button")?;
+    page.until_text("#create [role=status]", "1 to 31 letters")?;
+    page.until("document.querySelector('#alias').value.length === 39")?;
+
+    page.value("document.querySelector('#alias').value = ''")?;
+    page.click("#create button")?;
+    page.until_text("section h2", "Flyer")?;
+
+    page.go(&base)?;
+    page.write("#url", "example.com")?;
+    page.click("#create summary")?;
+    page.write("#title", "Poster")?;
+    page.click("#create button")?;
+    page.until_text("#existed", "You had this link already")?;
+    page.until_text("h2", "Flyer")?;
+
+    page.click("#change summary")?;
+    page.value("document.querySelector('#url').value = 'nowhere'")?;
+    page.write("#title", " in May")?;
+    page.click("#change button")?;
+    page.until("document.querySelector('#change [role=status].bad')?.textContent.length > 0")?;
+    page.until("document.querySelector('#title').value === 'Flyer in May'")?;
+
+    page.clear_console()?;
+    look(&mut page)
+}
+
+fn long_list(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let (shortener, base) = open_service()?;
+    for number in 0..21 {
+        let request = CreateRequest {
+            url: "https://example.com/",
+            alias: Some(&format!("n{number}")),
+            ..CreateRequest::default()
+        };
+        let _ = settled(shortener.create(request))?;
+    }
+
+    let mut page = browser.open(&base, width)?;
+    page.until_text("#links .count", "Showing 20; there are more.")?;
+    look(&mut page)?;
+    page.click("#links .next")?;
+    page.until("document.querySelectorAll('#links tr').length === 1")?;
+    page.until_text("#links tr", "/n0")?;
+
+    page.write("#links input[name=q]", &format!("{base}/n7"))?;
+    page.click("#links form button")?;
+    page.until_text("#links tr", "/n7")?;
+    look(&mut page)
+}
+
+/// Serves a new shortener without tokens, and returns it with its URL.
+fn open_service() -> Result<(Shortener, String), Failed> {
+    let shortener = Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build();
+    let base = serve(|base| Service::new(shortener.clone(), access(base)).router())?;
+    Ok((shortener, base))
 }
 
 /// Lets everyone use a service at `public_url`.

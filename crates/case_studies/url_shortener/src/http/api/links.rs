@@ -13,8 +13,10 @@ use axum::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use service::{
-    Problem, quote,
-    request::{self, Names, idempotency_key, number, parameter},
+    Problem,
+    list::Query,
+    quote,
+    request::{self, Names, idempotency_key, number},
     response::{HandlerResult, json, typed, with_header},
 };
 use xxhash_rust::xxh3::xxh3_64;
@@ -29,7 +31,8 @@ use crate::{
 /// The longest lifetime of a link in seconds: ten years. Links without a lifetime never expire.
 const MAX_LIFETIME_SECS: u64 = 3_653 * 86_400;
 /// The number of links in a list without the parameter `limit`.
-const DEFAULT_PAGE_SIZE: u64 = 50;
+const DEFAULT_PAGE_SIZE: usize = 50;
+const MAX_PAGE_SIZE: usize = 500;
 /// The width of a QR code without the parameter `size`.
 const DEFAULT_QR_PIXELS: u64 = 600;
 
@@ -161,24 +164,16 @@ async fn find_created(
 
 pub(super) async fn list(State(app): State<App>, request: Request) -> HandlerResult {
     let scope = app.authorize(&request)?;
-    let limit = number(request.uri(), "limit", DEFAULT_PAGE_SIZE, 1..=500)? as usize;
-    // `q` is the text to search for.
-    let text = parameter(request.uri(), "q").unwrap_or_default();
-    let after = match parameter(request.uri(), "after") {
-        None => None,
-        Some(code) => Some(
-            Code::new(&code)
-                .ok_or_else(|| Problem::bad_request("the parameter `after` must be the code of a link"))?,
-        ),
-    };
-
-    let links = app.search(&scope, &text, after.as_ref(), limit).await?;
-    // Only a full page may be followed by another.
-    let last_of_full_page = if links.len() == limit { links.last() } else { None };
+    let query = Query::parse(request.uri(), DEFAULT_PAGE_SIZE, MAX_PAGE_SIZE)?;
+    let listing = app.list(&scope, &query).await?;
 
     let page = ListResponse {
-        links: links.iter().map(|found| LinkResponse::new(&app, found)).collect(),
-        next: last_of_full_page.map(|found| found.link.code.as_str()),
+        links: listing
+            .items
+            .iter()
+            .map(|found| LinkResponse::new(&app, found))
+            .collect(),
+        next: listing.next.as_deref(),
     };
     Ok(json(StatusCode::OK, &page))
 }

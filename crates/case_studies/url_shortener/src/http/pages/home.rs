@@ -1,20 +1,24 @@
-//! The home page: the form for a new link, the list of links, and the tools that move many links. A form is
+//! The home page: the form for a new link, the tools that move many links, and the list of links. A form is
 //! shown only to a viewer whose token may use it.
 //!
-//! A [`Scope`] says whose links the viewer has asked for. [`Text`] escapes a value for HTML. The results of
-//! `write!` are ignored, because writing to a `String` cannot fail.
+//! A [`Scope`] says whose links the viewer has asked for.
 
-use std::{fmt::Write, time::Duration};
+use std::time::Duration;
 
 use axum::{
     extract::{Request, State},
-    http::HeaderMap,
+    http::{HeaderMap, Uri},
+    response::Response,
 };
-use service::{Problem, Role, page::Text, request::parameter};
+use maud::{Markup, html};
+use service::{
+    Problem, Role,
+    page::{KEY_FIELD, key_field},
+};
 
-use super::{Form, PASSES_QUERY_LABEL, PageResult, SUMMARY, attribute_if, query};
+use super::{Form, PASSES_QUERY_LABEL, PageResult, list, path_with, preview::EXISTED, refusal};
 use crate::{
-    Code, CreateRequest, Edit,
+    CreateRequest, Created, Edit, IdempotencyKey,
     http::{App, Service, access::Scope},
 };
 
@@ -28,20 +32,29 @@ const LIFETIMES: [(&str, &str); 6] = [
     ("31536000", "for a year"),
 ];
 
+/// The fields of a new link that are folded away.
+const OPTIONS: [&str; 5] = ["alias", "title", "lifetime", "unique", "passes_query"];
+
 /// Who looks at the page, and at whose links.
 struct Viewer {
     scope: Scope,
+    may_read: bool,
     may_write: bool,
     may_operate: bool,
+    session_control: Markup,
 }
 
 impl Viewer {
     fn new(service: &Service, scope: Scope, headers: &HeaderMap) -> Self {
+        let access = &service.access;
         Self {
-            scope,
-            may_write: service.access.may(headers, Role::Write),
+            // The links of others have needed the role `operate`, which is enough to read them.
+            may_read: scope.parameter().is_some() || access.may(headers, Role::Read),
+            may_write: access.may(headers, Role::Write),
             // Without tokens there are no owners to choose from.
-            may_operate: !service.access.is_open() && service.access.may(headers, Role::Operate),
+            may_operate: !access.is_open() && access.may(headers, Role::Operate),
+            session_control: access.session_control(headers),
+            scope,
         }
     }
 
@@ -53,40 +66,38 @@ impl Viewer {
 
 pub(super) async fn show(State(app): State<App>, request: Request) -> PageResult {
     let viewer = Viewer::new(&app, app.authorize(&request)?, request.headers());
-    let text = parameter(request.uri(), "q").unwrap_or_default();
-    let after = parameter(request.uri(), "after").and_then(|code| Code::new(&code));
-
-    let list = app.list_html(&viewer.scope, text.trim(), after.as_ref()).await?;
     let form = new_link_form(&Form::default(), None);
-    Ok(app.page("Short URLs", &home_html(&app, &viewer, &form, &list).await?))
+
+    Ok(home_page(&app, &viewer, &form, request.uri()).await?)
 }
 
 /// Creates a link and shows it, or shows the form again with the reason and with what was typed.
 pub(super) async fn create(State(app): State<App>, request: Request) -> PageResult {
     let viewer = Viewer::new(&app, app.authorize(&request)?, request.headers());
-    let fields = ["url", "alias", "lifetime", "unique", "title", "passes_query"];
+    let fields = [&["url", KEY_FIELD][..], &OPTIONS].concat();
     let form = Form::read(request, &fields).await?;
 
     match create_link(&app, &viewer.scope, &form).await {
         // `/CODE+` is the preview of a link.
-        Ok(Some(code)) => Ok(app.redirect_to(&format!("{code}+"))),
-        Ok(None) => Ok(app.redirect_to("")),
+        Ok(Created::New(code)) => Ok(app.redirect_to(&format!("{code}+"))),
+        Ok(Created::Same(code)) => Ok(app.redirect_to(&format!("{code}+?{EXISTED}"))),
+        Ok(_) => Ok(app.redirect_to("")),
         Err(problem) => {
-            let list = app.list_html(&viewer.scope, "", None).await?;
-            let body = home_html(&app, &viewer, &new_link_form(&form, Some(&problem)), &list).await?;
-            Ok(problem.finish(app.page("Short URLs", &body)))
+            let form = new_link_form(&form, Some(&problem));
+            Ok(problem.finish(home_page(&app, &viewer, &form, &Uri::default()).await?))
         }
     }
 }
 
-/// Creates the link that the form asks for, and returns its code.
-async fn create_link(service: &Service, scope: &Scope, form: &Form) -> Result<Option<Code>, Problem> {
+async fn create_link(service: &Service, scope: &Scope, form: &Form) -> Result<Created, Problem> {
     let lifetime = form.text("lifetime");
     if !LIFETIMES.iter().any(|(seconds, _)| *seconds == lifetime) {
         return Err(Problem::bad_request("choose a lifetime from the list"));
     }
+    let title = form.title()?;
     service.charge_quota(&scope.permit)?;
 
+    let key = form.idempotency_key();
     let new_link = CreateRequest {
         owner: &scope.owner,
         url: form.text("url"),
@@ -94,16 +105,17 @@ async fn create_link(service: &Service, scope: &Scope, form: &Form) -> Result<Op
         // The empty value, "for ever", is no number, and becomes `None`.
         lifetime: lifetime.parse().ok().map(Duration::from_secs),
         unique: form.is_checked("unique"),
-        request: None,
+        // The key covers all fields, so it needs no digest.
+        request: key.as_deref().map(|key| IdempotencyKey { key, digest: 0 }),
     };
     // A field that was left empty must not change a link that the URL has already.
     let details = Edit {
         url: None,
-        title: Some(form.text("title")).filter(|title| !title.is_empty()),
+        title: Some(title).filter(|title| !title.is_empty()),
         passes_query: form.is_checked("passes_query").then_some(true),
     };
 
-    Ok(service.create(new_link, details).await?.code())
+    Ok(service.create(new_link, details).await?)
 }
 
 /// Gives the links of one owner to another, and shows all links.
@@ -115,136 +127,129 @@ pub(super) async fn reassign(State(app): State<App>, request: Request) -> PageRe
     Ok(app.redirect_to("?all=true"))
 }
 
-/// Puts the page together. `form` and `list` are HTML.
-async fn home_html(service: &Service, viewer: &Viewer, form: &str, list: &str) -> Result<String, Problem> {
+/// Puts the page together, with the part of the list that `uri` asks for.
+async fn home_page(
+    service: &Service,
+    viewer: &Viewer,
+    form: &Markup,
+    uri: &Uri,
+) -> Result<Response, Problem> {
     let may_add_links = viewer.may_write && viewer.sees_own_links();
-    let mut page = header_html(service, viewer);
+    let export = html! {
+        p { a href=(path_with("api/export", viewer.scope.parameter())) { "These links as a table (CSV)" } }
+    };
 
-    if may_add_links {
-        page += form;
-    }
-    let _ = writeln!(page, "<div id=\"links\" style=\"margin-top:1rem\">{list}</div>");
+    // A refused form leads here too, and its sender may lack the role `read`.
+    let list = if viewer.may_read {
+        list::render(service, &viewer.scope, uri).await?
+    } else {
+        html! {}
+    };
+    let owners = if viewer.may_operate && viewer.scope.is_all {
+        Some(service.shortener.owners().await?)
+    } else {
+        None
+    };
 
-    if viewer.may_operate && viewer.scope.is_all {
-        page += &reassign_form(&service.shortener.owners().await?);
-    }
-
-    page += &transfer_html(viewer, may_add_links);
-    Ok(page + "<script src=\"page.js\" defer></script>")
+    let body = html! {
+        (header(viewer))
+        @if may_add_links {
+            (form)
+            // An import makes the list longer. Below it, the button would move away during a double click.
+            details #transfer { summary { "Import, export" } (export) (import_form()) }
+        }
+        div #list { (list) }
+        @if let Some(owners) = &owners { (reassign_form(owners)) }
+        @if !may_add_links { (export) }
+    };
+    Ok(service.page("Short URLs", &body))
 }
 
-fn header_html(service: &Service, viewer: &Viewer) -> String {
-    let mut header = "<header><h1>Short URLs</h1>".to_owned();
-
-    if !viewer.sees_own_links() {
-        header += "<a href=\"./\">My links</a>";
-    } else if viewer.may_operate {
-        header += "<a href=\"./?all=true\">All owners</a>";
+fn header(viewer: &Viewer) -> Markup {
+    html! {
+        header {
+            h1 { "Short URLs" }
+            span.soft { (viewer.scope.permit.owner) }
+            @if !viewer.sees_own_links() {
+                a href="./" { "My links" }
+            } @else if viewer.may_operate {
+                a href="./?all=true" { "All owners" }
+            }
+            (viewer.session_control)
+        }
     }
-
-    if !service.access.is_open() {
-        let _ = write!(
-            header,
-            "<form method=\"post\" action=\"logout\"><span class=\"soft\">{}</span> <button class=\"quiet\">Log out</button></form>",
-            Text(&viewer.scope.permit.owner)
-        );
-    }
-
-    header + "</header>\n"
 }
 
 /// The form for a new link, filled with what was submitted. `problem` is why that was refused.
-fn new_link_form(submitted: &Form, problem: Option<&Problem>) -> String {
-    let mut alert = String::new();
-    let mut invalid = "";
-    if let Some(problem) = problem {
-        alert = format!(
-            "<p class=\"bad\" role=\"alert\" id=\"problem\">{}</p>\n",
-            Text(problem)
-        );
-        invalid = " aria-describedby=\"problem\" aria-invalid=\"true\"";
+fn new_link_form(submitted: &Form, problem: Option<&Problem>) -> Markup {
+    let has_options = OPTIONS.iter().any(|name| !submitted.text(name).is_empty());
+
+    html! {
+        form.card #create method="post" action="./" {
+            (key_field())
+            (refusal(problem))
+            label for="url" { "A long URL" }
+            input #url name="url" type="text" inputmode="url" placeholder="https://" value=(submitted.text("url"))
+                required autofocus autocomplete="off" aria-describedby=[problem.map(|_| "problem")];
+
+            details open[has_options] {
+                summary { "Name, title, lifetime" }
+                // With `maxlength`, a browser would cut a pasted name without a message.
+                label for="alias" { "A name instead of a code" }
+                input #alias name="alias" value=(submitted.text("alias")) autocomplete="off";
+                label for="title" { "A title, which visitors do not see" }
+                input #title name="title" value=(submitted.text("title")) autocomplete="off";
+                label for="lifetime" { "It leads there" }
+                select #lifetime name="lifetime" {
+                    @for (seconds, label) in LIFETIMES {
+                        option value=(seconds) selected[seconds == submitted.text("lifetime")] { (label) }
+                    }
+                }
+                (submitted.check_box("unique", "A new code, though I may have one for this URL"))
+                (submitted.check_box("passes_query", PASSES_QUERY_LABEL))
+            }
+            p { button { "Make it short" } }
+        }
     }
-
-    let mut options = String::new();
-    for (seconds, label) in LIFETIMES {
-        let selected = attribute_if(seconds == submitted.text("lifetime"), "selected");
-        let _ = write!(options, "<option value=\"{seconds}\"{selected}>{label}</option>");
-    }
-
-    // These fields are folded away, unless one of them has a value to show.
-    let has_options = ["alias", "title", "lifetime", "unique", "passes_query"]
-        .iter()
-        .any(|name| !submitted.text(name).is_empty());
-
-    format!(
-        "<form class=\"card\" method=\"post\" action=\"./\">\n{alert}\
-         <label for=\"url\">A long URL</label>\n\
-         <input id=\"url\" name=\"url\" type=\"text\" inputmode=\"url\" placeholder=\"https://\" value=\"{url}\" required autofocus autocomplete=\"off\"{invalid}>\n\
-         <details{open}>{SUMMARY}Name, title, lifetime</summary>\n\
-         <label for=\"alias\">A name instead of a code</label>\n\
-         <input id=\"alias\" name=\"alias\" value=\"{alias}\" maxlength=\"31\" autocomplete=\"off\">\n\
-         <label for=\"title\">A title, which visitors do not see</label>\n\
-         <input id=\"title\" name=\"title\" value=\"{title}\" autocomplete=\"off\">\n\
-         <label for=\"lifetime\">It leads there</label>\n<select id=\"lifetime\" name=\"lifetime\">{options}</select>\n\
-         <p><label><input type=\"checkbox\" name=\"unique\"{unique}> A new code, though I may have one for this URL</label></p>\n\
-         <p><label><input type=\"checkbox\" name=\"passes_query\"{passes_query}> {PASSES_QUERY_LABEL}</label></p>\n\
-         </details>\n<p><button>Make it short</button></p>\n</form>\n",
-        url = Text(submitted.text("url")),
-        alias = Text(submitted.text("alias")),
-        title = Text(submitted.text("title")),
-        open = attribute_if(has_options, "open"),
-        unique = attribute_if(submitted.is_checked("unique"), "checked"),
-        passes_query = attribute_if(submitted.is_checked("passes_query"), "checked"),
-    )
 }
 
 /// The form by which an operator gives all links of one of these owners to another.
-fn reassign_form(owners: &[Box<str>]) -> String {
-    let mut options = String::new();
-    for owner in owners {
-        let label = if owner.is_empty() { "(no owner)" } else { owner };
-        let _ = write!(
-            options,
-            "<option value=\"{}\">{}</option>",
-            Text(owner),
-            Text(label)
-        );
+fn reassign_form(owners: &[Box<str>]) -> Markup {
+    html! {
+        details #reassign {
+            summary { "Give links to another owner" }
+            form.card method="post" action="links/reassign" {
+                label for="from" { "All links of" }
+                select #from name="from" {
+                    @for owner in owners {
+                        option value=(owner) { @if owner.is_empty() { "(no owner)" } @else { (owner) } }
+                    }
+                }
+                label for="to" { "The new owner, as the file of tokens names it" }
+                input #to name="to" required autocomplete="off";
+                p { button { "Reassign" } }
+            }
+        }
     }
-
-    format!(
-        "<details id=\"reassign\">{SUMMARY}Give links to another owner</summary>\n\
-         <form class=\"card\" method=\"post\" action=\"links/reassign\">\n\
-         <label for=\"from\">All links of</label>\n<select id=\"from\" name=\"from\">{options}</select>\n\
-         <label for=\"to\">The new owner, as the file of tokens names it</label>\n\
-         <input id=\"to\" name=\"to\" required autocomplete=\"off\">\n\
-         <p><button>Reassign</button></p>\n</form></details>\n"
-    )
 }
 
-/// The link to the export, and the form of an import, which `page.js` shows and sends.
-fn transfer_html(viewer: &Viewer, may_import: bool) -> String {
-    let export = match viewer.scope.parameter() {
-        None => "api/export".to_owned(),
-        Some(pair) => format!("api/export?{}", query(&[pair])),
-    };
-    let export = format!("<p><a href=\"{export}\">These links as a table (CSV)</a></p>\n");
-
-    if !may_import {
-        return export;
+/// The form of an import, which `page.js` shows and sends, and the place of its report.
+fn import_form() -> Markup {
+    html! {
+        form.card #import hidden {
+            label for="file" { "A CSV file of YOURLS, shlink, kutt, Bitly, or with a column of URLs" }
+            input #file type="file" accept=".csv,.tsv,.txt,text/csv" required;
+            label for="dates" { "Dates like 03/04/2024" }
+            select #dates name="dates" {
+                option value="" { "as the other dates show" }
+                option value="day-first" { "have the day first" }
+                option value="month-first" { "have the month first" }
+            }
+            label for="columns" { "Columns, if their labels leave a doubt" }
+            input #columns name="columns" placeholder="code:Name,title:Note";
+            (Form::default().check_box("skip_invalid", "Skip the lines that are wrong"))
+            p { button.quiet value="check" { "Check only" } " " button value="import" { "Import" } }
+        }
+        div #imported role="status" {}
     }
-
-    format!(
-        "<details>{SUMMARY}Import, export</summary>\n{export}\
-         <form id=\"import\" class=\"card\" hidden>\n\
-         <label for=\"file\">A CSV file of YOURLS, shlink, kutt, Bitly, or with a column of URLs</label>\n\
-         <input id=\"file\" type=\"file\" accept=\".csv,.tsv,.txt,text/csv\" required>\n\
-         <label for=\"dates\">Dates like 03/04/2024</label>\n\
-         <select id=\"dates\" name=\"dates\"><option value=\"\">as the other dates show</option>\
-         <option value=\"day-first\">have the day first</option><option value=\"month-first\">have the month first</option></select>\n\
-         <label for=\"columns\">Columns, if their labels leave a doubt</label>\n\
-         <input id=\"columns\" name=\"columns\" placeholder=\"code:Name,title:Note\">\n\
-         <p><label><input type=\"checkbox\" name=\"skip_invalid\"> Skip the lines that are wrong</label></p>\n\
-         <p><button class=\"quiet\" value=\"check\">Check only</button> <button value=\"import\">Import</button></p>\n\
-         </form>\n<div id=\"imported\" role=\"status\" style=\"overflow-wrap:anywhere\"></div></details>\n"
-    )
 }

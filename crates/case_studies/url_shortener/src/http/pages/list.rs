@@ -1,16 +1,16 @@
-//! The list of links on the home page, with its search form and the clicks on each link.
+//! The list of links on the home page, with its filter and the clicks on each link.
 //!
-//! A [`Scope`] says whose links the viewer has asked for. [`Text`] escapes a value for HTML. Writing to a
-//! `String` cannot fail, so those results are ignored.
+//! A [`Scope`] says whose links the viewer has asked for.
 
-use std::fmt::Write;
-
+use axum::http::Uri;
+use maud::{Markup, html};
 use service::{
     Problem,
-    page::{Text, grouped},
+    list::{Frame, Query},
+    page::grouped,
 };
 
-use super::{query, truncate_url};
+use super::{path_with, truncate_url};
 use crate::{
     Code, DetailedLink,
     http::{Service, access::Scope},
@@ -20,108 +20,72 @@ use crate::{
 /// The number of links on a page of the list.
 const PAGE_SIZE: usize = 20;
 
-/// The style that truncates a long URL to two lines, for phones.
-const TWO_LINES: &str =
-    "display:-webkit-box;-webkit-box-orient:vertical;-webkit-line-clamp:2;overflow:hidden";
+/// The page of the links in `scope` that the parameters `q` and `after` of `uri` ask for.
+pub(super) async fn render(service: &Service, scope: &Scope, uri: &Uri) -> Result<Markup, Problem> {
+    let query = Query::parse(uri, PAGE_SIZE, PAGE_SIZE)?;
+    let listing = service.list(scope, &query).await?;
+    let codes: Vec<Code> = listing.items.iter().map(|found| found.link.code).collect();
+    let counts = service.shortener.store().click_counts(&codes).await?;
 
-impl Service {
-    /// A page of the links in `scope` that contain `text`, beginning after the link `after`.
-    pub(super) async fn list_html(
-        &self,
-        scope: &Scope,
-        text: &str,
-        after: Option<&Code>,
-    ) -> Result<String, Problem> {
-        let links = self.search(scope, text, after, PAGE_SIZE).await?;
-        let codes: Vec<Code> = links.iter().map(|found| found.link.code).collect();
-        let counts = self.shortener.store().click_counts(&codes).await?;
+    let is_newest = query.text.is_empty() && query.after.is_none();
+    if listing.items.is_empty() && is_newest {
+        return Ok(html! { p.soft { "There are no links yet." } });
+    }
 
-        let is_first_page = text.is_empty() && after.is_none();
-        if links.is_empty() && is_first_page {
-            return Ok("<p class=\"soft\">There are no links yet.</p>".to_owned());
-        }
-
-        let heading = if scope.is_all {
-            "Links of all owners"
-        } else if is_first_page {
-            "Newest links"
-        } else {
-            "Links"
-        };
-
-        let mut html = format!(
-            "<section class=\"card\">\n<h2>{heading}</h2>\n{}<table>\n",
-            search_form(scope, text)
-        );
-        for (found, counts) in links.iter().zip(counts) {
-            html += &self.row_html(scope, found, counts.people);
-        }
-        html += "</table>\n";
-
-        match links.last() {
-            None => html += "<p class=\"soft\">No more links.</p>\n",
-            // A full page may be followed by another one.
-            Some(last) if links.len() == PAGE_SIZE => {
-                let mut pairs = vec![("q", text), ("after", last.link.code.as_str())];
-                pairs.extend(scope.parameter());
-                let _ = writeln!(html, "<p><a href=\"./?{}\">More</a></p>", query(&pairs));
+    let heading = if scope.is_all {
+        "Links of all owners"
+    } else if is_newest {
+        "Newest links"
+    } else {
+        "Links"
+    };
+    let scope_parameter = scope.parameter();
+    let frame = Frame {
+        id: "links",
+        hint: "Part of a name, title or URL",
+        parameters: scope_parameter.as_slice(),
+        text: &query.text,
+        has_previous: query.after.is_some(),
+        shown: Some(listing.items.len()),
+        next: listing.next,
+        ..Frame::default()
+    };
+    let table = html! {
+        table {
+            @for (found, counts) in listing.items.iter().zip(counts) {
+                (row(service, scope, found, counts.people))
             }
-            Some(_) => {}
         }
+    };
 
-        Ok(html + "</section>\n")
-    }
-
-    /// A row of the table. The short URL links to `CODE+`, which shows where the link leads without
-    /// redirecting.
-    fn row_html(&self, scope: &Scope, DetailedLink { link, details }: &DetailedLink, clicks: u64) -> String {
-        let code = link.code;
-        let mut notes = String::new();
-        let mut statistics = format!("stats/{code}");
-
-        if !link.is_live(self.shortener.now()) {
-            notes += " <span class=\"bad\">expired</span>";
-        }
-        // A scope has a query parameter only if it is not the viewer's own links.
-        let shows_other_owners = scope.parameter().is_some();
-        if shows_other_owners {
-            let owner = if link.owner.is_empty() {
-                "no owner"
-            } else {
-                &link.owner
-            };
-            let _ = write!(notes, " <span class=\"soft\">({})</span>", Text(owner));
-            let _ = write!(statistics, "?{}", query(&[("owner", &link.owner)]));
-        }
-        if !details.title.is_empty() {
-            let _ = write!(notes, "<br>{}", Text(&details.title));
-        }
-
-        format!(
-            "<tr><td style=\"overflow-wrap:anywhere\"><a href=\"{code}+\">{short_url}</a>{notes}<br><small style=\"{TWO_LINES}\">{url}</small></td>\
-             <td class=\"number\" style=\"white-space:nowrap;width:1%\"><a href=\"{statistics}\">{count} {unit}</a><br><small>{date}</small></td></tr>\n",
-            short_url = Text(self.display_url(&code)),
-            url = Text(truncate_url(&link.url)),
-            count = grouped(clicks),
-            unit = if clicks == 1 { "click" } else { "clicks" },
-            date = &utc(seconds(link.created))[.."YYYY-MM-DD".len()],
-        )
-    }
+    Ok(html! { section.card { h2 { (heading) } (frame.around(&table)) } })
 }
 
-fn search_form(scope: &Scope, text: &str) -> String {
-    // A search keeps to the links that the page shows.
-    let hidden = scope.parameter().map_or_else(String::new, |(name, value)| {
-        format!(
-            "<input type=\"hidden\" name=\"{name}\" value=\"{}\">",
-            Text(value)
-        )
-    });
+/// A row of the table. The short URL links to `CODE+`, which shows where the link leads without redirecting.
+fn row(service: &Service, scope: &Scope, found: &DetailedLink, clicks: u64) -> Markup {
+    let DetailedLink { link, details } = found;
+    // A scope has a query parameter only if it is not the viewer's own links.
+    let owner = scope.parameter().map(|_| ("owner", &*link.owner));
+    let created = utc(seconds(link.created));
 
-    format!(
-        "<form action=\"./\" role=\"search\" style=\"display:flex;gap:.5rem;margin-bottom:.75rem\">{hidden}\
-         <input name=\"q\" type=\"search\" value=\"{}\" aria-label=\"Part of a name, title or URL\" placeholder=\"Part of a name, title or URL\">\
-         <button class=\"quiet\" style=\"flex:none\">Find</button></form>\n",
-        Text(text)
-    )
+    html! {
+        tr {
+            td {
+                a href={ (link.code) "+" } { (service.display_url(&link.code)) }
+                @if !link.is_live(service.shortener.now()) { " " span.bad { "expired" } }
+                @if owner.is_some() {
+                    " " span.soft { "(" @if link.owner.is_empty() { "no owner" } @else { (link.owner) } ")" }
+                }
+                @if !details.title.is_empty() { br; (details.title) }
+                small.two-lines { (truncate_url(&link.url)) }
+            }
+            td.number {
+                a href=(path_with(&format!("stats/{}", link.code), owner)) {
+                    (grouped(clicks)) @if clicks == 1 { " click" } @else { " clicks" }
+                }
+                br;
+                small { (created[.."YYYY-MM-DD".len()]) }
+            }
+        }
+    }
 }

@@ -1,147 +1,212 @@
-//! The page `/CODE+`, which shows where a link leads without a redirect. The owner of the link also sees its
-//! title and QR code there and, with the role `write`, the forms that change and remove it.
-
-use std::fmt::Write;
+//! The page `/CODE+`, which shows where a link leads without a redirect. The owner of the link and operators
+//! also see its title and QR code there and, with the role `write`, the forms that change and remove it. Only they
+//! can open the page of an expired link.
 
 use axum::{
     extract::{Request, State},
-    http::StatusCode,
+    http::{HeaderMap, StatusCode},
     response::Response,
 };
-use service::{Problem, Role, page::Text};
+use maud::{Markup, html};
+use service::{
+    Problem, Role,
+    page::{KEY_FIELD, key_field},
+    request::parameter,
+};
 
-use super::{Form, PASSES_QUERY_LABEL, PageResult, SUMMARY, attribute_if};
+use super::{Form, PASSES_QUERY_LABEL, PageResult, path_with, refusal};
 use crate::{
-    Code, DetailedLink, Edit, Numbering,
-    http::{App, Service},
+    Code, DetailedLink, Edit, Link, Numbering,
+    http::{App, Service, access::Scope, visit::gone},
     system::{seconds, utc_minute},
     target::host,
 };
 
+/// The query parameter by which the form for a new link says that the owner had this one already.
+pub(super) const EXISTED: &str = "existed";
+
 /// The preview of a link for the sender of a request, who needs no token.
-pub(in crate::http) fn show(service: &Service, found: &DetailedLink, request: &Request) -> Response {
-    let permit = service.access.permit(request, Role::Read);
-    let is_owner = permit.is_ok_and(|permit| *permit.owner == *found.link.owner);
-    if !is_owner {
-        return preview_page(service, found, None);
+pub(in crate::http) fn show(
+    service: &Service,
+    found: &DetailedLink,
+    request: &Request,
+) -> Result<Response, Problem> {
+    let link = &found.link;
+    if link.is_removed {
+        return Err(gone());
     }
 
-    let may_write = service.access.may(request.headers(), Role::Write);
-    let form = may_write.then(|| change_form(found, None));
-    let tools = owner_tools(&found.link.code, form.as_deref());
+    let headers = request.headers();
+    let Some(scope) = service.scope_of(link, request) else {
+        if !link.is_live(service.shortener.now()) {
+            return Err(gone());
+        }
+        return Ok(preview_page(service, headers, link, &html! {}, &html! {}));
+    };
 
-    preview_page(service, found, Some(&tools))
+    let notes = html! {
+        @if parameter(request.uri(), EXISTED).is_some() {
+            p.note #existed {
+                "You had this link already. If it had a title, it keeps that and its settings. "
+                "For a second link to this URL, choose “A new code” when you make it."
+            }
+        }
+        (owner_notes(service, &scope, found))
+    };
+    let may_write = service.access.may(headers, Role::Write);
+    let form = may_write.then(|| change_form(&scope, &link.code, &stored_fields(found), None));
+
+    let tools = owner_tools(&scope, &link.code, form.as_ref());
+    Ok(preview_page(service, headers, link, &notes, &tools))
 }
 
-/// Changes a link and shows it, or shows the form again with the reason and the URL that was typed.
+/// Changes a link and shows it, or shows the form again with the reason and with what was typed.
 pub(super) async fn change(State(app): State<App>, request: Request) -> PageResult {
     let scope = app.authorize(&request)?;
-    let form = Form::read(request, &["code", "url", "title", "passes_query"]).await?;
-    let code = form.text("code");
+    let headers = request.headers().clone();
+    let form = Form::read(request, &["code", "url", "title", "passes_query", KEY_FIELD]).await?;
 
+    let problem = match change_link(&app, &scope, &form).await {
+        Ok(code) => return Ok(app.redirect_to(&format!("{code}+"))),
+        Err(problem) if problem.status() == StatusCode::UNPROCESSABLE_ENTITY => problem,
+        Err(problem) => return Err(problem.into()),
+    };
+
+    let found = app.find_owned(form.text("code"), &scope.owner).await?;
+    let link = &found.link;
+    let form = change_form(&scope, &link.code, &form, Some(&problem));
+    let notes = owner_notes(&app, &scope, &found);
+    let tools = owner_tools(&scope, &link.code, Some(&form));
+    Ok(problem.finish(preview_page(&app, &headers, link, &notes, &tools)))
+}
+
+async fn change_link(service: &Service, scope: &Scope, form: &Form) -> Result<Code, Problem> {
     let edit = Edit {
         url: Some(form.text("url")),
-        title: Some(form.text("title")),
+        title: Some(form.title()?),
         passes_query: Some(form.is_checked("passes_query")),
     };
 
-    match app.change(code, &scope.owner, edit).await {
-        Ok(found) => Ok(app.redirect_to(&format!("{}+", found.link.code))),
-        Err(problem) if problem.status() == StatusCode::UNPROCESSABLE_ENTITY => {
-            let found = app.find_owned(code, &scope.owner).await?;
-            let form = change_form(&found, Some((&problem, form.text("url"))));
-            let tools = owner_tools(&found.link.code, Some(&form));
-            Ok(problem.finish(preview_page(&app, &found, Some(&tools))))
-        }
-        Err(problem) => Err(problem.into()),
-    }
+    let found = service.change(form.text("code"), &scope.owner, edit).await?;
+    Ok(found.link.code)
 }
 
 pub(super) async fn remove(State(app): State<App>, request: Request) -> PageResult {
     let scope = app.authorize(&request)?;
-    let form = Form::read(request, &["code", "free"]).await?;
+    let form = Form::read(request, &["code", "free", KEY_FIELD]).await?;
 
     app.remove(form.text("code"), &scope.owner, form.is_checked("free"))
         .await?;
-    Ok(app.redirect_to(""))
+    Ok(app.redirect_to(&path_with("", scope.parameter())))
 }
 
-/// The whole page. `owner_tools` is HTML, and `None` for anyone but the owner.
+/// The whole page. `notes` and `tools` are empty for a visitor.
 fn preview_page(
     service: &Service,
-    DetailedLink { link, details }: &DetailedLink,
-    owner_tools: Option<&str>,
+    headers: &HeaderMap,
+    link: &Link,
+    notes: &Markup,
+    tools: &Markup,
 ) -> Response {
     let display_url = service.display_url(&link.code);
     let host = host(&link.url);
+    let verb = if link.is_live(service.shortener.now()) {
+        "leads"
+    } else {
+        "led"
+    };
 
-    let mut heading = String::new();
-    if owner_tools.is_some() && !details.title.is_empty() {
-        heading = format!("<h2>{}</h2>\n", Text(&details.title));
+    let body = html! {
+        header { h1 { (display_url) } (service.access.session_control(headers)) }
+        section.card {
+            (notes)
+            p.soft { (verb) " to " strong { (host) } }
+            p.note { (link.url) }
+            p.buttons {
+                a.button href=(link.url) rel="noreferrer nofollow ugc" { "Go there" }
+                button.quiet data-copy=(service.short_url(&link.code)) hidden { "Copy the short URL" }
+            }
+            p.soft {
+                "Made " (utc_minute(seconds(link.created))) " UTC"
+                @if let Some(expires) = link.expires {
+                    "; " (verb) " there until " (utc_minute(seconds(expires))) " UTC"
+                }
+            }
+        }
+        (tools)
+    };
+
+    service.page(&format!("{display_url} {verb} to {host}"), &body)
+}
+
+/// What a visitor does not learn about a link.
+fn owner_notes(service: &Service, scope: &Scope, DetailedLink { link, details }: &DetailedLink) -> Markup {
+    html! {
+        @if !details.title.is_empty() { h2 { (details.title) } }
+        @if scope.parameter().is_some() {
+            p #owner {
+                @if link.owner.is_empty() { "This link has no owner." } @else { "This link belongs to " (link.owner) "." }
+            }
+        }
+        @if !link.is_live(service.shortener.now()) {
+            p.bad #expired { "This link has expired. If it has a custom name, remove it to use that name again." }
+        }
     }
-
-    let mut dates = format!("Made {} UTC", utc_minute(seconds(link.created)));
-    if let Some(expires) = link.expires {
-        let _ = write!(dates, "; leads there until {} UTC", utc_minute(seconds(expires)));
-    }
-
-    let body = format!(
-        "<header><h1>{display_url}</h1></header>\n<section class=\"card\">\n{heading}\
-         <p class=\"soft\">leads to <strong style=\"color:var(--ink)\">{host}</strong></p>\n\
-         <p class=\"note\">{url}</p>\n\
-         <p><a class=\"button\" href=\"{url}\" rel=\"noreferrer nofollow ugc\">Go there</a>\n\
-         <button class=\"quiet\" data-copy=\"{short_url}\" hidden>Copy the short URL</button></p>\n\
-         <p class=\"soft\">{dates}</p>\n</section>\n{tools}<script src=\"page.js\" defer></script>",
-        display_url = Text(&display_url),
-        host = Text(host),
-        url = Text(&link.url),
-        short_url = Text(service.short_url(&link.code)),
-        tools = owner_tools.unwrap_or_default(),
-    );
-
-    service.page(&format!("{display_url} leads to {host}"), &body)
 }
 
 /// What the owner can do with a link. Without a `change_form`, the viewer may only read.
-fn owner_tools(code: &Code, change_form: Option<&str>) -> String {
-    format!(
-        "<p style=\"margin-top:1rem\"><a class=\"button quiet\" href=\"stats/{code}\">Clicks</a>\n\
-         <a class=\"button quiet\" href=\"./\">All links</a></p>\n{change}\
-         <details>{SUMMARY}QR code</summary>\n\
-         <p><img src=\"api/links/{code}/qr.svg\" alt=\"QR code of the short URL\" width=\"240\" height=\"240\" loading=\"lazy\"></p>\n\
-         <p><a href=\"api/links/{code}/qr.svg\" download=\"{code}.svg\">SVG</a> <a href=\"api/links/{code}/qr.png\" download=\"{code}.png\">PNG</a></p></details>\n\
-         {remove}",
-        change = change_form.unwrap_or_default(),
-        remove = change_form.map(|_| remove_form(code)).unwrap_or_default(),
-    )
+fn owner_tools(scope: &Scope, code: &Code, change_form: Option<&Markup>) -> Markup {
+    let in_scope = |path: &str| path_with(path, scope.parameter());
+    let qr_code = |format: &str| in_scope(&format!("api/links/{code}/qr.{format}"));
+
+    html! {
+        p.buttons {
+            a.button.quiet href=(in_scope(&format!("stats/{code}"))) { "Clicks" }
+            a.button.quiet href=(in_scope("./")) { "All links" }
+        }
+        @if let Some(form) = change_form { (form) }
+        details #qr {
+            summary { "QR code" }
+            p { img src=(qr_code("svg")) alt="QR code of the short URL" width="240" height="240" loading="lazy"; }
+            p {
+                a href=(qr_code("svg")) download={ (code) ".svg" } { "SVG" } " "
+                a href=(qr_code("png")) download={ (code) ".png" } { "PNG" }
+            }
+        }
+        @if change_form.is_some() { (remove_form(scope, code)) }
+    }
 }
 
-/// The form that changes a link. `refused` is why it cannot have the URL that was typed, and that URL.
-fn change_form(DetailedLink { link, details }: &DetailedLink, refused: Option<(&Problem, &str)>) -> String {
-    let (alert, url) = match refused {
-        None => (String::new(), &*link.url),
-        Some((problem, url)) => (
-            format!("<p class=\"bad\" role=\"alert\">{}</p>\n", Text(problem)),
-            url,
-        ),
-    };
+/// The fields of the form that changes a link, before anything is typed.
+fn stored_fields(DetailedLink { link, details }: &DetailedLink) -> Form {
+    let fields = [("url", &*link.url), ("title", &*details.title)];
+    let checked = details.passes_query.then_some(("passes_query", "on"));
 
-    format!(
-        "<details{open}>{SUMMARY}Change it</summary>\n<form class=\"card\" method=\"post\" action=\"links/change\">\n{alert}\
-         <input type=\"hidden\" name=\"code\" value=\"{code}\">\n\
-         <label for=\"url\">It leads to</label>\n<input id=\"url\" name=\"url\" inputmode=\"url\" value=\"{url}\" required autocomplete=\"off\">\n\
-         <label for=\"title\">Title</label>\n<input id=\"title\" name=\"title\" value=\"{title}\" autocomplete=\"off\">\n\
-         <p><label><input type=\"checkbox\" name=\"passes_query\"{passes_query}> {PASSES_QUERY_LABEL}</label></p>\n\
-         <p><button>Change</button></p>\n</form></details>\n",
-        open = attribute_if(refused.is_some(), "open"),
-        code = link.code,
-        url = Text(url),
-        title = Text(&details.title),
-        passes_query = attribute_if(details.passes_query, "checked"),
-    )
+    let fields = fields.into_iter().chain(checked);
+    Form(fields.map(|(name, value)| (name.into(), value.into())).collect())
 }
 
-fn remove_form(code: &Code) -> String {
+/// The form that changes a link. `problem` is why these `fields` were refused.
+fn change_form(scope: &Scope, code: &Code, fields: &Form, problem: Option<&Problem>) -> Markup {
+    html! {
+        details #change open[problem.is_some()] {
+            summary { "Change it" }
+            form.card method="post" action=(path_with("links/change", scope.parameter())) {
+                (key_field())
+                (refusal(problem))
+                input type="hidden" name="code" value=(code);
+                label for="url" { "It leads to" }
+                input #url name="url" inputmode="url" value=(fields.text("url")) required autocomplete="off";
+                label for="title" { "Title" }
+                input #title name="title" value=(fields.text("title")) autocomplete="off";
+                (fields.check_box("passes_query", PASSES_QUERY_LABEL))
+                p { button { "Change" } }
+            }
+        }
+    }
+}
+
+fn remove_form(scope: &Scope, code: &Code) -> Markup {
     // Only an alias can be freed for another link. An alias of seven letters and digits looks like a
     // generated code, so the form offers this for both; for a generated code, the store ignores it.
     let looks_generated = Numbering::Sequential.number(code).is_some();
@@ -151,11 +216,16 @@ fn remove_form(code: &Code) -> String {
         "Allow another link to reuse its name"
     };
 
-    format!(
-        "<details>{SUMMARY}Remove it</summary>\n\
-         <form method=\"post\" action=\"remove\"><input type=\"hidden\" name=\"code\" value=\"{code}\">\n\
-         <p>It will lead nowhere.</p>\n\
-         <p><label><input type=\"checkbox\" name=\"free\"> {label}</label></p>\n\
-         <button>Remove for ever</button></form></details>\n"
-    )
+    html! {
+        details #remove {
+            summary { "Remove it" }
+            form method="post" action=(path_with("remove", scope.parameter())) {
+                (key_field())
+                input type="hidden" name="code" value=(code);
+                p { "It will lead nowhere." }
+                (Form::default().check_box("free", label))
+                button { "Remove for ever" }
+            }
+        }
+    }
 }

@@ -237,9 +237,9 @@ async fn forms_show_only_to_roles_that_may_use_them() {
         ("/", "Make it short", [false, true, true]),
         ("/", "id=\"import\"", [false, true, true]),
         ("/", "All owners", [false, false, true]),
-        ("/a+", "QR code", [true, true, false]),
-        ("/a+", "Change it", [false, true, false]),
-        ("/a+", "Remove it", [false, true, false]),
+        ("/a+", "QR code", [true, true, true]),
+        ("/a+", "Change it", [false, true, true]),
+        ("/a+", "Remove it", [false, true, true]),
     ] {
         for (token, is_shown) in [READER, ANN, OPERATOR].into_iter().zip(is_shown) {
             let page = site.ask(&format!("GET {path}"), &[token], "").await;

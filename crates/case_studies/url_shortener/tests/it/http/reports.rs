@@ -390,7 +390,7 @@ async fn no_part_of_a_row_is_dropped_without_a_word() {
 }
 
 #[tokio::test]
-async fn shortening_a_url_again_changes_only_what_the_request_names() {
+async fn shortening_a_url_again_keeps_its_details() {
     let site = site();
     let url = "https://x.example/";
     site.make(&json!({"url": url, "title": "Newsletter", "passes_query": true}))
@@ -410,11 +410,11 @@ async fn shortening_a_url_again_changes_only_what_the_request_names() {
             &body.to_string(),
         )
         .await;
-        assert_eq!(details().await, json!(["Poster", true]), "{body}");
+        assert_eq!(details().await, json!(["Newsletter", true]), "{body}");
     }
 
     site.ask("POST /", &[], &format!("url={url}&title=Flyer")).await;
-    assert_eq!(details().await, json!(["Flyer", true]));
+    assert_eq!(details().await, json!(["Newsletter", true]));
 }
 
 #[tokio::test]

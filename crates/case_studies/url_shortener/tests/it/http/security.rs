@@ -118,8 +118,11 @@ async fn what_users_wrote_stays_text() {
         );
 
         let policy = page.header("content-security-policy");
+        // An error page runs no script at all.
+        let scripts = policy.split("; ").find(|rule| rule.starts_with("script-src"));
         assert!(
-            policy.starts_with("default-src 'none'") && policy.contains("script-src 'self'"),
+            policy.starts_with("default-src 'none'")
+                && scripts.is_none_or(|rule| rule == "script-src 'self'"),
             "{policy}"
         );
 

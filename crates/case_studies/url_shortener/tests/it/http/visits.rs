@@ -167,7 +167,7 @@ async fn a_page_makes_links_without_a_script() {
     let preview = site.get("/spring+").await.text;
     for part in [
         "sho.rt/spring",
-        "<strong style=\"color:var(--ink)\">example.com</strong>",
+        "<strong>example.com</strong>",
         "Remove it",
         "href=\"stats/spring\"",
     ] {
@@ -387,7 +387,7 @@ async fn links_are_found_by_part_of_a_title() {
     assert!(page.contains("Offer 25") && !page.contains("Offer 24"), "{page}");
 
     let more = page
-        .split("href=\"./?")
+        .split("class=\"next\" href=\"./?")
         .nth(1)
         .unwrap()
         .split('"')
