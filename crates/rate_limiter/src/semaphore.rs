@@ -68,6 +68,12 @@ const ALL_TAKEN: Refusal = Refusal::denied(Duration::from_secs(1));
 ///
 /// If the server's clock is set back, a crashed holder's permit is free one lease after the next call for its key.
 ///
+/// # Multiple runtimes
+///
+/// The semaphores of one name on one [`Backend`] share their background task, which runs on the runtime of the call
+/// that started it. If that runtime ends, pending calls fail and permits are lost, also those of other runtimes. See
+/// [`Backend::open`] for how to avoid this.
+///
 /// # Changing the limit
 ///
 /// Each caller applies its own limit to all permits of the key. While two releases run, the larger limit is never
@@ -174,12 +180,13 @@ impl Semaphore {
     ///
     /// The waiters of a process are served in order, and processes take turns. A waiter notices a release in its own
     /// process at once, and one in another process within 200 ms. For that, the process polls the server with one
-    /// request for all waiters of the key.
+    /// request for all waiters of the key, unless it holds all permits itself.
     ///
     /// # Errors
     ///
-    /// [`Refusal::Denied`] with a delay of one second if `max_wait` has passed, and [`Refusal::Failed`] as soon as
-    /// the store fails. The call waits for the server's first reply even if that takes longer than `max_wait`.
+    /// [`Refusal::Denied`] with a delay of one second if `max_wait` has passed, and [`Refusal::Failed`] as soon as a
+    /// request for the key fails. The call waits for the server's first reply even if that takes longer than
+    /// `max_wait`.
     ///
     /// # Cancel safety
     ///

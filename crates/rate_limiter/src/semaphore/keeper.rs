@@ -30,6 +30,9 @@ use super::{
 };
 use crate::Refusal;
 
+/// Requests that have waited this long for room in a batch fail along with another batch.
+const MAX_BACKLOG: Duration = Duration::from_secs(1);
+
 type Key = Arc<[u8]>;
 
 pub(super) struct Keeper {
@@ -188,13 +191,16 @@ impl State {
         }
     }
 
-    /// Starts up to `max` of the requests that are due.
-    fn start_batch(&mut self, max: usize) -> Vec<Request> {
+    /// Starts up to `max` of the requests that have been due for at least `overdue`.
+    fn start_batch(&mut self, max: usize, overdue: Duration) -> Vec<Request> {
         let now = Instant::now();
         let mut batch = Vec::new();
 
         while batch.len() < max
-            && self.schedule.first().is_some_and(|(due, _)| *due <= now)
+            && self
+                .schedule
+                .first()
+                .is_some_and(|(due, _)| *due + overdue <= now)
             && let Some((_, key)) = self.schedule.pop_first()
             && let Some((tickets, due)) = self.keys.get_mut(&key)
         {
@@ -219,7 +225,10 @@ impl Task {
 
         loop {
             while in_flight.len() < batching.max_in_flight {
-                let batch = keeper.state.lock().start_batch(batching.max_requests);
+                let batch = keeper
+                    .state
+                    .lock()
+                    .start_batch(batching.max_requests, Duration::ZERO);
                 if batch.is_empty() {
                     break;
                 }
@@ -245,12 +254,26 @@ impl Task {
                 Some(ended) = in_flight.join_next() => {
                     // The runtime is shutting down.
                     let Ok((replies, batch)) = ended else { return };
+                    fail_backlog(&keeper, &replies);
                     finish_batch(&keeper, &batch, replies);
                 }
                 () = keeper.wake.notified() => {}
                 () = sleep_until(next_due.unwrap_or(keeper.epoch)), if has_room && next_due.is_some() => {}
             }
         }
+    }
+}
+
+/// If a whole batch has failed, the requests that wait behind it fail too. Otherwise a silent server would cost one
+/// timeout for each batch in turn, and calls could pile up without bound.
+fn fail_backlog(keeper: &Keeper, replies: &[Result<Vec<u32>>]) {
+    if let Some(Err(error)) = replies.first()
+        && replies.iter().all(Result::is_err)
+    {
+        let backlog = keeper.state.lock().start_batch(usize::MAX, MAX_BACKLOG);
+        // These requests were never sent, so their outcome is not in doubt.
+        let replies = vec![Err(error.clone().mark_idempotent()); backlog.len()];
+        finish_batch(keeper, &backlog, replies);
     }
 }
 

@@ -312,9 +312,15 @@ impl Tickets {
     /// A permit is idle until its next holder polls. So the interval is a fraction of the time for which the queue has
     /// stood still. A poll also renews the tickets of the waiters.
     fn poll_interval(&self, terms: Terms, now: Instant) -> Duration {
+        let renewal_interval = terms.lease / RENEWALS_PER_LEASE;
+        // Only a release in this process can free a permit, and its request asks for the waiters too.
+        if self.holders.len() >= terms.limit as usize {
+            return renewal_interval;
+        }
+
         let standstill = self.front.map_or(Duration::ZERO, |(_, since)| now - since);
         let interval = (standstill / 4).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
-        interval.min(terms.lease / RENEWALS_PER_LEASE)
+        interval.min(renewal_interval)
     }
 }
 

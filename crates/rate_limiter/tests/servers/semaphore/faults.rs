@@ -8,9 +8,9 @@ use std::{
 use rate_limiter::{Backend, RateLimiter, Refusal, Retry, Semaphore};
 use testkit::{
     Backend as Server, Direction, FaultProxy, PostgresServer, RedisServer, RoundTrips, Test, Trials,
-    block_on_threads, tests,
+    block_on, block_on_threads, fast_forward, tests,
 };
-use tokio::time::Instant;
+use tokio::{task::JoinSet, time::Instant};
 
 use super::{
     DEADLINE, Fixture, HOUR, KEY, Outcome, assert_denied, is_ready, on_single_servers, start_waiting, take,
@@ -25,6 +25,10 @@ pub(super) fn trials() -> Trials {
         a_short_outage_fails_calls_and_loses_no_permit,
         acquiring_and_releasing_take_one_round_trip_each,
         waiters_share_a_few_polls,
+        waiters_do_not_poll_while_their_process_holds_all_permits,
+    ];
+    let with_paused_clock = tests![|test, url| block_on(test(Fixture::new(url)))?;
+        calls_for_many_keys_do_not_wait_in_turn_for_a_silent_server,
     ];
     let own_redis = tests![|test, program| block_on_threads(2, test(program))?;
         the_documented_permissions_are_enough,
@@ -34,6 +38,7 @@ pub(super) fn trials() -> Trials {
     ];
 
     on_single_servers(proxied)
+        .and(on_single_servers(with_paused_clock))
         .and(own_redis.on_own_redis(Test::setup))
         .and(own_postgres.on(Server::Postgres, Test::setup().at(PostgresServer::find())))
         .into()
@@ -152,6 +157,31 @@ async fn a_short_outage_fails_calls_and_loses_no_permit(fixture: Fixture) -> Out
     Ok(permit.release().await?)
 }
 
+async fn calls_for_many_keys_do_not_wait_in_turn_for_a_silent_server(fixture: Fixture) -> Outcome {
+    const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+    let proxy = FaultProxy::start(fixture.addr()?)?;
+    let semaphore = fixture.process_behind(proxy.addr(), 1).await?;
+    proxy.black_hole();
+
+    let (results, elapsed) = fast_forward(async {
+        let start = Instant::now();
+        let mut calls = JoinSet::new();
+        // Several times as many keys as can be in flight.
+        for key in 0..20_000_u32 {
+            let semaphore = semaphore.clone();
+            calls.spawn(async move { semaphore.try_acquire(key.to_be_bytes()).await });
+        }
+        (calls.join_all().await, start.elapsed())
+    })
+    .await;
+
+    assert!(elapsed < 3 * DEFAULT_TIMEOUT, "{elapsed:?}");
+    for result in results {
+        assert!(matches!(result, Err(Refusal::Failed(error)) if error.retry() == Retry::Safe));
+    }
+    Ok(())
+}
+
 async fn acquiring_and_releasing_take_one_round_trip_each(fixture: Fixture) -> Outcome {
     let relay = RoundTrips::start(fixture.addr()?)?;
     let semaphore = fixture.process_behind(relay.addr(), 1).await?;
@@ -176,6 +206,29 @@ async fn waiters_share_a_few_polls(fixture: Fixture) -> Outcome {
     let polls = u128::from(relay.count() - before);
     assert!(polls <= 25 + start.elapsed().as_millis() / 200, "{polls} polls");
     Ok(())
+}
+
+async fn waiters_do_not_poll_while_their_process_holds_all_permits(fixture: Fixture) -> Outcome {
+    let relay = RoundTrips::start(fixture.addr()?)?;
+    let semaphore = fixture.process_behind(relay.addr(), 2).await?;
+    let mut permits = take(&semaphore, 2).await?;
+
+    // One request joins the queue, and one leaves it.
+    let before = relay.count();
+    assert_denied(semaphore.acquire(KEY, Duration::from_millis(500)).await);
+    let requests = relay.count() - before;
+    assert!(requests <= 2, "{requests} requests");
+
+    // The polls resume when a permit has gone to another process.
+    let other = fixture.process(2).await?;
+    let first = start_waiting(&other);
+    other.held(KEY).await?;
+    let second = start_waiting(&semaphore);
+    semaphore.held(KEY).await?;
+
+    drop(permits.pop());
+    first.await?.release().await?;
+    Ok(second.await?.release().await?)
 }
 
 async fn the_documented_permissions_are_enough(program: &str) -> Outcome {
