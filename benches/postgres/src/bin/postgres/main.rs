@@ -5,14 +5,13 @@
 use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 
 use backends::{Config, Postgres, tokio_postgres_0_7::column};
-use bench::{ExitStatus, format::quantity};
+use bench::ExitStatus;
 use clap::Parser;
+use postgres_peers::{Error, compare, execute};
 
 mod appends;
 mod jobs;
 mod sizes;
-
-type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// Measures the event store against bare inserts, a stream against queues of jobs, and how large the tables of a stream get
 #[derive(Parser)]
@@ -97,29 +96,4 @@ async fn measure(args: &Args) -> Result<ExitStatus, Error> {
     } else {
         ExitStatus::Threshold
     })
-}
-
-async fn execute(postgres: &Postgres, sql: &str) -> Result<(), Error> {
-    Ok(postgres.connection().await?.batch_execute(sql).await?)
-}
-
-/// Prints medians a second and the ratio, round by round, and returns whether it meets the bar.
-fn compare(what: &str, peer: &str, ours: &[f64], theirs: &[f64], bar: f64) -> Result<bool, Error> {
-    let sorted = |mut values: Vec<f64>| {
-        values.sort_unstable_by(f64::total_cmp);
-        (values[0], values[values.len() / 2], values[values.len() - 1])
-    };
-    let (low, median, high) = sorted(
-        ours.iter()
-            .zip(theirs)
-            .map(|(ours, theirs)| ours / theirs)
-            .collect(),
-    );
-    let rate = |values: &[f64]| quantity(sorted(values.to_vec()).1);
-    bench::print(&format!(
-        "{what}: {}/s, {peer} {}/s; ratio {median:.2} ({low:.2} to {high:.2}), at least {bar}\n",
-        rate(ours),
-        rate(theirs)
-    ))?;
-    Ok(median >= bar)
 }
