@@ -56,8 +56,12 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             "100/s",
         ),
         (
-            "serve --backend memory: --listen 127.0.0.1:0 --trust-proxy proxy",
+            "serve --backend memory: --listen 127.0.0.1:0 --trust-proxy proxy --tokens none",
             "10.0.0.0/8",
+        ),
+        (
+            "serve --backend memory: --listen 127.0.0.1:0 --public-url https://example.com/go --trust-proxy 127.0.0.1",
+            "--tokens is needed",
         ),
         ("serve --backend memory: --data x", "cannot be used with"),
         (
