@@ -47,14 +47,17 @@
 //! A failover that loses writes can lose such a job, or bring a cancelled one back. Kafka has only plain and
 //! [ordered](Push::ordered_by) jobs.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+};
 
 use backends::{__private::quote, Backend, BoxFuture, Error, ErrorKind, Name, Result, Storage};
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::OnceCell;
 
-use crate::{Record, SharedStream, Stream, dead, timers::TimedStream};
+use crate::{Consumer, Record, SharedStream, Stream, dead, timers::TimedStream};
 
 #[cfg(feature = "cron")]
 mod cron;
@@ -97,6 +100,25 @@ struct Inner {
 struct Kind {
     stream: OnceCell<Arc<TimedStream>>,
     letters: OnceCell<SharedStream>,
+    /// Those of this handle's workers.
+    consumers: Mutex<Vec<Weak<Consumer>>>,
+}
+
+impl Kind {
+    fn add_consumer(&self, consumer: &Arc<Consumer>) {
+        let mut consumers = self.consumers.lock();
+        consumers.retain(|known| known.strong_count() > 0);
+        consumers.push(Arc::downgrade(consumer));
+    }
+
+    /// A worker that is shutting down is no fault.
+    fn check_consumers(&self) -> Result<()> {
+        let consumers: Vec<_> = self.consumers.lock().iter().filter_map(Weak::upgrade).collect();
+        consumers.iter().try_for_each(|consumer| match consumer.health() {
+            Err(error) if error.kind() == ErrorKind::Closed => Ok(()),
+            health => health,
+        })
+    }
 }
 
 /// The numbers of jobs of one kind, as returned by [`Jobs::counts`].
@@ -181,7 +203,9 @@ impl Jobs {
     /// # Errors
     ///
     /// [`Unavailable`](ErrorKind::Unavailable) if a scheduled job has been due for a minute and no worker has queued it.
-    /// Also returns the errors of [`Stream::health`]. Jobs that are not due cause no error, however many there are.
+    /// Also returns the errors of [`Stream::health`], and those of [`Consumer::health`] for each running worker of this
+    /// handle, for example if no job of a kind has succeeded for 30 s. Jobs that are not due cause no error, however many
+    /// there are.
     pub async fn health(&self) -> Result<()> {
         self.check_health().await
     }
@@ -273,7 +297,7 @@ impl Jobs {
                 timed.check_overdue().await?;
                 timed.stream.health().await?;
             }
-            Ok(())
+            kinds.iter().try_for_each(|kind| kind.check_consumers())
         })
     }
 

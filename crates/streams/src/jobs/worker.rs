@@ -1,6 +1,6 @@
 //! [`Worker`]: runs a [`Consumer`] and a [`Mover`] for each kind of job, each in its own task.
 
-use std::{collections::BTreeMap, fmt, panic::resume_unwind, pin::pin, time::Duration};
+use std::{collections::BTreeMap, fmt, panic::resume_unwind, pin::pin, sync::Arc, time::Duration};
 
 use backends::{__private::quote, BoxFuture, Error, ErrorKind, HandlerResult, Result};
 use serde_json::Value;
@@ -215,7 +215,11 @@ impl Worker {
                 }
 
                 let consumer = match handler {
-                    Some((options, handler)) => Some((join(&timed, options).await?, handler)),
+                    Some((options, handler)) => {
+                        let consumer = Arc::new(join(&timed, options).await?);
+                        self.jobs.kind(kind).add_consumer(&consumer);
+                        Some((consumer, handler))
+                    }
                     None => None,
                 };
                 ready.push((timed, consumer, repeats));
@@ -287,7 +291,7 @@ async fn join(timed: &TimedStream, mut options: Options) -> Result<Consumer> {
     Consumer::join(&timed.stream, GROUP, options).await
 }
 
-async fn process(consumer: Consumer, handler: Handler, mut stopped: watch::Receiver<()>) -> Result<()> {
+async fn process(consumer: Arc<Consumer>, handler: Handler, mut stopped: watch::Receiver<()>) -> Result<()> {
     match consumer.process_until(stopped.changed(), handler).await {
         // That is normal in a deployment: the next worker gets the unfinished jobs.
         Err(error) if error.kind() == ErrorKind::Timeout => {

@@ -269,6 +269,29 @@ async fn only_a_job_that_is_a_minute_overdue_fails_the_health_check() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn jobs_that_keep_failing_fail_the_health_check_but_a_long_job_or_a_shutdown_does_not() {
+    let (_, jobs) = open().await;
+    jobs.push(&Work(0)).await.unwrap();
+
+    let failing = jobs.worker().on(async |_: Work, _| Err("down".into()));
+    let check = async {
+        sleep(MINUTE).await;
+        assert_eq!(jobs.health().await.unwrap_err().kind(), ErrorKind::Unavailable);
+    };
+    failing.run_until(check).await.unwrap();
+    jobs.health().await.unwrap();
+
+    // The stop comes during the long job, which then uses up the drain.
+    let (_, jobs) = open().await;
+    jobs.push(&Work(240)).await.unwrap();
+    let running = tokio::spawn(worker(&jobs, Options::new()).0.run_until(sleep(2 * MINUTE)));
+    while !running.is_finished() {
+        jobs.health().await.unwrap();
+        sleep(SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn mistakes_are_refused_and_queue_nothing() {
     #[derive(Serialize, Deserialize)]
     struct Named<const N: usize>(f64);
