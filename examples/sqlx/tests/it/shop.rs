@@ -9,6 +9,7 @@ use crate::{
     process::{Shop, eventually, response},
 };
 
+const STREAM: &str = "shop.bill";
 const ORDER: &str = "POST /products/1/orders";
 const PRICE: &str = "GET /products/1/price";
 const INVOICES: &str = "SELECT count(*) FROM invoices";
@@ -58,7 +59,7 @@ async fn a_cached_price_changes_after_a_write_and_expires_in_other_processes(poo
 
 #[sqlx::test(migrations = false)]
 async fn an_order_that_rolls_back_queues_nothing(pool: PgPool) -> HandlerResult {
-    let shop = Shop::start(&pool).await?;
+    let mut shop = Shop::start(&pool).await?;
     let jobs = jobs(&pool).await?;
     // This group handles nothing, so it keeps every job.
     jobs.create_group_at_end("audit").await?;
@@ -70,6 +71,8 @@ async fn an_order_that_rolls_back_queues_nothing(pool: PgPool) -> HandlerResult 
     assert_eq!(shop.request(ORDER, "").await?, (500, String::new()));
     assert_eq!(shop.request("POST /products/2/orders", "").await?.0, 404);
 
+    // A list can miss a job while a worker fetches it.
+    shop.wait_for_log("billing order=1").await?;
     let queued = jobs.waiting_records("audit", 10).await?.records;
     let payloads: Vec<_> = queued.iter().map(|job| job.record.payload()).collect();
     assert_eq!(payloads, [r#"{"order":1}"#]);
@@ -108,8 +111,7 @@ async fn sigterm_during_a_long_job_exits_with_0_and_hands_the_job_on(pool: PgPoo
     let lock = block_invoices_and_order(&pool, &shop).await?;
 
     assert_eq!(shop.stop("TERM").await?.code(), Some(0));
-    let error = shop.wait_for_log("the worker stopped: ").await?;
-    assert!(error.contains("timeout"), "{error}");
+    shop.wait_for_log("stopped before some jobs were done").await?;
     lock.rollback().await?;
 
     // A job that ends within the time to drain is finished.
@@ -117,7 +119,7 @@ async fn sigterm_during_a_long_job_exits_with_0_and_hands_the_job_on(pool: PgPoo
     shop.wait_for_log("billing order=1").await?;
     assert_eq!(shop.stop("TERM").await?.code(), Some(0));
     assert_eq!(number(&pool, INVOICES).await?, 1);
-    let waiting = jobs(&pool).await?.waiting_records("billing", 10).await?;
+    let waiting = jobs(&pool).await?.waiting_records("workers", 10).await?;
     assert_eq!(waiting.records, []);
     Ok(())
 }
@@ -147,7 +149,8 @@ async fn a_job_that_waits_for_a_locked_table_frees_its_connection_before_its_ret
 
 #[sqlx::test(migrations = false)]
 async fn a_peer_that_is_frozen_before_its_commit_blocks_no_other_order(pool: PgPool) -> HandlerResult {
-    let (mut healthy, peer) = (Shop::start(&pool).await?, Shop::start(&pool).await?);
+    let (healthy, peer) = (Shop::start(&pool).await?, Shop::start(&pool).await?);
+    wait_for_workers(&pool, 2).await?;
 
     // A deferred foreign key holds the peer's transaction open after it has stored its job.
     let setup = "ALTER TABLE orders ALTER CONSTRAINT orders_product_id_fkey DEFERRABLE INITIALLY DEFERRED;
@@ -162,22 +165,28 @@ async fn a_peer_that_is_frozen_before_its_commit_blocks_no_other_order(pool: PgP
     .await?;
     peer.signal("STOP").await?;
 
-    let order = order_in_the_partition_of_the_first(&pool).await?;
-    let skip_ids = sqlx::query("SELECT setval('orders_id_seq', $1, false)").bind(order);
-    skip_ids.execute(&pool).await?;
-    assert_eq!(healthy.request(ORDER, "").await?, (200, order.to_string()));
-    healthy.wait_for_log(&format!("billed order={order} ")).await?;
+    // It takes 21 jobs to reach all 16 partitions, including that of the peer's job.
+    for _ in 0..21 {
+        eventually("the quota allows an order", async || {
+            Ok(healthy.request(ORDER, "").await?.0 == 200)
+        })
+        .await?;
+    }
+    eventually("the later orders are billed", async || {
+        Ok(number(&pool, INVOICES).await? == 21)
+    })
+    .await?;
 
     // The peer's job commits after a later job of its partition was handled, and must not be skipped.
     lock.rollback().await?;
     peer.signal("CONT").await?;
     assert_eq!(response(stalled).await?, (200, "1".into()));
-    eventually("both orders are billed", async || {
-        Ok(number(&pool, INVOICES).await? >= 2)
+    eventually("all orders are billed", async || {
+        Ok(number(&pool, INVOICES).await? >= 22)
     })
     .await?;
     let billed = sqlx::query_scalar::<_, i64>("SELECT order_id FROM invoices ORDER BY order_id");
-    assert_eq!(billed.fetch_all(&pool).await?, [1, order]);
+    assert_eq!(billed.fetch_all(&pool).await?, Vec::from_iter(1..=22));
     Ok(())
 }
 
@@ -186,7 +195,7 @@ async fn a_job_that_cannot_be_parsed_becomes_a_dead_letter(pool: PgPool) -> Hand
     let _shop = Shop::start(&pool).await?;
     jobs(&pool).await?.append_one(Record::new("not JSON")).await?;
 
-    let dead = PostgresStream::open(connect(&pool).await?, "orders.dead").await?;
+    let dead = PostgresStream::open(connect(&pool).await?, "shop.bill.dead").await?;
     eventually("there is a dead letter", async || {
         Ok(dead.oldest_records(10).await?.records.len() == 1)
     })
@@ -194,8 +203,24 @@ async fn a_job_that_cannot_be_parsed_becomes_a_dead_letter(pool: PgPool) -> Hand
 }
 
 #[sqlx::test(migrations = false)]
+async fn jobs_that_keep_failing_fail_the_progress_check_but_not_readiness(pool: PgPool) -> HandlerResult {
+    let shop = Shop::start(&pool).await?;
+    let refuse = "ALTER TABLE invoices ADD CHECK (false)";
+    raw_sql(refuse).execute(&pool).await?;
+    assert_eq!(shop.request(ORDER, "").await?.0, 200);
+
+    eventually("the check fails", async || {
+        Ok(shop.status("/progress").await? == 503)
+    })
+    .await?;
+    assert_eq!(shop.status("/readyz").await?, 200);
+    Ok(())
+}
+
+#[sqlx::test(migrations = false)]
 async fn a_read_only_database_fails_readiness_but_not_liveness(pool: PgPool) -> HandlerResult {
     let shop = Shop::start(&pool).await?;
+    wait_for_workers(&pool, 1).await?;
     assert_eq!(shop.status("/readyz").await?, 200);
 
     // The setting applies to new sessions, so end the old ones.
@@ -260,20 +285,17 @@ async fn the_pool_of_the_patterns_reads_the_environment(pool: PgPool) -> Handler
 }
 
 async fn jobs(pool: &PgPool) -> HandlerResult<PostgresStream> {
-    Ok(PostgresStream::open(connect(pool).await?, "orders").await?)
+    Ok(PostgresStream::open(connect(pool).await?, STREAM).await?)
 }
 
-/// Returns the id of another order whose job goes to the same partition as that of order 1.
-async fn order_in_the_partition_of_the_first(pool: &PgPool) -> HandlerResult<i64> {
-    let scratch = PostgresStream::open(connect(pool).await?, "scratch").await?;
-    let append = |order: i64| scratch.append_one(Record::new("").with_key(format!("order-{order}")));
-
-    let partition = append(1).await?.partition;
-    let mut order = 2;
-    while append(order).await?.partition != partition {
-        order += 1;
-    }
-    Ok(order)
+/// A worker starts while its service already listens.
+async fn wait_for_workers(pool: &PgPool, count: usize) -> HandlerResult {
+    let jobs = jobs(pool).await?;
+    eventually("the workers have joined", async || {
+        let groups = jobs.groups().await?;
+        Ok(groups.iter().any(|group| group.consumers == count))
+    })
+    .await
 }
 
 /// Places an order whose job hangs in its transaction, until the returned transaction ends.

@@ -1,23 +1,19 @@
 //! Step 5 of the tutorial: a worker that writes one invoice for each order.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use backends::Postgres;
 use sqlx::PgPool;
 use streams::{
-    Consumer, Delivery, HandlerResult, Options, PostgresStream,
+    Delivery, HandlerResult, Options,
     inbox::{Id, PostgresInbox},
+    jobs::Jobs,
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::orders::Job;
+use crate::orders::Bill;
 
-pub async fn join(jobs: &PostgresStream) -> backends::Result<Arc<Consumer>> {
-    // Each job takes one of the 10 connections of the sqlx pool, so leave some for requests.
-    let options = Options::new().parallel(4);
-    Ok(Arc::new(Consumer::join(jobs, "billing", options).await?))
-}
-
+#[derive(Clone)]
 pub struct Billing {
     pool: PgPool,
     inbox: PostgresInbox,
@@ -31,17 +27,19 @@ impl Billing {
         Ok(Self { pool, inbox })
     }
 
-    pub async fn run(self, consumer: Arc<Consumer>, stop: CancellationToken) {
-        let result = consumer.process_until(stop.cancelled(), |delivery| self.handle(delivery));
+    pub async fn run(self, jobs: Jobs, stop: CancellationToken) -> backends::Result<()> {
+        // If the worker fails, this stops the server too.
+        let _guard = stop.clone().drop_guard();
 
-        // A `Timeout` is normal in a deployment: the next worker gets the unfinished jobs.
-        if let Err(error) = result.await {
-            tracing::warn!("the worker stopped: {error}");
-        }
+        // Each job takes one of the 10 connections of the sqlx pool, so leave some for requests.
+        let options = Options::new().parallel(4);
+        jobs.worker()
+            .on_with(options, move |job, delivery| self.clone().handle(job, delivery))
+            .run_until(stop.cancelled())
+            .await
     }
 
-    async fn handle(&self, delivery: Delivery) -> HandlerResult {
-        let Job { order } = delivery.json()?;
+    async fn handle(self, Bill { order }: Bill, delivery: Delivery) -> HandlerResult {
         tracing::info!(order, attempt = delivery.attempt(), "billing");
 
         // Stands in for slow work, such as rendering a PDF. Keep that outside the transaction.

@@ -42,14 +42,13 @@ async fn main() -> anyhow::Result<()> {
 
     let app = app.merge(prices::routes(pool.clone()).await?);
 
-    let jobs = streams::PostgresStream::open(postgres.clone(), "orders").await?;
+    let jobs = streams::jobs::Jobs::open(&postgres.clone().into(), "shop").await?;
     let app = app.merge(orders::routes(pool.clone(), jobs.clone()).route_layer(limit));
 
     let billing = billing::Billing::open(pool.clone(), postgres.clone()).await?;
-    let consumer = billing::join(&jobs).await?;
-    let worker = tokio::spawn(billing.run(consumer.clone(), stop.clone()));
+    let worker = tokio::spawn(billing.run(jobs.clone(), stop.clone()));
 
-    let app = app.merge(probes::routes(pool.clone(), postgres.clone(), consumer));
+    let app = app.merge(probes::routes(pool.clone(), postgres.clone(), jobs));
     shutdown::cancel_on_signal(stop.clone())?;
 
     // Serve requests.
@@ -60,7 +59,7 @@ async fn main() -> anyhow::Result<()> {
         .with_graceful_shutdown(stop.cancelled_owned())
         .await?;
 
-    worker.await?;
+    worker.await??;
 
     shutdown::close_pool(&pool).await;
 

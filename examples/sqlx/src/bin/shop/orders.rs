@@ -8,21 +8,25 @@ use axum::{
 };
 use serde::{Deserialize, Serialize};
 use sqlx::{PgPool, PgTransaction};
-use streams::{PostgresStream, Record};
+use streams::jobs::{Job, Jobs};
 
 use crate::internal;
 
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub struct Job {
+#[derive(Serialize, Deserialize)]
+pub struct Bill {
     pub order: i64,
 }
 
-pub fn routes(pool: PgPool, jobs: PostgresStream) -> Router {
+impl Job for Bill {
+    const KIND: &str = "bill";
+}
+
+pub fn routes(pool: PgPool, jobs: Jobs) -> Router {
     Router::new().route("/products/{id}/orders", post(create).with_state((pool, jobs)))
 }
 
 async fn create(
-    State((pool, jobs)): State<(PgPool, PostgresStream)>,
+    State((pool, jobs)): State<(PgPool, Jobs)>,
     Path(product): Path<i64>,
 ) -> Result<Json<i64>, StatusCode> {
     // Use a task here too. Before sqlx 0.9.1, a cancelled `begin` can leave an open transaction in the pool.
@@ -38,11 +42,7 @@ async fn create(
 }
 
 /// Returns the id of the new order, or `None` if there is no such product.
-pub async fn place(
-    tx: &mut PgTransaction<'_>,
-    jobs: &PostgresStream,
-    product: i64,
-) -> anyhow::Result<Option<i64>> {
+pub async fn place(tx: &mut PgTransaction<'_>, jobs: &Jobs, product: i64) -> anyhow::Result<Option<i64>> {
     let sql = "INSERT INTO orders (product_id, cents)
                SELECT id, cents FROM products WHERE id = $1 RETURNING id";
     let insert = sqlx::query_scalar(sql).bind(product);
@@ -50,8 +50,6 @@ pub async fn place(
         return Ok(None);
     };
 
-    // Keys spread the jobs over the workers. Jobs with the same key run in order.
-    let record = Record::from_json(&Job { order })?.with_key(format!("order-{order}"));
-    jobs.enqueue_tx(tx, &[record]).await?;
+    jobs.push(&Bill { order }).in_tx(tx).await?;
     Ok(Some(order))
 }

@@ -1,19 +1,19 @@
 //! Step 6 of the tutorial: the routes for health checks.
 
-use std::{fmt::Display, sync::Arc};
+use std::fmt::Display;
 
 use axum::{Router, http::StatusCode, routing::get};
 use backends::Postgres;
 use sqlx::PgPool;
-use streams::Consumer;
+use streams::jobs::Jobs;
 
-pub fn routes(pool: PgPool, postgres: Postgres, consumer: Arc<Consumer>) -> Router {
+pub fn routes(pool: PgPool, postgres: Postgres, jobs: Jobs) -> Router {
     let readyz = async move || status(ready(&pool, &postgres).await);
 
     Router::new()
         .route("/healthz", get(async || StatusCode::OK))
         .route("/readyz", get(readyz))
-        .route("/progress", get(async move || status(consumer.health())))
+        .route("/progress", get(async move || status(jobs.health().await)))
 }
 
 /// Checks both pools, because requests need both.

@@ -2,32 +2,30 @@
 
 #![cfg(test)]
 
-use backends::{Config, HandlerResult, Postgres};
+use backends::{Backend, Config, HandlerResult, Postgres};
 use sqlx::{ConnectOptions, PgPool};
-use streams::{PostgresStream, Stream};
+use streams::jobs::Jobs;
 
 use crate::{
     billing::Billing,
-    orders::{Job, place},
+    orders::{Bill, place},
 };
 
 #[sqlx::test]
 async fn a_committed_order_is_queued_and_billed_once(pool: PgPool) -> HandlerResult {
     let url = pool.connect_options().to_url_lossy();
     let postgres = Postgres::connect(&Config::parse(url.as_str())?).await?;
-    let jobs = PostgresStream::open(postgres.clone(), "orders").await?;
+    let jobs = Jobs::open(&Backend::from(postgres.clone()), "shop").await?;
 
     let mut tx = pool.begin().await?;
     place(&mut tx, &jobs, 1).await?;
     tx.rollback().await?;
-    assert!(jobs.oldest_records(10).await?.records.is_empty());
+    assert_eq!(jobs.counts::<Bill>().await?.waiting, 0);
 
     let mut tx = pool.begin().await?;
     let order = place(&mut tx, &jobs, 1).await?.ok_or("no such product")?;
     tx.commit().await?;
-    let queued = jobs.oldest_records(10).await?.records;
-    assert_eq!(queued.len(), 1);
-    assert_eq!(queued[0].record.json::<Job>()?, Job { order });
+    assert_eq!(jobs.counts::<Bill>().await?.waiting, 1);
 
     let billing = Billing::open(pool.clone(), postgres).await?;
     billing.bill(order).await?;
