@@ -23,7 +23,7 @@ MANIFESTS = {
 LIBRARY = "pub fn open() {}\npub fn pay() {}\npub fn refund() -> std::io::Result<()> { Ok(()) }\n"
 PROGRAMS = {
     "crates/bank/examples/metrics.rs": "fn main() {\n    bank::open();\n}\n",
-    "examples/recipes/src/bin/recurring_job.rs": "fn main() {}\n",
+    "examples/recipes/src/bin/job_queue.rs": "fn main() {}\n",
     "README.md": "# Bank\n\n```rust\n# use bank::pay;\npay();\n```\n\n```rust,no_run\nbank::refund()?;\n```\n",
     "crates/bank/README.md": '```rust\n#[cfg(feature = "refunds")]\nfn main() {}\n```\n',
 }

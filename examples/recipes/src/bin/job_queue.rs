@@ -1,8 +1,7 @@
-//! A queue of typed jobs, with retries, dead letters and a graceful shutdown: `job_queue [STORAGE [SECONDS]]`.
-//! It runs until Ctrl-C or `SIGTERM`. To see a shutdown interrupt a job, let each take 25 seconds.
+//! Runs jobs now, later and on a schedule, until Ctrl-C or `SIGTERM`: `job_queue [STORAGE [SECONDS [CRON]]]`.
 //!
-//! Needs `streams` (features `json`, `tracing`, and `disk` or a server), `anyhow`, `serde` (`derive`),
-//! `tokio` (`full`), `tracing` and `tracing-subscriber`.
+//! Needs `streams` (features `cron`, and `disk` or a server), `anyhow`, `serde` (`derive`), `tokio` (`full`) and
+//! `tracing-subscriber`.
 
 #![expect(clippy::print_stdout, reason = "an example")]
 
@@ -10,19 +9,28 @@ use std::{env, io, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use streams::{
-    Backend, Consumer, DeadLetters, Delivery, ErrorKind, HandlerError, HandlerResult, Options, Record, Stream,
+    Backend, Delivery, HandlerError, HandlerResult,
+    jobs::{Job, Jobs, Schedule},
 };
 use tokio::signal::{ctrl_c, unix};
 
-#[derive(Debug, Serialize, Deserialize)]
-struct SendInvoice {
-    order: u64,
-    email: String,
+#[derive(Serialize, Deserialize)]
+struct Remind(String);
+
+impl Job for Remind {
+    const KIND: &str = "remind";
+}
+
+#[derive(Serialize, Deserialize)]
+struct Reindex(String);
+
+impl Job for Reindex {
+    const KIND: &str = "reindex";
 }
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    // A consumer waits out an outage of its store, so without logs you would see nothing.
+    // A worker waits out an outage of its store, so without logs you would see nothing.
     tracing_subscriber::fmt().with_writer(io::stderr).init();
 
     // Docker, Kubernetes and systemd send `SIGTERM`, which `ctrl_c` does not catch.
@@ -31,50 +39,42 @@ async fn main() -> anyhow::Result<()> {
         tokio::select! { _ = terminate.recv() => {}, _ = ctrl_c() => {} }
     };
 
-    let storage = env::args().nth(1).unwrap_or("memory:".into());
-    let seconds = env::args().nth(2).map_or(Ok(0.5), |text| text.parse())?;
-    let send_time = Duration::try_from_secs_f64(seconds)?;
-    let backend = Backend::open(&storage).await?;
-    let jobs = streams::open(&backend, "invoices").await?;
+    let argument = |index, default: &str| env::args().nth(index).unwrap_or(default.into());
+    let delay = Duration::from_secs(argument(2, "600").parse()?);
+    let nightly = Schedule::cron(&argument(3, "30 2 * * *"), "Europe/Berlin")?;
+    let backend = Backend::open(&argument(1, "memory:")).await?;
+    let jobs = Jobs::open(&backend, "shop").await?;
 
-    // Stands in for your request handlers. Jobs with the same key run in order.
-    for (order, email) in [(1, "nowhere".into()), (2, "ann@example.org".into())] {
-        let record = Record::from_json(&SendInvoice { order, email })?;
-        jobs.append_one(record.with_key("customer-7")).await?;
+    // Stands in for your request handlers.
+    jobs.push(&Remind("nowhere".into())).await?;
+    jobs.push(&Remind("ann@example.org".into())).after(delay).await?;
+
+    // Each edit replaces the scheduled job, so the page is indexed once, a second after its last edit.
+    for _edit in 0..100 {
+        let push = jobs.push(&Reindex("/tea".into()));
+        push.unique("/tea").after(Duration::from_secs(1)).await?;
     }
 
-    let options = Options::new()
-        .parallel(16)
-        // Other jobs wait while a worker drains, so give longer jobs their own stream. Those also need an
-        // `ack_timeout` above the default of 30 s.
-        .drain(Duration::from_secs(20));
-    let worker = Consumer::join(&jobs, "mailers", options).await?;
-    let handler = |delivery| send_invoice(delivery, send_time);
+    let worker = jobs.worker().on(remind).on(reindex);
+    let worker = worker.repeat(nightly, Reindex("/offers".into()));
+    worker.run_until(stop).await?;
 
-    // A `Timeout` is normal in a deployment: the next worker gets the unfinished jobs.
-    match worker.process_until(stop, handler).await {
-        Err(error) if error.kind() == ErrorKind::Timeout => tracing::warn!("the worker stopped: {error}"),
-        result => result?,
-    }
-
-    // Once you have fixed the cause, `redrive` sends these back. One may be here because it cannot be parsed.
-    let dead = jobs.dead_letters().await?;
-    for letter in DeadLetters::new(&dead, &jobs).list(100, |_| true).await? {
-        let job = letter.record.json::<SendInvoice>();
-        println!("dead letter {job:?}: {}", letter.origin.reason);
-    }
+    println!("dead reminders: {}", jobs.counts::<Remind>().await?.dead);
     Ok(backend.close().await?)
 }
 
-async fn send_invoice(delivery: Delivery, send_time: Duration) -> HandlerResult {
-    let SendInvoice { order, email } = delivery.json()?;
+/// Stands in for your mail provider. A crash repeats a job, so pass it an idempotency key.
+async fn remind(Remind(email): Remind, _: Delivery) -> HandlerResult {
+    // This makes a dead letter at once. Other errors are retried.
     if !email.contains('@') {
         return Err(HandlerError::permanent("not an email address"));
     }
+    println!("reminded {email}");
+    Ok(())
+}
 
-    // Stands in for your mail provider. A crash repeats the job, so pass `order` as an idempotency key.
-    println!("sending invoice {order}");
-    tokio::time::sleep(send_time).await;
-    println!("sent invoice {order}");
+/// Stands in for your search engine. Read the page from the primary, because a replica may lack the last edit.
+async fn reindex(Reindex(page): Reindex, _: Delivery) -> HandlerResult {
+    println!("indexed {page}");
     Ok(())
 }

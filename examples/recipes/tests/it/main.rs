@@ -8,6 +8,5 @@ mod process;
 mod pubsub;
 mod rate_limiter;
 mod saga;
-mod schedule;
 mod streams;
 mod webhook_signatures;

@@ -60,12 +60,8 @@ impl Process {
 
     /// Sends `SIGTERM`, checks that the recipe exits successfully, and returns its lines.
     pub(crate) fn terminate(self) -> Vec<String> {
-        self.send_sigterm();
-        self.finish()
-    }
-
-    pub(crate) fn send_sigterm(&self) {
         kill_process(Pid::from_child(&self.child), Signal::TERM).expect("the recipe runs");
+        self.finish()
     }
 
     pub(crate) fn finish(mut self) -> Vec<String> {

@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Redirect},
 };
 use streams::{Backend, DeadLetters, Record, Stream};
-use testkit::{Failed, Scratch};
+use testkit::{Failed, Scratch, eventually};
 use tokio::{
     net::TcpListener,
     sync::{Semaphore, watch},
@@ -17,53 +17,58 @@ use tokio::{
 
 use crate::process::{DEADLINE, Process, run};
 
-#[test]
-fn a_bad_job_becomes_a_dead_letter_and_sigterm_lets_the_next_one_finish() {
-    let worker = Process::start(env!("CARGO_BIN_EXE_job_queue"), "");
-    worker.wait_for("sending invoice 2");
+/// A schedule that does not fire during a test.
+const LEAP_DAYS: &str = "'30 2 29 2 *'";
 
-    let expected = [
-        "sending invoice 2",
-        "sent invoice 2",
-        r#"dead letter Ok(SendInvoice { order: 1, email: "nowhere" }): not an email address"#,
-    ];
-    assert_eq!(worker.terminate(), expected);
+#[test]
+fn many_edits_cause_one_job_and_a_bad_job_becomes_a_dead_letter() {
+    let worker = Process::start(
+        env!("CARGO_BIN_EXE_job_queue"),
+        &format!("memory: 600 {LEAP_DAYS}"),
+    );
+    worker.wait_for_log("not an email address");
+    worker.wait_for("indexed /tea");
+    assert_eq!(worker.terminate(), ["indexed /tea", "dead reminders: 1"]);
 }
 
 #[test]
-fn a_document_is_indexed_once_after_many_edits() {
-    let worker = Process::start(env!("CARGO_BIN_EXE_reindex"), "");
-    worker.wait_for("indexed");
+fn a_delayed_job_survives_a_restart_and_waits_for_its_own_time_only() {
+    let data = Scratch::new().unwrap();
+    let start = |seconds: u32| {
+        let arguments = format!("'{}' {seconds} {LEAP_DAYS}", data.path().display());
+        let worker = Process::start(env!("CARGO_BIN_EXE_job_queue"), &arguments);
+        worker.wait_for("indexed /tea");
+        worker
+    };
 
-    let expected = ["indexed version 100 of document 7", "skipped 99 copies"];
-    assert_eq!(worker.terminate(), expected);
+    // Only the second reminder becomes due, normally after its process has stopped.
+    let mut lines = start(3_600).terminate();
+    lines.extend(start(3).terminate());
+    let last = start(3_600);
+    let is_reminder = |line: &String| line.starts_with("reminded");
+    if !lines.iter().any(is_reminder) {
+        last.wait_for("reminded");
+    }
+    lines.extend(last.terminate());
+
+    lines.retain(is_reminder);
+    assert_eq!(lines, ["reminded ann@example.org"]);
+}
+
+#[test]
+fn a_job_repeats_on_its_schedule() {
+    let worker = Process::start(env!("CARGO_BIN_EXE_job_queue"), "memory: 600 '* * * * * *'");
+    eventually(DEADLINE, "two runs", || {
+        let lines = worker.lines();
+        lines.iter().filter(|line| *line == "indexed /offers").count() >= 2
+    });
+    worker.terminate();
 }
 
 #[test]
 fn a_webhook_takes_effect_once_after_a_copy_a_failure_and_a_disconnect() {
     let lines = run(env!("CARGO_BIN_EXE_dedupe_webhooks"), "");
     assert_eq!(lines, ["credited evt_1", "credited evt_2", "credited evt_3"]);
-}
-
-#[test]
-fn a_delayed_job_survives_restarts_and_waits_for_its_own_time_only() {
-    let data = Scratch::new().unwrap();
-    let schedule = |seconds: u32| {
-        let arguments = format!("'{}' {seconds}", data.path().display());
-        let worker = Process::start(env!("CARGO_BIN_EXE_delayed_job"), &arguments);
-        worker.wait_for("scheduled");
-        worker
-    };
-
-    let mut lines = schedule(600).terminate();
-    lines.extend(schedule(1).terminate());
-    let last = schedule(2);
-    last.wait_for("reminder: 2 s");
-    lines.extend(last.terminate());
-
-    lines.retain(|line| line.starts_with("reminder"));
-    lines.sort();
-    assert_eq!(lines, ["reminder: 1 s have passed", "reminder: 2 s have passed"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -147,7 +152,7 @@ async fn start_sender(data: &Scratch, webhooks: Vec<Record>) -> Result<Process, 
 }
 
 /// Appends to a stream in `data`, and closes it, so that a recipe can open it.
-pub(crate) async fn store_records(data: &Scratch, name: &str, records: Vec<Record>) -> Result<(), Failed> {
+async fn store_records(data: &Scratch, name: &str, records: Vec<Record>) -> Result<(), Failed> {
     let backend = Backend::open(&data.path().to_string_lossy()).await?;
     let stream = streams::open(&backend, name).await?;
     for appended in stream.append(records).await {
@@ -208,26 +213,5 @@ impl Endpoints {
     async fn wait_for(&mut self, path: &str, count: usize) -> Result<Vec<Uri>, Failed> {
         let is_done = |log: &Vec<Uri>| log.iter().filter(|uri| uri.path() == path).count() >= count;
         Ok(timeout(DEADLINE, self.requests.wait_for(is_done)).await??.clone())
-    }
-}
-
-mod extended {
-    use crate::process::Process;
-
-    /// Waits out the recipe's drain of 20 s.
-    #[test]
-    fn job_queue_logs_a_job_that_outlasts_the_drain_and_exits_successfully() {
-        let worker = Process::start(env!("CARGO_BIN_EXE_job_queue"), "memory: 3600");
-        worker.wait_for("sending invoice 2");
-
-        worker.send_sigterm();
-        worker.wait_for_log("entries were still being handled");
-
-        // The recipe lists the dead letters after its worker has stopped.
-        let expected = [
-            "sending invoice 2",
-            r#"dead letter Ok(SendInvoice { order: 1, email: "nowhere" }): not an email address"#,
-        ];
-        assert_eq!(worker.finish(), expected);
     }
 }

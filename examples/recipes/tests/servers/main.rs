@@ -1,6 +1,6 @@
 //! The recipes whose fault needs a server.
 
-use std::{collections::HashSet, net::TcpListener, process::ExitCode};
+use std::{net::TcpListener, process::ExitCode};
 
 use testkit::{Backend, Failed, HttpClient, PostgresServer, RedisServer, Test, eventually, tests};
 
@@ -21,7 +21,6 @@ fn main() -> ExitCode {
     let slow = tests![|test, program| test(program)?;
         a_batch_is_sent_completely_after_an_outage,
         a_worker_logs_an_outage,
-        three_processes_with_restarts_repeat_no_run,
         the_recipes_work_on_one_store,
     ]
     .extended()
@@ -89,37 +88,10 @@ fn a_batch_is_sent_completely_after_an_outage(program: &str) -> Result<(), Faile
 fn a_worker_logs_an_outage(program: &str) -> Result<(), Failed> {
     let mut redis = RedisServer::builder(program).start()?;
     let worker = Process::start(env!("CARGO_BIN_EXE_job_queue"), &redis.url());
-    worker.wait_for("sent invoice 2");
+    worker.wait_for("indexed /tea");
 
     redis.kill()?;
     worker.wait_for_log("(unavailable)");
-    Ok(())
-}
-
-/// Each process queues a run every second. They are replaced one by one, and the job has to go on each time.
-fn three_processes_with_restarts_repeat_no_run(program: &str) -> Result<(), Failed> {
-    let redis = RedisServer::builder(program).start()?;
-    let start = || {
-        let arguments = format!("{} '* * * * * *'", redis.url());
-        let worker = Process::start(env!("CARGO_BIN_EXE_recurring_job"), &arguments);
-        worker.wait_for("scheduled");
-        worker
-    };
-
-    let mut workers = vec![start(), start(), start()];
-    let mut runs = Vec::new();
-    for _ in 0..3 {
-        runs.extend(workers.remove(0).terminate());
-        workers.push(start());
-
-        let count = || workers.iter().flat_map(Process::lines).count();
-        let before = count();
-        eventually(DEADLINE, "two more runs", || count() >= before + 2);
-    }
-
-    runs.extend(workers.into_iter().flat_map(Process::terminate));
-    runs.retain(|line| line.starts_with("cleaned up"));
-    assert_eq!(runs.iter().collect::<HashSet<_>>().len(), runs.len(), "{runs:#?}");
     Ok(())
 }
 
@@ -128,11 +100,9 @@ fn the_recipes_work_on_one_store(program: &str) -> Result<(), Failed> {
     let redis = RedisServer::builder(program).start()?;
     let recipes = [
         (env!("CARGO_BIN_EXE_api_key_limit"), "127.0.0.1:0", "listening"),
-        (env!("CARGO_BIN_EXE_job_queue"), "", "sent invoice 2"),
-        (env!("CARGO_BIN_EXE_delayed_job"), "0", "reminder: 0 s"),
-        (env!("CARGO_BIN_EXE_recurring_job"), "'* * * * *'", "cleaned up"),
+        (env!("CARGO_BIN_EXE_job_queue"), "0", "reminded ann"),
     ];
-    let _running = recipes.map(|(recipe, arguments, result)| {
+    let [_server, worker] = recipes.map(|(recipe, arguments, result)| {
         let process = Process::start(recipe, &format!("{} {arguments}", redis.url()));
         process.wait_for(result);
         process
@@ -158,6 +128,8 @@ fn the_recipes_work_on_one_store(program: &str) -> Result<(), Failed> {
     let arguments = format!("{} http://{}", redis.url(), endpoint.local_addr()?);
     let _sender = Process::start(env!("CARGO_BIN_EXE_send_webhooks"), &arguments);
     eventually(DEADLINE, "the webhook is sent", || endpoint.accept().is_ok());
+
+    assert!(worker.terminate().contains(&"dead reminders: 1".to_owned()));
     Ok(())
 }
 
