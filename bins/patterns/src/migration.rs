@@ -23,6 +23,7 @@ const MIGRATIONS: &[(&str, Migration)] = &[
     ("cache", cache::PostgresSource::<i64, ()>::migration),
     ("cqrs", cqrs::PostgresStore::migration),
     ("inbox", streams::inbox::PostgresInbox::migration),
+    ("jobs", streams::jobs::Jobs::postgres_migration),
     ("notification", notification::ServerQueue::postgres_migration),
     ("rate-limiter", rate_limiter::PostgresStore::migration),
     ("saga", saga::PostgresLog::migration),

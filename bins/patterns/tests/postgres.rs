@@ -70,6 +70,10 @@ async fn run(program: &str) -> Result<(), Failed> {
     consumer.close().await?;
     orders.remove().await?;
 
+    let jobs = streams::jobs::Jobs::open(&app.clone().into(), "shop").await?;
+    jobs.push(&Remind).unique("trial").await?;
+    assert!(jobs.cancel::<Remind>("trial").await?);
+
     let inbox =
         streams::inbox::PostgresInbox::open(app.clone(), "billing", std::time::Duration::from_secs(60))
             .await?;
@@ -166,6 +170,13 @@ async fn a_keyword_is_a_schema(server: &PostgresServer) -> Result<(), Failed> {
         "1"
     );
     Ok(())
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Remind;
+
+impl streams::jobs::Job for Remind {
+    const KIND: &str = "remind";
 }
 
 async fn charge(_: &mut i32, _: &saga::Call<()>) -> HandlerResult {

@@ -17,6 +17,7 @@ use testkit::{Binary, Scratch, Trials, tests};
 
 mod compare;
 mod figures;
+mod jobs;
 mod nginx;
 mod queues;
 mod readmes;
@@ -66,6 +67,7 @@ fn main() -> ExitCode {
     trials.add("screens", screens::trials());
     trials.add("figures", figures::trials());
     trials.add("nginx", nginx::trials());
+    trials.add("jobs", jobs::trials());
     trials.add("queues", queues::trials());
     trials.add("readmes", readmes::trials());
     trials.add("reports", reports::trials());
@@ -556,7 +558,7 @@ fn an_operator_lists_sends_back_and_deletes_dead_letters() {
 
     let listed = run("dead orders --limit 2");
     assert!(
-        listed.contains("0/0-1  mails  0/0-1  1         bob  1: no mailbox\nThere are more"),
+        listed.contains("Z  mails  0/0-1  1         bob  1: no mailbox\nThere are more"),
         "{listed}"
     );
 
