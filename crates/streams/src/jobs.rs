@@ -57,6 +57,8 @@ use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::OnceCell;
 
+#[cfg(feature = "postgres")]
+use crate::postgres::NamedStream;
 use crate::{Consumer, Record, SharedStream, Stream, dead, timers::TimedStream};
 
 #[cfg(feature = "cron")]
@@ -91,6 +93,8 @@ struct Inner {
     backend: Backend,
     /// The kind of storage, for errors.
     storage: &'static str,
+    #[cfg(feature = "postgres")]
+    postgres: Option<backends::Postgres>,
     name: Box<str>,
     /// Each kind is opened at its first use.
     kinds: Mutex<BTreeMap<&'static str, Arc<Kind>>>,
@@ -100,6 +104,9 @@ struct Inner {
 struct Kind {
     stream: OnceCell<Arc<TimedStream>>,
     letters: OnceCell<SharedStream>,
+    /// Set by the first push in a transaction.
+    #[cfg(feature = "postgres")]
+    named: std::sync::OnceLock<Arc<NamedStream>>,
     /// Those of this handle's workers.
     consumers: Mutex<Vec<Weak<Consumer>>>,
 }
@@ -232,6 +239,11 @@ impl Jobs {
             Ok(Self(Arc::new(Inner {
                 backend: backend.clone(),
                 storage: storage.name(),
+                #[cfg(feature = "postgres")]
+                postgres: match storage {
+                    Storage::Postgres(postgres) => Some(postgres.clone()),
+                    _ => None,
+                },
                 name: name.into(),
                 kinds: Mutex::default(),
             })))
@@ -241,20 +253,39 @@ impl Jobs {
     /// Returns the stream of a kind, which the first call opens.
     fn stream(&self, kind: &'static str) -> BoxFuture<'_, Result<Arc<TimedStream>>> {
         let open = async move || {
-            let name = format!("{}.{kind}", self.0.name);
-            if kind.is_empty() || name.ends_with(dead::SUFFIX) {
-                let text = format!(
-                    "{} cannot be a kind of job: choose one that is not empty, and whose last part is not `dead`",
-                    quote(kind)
-                );
-                return Err(self.error(ErrorKind::Invalid, "open", text));
-            }
+            let name = self.stream_name(kind)?;
             // Boxed, because this large future would otherwise be a part of every push.
             Box::pin(TimedStream::open(&self.0.backend, &name))
                 .await
                 .map(Arc::new)
         };
         Box::pin(async move { self.kind(kind).stream.get_or_try_init(open).await.cloned() })
+    }
+
+    /// Returns the stream of a kind for a transaction, without opening it.
+    #[cfg(feature = "postgres")]
+    fn named_stream(&self, kind: &'static str) -> Result<Arc<NamedStream>> {
+        let Some(postgres) = &self.0.postgres else {
+            let text = "a job can join a transaction only on PostgreSQL: open the jobs on that database, or push after the commit";
+            return Err(self.error(ErrorKind::Unsupported, "push", text));
+        };
+
+        let name = self.stream_name(kind)?;
+        let name = Name::new(&name)?.portable();
+        let new = || Arc::new(NamedStream::new(postgres.clone(), name.into()));
+        Ok(Arc::clone(self.kind(kind).named.get_or_init(new)))
+    }
+
+    fn stream_name(&self, kind: &str) -> Result<String> {
+        let name = format!("{}.{kind}", self.0.name);
+        if kind.is_empty() || name.ends_with(dead::SUFFIX) {
+            let text = format!(
+                "{} cannot be a kind of job: choose one that is not empty, and whose last part is not `dead`",
+                quote(kind)
+            );
+            return Err(self.error(ErrorKind::Invalid, "open", text));
+        }
+        Ok(name)
     }
 
     fn count(&self, kind: &'static str) -> BoxFuture<'_, Result<Counts>> {
@@ -285,10 +316,18 @@ impl Jobs {
     }
 
     fn check_health(&self) -> BoxFuture<'_, Result<()>> {
-        let kinds: Vec<_> = self.0.kinds.lock().values().cloned().collect();
+        let kinds = self.0.kinds.lock().clone();
 
         Box::pin(async move {
-            let streams: Vec<_> = kinds.iter().filter_map(|kind| kind.stream.get()).collect();
+            // A kind that was pushed only in transactions is not open yet.
+            #[cfg(feature = "postgres")]
+            for (name, kind) in &kinds {
+                if kind.named.get().is_some() {
+                    self.stream(name).await?;
+                }
+            }
+
+            let streams: Vec<_> = kinds.values().filter_map(|kind| kind.stream.get()).collect();
             if streams.is_empty() {
                 return self.0.backend.health().await;
             }
@@ -297,7 +336,7 @@ impl Jobs {
                 timed.check_overdue().await?;
                 timed.stream.health().await?;
             }
-            kinds.iter().try_for_each(|kind| kind.check_consumers())
+            kinds.values().try_for_each(|kind| kind.check_consumers())
         })
     }
 

@@ -3,7 +3,6 @@
 
 use std::{
     fmt,
-    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -14,12 +13,11 @@ use backends::{BoxFuture, ErrorKind, Result};
 use super::{Jobs, MAX_KEY_BYTES};
 use crate::{
     Record, Stream,
-    timers::{Condition, Request, TimedStream, Timer, random_id, to_micros, unique_id},
+    timers::{Condition, Request, Timer, random_id, to_micros, unique_id},
 };
 
 /// Stores a job in the caller's transaction, whose type is erased.
-type InTransaction<'a> =
-    Box<dyn FnOnce(Arc<TimedStream>, Record, Option<Request>) -> BoxFuture<'a, Result<()>> + Send + 'a>;
+type InTransaction<'a> = Box<dyn FnOnce(Record, Option<Request>) -> BoxFuture<'a, Result<()>> + Send + 'a>;
 
 /// A job that is queued when you await this. [`Jobs::push`] returns it.
 ///
@@ -108,8 +106,8 @@ impl<'a> Push<'a> {
     /// committed together. Requires the `postgres` feature, and that of your driver.
     ///
     /// This works at any isolation level. It locks nothing but a [`unique`](Self::unique) key, whose job cannot run, be
-    /// replaced or be cancelled by others until you commit. The first use of a kind opens its stream, which needs a
-    /// connection from the backend's own pool.
+    /// replaced or be cancelled by others until you commit. If no process has ever used the kind, the call creates its
+    /// stream, which needs a connection from the backend's own pool.
     ///
     /// After an error, roll the transaction back. If any code in it may ignore an SQL error, call
     /// [`verify_tx`](backends::Postgres::verify_tx) before you commit.
@@ -133,13 +131,13 @@ impl<'a> Push<'a> {
 
     #[cfg(feature = "postgres")]
     pub(crate) fn in_session(mut self, mut tx: impl Session + 'a) -> Self {
-        self.transaction = Some(Box::new(|timed, record, request| {
+        let (jobs, kind) = (self.jobs, self.kind);
+        self.transaction = Some(Box::new(move |record, request| {
             Box::pin(async move {
-                let Some(postgres) = &timed.postgres else {
-                    let text = "a job can join a transaction only on PostgreSQL: open the jobs on that database, or push after the commit";
-                    return Err(timed.error(ErrorKind::Unsupported, "push", text));
-                };
-                postgres.push_in(&mut tx, &record, request.as_ref()).await
+                let named = jobs.named_stream(kind)?;
+                named
+                    .push_in(&mut tx, &record, request.as_ref(), jobs.stream(kind))
+                    .await
             })
         }));
         self
@@ -186,10 +184,10 @@ impl<'a> Push<'a> {
 
     async fn send(mut self) -> Result<()> {
         let (record, request) = self.prepare()?;
-        let timed = self.jobs.stream(self.kind).await?;
         if let Some(push_in_transaction) = self.transaction.take() {
-            return push_in_transaction(timed, record, request).await;
+            return push_in_transaction(record, request).await;
         }
+        let timed = self.jobs.stream(self.kind).await?;
 
         // Kafka has no timers that an ordered job could overtake.
         let request =

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::{
-    __private::postgres::query_prepared,
+    __private::postgres::{catch_up_sequence, query_prepared},
     Error, Postgres, Result,
     tokio_postgres_0_7::{
         Value, column, migration,
@@ -28,6 +28,7 @@ mod set;
 mod transaction;
 
 use set::Setter;
+pub(crate) use transaction::NamedStream;
 
 /// Released entries never change.
 const MIGRATIONS: &[&str] = &[include_str!("timers1.sql")];
@@ -46,7 +47,9 @@ impl PostgresTimers {
     /// Creates the tables of streams and timers.
     pub(crate) async fn migrate(postgres: &Postgres) -> Result<()> {
         postgres.migrate("streams", super::MIGRATIONS).await?;
-        postgres.migrate("timers", MIGRATIONS).await
+        postgres.migrate("timers", MIGRATIONS).await?;
+        // A transaction can add a pending record before any stream is opened.
+        catch_up_sequence(postgres, "patterns.stream_pending2", "id", None).await
     }
 
     /// The SQL of [`migrate`](Self::migrate).

@@ -3,7 +3,7 @@
 use backends::{__private::transaction::sqlx, Config, Postgres};
 use futures_util::future::try_join_all;
 use sqlx::Connection as _;
-use streams::{ErrorKind, PostgresStream, Record, jobs::Jobs};
+use streams::{Backend, ErrorKind, PostgresStream, Record, jobs::Jobs};
 use testkit::{Failed, PostgresServer};
 use tokio::select;
 
@@ -80,6 +80,33 @@ pub(super) async fn the_first_job_of_a_kind_can_be_in_a_transaction_with_a_snaps
     site.jobs.push(&Task(2)).after(HOUR).in_tx(&mut tx).await?;
     tx.commit().await?;
     assert_eq!(site.counts().await, [1, 1, 0]);
+    Ok(())
+}
+
+/// So it is when a process starts under load.
+pub(super) async fn a_transaction_can_hold_the_last_connection(url: &str) -> Result<(), Failed> {
+    let site = Site::open(url).await?;
+    assert_eq!(site.counts().await, [0, 0, 0]);
+
+    let separator = if url.contains('?') { '&' } else { '?' };
+    let postgres = connect(&format!("{url}{separator}max_connections=1")).await?;
+    let jobs = Jobs::open(&Backend::from(postgres.clone()).unchecked(), &site.name).await?;
+
+    let mut connection = postgres.connection().await?;
+    let tx = connection.transaction().await?;
+    jobs.push(&Task(1)).in_transaction(&tx).await?;
+    jobs.push(&Task(2)).after(HOUR).in_transaction(&tx).await?;
+    tx.commit().await?;
+    assert_eq!(site.counts().await, [1, 1, 0]);
+
+    // The health check covers the kind, although the pushes have not opened it.
+    let make_overdue = "UPDATE patterns.stream_timers1 SET due = 0
+        WHERE stream = (SELECT stream FROM patterns.streams1 WHERE name = $1)";
+    connection
+        .execute(make_overdue, &[&format!("{}.task", site.name)])
+        .await?;
+    drop(connection);
+    assert_eq!(jobs.health().await.unwrap_err().kind(), ErrorKind::Unavailable);
     Ok(())
 }
 
