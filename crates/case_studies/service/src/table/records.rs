@@ -187,7 +187,7 @@ fn find_closing_quote(text: &str) -> Option<usize> {
 }
 
 /// Counts `\n`, `\r\n` and `\r`.
-pub(super) fn count_line_breaks<'a>(text: impl IntoIterator<Item = &'a u8>) -> u64 {
+pub(super) fn count_line_breaks(text: &[u8]) -> u64 {
     let mut count = 0;
     let mut previous = 0;
     for &byte in text {

@@ -1,6 +1,6 @@
-//! Bounds the work that a file can cause, before it is decoded and parsed.
+//! Bounds the work that a file can cause, before it is parsed.
 
-use super::{LineError, records::count_line_breaks};
+use super::{LineError, encoding::encoding_of, records::count_line_breaks};
 
 /// 64 bytes for each of the 16,384 cells that a row can have.
 const MAX_LINE_BYTES: usize = 1 << 20;
@@ -23,9 +23,12 @@ pub(super) fn check_lines(file: &[u8]) -> Result<(), LineError> {
 /// The number of lines of a file in any encoding, up to the last one with content. Empty lines above it count.
 #[must_use]
 pub fn count_lines(file: &[u8]) -> u64 {
-    let content = &file[..content_length(file)];
-    // In UTF-16, a zero stands between the two characters of `\r\n`.
-    1 + count_line_breaks(content.iter().filter(|byte| **byte != 0))
+    // In UTF-16, many letters contain the byte of a line break.
+    let (encoding, bom_length) = encoding_of(file);
+    let (text, _) = encoding.decode_without_bom_handling(&file[bom_length..]);
+
+    let text = text.as_bytes();
+    1 + count_line_breaks(&text[..content_length(text)])
 }
 
 /// Cuts off the empty rows at the end. A sheet in which whole columns were formatted is saved with a million of them.
@@ -38,7 +41,7 @@ pub(super) fn without_empty_end(text: &str) -> &str {
 
 /// The length of a file without the separators, spaces and line breaks at its end.
 fn content_length(file: &[u8]) -> usize {
-    let is_filler = |byte: &u8| matches!(byte, b',' | b';' | b'|' | b'\t' | b' ' | b'\r' | b'\n' | 0);
+    let is_filler = |byte: &u8| matches!(byte, b',' | b';' | b'|' | b'\t' | b' ' | b'\r' | b'\n');
     file.iter()
         .rposition(|byte| !is_filler(byte))
         .map_or(0, |last| last + 1)

@@ -342,3 +342,14 @@ fn empty_lines_count_unless_they_end_the_file() {
         ["ann=1"]
     );
 }
+
+#[test]
+fn letters_in_utf16_do_not_count_as_line_breaks() {
+    // Each letter of Malayalam has the byte of `\r`, and each one of Gujarati that of `\n`.
+    let text = "\u{feff}അനിൽ,1\r\nમીરા,2\r\n";
+
+    for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+        let file: Vec<u8> = text.encode_utf16().flat_map(to_bytes).collect();
+        assert_eq!(service::table::count_lines(&file), 2);
+    }
+}
