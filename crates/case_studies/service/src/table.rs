@@ -47,7 +47,7 @@ pub use choice::ColumnChoice;
 pub use column::Column;
 pub use error::{Errors, LineError};
 pub use number::Decimal;
-pub use reader::{Row, Table};
+pub use reader::{NULLS, Row, Table};
 pub use size::count_lines;
 pub use time::DateOrder;
 pub use writer::Writer;

@@ -19,7 +19,7 @@ use super::{
 use crate::{excerpt::shorten, quote};
 
 /// How databases write a missing value.
-const NULLS: [&str; 3] = ["NULL", "null", "\\N"];
+pub const NULLS: [&str; 3] = ["NULL", "null", "\\N"];
 /// The max length of a label in a report, in bytes.
 const MAX_LABEL_LENGTH: usize = 80;
 

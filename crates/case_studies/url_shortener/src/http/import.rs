@@ -146,7 +146,7 @@ impl Service {
     ///   all columns.
     ///
     /// Times without a zone are UTC. An expiry date without a time includes that day. An unreadable creation time
-    /// causes a warning, and the link is dated today. `NULL` is an empty cell, unless it is the only name of a link.
+    /// causes a warning, and the link is dated today. `NULL` is an empty cell, unless just one link has it as its only name.
     ///
     /// # Limitations
     ///

@@ -8,7 +8,7 @@
 use std::{collections::HashSet, net::IpAddr};
 
 use service::quote;
-use service::table::{Column, ColumnChoice, LineError, Table};
+use service::table::{Column, ColumnChoice, LineError, NULLS, Table};
 
 use crate::Code;
 
@@ -456,7 +456,8 @@ fn is_mostly(table: &Table<'_>, position: usize, test: fn(&str) -> bool) -> bool
 /// Whether the first filled cells of a column look like the codes that a service generates: all are valid and
 /// distinct, and some mix letters with digits, as words and numbers do not.
 fn has_generated_codes(table: &Table<'_>, position: usize) -> bool {
-    let cells: Vec<String> = table.column(position).take(SAMPLE_SIZE).collect();
+    let sample = table.column(position).take(SAMPLE_SIZE);
+    let cells: Vec<String> = sample.filter(|cell| !NULLS.contains(&cell.as_str())).collect();
     let is_mixed = |cell: &String| is_text(cell) && cell.contains(|c: char| c.is_ascii_digit());
 
     let mut seen = HashSet::new();

@@ -2,7 +2,7 @@
 //!
 //! A *name* is the path that a row wants for its short URL. A row may have several names, or none.
 
-use std::{collections::HashSet, hash::BuildHasher, sync::Arc};
+use std::{cell::OnceCell, collections::HashSet, hash::BuildHasher, sync::Arc};
 
 use axum::http::StatusCode;
 use clock::Time;
@@ -108,6 +108,8 @@ impl Plan {
 
         let has_owners = table.position(OWNER).is_some();
         let reader = RowReader {
+            table: &table,
+            null_names: OnceCell::new(),
             shortener,
             public_url,
             now: shortener.now(),
@@ -153,13 +155,8 @@ impl Plan {
             let is_same_link =
                 earlier.url == link.url && earlier.owner == link.owner && earlier.expires == link.expires;
             if !is_same_link {
-                let remedy = if name.as_str().eq_ignore_ascii_case("null") {
-                    "empty the cells of links that have no name"
-                } else {
-                    "names must be unique"
-                };
                 let message = format!(
-                    "line {} has the name {name}, too, but for a different link; {remedy}",
+                    "line {} has the name {name}, too, but for a different link; names must be unique",
                     earlier.line
                 );
                 return Err(LineError::new(link.line, message));

@@ -3,13 +3,17 @@
 //!
 //! `Row::get` returns the text of a cell. `Row::value` returns `None` instead if that is empty or `NULL`.
 
-use std::sync::Arc;
+use std::{
+    cell::OnceCell,
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use clock::Time;
 use jiff::Timestamp;
 use service::{
     PublicUrl, quote,
-    table::{LineError, Row},
+    table::{LineError, Row, Table},
 };
 
 use super::columns::{
@@ -59,6 +63,9 @@ pub(super) struct LinkRow {
 
 /// Reads the rows of one file.
 pub(super) struct RowReader<'a> {
+    pub(super) table: &'a Table<'a>,
+    /// The result of [`find_null_names`]. It takes a pass over the file, which few files need.
+    pub(super) null_names: OnceCell<Vec<Code>>,
     pub(super) shortener: &'a Shortener,
     pub(super) public_url: &'a PublicUrl,
     pub(super) now: Time,
@@ -182,10 +189,13 @@ impl RowReader<'_> {
             }
         }
 
-        // `NULL` may be a missing value or a name. As a name it does no harm, while a new code would break the
-        // short URL.
-        if names.is_empty() && row.value(CODE).is_none() {
-            names.extend(Code::new(row.get(CODE)));
+        if names.is_empty()
+            && let Some(null) = null_as_code(row)
+        {
+            let null_names = self.null_names.get_or_init(|| find_null_names(self.table));
+            if null_names.contains(&null) {
+                names.push(null);
+            }
         }
 
         Ok(names)
@@ -267,6 +277,32 @@ impl RowReader<'_> {
             row.value(column).unwrap_or_default()
         }
     }
+}
+
+/// The spellings of `NULL` that may be names. Names are unique, so one that several links have is a missing value.
+/// If only one link has it, it does no harm as a name, while a new code could break a short URL.
+fn find_null_names(table: &Table<'_>) -> Vec<Code> {
+    let mut first_links = HashMap::new();
+    let mut repeated = HashSet::new();
+
+    for row in table.rows().flatten() {
+        let Some(null) = null_as_code(&row) else { continue };
+        let link = [TARGET, EXPIRES].map(|column| row.get(column).to_owned());
+        if *first_links.entry(null).or_insert_with(|| link.clone()) != link {
+            repeated.insert(null);
+        }
+    }
+
+    first_links
+        .into_keys()
+        .filter(|null| !repeated.contains(null))
+        .collect()
+}
+
+/// The `NULL` of a row that has no other code, and no short URL.
+fn null_as_code(row: &Row<'_>) -> Option<Code> {
+    let has_name = row.value(CODE).is_some() || row.value(SHORT_URL).is_some();
+    if has_name { None } else { Code::new(row.get(CODE)) }
 }
 
 /// The path of a short URL such as `bit.ly/sale` or `["https://example.com/sale"]`. A text without a slash is

@@ -293,14 +293,36 @@ async fn null_is_a_name_unless_the_link_has_another() {
 
     let (_, report) = import(&site, "", "keyword,url\n\\N,https://x.example/4\n").await;
     assert_eq!(report["new_codes"], 1);
+}
 
-    let dump = "keyword,url\nNULL,https://x.example/2\nNULL,https://x.example/5\n";
-    let (status, report) = import(&site, "", dump).await;
-    assert_eq!(status, 422);
-    assert!(
-        report["detail"].as_str().unwrap().contains("empty the cells"),
-        "{report}"
-    );
+#[tokio::test]
+async fn null_is_no_name_if_several_links_have_it() {
+    let site = site();
+    let dump = "keyword,url\n\
+                NULL,https://x.example/1\n\
+                NULL,https://x.example/2\n\
+                null,https://x.example/3\n\
+                null,https://x.example/3\n";
+
+    let (_, report) = import(&site, "", dump).await;
+    assert_eq!(report["new_codes"], 2, "{report}");
+    let codes = exported(&site, &[CODE]).await;
+    assert_eq!((codes.len(), &*codes[0]), (3, "null"));
+
+    assert_eq!(import(&site, "", dump).await.1["created"], 0);
+}
+
+#[tokio::test]
+async fn missing_values_do_not_hide_a_column_of_codes() {
+    let dump = "Token,Long URL\n\
+                aB3xZ,https://x.example/1\n\
+                NULL,https://x.example/2\n\
+                NULL,https://x.example/3\n\
+                \\N,https://x.example/4\n";
+
+    let (status, report) = import(&site(), "", dump).await;
+    assert_eq!(status, 422, "{report}");
+    assert!(report.to_string().contains("code:Token"), "{report}");
 }
 
 #[tokio::test]
