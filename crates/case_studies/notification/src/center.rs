@@ -57,7 +57,8 @@ pub use recent::Event;
 ///
 /// A failed message is retried after the pause that [`Backoff`](crate::Backoff) sets. It becomes a dead
 /// letter when it expires, even if the circuit is open at that time. So does a message with a lifetime of an hour
-/// or more that expires behind a rate limit or a backlog, or while no center runs.
+/// or more that expires behind a rate limit or a backlog, or while no center runs. A notification that was under
+/// way at a restart counts as having the default lifetime.
 ///
 /// Under a rate limit, the channel's most urgent message goes next. The priorities take turns to probe an
 /// open circuit, each with the message that has failed least often. A message that has failed once can

@@ -192,7 +192,21 @@ impl DeliveryQueue {
         first
     }
 
-    /// Adds a notification that is new, or was loaded after a restart.
+    /// Adds a notification that was loaded after a restart.
+    pub(crate) fn restore(&mut self, now: Time, mut entry: Entry) {
+        let is_untouched = |delivery: &Delivery| matches!(delivery.state, State::Held | State::Unasked);
+
+        // The start of a notification is not stored once it has passed. Counting from now instead would make
+        // its lifetime look short, and it would expire without a dead letter.
+        if !entry.deliveries.iter().all(is_untouched) {
+            let lifetime = u64::try_from(self.settings.lifetime.as_nanos()).unwrap_or(u64::MAX);
+            let started = entry.expires.as_nanos().saturating_sub(lifetime);
+            entry.first_queued = Time::from_nanos(started).min(now);
+        }
+        self.admit(now, entry);
+    }
+
+    /// Adds a notification that is new, or is being restored.
     pub(crate) fn admit(&mut self, now: Time, entry: Entry) {
         let due = entry.starts_at;
         let deliveries = entry.deliveries;

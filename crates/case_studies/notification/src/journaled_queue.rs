@@ -153,7 +153,7 @@ impl<J: Journal> JournaledQueue<J> {
         let queue = SharedQueue::durable(settings, clock, journal.backend(), stored.last_id);
         queue.with(|queue, now| {
             for entry in stored.entries {
-                queue.admit(now, entry);
+                queue.restore(now, entry);
             }
             for dead in stored.dead_letters {
                 queue.insert_dead_letter(dead.id, dead.channel, dead.at, dead.reason);

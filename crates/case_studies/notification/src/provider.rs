@@ -41,8 +41,8 @@ pub struct OutgoingMessage {
     pub repeat: bool,
     /// Since when it has been due.
     pub queued: Time,
-    /// When its notification first became due. A retry or a postponement moves `queued`, but not this time, unless
-    /// the queue was opened again meanwhile.
+    /// When its notification first became due. A retry or a postponement moves `queued`, but not this time. If the
+    /// queue was opened again meanwhile, it is estimated from the default [lifetime](crate::Settings::lifetime).
     pub first_queued: Time,
     /// When its lifetime ends.
     pub expires: Time,

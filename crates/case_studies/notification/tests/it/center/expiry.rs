@@ -1,4 +1,4 @@
-//! Which expired messages become dead letters. These tests run on a paused clock.
+//! Which expired messages become dead letters. No test waits for real time to pass.
 
 use std::{sync::Arc, time::Duration};
 
@@ -74,6 +74,53 @@ async fn after_a_long_pause_only_channels_with_a_provider_have_dead_letters() {
         (states[Email as usize], states[Sms as usize]),
         (State::Dead, State::Expired)
     );
+}
+
+#[cfg(feature = "disk")]
+#[tokio::test]
+async fn a_message_that_expires_between_two_processes_becomes_a_dead_letter() {
+    use clock::Clock;
+    use notification::{Channel::Push, Disk, Notification, Queue, Settings, Verdict};
+
+    use crate::world::{LONG, noon, settle, take};
+
+    let (folder, clock) = (testkit::Scratch::new().unwrap(), noon());
+    let directory = backends::Disk::open(folder.path()).await.unwrap();
+    let open = || Disk::open(directory.clone(), Settings::default(), Arc::new(clock.clone()));
+
+    // The text message is still queued, the push is with a worker, and the mail waits for a retry.
+    let before = open().await.unwrap();
+    let id = before.put(&[Notification::new(ADA)], &[]).await.unwrap()[0].id;
+    let retry = Verdict::Again {
+        at: clock.now() + (24 * HOUR - MINUTE),
+        failed: true,
+        doubt: false,
+    };
+    settle(&before, &take(&before, Email).await[0], retry).await;
+    assert_eq!(take(&before, Push).await.len(), 1);
+
+    // Nothing has happened to this one, so its short lifetime is known.
+    let code = before.put(&[only(Email).within(MINUTE)], &[]).await.unwrap()[0].id;
+    drop(before);
+    clock.advance(48 * HOUR);
+
+    let queue = Arc::new(open().await.unwrap());
+    let mut builder = Center::builder(recipients()).clock(Arc::new(clock.clone()));
+    for channel in [Email, Sms, Push] {
+        builder = builder.provider(channel, Scripted::new(|_| Some(Outcome::Sent)), vec![]);
+    }
+    let _center = builder.queue(queue.clone()).start().unwrap();
+
+    let all_ended = async {
+        while queue.counts().await.unwrap().open > 0 {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(LONG, all_ended).await.unwrap();
+
+    let states = async |id| queue.status(id).await.unwrap().unwrap().states;
+    assert_eq!(states(id).await, [State::Dead; 3]);
+    assert_eq!(states(code).await[Email as usize], State::Expired);
 }
 
 /// A limit that gives no estimate, so that workers take a message again and again, and postpone it.
