@@ -93,6 +93,12 @@ impl Recipients {
 
     /// Adds the recipients of all waiting requests, and replies to these.
     async fn lead(&self, unconfirmed: &mut Vec<RecipientRecord>) {
+        // While the store hangs, each leader may be dropped before it takes the requests.
+        self.additions
+            .waiting
+            .lock()
+            .retain(|request| !request.reply.is_closed());
+
         // New numbers are given only after this, so that the list does not grow during an outage.
         let confirmed = self.confirm(unconfirmed).await;
         let requests = mem::take(&mut *self.additions.waiting.lock());

@@ -85,6 +85,21 @@ async fn a_caller_that_is_dropped_in_a_shared_write_fails_no_other() {
     assert_eq!(store.names(), ["ada", "ben", "cid"]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn callers_that_give_up_on_a_slow_store_do_not_pile_up() {
+    let store = Arc::new(Store::default());
+    let recipients = open(&store).await;
+
+    // Only the first of them gets as far as a number.
+    for name in ["ada", "ben", "cid"] {
+        let added = timeout(WRITE_TIME / 2, recipients.find_or_add(name)).await;
+        assert!(added.is_err());
+    }
+
+    recipients.find_or_add("dan").await.unwrap();
+    assert_eq!(store.names(), ["ada", "dan"]);
+}
+
 /// Applies a write at once, and replies after [`WRITE_TIME`].
 #[derive(Debug, Default)]
 struct Store {
