@@ -3,6 +3,9 @@
 //! A limit has one or more *parts*, each a quota with its algorithm. For a part with a long period, the queue stores
 //! how many tokens were in use after the last message, and when that was. The next owner of the queue takes as many
 //! tokens at that time. So the algorithm decides what has refilled since, and the quota may change meanwhile.
+//!
+//! In a sliding window, that would renew old tokens at each restart. So its usage is a list: how many tokens were
+//! taken in each hundredth of the period.
 
 use std::{str::FromStr, sync::Arc, time::Duration};
 
@@ -10,7 +13,7 @@ use clock::Clock;
 use notification::{AttemptCallback, Channel, Guard, Queue};
 use parking_lot::Mutex;
 use rate_limiter::{
-    Limit, Quota,
+    Algorithm, Limit, Quota,
     backend::{LimitState, Rule},
 };
 use tokio::time::{MissedTickBehavior, interval};
@@ -59,11 +62,14 @@ pub(crate) struct Limiter {
 struct Part {
     limit: Limit,
     quota: Quota,
+    algorithm: Algorithm,
     state: LimitState,
     /// The name of its usage among the values of the queue, if that is stored. It is part of the stored format.
     name: Option<String>,
-    /// The usage that the queue does not have yet.
-    unsaved: Option<Usage>,
+    /// What the next owner has to take, the oldest first.
+    usage: Vec<Usage>,
+    /// Whether `usage` has changed since the queue got it.
+    is_unsaved: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -107,16 +113,17 @@ impl Limiter {
             let parts = self.parts.lock();
             let parts = parts.iter().enumerate();
             parts
-                .filter_map(|(index, part)| Some((index, part.name.clone()?, part.unsaved?)))
+                .filter(|(_, part)| part.is_unsaved)
+                .filter_map(|(index, part)| Some((index, part.name.clone()?, part.usage.clone())))
                 .collect()
         };
 
         for (index, name, usage) in unsaved {
-            queue.set(&name, usage.encode().as_bytes()).await?;
+            queue.set(&name, Usage::encode(&usage).as_bytes()).await?;
+
             // Messages that were sent meanwhile are left for the next call.
-            self.parts.lock()[index]
-                .unsaved
-                .take_if(|latest| *latest == usage);
+            let part = &mut self.parts.lock()[index];
+            part.is_unsaved = part.usage != usage;
         }
         Ok(())
     }
@@ -187,9 +194,11 @@ impl Part {
         Some(Self {
             limit: limit.clone(),
             quota,
+            algorithm: part.algorithm(),
             state: LimitState::default(),
             name: (quota.period() > SHORT_PERIOD).then_some(name),
-            unsaved: None,
+            usage: Vec::new(),
+            is_unsaved: false,
         })
     }
 
@@ -212,35 +221,83 @@ impl Part {
         let _allowed = self.limit.take(&mut self.state, now, 1);
 
         if self.name.is_some() {
-            let available = self.limit.available(&self.state, now);
-            let tokens = self.quota.burst().saturating_sub(available);
-            self.unsaved = Some(Usage { at: now, tokens });
+            self.record(now, 1);
+            self.is_unsaved = true;
         }
     }
 
-    fn restore(&mut self, usage: Usage, now: u64) {
-        // The quota may have been lowered, and the clock of the last owner may be ahead.
-        let tokens = usage.tokens.min(self.quota.burst());
-        let tokens = u32::try_from(tokens).unwrap_or(u32::MAX);
-        if tokens > 0 {
-            let _allowed = self.limit.take(&mut self.state, usage.at.min(now), tokens);
+    /// Updates the usage after `tokens` were taken.
+    fn record(&mut self, at: u64, tokens: u64) {
+        const STEPS_PER_PERIOD: u64 = 100;
+
+        let is_sliding = matches!(
+            self.algorithm,
+            Algorithm::SlidingWindowLog | Algorithm::SlidingWindowCounter
+        );
+        if !is_sliding {
+            let available = self.limit.available(&self.state, at);
+            let tokens = self.quota.burst().saturating_sub(available);
+            self.usage.clear();
+            self.usage.push(Usage { at, tokens });
+            return;
+        }
+
+        let period = u64::try_from(self.quota.period().as_micros()).unwrap_or(u64::MAX);
+        let step = period / STEPS_PER_PERIOD;
+        if let Some(last) = self.usage.last_mut()
+            && last.at / step >= at / step
+        {
+            last.at = last.at.max(at);
+            last.tokens += tokens;
+            return;
+        }
+
+        // A counter also weighs the whole window before the current one.
+        let oldest = at.saturating_sub(period).saturating_sub(period);
+        self.usage.retain(|usage| usage.at >= oldest);
+        self.usage.push(Usage { at, tokens });
+    }
+
+    fn restore(&mut self, mut stored: Vec<Usage>, now: u64) {
+        // A log holds only the newest tokens. Older ones may look unexpired, and would leave no room for these.
+        if self.algorithm == Algorithm::SlidingWindowLog {
+            let mut room = self.quota.burst();
+            for usage in stored.iter_mut().rev() {
+                usage.tokens = usage.tokens.min(room);
+                room -= usage.tokens;
+            }
+        }
+
+        for usage in stored {
+            // The quota may have been lowered, and the clock of the last owner may be ahead.
+            let at = usage.at.min(now);
+            let tokens = usage.tokens.min(self.limit.available(&self.state, at));
+            let tokens = u32::try_from(tokens).unwrap_or(u32::MAX);
+            if tokens > 0 {
+                let _allowed = self.limit.take(&mut self.state, at, tokens);
+                self.record(at, tokens.into());
+            }
         }
     }
 }
 
 impl Usage {
-    /// The stored format: both numbers in decimal, with a space between them.
-    fn encode(self) -> String {
-        format!("{} {}", self.at, self.tokens)
+    /// The stored format: both numbers in decimal, with a space between them, on a line for each element.
+    fn encode(list: &[Self]) -> String {
+        let lines = list.iter().map(|usage| format!("{} {}", usage.at, usage.tokens));
+        lines.collect::<Vec<_>>().join("\n")
     }
 
-    /// Returns `None` for the empty value of a part that was never used.
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let (at, tokens) = str::from_utf8(bytes).ok()?.split_once(' ')?;
-        Some(Self {
-            at: at.parse().ok()?,
-            tokens: tokens.parse().ok()?,
-        })
+    /// Returns `None` if the value is damaged. That of a part that was never used is empty.
+    fn decode(bytes: &[u8]) -> Option<Vec<Self>> {
+        let decode_line = |line: &str| {
+            let (at, tokens) = line.split_once(' ')?;
+            Some(Self {
+                at: at.parse().ok()?,
+                tokens: tokens.parse().ok()?,
+            })
+        };
+        str::from_utf8(bytes).ok()?.lines().map(decode_line).collect()
     }
 }
 
@@ -315,6 +372,46 @@ mod tests {
             owners.clock.advance(hours * HOUR);
             assert_eq!(owners.send(limit, 99).await, admitted, "{limit} after {hours} h");
         }
+    }
+
+    #[tokio::test]
+    async fn restarts_do_not_change_what_a_sliding_window_admits() {
+        for limit in [
+            "sms 24/day sliding-window-log",
+            "sms 24/day sliding-window-counter",
+        ] {
+            let (restarted, steady) = (Owners::new(), Owners::new());
+            let limiter = steady.start(limit).await;
+
+            // Half of the quota for three days, and then more than all of it.
+            for round in 0..72 {
+                let count = if round < 36 { 1 } else { 5 };
+                let admitted = (0..count).filter(|_| limiter.admit().is_ok()).count();
+                assert_eq!(restarted.send(limit, count).await, admitted, "{limit}: {round}");
+
+                restarted.clock.advance(2 * HOUR);
+                steady.clock.advance(2 * HOUR);
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_restart_keeps_the_newest_tokens_of_a_full_log() {
+        const MINUTE: Duration = Duration::from_secs(60);
+        let (owners, limit) = (Owners::new(), "sms 10/day sliding-window-log");
+
+        // These two are stored as one usage, at the later time.
+        assert_eq!(owners.send(limit, 5).await, 5);
+        owners.clock.advance(5 * MINUTE);
+        let limiter = owners.start(limit).await;
+        assert_eq!((0..9).filter(|_| limiter.admit().is_ok()).count(), 5);
+
+        owners.clock.advance(24 * HOUR - 4 * MINUTE);
+        assert_eq!((0..9).filter(|_| limiter.admit().is_ok()).count(), 5);
+        limiter.save(&owners.queue).await.unwrap();
+
+        owners.clock.advance(HOUR);
+        assert_eq!(owners.send(limit, 9).await, 5);
     }
 
     #[tokio::test]
