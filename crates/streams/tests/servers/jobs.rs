@@ -23,9 +23,12 @@ use tokio::{
 
 mod conformance;
 mod kafka;
+mod kills;
 mod operators;
 mod postgres;
 mod redis;
+
+pub(crate) use kills::child;
 
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -60,6 +63,7 @@ pub(crate) fn trials() -> Trials {
     let on_postgres = tests![|test, url| block_on_cores(test(&with_postgres_user(url)))?;
         postgres::jobs_are_committed_with_their_transaction,
         postgres::the_first_job_of_a_kind_can_be_in_a_transaction_with_a_snapshot,
+        postgres::a_transaction_can_hold_the_last_connection,
         postgres::an_open_transaction_holds_back_only_its_own_key,
         postgres::a_locked_partition_does_not_hold_up_a_move,
     ];
@@ -82,6 +86,11 @@ pub(crate) fn trials() -> Trials {
     ];
     let idle_redis =
         tests![|test, program| block_on_cores(test(program))?; redis::an_idle_worker_sends_few_commands];
+    let killed_postgres = tests![|test, program| block_on_cores(test(program))?;
+        kills::kills_on_postgres_lose_and_double_no_job,
+    ];
+    let killed_redis =
+        tests![|test, program| block_on_cores(test(program))?; kills::kills_on_redis_lose_and_double_no_job];
 
     let own_postgres = || Test::setup().at(PostgresServer::find());
     everywhere
@@ -93,6 +102,9 @@ pub(crate) fn trials() -> Trials {
         .and(with_paused_clock.on_own_redis(Test::setup))
         .and(idle_postgres.extended().on(Storage::Postgres, own_postgres()))
         .and(idle_redis.extended().on_own_redis(Test::setup))
+        .and(killed_postgres.extended().on(Storage::Postgres, own_postgres()))
+        .and(killed_redis.extended().on_own_redis(Test::setup))
+        .deadline(HOUR / 6)
         .into()
 }
 

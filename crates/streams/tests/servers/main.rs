@@ -79,6 +79,18 @@ fn main() -> ExitCode {
         return code;
     }
 
+    #[cfg(all(
+        feature = "disk",
+        feature = "jobs",
+        feature = "kafka",
+        feature = "redis",
+        feature = "tokio-postgres-0_7",
+        any(feature = "sqlx-0_8", feature = "sqlx-0_9")
+    ))]
+    if let Some(code) = jobs::child() {
+        return code;
+    }
+
     let mut trials = Trials::default();
     #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
     trials.add("faults", faults::trials());
