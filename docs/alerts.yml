@@ -76,6 +76,12 @@ groups:
         annotations:
           summary: "A record of {{ $labels.name }} has waited for {{ $labels.group }} for more than 15 minutes."
 
+      - alert: ScheduledJobsAreOverdue
+        expr: max by (job, name) (patterns_streams_overdue_seconds) > 60
+        labels: { severity: warning }
+        annotations:
+          summary: "A scheduled job of {{ $labels.name }} is over a minute late. Start a worker for its kind, or see the workers' logs."
+
       - alert: EventStreamWaits
         expr: max by (job, reader) (patterns_cqrs_oldest_waiting_seconds) > 900
         labels: { severity: warning }

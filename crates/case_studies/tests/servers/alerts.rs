@@ -42,6 +42,7 @@ pub(crate) fn trials() -> Trials {
         SubscriptionHasGaps: requests::subscription_has_gaps,
         CacheInvalidationsLost: requests::cache_invalidations_lost,
         StreamBacklogIsOld: durable::stream_backlog_is_old,
+        ScheduledJobsAreOverdue: durable::scheduled_jobs_are_overdue,
         EventStreamWaits: durable::event_stream_waits,
         EventReaderLags: durable::event_reader_lags,
         StreamAppendsFail: durable::stream_appends_fail,

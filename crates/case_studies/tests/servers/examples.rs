@@ -17,10 +17,12 @@ pub(crate) type Outcome = Result<(), Failed>;
 pub(crate) async fn run(pattern: &str, backend: &Backend) -> Outcome {
     match pattern {
         "rate limiter" => limiter(backend).await,
+        "semaphore" => semaphore(backend).await,
         "cache" => cache(backend).await,
         "hosted filter" => filter(backend).await,
         "pub/sub" => bus(backend).await,
         "streams" => stream(backend).await,
+        "jobs" => jobs(backend).await,
         "inbox" => inbox(backend).await,
         "saga" => saga(backend).await,
         "circuit breaker" => breaker(backend).await,
@@ -50,6 +52,12 @@ async fn limiter(backend: &Backend) -> Outcome {
     let limiter = RateLimiter::new(RedisStore::new(connection(backend)?), "1/h".parse()?);
     assert!(limiter.allow("user:42").await? && !limiter.allow("user:42").await?);
     Ok(())
+}
+
+async fn semaphore(backend: &Backend) -> Outcome {
+    let calls = rate_limiter::Semaphore::open(backend, NAME, 3).await?;
+    let permit = calls.acquire("tenant-7", LONG).await?;
+    Ok(permit.release().await?)
 }
 
 async fn cache(backend: &Backend) -> Outcome {
@@ -120,6 +128,36 @@ async fn stream(backend: &Backend) -> Outcome {
 
     assert_eq!((billing.stats().acked, billing.stats().troubles), (1, 0));
     Ok(orders.health().await?)
+}
+
+async fn jobs(backend: &Backend) -> Outcome {
+    use streams::jobs::{Job, Jobs, Schedule};
+
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Remind(u64);
+
+    impl Job for Remind {
+        const KIND: &str = "remind";
+    }
+
+    let moment = Duration::from_millis(100);
+    let jobs = Jobs::open(backend, NAME).await?;
+    jobs.push(&Remind(0)).ordered_by("ann").await?;
+    jobs.push(&Remind(1)).after(moment).await?;
+    jobs.push(&Remind(3)).unique("trial").after(LONG).await?;
+    assert!(jobs.cancel::<Remind>("trial").await?);
+
+    let (sender, mut seen) = tokio::sync::watch::channel([false; 3]);
+    let worker = jobs.worker().on(move |Remind(number), _| {
+        sender.send_modify(|seen| seen[number as usize] = true);
+        async { Ok(()) }
+    });
+    let all_have_run = async { _ = seen.wait_for(|seen| *seen == [true; 3]).await };
+    let worker = worker.repeat(Schedule::every(moment), Remind(2));
+    worker.run_until(all_have_run).await?;
+
+    assert_eq!(jobs.counts::<Remind>().await?.dead, 0);
+    Ok(jobs.health().await?)
 }
 
 async fn inbox(backend: &Backend) -> Outcome {

@@ -11,7 +11,11 @@ use saga::{
     Backoff, Call, Engine, Head, ListFilter, Saga, SagaId, SagaLog, Step, TokioClock,
     backend::{Append, Capability, Lease, Stored},
 };
-use streams::{Consumer, Handoff, Options, Record, Stream as _, handoff::Target};
+use streams::{
+    Consumer, Handoff, Options, Record, Stream as _,
+    handoff::Target,
+    jobs::{Job, Jobs},
+};
 use tokio::{spawn, time::timeout};
 
 use super::scrapes::{MINUTE, Scrapes};
@@ -157,6 +161,27 @@ pub(super) async fn stream_backlog_is_old(scrapes: &mut Scrapes) {
     billing.close().await.unwrap();
     orders.append_one(Record::new("good")).await.unwrap();
     scrapes.phase().await;
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Remind;
+
+impl Job for Remind {
+    const KIND: &str = "remind";
+}
+
+/// A producer goes on scheduling jobs after the only worker has gone.
+pub(super) async fn scheduled_jobs_are_overdue(scrapes: &mut Scrapes) {
+    let backend = streams::Backend::open("memory:").await.unwrap();
+    let jobs = Jobs::open(&backend, "shop").await.unwrap();
+    let traffic = async || {
+        jobs.push(&Remind).after(5 * MINUTE).await.unwrap();
+        _ = jobs.health().await;
+    };
+
+    let worker = jobs.worker().on(async |_: Remind, _| Ok(()));
+    worker.run_until(scrapes.phase_with(traffic)).await.unwrap();
+    scrapes.phase_with(traffic).await;
 }
 
 pub(super) async fn stream_appends_fail(scrapes: &mut Scrapes) {
