@@ -89,7 +89,12 @@ pub async fn parse<T: Send + 'static>(
     }
 
     let parsed = tokio::task::spawn_blocking(move || parse(&body)).await;
-    parsed.map_err(|_| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, "the request body could not be parsed"))?
+    parsed.map_err(|_| {
+        Problem::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "the request body could not be parsed",
+        )
+    })?
 }
 
 /// A number of bytes in the largest unit that it reaches, rounded down.
