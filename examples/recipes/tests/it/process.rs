@@ -34,7 +34,9 @@ impl Process {
         let output = File::create(scratch.path().join("output")).expect("a file");
         let log = File::create(scratch.path().join("log")).expect("a file");
 
+        // The recipes call servers of the test, which a developer's proxy could not reach.
         let child = command
+            .env("NO_PROXY", "127.0.0.1")
             .stdout(output)
             .stderr(log)
             .spawn()

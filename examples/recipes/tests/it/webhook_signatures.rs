@@ -78,7 +78,5 @@ fn start_receiver() -> (Process, String) {
 fn start(program: &'static str, arguments: &str) -> Process {
     let mut command = Binary::new(program).command(arguments);
     command.env("WEBHOOK_SECRET", format!("whsec_{SECRET}"));
-    // The sender would otherwise use the proxy of a developer's environment.
-    command.env("NO_PROXY", "127.0.0.1");
     Process::spawn(command)
 }
