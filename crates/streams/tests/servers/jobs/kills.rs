@@ -156,7 +156,11 @@ async fn push_jobs(jobs: Jobs, ledger: Arc<Ledger>, count: usize) {
 
 /// Pushes a plain, a delayed, an ordered or a unique job.
 async fn push_job(jobs: &Jobs, number: u64) -> streams::Result<()> {
-    let delay = Duration::from_millis(if number % 4 == 0 { 0 } else { number % 2_000 });
+    let delay = Duration::from_millis(if number.is_multiple_of(4) {
+        0
+    } else {
+        number % 2_000
+    });
     let not_before = now() + delay;
 
     let push = jobs.push(&Numbered { number, not_before });
