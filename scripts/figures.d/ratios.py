@@ -102,6 +102,11 @@ BENCHMARKS = [
         Ratio("decision on Redis", "bare redis-rs loop", column(3, "token")),
         Ratio("64 decisions in a call on Redis", "redis-benchmark", column(6, "token")),
     ]),
+    Benchmark("semaphore", "scripts/peers semaphore", "redis", [
+        Ratio("semaphore permit in memory", "tokio's semaphore in a map", line("in memory")),
+        Ratio("semaphore permit on Redis", "bare redis-rs loop", line("on Redis, 1 in flight")),
+        Ratio("semaphore permit on Redis, 256 tasks", "bare redis-rs loop", line("on Redis, 256 in flight")),
+    ]),
     Benchmark("cache_redis", "scripts/peers cache_redis", "redis", [
         Ratio("hit on Redis", "bare redis-rs loop", line("get, to a bare loop")),
         Ratio("hit on Redis, 64 tasks", "redis-benchmark", line("get, to redis-benchmark")),
