@@ -241,9 +241,10 @@ fn refused_forms(browser: &mut Browser, width: u32) -> Result<(), Failed> {
 fn long_list(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     let (shortener, base) = open_service()?;
     for number in 0..21 {
+        let alias = format!("n{number}");
         let request = CreateRequest {
             url: "https://example.com/",
-            alias: Some(&format!("n{number}")),
+            alias: Some(&alias),
             ..CreateRequest::default()
         };
         let _ = settled(shortener.create(request))?;
