@@ -14,7 +14,7 @@ REPLICATION_LAG = 1.0
 
 
 class Report(NamedTuple):
-    """A line of a client: bins/partition-client/src/main.rs names the kinds."""
+    """A line of a client: crates/dev/partition-client/src/main.rs names the kinds."""
 
     client: str
     kind: str

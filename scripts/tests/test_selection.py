@@ -126,7 +126,7 @@ class Features(unittest.TestCase):
             # `clock` enables next to nothing, so the features have to come from workspace-hack.
             different = self.tree(workspace.select_all()) ^ self.tree(workspace.select(["clock"]))
             self.assertFalse(sorted(line for line in different if line.split()[0] not in programs),
-                             "scripts/test --only would compile these again: add what is missing to crates/workspace_hack/Cargo.toml")
+                             "scripts/test --only would compile these again: add what is missing to crates/dev/workspace_hack/Cargo.toml")
 
 
 class Changed(unittest.TestCase):
@@ -138,7 +138,7 @@ class Changed(unittest.TestCase):
             "saga-bin": package(Path("bins/saga"), True, {}, {"saga"}, set()),
             "studies": package(Path("crates/studies"), True, {}, set(), set()),
             "exchange": package(Path("crates/studies/exchange"), True, {}, set(), set()),
-            "testkit": package(Path("crates/testkit"), True, {}, set(), set()),
+            "testkit": package(Path("crates/dev/testkit"), True, {}, set(), set()),
         }
         self.repository = Repository(self)
         self.repository.write(".gitignore", "target/\n")
@@ -157,7 +157,7 @@ class Changed(unittest.TestCase):
         expected = {
             "crates/backends/src/script.lua": ["backends", "saga", "saga-bin"],
             "crates/backends/tests/it.rs": ["backends"],
-            "crates/testkit/src/lib.rs": ["backends", "testkit"],
+            "crates/dev/testkit/src/lib.rs": ["backends", "testkit"],
             "crates/studies/exchange/src/größe 1.rs": ["exchange"],
             "bins/saga/Cargo.toml": ["saga-bin"],
             "Cargo.lock": sorted(self.packages),

@@ -115,9 +115,7 @@ fn every_binary_of_the_workspace_is_there() {
     for entry in fs::read_dir(bins).unwrap() {
         let directory = entry.unwrap();
         let name = directory.file_name().into_string().unwrap();
-        // `partition-client` is a part of a test, and no command for users.
-        let is_exempt = name == "patterns" || name == "partition-client";
-        if directory.path().join("src/main.rs").is_file() && !is_exempt {
+        if directory.path().join("src/main.rs").is_file() && name != "patterns" {
             assert!(
                 names.contains(&name),
                 "{name} is not in the table of bins/patterns/src/programs.rs"

@@ -63,7 +63,7 @@ fn limit(algorithm: Algorithm, quota: &str) -> Limit {
 }
 
 /// The limits whose state is kept in one word without a lock, each with its burst and the time for its
-/// refill. All others read the clock under a lock; see the crate `models`.
+/// refill. All others read the clock under a lock; see the crate `loom_tests`.
 fn limits() -> Vec<(Limit, u32, Duration)> {
     let packed = Algorithm::ALL
         .into_iter()

@@ -1,5 +1,5 @@
 //! Runs every interleaving of threads that load, wait for and invalidate one key of a cache in memory:
-//! `RUSTFLAGS="--cfg patterns_loom" cargo test --release -p models --test cache`.
+//! `RUSTFLAGS="--cfg patterns_loom" cargo test --release -p loom_tests --test cache`.
 #![cfg(patterns_loom)]
 
 use std::sync::{

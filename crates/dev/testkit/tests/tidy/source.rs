@@ -95,7 +95,7 @@ pub(crate) fn has_word(line: &str, word: &str) -> bool {
 
 /// The root of the workspace.
 pub(crate) fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..")
 }
 
 /// All text files that were written by hand.

@@ -10,7 +10,7 @@ use std::{fs, path::Path, process::Command};
 #[must_use]
 pub fn command(page: &str, text: &str) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../docs")
+        .join("../../../docs")
         .join(page);
     let content = fs::read_to_string(path).unwrap_or_default();
 

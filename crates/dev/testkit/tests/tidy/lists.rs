@@ -21,7 +21,7 @@ fn listed_files_exist() {
         for path in entries(list) {
             assert!(
                 root().join(path).is_file(),
-                "{path} is on a list of crates/testkit/tests/tidy and is gone: remove it"
+                "{path} is on a list of crates/dev/testkit/tests/tidy and is gone: remove it"
             );
         }
     }

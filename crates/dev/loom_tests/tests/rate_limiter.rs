@@ -1,5 +1,5 @@
 //! Runs every interleaving of threads that share a limiter, whose state is one atomic word, or a keyed store,
-//! which is a table of such words: `RUSTFLAGS="--cfg patterns_loom" cargo test --release -p models --test
+//! which is a table of such words: `RUSTFLAGS="--cfg patterns_loom" cargo test --release -p loom_tests --test
 //! rate_limiter`.
 #![cfg(patterns_loom)]
 

@@ -1,5 +1,5 @@
 //! Runs every interleaving of threads that share a circuit:
-//! `RUSTFLAGS="--cfg patterns_loom" cargo test --release -p models --test circuit_breaker`.
+//! `RUSTFLAGS="--cfg patterns_loom" cargo test --release -p loom_tests --test circuit_breaker`.
 #![cfg(patterns_loom)]
 
 use std::{sync::Arc, time::Duration};

@@ -13,16 +13,7 @@ use crate::{
 const MAX_LINES: usize = 800;
 
 /// Crates that are neither a pattern nor a case study.
-const OTHERS: [&str; 8] = [
-    "clock",
-    "backends",
-    "filters",
-    "bench",
-    "launcher",
-    "testkit",
-    "models",
-    "workspace-hack",
-];
+const OTHERS: [&str; 5] = ["clock", "backends", "filters", "bench", "launcher"];
 
 /// The files that every pattern crate has, so that all crates are organised alike.
 const PATTERN_FILES: [&str; 8] = [

@@ -21,7 +21,7 @@ fn is_library(source: &Source) -> bool {
     let package = source.package();
     package.starts_with("crates/")
         && !package.starts_with("crates/dev/")
-        && !["crates/bench", "crates/launcher", "crates/testkit"].contains(&package)
+        && !["crates/bench", "crates/launcher"].contains(&package)
 }
 
 /// Finds the names of driver crates outside of the module of their backend.
@@ -184,7 +184,7 @@ fn waits(source: &Source) -> Vec<String> {
     let words = ["sleep(", "sleep_until(", "sleep_ms(", "park_timeout("];
 
     let mut findings = source.findings(true, &words, advice);
-    if ["crates/launcher", "crates/testkit"].contains(&source.package()) {
+    if ["crates/launcher", "crates/dev/testkit"].contains(&source.package()) {
         findings.extend(source.findings(false, &words, advice));
     }
     [ignored, findings].concat()

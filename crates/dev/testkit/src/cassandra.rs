@@ -19,7 +19,7 @@ const STORAGE_PORT_OFFSET: u16 = 10_000;
 const START_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// The options without which Cassandra does not run on this version of Java.
-const JVM_OPTIONS: &str = include_str!("../../../scripts/backends.d/cassandra/jvm.options");
+const JVM_OPTIONS: &str = include_str!("../../../../scripts/backends.d/cassandra/jvm.options");
 
 /// These save time, at the expense of what no test needs: durability, and passwords that are hard to guess.
 const QUICK_START: [&str; 6] = [

@@ -41,7 +41,9 @@ fn layer(directory: &str) -> Layer {
 
 /// Whether a directory holds a program, and not a library.
 fn is_program(directory: &str) -> bool {
-    directory.starts_with("bins/") || directory.starts_with("examples/")
+    directory.starts_with("bins/")
+        || directory.starts_with("examples/")
+        || directory == "crates/dev/partition-client"
 }
 
 /// The metadata without resolved dependencies, so that nothing has to be downloaded.
@@ -121,7 +123,7 @@ fn wrong_arrows_are_found() {
     let clock = ("clock", "crates/clock");
     let cache = ("cache", "crates/cache");
     let bench = ("bench", "crates/bench");
-    let testkit = ("testkit", "crates/testkit");
+    let testkit = ("testkit", "crates/dev/testkit");
     let binary = ("cache-bin", "bins/cache");
     let binkit = ("binkit", "bins/support/binkit");
 

@@ -1,5 +1,5 @@
 //! Runs every interleaving of threads that add keys to the same filter:
-//! `RUSTFLAGS="--cfg patterns_loom" cargo test --release -p models --test filters`.
+//! `RUSTFLAGS="--cfg patterns_loom" cargo test --release -p loom_tests --test filters`.
 #![cfg(patterns_loom)]
 
 use std::sync::Arc;
