@@ -51,33 +51,33 @@ def line(text: str) -> str:
 
 BENCHMARKS = [
     # `RateLimiter::keyed` and `Direct::new` read the precise clock.
-    Benchmark("rate_limiter", "scripts/peers rate_limiter --only precise", None, [
+    Benchmark("rate_limiter", "scripts/figures.d/peers rate_limiter --only precise", None, [
         Ratio("decision, 100k text keys", "governor 0.10", case("String, ", "RateLimiter")),
         Ratio("decision, 100k integer keys", "governor 0.10", case("u64, ", "RateLimiter")),
         Ratio("allowed without a key, 2 threads", "governor 0.10", case("direct, precise, allow, 2 thr")),
         Ratio("denied without a key, 2 threads", "governor 0.10", case("direct, precise, deny, 2 thr")),
     ]),
-    Benchmark("circuit_breaker", "scripts/peers circuit_breaker", None, [
+    Benchmark("circuit_breaker", "scripts/figures.d/peers circuit_breaker", None, [
         Ratio("call, counting failures", "failsafe or recloser", case("failures in a row, 1 thr")),
         Ratio("call, failure rate over 30 s", "seatbelt", case("rate over 30 s, 1 thr", "precise")),
     ]),
-    Benchmark("simple_cache", "scripts/peers cache_local --only get_with", None, [
+    Benchmark("simple_cache", "scripts/figures.d/peers cache_local --only get_with", None, [
         Ratio("hit of SimpleCache", "moka", case("get_with, [^|]*, hit")),
     ]),
     # quick_cache has no expiry.
-    Benchmark("sync_cache", "scripts/peers cache_local --only sync", None, [
+    Benchmark("sync_cache", "scripts/figures.d/peers cache_local --only sync", None, [
         Ratio("hit of SyncCache", "moka", column(5, "sync hit", "", "", "moka")),
         Ratio("hit of SyncCache, no expiry", "quick_cache", column(5, "sync hit, [^|]*no expiry", "", "", "quick_cache")),
     ]),
-    Benchmark("cache", "scripts/peers cache_local --only read-through", None, [
+    Benchmark("cache", "scripts/figures.d/peers cache_local --only read-through", None, [
         Ratio("hit of Cache", "quick_cache", case("read-through hit")),
         Ratio("miss of Cache", "quick_cache", case("read-through miss")),
     ]),
-    Benchmark("evicting_cache", "scripts/peers cache_local --only evicting", None, [
+    Benchmark("evicting_cache", "scripts/figures.d/peers cache_local --only evicting", None, [
         Ratio("read through SyncCache, 90 % hits", "moka", column(5, "evicting", "", "", "moka")),
         Ratio("read through SyncCache, 90 % hits", "quick_cache", column(5, "evicting", "", "", "quick_cache")),
     ]),
-    Benchmark("filters", "scripts/peers filters --trials 1M", None, [
+    Benchmark("filters", "scripts/figures.d/peers filters --trials 1M", None, [
         Ratio("Bloom with 10M keys, present key", "fastbloom 0.17", column(1, "large: bloom, hit, xxh3")),
         Ratio("Bloom with 10M keys, absent key", "fastbloom 0.17", column(1, "large: bloom, miss, xxh3")),
         Ratio("Bloom with 10M keys, batch of present keys", "fastbloom 0.17", column(1, "large: bloom, batched hit")),
@@ -85,45 +85,45 @@ BENCHMARKS = [
         Ratio("Bloom, extend with 10M keys", "fastbloom 0.17", column(1, "large: BloomFilter::extend")),
         Ratio("split Bloom with 10M keys, present key", "sbbf-rs-safe 0.3", LARGE_FILTERS + column(5, "split"), LARGE_FILTERS + column(5, r"\(sbbf")),
     ]),
-    Benchmark("pubsub", "scripts/peers pubsub --only task", None, [
+    Benchmark("pubsub", "scripts/figures.d/peers pubsub --only task", None, [
         Ratio("delivery to 100 tasks", "tokio broadcast", case("100 subscribers")),
         Ratio("delivery to 10 tasks", "tokio broadcast", case("10 subscribers")),
     ]),
     # Sublist takes a topic as text, so ours has to parse it, too.
-    Benchmark("pubsub_match", "scripts/peers pubsub_match --only 1M", None, [
+    Benchmark("pubsub_match", "scripts/figures.d/peers pubsub_match --only 1M", None, [
         Ratio("match among 1M patterns", "Sublist of nats-server", case("1M, 3 hits, from text")),
     ]),
-    Benchmark("exchange", "scripts/peers exchange", None, [Ratio("matching", "matchcore 0.4", case("[^|]* fills"))]),
-    Benchmark("saga", "scripts/peers saga", None, [Ratio("3 steps in memory", "steno 0.5", column(3, r"\d"))]),
+    Benchmark("exchange", "scripts/figures.d/peers exchange", None, [Ratio("matching", "matchcore 0.4", case("[^|]* fills"))]),
+    Benchmark("saga", "scripts/figures.d/peers saga", None, [Ratio("3 steps in memory", "steno 0.5", column(3, r"\d"))]),
     # duroxide is slower with concurrent sagas, so its best case counts.
-    Benchmark("saga_disk", "scripts/peers saga_disk --slot 3000", None, [Ratio("3 steps on disk", "duroxide 0.1", column(3, "1 "))]),
-    Benchmark("cqrs", "scripts/peers cqrs", None, [Ratio("command in memory", "cqrs-es 0.5", column(4, "up to 10", "", "cqrs-es"))]),
-    Benchmark("rate_limiter_redis", "scripts/peers rate_limiter_redis --algorithm token-bucket", "redis", [
+    Benchmark("saga_disk", "scripts/figures.d/peers saga_disk --slot 3000", None, [Ratio("3 steps on disk", "duroxide 0.1", column(3, "1 "))]),
+    Benchmark("cqrs", "scripts/figures.d/peers cqrs", None, [Ratio("command in memory", "cqrs-es 0.5", column(4, "up to 10", "", "cqrs-es"))]),
+    Benchmark("rate_limiter_redis", "scripts/figures.d/peers rate_limiter_redis --algorithm token-bucket", "redis", [
         Ratio("decision on Redis", "bare redis-rs loop", column(3, "token")),
         Ratio("64 decisions in a call on Redis", "redis-benchmark", column(6, "token")),
     ]),
-    Benchmark("semaphore", "scripts/peers semaphore", "redis", [
+    Benchmark("semaphore", "scripts/figures.d/peers semaphore", "redis", [
         Ratio("semaphore permit in memory", "tokio's semaphore in a map", line("in memory")),
         Ratio("semaphore permit on Redis", "bare redis-rs loop", line("on Redis, 1 in flight")),
         Ratio("semaphore permit on Redis, 256 tasks", "bare redis-rs loop", line("on Redis, 256 in flight")),
     ]),
-    Benchmark("cache_redis", "scripts/peers cache_redis", "redis", [
+    Benchmark("cache_redis", "scripts/figures.d/peers cache_redis", "redis", [
         Ratio("hit on Redis", "bare redis-rs loop", line("get, to a bare loop")),
         Ratio("hit on Redis, 64 tasks", "redis-benchmark", line("get, to redis-benchmark")),
         Ratio("64 hits in a call on Redis", "redis-benchmark", line("get_many, to redis-benchmark")),
     ]),
-    Benchmark("leaderboard_redis", "scripts/peers leaderboard_redis", "redis", [
+    Benchmark("leaderboard_redis", "scripts/figures.d/peers leaderboard_redis", "redis", [
         Ratio("256 updates in a call on Redis", "redis-benchmark", line("score updates")),
     ]),
     Benchmark("streams_redis", "patterns leaky-bucket --backend redis --compare", "redis", [
         Ratio("consuming from Redis", "bare XREADGROUP loop", f"median of the ratios: {NUMBER}"),
     ]),
-    Benchmark("pubsub_kafka", "scripts/peers pubsub_kafka", "kafka", [
+    Benchmark("pubsub_kafka", "scripts/figures.d/peers pubsub_kafka", "kafka", [
         Ratio("publishing to Kafka", "bare rdkafka loop", line("publish, to a bare producer")),
         Ratio("publishing to Kafka", "Kafka's load tool", line("publish, to ProducerPerformance")),
     ]),
-    Benchmark("cache_cql", "scripts/peers cache_cql", "scylla", [Ratio("load from Cassandra", "bare statements", column(3, "load"))]),
-    Benchmark("postgres", "scripts/peers postgres --records 0", "postgres", [
+    Benchmark("cache_cql", "scripts/figures.d/peers cache_cql", "scylla", [Ratio("load from Cassandra", "bare statements", column(3, "load"))]),
+    Benchmark("postgres", "scripts/figures.d/peers postgres --records 0", "postgres", [
         Ratio("jobs in PostgreSQL", "SKIP LOCKED table", line("a SKIP LOCKED table")),
         Ratio("100 events to PostgreSQL", "bare inserts", line("appends of 100")),
     ]),

@@ -1,4 +1,4 @@
-"""The published runs. scripts/figures measures them, and scripts/tables lays them out.
+"""The published runs. scripts/figures measures them, and scripts/figures.d/tables lays them out.
 
 A *series* is a line of a table: one workload on several backends. A *cell* is a series on one backend.
 """

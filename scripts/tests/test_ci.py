@@ -25,7 +25,7 @@ case $call in
     "test ") mkdir -p "$CARGO_TARGET_DIR" "$BACKENDS_HOME" && echo run | tee -a "$CARGO_TARGET_DIR/runs" "$BACKENDS_HOME/runs" ;;
 esac
 '''
-SCRIPTS = ["backends", "check", "documented", "lint", "package", "test", "tool"]
+SCRIPTS = ["backends", "check", "checks/documented", "checks/lint", "package", "test", "tool"]
 COMMANDS = ["apt-get", "cargo", "rustc"]
 
 

@@ -1,4 +1,4 @@
-"""Which programs of the last release scripts/documented compiles, and when it fails: scripts/check scripts"""
+"""Which programs of the last release scripts/checks/documented compiles, and when it fails: scripts/check scripts"""
 from __future__ import annotations
 
 import runpy
@@ -12,7 +12,7 @@ from typing import Any
 from machine import ROOT
 from repository import Repository
 
-SCRIPT = runpy.run_path(str(ROOT / "scripts/documented"))
+SCRIPT = runpy.run_path(str(ROOT / "scripts/checks/documented"))
 
 # A workspace with the two programs that the script lets cargo build.
 MANIFESTS = {
@@ -36,7 +36,7 @@ class Check(unittest.TestCase):
         self.repository = Repository(self)
         for name, text in {**MANIFESTS, **PROGRAMS, "crates/bank/src/lib.rs": LIBRARY}.items():
             self.repository.write(name, text)
-        shutil.copy(ROOT / "scripts/documented", self.repository.write("scripts/documented"))
+        shutil.copy(ROOT / "scripts/checks/documented", self.repository.write("scripts/checks/documented"))
 
         subprocess.run(["cargo", "generate-lockfile", "--quiet", "--offline"], cwd=self.repository.root, check=True)
         self.repository.commit()
@@ -47,7 +47,7 @@ class Check(unittest.TestCase):
         commit = commit or subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=root, text=True).strip()
         self.repository.write(".ci/documented.txt", "\n".join(["# A comment", commit, "", *entries]))
 
-        command = ["env", f"CARGO_TARGET_DIR={self.repository.outside}/target", sys.executable, "scripts/documented"]
+        command = ["env", f"CARGO_TARGET_DIR={self.repository.outside}/target", sys.executable, "scripts/checks/documented"]
         script = subprocess.run(command, cwd=root, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
         return script.returncode, script.stdout
 

@@ -9,6 +9,7 @@ import sys
 import tempfile
 import unittest
 from pathlib import Path
+from typing import Any
 
 from machine import ROOT
 from repository import Repository
@@ -34,6 +35,11 @@ def flags(name: str, per_s: float, backend: str = "redis") -> str:
     lengths = script_module("lengths")
     series = next(series for series in script_module("series").SERIES if series.name == name)
     return " ".join(lengths.length_flags(series, backend, per_s, lengths.Effort()))
+
+
+def load_tables() -> dict[str, Any]:
+    script_module("series")
+    return runpy.run_path(str(ROOT / "scripts/figures.d/tables"))
 
 
 class Lengths(unittest.TestCase):
@@ -65,7 +71,7 @@ class Lengths(unittest.TestCase):
 
 class Cells(unittest.TestCase):
     def setUp(self) -> None:
-        self.tables = runpy.run_path(str(ROOT / "scripts/tables"))
+        self.tables = load_tables()
         self.sample = self.tables["Run"](
             series=self.tables["SERIES"][0], backend="redis", command="--duration 30s", requests=3_600, seconds=30, rounds=3, per_s=120,
             min_per_s=100, max_per_s=150, concurrency=1, survives="nothing", caveats=[], cpu="first", commit="abc", date="2026-01-01",
@@ -139,8 +145,8 @@ class Ratios(unittest.TestCase):
 
     def test_a_ratio_is_published_with_the_cpu_and_the_commit_that_measured_it(self) -> None:
         ratios = script_module("ratios")
-        tables = runpy.run_path(str(ROOT / "scripts/tables"))
-        benchmark = ratios.Benchmark("saga", "scripts/peers saga", None, [ratios.Ratio("3 steps in memory", "steno 0.5", r"ratio (\d+)")])
+        tables = load_tables()
+        benchmark = ratios.Benchmark("saga", "scripts/figures.d/peers saga", None, [ratios.Ratio("3 steps in memory", "steno 0.5", r"ratio (\d+)")])
         self.assertRegex(ratios.origin_lines(Repository(self).root), r"\ACPU: \d+ CPUs \(.+\)\ncommit: [0-9a-f]{12}\n\Z")
 
         with tempfile.TemporaryDirectory() as work:

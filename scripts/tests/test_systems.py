@@ -258,7 +258,7 @@ class Backends(Case):
 
 class OldPython(Case):
     def test_the_scripts_have_the_syntax_of_python_3_9(self) -> None:
-        for path in [ROOT / "scripts/backends", ROOT / "scripts/tool", *ROOT.glob("scripts/*.d/*.py")]:
+        for path in [ROOT / "scripts/backends", ROOT / "scripts/tool", *ROOT.glob("scripts/**/*.d/*.py")]:
             ast.parse(path.read_text(), str(path), feature_version=(3, 9))
 
     def test_the_installer_of_packages_has_a_pin_for_python_3_9(self) -> None:

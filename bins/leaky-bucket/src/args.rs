@@ -134,7 +134,7 @@ impl Args {
 
         if self.compare && self.backend == Backend::Postgres {
             return Err(
-                "--compare takes memory, redis or kafka; for postgres, run scripts/peers postgres".to_owned(),
+                "--compare takes memory, redis or kafka; for postgres, run scripts/figures.d/peers postgres".to_owned(),
             );
         }
 

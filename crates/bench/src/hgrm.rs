@@ -2,7 +2,7 @@
 //!
 //! The output is identical, byte for byte, to `outputPercentileDistribution(out, 5, unit_scale)` of the Java
 //! class [`Histogram`](https://github.com/HdrHistogram/HdrHistogram), for a histogram with the same bounds,
-//! precision and values. The golden files in the repository verify this; `scripts/hgrm-golden` creates them
+//! precision and values. The golden files in the repository verify this; `scripts/checks/hgrm-golden` creates them
 //! with the Java class.
 //!
 //! Two details differ from the `hdrhistogram` crate and `format!`:

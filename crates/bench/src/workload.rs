@@ -29,7 +29,7 @@ pub type BoxError = Box<dyn error::Error + Send + Sync>;
 /// # Memory
 ///
 /// The runner stores nothing per operation, so its memory is constant: 7.1 MiB after 100M operations
-/// (`scripts/bars runner`). Latencies go into HDR histograms with three significant digits.
+/// (`scripts/figures.d/bars runner`). Latencies go into HDR histograms with three significant digits.
 pub trait Workload: Send + Sync + 'static {
     /// The private state of a worker, such as a connection or a buffer.
     type Worker: Send;

@@ -4,8 +4,8 @@
 //! while it has a backlog, and at half that load a job should rarely wait for a slot. Calls take 50 to 150 ms,
 //! because equal times would hide a worker that waits for the slowest call of a batch.
 //!
-//! Run it with `scripts/peers slow_handlers`, which enables all backends. It uses the same servers as the tests, and
-//! leaves its data there under names that start with `slow_`.
+//! Run it with `scripts/figures.d/peers slow_handlers`, which enables all backends. It uses the same servers as the
+//! tests, and leaves its data there under names that start with `slow_`.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark")]
 
@@ -34,7 +34,7 @@ use tokio::{
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-const USAGE: &str = "usage: scripts/peers slow_handlers [WORKER | BACKEND]...
+const USAGE: &str = "usage: scripts/figures.d/peers slow_handlers [WORKER | BACKEND]...
 
 Workers: consumer, reactor, hints, sagas, notifications. Backends: memory, disk, redis, kafka, scylla, postgres.
 The default is all of them, which takes about 3 minutes. Start the servers with scripts/backends up.

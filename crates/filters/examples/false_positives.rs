@@ -1,5 +1,5 @@
 //! Measures the false positives of each kind of filter against its size, and prints them as CSV.
-//! `scripts/plots` draws them.
+//! `scripts/figures.d/plots` draws them.
 //!
 //! Run it with `cargo run -p filters --example false_positives`.
 #![expect(clippy::print_stdout, reason = "an example")]

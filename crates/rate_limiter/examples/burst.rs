@@ -1,4 +1,4 @@
-//! Prints when each algorithm lets the requests of the same burst go ahead, as CSV. `scripts/plots` draws it.
+//! Prints when each algorithm lets the requests of the same burst go ahead, as CSV. `scripts/figures.d/plots` draws it.
 //!
 //! Run it with `cargo run -p rate_limiter --example burst`.
 #![expect(clippy::print_stdout, reason = "an example")]

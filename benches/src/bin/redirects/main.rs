@@ -19,7 +19,7 @@ Example:
   for n in $(seq 1000); do
     curl -s 127.0.0.1:8090/api/links --json '{\"url\": \"https://example.com/'$n'\"}' | jq -r .short_url
   done > ours.txt
-  scripts/peers redirects ours.txt theirs.txt
+  scripts/figures.d/peers redirects ours.txt theirs.txt
 
 Exit codes: 0 all bars met, 1 failed, 2 usage, 3 a bar was missed";
 

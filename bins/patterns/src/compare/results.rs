@@ -1,5 +1,5 @@
 //! The result of `patterns compare`: a comparison for each pattern, with a row for each variant on each
-//! backend. `--json` writes these types, and `scripts/tables` reads them.
+//! backend. `--json` writes these types, and `scripts/figures.d/tables` reads them.
 //!
 //! A *variant* is one choice within a pattern, such as an algorithm. Each row runs once in each *round*, and
 //! each run gives a report.

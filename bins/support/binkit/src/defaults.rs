@@ -1,7 +1,7 @@
 //! The concurrency and the batch size with which each command loads each backend, unless flags set them.
 //!
 //! A worker that waits for a server is idle most of the time, so a server needs many more workers than there
-//! are CPUs. `scripts/defaults` measures each default against other settings.
+//! are CPUs. `scripts/figures.d/defaults` measures each default against other settings.
 
 use bench::RunArgs;
 

@@ -1,5 +1,5 @@
 <project xmlns="http://maven.apache.org/POM/4.0.0">
-  <!-- The Java class that the golden files come from; see scripts/hgrm-golden. -->
+  <!-- The Java class that the golden files come from; see scripts/checks/hgrm-golden. -->
   <modelVersion>4.0.0</modelVersion>
   <groupId>bench</groupId>
   <artifactId>hgrm-golden</artifactId>

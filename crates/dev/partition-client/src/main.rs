@@ -1,4 +1,4 @@
-//! The service that `scripts/partition` runs on each side of a network partition. It only reports what it
+//! The service that `scripts/checks/partition` runs on each side of a network partition. It only reports what it
 //! sees; the script judges that.
 //!
 //! `partition-client URL NAME` appends records, executes commands and runs sagas, and consumes the records.
@@ -62,7 +62,7 @@ async fn run() -> Result<()> {
     match &arguments[..] {
         [url, client] => serve(&open(url).await?, client).await,
         [url] => audit(&open(url).await?).await,
-        _ => bail!("usage: partition-client URL [NAME]; see scripts/partition --help"),
+        _ => bail!("usage: partition-client URL [NAME]; see scripts/checks/partition --help"),
     }
 }
 

@@ -26,7 +26,7 @@ from deployments import Cluster, Deployment, Postgres, Sentinel
 from history import MAX_RECOVERY, WRITES, Check, History, check_lease, check_losses, check_recovery
 from network import Failure, Network, holds_within, run, wait_until
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 PROGRAMS = Path(os.environ.get("BACKENDS_HOME") or ROOT / ".backends").resolve() / "bin"
 DEPLOYMENTS: dict[str, Callable[[Network, Path, random.Random], Deployment]] = {"sentinel": Sentinel, "cluster": Cluster, "postgres": Postgres}
 ISOLATED = ["unshare", "--net", "--ipc", "--mount", "--pid", "--mount-proc", "--fork", "--kill-child"]
@@ -47,7 +47,7 @@ def main() -> int:
 
 
 def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="scripts/partition", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(prog="scripts/checks/partition", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("deployments", nargs="*", metavar="DEPLOYMENT", help=f"{', '.join(DEPLOYMENTS)}; all by default")
     parser.add_argument("--seed", type=int, default=1, help="chooses the times, the order of the hosts in the URL, and the shard")
     parser.add_argument("--client", type=Path, help="a built partition-client; by default, cargo builds it")
