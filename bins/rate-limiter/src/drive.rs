@@ -9,8 +9,8 @@ use clock::PreciseClock;
 use rate_limiter::{Algorithm, Limit, Memory, RateLimiter};
 
 use crate::{
-    Args, all_algorithms, ceilings::BareCounters, quota, quota_flag::QuotaFlag, replay, report,
-    run_clock::RunClock, server, workload::memory::MemoryWorkload,
+    Args, all_algorithms, quota, quota_flag::QuotaFlag, replay, report, run_clock::RunClock, server,
+    workload::memory::MemoryWorkload,
 };
 
 /// Runs the benchmark that the flags describe.
@@ -103,14 +103,6 @@ fn measure_in_memory(
     limit: Limit,
     clock: RunClock,
 ) -> anyhow::Result<Measured> {
-    // The report compares the limiter with the least work that any decision needs.
-    let ceiling = binkit::alone(
-        config,
-        Label::new("bare_array", "clock and compare-and-swap in a bare array")
-            .shown_as("a bare array of atomic counters"),
-        BareCounters::new(keys),
-    )?;
-
     // A fifth more than necessary, because keys are spread over the shards of the store at random.
     let capacity =
         usize::try_from(args.keys + args.keys / 5 + 1).context("too many keys for this machine")?;
@@ -126,7 +118,6 @@ fn measure_in_memory(
 
     binkit::measure("rate-limiter", &args.run, config, workload, |report| {
         args.add_to_report(limiter.limit(), report);
-        report.ceilings.push(ceiling);
         report.facts.push(worst_burst.fact());
 
         let stats = limiter.store().stats();

@@ -3,7 +3,6 @@
 mod all_algorithms;
 mod args;
 mod burst;
-mod ceilings;
 mod check;
 mod classes;
 mod drive;

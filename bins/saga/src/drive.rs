@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use backends::{Disk, Storage};
-use bench::{ExitStatus, Label, Usage};
+use bench::{ExitStatus, Usage};
 use binkit::{Keyspace, Report, Target, defaults};
 use clock::{Clock, WallClock};
 use parking_lot::Mutex;
@@ -14,7 +14,6 @@ use saga::{Memory, SagaLog};
 use crate::{
     Args,
     audit::Audit,
-    ceilings::Writes,
     coordinator::Coordinator,
     operator_commands::{self, LOG},
     report::{add_recovery_facts, highlights, sample_timeline, with_section},
@@ -51,8 +50,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         .run(|target| match target.storage() {
             Storage::Memory => {
                 let ledger = Ledger::Memory(InMemory::new(&args.shop));
-                let logs = [Memory::new(), Memory::new()];
-                measure(args, target, ledger, logs, "order-", None)
+                measure(args, target, ledger, Memory::new(), "order-", None)
             }
             Storage::Disk(disk) => drive_on_disk(args, target, disk),
             _ => server::drive(args, target),
@@ -63,7 +61,6 @@ fn drive_on_disk(args: &Args, target: &Target, disk: &Disk) -> anyhow::Result<Ex
     // The sagas that other runs have left in `LOG` belong to the shop on disk.
     let name = if args.shop_in_memory { target.name() } else { LOG };
     let log = target.block_on(saga::open(target.backend(), name))?;
-    let ceiling_log = target.block_on(saga::open(target.backend(), "floor"))?;
 
     let ledger = if args.shop_in_memory {
         Ledger::Memory(InMemory::new(&args.shop))
@@ -73,7 +70,7 @@ fn drive_on_disk(args: &Args, target: &Target, disk: &Disk) -> anyhow::Result<Ex
 
     // A directory keeps the sagas of earlier runs, and an id can be used only once. So ids include the time.
     let id_prefix = format!("order-{}-", WallClock.now().as_micros() / 1_000);
-    measure(args, target, ledger, [log, ceiling_log], &id_prefix, None)
+    measure(args, target, ledger, log, &id_prefix, None)
 }
 
 async fn open_shop(args: &Args, disk: &Disk) -> anyhow::Result<OnDisk> {
@@ -87,7 +84,7 @@ async fn open_shop(args: &Args, disk: &Disk) -> anyhow::Result<OnDisk> {
     Ok(shop)
 }
 
-/// Runs the orders on `log`, and measures bare writes to `ceiling_log` for comparison.
+/// Runs the orders on `log`.
 ///
 /// `ledger` has the accounts and the stock, and `id_prefix` begins the id of each saga. `operator_flags` are
 /// the flags with which an operator reaches `log` after the run.
@@ -95,17 +92,12 @@ pub(crate) fn measure<L: SagaLog + Clone>(
     args: &Args,
     target: &Target,
     ledger: Ledger,
-    [log, ceiling_log]: [L; 2],
+    log: L,
     id_prefix: &str,
     operator_flags: Option<String>,
 ) -> anyhow::Result<ExitStatus> {
     let config = args.run.config(None);
-    let ceiling = binkit::alone(
-        &config,
-        Label::new("log", "the four writes of a saga, without a saga")
-            .shown_as("the four log writes of a saga alone"),
-        Writes { log: ceiling_log },
-    )?;
+    let ceiling = target.ceiling(&config, 1)?;
 
     let coordinator = Coordinator::new(Arc::new(ledger), log, args.faults.crash_every)?;
     // Finishes the sagas of an earlier run that was killed, so that they do not change the totals during this
@@ -134,7 +126,7 @@ pub(crate) fn measure<L: SagaLog + Clone>(
     };
     let complete_report = |report: &mut Report| {
         args.describe(report);
-        report.ceilings.push(ceiling);
+        report.ceilings.extend(ceiling);
         target.add_memory(report);
 
         add_recovery_facts(report, &state, left_over, operator_flags);

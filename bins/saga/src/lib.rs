@@ -3,7 +3,6 @@
 mod args;
 mod audit;
 mod catalog;
-mod ceilings;
 mod check;
 mod coordinator;
 mod drive;

@@ -1,8 +1,6 @@
 //! A run with its saga log on a server, and the saga logs that an operator opens there.
 //!
-//! A run creates two logs: one for the orders, and one whose bare writes are measured for comparison (the
-//! *ceiling*; its name ends in `.floor`). A *parked* saga is one that cannot continue until an operator
-//! decides.
+//! A *parked* saga is one that cannot continue until an operator decides.
 
 use std::{sync::Arc, time::Duration};
 
@@ -51,23 +49,26 @@ pub(crate) fn drive(args: &Args, target: &Target) -> anyhow::Result<ExitStatus> 
         _ => target.name().to_owned(),
     };
     let orders = open(target, &name)?;
-    let ceiling = open(target, &format!("{name}.floor"))?;
     // The accounts and the stock of the shop stay in memory; only the saga log is on the server.
     let ledger = Ledger::Memory(InMemory::new(&args.shop));
     let operator_flags = format!("{} --log {name}", server_flags(args, target));
 
-    let logs = [Arc::clone(&orders.log), ceiling.log];
     let forget_task = target.runtime().spawn(forget_ended_sagas(orders.log.clone()));
-    let status = measure(args, target, ledger, logs, "order-", Some(operator_flags));
+    let status = measure(
+        args,
+        target,
+        ledger,
+        orders.log.clone(),
+        "order-",
+        Some(operator_flags),
+    );
     forget_task.abort();
 
-    // The log stays if parked sagas may wait for an operator. A temporary keyspace takes both logs with it.
+    // The log stays if parked sagas may wait for an operator. A temporary keyspace takes the log with it.
     let parked = target.block_on(SagaLog::list(&orders.log, ListFilter::Parked, None, 1));
     if !parked.as_ref().is_ok_and(Vec::is_empty) {
         target.keep_data();
-        target.defer(ceiling.remove);
     } else if target.temporary_keyspace().is_none() {
-        target.defer(ceiling.remove);
         target.defer(orders.remove);
     }
 
