@@ -28,7 +28,7 @@ pub use crate::redis::kit as redis;
 #[cfg(feature = "scylla-1")]
 pub use crate::scylla::kit as cql;
 pub use crate::{
-    backend::in_memory,
+    backend::{address::Address, in_memory},
     backoff::Pauses,
     compile_once::compile_once,
     config::login,

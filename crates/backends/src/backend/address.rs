@@ -3,7 +3,7 @@
 //! Any word could be a relative path. So words that look like a mistyped URL are refused, instead of creating
 //! a directory.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, str::FromStr};
 
 use super::BACKEND;
 use crate::{
@@ -11,15 +11,31 @@ use crate::{
     config::{
         decode,
         postgres::{Env, is_keyword_string},
+        process_env,
     },
 };
 
 /// Where a storage is.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Address {
+pub enum Address {
+    /// In this process.
     Memory,
+    /// In this directory, which need not exist.
     Directory(PathBuf),
+    /// On a server.
     Server(Box<Config>),
+}
+
+impl FromStr for Address {
+    type Err = Error;
+
+    /// Parses the text of a single storage, so a path may have spaces. No error repeats the text.
+    fn from_str(text: &str) -> Result<Self> {
+        if is_keyword_string(text) {
+            return Ok(Self::Server(Config::parse(text)?.into()));
+        }
+        parse_one(text, &process_env)
+    }
 }
 
 /// Schemes of servers, and names that are easily taken for one.
