@@ -1,19 +1,15 @@
 //! The rows behind the cache, in memory or in a database.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
-};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::bail;
 use backends::Storage;
-use bench::{Config, Keys, Label};
-use binkit::{Ceiling, Target, alone};
+use binkit::Target;
 use bytes::Bytes;
 use cache::{Floor, Reads, Result, Row, Source, SourceError};
 use cachekit::{TimedSource, timed_every};
 
-use crate::{Args, NAME, ceilings, row::FIRST_ABSENT_KEY, rows::Rows, table::Table};
+use crate::{Args, NAME, row::FIRST_ABSENT_KEY, rows::Rows, table::Table};
 
 /// The source from which the cache loads rows, with its calls timed.
 pub(crate) type Database = TimedSource<CountedRows>;
@@ -25,40 +21,23 @@ pub(crate) struct CountedRows {
     absent_loads: AtomicU64,
 }
 
-/// Opens the database with room for this many `inserts`, and measures it alone.
-pub(crate) fn open(
-    args: &Args,
-    db: &Target,
-    config: &Config,
-    keys: &Keys,
-    inserts: u64,
-) -> anyhow::Result<(Database, Ceiling)> {
+/// Opens the database with room for this many `inserts`.
+pub(crate) fn open(args: &Args, db: &Target, inserts: u64) -> anyhow::Result<Database> {
     let latency = args.faults.db_latency.unwrap_or_default();
 
-    let (rows, ceiling) = match db.storage() {
+    let rows = match db.storage() {
         Storage::Memory => {
-            let table = Arc::new(Table::new(
-                args.rows.items,
-                inserts,
-                args.rows.size.payload,
-                latency,
-            ));
-            let loads = ceilings::Loads {
-                table: Arc::clone(&table),
-                keys: keys.clone(),
-                batch: args.rows.size.batch,
-            };
-            let label = Label::new("database", "database alone: loads");
-            (Rows::Memory(table), alone(config, label, loads)?)
+            let table = Table::new(args.rows.items, inserts, args.rows.size.payload, latency);
+            Rows::Memory(table.into())
         }
         #[cfg(feature = "scylla")]
-        Storage::Cql(cql) => db.block_on(crate::scylla::open(args, cql, config))?,
+        Storage::Cql(cql) => db.block_on(crate::scylla::open(args, cql))?,
         _ => bail!(args.db.not_built_in(NAME, &format!("--db {}", args.db))),
     };
 
     let responds_at_once = args.db.is_memory() && latency.is_zero();
     let database = Database::new(CountedRows::new(rows), timed_every(responds_at_once));
-    Ok((database.map_err(anyhow::Error::from_boxed)?, ceiling))
+    database.map_err(anyhow::Error::from_boxed)
 }
 
 impl CountedRows {

@@ -1,29 +1,25 @@
 //! Runs the benchmark: sets up a database with the rows, a store for the cache's entries, a filter of the
 //! existing keys, and the cache that uses all three.
-//!
-//! Before the run, each part is measured alone. Such a throughput is a *ceiling*, which the report compares
-//! with the run.
 
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use backends::Storage;
-use bench::{Config, ExitStatus, Keys, Label, Usage};
-use binkit::{Ceiling, Keyspace, Report, Runtime, Target, alone};
+use bench::{Ceiling, Config, ExitStatus, Keys, Report, Usage};
+use binkit::{Keyspace, Runtime, Target};
 use bytes::Bytes;
 use cache::{Raw, RedisStore, Store};
-use cachekit::{EntryReads, MeasuredPhase, ReadMemoryStats, TimedStore, timed_every};
+use cachekit::{MeasuredPhase, ReadMemoryStats, TimedStore, timed_every};
 use filters::{Membership, Rebuilt};
 use parking_lot::Mutex;
 
 use crate::{
-    Args, NAME, ceilings, compare,
+    Args, NAME, compare,
     counters::Counters,
     database::{self, Database},
     filter::{self, InitialFilter, LossyScan},
     replay,
     report::{self, FilterFacts},
-    row::value,
     size::Size,
     state::{Inserts, RunState},
     trace::Trace,
@@ -40,7 +36,7 @@ struct Parts<'a> {
     target: &'a Target,
     database: Database,
     filter: Option<(Arc<filter::TimedFilter>, InitialFilter)>,
-    ceilings: Vec<Ceiling>,
+    ceiling: Option<Ceiling>,
 }
 
 /// Runs the command that the flags describe.
@@ -68,18 +64,29 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let keys = binkit::keys(args.rows.items, args.rows.distribution)?;
 
     let runtime = Runtime::with_threads(2)?;
-    let (database, ceiling) = Target::builder(NAME, args.db, args.db_url.as_deref())
+    let (database, database_ceiling) = Target::builder(NAME, args.db, args.db_url.as_deref())
         .progress(args.run.progress())
         .url_flag("--db-url")
         .keyspace(Keyspace::Permanent("cache_filter_bench"))
         .runtime(&runtime)
-        .run(|db| database::open(args, db, &config, &keys, insert_capacity(args)))?;
+        .run(|db| {
+            let database = database::open(args, db, insert_capacity(args))?;
+            // Reads go to the filter and the store first, so their server is the one to compare with.
+            let ceiling = if args.uses_redis() {
+                None
+            } else {
+                db.ceiling(&config, batch)?
+            };
+            Ok((database, ceiling))
+        })?;
 
     let store = Target::builder(NAME, args.server(), args.url.as_deref())
         .progress(args.run.progress())
         .name(binkit::servers::run_name("cache-filter-bench"))
         .runtime(&runtime);
     store.run(|target| {
+        let ceiling = target.ceiling(&config, batch)?.or(database_ceiling);
+
         // A hosted filter is a part of what the run adds.
         target.track_memory();
         let filter = target.block_on(filter::open(args, target, &database.inner.rows))?;
@@ -90,37 +97,19 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
             target,
             database,
             filter,
-            ceilings: vec![ceiling],
+            ceiling,
         };
         open_store_and_measure(args, parts)
     })
 }
 
-/// Measures the filter alone, opens the store, and continues with `measure`.
-fn open_store_and_measure(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
+/// Opens the store, and continues with `measure`.
+fn open_store_and_measure(args: &Args, parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
     let target = parts.target;
     if let Some((filter, _)) = &parts.filter {
         // This removes a hosted filter from its server, and closes a stored one.
         let to_close = Arc::clone(filter);
         target.defer(async move { to_close.shut_down().await.context("the filter cannot be saved") });
-
-        let filter = Arc::clone(&filter.inner);
-        let hasher = args.hasher();
-        let present_share = args.rows.present_share;
-
-        let queries = ceilings::Queries {
-            filter,
-            hasher,
-            keys: parts.keys.clone(),
-            present_share,
-            batch: args.rows.size.batch,
-        };
-
-        parts.ceilings.push(alone(
-            &parts.config,
-            Label::new("filter", "filter alone: queries"),
-            queries,
-        )?);
     }
 
     match target.storage() {
@@ -129,8 +118,6 @@ fn open_store_and_measure(args: &Args, mut parts: Parts<'_>) -> anyhow::Result<E
                 .prefix(target.name())
                 .codec(Raw);
             let store: Arc<dyn cache::DynStore<u64, Bytes>> = Arc::new(builder.build(redis.clone()));
-            let bare_reads = args.rows.size.ceiling(target.server()?, parts.config.concurrency);
-            parts.ceilings.extend(bare_reads);
             measure(args, parts, store, Box::new(|| None))
         }
         _ => {
@@ -163,19 +150,8 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         target,
         database,
         filter,
-        mut ceilings,
+        ceiling,
     } = parts;
-
-    // Measure the store alone, before the cache uses it.
-    let reads = EntryReads::of(store.clone(), args.rows.size.batch, |key| {
-        value(key, args.rows.size.payload)
-    });
-
-    ceilings.push(alone(
-        &config,
-        Label::new("store", "store alone: reads of one entry"),
-        target.block_on(reads)?,
-    )?);
 
     let store = TimedStore::new(store, timed_every(args.backend.is_memory()), Trace::record_hit);
     let store = store.map_err(anyhow::Error::from_boxed)?;
@@ -214,7 +190,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
     let mut final_state = None;
     let complete_report = |report: &mut Report| {
         args.describe(report);
-        report.ceilings.extend(ceilings);
+        report.ceilings.extend(ceiling);
 
         final_state = match &run_state.filter {
             Some(filter) => target.block_on(Membership::state(&**filter)).ok(),

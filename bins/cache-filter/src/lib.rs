@@ -2,7 +2,6 @@
 //! existing row.
 
 mod args;
-mod ceilings;
 mod check;
 mod compare;
 mod counters;

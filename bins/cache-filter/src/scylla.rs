@@ -1,8 +1,6 @@
 //! The database of the load test on ScyllaDB or Cassandra.
 
 use backends::Cql;
-use bench::Config;
-use binkit::Ceiling;
 use bytes::Bytes;
 use cache::scylla::{Consistency, CqlSource};
 use cachekit::database::scylla::CqlTable;
@@ -15,8 +13,8 @@ use crate::{
     rows::{Rows, ServerRows},
 };
 
-/// Creates the table if necessary, writes missing rows, and measures bare selects.
-pub(crate) async fn open(args: &Args, cql: &Cql, config: &Config) -> anyhow::Result<(Rows, Ceiling)> {
+/// Creates the table if necessary, and writes missing rows.
+pub(crate) async fn open(args: &Args, cql: &Cql) -> anyhow::Result<Rows> {
     let payload = args.rows.size.payload;
     let is_own = |key, row: &[u8]| is_value_of(row, key);
     let table = CqlTable::open(cql, "cache_filter", args.rows.items, payload, is_own).await?;
@@ -27,9 +25,7 @@ pub(crate) async fn open(args: &Args, cql: &Cql, config: &Config) -> anyhow::Res
         .fill(&rows, move |key| value(key, payload), progress_prefix)
         .await?;
 
-    let mut ceiling = table.ceiling(config.concurrency, args.rows.size.batch).await?;
-    ceiling.name = format!("database alone: {}", ceiling.name);
-    Ok((Rows::Server(rows), ceiling))
+    Ok(Rows::Server(rows))
 }
 
 impl ServerRows for CqlSource<u64, Bytes> {

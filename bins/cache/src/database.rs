@@ -3,17 +3,11 @@
 use std::sync::Arc;
 
 use backends::Storage;
-use bench::{Config, Keys};
-use binkit::{Ceiling, Target};
+use binkit::Target;
 use cache::{Floor, Reads, Result, Row, Source, SourceError};
 use cachekit::{TimedSource, timed_every};
 
-use crate::{
-    Args,
-    row::Value,
-    server_rows::{Opened, ServerRows},
-    table::Table,
-};
+use crate::{Args, row::Value, server_rows::ServerRows, table::Table};
 
 /// The rows, with a measurement of the time of each call.
 pub(crate) type Database = TimedSource<Rows>;
@@ -24,28 +18,20 @@ pub(crate) enum Rows {
     Server(Arc<dyn ServerRows>),
 }
 
-/// Opens the database, and measures the ceiling of a server.
-#[allow(unused_variables, reason = "without features, there is no database server")]
-pub(crate) fn open(
-    args: &Args,
-    db: &Target,
-    config: &Config,
-    keys: &Keys,
-) -> anyhow::Result<(Database, Vec<Ceiling>)> {
+/// Opens the database.
+pub(crate) fn open(args: &Args, db: &Target) -> anyhow::Result<Database> {
     const TIME_EVERY_CALL: u64 = 1;
 
-    let opened: anyhow::Result<Opened> = match db.storage() {
-        Storage::Memory => return Ok((in_memory(args)?, Vec::new())),
+    let rows: anyhow::Result<Arc<dyn ServerRows>> = match db.storage() {
+        Storage::Memory => return in_memory(args),
         #[cfg(feature = "scylla")]
-        Storage::Cql(cql) => db.block_on(crate::scylla::open(args, cql, config)),
+        Storage::Cql(cql) => db.block_on(crate::scylla::open(args, cql)),
         #[cfg(feature = "postgres")]
-        Storage::Postgres(postgres) => crate::postgres::open(args, db, postgres, config, keys),
+        Storage::Postgres(postgres) => crate::postgres::open(args, db, postgres),
         _ => Err(args.db.not_built_in("cache", &format!("--db {}", args.db)).into()),
     };
 
-    let (rows, ceiling) = opened?;
-    let database = Database::new(Rows::Server(rows), TIME_EVERY_CALL).map_err(anyhow::Error::from_boxed)?;
-    Ok((database, vec![ceiling]))
+    Database::new(Rows::Server(rows?), TIME_EVERY_CALL).map_err(anyhow::Error::from_boxed)
 }
 
 fn in_memory(args: &Args) -> anyhow::Result<Database> {

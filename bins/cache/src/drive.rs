@@ -1,8 +1,5 @@
 //! Runs the benchmark: sets up a database with the rows, a store for the cache's entries, and the cache that
 //! uses both.
-//!
-//! Before the run, each part is measured alone. Such a throughput is a *ceiling*, which the report compares
-//! with the run.
 
 use std::{
     sync::{Arc, atomic::AtomicU64},
@@ -10,15 +7,14 @@ use std::{
 };
 
 use backends::{Redis, Scheme, Storage};
-use bench::{Config, ExitStatus, Keys, Label, Usage};
-use binkit::{Ceiling, Keyspace, Report, Target, alone};
+use bench::{Ceiling, Config, ExitStatus, Keys, Report, Usage};
+use binkit::{Keyspace, Target};
 use cache::Store;
-use cachekit::{EntryReads, MeasuredPhase, ReadMemoryStats, TimedStore, timed_every};
+use cachekit::{MeasuredPhase, ReadMemoryStats, TimedStore, timed_every};
 use parking_lot::Mutex;
 
 use crate::{
     Args,
-    ceilings::Versions,
     database::{self, Database},
     faults::Faults,
     replay, report,
@@ -38,7 +34,7 @@ struct Parts<'a> {
     database: Database,
     /// The servers that this run has started itself, so that faults can stop them.
     private_servers: &'a PrivateServers,
-    ceilings: Vec<Ceiling>,
+    ceiling: Option<Ceiling>,
 }
 
 /// Runs the benchmark that the flags describe.
@@ -66,59 +62,41 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         .keyspace(Keyspace::Permanent("cache_bench"))
         .timeout(Scheme::Postgres, POSTGRES_TIMEOUT);
     db.run(|db| {
-        let (database, ceilings) = database::open(args, db, &config, &keys)?;
+        let database = database::open(args, db)?;
         let private_servers = &servers::spawn(args)?;
         let url = private_servers.url().or_else(|| args.url.clone());
-        let parts = Parts {
-            config,
-            keys,
-            database,
-            private_servers,
-            ceilings,
-        };
 
         let store = servers::target(args, url.as_deref()).runtime(db.runtime());
-        store
-            .progress(args.run.progress())
-            .run(|target| match target.storage() {
+        store.progress(args.run.progress()).run(|target| {
+            // Reads go to the store first, so its server is the one to compare with.
+            let server = if args.backend.is_memory() { db } else { target };
+            let parts = Parts {
+                ceiling: server.ceiling(&config, args.workload.size.batch)?,
+                config,
+                keys,
+                database,
+                private_servers,
+            };
+
+            match target.storage() {
                 Storage::Redis(redis) => run_on_redis(args, target, redis, parts),
                 _ => run_in_memory(args, target, parts),
-            })
+            }
+        })
     })
 }
 
-fn run_in_memory(args: &Args, target: &Target, mut parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
+fn run_in_memory(args: &Args, target: &Target, parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
     let store = args.cache.entries.memory(args.workload.rows)?;
-
-    let label = Label::new("bare_array", "reads of a bare array of versions");
-    let versions = Versions::new(&parts.keys);
-    parts.ceilings.push(alone(&parts.config, label, versions)?);
 
     let memory = Arc::clone(&store);
     let memory_stats = Box::new(move || Some(memory.stats()));
     measure(args, target, parts, store, memory_stats, None)
 }
 
-fn run_on_redis(
-    args: &Args,
-    target: &Target,
-    redis: &Redis,
-    mut parts: Parts<'_>,
-) -> anyhow::Result<ExitStatus> {
-    let size = &args.workload.size;
+fn run_on_redis(args: &Args, target: &Target, redis: &Redis, parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
     let server_store = target.block_on(servers::open(args, target, redis.clone()))?;
     let store = Arc::clone(&server_store.store);
-    let bare_reads = size.ceiling(target.server()?, parts.config.concurrency);
-    parts.ceilings.extend(bare_reads);
-
-    // For the next ceiling, one entry is stored and then read in a loop. Its value is a row in its initial
-    // state.
-    let sequence = 0;
-    let version = 1;
-    let value = |key| Value::new(key, sequence, size.payload, version);
-    let reads = target.block_on(EntryReads::of(Arc::clone(&store), size.batch, value))?;
-    let label = Label::new("store", "reads of one entry, by the same store");
-    parts.ceilings.push(alone(&parts.config, label, reads)?);
 
     let copies = server_store.copies.clone();
     let memory_stats = Box::new(move || Some(copies.as_ref()?.stats()));
@@ -180,7 +158,7 @@ fn measure<T: Store<u64, Value> + Clone>(
     };
     let complete_report = |report: &mut Report| {
         args.describe(report);
-        report.ceilings.extend(parts.ceilings);
+        report.ceilings.extend(parts.ceiling);
         report::add(args, &state, report);
         if let Some(stats) = state.phase.memory_stats() {
             report.facts.extend(match server_store {

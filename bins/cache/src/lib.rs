@@ -2,7 +2,6 @@
 
 mod args;
 mod best_hit_rate;
-mod ceilings;
 mod check;
 mod cluster;
 mod database;

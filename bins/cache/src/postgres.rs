@@ -6,15 +6,14 @@ use backends::{
     BoxFuture, Postgres,
     tokio_postgres_0_7::{column, tokio_postgres::types::Type},
 };
-use bench::{Config, Keys, Label, Rng};
-use binkit::{Part, Target};
+use binkit::Target;
 use cache::{Error, Floor, PostgresSource, Reads, Result, Row, Source, SourceError, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Args,
     row::{MIN_PAYLOAD, Value},
-    server_rows::{Opened, ServerRows},
+    server_rows::ServerRows,
 };
 
 /// A table that belongs to the run.
@@ -33,13 +32,7 @@ struct Columns {
 }
 
 /// Creates a table with all rows, which is dropped after the run.
-pub(crate) fn open(
-    args: &Args,
-    db: &Target,
-    postgres: &Postgres,
-    config: &Config,
-    keys: &Keys,
-) -> anyhow::Result<Opened> {
+pub(crate) fn open(args: &Args, db: &Target, postgres: &Postgres) -> anyhow::Result<Arc<dyn ServerRows>> {
     let table = format!("\"{}\"", db.name());
     let drop_table = format!("DROP TABLE IF EXISTS {table}");
     let connection = postgres.clone();
@@ -52,20 +45,12 @@ pub(crate) fn open(
     db.block_on(create_table(postgres, &table, args))?;
     let source = open_source()?;
 
-    let selects = Selects {
-        postgres: postgres.clone(),
-        keys: keys.clone(),
-        select: format!("SELECT bytes FROM {table} WHERE key = $1"),
-    };
-    let label = Label::new("database", "bare SELECT on the same server");
-    let ceiling = binkit::in_batches(binkit::alone(config, label, selects)?, args.workload.size.batch);
-
     let rows = PostgresRows {
         postgres: postgres.clone(),
         table,
         source,
     };
-    Ok((Arc::new(rows), ceiling))
+    Ok(Arc::new(rows))
 }
 
 impl Source<u64, Value> for PostgresRows {
@@ -152,29 +137,6 @@ async fn create_table(postgres: &Postgres, table: &str, args: &Args) -> Result<(
 
     postgres.query(OP, &format!("ANALYZE {table}"), &[]).await?;
     Ok(())
-}
-
-/// Selects of random keys without the cache.
-struct Selects {
-    postgres: Postgres,
-    keys: Keys,
-    select: String,
-}
-
-impl Part for Selects {
-    type Input = i64;
-
-    fn input(&self, rng: &mut Rng) -> i64 {
-        self.keys.choose(rng).cast_signed()
-    }
-
-    /// Returns whether the select succeeded.
-    async fn op(&self, key: &i64) -> bool {
-        self.postgres
-            .query("bare", &self.select, &[(key, Type::INT8)])
-            .await
-            .is_ok()
-    }
 }
 
 fn to_hex(bytes: &[u8]) -> String {

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use backends::{BoxFuture, Cql};
-use bench::Config;
 use bytes::Bytes;
 use cache::{
     Floor, Reads, Result, Row, Source, SourceError,
@@ -12,12 +11,7 @@ use cache::{
 use cachekit::database::{IN_FLIGHT, scylla::CqlTable};
 use tokio::task::JoinSet;
 
-use crate::{
-    Args,
-    args::Level,
-    row::Value,
-    server_rows::{Opened, ServerRows},
-};
+use crate::{Args, args::Level, row::Value, server_rows::ServerRows};
 
 /// A table of rows.
 #[derive(Debug)]
@@ -29,7 +23,7 @@ struct CqlRows {
 }
 
 /// Creates the table if necessary, and writes missing rows.
-pub(crate) async fn open(args: &Args, cql: &Cql, config: &Config) -> anyhow::Result<Opened> {
+pub(crate) async fn open(args: &Args, cql: &Cql) -> anyhow::Result<Arc<dyn ServerRows>> {
     let rows = args.workload.rows;
     let payload = args.workload.size.payload;
     let table = CqlTable::open(cql, "cache", rows, payload, is_own_row).await?;
@@ -47,10 +41,7 @@ pub(crate) async fn open(args: &Args, cql: &Cql, config: &Config) -> anyhow::Res
     let progress_prefix = if args.run.quiet { None } else { Some("cache") };
     table.fill(&all_replicas, initial_value, progress_prefix).await?;
 
-    let ceiling = table
-        .ceiling(config.concurrency, args.workload.size.batch)
-        .await?;
-    Ok((Arc::new(CqlRows { source, all_replicas }), ceiling))
+    Ok(Arc::new(CqlRows { source, all_replicas }))
 }
 
 impl Source<u64, Value> for CqlRows {

@@ -1,9 +1,6 @@
 //! What each database server provides to a run.
 
-use std::sync::Arc;
-
 use backends::BoxFuture;
-use binkit::Ceiling;
 use cache::{Result, Row};
 
 use crate::row::Value;
@@ -18,6 +15,3 @@ pub(crate) trait ServerRows: cache::DynSource<u64, Value> {
     /// The current row of each key, in the order of `keys`.
     fn latest_rows<'a>(&'a self, keys: &'a [u64]) -> BoxFuture<'a, Result<Vec<Row<Value>>>>;
 }
-
-/// A table on a server, and the throughput of bare selects from it.
-pub(crate) type Opened = (Arc<dyn ServerRows>, Ceiling);

@@ -2,12 +2,9 @@
 
 use std::sync::Arc;
 
-use bench::{ExitStatus, Usage};
-use binkit::Report;
+use bench::{ExitStatus, Report, Usage};
 
-use crate::{
-    Args, NAME, ceilings, check::CallStats, fleet, report, timeline::Timeline, workload::CallWorkload,
-};
+use crate::{Args, NAME, check::CallStats, fleet, report, timeline::Timeline, workload::CallWorkload};
 
 /// Runs the scripted outages once, or the measurement of a fleet if `--fleet` is given.
 ///
@@ -23,14 +20,12 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let config = args.run.config(args.run.virtual_clock());
     let timeline = Timeline::new(&config);
     let breaker = args.rules.build(timeline.clone())?;
-    let ceiling = ceilings::measure(&config, &args.rules)?;
     let call_stats = CallStats::new(config.concurrency, &args.rules).map_err(anyhow::Error::from_boxed)?;
     let call_stats = Arc::new(call_stats);
     let workload = CallWorkload::new(breaker, timeline, Arc::clone(&call_stats));
 
     let complete_report = |report: &mut Report| {
         args.rules.describe(report);
-        report.ceilings.push(ceiling);
         report::add_results(&call_stats, breaker, report);
     };
 

@@ -2,7 +2,6 @@
 //! what callers saw.
 
 mod args;
-mod ceilings;
 mod check;
 mod drive;
 mod fleet;

@@ -1,6 +1,4 @@
 //! Sets up a run: the event store, aggregates, read models and clients.
-//!
-//! Each run first measures a *ceiling* for comparison: the throughput of the bare storage.
 
 use std::{
     sync::{Arc, atomic::AtomicU64},
@@ -9,19 +7,17 @@ use std::{
 
 use anyhow::bail;
 use backends::{Scheme, Storage};
-use bench::{Config, Durability, ExitStatus, Keys, Label, RunArgs, Stage, Usage};
-use binkit::{Backend, Ceiling, KAFKA_TIMEOUT, Keyspace, Report, Runtime, Target, defaults};
+use bench::{Config, Durability, ExitStatus, Keys, Report, RunArgs, Stage, Usage};
+use binkit::{Backend, KAFKA_TIMEOUT, Keyspace, Runtime, Target, defaults};
 use cqrs::{Aggregates, EventStore, Feed, Memory, View};
 use parking_lot::Mutex;
 
 use crate::{
     Args,
-    ceilings::BareBalances,
     check::{Logs, Oracle},
-    disk,
     read_models::{Balances, Sales},
     rebuilds::Rebuilds,
-    report,
+    report, store,
     workload::{RunState, ShopWorkload},
 };
 
@@ -81,37 +77,17 @@ struct LoadTest<'a> {
 
 impl LoadTest<'_> {
     fn open_store_and_measure(&self) -> anyhow::Result<ExitStatus> {
-        let Self { target, config, .. } = self;
         let shards = self.args.shop.shards;
-
-        let (store, ceiling) = match target.storage() {
-            Storage::Memory => {
-                let label = Label::new("bare_table", "balances in a table, without events");
-                let ceiling = binkit::alone(config, label, BareBalances::new(&self.keys))?;
-                return self.measure(&Memory::with_shards(shards), ceiling);
-            }
-            Storage::Disk(disk) => {
-                let ceiling = disk::ceiling(target.runtime(), disk.directory(), config)?;
-                (target.block_on(cqrs::open(target.backend(), "shop"))?, ceiling)
-            }
-            Storage::Redis(redis) => crate::redis::open(target, redis, config, shards)?,
-            #[cfg(feature = "scylla")]
-            Storage::Cql(cql) => crate::scylla::open(target, cql, config, shards)?,
-            #[cfg(feature = "postgres")]
-            Storage::Postgres(postgres) => crate::postgres::open(target, postgres, config, shards)?,
-            _ => return Err(target.not_built_in()),
-        };
-        self.measure(&store, ceiling)
+        match self.target.storage() {
+            Storage::Memory => self.measure(&Memory::with_shards(shards)),
+            _ => self.measure(&store::open(self.target, shards)?),
+        }
     }
 
     /// Runs the benchmark on `store`, with read models that follow it directly or over Kafka.
-    fn measure<S: EventStore + Clone + 'static>(
-        &self,
-        store: &S,
-        ceiling: Ceiling,
-    ) -> anyhow::Result<ExitStatus> {
+    fn measure<S: EventStore + Clone + 'static>(&self, store: &S) -> anyhow::Result<ExitStatus> {
         let Some(url) = &self.args.shop.feed else {
-            return self.measure_with_feed(store, store, ceiling);
+            return self.measure_with_feed(store, store);
         };
 
         Target::builder("cqrs", Backend::Kafka, Some(url))
@@ -122,7 +98,7 @@ impl LoadTest<'_> {
                 #[cfg(feature = "kafka")]
                 Storage::Kafka(kafka) => {
                     let feed = crate::kafka::relay(brokers, kafka.clone(), store)?;
-                    self.measure_with_feed(store, &feed, ceiling)
+                    self.measure_with_feed(store, &feed)
                 }
                 _ => bail!(Backend::Kafka.not_built_in("cqrs", "--feed URL")),
             })
@@ -133,8 +109,8 @@ impl LoadTest<'_> {
         &self,
         store: &S,
         feed: &(impl Feed + Clone + 'static),
-        ceiling: Ceiling,
     ) -> anyhow::Result<ExitStatus> {
+        let ceiling = self.target.ceiling(&self.config, 1)?;
         let durability = self.target.durability();
         let shop = Arc::new(self.target.block_on(self.open(store, feed, durability))?);
         let rebuilds = Arc::new(Rebuilds::default());
@@ -158,7 +134,7 @@ impl LoadTest<'_> {
 
         let complete_report = |report: &mut Report| {
             self.args.describe(report);
-            report.ceilings.push(ceiling);
+            report.ceilings.extend(ceiling);
             report::add(&shop, &rebuilds, report);
             self.target.add_memory(report);
         };

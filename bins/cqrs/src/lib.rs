@@ -3,23 +3,16 @@
 
 mod account;
 mod args;
-mod ceilings;
 mod check;
 mod decimal_key;
-mod disk;
 mod drive;
 #[cfg(feature = "kafka")]
 mod kafka;
-mod opened;
 mod order;
-#[cfg(feature = "postgres")]
-mod postgres;
 mod read_models;
 mod rebuilds;
-mod redis;
 mod report;
-#[cfg(feature = "scylla")]
-mod scylla;
+mod store;
 mod workload;
 
 pub use args::Args;

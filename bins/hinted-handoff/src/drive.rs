@@ -6,10 +6,7 @@
 //!
 //! With `--kill`, the first process only supervises. It runs this code in child processes with `--resume`.
 
-use std::{
-    path::Path,
-    sync::{Arc, OnceLock, atomic::AtomicBool},
-};
+use std::sync::{Arc, OnceLock, atomic::AtomicBool};
 
 use backends::{Disk, Storage};
 use bench::{ExitStatus, Label, RunArgs, Stage, StateDirectory, Usage};
@@ -18,7 +15,7 @@ use filters::Plan;
 use streams::{DiskLedger, Handoff, SharedStream, inbox::Sequences};
 
 use crate::{
-    Args, ceilings, hints, kill,
+    Args, hints, kill,
     messages::Messages,
     outages::Outages,
     receiver::{HandledLog, HandledRequests, Receiver},
@@ -54,10 +51,10 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
 
     hints::storage(args, directory.path(), run_name)
         .progress(args.run.progress())
-        .run(|storage| measure(args, storage, directory.path()))
+        .run(|storage| measure(args, storage))
 }
 
-fn measure(args: &Args, storage: &Target, directory: &Path) -> anyhow::Result<ExitStatus> {
+fn measure(args: &Args, storage: &Target) -> anyhow::Result<ExitStatus> {
     let plan = args.filter_plan().map_err(Usage)?;
     let hints = (0..args.targets).map(|number| hints::open(storage, number));
     let hints = hints.collect::<anyhow::Result<Vec<_>>>()?;
@@ -70,16 +67,13 @@ fn measure(args: &Args, storage: &Target, directory: &Path) -> anyhow::Result<Ex
 
     let run_args = run_args(args, &state.schedule);
     let config = run_args.config(None);
-    // A ceiling is the throughput of one part alone, with which the report compares the run.
-    let target_ceiling = ceilings::target(args, storage.runtime(), &config, plan)?;
-    let backend_ceiling = ceilings::backend(args, storage, &config, directory)?;
+    let ceiling = storage.ceiling(&config, 1)?;
 
     let durability = storage.durability();
     let workload = RequestWorkload::new(Arc::clone(&state), args.all_hints, durability);
     let measured = binkit::measure("hinted-handoff", &run_args, &config, workload, |report| {
         args.describe(report);
-        report.ceilings.push(target_ceiling);
-        report.ceilings.extend(backend_ceiling);
+        report.ceilings.extend(ceiling);
 
         if args.resume.is_some() {
             let text =

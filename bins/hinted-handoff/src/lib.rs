@@ -1,7 +1,6 @@
 //! Drives hinted handoff through outages, and checks that each message is handled once and in order.
 
 mod args;
-mod ceilings;
 mod check;
 mod drive;
 mod hints;

@@ -69,13 +69,6 @@ fn check(args: &str) -> Report {
         invariants.len() == 2 && invariants.iter().all(|it| it["held"] == true),
         "{args}: {report:#}"
     );
-
-    let ceilings = report["ceilings"].as_array().unwrap();
-    let server = ceilings.iter().find(|ceiling| ceiling["id"] == "server");
-    assert!(
-        server.is_some_and(|ceiling| ceiling["ops_per_s"].as_f64() > Some(0.0)),
-        "{args}: {report:#}"
-    );
     report
 }
 
@@ -87,6 +80,7 @@ fn every_request_is_handled_once_and_in_order_through_outages() {
     ] {
         let report = check(&format!("--requests 5k --outage 50ms {args}"));
         assert!(report.count("kept as a hint") > 0, "{args}: {report:#}");
+        assert!(report["ceilings"][0].is_null(), "{args}: {report:#}");
     }
 }
 
@@ -96,6 +90,8 @@ fn with_all_hints_each_counted_request_has_passed_through_the_server(server: &Re
     assert_eq!(report["completed"]["count"], 2_000);
     assert!(report.measure("replayed_per_s") > Some(0.0), "{report:#}");
     assert_eq!(report["durability"]["survives"], "server-restart");
+    assert_eq!(report["ceilings"][0]["id"], "server", "{report:#}");
+    assert!(report["ceilings"][0]["per_s"].as_f64() > Some(0.0), "{report:#}");
 
     let commands = server.command(&["INFO", "commandstats"]).unwrap().text();
     assert!(commands.contains("cmdstat_xadd:calls=2000,"), "{commands}");

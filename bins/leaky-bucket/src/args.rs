@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use bench::{Arrivals, ExitStatus, Output, RunArgs, Shape, format::parse_count};
-use binkit::{Backend, GivenFlags, Report, TextArgs, positive};
-use clap::{CommandFactory, Parser};
+use bench::{Arrivals, ExitStatus, Output, Report, RunArgs, Shape, format::parse_count};
+use binkit::{Backend, TextArgs, positive};
+use clap::Parser;
 
 use crate::payload;
 
@@ -21,8 +21,7 @@ Examples:
   leaky-bucket --flood 100k                    one publisher sends far more than the others
   leaky-bucket --backend redis                 entries in Redis; also redis-cluster
   leaky-bucket --backend kafka                 entries in Apache Kafka; needs cargo's --features kafka
-  leaky-bucket --backend postgres              entries in PostgreSQL; needs cargo's --features postgres
-  leaky-bucket --backend redis --compare       the same without a rate, next to a plain loop";
+  leaky-bucket --backend postgres              entries in PostgreSQL; needs cargo's --features postgres";
 
 /// What the figures of a run mean, for `--help`.
 const FIGURES: &str = "\
@@ -30,8 +29,6 @@ Figures:
   - Throughput counts departures, which --rate limits. The flooding publisher's records leave one
     round trip apart, so use --flood 0 --rate 1M to find the backend's limit.
   - Latency lasts from sending until departure, including the wait in the bucket.
-  - With --compare, throughput counts the records that a consumer takes per second of its own time,
-    and latency is the consumer's whole round.
   - The bucket never catches up, so it misses a high rate if it shares a few CPUs with its
     publishers and servers. It also runs below its rate while partitions move, so the run first
     waits a few seconds for them.
@@ -59,9 +56,6 @@ const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
 )]
 #[command(mut_args(bench::in_summary(&["publishers", "burst", "rate", "consumers"])))]
 pub struct Args {
-    // Must be the first field.
-    #[command(flatten)]
-    given: GivenFlags,
     /// Where entries wait
     #[arg(long, default_value = "memory", value_parser = Backend::among(BACKENDS))]
     pub(crate) backend: Backend,
@@ -88,16 +82,8 @@ pub struct Args {
     #[arg(long, value_name = "N", value_parser = parse_count)]
     pub(crate) flood: Option<u64>,
     /// Kill a consumer when half of the entries have departed
-    #[arg(long, conflicts_with = "compare")]
-    pub(crate) kill_consumer: bool,
-    /// Measure taking and acknowledging without a rate, next to a plain loop with the driver. Each publisher
-    /// sends one entry; --burst, --rate, --consumers, --flood and --concurrency have no effect, and a note
-    /// names those that were given
     #[arg(long)]
-    pub(crate) compare: bool,
-    /// Entries to prefetch, with --compare
-    #[arg(long, default_value = "4096", value_name = "N", value_parser = positive, requires = "compare")]
-    pub(crate) ahead: u64,
+    pub(crate) kill_consumer: bool,
     /// Size of an entry in bytes
     #[arg(long, default_value = "100", value_name = "BYTES", value_parser = positive)]
     pub(crate) payload: u64,
@@ -118,8 +104,7 @@ impl Args {
     pub(crate) fn with_requests_as_publishers(&self) -> Self {
         let mut args = self.clone();
         if let Some(entries) = self.requests {
-            let entries_per_publisher = if self.compare { 1 } else { self.burst };
-            args.publishers = entries.div_ceil(entries_per_publisher);
+            args.publishers = entries.div_ceil(self.burst);
         }
         args
     }
@@ -131,12 +116,6 @@ impl Args {
     /// One line for the user.
     pub fn check(&self) -> Result<(), String> {
         self.backend.check_flags("leaky-bucket", self.url.as_deref())?;
-
-        if self.compare && self.backend == Backend::Postgres {
-            return Err(
-                "--compare takes memory, redis or kafka; for postgres, run scripts/figures.d/peers postgres".to_owned(),
-            );
-        }
 
         if self.publishers > MAX_PUBLISHERS || self.flood() > MAX_FLOOD || self.burst > 1_000_000 {
             return Err(format!(
@@ -215,39 +194,15 @@ impl Args {
         }
     }
 
-    /// Names the given flags that `--compare` ignores. It fills the stream beforehand, and empties it with one
-    /// consumer as fast as it can.
-    pub(crate) fn note_ignored_by_comparison(&self) {
-        const IGNORED: [&str; 5] = ["burst", "rate", "consumers", "flood", "concurrency"];
-
-        let command = Self::command();
-        let ignored = command
-            .get_arguments()
-            .filter(|flag| IGNORED.contains(&flag.get_id().as_str()));
-        self.given.note_ignored("--compare", ignored);
-    }
-
     /// Adds the flags that affect the measurement to the report.
     pub(crate) fn describe(&self, report: &mut Report) {
         report.add_flag("backend", self.backend);
         report.add_flag("publishers", self.publishers);
         report.add_flag("payload", self.payload);
-        if self.compare {
-            report.add_switch("compare", true);
-            report.add_flag("ahead", self.ahead);
-            return;
-        }
-
         report.add_flag("burst", self.burst);
         report.add_flag("rate", self.rate());
         report.add_flag("consumers", self.consumers);
         report.add_flag("flood", self.flood());
-        report.add_switch("kill-consumer", self.kill_consumer);
+        report.add_condition_switch("kill-consumer", self.kill_consumer);
     }
-}
-
-#[test]
-fn a_comparison_has_as_many_entries_as_requested() {
-    let args = Args::parse_from(["leaky-bucket", "--compare", "--requests", "200"]);
-    assert_eq!(args.with_requests_as_publishers().publishers, 200);
 }

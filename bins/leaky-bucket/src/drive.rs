@@ -15,7 +15,7 @@ use std::{
 
 use backends::{Scheme, Storage};
 use bench::{Durability, ExitStatus, Survives, Usage};
-use binkit::{Backend, Ceiling, KAFKA_TIMEOUT, Runtime, Target};
+use binkit::{Backend, KAFKA_TIMEOUT, Runtime, Target};
 use streams::{
     Consumer, Delivery, Memory, Options, Shaper, Stream,
     shaper::{LocalPermits, Permits},
@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use crate::{
-    Args, bare, ceilings,
+    Args,
     check::{DepartureStats, MIN_PUBLISHERS_FOR_FAIRNESS, ShaperState},
     report, warm_up,
     workload::{PARTITIONS, Publishers},
@@ -48,54 +48,48 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let args = &args.with_requests_as_publishers();
     args.check().map_err(Usage)?;
-    if args.compare {
-        args.note_ignored_by_comparison();
-    }
 
     Target::builder("leaky-bucket", args.backend, args.url.as_deref())
         .progress(args.run_args().progress())
         .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
         .run(|target| match target.storage() {
-            Storage::Memory if args.compare => bare::compare_memory(args, target.runtime()),
             Storage::Memory => {
                 let stream = Memory::with_capacity("leaky-bucket", PARTITIONS, MEMORY_CAPACITY);
-                measure(args, target, stream, LocalPermits::default(), None)
+                measure(args, target, stream, LocalPermits::default())
             }
             #[cfg(feature = "redis")]
-            Storage::Redis(redis) if args.compare => crate::redis::compare(args, target, redis),
-            #[cfg(feature = "redis")]
-            Storage::Redis(redis) => measure_on_server(args, target, crate::redis::permits(target, redis)?),
-            #[cfg(feature = "kafka")]
-            Storage::Kafka(kafka) if args.compare => crate::kafka::compare(args, target, kafka),
-            other if args.compare || matches!(other, Storage::Redis(_)) => Err(target.not_built_in()),
+            Storage::Redis(redis) => {
+                let permits = streams::redis::RedisPermits::new(redis.clone(), target.name())?;
+                measure_on_server(args, target, permits)
+            }
+            #[cfg(not(feature = "redis"))]
+            Storage::Redis(_) => Err(target.not_built_in()),
             // Only Redis provides permits, so here the consumers of this process share local ones.
             _ => measure_on_server(args, target, LocalPermits::default()),
         })
 }
 
 fn measure_on_server(args: &Args, target: &Target, permits: impl Permits) -> anyhow::Result<ExitStatus> {
-    // The measurement leaves its entries behind, so it gets a stream of its own.
-    let ceiling = ceilings::measure(args, target.open_stream(".ceiling", PARTITIONS as u16)?)?;
-    target.clean_up()?;
-
     let stream = target.open_stream("", PARTITIONS as u16)?;
-    measure(args, target, stream, permits, Some(ceiling))
+    measure(args, target, stream, permits)
 }
 
-/// Starts a shaper for each of `--consumers`, runs the publishers, and writes the report. `ceiling` is a
-/// throughput of the server for the report to compare the run with.
+/// Starts a shaper for each of `--consumers`, runs the publishers, and writes the report.
 fn measure<S: Stream + Clone + 'static>(
     args: &Args,
     target: &Target,
     stream: S,
     permits: impl Permits,
-    ceiling: Option<Ceiling>,
 ) -> anyhow::Result<ExitStatus> {
     let runtime = target.runtime();
     let durability = match args.backend {
         Backend::Memory => Durability::new(Survives::Nothing, ""),
         _ => target.durability(),
     };
+
+    let run_args = args.run_args();
+    let config = run_args.config(None);
+    let ceiling = target.ceiling(&config, args.burst as usize)?;
 
     let consumers = runtime.block_on(join_consumers(args, &stream))?;
     let stats = Arc::new(DepartureStats::new(args).map_err(anyhow::Error::from_boxed)?);
@@ -116,8 +110,6 @@ fn measure<S: Stream + Clone + 'static>(
         server_error: OnceLock::new(),
     };
 
-    let run_args = args.run_args();
-    let config = run_args.config(None);
     let measured = binkit::measure("leaky-bucket", &run_args, &config, publishers, |report| {
         args.describe(report);
         report.ceilings.extend(ceiling);

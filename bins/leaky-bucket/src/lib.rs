@@ -2,18 +2,11 @@
 //! release them at a constant rate. Each *departure*, the release of one entry, is checked against that rate.
 
 mod args;
-mod bare;
-mod ceilings;
 mod check;
 mod cpu_waits;
 mod drive;
-#[cfg(feature = "kafka")]
-mod kafka;
 mod payload;
-#[cfg(feature = "redis")]
-mod redis;
 mod report;
-mod rounds;
 mod timeline;
 mod warm_up;
 mod workload;

@@ -1,7 +1,6 @@
 //! The service for notifications, with a page, and its load test.
 
 mod args;
-mod ceilings;
 mod channels;
 mod check;
 mod demo;

@@ -5,12 +5,11 @@
 //! A new pattern needs:
 //!
 //! - Its binary under `bins/NAME`: a `main.rs` of one line, and a library with `args.rs`, `drive.rs`, `workload.rs`,
-//!   `check.rs`, `ceilings.rs` and `report.rs`. `drive` opens the pattern on a `binkit::Target`, which connects and
+//!   `check.rs` and `report.rs`. `drive` opens the pattern on a `binkit::Target`, which connects and
 //!   cleans up. Forward features: `kafka` must enable `binkit/kafka`.
 //! - A line in the table below, and the dependency in this package.
 //! - The library in the root `Cargo.toml`, and both libraries in `crates/dev/workspace_hack/Cargo.toml`.
-//! - Its pure core in `crates/dev/testkit/tests/tidy/rules.txt`, and its leading results in
-//!   `bins/bench/src/highlights.rs`.
+//! - Its pure core in `crates/dev/testkit/tests/tidy/rules.txt`.
 //! - Its entry in `defaults.rs` of `bins/support/binkit`.
 //! - Its comparison in `compare/catalog.rs`, and a line in `PATTERNS` there: workload, variants, backends and measures.
 //! - The unit and the measures of its workload (`Workload::unit`, `Workload::measures`), its `Highlight`s, and its ids

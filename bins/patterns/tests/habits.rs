@@ -232,16 +232,15 @@ fn the_commands_of_the_scenarios_are_parsed() {
         // Clap checks for conflicts after it has accepted each flag and value, so this one keeps a valid command
         // from running.
         for command in [single, &clustered] {
-            let conflict = if command.starts_with("leaky-bucket") {
-                "--compare --kill-consumer"
+            let (conflict, refused) = if command.starts_with("leaky-bucket") {
+                ("--requests 1", "--publishers <N>")
             } else {
-                "--drop-late --virtual-time"
+                ("--drop-late --virtual-time", "--drop-late")
             };
-            let (first, _) = conflict.split_once(' ').unwrap();
             PATTERNS.refuses(
                 &format!("{command} {conflict}"),
                 2,
-                &format!("'{first}' cannot be used with"),
+                &format!("'{refused}' cannot be used with"),
             );
         }
     }

@@ -1,6 +1,4 @@
 //! Sets up a run: the bus on its backend, the publishers, and the subscribers with their checks.
-//!
-//! The report compares the run with a *ceiling*: the throughput of a simpler way to send the same messages.
 
 use std::sync::{
     Arc,
@@ -8,15 +6,15 @@ use std::sync::{
 };
 
 use backends::{Scheme, Storage};
-use bench::{Config, Durability, ExitStatus, Measurement, MeasurementUnit, Stage, Survives, Usage, resp};
-use binkit::{Backend, Ceiling, KAFKA_TIMEOUT, Report, Target, servers};
+use bench::{Config, Durability, ExitStatus, Measurement, MeasurementUnit, Report, Stage, Survives, Usage};
+use binkit::{Backend, KAFKA_TIMEOUT, Target, servers};
 use clock::PreciseClock;
 use parking_lot::Mutex;
 use pubsub::{Bus, ErrorKind, Memory, RedisBus};
 use tokio::sync::watch;
 
 use crate::{
-    Args, ceilings,
+    Args,
     delivery_check::{DeliveryCheck, Published},
     ledger::Ledger,
     payload::Payloads,
@@ -74,32 +72,17 @@ struct LoadTest<'a> {
 
 impl LoadTest<'_> {
     fn open_bus_and_measure(&self, topics: Topics) -> anyhow::Result<ExitStatus> {
-        let Self { args, target, config } = self;
-        let payload_bytes = args.bus.payload as usize;
-        let batch = args.batch();
+        let target = self.target;
 
         // The buses keep their types, because each clone is a publisher of its own, unlike that of a `SharedBus`.
         match target.storage() {
-            Storage::Memory => {
-                // The ceiling in memory is a broadcast channel. It gets as many receivers as a message has
-                // matching subscriptions on average.
-                let mean_matches = topics.mean_matches(args.subscriptions(&topics));
-                let receivers = (mean_matches.round() as usize).max(1);
-                let ceiling = ceilings::measure(config, receivers, args.bus.capacity, payload_bytes, batch)
-                    .map_err(anyhow::Error::from_boxed)?;
-                self.measure(topics, &Memory::new(), Some(ceiling))
-            }
+            Storage::Memory => self.measure(topics, &Memory::new()),
             Storage::Redis(redis) => {
                 let bus = RedisBus::with_prefix(redis.clone(), &format!("{}:", target.name()))?;
-                let in_flight = config.concurrency * batch;
-                let measured = resp::publishes(target.server()?, payload_bytes, in_flight, batch);
-                self.measure(topics, &bus, servers::ceiling_or_note(measured))
+                self.measure(topics, &bus)
             }
             #[cfg(feature = "kafka")]
-            Storage::Kafka(_) => {
-                let ceiling = target.producer_ceiling(config.concurrency, batch, payload_bytes)?;
-                self.measure(topics, &target.kafka_bus()?, Some(ceiling))
-            }
+            Storage::Kafka(_) => self.measure(topics, &target.kafka_bus()?),
             _ => Err(target.not_built_in()),
         }
     }
@@ -113,13 +96,10 @@ impl LoadTest<'_> {
     }
 
     /// Runs on `bus`, of which each publisher has a clone.
-    fn measure<B: Bus + Clone + 'static>(
-        &self,
-        topics: Topics,
-        bus: &B,
-        ceiling: Option<Ceiling>,
-    ) -> anyhow::Result<ExitStatus> {
+    fn measure<B: Bus + Clone + 'static>(&self, topics: Topics, bus: &B) -> anyhow::Result<ExitStatus> {
         let args = self.args;
+        let ceiling = self.target.ceiling(&self.config, args.batch())?;
+
         let buses = (0..self.config.concurrency).map(|_| bus.clone()).collect();
         let state = Arc::new(self.target.block_on(subscribe_all(args, topics, buses))?);
         let subscribers = state.subscribers.lock().len();
@@ -138,8 +118,8 @@ impl LoadTest<'_> {
         let (mut report, run, status) =
             binkit::measure("pubsub", &args.run, &self.config, workload, complete)?;
 
-        let per_s = report.completed().per_s;
-        report.add_measure(Measurement::new(
+        let per_s = report.completed.per_s;
+        report.measures.push(Measurement::new(
             "deliveries_per_s",
             "deliveries a second",
             per_s,

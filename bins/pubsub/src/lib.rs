@@ -1,7 +1,6 @@
 //! A load test of the bus, which checks that each message was delivered or reported as lost.
 
 mod args;
-mod ceilings;
 mod check;
 mod delivery_check;
 mod drain;

@@ -1,19 +1,14 @@
 //! Starts a subcommand, or sets up the load test of a single board: the board on its backend, the workers
 //! that report to it, the watcher that checks its leaders, and the pages that show them.
-//!
-//! The report compares the run with a *ceiling*: the throughput of a simpler operation on the same backend.
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    sync::{
-        Arc,
-        atomic::{AtomicU32, AtomicU64},
-    },
+    sync::{Arc, atomic::AtomicU64},
 };
 
 use backends::{Redis, Scheme, Storage};
-use bench::{Config, ExitStatus, Label, RunArgs, Usage};
-use binkit::{Backend, Ceiling, KAFKA_TIMEOUT, Report, Target, alone, servers};
+use bench::{Config, ExitStatus, Report, RunArgs, Usage};
+use binkit::{Backend, KAFKA_TIMEOUT, Target, servers};
 use leaderboard::{Board, Leaderboard, Limits, RedisBoard, page::Page};
 use parking_lot::Mutex;
 use servicekit::http;
@@ -23,7 +18,6 @@ use crate::{
     Args,
     args::Command,
     bench_service,
-    ceilings::BarePoints,
     game::{Game, MAX_POINTS},
     gate::Gate,
     names,
@@ -89,17 +83,8 @@ struct LoadTest<'a> {
 
 impl LoadTest<'_> {
     fn run_in_memory(&self) -> anyhow::Result<ExitStatus> {
-        let points = BarePoints((0..self.args.participants).map(|_| AtomicU32::new(0)).collect());
-        let ceiling = alone(
-            &self.config,
-            Label::new("bare_array", "points alone, without ranks and leaders"),
-            points,
-        )?;
-        // The ceiling was measured in single scores, but an operation of the run is a batch.
-        let ceiling = binkit::in_batches(ceiling, self.args.batch());
-
         let board = Arc::new(Leaderboard::new(self.limits())?);
-        self.measure(&board, None, Some(ceiling))
+        self.measure(&board, None)
     }
 
     fn run_on_redis(&self, redis: &Redis) -> anyhow::Result<ExitStatus> {
@@ -107,8 +92,7 @@ impl LoadTest<'_> {
         let to_remove = Arc::clone(&board);
         self.target.defer(async move { to_remove.remove().await });
 
-        let ceiling = self.target.ceiling(&self.config, self.args.batch())?;
-        self.measure(&board, None, ceiling)
+        self.measure(&board, None)
     }
 
     #[cfg(feature = "kafka")]
@@ -118,15 +102,10 @@ impl LoadTest<'_> {
         let bus_replica = BusReplica {
             replica,
             points: vec![0; self.args.participants as usize],
-            transit: Arc::new(crate::transit::Transit::new().map_err(anyhow::Error::from_boxed)?),
+            transit: Arc::new(crate::transit::BusProgress::new().map_err(anyhow::Error::from_boxed)?),
         };
 
-        // An operation is one message, with a byte for the version and 8 bytes for each score.
-        let bytes = 1 + 8 * self.args.batch();
-        let ceiling = self.target.producer_ceiling(self.config.concurrency, 1, bytes);
-
-        // As on Redis, the run does without a ceiling that cannot be measured.
-        self.measure(&board, Some(bus_replica), ceiling.ok())
+        self.measure(&board, Some(bus_replica))
     }
 
     fn limits(&self) -> Limits {
@@ -143,9 +122,12 @@ impl LoadTest<'_> {
         &self,
         board: &B,
         bus_replica: Option<BusReplica>,
-        ceiling: Option<Ceiling>,
     ) -> anyhow::Result<ExitStatus> {
         let args = self.args;
+        // On a bus, a whole batch of scores is one message.
+        let requests_per_batch = if bus_replica.is_some() { 1 } else { args.batch() };
+        let ceiling = self.target.ceiling(&self.config, requests_per_batch)?;
+
         let page_times = Arc::new(PageTimes::new().map_err(anyhow::Error::from_boxed)?);
 
         let state = Arc::new(RunState {

@@ -6,7 +6,6 @@
 
 mod args;
 mod bench_service;
-mod ceilings;
 mod check;
 mod client;
 mod drive;

@@ -5,9 +5,6 @@
 //!
 //! It ends in two steps. `traders_done` is set when all traders have their responses, and `prices_delivered`
 //! when both subscribers have the final prices.
-//!
-//! The report compares the run with *ceilings*: the throughput of the matching engine alone, and of the
-//! server alone.
 
 use std::{
     net::SocketAddr,
@@ -16,8 +13,8 @@ use std::{
 };
 
 use backends::{Scheme, Storage};
-use bench::{ExitStatus, Highlight, Usage, format::grouped};
-use binkit::{Ceiling, KAFKA_TIMEOUT, Report, Runtime, Target, servers};
+use bench::{ExitStatus, Highlight, Report, Usage, format::grouped};
+use binkit::{KAFKA_TIMEOUT, Runtime, Target, servers};
 use exchange::{Exchange, Gateway, Prices, Venue, page::Page};
 use parking_lot::Mutex;
 use pubsub::{Bus, Memory, RedisBus};
@@ -26,7 +23,7 @@ use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{
     args::{Args, Command},
-    bench_service, ceilings,
+    bench_service,
     exchange_task::{Counts, EXCHANGE_NAME, ExchangeTask},
     journal::Journal,
     prices::{FinalQuotes, Pace, ReadCounts, Values, follow},
@@ -57,29 +54,19 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
         .progress(args.run.progress())
         .run(|target| match target.storage() {
-            Storage::Memory => run_on_bus(args, target, &Memory::new(), None),
+            Storage::Memory => run_on_bus(args, target, &Memory::new()),
             Storage::Redis(redis) => {
                 let bus = RedisBus::with_prefix(redis.clone(), &format!("{}:", target.name()))?;
-                let ceiling = ceilings::redis(target.server()?, args.traders);
-                run_on_bus(args, target, &bus, ceiling)
+                run_on_bus(args, target, &bus)
             }
             #[cfg(feature = "kafka")]
-            Storage::Kafka(_) => {
-                let bus = target.kafka_bus()?;
-                let ceiling = ceilings::kafka(args, target.runtime(), &bus)?;
-                run_on_bus(args, target, &bus, Some(ceiling))
-            }
+            Storage::Kafka(_) => run_on_bus(args, target, &target.kafka_bus()?),
             _ => Err(target.not_built_in()),
         })
 }
 
 /// Opens the exchange on `bus`, and runs the traders.
-fn run_on_bus<B: Bus + Clone + 'static>(
-    args: &Args,
-    target: &Target,
-    bus: &B,
-    server_ceiling: Option<Ceiling>,
-) -> anyhow::Result<ExitStatus> {
+fn run_on_bus<B: Bus + Clone + 'static>(args: &Args, target: &Target, bus: &B) -> anyhow::Result<ExitStatus> {
     let runtime = target.runtime();
     let setup = args.setup();
     let run = args.run();
@@ -87,7 +74,7 @@ fn run_on_bus<B: Bus + Clone + 'static>(
     // This exchange is built only to check the setup, so that an invalid one is an error in the flags.
     Exchange::new(setup.clone()).map_err(|error| Usage(error.to_string()))?;
 
-    let engine_ceiling = ceilings::engine(&setup)?;
+    let ceiling = target.ceiling(&config, 1)?;
     let (journal, exchange) = Journal::open(args.journal.as_deref(), &setup)?;
     // The journal may have commands of earlier runs. The final check subtracts them.
     let executed_before = executed_commands(&exchange);
@@ -141,7 +128,6 @@ fn run_on_bus<B: Bus + Clone + 'static>(
         mismatched: AtomicU64::new(0),
         counts,
         counts_before: Mutex::default(),
-        engine_per_s: engine_ceiling.ops_per_s,
         durability: args.durability(),
         traders_done,
         prices_delivered,
@@ -152,8 +138,7 @@ fn run_on_bus<B: Bus + Clone + 'static>(
 
     let complete_report = |report: &mut Report| {
         args.describe(report);
-        report.ceilings.push(engine_ceiling);
-        report.ceilings.extend(server_ceiling);
+        report.ceilings.extend(ceiling);
         add_facts(&state, report);
         target.add_memory(report);
     };

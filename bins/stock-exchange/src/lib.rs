@@ -7,7 +7,6 @@
 
 mod args;
 mod bench_service;
-mod ceilings;
 mod check;
 mod client;
 mod drive;

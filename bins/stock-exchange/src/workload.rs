@@ -10,8 +10,7 @@ use std::sync::{
 
 use backends::Result;
 use bench::{
-    BoxError, Check, Class, ClassKind, Durability, Label, Measurement, MeasurementUnit, Outcome, Rng,
-    RunFacts, Workload,
+    BoxError, Check, Class, Durability, Label, Measurement, MeasurementUnit, Outcome, Rng, RunFacts, Workload,
 };
 use exchange::{
     Action, Exchange, Gateway, Kind, Order, OrderId, Outcome as CommandOutcome, Response, Side, Trader,
@@ -43,8 +42,6 @@ pub(crate) struct RunState {
     pub(crate) counts: Arc<Mutex<Counts>>,
     /// The counts at the end of the warm-up.
     pub(crate) counts_before: Mutex<Counts>,
-    /// The orders a second of the engine alone.
-    pub(crate) engine_per_s: f64,
     pub(crate) durability: Durability,
     /// Set when all traders have their responses.
     pub(crate) traders_done: watch::Sender<bool>,
@@ -171,24 +168,14 @@ impl Workload for TradeWorkload {
     type Output = Result<Response>;
 
     fn classes(&self) -> &'static [Class] {
-        &[
-            Class {
-                name: "placed",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "cancelled",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "refused",
-                kind: ClassKind::Rejected,
-            },
-            Class {
-                name: "failed",
-                kind: ClassKind::Error,
-            },
-        ]
+        const {
+            &[
+                Class::success("placed"),
+                Class::success("cancelled"),
+                Class::rejected("refused"),
+                Class::error("failed"),
+            ]
+        }
     }
 
     fn unit(&self) -> bench::Unit {
@@ -251,19 +238,12 @@ impl Workload for TradeWorkload {
     }
 
     fn measures(&self) -> Vec<Measurement> {
-        let ratio = |id, name, value| Measurement::new(id, name, value, MeasurementUnit::Ratio);
-        vec![
-            ratio(
-                "engine_per_s",
-                "orders a second of the engine alone",
-                self.0.engine_per_s,
-            ),
-            ratio(
-                "orders_per_round_trip",
-                "orders in a round trip",
-                self.0.orders_per_round_trip(),
-            ),
-        ]
+        vec![Measurement::new(
+            "orders_per_round_trip",
+            "orders in a round trip",
+            self.0.orders_per_round_trip(),
+            MeasurementUnit::Ratio,
+        )]
     }
 
     fn checks(&self, run: &RunFacts) -> Vec<Check> {

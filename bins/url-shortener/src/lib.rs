@@ -1,7 +1,6 @@
 //! Serves short URLs with web pages and an API, and drives their stores at 10-million scale.
 
 mod args;
-mod ceilings;
 mod check;
 mod clean_up;
 #[cfg(feature = "kafka")]

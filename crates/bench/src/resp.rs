@@ -12,13 +12,16 @@ use std::{
 use backends::{__private::login, Config, Scheme};
 use clock::{Clock, PreciseClock};
 
-use crate::Ceiling;
+use crate::{Ceiling, Label};
+
+/// The name of each ceiling says what was sent.
+const SERVER: Label = Label::new("server", "*");
 
 /// How long the requests are repeated.
 const DURATION: Duration = Duration::from_millis(500);
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_IN_FLIGHT: usize = 10_000;
-/// The prefix of the key or channel that is used.
+/// The prefix of the key that is used.
 const NAME_PREFIX: &str = "bench-bare";
 
 /// Measures `GET` of a value of `payload` bytes on the first server of `config` for half a second, with
@@ -42,41 +45,11 @@ pub fn gets(config: &Config, payload: usize, in_flight: usize, batch: usize) -> 
     let request = encode(&["GET", &key]);
     let requests_per_s = connection.measure(&request, reply_length, in_flight)?;
 
-    Ok(Ceiling {
-        name: format!("bare GETs{}, {in_flight} in flight", server.cluster_note()),
-        ops_per_s: requests_per_s / batch as f64,
-    })
-}
+    // If the user may not delete the key, it expires.
+    connection.call(&encode(&["DEL", &key]))?;
 
-/// Measures `PUBLISH` without subscribers, or `SPUBLISH` in a cluster. The arguments and the result are those
-/// of [`gets`].
-///
-/// # Errors
-///
-/// Those of [`gets`].
-pub fn publishes(config: &Config, payload: usize, in_flight: usize, batch: usize) -> io::Result<Ceiling> {
-    /// The reply is the number of subscribers that received the message.
-    const REPLY: &str = ":0\r\n";
-
-    let server = Server::first_in(config)?;
-    let mut connection = Connection::open(&server.address, login(config))?;
-
-    let command = if server.is_cluster_node {
-        "SPUBLISH"
-    } else {
-        "PUBLISH"
-    };
-    let message = "x".repeat(payload);
-    let publish = |channel: &str| encode(&[command, channel, &message]);
-    let channel = connection.send_to_local_name(publish)?;
-
-    let requests_per_s = connection.measure(&publish(&channel), REPLY.len(), in_flight)?;
-
-    let cluster_note = server.cluster_note();
-    Ok(Ceiling {
-        name: format!("bare {command}{cluster_note}, without subscribers, {in_flight} in flight"),
-        ops_per_s: requests_per_s / batch as f64,
-    })
+    let name = format!("bare GETs{}, {in_flight} in flight", server.cluster_note());
+    Ok(Ceiling::new(SERVER, requests_per_s / batch as f64).filled_with(name))
 }
 
 struct Server {
@@ -161,7 +134,7 @@ impl Connection {
         Ok(reply)
     }
 
-    /// Finds a key or channel that this server is responsible for: sends `command` for one name after the
+    /// Finds a key that this server is responsible for: sends `command` for one name after the
     /// other, until the reply is not a redirect to another node of a cluster. The command is then executed
     /// for that name.
     fn send_to_local_name(&mut self, command: impl Fn(&str) -> String) -> io::Result<String> {

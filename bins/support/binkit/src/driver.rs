@@ -1,9 +1,9 @@
 //! What differs between the kinds of servers. Each kind is behind its Cargo feature.
 
 use backends::{Config, Storage};
-use bench::Durability;
+use bench::{Ceiling, Durability};
 
-use crate::{Backend, Ceiling, Runtime, Target, TargetBuilder};
+use crate::{Backend, Runtime, Target, TargetBuilder};
 
 #[cfg(feature = "kafka")]
 mod kafka;
@@ -13,6 +13,8 @@ mod postgres;
 mod redis;
 #[cfg(feature = "cql")]
 mod scylla;
+#[cfg(any(feature = "cql", feature = "postgres"))]
+mod select;
 
 /// A kind of server. Each call opens a connection of its own, so that it does not disturb the run.
 pub(crate) trait Driver {
@@ -44,4 +46,24 @@ pub(crate) fn of(backend: Backend) -> Option<&'static dyn Driver> {
         Backend::Postgres => Some(&postgres::PostgresDriver),
         _ => None,
     }
+}
+
+/// Returns `full`, or a tenth of it in a debug build. Debug builds are not used for measurements, and a
+/// ceiling keeps all CPUs busy for longer than the whole run of a typical test.
+#[cfg(any(feature = "cql", feature = "kafka", feature = "postgres"))]
+const fn measuring_time(full: std::time::Duration) -> std::time::Duration {
+    match full.checked_div(10) {
+        Some(tenth) if cfg!(debug_assertions) => tenth,
+        _ => full,
+    }
+}
+
+/// Returns the ceiling, or says on standard error why the report will have none. A user may have the rights for
+/// the run, but not for the key or the topic of the measurement.
+#[cfg(any(feature = "kafka", feature = "redis"))]
+fn ceiling_or_note(measured: Result<Ceiling, impl std::fmt::Display>) -> Option<Ceiling> {
+    if let Err(error) = &measured {
+        bench::print_error(&format!("note: the server's ceiling is not measured: {error:#}"));
+    }
+    measured.ok()
 }

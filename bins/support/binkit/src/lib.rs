@@ -2,7 +2,6 @@
 //!
 //! | | |
 //! |---|---|
-//! | [`alone`] | measures a *ceiling*: the throughput of one part of an operation, which the whole cannot exceed |
 //! | [`Target`] | where a run takes place: its connection, the name of its data, its ceiling and its clean-up |
 //! | [`Backend`] | the values of `--backend`, and the advice if one is not built in |
 //! | [`defaults`] | the concurrency and the batch size for each backend |
@@ -10,7 +9,6 @@
 //! | [`measure`], [`keys`] | call the load runner, with the errors of a binary |
 //! | [`table`] | lays out a table for the width of the terminal |
 //! | [`TextArgs`] | prints the report, in its short or its detailed form |
-//! | [`Report`], [`Fact`], [`Ceiling`] | the entries of a report, with their stable ids |
 //! | [`folder`] | a directory that only one run uses at a time |
 //! | [`GivenFlags`] | the flags on the command line, and a note on those that a mode ignores |
 //! | [`Leftovers`] | removes the keys that a run has left on Redis |
@@ -20,11 +18,9 @@
 //! | `keyspace` | keyspaces in CQL, from a URL or temporary |
 
 mod backend;
-mod ceiling;
 mod count;
 pub mod defaults;
 mod driver;
-mod entries;
 pub mod folder;
 mod given_flags;
 #[cfg(feature = "cql")]
@@ -39,9 +35,7 @@ pub mod table;
 mod text;
 
 pub use backend::Backend;
-pub use ceiling::{CEILING_TIME, Part, alone, in_batches, measuring_time};
 pub use count::{count_in, positive};
-pub use entries::{Ceiling, Fact, Report};
 pub use given_flags::GivenFlags;
 pub use leftovers::Leftovers;
 pub use run::{Measured, keys, measure};

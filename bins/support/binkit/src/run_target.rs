@@ -9,9 +9,9 @@ use std::{
 
 use anyhow::Context;
 use backends::{Config, Storage};
-use bench::{Durability, Label, Measurement, Survives};
+use bench::{Ceiling, Durability, Label, Measurement, Report, Survives};
 
-use crate::{Backend, Ceiling, Fact, Report, Runtime, driver, servers};
+use crate::{Backend, Runtime, driver, servers};
 
 mod builder;
 #[cfg(feature = "streams")]
@@ -36,7 +36,7 @@ pub struct Target {
     directory: Option<PathBuf>,
     pub(crate) temporary_keyspace: Option<String>,
     /// In bytes.
-    memory_before: Cell<Option<f64>>,
+    memory_before: Cell<Option<u64>>,
     clean_ups: RefCell<Vec<CleanUp>>,
     /// The last field, so that the connections are dropped first.
     runtime: Runtime,
@@ -111,7 +111,8 @@ impl Target {
     /// pipelined `GET`s on Redis, and `batch` records on Kafka. On PostgreSQL and CQL it is one `SELECT`, since
     /// one statement can carry a batch.
     ///
-    /// Returns `None` without a server, and for a Redis that needs TLS.
+    /// Returns `None` without a server. It does so too, with a note, for a Redis that needs TLS, and if Redis or
+    /// Kafka refuses the requests.
     ///
     /// # Errors
     ///
@@ -122,23 +123,24 @@ impl Target {
 
     /// Notes the memory of a Redis, so that [`add_memory`](Self::add_memory) can tell how much the run has added.
     pub fn track_memory(&self) {
-        let total = servers::total_memory(&self.memory());
-        self.memory_before.set(total.map(|total| total.value));
+        self.memory_before.set(self.memory().used_bytes);
     }
 
     /// Adds the memory of each Redis node to the report. Other servers do not tell theirs.
     pub fn add_memory(&self, report: &mut Report) {
-        let nodes = self.memory();
-        let total = servers::total_memory(&nodes);
-        report.facts.extend(nodes);
+        let memory = self.memory();
+        report.facts.extend(memory.facts);
+        let Some(used) = memory.used_bytes else { return };
+        report
+            .measures
+            .push(Measurement::bytes("server_memory", "memory of the servers", used));
 
-        if let (Some(before), Some(total)) = (self.memory_before.get(), total) {
+        if let Some(before) = self.memory_before.get() {
             // A server that was restarted, or whose other keys expired, may have less than before.
-            let added = (total.value - before).max(0.0);
-            let label = Label::new("server_memory_added", "server memory added");
-            let measure = Measurement::bytes(label.id(), label.name(), added as u64);
-            report.add_fact(label, format!("{:.1} MB", added / 1e6));
-            report.measures.push(measure);
+            let added = used.saturating_sub(before);
+            let (id, name) = ("server_memory_added", "server memory added");
+            report.add_fact(Label::new(id, name), format!("{:.1} MB", added as f64 / 1e6));
+            report.measures.push(Measurement::bytes(id, name, added));
         }
     }
 
@@ -164,10 +166,10 @@ impl Target {
         latest_first.try_for_each(|clean_up| self.block_on(clean_up))
     }
 
-    fn memory(&self) -> Vec<Fact> {
+    fn memory(&self) -> servers::Memory {
         match (self.storage(), &self.server) {
             (Storage::Redis(_), Some(server)) => self.block_on(servers::memory(server)),
-            _ => Vec::new(),
+            _ => servers::Memory::default(),
         }
     }
 }

@@ -2,15 +2,15 @@
 //! durability.
 
 use std::{
-    io,
+    fmt::Display,
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use anyhow::Context;
 use backends::{BoxFuture, Config, Redis, redis_1::Batch};
-use bench::{Durability, Label, Measurement, Survives, Usage};
+use bench::{Durability, Fact, Label, Survives, Usage};
 
-use crate::{Backend, Ceiling, Fact, Runtime, driver};
+use crate::{Backend, Runtime, driver};
 
 const NODE_MEMORY: Label = Label::new("node_memory", "memory of *");
 
@@ -24,63 +24,54 @@ pub fn config(flag: &str, url: &str) -> Result<Config, Usage> {
     Config::parse(url).map_err(|error| Usage(format!("{flag}: {error}")))
 }
 
-/// Asks each Redis node for its memory, and returns one fact for each. The fact of a node that does not
-/// answer has the error. If the nodes cannot be found, the only fact has it.
-#[must_use]
-pub fn memory(config: &Config) -> BoxFuture<'_, Vec<Fact>> {
-    Box::pin(query_memory(config))
+/// The memory of the nodes of a Redis.
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    /// One fact for each node, which has the error of a node that does not answer. If the nodes cannot be
+    /// found, the only fact has it.
+    pub(crate) facts: Vec<Fact>,
+    /// The sum over the nodes that answered; `None` if none did.
+    pub(crate) used_bytes: Option<u64>,
 }
 
-async fn query_memory(config: &Config) -> Vec<Fact> {
-    let nodes = async { Redis::connect(config).await?.memory_of_each().await };
-    match nodes.await {
-        Ok(nodes) => nodes
-            .into_iter()
-            .map(|(node, memory)| match memory {
-                Ok(memory) => memory_fact(memory.used, memory.resident).filled_with(node),
-                Err(error) => Fact::new(NODE_MEMORY, format!("not counted: {error}")).filled_with(node),
-            })
-            .collect(),
-        Err(error) => vec![Fact::new(
-            Label::new("node_memory_error", "memory of the servers"),
-            error,
-        )],
+impl Memory {
+    fn add_node(&mut self, node: impl Display, used_bytes: u64, resident_bytes: u64) {
+        let used = used_bytes as f64 / 1e6;
+        let resident = resident_bytes as f64 / 1e6;
+        let text = format!("{used:.1} MB of data and buffers, {resident:.1} MB resident");
+
+        self.facts.push(Fact::new(NODE_MEMORY, text).filled_with(node));
+        self.used_bytes = Some(used_bytes.saturating_add(self.used_bytes.unwrap_or_default()));
     }
+}
+
+/// Asks each Redis node for its memory.
+pub(crate) async fn memory(config: &Config) -> Memory {
+    let mut memory = Memory::default();
+    let nodes = async { Redis::connect(config).await?.memory_of_each().await };
+    let nodes = nodes.await.unwrap_or_else(|error| {
+        let label = Label::new("node_memory_error", "memory of the servers");
+        memory.facts.push(Fact::new(label, error));
+        Vec::new()
+    });
+
+    for (node, answer) in nodes {
+        match answer {
+            Ok(answer) => memory.add_node(node, answer.used, answer.resident),
+            Err(error) => {
+                let fact = Fact::new(NODE_MEMORY, format!("not counted: {error}"));
+                memory.facts.push(fact.filled_with(node));
+            }
+        }
+    }
+    memory
 }
 
 /// The bytes in use on all Redis nodes, counted as the measurement `server_memory` of a report counts them.
 /// `None` if no node answers.
 #[must_use]
 pub fn used_memory(config: &Config) -> BoxFuture<'_, Option<f64>> {
-    Box::pin(async { Some(total_memory(&query_memory(config).await)?.value) })
-}
-
-fn memory_fact(used_bytes: u64, resident_bytes: u64) -> Fact {
-    let used = used_bytes as f64 / 1e6;
-    let resident = resident_bytes as f64 / 1e6;
-    let text = format!("{used:.1} MB of data and buffers, {resident:.1} MB resident");
-    Fact {
-        server_bytes: Some(used_bytes),
-        ..Fact::new(NODE_MEMORY, text)
-    }
-}
-
-/// Adds up the used memory of the nodes that answered; `None` if no fact comes from [`memory`].
-pub(crate) fn total_memory(facts: &[Fact]) -> Option<Measurement> {
-    let nodes = facts.iter().filter_map(|fact| fact.server_bytes);
-    let sum = nodes.reduce(u64::saturating_add)?;
-    Some(Measurement::bytes("server_memory", "memory of the servers", sum))
-}
-
-/// Returns the ceiling of a server, or says on standard error why the report will have none.
-#[must_use]
-pub fn ceiling_or_note(measured: io::Result<bench::Ceiling>) -> Option<Ceiling> {
-    measured
-        .map(|bare| Ceiling::new(Label::new("server", "*"), bare.ops_per_s).filled_with(bare.name))
-        .inspect_err(|error| {
-            bench::print_error(&format!("note: the server's ceiling is not measured: {error}"));
-        })
-        .ok()
+    Box::pin(async { Some(memory(config).await.used_bytes? as f64) })
 }
 
 /// Returns `name:TIME-PID`, with the Unix time in microseconds and the process id in hexadecimal. A run
@@ -138,14 +129,11 @@ pub async fn remove_keys(
 
 #[test]
 fn the_memory_of_all_nodes_is_added_up() {
-    let facts = [
-        memory_fact(1_500_000, 9),
-        Fact::new(Label::new("loads", "loads"), 7),
-        memory_fact(40_000_000, 9),
-    ];
-    assert_eq!(
-        total_memory(&facts).map(|memory| memory.value),
-        Some(41_500_000.0)
-    );
-    assert_eq!(total_memory(&facts[1..2]), None);
+    let mut memory = Memory::default();
+    assert_eq!(memory.used_bytes, None);
+
+    memory.add_node("a:1", 1_500_000, 9);
+    memory.add_node("b:1", 40_000_000, 9);
+    assert_eq!(memory.used_bytes, Some(41_500_000));
+    assert_eq!(memory.facts[1].name, "memory of b:1");
 }

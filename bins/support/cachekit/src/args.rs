@@ -6,13 +6,11 @@
 use std::{str::FromStr, sync::Arc, time::Duration};
 
 use anyhow::Context;
-use backends::Config;
 use bench::{
-    Label, RunArgs,
+    Fact, Label, Report, RunArgs,
     format::{parse_count, parse_duration, parse_share, seconds},
-    resp,
 };
-use binkit::{Backend, Ceiling, Fact, Report, defaults};
+use binkit::{Backend, defaults};
 use cache::{Builder, Cache, Memory, MemoryStats, Policy};
 use clap::Args;
 
@@ -139,14 +137,6 @@ impl SizeArgs {
     pub fn describe(&self, report: &mut Report) {
         report.add_flag("batch", self.batch);
         report.add_flag("payload", self.payload);
-    }
-
-    /// Measures a *ceiling*, a throughput that the cache cannot exceed: that of plain `GET` commands on a
-    /// Redis server, with one batch in flight for each of `concurrency` workers.
-    #[must_use]
-    pub fn ceiling(&self, server: &Config, concurrency: usize) -> Option<Ceiling> {
-        let measured = resp::gets(server, self.payload, concurrency * self.batch, self.batch);
-        binkit::servers::ceiling_or_note(measured)
     }
 
     /// The number of keys a second, if an operation has several.

@@ -5,7 +5,6 @@ mod baseline;
 mod bits;
 pub mod database;
 mod measured;
-mod reads;
 mod replay;
 mod source;
 mod store;
@@ -18,7 +17,6 @@ pub use self::{
     baseline::baseline,
     bits::Bits,
     measured::{MeasuredPhase, ReadMemoryStats, measures},
-    reads::EntryReads,
     replay::ReplayCache,
     source::{TimedSource, settled},
     store::TimedStore,

@@ -42,7 +42,7 @@ pub struct Ended {
 }
 
 /// The JSON report of a load test. It has lists of *facts* (named texts), *invariants* (checks that held or
-/// not), *measures* (numbers), *ceilings* (the speed of one part alone) and *classes* (outcomes of
+/// not), *measures* (numbers), *ceilings* (the speed of the bare server) and *classes* (outcomes of
 /// operations).
 #[derive(Debug)]
 pub struct Report(Value);

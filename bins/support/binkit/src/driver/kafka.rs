@@ -7,12 +7,15 @@ use backends::{
     __private::kafka::{Topic, TopicSpec},
     Config, Kafka, Storage,
 };
-use bench::{Durability, Label, Survives};
+use bench::{Ceiling, Durability, Label, Survives};
 use clock::{Clock, PreciseClock};
 use pubsub::KafkaBus;
 use rdkafka::producer::{FutureProducer, FutureRecord};
 
-use crate::{Ceiling, KAFKA_TIMEOUT, Runtime, Target, ceiling::measuring_time, driver::Driver};
+use crate::{
+    KAFKA_TIMEOUT, Runtime, Target,
+    driver::{Driver, ceiling_or_note, measuring_time},
+};
 
 /// Stands for the default of the brokers, as a number of partitions or replicas.
 const BROKER_DEFAULT: i32 = -1;
@@ -20,6 +23,8 @@ const BROKER_DEFAULT: i32 = -1;
 const MEASURING_TIME: Duration = measuring_time(Duration::from_secs(1));
 /// The number of messages that the queue of a producer holds by default.
 const MAX_QUEUED: usize = 100_000;
+/// About the size of a small record, such as a notification without content.
+const PAYLOAD: [u8; 80] = [0; 80];
 
 pub(super) struct KafkaDriver;
 
@@ -35,10 +40,7 @@ impl Driver for KafkaDriver {
     }
 
     fn ceiling(&self, target: &Target, run: &bench::Config, batch: usize) -> anyhow::Result<Option<Ceiling>> {
-        /// About the size of a small record, such as a notification without content, in bytes.
-        const PAYLOAD: usize = 80;
-
-        target.producer_ceiling(run.concurrency, batch, PAYLOAD).map(Some)
+        Ok(ceiling_or_note(target.producer_ceiling(run.concurrency, batch)))
     }
 }
 
@@ -55,17 +57,8 @@ impl Target {
         self.connect_bus()
     }
 
-    /// Measures a bare producer for a second. Each of `workers` has an operation of `batch` messages in flight.
-    ///
-    /// # Errors
-    ///
-    /// Returns the errors of the brokers.
-    pub fn producer_ceiling(
-        &self,
-        workers: usize,
-        batch: usize,
-        payload_bytes: usize,
-    ) -> anyhow::Result<Ceiling> {
+    /// Measures a bare producer. Each of `workers` has an operation of `batch` messages in flight.
+    fn producer_ceiling(&self, workers: usize, batch: usize) -> anyhow::Result<Ceiling> {
         let kafka = &self.connect_kafka()?;
         let name = &format!("{}.bare", self.topic_name());
         let op = "ceiling";
@@ -77,7 +70,7 @@ impl Target {
             replicas: BROKER_DEFAULT,
             settings: &[],
         }))?;
-        let ceiling = self.block_on(measure_producer(kafka, name, workers, batch, payload_bytes));
+        let ceiling = self.block_on(measure_producer(kafka, name, workers, batch));
 
         if let Err(error) = self.block_on(topic.remove()) {
             bench::print_error(&format!("note: the topic {name} was not removed: {error}"));
@@ -102,7 +95,6 @@ async fn measure_producer(
     topic: &str,
     workers: usize,
     batch: usize,
-    payload_bytes: usize,
 ) -> anyhow::Result<Ceiling> {
     let producer: FutureProducer = kafka
         .client_config()
@@ -111,37 +103,30 @@ async fn measure_producer(
         // By default, a message waits for five minutes for a broker.
         .set("message.timeout.ms", KAFKA_TIMEOUT.as_millis().to_string())
         .create()?;
-    let payload = vec![0; payload_bytes];
-    let in_flight = workers * batch;
+    let in_flight = workers.saturating_mul(batch).min(MAX_QUEUED);
 
     // The first round opens the connections, and is not measured.
-    send_round(&producer, topic, &payload, in_flight).await?;
+    send_round(&producer, topic, in_flight).await?;
 
     let clock = PreciseClock::new();
     let start = clock.now();
     let mut rounds = 0_u64;
     while clock.now().since(start) < MEASURING_TIME {
-        send_round(&producer, topic, &payload, in_flight).await?;
+        send_round(&producer, topic, in_flight).await?;
         rounds += 1;
     }
     let seconds = clock.now().since(start).as_secs_f64();
 
-    // A round is one operation of each worker.
-    let operations = rounds as f64 * workers as f64;
+    let operations = rounds as f64 * in_flight as f64 / batch as f64;
     let label = Label::new("server", "bare rdkafka producer, * in flight");
     Ok(Ceiling::new(label, operations / seconds).filled_with(in_flight))
 }
 
 /// Sends `count` messages at once, and waits until the brokers have acknowledged all.
-async fn send_round(
-    producer: &FutureProducer,
-    topic: &str,
-    payload: &[u8],
-    count: usize,
-) -> anyhow::Result<()> {
-    let mut deliveries = Vec::with_capacity(count.min(MAX_QUEUED));
+async fn send_round(producer: &FutureProducer, topic: &str, count: usize) -> anyhow::Result<()> {
+    let mut deliveries = Vec::with_capacity(count);
     for _ in 0..count {
-        let record = FutureRecord::<(), [u8]>::to(topic).payload(payload);
+        let record = FutureRecord::<(), [u8]>::to(topic).payload(&PAYLOAD);
         deliveries.push(producer.send_result(record).map_err(|(error, _)| error)?);
     }
 

@@ -1,9 +1,15 @@
 //! PostgreSQL.
 
 use backends::{Config, Postgres, Storage};
-use bench::{Durability, Label, Rng, Survives};
+use bench::{Ceiling, Durability, Survives};
 
-use crate::{Ceiling, Part, Runtime, Target, driver::Driver};
+use crate::{
+    Runtime, Target,
+    driver::{
+        Driver,
+        select::{self, BareSelect},
+    },
+};
 
 pub(super) struct PostgresDriver;
 
@@ -31,22 +37,14 @@ impl Driver for PostgresDriver {
         run: &bench::Config,
         _batch: usize,
     ) -> anyhow::Result<Option<Ceiling>> {
-        let select = BareSelect(target.block_on(Postgres::connect(target.server()?))?);
-        let label = Label::new("server", "bare SELECT on the same server");
-        crate::alone(run, label, select).map(Some)
+        let database = target.block_on(Postgres::connect(target.server()?))?;
+        select::ceiling(run, database).map(Some)
     }
 }
 
-/// A `SELECT` that does no work.
-struct BareSelect(Postgres);
-
-impl Part for BareSelect {
-    type Input = ();
-
-    fn input(&self, _: &mut Rng) {}
-
-    async fn op(&self, (): &()) -> bool {
-        self.0.query("bare", "SELECT 1", &[]).await.is_ok()
+impl BareSelect for Postgres {
+    async fn bare_select(&self) -> bool {
+        self.query("bare", "SELECT 1", &[]).await.is_ok()
     }
 }
 

@@ -3,9 +3,12 @@
 use std::collections::HashMap;
 
 use backends::{Config, Redis, Storage};
-use bench::{Durability, Survives};
+use bench::{Ceiling, Durability, Survives};
 
-use crate::{Ceiling, Runtime, Target, driver::Driver, servers};
+use crate::{
+    Runtime, Target,
+    driver::{Driver, ceiling_or_note},
+};
 
 pub(super) struct RedisDriver;
 
@@ -32,7 +35,7 @@ impl Driver for RedisDriver {
 
         let in_flight = run.concurrency.saturating_mul(batch);
         let measured = bench::resp::gets(target.server()?, PAYLOAD, in_flight, batch);
-        Ok(servers::ceiling_or_note(measured))
+        Ok(ceiling_or_note(measured))
     }
 }
 

@@ -133,7 +133,7 @@ impl<'a> TargetBuilder<'a> {
         let terminal = self.progress.only_in_terminal();
         terminal.announce("connecting to the backend");
         let result = self.open(&mut target).and_then(|()| {
-            terminal.announce("preparing the data and measuring the ceilings");
+            terminal.announce("preparing the run");
             body(&target)
         });
 

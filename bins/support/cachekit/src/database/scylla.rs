@@ -3,25 +3,16 @@
 //! Filling it takes minutes, so an extra row under `PROGRESS_KEY` records how many rows have been written,
 //! as a big-endian `u64`.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::sync::Arc;
 
 use anyhow::Context;
-use backends::{__private::cql, Cql};
-use bench::{Label, format::grouped};
-use binkit::{Ceiling, measuring_time};
+use backends::Cql;
+use bench::format::grouped;
 use bytes::Bytes;
 use cache::{
     Source,
     scylla::{Consistency, CqlSource},
 };
-use clock::{Clock, PreciseClock};
-use tokio::task::JoinSet;
 
 use super::IN_FLIGHT;
 
@@ -29,12 +20,6 @@ use super::IN_FLIGHT;
 const ROWS_PER_STEP: u64 = 20_000;
 /// The key of the row that records the number of loaded rows.
 const PROGRESS_KEY: u64 = u64::MAX;
-/// How long to warm up a server, whose selects are slow after a start and after the initial load.
-const WARMUP: Duration = measuring_time(Duration::from_secs(1));
-/// The length of the measurement.
-const MEASURING_TIME: Duration = measuring_time(Duration::from_millis(500));
-/// The maximum number of selects in flight during the measurement.
-const MAX_READERS: usize = 10_000;
 
 /// A table in ScyllaDB or Cassandra whose keys are numbers.
 #[derive(Debug)]
@@ -133,56 +118,5 @@ impl CqlTable {
         }
 
         Ok(())
-    }
-
-    /// Measures prepared selects without the cache, with as many in flight as `concurrency` workers with
-    /// `batch` keys each.
-    ///
-    /// # Errors
-    ///
-    /// The errors of the server.
-    pub async fn ceiling(&self, concurrency: usize, batch: usize) -> anyhow::Result<Ceiling> {
-        let in_flight = concurrency * batch;
-        // The first round only warms up the server, so its rate is not used.
-        self.measure_selects(in_flight, WARMUP).await?;
-
-        let rate = self.measure_selects(in_flight, MEASURING_TIME).await?;
-        let label = Label::new("database", "bare selects, * in flight");
-        // One operation of the benchmark reads `batch` keys.
-        Ok(Ceiling::new(label, rate / batch as f64).filled_with(in_flight))
-    }
-
-    /// Runs selects for `duration`, with `in_flight` at once; returns the selects per second.
-    async fn measure_selects(&self, in_flight: usize, duration: Duration) -> anyhow::Result<f64> {
-        let session = self.cql.session()?;
-        let select = format!("SELECT value FROM {} WHERE key = ?", self.name);
-        let select = cql::prepare(&session, select.into()).await?;
-        let select_count = Arc::new(AtomicU64::new(0));
-        let clock = PreciseClock::new();
-        let began = clock.now();
-
-        let mut readers = JoinSet::new();
-        for _ in 0..in_flight.min(MAX_READERS) {
-            let session = Arc::clone(&session);
-            let select = select.clone();
-            let select_count = Arc::clone(&select_count);
-            let clock = clock.clone();
-            let rows = self.rows;
-
-            readers.spawn(async move {
-                while clock.now().since(began) < duration {
-                    let key = select_count.fetch_add(1, Ordering::Relaxed) % rows;
-                    // The table stores a key as its decimal digits.
-                    cql::execute_unpaged(&session, &select, (key.to_string().into_bytes(),)).await?;
-                }
-
-                anyhow::Ok(())
-            });
-        }
-
-        while let Some(reader) = readers.join_next().await {
-            reader??;
-        }
-        Ok(select_count.load(Ordering::Relaxed) as f64 / clock.now().since(began).as_secs_f64())
     }
 }
