@@ -72,13 +72,38 @@ pub async fn timed(requests: u64, work: impl Future<Output = Result<(), BoxError
     Ok(requests as f64 / clock.now().since(start).as_secs_f64())
 }
 
+/// Measures two subjects, which return their rates and take turns in going first, and prints their [`row`].
+///
+/// # Errors
+///
+/// The first error of a subject, or if the output cannot be written.
+pub async fn compare(
+    what: &str,
+    rounds: u32,
+    bar: impl Into<Option<f64>>,
+    ours: impl AsyncFn() -> Result<f64, BoxError>,
+    theirs: impl AsyncFn() -> Result<f64, BoxError>,
+) -> Result<bool, BoxError> {
+    let (mut our_rates, mut their_rates) = (Vec::new(), Vec::new());
+    for round in 0..rounds {
+        for is_ours in [round % 2 == 0, round % 2 != 0] {
+            if is_ours {
+                our_rates.push(ours().await?);
+            } else {
+                their_rates.push(theirs().await?);
+            }
+        }
+    }
+    row(what, &our_rates, &their_rates, bar)
+}
+
 /// Prints the rates of both subjects and their ratio, calculated for each round. Returns whether the ratio
-/// reaches the target `bar`.
+/// reaches the target `bar`, if there is one.
 ///
 /// # Errors
 ///
 /// If the output cannot be written.
-pub fn row(what: &str, ours: &[f64], theirs: &[f64], bar: f64) -> Result<bool, BoxError> {
+pub fn row(what: &str, ours: &[f64], theirs: &[f64], bar: impl Into<Option<f64>>) -> Result<bool, BoxError> {
     let mut ratios: Vec<f64> = ours
         .iter()
         .zip(theirs)
@@ -86,9 +111,11 @@ pub fn row(what: &str, ours: &[f64], theirs: &[f64], bar: f64) -> Result<bool, B
         .collect();
     ratios.sort_by(f64::total_cmp);
     let (low, middle, high) = (ratios[0], ratios[ratios.len() / 2], ratios[ratios.len() - 1]);
-    let met = middle >= bar;
+    let bar = bar.into();
+    let met = bar.is_none_or(|bar| middle >= bar);
+    let bar = bar.map_or_else(|| "no bar".to_owned(), |bar| format!("bar {bar}"));
     bench::print(&format!(
-        "{} {what:<36} {:>8.1} k/s  {:>8.1} k/s  ratio {middle:.2} ({low:.2} to {high:.2}), bar {bar}\n",
+        "{} {what:<36} {:>8.1} k/s  {:>8.1} k/s  ratio {middle:.2} ({low:.2} to {high:.2}), {bar}\n",
         if met { "met   " } else { "MISSED" },
         median(ours.to_vec()) / 1e3,
         median(theirs.to_vec()) / 1e3,

@@ -115,8 +115,8 @@ BENCHMARKS = [
     Benchmark("leaderboard_redis", "scripts/figures.d/peers leaderboard_redis", "redis", [
         Ratio("256 updates in a call on Redis", "redis-benchmark", line("score updates")),
     ]),
-    Benchmark("streams_redis", "patterns leaky-bucket --backend redis --compare", "redis", [
-        Ratio("consuming from Redis", "bare XREADGROUP loop", f"median of the ratios: {NUMBER}"),
+    Benchmark("streams_redis", "scripts/figures.d/peers streams --url redis://127.0.0.1:6379", "redis", [
+        Ratio("consuming from Redis", "bare XREADGROUP loop", line("consume, to a bare XREADGROUP loop")),
     ]),
     Benchmark("pubsub_kafka", "scripts/figures.d/peers pubsub_kafka", "kafka", [
         Ratio("publishing to Kafka", "bare rdkafka loop", line("publish, to a bare producer")),
@@ -126,6 +126,12 @@ BENCHMARKS = [
     Benchmark("postgres", "scripts/figures.d/peers postgres --records 0", "postgres", [
         Ratio("jobs in PostgreSQL", "SKIP LOCKED table", line("a SKIP LOCKED table")),
         Ratio("100 events to PostgreSQL", "bare inserts", line("appends of 100")),
+    ]),
+    Benchmark("jobs", "scripts/figures.d/peers jobs", "postgres", [
+        Ratio("plain jobs, pushed and handled", "graphile_worker 0.14", line("plain jobs, pushed and handled")),
+        Ratio("delayed jobs, pushed and handled", "graphile_worker 0.14", line("delayed jobs, pushed and handled")),
+        Ratio("plain jobs, from a backlog", "graphile_worker 0.14", line("plain jobs, from a backlog")),
+        Ratio("delayed jobs, from a backlog", "graphile_worker 0.14", line("delayed jobs, from a backlog")),
     ]),
 ]
 

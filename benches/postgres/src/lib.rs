@@ -1,10 +1,24 @@
 //! What the comparisons on PostgreSQL share.
 
+use std::process::ExitCode;
+
 use backends::Postgres;
-use bench::format::quantity;
+use bench::{ExitStatus, format::quantity};
+use clap::Parser;
 
 /// Any error.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// The `main` function of a comparison. It runs `measure` with the parsed flags, on a runtime with two threads.
+pub fn main<A: Parser>(measure: impl AsyncFnOnce(&A) -> Result<ExitStatus, Error>) -> ExitCode {
+    bench::main(|args| {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()?;
+        runtime.block_on(measure(args))
+    })
+}
 
 /// Executes statements without parameters.
 pub async fn execute(postgres: &Postgres, sql: &str) -> Result<(), Error> {

@@ -8,7 +8,7 @@ use std::{collections::HashMap, hint::black_box, process::ExitCode, sync::Arc};
 use bench::{BoxError, Machine, format};
 use clap::Parser;
 use parking_lot::Mutex;
-use peers::server::{self, in_flight, row, timed};
+use peers::server::{self, in_flight, timed};
 use rate_limiter::{Backend, Refusal, Semaphore};
 use redis::{RedisResult, aio::MultiplexedConnection};
 
@@ -165,7 +165,7 @@ async fn bare_pair(
     Ok(())
 }
 
-/// Times both subjects, each of which does `pairs` pairs, and prints their row. They take turns in going first.
+/// Times both subjects, each of which does `pairs` pairs, and prints their row.
 async fn compare(
     args: &Args,
     what: &str,
@@ -174,15 +174,7 @@ async fn compare(
     ours: impl AsyncFn() -> Result<(), BoxError>,
     theirs: impl AsyncFn() -> Result<(), BoxError>,
 ) -> Result<bool, BoxError> {
-    let (mut our_rates, mut their_rates) = (Vec::new(), Vec::new());
-    for round in 0..args.rounds {
-        for is_ours in [round % 2 == 0, round % 2 != 0] {
-            if is_ours {
-                our_rates.push(timed(pairs, ours()).await?);
-            } else {
-                their_rates.push(timed(pairs, theirs()).await?);
-            }
-        }
-    }
-    row(what, &our_rates, &their_rates, bar)
+    let our_rate = async || timed(pairs, ours()).await;
+    let their_rate = async || timed(pairs, theirs()).await;
+    server::compare(what, args.rounds, bar, our_rate, their_rate).await
 }

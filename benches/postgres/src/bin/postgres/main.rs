@@ -38,13 +38,7 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    bench::main(|args: &Args| {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .build()?;
-        runtime.block_on(measure(args))
-    })
+    postgres_peers::main(measure)
 }
 
 async fn measure(args: &Args) -> Result<ExitStatus, Error> {
