@@ -3,6 +3,12 @@
 //! They listen on the usual ports, where a developer may have a server with data of their own. So each has a
 //! *mark*: a setting that a client can read, and that no other server has. Unlike a file that records what
 //! was started, a mark is the same for a container, and cannot outlive its server.
+//!
+//! | server | setting, which is read without a password | value |
+//! |---|---|---|
+//! | Redis, Valkey | `syslog-ident` | `patterns-` and the kind, such as `patterns-redis-cluster` |
+//! | ScyllaDB, Cassandra, PostgreSQL | `cluster_name` | the same |
+//! | Kafka | the cluster id | `CLUSTER_ID` in the Compose file |
 
 use std::{
     collections::BTreeMap,

@@ -18,6 +18,17 @@ backends::contract! {
     ///
     /// If you implement this trait, run the tests in `pubsub::conformance` (feature `conformance`).
     ///
+    /// # Coming from async-nats or Tokio
+    ///
+    /// | `async-nats` | `tokio::sync::broadcast` | here |
+    /// |---|---|---|
+    /// | `connect(url)` | `channel(capacity)` | `pubsub::open(&backend, name)` or `Memory::new()` |
+    /// | `publish(subject, bytes)` | `send(value)` | `publish(Message::new(&topic, bytes))`, or `Message::from_json`. It waits for the server, and unlike `send` it succeeds without subscribers |
+    /// | `subscribe("orders.*")` | `subscribe()` | `subscribe(&pattern, Options::new())`, which queues 1,024 messages (`async-nats`: 65,536) |
+    /// | the `SlowConsumer` event | `RecvError::Lagged(n)` | `Event::Lagged(n)`. You lose the oldest messages, while `async-nats` drops the newest |
+    /// | `queue_subscribe` | | `Options::group`, except on Redis |
+    /// | `request` | | [`Requester`](crate::Requester), which waits for its timeout even if there is no responder |
+    ///
     /// # Examples
     ///
     /// ```

@@ -8,7 +8,6 @@
 //! [`open`]: crate::open()
 //! [`provider.rs`]: ../src/notification/provider.rs.html
 //! [`docs/durability.md`]: #
-//! [`docs/servers.md`]: #
 #![doc = include_str!("../README.md")]
 //!
 //! ## How a request travels

@@ -2,6 +2,31 @@
 //!
 //! This library has what two test programs share: `tests/stored_data` of this package opens the data with the
 //! libraries, and `tests/cli/stored.rs` of `patterns` opens them with the command.
+//!
+//! # An archive
+//!
+//! | in an archive | content |
+//! |---|---|
+//! | `disk/`, `redis.aof`, `postgres.sql` | sagas, barriers, events, reactors, streams, inboxes, links and notifications. On the servers also limits, plans, semaphores and caches, and on Redis filters, circuits and a leaderboard |
+//! | `filters/`, `local-*`, `bloom-filter.json` | filters, as files and as directories |
+//! | `frames/`, `published` | messages between processes |
+//! | `exchange.journal` | the journal of an exchange |
+//! | `reports/`, `shop/`, `cache-filter/` | what the command wrote |
+//! | `told/`, `ids/`, `text-ids` | what the release itself read from its data, and the ids that it derived |
+//! | `commit`, `written` | the release, and the time in Unix seconds |
+//!
+//! # How long the data last
+//!
+//! | data | last until |
+//! |---|---|
+//! | the windows of limits, except monthly ones | the end of the 365-day window in which they were written: 2027-12-18 for the archives up to 0.1.12 |
+//! | the stale value of a `SimpleCache` | a year after it was written: 2027-12-29 to 2028-01-05 for those archives |
+//! | buckets, circuits, pauses, deadlines, claims, permits and monthly windows | about a century after they were written |
+//! | all others | a millennium, or without an end |
+//!
+//! Trials of the first two rows are listed as ignored from that day on, with the date as the reason. Only the
+//! archive of a newer release covers these formats then. To see what will be skipped, set
+//! `STORED_DATA_NOW=2028-01-01T00:00:00Z`.
 
 mod release;
 pub mod reports;
