@@ -25,8 +25,12 @@ pub mod scylla_1 {
     pub use crate::scylla::{TransactionRetryPolicy, cql_error, prepare, rows, was_applied};
 }
 
-/// Helpers for running your own statements with version 0.39 of the `rusqlite` crate. Requires the
-/// `rusqlite-0_39` feature.
+/// Helpers for running your own statements with versions 0.39 to 0.44 of the `rusqlite` crate. Requires the
+/// `rusqlite-0_39` feature, which is named after the oldest of them.
+///
+/// Add `rusqlite` to your own dependencies to choose the version. Otherwise, `cargo update` may move to a later
+/// one with another API. If Cargo selects two versions, as it can with 0.42, merge them with
+/// `cargo update rusqlite@0.43 --precise 0.42.0`.
 #[cfg(feature = "rusqlite-0_39")]
 pub mod rusqlite_0_39 {
     pub use crate::disk::disk_error;

@@ -55,7 +55,7 @@ fn classify(failure: ffi::Error) -> (ErrorKind, Retry, &'static str) {
         ),
         ErrorCode::OutOfMemory => (ErrorKind::Unavailable, Retry::Safe, "out of memory"),
         // The index of the journal cannot grow. It is written last, so the journal may contain the change.
-        ErrorCode::SystemIoFailure if failure.extended_code == ffi::SQLITE_IOERR_SHMSIZE => {
+        ErrorCode::SystemIoFailure if failure == ffi::Error::new(ffi::SQLITE_IOERR_SHMSIZE) => {
             (ErrorKind::Unavailable, Retry::Ambiguous, "the disk is full")
         }
         // The journal may contain the change although its synchronization failed.

@@ -143,7 +143,8 @@ mod with_rustls {
     /// The digest of a certificate that identifies the server in a login, by the algorithm of its signature
     /// (RFC 5929, section 4.1).
     fn certificate_digest(certificate: &[u8]) -> Option<Vec<u8>> {
-        let algorithm: &Algorithm = match Certificate::parse(certificate)?.signature_oid()? {
+        let oid = Certificate::parse(certificate).ok()?.signature_oid()?;
+        let algorithm: &Algorithm = match oid.as_bytes() {
             // The last bytes of the object identifier: `1.1.n` is RSA, `4.1` and `4.3.n` are ECDSA. `1.1.5`
             // and `4.1` use SHA-1, for which the RFC prescribes SHA-256.
             [.., 1, 1, 5 | 11] | [.., 4, 1] | [.., 4, 3, 2] => &SHA256,

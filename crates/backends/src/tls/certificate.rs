@@ -1,22 +1,33 @@
 //! The fields of an X.509 certificate (RFC 5280, section 4.1). rustls reads neither version 1 nor a common
 //! name, and the commands in the manuals of servers make certificates with both.
 //!
-//! A certificate is encoded in DER: nested elements, each a tag byte, a length and the content. The constants
-//! below are such tags, and two object identifiers.
+//! `x509_cert::Certificate` does not keep the bytes that were signed. It also refuses a whole certificate over
+//! a date before 1970 or an extension that is named by a UUID, both of which OpenSSL accepts. So the fields
+//! are decoded one by one, and only those that are needed.
 
-const SEQUENCE: u8 = 0x30;
-const BIT_STRING: u8 = 0x03;
-const OBJECT_IDENTIFIER: u8 = 0x06;
-const UTC_TIME: u8 = 0x17;
-const GENERALIZED_TIME: u8 = 0x18;
-const VERSION: u8 = 0xa0;
-const EXTENSIONS: u8 = 0xa3;
+use std::time::Duration;
 
-// The object identifiers 2.5.4.3 and 2.5.29.17. DER packs their first two numbers into one byte.
-const COMMON_NAME: &[u8] = &[0x55, 4, 3];
-const SUBJECT_ALT_NAME: &[u8] = &[0x55, 29, 17];
+use x509_cert::{
+    der::{
+        self, Decode, Reader, SliceReader, Tag, TagNumber, Tagged,
+        asn1::{AnyRef, BitStringRef},
+        oid::db::{rfc4519::COMMON_NAME, rfc5280::ID_CE_SUBJECT_ALT_NAME},
+    },
+    name::Name,
+    time::Time,
+};
 
-/// A certificate, as slices of its encoding. Names and algorithms are without their tag and length.
+const VERSION: Tag = Tag::ContextSpecific {
+    constructed: true,
+    number: TagNumber(0),
+};
+const EXTENSIONS: Tag = Tag::ContextSpecific {
+    constructed: true,
+    number: TagNumber(3),
+};
+
+/// A certificate, as slices of its encoding. The issuer and the algorithms are without their tag and length,
+/// as in rustls.
 pub(crate) struct Certificate<'a> {
     /// The bytes that the issuer has signed.
     pub(super) signed: &'a [u8],
@@ -24,12 +35,12 @@ pub(crate) struct Certificate<'a> {
     pub(super) signature: &'a [u8],
     pub(super) is_version_1: bool,
     pub(super) issuer: &'a [u8],
-    validity: &'a [u8],
-    subject: &'a [u8],
+    validity: AnyRef<'a>,
+    subject: AnyRef<'a>,
     /// The whole element `subjectPublicKeyInfo`.
     pub(super) key_info: &'a [u8],
     pub(super) key: PublicKey<'a>,
-    extensions: &'a [u8],
+    pub(super) has_alternative_names: bool,
 }
 
 pub(super) struct PublicKey<'a> {
@@ -38,203 +49,130 @@ pub(super) struct PublicKey<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    pub(crate) fn parse(der: &'a [u8]) -> Option<Self> {
-        let mut parts = Elements(Elements(der).next_with_tag(SEQUENCE)?.content);
-        let signed = parts.next_with_tag(SEQUENCE)?;
-        let signature_algorithm = parts.next_with_tag(SEQUENCE)?.content;
-        let signature = parts.next_bit_string()?;
+    pub(crate) fn parse(der: &'a [u8]) -> der::Result<Self> {
+        let mut parts = SliceReader::new(content(AnyRef::from_der(der)?)?)?;
+        let signed = parts.tlv_bytes()?;
+        let signature_algorithm = content(parts.decode()?)?;
+        let signature = whole_bytes(parts.decode()?)?;
 
-        // The first field is the version, and the second the serial number. A certificate of version 1 has no
-        // version field, and starts with the serial number. Neither value is needed.
-        let mut fields = Elements(signed.content);
-        let is_version_1 = fields.next()?.tag != VERSION;
+        // A certificate of version 1 has no version field, and starts with the serial number.
+        let mut fields = SliceReader::new(content(AnyRef::from_der(signed)?)?)?;
+        let is_version_1 = AnyRef::decode(&mut fields)?.tag() != VERSION;
         if !is_version_1 {
-            fields.next()?;
+            let _serial_number = fields.tlv_bytes()?;
         }
 
         // The signed part repeats the algorithm of the signature, and the two have to agree.
-        if fields.next_with_tag(SEQUENCE)?.content != signature_algorithm {
-            return None;
+        if content(fields.decode()?)? != signature_algorithm {
+            return Err(Tag::Sequence.value_error().into());
         }
 
-        let issuer = fields.next_with_tag(SEQUENCE)?.content;
-        let validity = fields.next_with_tag(SEQUENCE)?.content;
-        let subject = fields.next_with_tag(SEQUENCE)?.content;
-        let key_info = fields.next_with_tag(SEQUENCE)?;
+        let issuer = content(fields.decode()?)?;
+        let validity = fields.decode()?;
+        let subject = fields.decode()?;
+        let key_info = fields.tlv_bytes()?;
 
-        let extensions = match fields.find(|field| field.tag == EXTENSIONS) {
-            Some(field) => Elements(field.content).next_with_tag(SEQUENCE)?.content,
-            None => &[],
-        };
-
-        Some(Self {
-            signed: signed.encoded,
+        Ok(Self {
+            signed,
             signature_algorithm,
             signature,
             is_version_1,
             issuer,
             validity,
             subject,
-            key_info: key_info.encoded,
-            key: PublicKey::parse(key_info.content)?,
-            extensions,
+            key_info,
+            key: PublicKey::parse(content(AnyRef::from_der(key_info)?)?)?,
+            has_alternative_names: has_alternative_names(fields)?,
         })
     }
 
-    /// The first and the last second in which it is valid, as Unix times.
-    pub(super) fn validity(&self) -> Option<(i64, i64)> {
-        let mut times = Elements(self.validity);
-        Some((unix_time(&times.next()?)?, unix_time(&times.next()?)?))
+    /// Returns `None` for a later version, which rustls can parse itself.
+    pub(super) fn parse_version_1(der: &'a [u8]) -> Option<Self> {
+        Self::parse(der)
+            .ok()
+            .filter(|certificate| certificate.is_version_1)
     }
 
-    pub(super) fn has_alternative_names(&self) -> bool {
-        Elements(self.extensions).any(|extension| value_of(SUBJECT_ALT_NAME, &extension).is_some())
+    /// The first and the last second in which it is valid, since 1970.
+    pub(super) fn validity(&self) -> der::Result<(Duration, Duration)> {
+        self.validity
+            .sequence(|times| Ok((unix_time(times.decode()?)?, unix_time(times.decode()?)?)))
     }
 
-    pub(super) fn common_name(&self) -> Option<&'a str> {
-        let mut attributes = Elements(self.subject).flat_map(|set| Elements(set.content));
-        str::from_utf8(attributes.find_map(|attribute| value_of(COMMON_NAME, &attribute))?).ok()
+    pub(super) fn common_name(&self) -> Option<String> {
+        // `Name::common_name` refuses an `IA5String`, and a `*` or `_` in a `PrintableString`.
+        let subject: Name = self.subject.decode_as().ok()?;
+        let attribute = subject.iter().find(|attribute| attribute.oid == COMMON_NAME)?;
+        String::from_utf8(attribute.value.value().to_vec()).ok()
     }
 
     /// The object identifier of the algorithm of the signature.
     #[cfg(feature = "postgres-tls")]
-    pub(crate) fn signature_oid(&self) -> Option<&'a [u8]> {
-        Some(
-            Elements(self.signature_algorithm)
-                .next_with_tag(OBJECT_IDENTIFIER)?
-                .content,
-        )
+    pub(crate) fn signature_oid(&self) -> Option<der::oid::ObjectIdentifier> {
+        SliceReader::new(self.signature_algorithm).ok()?.decode().ok()
     }
 }
 
 impl<'a> PublicKey<'a> {
     /// Parses the content of `subjectPublicKeyInfo`.
-    pub(super) fn parse(content: &'a [u8]) -> Option<Self> {
-        let mut fields = Elements(content);
-        Some(Self {
-            algorithm: fields.next_with_tag(SEQUENCE)?.content,
-            bytes: fields.next_bit_string()?,
+    pub(super) fn parse(key_info: &'a [u8]) -> der::Result<Self> {
+        let mut fields = SliceReader::new(key_info)?;
+        Ok(Self {
+            algorithm: content(fields.decode()?)?,
+            bytes: whole_bytes(fields.decode()?)?,
         })
     }
 }
 
-/// Consecutive DER elements.
-pub(super) struct Elements<'a>(pub(super) &'a [u8]);
-
-pub(super) struct Element<'a> {
-    tag: u8,
-    pub(super) content: &'a [u8],
-    /// Tag, length and content.
-    pub(super) encoded: &'a [u8],
+/// A sequence without its tag and length.
+fn content(sequence: AnyRef<'_>) -> der::Result<&[u8]> {
+    sequence.tag().assert_eq(Tag::Sequence)?;
+    Ok(sequence.value())
 }
 
-impl<'a> Elements<'a> {
-    fn next_with_tag(&mut self, tag: u8) -> Option<Element<'a>> {
-        self.next().filter(|element| element.tag == tag)
-    }
-
-    /// Reads a bit string of whole bytes. Its first byte counts the unused bits at the end, and has to be 0.
-    fn next_bit_string(&mut self) -> Option<&'a [u8]> {
-        self.next_with_tag(BIT_STRING)?.content.strip_prefix(&[0])
-    }
+fn whole_bytes(bits: BitStringRef<'_>) -> der::Result<&[u8]> {
+    bits.as_bytes().ok_or_else(|| Tag::BitString.value_error().into())
 }
 
-impl<'a> Iterator for Elements<'a> {
-    type Item = Element<'a>;
-
-    fn next(&mut self) -> Option<Element<'a>> {
-        let (&tag, after_tag) = self.0.split_first()?;
-        let (length, after_length) = split_length(after_tag)?;
-        let (content, after_element) = after_length.split_at_checked(length)?;
-
-        let encoded = &self.0[..self.0.len() - after_element.len()];
-        self.0 = after_element;
-        Some(Element {
-            tag,
-            content,
-            encoded,
-        })
+/// Looks for the extension `subjectAltName` in the fields that follow the public key.
+fn has_alternative_names(mut fields: SliceReader<'_>) -> der::Result<bool> {
+    while !fields.is_finished() {
+        let field = AnyRef::decode(&mut fields)?;
+        if field.tag() == EXTENSIONS {
+            let extensions = Vec::<Vec<AnyRef<'_>>>::from_der(field.value())?;
+            let mut names = extensions.iter().filter_map(|extension| extension.first());
+            return Ok(names.any(|name| name.value() == ID_CE_SUBJECT_ALT_NAME.as_bytes()));
+        }
     }
+    Ok(false)
 }
 
-/// Reads the length of an element, and returns it with the bytes that follow it.
-fn split_length(bytes: &[u8]) -> Option<(usize, &[u8])> {
-    const LONG_FORM: u8 = 0x80;
-
-    let (&first, after_first) = bytes.split_first()?;
-    if first < LONG_FORM {
-        return Some((first.into(), after_first));
-    }
-
-    // In the long form, the low seven bits count the bytes of a big-endian length.
-    let (length_bytes, after_length) = after_first.split_at_checked((first - LONG_FORM).into())?;
-    let mut length = 0_usize;
-    for &byte in length_bytes {
-        length = length.checked_mul(256)?.checked_add(byte.into())?;
-    }
-    Some((length, after_length))
-}
-
-/// What follows the object identifier in an attribute or an extension, if that is `oid`.
-fn value_of<'a>(oid: &[u8], element: &Element<'a>) -> Option<&'a [u8]> {
-    let mut fields = Elements(element.content);
-    if fields.next_with_tag(OBJECT_IDENTIFIER)?.content != oid {
-        return None;
-    }
-    Some(fields.next()?.content)
-}
-
-/// Reads `YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ`.
-fn unix_time(element: &Element<'_>) -> Option<i64> {
-    let digits = element
-        .content
-        .strip_suffix(b"Z")
-        .filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
-    let pairs: Vec<i64> = digits
-        .chunks_exact(2)
-        .map(|pair| i64::from((pair[0] - b'0') * 10 + pair[1] - b'0'))
-        .collect();
-
-    let (year, after_year) = match (element.tag, &pairs[..]) {
+/// Counts every time before 1970 as zero. Go writes the year 1 if a certificate has no start.
+fn unix_time(time: AnyRef<'_>) -> der::Result<Duration> {
+    match (time.tag(), time.value()) {
         // A year of two digits is between 1950 and 2049.
-        (UTC_TIME, [year @ ..50, after_year @ ..]) => (2000 + year, after_year),
-        (UTC_TIME, [year, after_year @ ..]) => (1900 + year, after_year),
-        (GENERALIZED_TIME, [century, year, after_year @ ..]) => (century * 100 + year, after_year),
-        _ => return None,
-    };
-    let &[month, day, hour, minute, second] = after_year else {
-        return None;
-    };
-
-    let hours = days_since_1970(year, month, day) * 24 + hour;
-    let minutes = hours * 60 + minute;
-    Some(minutes * 60 + second)
-}
-
-/// The days from 1970-01-01 to a date of the Gregorian calendar.
-fn days_since_1970(year: i64, month: i64, day: i64) -> i64 {
-    const DAYS_FROM_MARCH_OF_YEAR_0_TO_1970: i64 = 719_468;
-
-    // Years are counted from March, so that a leap day is the last day of its year.
-    let (year, months_since_march) = if month <= 2 {
-        (year - 1, month + 9)
-    } else {
-        (year, month - 3)
-    };
-
-    let leap_days = year / 4 - year / 100 + year / 400;
-    // From March on, the lengths of the months repeat every five months or 153 days: 31, 30, 31, 30, 31.
-    let days_before_month = (153 * months_since_march + 2) / 5;
-    let day_of_year = days_before_month + day - 1;
-
-    365 * year + leap_days + day_of_year - DAYS_FROM_MARCH_OF_YEAR_0_TO_1970
+        (Tag::UtcTime, [b'5' | b'6', ..]) => Ok(Duration::ZERO),
+        (Tag::GeneralizedTime, digits) if digits < b"1970".as_slice() => Ok(Duration::ZERO),
+        (Tag::UtcTime, _) => Ok(Time::UtcTime(time.decode_as()?).to_unix_duration()),
+        _ => Ok(Time::GeneralTime(time.decode_as()?).to_unix_duration()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertificateParams, DnType, KeyPair, date_time_ymd};
+    use rcgen::{CertificateParams, CustomExtension, DnType, DnValue, KeyPair, date_time_ymd};
 
     use super::*;
+
+    fn encode(params: &CertificateParams) -> Vec<u8> {
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        certificate.der().to_vec()
+    }
+
+    fn validity_in_seconds(certificate: &Certificate<'_>) -> (u64, u64) {
+        let (not_before, not_after) = certificate.validity().unwrap();
+        (not_before.as_secs(), not_after.as_secs())
+    }
 
     #[test]
     fn fields_are_read_and_no_damage_panics() {
@@ -242,35 +180,46 @@ mod tests {
         params.distinguished_name.push(DnType::CommonName, "db");
         params.not_before = date_time_ymd(2024, 2, 29);
         params.not_after = date_time_ymd(2100, 3, 1);
-
-        let der = params
-            .self_signed(&KeyPair::generate().unwrap())
-            .unwrap()
-            .der()
-            .to_vec();
+        let der = encode(&params);
 
         let certificate = Certificate::parse(&der).unwrap();
-        assert_eq!(certificate.validity(), Some((1_709_164_800, 4_107_542_400)));
-        assert_eq!(certificate.common_name(), Some("db"));
-        assert!(certificate.has_alternative_names() && !certificate.is_version_1);
+        assert_eq!(validity_in_seconds(&certificate), (1_709_164_800, 4_107_542_400));
+        assert_eq!(certificate.common_name().unwrap(), "db");
+        assert!(certificate.has_alternative_names && !certificate.is_version_1);
 
         // Every truncated certificate is refused. One with a changed byte may parse, but reading it must not
         // panic.
         for index in 0..der.len() {
-            assert!(Certificate::parse(&der[..index]).is_none());
+            assert!(Certificate::parse(&der[..index]).is_err());
 
             for byte in [0, b'9', 0x80, 0xff] {
                 let mut damaged = der.clone();
                 damaged[index] = byte;
 
-                if let Some(damaged) = Certificate::parse(&damaged) {
-                    let _ = (
-                        damaged.validity(),
-                        damaged.common_name(),
-                        damaged.has_alternative_names(),
-                    );
+                if let Ok(damaged) = Certificate::parse(&damaged) {
+                    let _ = (damaged.validity(), damaged.common_name());
                 }
             }
+        }
+    }
+
+    #[test]
+    fn unusual_fields_that_openssl_accepts_are_read() {
+        let mut params = CertificateParams::new([]).unwrap();
+        let name = DnValue::Ia5String("*.my_db".try_into().unwrap());
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.serial_number = Some(vec![0xff; 32].into());
+        params.custom_extensions = vec![CustomExtension::from_oid_content(&[2, 25, u64::MAX], vec![5, 0])];
+        params.not_after = date_time_ymd(1970, 1, 2);
+
+        for year in [1, 1949, 1950, 1969, 1970] {
+            params.not_before = date_time_ymd(year, 1, 1);
+            let der = encode(&params);
+
+            let certificate = Certificate::parse(&der).unwrap();
+            assert_eq!(validity_in_seconds(&certificate), (0, 86_400), "{year}");
+            assert_eq!(certificate.common_name().unwrap(), "*.my_db");
+            assert!(!certificate.has_alternative_names);
         }
     }
 }

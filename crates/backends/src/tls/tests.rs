@@ -14,8 +14,8 @@ use tokio_rustls::{
         version::{TLS12, TLS13},
     },
 };
+use x509_cert::der::{Any, Decode, Encode, asn1::BitString};
 
-use super::certificate::{Certificate, Elements};
 use crate::Config;
 
 /// The parameters of a certificate with these names.
@@ -38,30 +38,16 @@ fn expired(mut params: CertificateParams) -> CertificateParams {
     params
 }
 
-/// Encodes a DER element: the tag, the length in its shortest form, and the content.
-fn der_element(tag: u8, content: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(content.len()).unwrap().to_be_bytes();
-    let header = match content.len() {
-        0..0x80 => vec![tag, length[1]],
-        0x80..0x100 => vec![tag, 0x81, length[1]],
-        _ => vec![tag, 0x82, length[0], length[1]],
-    };
-
-    [&header, content].concat()
-}
-
 /// The certificate without its version and extensions, as `openssl x509 -req` makes it.
 fn version_1(der: &[u8], issuer: &KeyPair) -> Vec<u8> {
-    let certificate = Certificate::parse(der).unwrap();
-    let fields = Elements(Elements(certificate.signed).next().unwrap().content);
-    // Skips the version, and keeps the six fields from the serial number to the public key.
-    let fields: Vec<&[u8]> = fields.skip(1).take(6).map(|field| field.encoded).collect();
+    let parts = Vec::<Any>::from_der(der).unwrap();
+    let fields: Vec<Any> = parts[0].decode_as().unwrap();
 
-    // 0x30 is the tag of a sequence, and 0x03 that of a bit string, whose first byte counts its unused bits.
-    let signed = der_element(0x30, &fields.concat());
-    let algorithm = der_element(0x30, certificate.signature_algorithm);
-    let signature = der_element(0x03, &[vec![0], issuer.sign(&signed).unwrap()].concat());
-    der_element(0x30, &[signed, algorithm, signature].concat())
+    // Skips the version, and keeps the six fields from the serial number to the public key.
+    let signed = Any::encode_from(&fields[1..7].to_vec()).unwrap();
+    let signature = BitString::from_bytes(&issuer.sign(&signed.to_der().unwrap()).unwrap()).unwrap();
+    let parts = vec![signed, parts[1].clone(), Any::encode_from(&signature).unwrap()];
+    parts.to_der().unwrap()
 }
 
 /// Whether a client of `db.example` with this URL accepts a server that shows `certificate` and signs
@@ -131,6 +117,12 @@ async fn each_mode_accepts_the_certificates_that_libpq_does() {
     let old = version_1(&named, &root_key);
     let old_and_expired = version_1(&signed(expired(params("db.example", &[])), &root), &root_key);
 
+    // OpenSSL accepts a serial number of more than 20 bytes, and a date before 1970.
+    let mut unusual = params("db.example", &[]);
+    unusual.serial_number = Some(vec![0xff; 32].into());
+    unusual.not_before = date_time_ymd(1969, 12, 31);
+    let old_and_unusual = version_1(&signed(unusual, &root), &root_key);
+
     // Each case has a label, the certificate, whether that is trusted and unexpired, and whether it names the
     // host `db.example`.
     for (what, certificate, is_trusted, has_name) in [
@@ -173,6 +165,7 @@ async fn each_mode_accepts_the_certificates_that_libpq_does() {
             false,
             true,
         ),
+        ("version 1, unusual fields", old_and_unusual, true, true),
         ("version 1, expired", old_and_expired, false, true),
         ("self-signed", pinned[0].der().to_vec(), true, true),
         ("self-signed, other name", pinned[1].der().to_vec(), true, false),

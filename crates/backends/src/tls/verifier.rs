@@ -4,7 +4,7 @@
 //! the rules of libpq apply, which also accept self-signed certificates, X.509 version 1, and a host name in the
 //! common name. Servers in private networks often have such certificates.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use tokio_rustls::rustls::{
     CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
@@ -109,7 +109,7 @@ impl Verifier {
                 continue;
             }
 
-            if let Some(key) = PublicKey::parse(&root.subject_public_key_info)
+            if let Ok(key) = PublicKey::parse(&root.subject_public_key_info)
                 && is_signed_by(&key, &algorithms, certificate.signed, certificate.signature)
             {
                 return true;
@@ -126,7 +126,7 @@ impl Verifier {
         certificate: &Certificate<'_>,
         name: &ServerName<'_>,
     ) -> Result<(), Error> {
-        if certificate.has_alternative_names() {
+        if certificate.has_alternative_names {
             return verify_server_name(&ParsedCertificate::try_from(der)?, name);
         }
 
@@ -139,7 +139,7 @@ impl Verifier {
             .any(|root| root.name_constraints.is_some());
 
         match certificate.common_name() {
-            Some(common_name) if !is_constrained && is_name_of(common_name, name) => Ok(()),
+            Some(common_name) if !is_constrained && is_name_of(&common_name, name) => Ok(()),
             _ => Err(CertificateError::NotValidForName.into()),
         }
     }
@@ -164,7 +164,7 @@ impl ServerCertVerifier for Verifier {
             return verified;
         }
 
-        let certificate = Certificate::parse(end_entity).ok_or(CertificateError::BadEncoding)?;
+        let certificate = Certificate::parse(end_entity).map_err(|_| CertificateError::BadEncoding)?;
         self.verify_issuer(end_entity, &certificate, intermediates, now)?;
 
         if self.checks_name {
@@ -180,8 +180,7 @@ impl ServerCertVerifier for Verifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         // rustls cannot take the key from a certificate of version 1, so such a signature is checked here.
-        let Some(certificate) = Certificate::parse(cert).filter(|certificate| certificate.is_version_1)
-        else {
+        let Some(certificate) = Certificate::parse_version_1(cert) else {
             return crypto::verify_tls12_signature(message, cert, signature, &self.algorithms);
         };
 
@@ -202,7 +201,7 @@ impl ServerCertVerifier for Verifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         // rustls cannot take the key from a certificate of version 1, so it gets the key itself.
-        match Certificate::parse(cert).filter(|certificate| certificate.is_version_1) {
+        match Certificate::parse_version_1(cert) {
             Some(Certificate { key_info, .. }) => crypto::verify_tls13_signature_with_raw_key(
                 message,
                 &key_info.into(),
@@ -232,8 +231,10 @@ fn ssl_mode(config: &Config) -> SslMode {
 }
 
 fn verify_validity(certificate: &Certificate<'_>, now: UnixTime) -> Result<(), Error> {
-    let (not_before, not_after) = certificate.validity().ok_or(CertificateError::BadEncoding)?;
-    match i64::try_from(now.as_secs()).unwrap_or(i64::MAX) {
+    let (not_before, not_after) = certificate
+        .validity()
+        .map_err(|_| CertificateError::BadEncoding)?;
+    match Duration::from_secs(now.as_secs()) {
         now if now < not_before => Err(CertificateError::NotValidYet.into()),
         now if now > not_after => Err(CertificateError::Expired.into()),
         _ => Ok(()),

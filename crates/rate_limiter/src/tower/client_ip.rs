@@ -4,9 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use backends::{Error, ErrorKind, Result};
 use http::{Extensions, Request};
+use ipnet::IpNet;
 
 use super::{
-    cidr::{Cidr, masked},
+    cidr,
     forwarded::{Field, hops},
     key::KeyFn,
 };
@@ -43,7 +44,7 @@ const NO_ADDRESS: &str = "the server does not provide the peer address: with axu
 #[derive(Clone, Debug)]
 pub struct ClientIp {
     /// The address blocks of the listed proxies.
-    trusted: Box<[Cidr]>,
+    trusted: Box<[IpNet]>,
     /// The header in which they name the client.
     field: Field,
     /// Returns the address of the connection.
@@ -63,7 +64,7 @@ impl ClientIp {
     /// [`Config`](crate::ErrorKind::Config) if a block cannot be parsed, or has host bits set, like
     /// `10.0.0.1/8`.
     pub fn trusting(proxies: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self> {
-        let blocks = proxies.into_iter().map(|text| Cidr::parse(text.as_ref()));
+        let blocks = proxies.into_iter().map(|text| cidr::parse(text.as_ref()));
         let trusted = blocks.collect::<Result<_, _>>();
         let trusted =
             trusted.map_err(|message| Error::new(ErrorKind::Config, "any", "client_ip", message))?;
@@ -184,7 +185,7 @@ impl ClientIp {
     }
 
     fn trusts(&self, address: IpAddr) -> bool {
-        self.trusted.iter().any(|block| block.contains(address))
+        self.trusted.iter().any(|block| block.contains(&address))
     }
 }
 
@@ -225,6 +226,7 @@ pub fn identify(client_ip: &ClientIp, address: IpAddr) -> IpAddr {
         [0x64, 0xff9b, 0, 0, 0, 0, ..] => Ipv4Addr::from_bits(ipv6.to_bits() as u32).into(),
         // RFC 8215: each network chooses where the IPv4 address is, so no bits can be left out.
         [0x64, 0xff9b, 1, ..] => address,
-        _ => masked(address, client_ip.ipv6_prefix),
+        // A prefix of more than 128 bits keeps the whole address.
+        _ => IpNet::new(address, client_ip.ipv6_prefix).map_or(address, |block| block.network()),
     }
 }

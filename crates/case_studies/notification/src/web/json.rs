@@ -5,15 +5,11 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use backends::{Error, ErrorKind};
+use backends::{__private::shorten, Error, ErrorKind};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 pub(super) use service::response::json as response;
-use service::{
-    __private::{json_reason, shorten},
-    Problem, quote,
-    request::has_type,
-};
+use service::{__private::json_reason, Problem, quote, request::has_type};
 
 use crate::invalid;
 
@@ -34,17 +30,14 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> backends::Result<T> {
     serde_json::from_slice(body).map_err(|error| invalid("read", json_reason(&error)))
 }
 
-/// Parses the members of an object, all of which are optional in `T`. Unlike serde, an error names the member
-/// that is wrong.
+/// Parses the members of an object. An error names the member that is wrong, with its path if it is nested.
 pub(super) fn parse_members<T: DeserializeOwned>(members: &Map<String, Value>) -> backends::Result<T> {
-    T::deserialize(members).map_err(|error| {
-        // Parsing each member alone finds the wrong one.
-        for (name, value) in members {
-            if let Err(cause) = T::deserialize(json!({ name: value })) {
-                return invalid("read", format!("{}: {}", quote(name), json_reason(&cause)));
-            }
+    serde_path_to_error::deserialize(members).map_err(|error| {
+        let reason = json_reason(error.inner());
+        match error.path().iter().next() {
+            Some(_) => invalid("read", format!("{}: {reason}", quote(&error.path().to_string()))),
+            None => invalid("read", reason),
         }
-        invalid("read", json_reason(&error))
     })
 }
 
@@ -160,6 +153,26 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+
+    #[test]
+    fn an_error_names_the_path_of_the_wrong_member() {
+        #[derive(Debug, serde::Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Body {
+            #[serde(rename = "hours")]
+            _hours: Vec<u8>,
+        }
+
+        for (body, expected) in [
+            (json!({ "hours": 7 }), r#""hours": invalid type"#),
+            (json!({ "hours": [7, "x"] }), r#""hours[1]": invalid type"#),
+            (json!({ "days": 7 }), r#""days": unknown field"#),
+            (json!({}), "missing field `hours`"),
+        ] {
+            let error = parse_members::<Body>(body.as_object().unwrap()).unwrap_err();
+            assert!(error.message().starts_with(expected), "{error}");
+        }
+    }
 
     #[test]
     fn a_storage_that_is_too_slow_asks_the_client_to_try_again() {
