@@ -5,7 +5,6 @@ use std::{path::PathBuf, time::Duration};
 use bench::{ExitStatus, RunArgs, Usage};
 use clap::{Parser, Subcommand};
 
-mod highlights;
 mod reports;
 mod stall;
 

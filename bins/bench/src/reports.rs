@@ -8,8 +8,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use bench::{
-    Amount, Config, ExitStatus, ExtendedReport, Output, Pacing, Progress, Report, SCHEMA_VERSION, Usage,
-    calibrate as calibration,
+    Amount, Config, ExitStatus, Pacing, Progress, Report, SCHEMA_VERSION, Usage, calibrate as calibration,
     compare::{Comparison, in_common_unit},
     format::nanos,
     html,
@@ -37,7 +36,7 @@ pub(crate) fn compare(paths: &[PathBuf], noise: f64, alpha: f64) -> anyhow::Resu
     let reports = paths
         .iter()
         .map(|path| read(path))
-        .collect::<anyhow::Result<Vec<ExtendedReport>>>()?;
+        .collect::<anyhow::Result<Vec<Report>>>()?;
     let (reports, unit) = in_common_unit(reports);
 
     // The reports alternate between the sides: A B A B ...
@@ -50,22 +49,16 @@ pub(crate) fn compare(paths: &[PathBuf], noise: f64, alpha: f64) -> anyhow::Resu
 }
 
 pub(crate) fn render(json: &Path, page: &Path) -> anyhow::Result<ExitStatus> {
-    let files = Output {
-        json: Some(json.to_owned()),
-        report: Some(page.to_owned()),
-        hgrm: None,
-    };
-    if files.check().is_err() {
+    if bench::is_same_file(json, page) {
         return Err(Usage(format!("the page would overwrite the report {}", json.display())).into());
     }
 
-    let mut report = read(json)?;
-    crate::highlights::restore(&mut report);
-    bench::write_file(page, &html::render_extended(&report)).map_err(anyhow::Error::from_boxed)?;
+    let report = read(json)?;
+    bench::write_file(page, &html::render(&report)).map_err(anyhow::Error::from_boxed)?;
     Ok(ExitStatus::Ok)
 }
 
-fn read(path: &Path) -> anyhow::Result<ExtendedReport> {
+fn read(path: &Path) -> anyhow::Result<Report> {
     let name = || path.display().to_string();
     let text = fs::read_to_string(path).with_context(name)?;
 

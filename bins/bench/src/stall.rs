@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bench::{BoxError, Class, ClassKind, Outcome, Rng, Workload};
+use bench::{BoxError, Class, Outcome, Rng, Workload};
 
 /// One operation stalls: what the latency of a service looks like when a server pauses.
 pub(crate) struct Stall {
@@ -16,10 +16,7 @@ impl Workload for Stall {
     type Output = ();
 
     fn classes(&self) -> &'static [Class] {
-        &[Class {
-            name: "done",
-            kind: ClassKind::Success,
-        }]
+        const { &[Class::success("done")] }
     }
 
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {

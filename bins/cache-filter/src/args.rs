@@ -7,10 +7,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use bench::{
-    ExitStatus, KeyDistribution, RunArgs,
+    ExitStatus, KeyDistribution, Report, RunArgs,
     format::{parse_count, parse_duration, parse_share, percentage, seconds},
 };
-use binkit::{Backend, GivenFlags, Report, TextArgs};
+use binkit::{Backend, GivenFlags, TextArgs};
 use cachekit::{EntryArgs, SizeArgs, check_conflicts, check_run, parse_positive};
 use clap::Parser;
 use tracekit::{ExampleArgs, TraceArgs};
@@ -352,9 +352,12 @@ impl Args {
     pub(crate) fn describe(&self, report: &mut Report) {
         self.cache.entries.describe(report);
         self.rows.size.describe(report);
-        report.add_flag("filter", self.filter.filter);
+        report.add_algorithm("filter", self.filter.filter);
         report.add_flag("backend", self.backend);
-        report.add_flag("db", self.db);
+        if self.filter.filter == FilterName::Hosted && self.backend.is_memory() {
+            report.subject.servers.push("filter on Redis".to_owned());
+        }
+        report.add_server("db", "database", self.db);
         report.add_flag("items", self.rows.items);
         report.add_flag("present-share", percentage(self.rows.present_share));
         report.add_flag("distribution", self.rows.distribution);
@@ -362,7 +365,7 @@ impl Args {
 
         if self.backend.is_memory() {
             report.add_flag("capacity", self.cache.entries.capacity(self.rows.items));
-            report.add_flag("policy", self.cache.entries.policy_name());
+            report.add_algorithm("policy", self.cache.entries.policy_name());
         }
 
         if self.filter.filter != FilterName::None {
@@ -390,7 +393,7 @@ impl Args {
             "folder",
             self.filter.folder.as_ref().map(|folder| folder.display()),
         );
-        report.add_optional_flag("db-latency", self.faults.db_latency.map(seconds));
-        report.add_optional_flag("lose-keys", self.faults.lose_keys.map(percentage));
+        report.add_condition("db-latency", self.faults.db_latency.map(seconds));
+        report.add_condition("lose-keys", self.faults.lose_keys.map(percentage));
     }
 }

@@ -14,8 +14,8 @@ use std::{
 
 use anyhow::Context;
 use backends::Redis;
-use bench::{BoxError, Label, Rng, Stage, Usage};
-use binkit::{Fact, Target};
+use bench::{BoxError, Fact, Label, Rng, Stage, Usage};
+use binkit::Target;
 use clock::{Clock, PreciseClock};
 use filters::{
     Announced, Answer, HostedBloom, Local, Membership, Plan, Rebuilt, Result, Scan, State,
@@ -97,7 +97,9 @@ impl TimedFilter {
     pub(crate) fn facts(&self) -> impl Iterator<Item = Fact> {
         let queries = Label::new("filter_query_times", "filter: queries");
         let announces = Label::new("filter_announcement_times", "filter: announcements");
-        Fact::of_stages([(queries, &self.queries), (announces, &self.announces)])
+        [self.queries.fact(queries), self.announces.fact(announces)]
+            .into_iter()
+            .flatten()
     }
 }
 

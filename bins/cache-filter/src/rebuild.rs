@@ -11,10 +11,9 @@ use std::{
 };
 
 use bench::{
-    Label,
+    Fact, Label,
     format::{bytes, grouped, nanos},
 };
-use binkit::Fact;
 use clock::{Clock, PreciseClock};
 use filters::Rebuilt;
 use parking_lot::Mutex;

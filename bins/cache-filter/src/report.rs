@@ -4,10 +4,9 @@
 //! the database. An absent key that it does not deny is a false positive.
 
 use bench::{
-    ExtendedReport, Highlight, Label, Latency,
+    Fact, Highlight, Label, Latency, Report,
     format::{bytes, grouped, nanos},
 };
-use binkit::{Fact, Report};
 use bytes::Bytes;
 use cache::Store;
 use filters::{
@@ -142,7 +141,7 @@ pub(crate) fn add<T: Store<u64, Bytes>>(
 }
 
 /// The results that lead the report. `filter` is the state of the filter after the run, if there is one.
-pub(crate) fn highlights(report: &ExtendedReport, filter: Option<State>) -> Vec<Highlight> {
+pub(crate) fn highlights(report: &Report, filter: Option<State>) -> Vec<Highlight> {
     let share = |id| percent(report.measure(id).unwrap_or_default());
     let Some(filter) = filter else {
         return vec![Highlight::new(

@@ -5,8 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use bench::Keys;
-use binkit::Fact;
+use bench::{Fact, Keys};
 use bytes::Bytes;
 use cache::{Cache, MemoryStats, Stats, Store};
 use cachekit::{Bits, MeasuredPhase, TimedStore};

@@ -67,42 +67,18 @@ pub(crate) enum Output {
 
 /// The outcomes by which the report groups the operations.
 const CLASSES: [Class; 9] = [
-    Class {
-        name: "denied",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "hit",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "miss",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: NOT_DENIED_CLASS,
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "read failed",
-        kind: ClassKind::Error,
-    },
-    Class {
-        name: "insert",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "insert failed",
-        kind: ClassKind::Error,
-    },
+    Class::success("denied"),
+    Class::success("hit"),
+    Class::success("miss"),
+    Class::success(NOT_DENIED_CLASS),
+    Class::error("read failed"),
+    Class::success("insert"),
+    Class::error("insert failed"),
     Class {
         name: "inserted, queued",
         kind: ClassKind::Rejected,
     },
-    Class {
-        name: "batch",
-        kind: ClassKind::Success,
-    },
+    Class::success("batch"),
 ];
 /// How many of `CLASSES` single operations can have: without inserts, and with them.
 const CLASSES_OF_READS: usize = 5;

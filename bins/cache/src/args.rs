@@ -6,10 +6,10 @@
 use std::{path::PathBuf, str::FromStr, time::Duration};
 
 use bench::{
-    ExitStatus, KeyDistribution, RunArgs,
+    ExitStatus, KeyDistribution, Report, RunArgs,
     format::{parse_count, parse_duration, parse_share, percentage, seconds},
 };
-use binkit::{Backend, GivenFlags, Report, TextArgs};
+use binkit::{Backend, GivenFlags, TextArgs};
 use cache::{Ack, Protocol};
 use cachekit::{EntryArgs, SizeArgs, check_run, parse_positive};
 use clap::{Parser, ValueEnum};
@@ -471,8 +471,8 @@ impl Args {
         self.cache.entries.describe(report);
         self.workload.size.describe(report);
         report.add_flag("backend", self.backend);
-        report.add_flag("db", self.db);
-        report.add_flag("protocol", self.cache.protocol);
+        report.add_server("db", "database", self.db);
+        report.add_algorithm("protocol", self.cache.protocol);
         report.add_flag("ack", self.cache.ack);
         report.add_flag("stale-for", seconds(self.cache.stale_for));
         report.add_flag("rows", self.workload.rows);
@@ -485,35 +485,33 @@ impl Args {
         }
 
         if self.backend == StoreKind::Memory {
-            report.add_flag("policy", self.cache.entries.policy_name());
+            report.add_algorithm("policy", self.cache.entries.policy_name());
         }
 
         self.describe_faults(report);
-        report.add_switch("no-cache", self.cache.no_cache);
+        report.add_condition_switch("no-cache", self.cache.no_cache);
         report.add_switch("trust-fsync", self.cache.trust_fsync);
         report.add_optional_flag("consistency", self.consistency);
     }
 
     fn describe_faults(&self, report: &mut Report) {
         let faults = &self.faults;
-        report.add_optional_flag("db-latency", faults.db_latency.map(seconds));
+        report.add_condition("db-latency", faults.db_latency.map(seconds));
 
-        if let Some(lag) = faults.replica_lag {
-            report.add_flag(
-                "replica-lag",
-                format!("{}:{}", percentage(lag.share), seconds(lag.delay)),
-            );
-        }
+        let lag = faults
+            .replica_lag
+            .map(|lag| format!("{}:{}", percentage(lag.share), seconds(lag.delay)));
+        report.add_condition("replica-lag", lag);
 
-        report.add_optional_flag("evict", faults.evict.map(|count| format!("{count}/s")));
-        report.add_optional_flag("lose-invalidations", faults.lose_invalidations.map(percentage));
+        report.add_condition("evict", faults.evict.map(|count| format!("{count}/s")));
+        report.add_condition("lose-invalidations", faults.lose_invalidations.map(percentage));
         report.add_switch("spawn-store", self.starts_server());
         report.add_switch("spawn-replica", faults.spawn_replica);
-        report.add_optional_flag("kill-store", faults.kill_store.map(seconds));
-        report.add_optional_flag("freeze-store", faults.freeze_store.map(seconds));
-        report.add_optional_flag("fail-over", faults.fail_over.map(seconds));
+        report.add_condition("kill-store", faults.kill_store.map(seconds));
+        report.add_condition("freeze-store", faults.freeze_store.map(seconds));
+        report.add_condition("fail-over", faults.fail_over.map(seconds));
         report.add_optional_flag("fail-over-lag", faults.fail_over_lag.map(seconds));
-        report.add_optional_flag("cut-off", faults.cut_off.map(seconds));
+        report.add_condition("cut-off", faults.cut_off.map(seconds));
     }
 }
 

@@ -8,8 +8,7 @@ use std::{
     time::Duration,
 };
 
-use bench::{Keys, Label, Rng, format::grouped};
-use binkit::Fact;
+use bench::{Fact, Keys, Label, Rng, format::grouped};
 use cache::Store;
 use launcher::RedisServer;
 use parking_lot::Mutex;

@@ -1,10 +1,9 @@
 //! Adds the counters of the cache to the report, as *facts*: lines with a name and a text.
 
 use bench::{
-    ExtendedReport, Highlight, Label,
+    Highlight, Label, Report,
     format::{grouped, percent},
 };
-use binkit::Report;
 use cache::{Stats, Store};
 
 use crate::{Args, best_hit_rate, row::Value, workload::RunState};
@@ -33,9 +32,9 @@ pub(crate) fn add<T: Store<u64, Value>>(args: &Args, state: &RunState<T>, report
 }
 
 /// The results that lead the report.
-pub(crate) fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
+pub(crate) fn highlights(report: &Report) -> Vec<Highlight> {
     let hit_rate = percent(report.measure("hit_rate").unwrap_or_default());
-    let requests = report.work().count;
+    let requests = report.work.count;
     let calls = (report.measure("database_calls").unwrap_or_default() * requests as f64).round() as u64;
     let note = format!(
         "{} database calls for {} requests",

@@ -11,8 +11,8 @@ use std::{
 
 use anyhow::{Context, bail};
 use backends::{Config, Redis, Scheme};
-use bench::{Label, Usage};
-use binkit::{Fact, Target, TargetBuilder, servers};
+use bench::{Fact, Label, Usage};
+use binkit::{Target, TargetBuilder, servers};
 use bytes::Bytes;
 use cache::{Ack, Codec, DynStore, MemoryStats, RedisStore, Result, Tiered};
 use launcher::{RedisBuilder, RedisServer, poll};

@@ -112,26 +112,11 @@ enum Request {
 /// With "written", the row is in the database, but its invalidation is queued for a retry, has fewer
 /// acknowledgements than requested ("under"), or is lost.
 const CLASSES: [Class; 9] = [
-    Class {
-        name: "hit",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "miss",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "write",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "read failed",
-        kind: ClassKind::Error,
-    },
-    Class {
-        name: "write failed",
-        kind: ClassKind::Error,
-    },
+    Class::success("hit"),
+    Class::success("miss"),
+    Class::success("write"),
+    Class::error("read failed"),
+    Class::error("write failed"),
     Class {
         name: "written, queued",
         kind: ClassKind::Rejected,
@@ -144,10 +129,7 @@ const CLASSES: [Class; 9] = [
         name: "written, lost",
         kind: ClassKind::Error,
     },
-    Class {
-        name: "batch",
-        kind: ClassKind::Success,
-    },
+    Class::success("batch"),
 ];
 /// How many of `CLASSES` can occur without batches: in memory, where no invalidation fails, and with a
 /// server.

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bench::{
-    ExitStatus, RunArgs, Usage,
+    ExitStatus, Report, RunArgs, Usage,
     format::{parse_count, parse_duration},
 };
-use binkit::{Backend, GivenFlags, Report, TextArgs, count_in};
+use binkit::{Backend, GivenFlags, TextArgs, count_in};
 use circuit_breaker::{Builder, CircuitBreaker, Dropped, Mode};
 use clap::{Parser, ValueEnum};
 
@@ -234,7 +234,7 @@ impl RuleArgs {
 
     /// Adds the flags that affect the measurement to the report.
     pub(crate) fn describe(&self, report: &mut Report) {
-        report.add_flag("mode", self.mode);
+        report.add_algorithm("mode", self.mode);
         report.add_flag("consecutive", self.consecutive);
         report.add_flag("failures", format!("{} %", self.failures));
         report.add_flag("slow", format!("{} % above {:?}", self.slow, self.slow_after));

@@ -6,10 +6,9 @@
 use std::time::Duration;
 
 use bench::{
-    ExtendedReport, Highlight, Label, Latency, Measurement, Sample, Script, ScriptPhase, StageReport,
+    Highlight, Label, Latency, Measurement, Report, Sample, Script, ScriptPhase, StageReport,
     format::{grouped, percent},
 };
-use binkit::Report;
 use circuit_breaker::{Cause, CircuitBreaker, Event, State};
 use hdrhistogram::Histogram;
 
@@ -79,7 +78,7 @@ pub(crate) fn measures(call_stats: &CallStats) -> Vec<Measurement> {
 }
 
 /// The results that lead the report.
-pub(crate) fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
+pub(crate) fn highlights(report: &Report) -> Vec<Highlight> {
     let share = |id| percent(report.measure(id).unwrap_or_default());
     vec![
         Highlight::new(

@@ -9,7 +9,7 @@
 
 use std::{collections::BinaryHeap, mem, sync::Arc};
 
-use bench::{BoxError, Check, Class, ClassKind, Label, Measurement, Rng, RunFacts, Unit, Workload};
+use bench::{BoxError, Check, Class, Label, Measurement, Rng, RunFacts, Unit, Workload};
 use circuit_breaker::{CircuitBreaker, Outcome};
 use clock::Clock;
 
@@ -30,26 +30,11 @@ pub(crate) struct CallWorkload {
 /// The outcomes in the report, in the order of [`CallOutcome`]. A rejected call is "saved" if it would have
 /// failed or been late, and otherwise rejected "in vain".
 const CLASSES: [Class; 5] = [
-    Class {
-        name: "answered",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "late",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "failed",
-        kind: ClassKind::Error,
-    },
-    Class {
-        name: "saved",
-        kind: ClassKind::Rejected,
-    },
-    Class {
-        name: "in vain",
-        kind: ClassKind::Rejected,
-    },
+    Class::success("answered"),
+    Class::success("late"),
+    Class::error("failed"),
+    Class::rejected("saved"),
+    Class::rejected("in vain"),
 ];
 
 /// One of the concurrent callers.

@@ -3,10 +3,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use bench::{
-    ExitStatus, KeyDistribution, RunArgs,
+    ExitStatus, KeyDistribution, Report, RunArgs,
     format::{parse_duration, seconds},
 };
-use binkit::{Backend, Report, TextArgs, count_in, positive};
+use binkit::{Backend, TextArgs, count_in, positive};
 use clap::Parser;
 use cqrs::{Checkpoint, Memory};
 
@@ -136,19 +136,19 @@ impl Args {
             shop.backend.to_string()
         };
 
-        report.add_flag("store", store);
+        report.add_backend("store", store);
         if shop.folder.is_none() {
             report.add_flag("shards", shop.shards);
         }
 
         if shop.feed.is_some() {
-            report.add_flag("feed", "kafka");
+            report.add_server("feed", "feed", "kafka");
         }
 
         report.add_flag("accounts", shop.accounts);
         report.add_flag("distribution", shop.distribution);
         report.add_flag("read-back", shop.read_back);
         report.add_optional_flag("rebuild-every", shop.rebuild_every.map(seconds));
-        report.add_optional_flag("skip-event", shop.skip_event);
+        report.add_condition("skip-event", shop.skip_event);
     }
 }

@@ -1,10 +1,9 @@
 //! The facts of the report.
 
 use bench::{
-    ExtendedReport, Highlight, Label,
+    Highlight, Label, Report,
     format::{grouped, nanos, percent, quantity},
 };
-use binkit::Report;
 
 use crate::{
     rebuilds::{Rebuild, Rebuilds},
@@ -54,9 +53,9 @@ pub(crate) fn add<S>(shop: &RunState<S>, rebuilds: &Rebuilds, report: &mut Repor
 }
 
 /// The results that lead the report.
-pub(crate) fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
+pub(crate) fn highlights(report: &Report) -> Vec<Highlight> {
     let measure = |id| report.measure(id).unwrap_or_default();
-    let accepted = percent(measure("outcome_done") / report.completed().count.max(1) as f64);
+    let accepted = percent(measure("outcome_done") / report.completed.count.max(1) as f64);
     let rejected = format!(
         "{} commands broke a rule and were rejected",
         grouped(measure("outcome_refused") as u64)

@@ -10,8 +10,8 @@ use std::{
 };
 
 use bench::{
-    BoxError, Check, Class, ClassKind, Completion, Durability, Keys, Label, Measurement, Outcome, Rng,
-    RunFacts, Stage, Unit, Workload, format::grouped,
+    BoxError, Check, Class, Completion, Durability, Keys, Label, Measurement, Outcome, Rng, RunFacts, Stage,
+    Unit, Workload, format::grouped,
 };
 use clock::{Clock, PreciseClock};
 use cqrs::{Aggregates, CommandError, CommandResult, Error, EventStore, Follower, View};
@@ -255,20 +255,13 @@ impl<S: EventStore + Clone + 'static> Workload for ShopWorkload<S> {
     type Output = Output;
 
     fn classes(&self) -> &'static [Class] {
-        &[
-            Class {
-                name: "done",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "refused",
-                kind: ClassKind::Rejected,
-            },
-            Class {
-                name: "failed",
-                kind: ClassKind::Error,
-            },
-        ]
+        const {
+            &[
+                Class::success("done"),
+                Class::rejected("refused"),
+                Class::error("failed"),
+            ]
+        }
     }
 
     fn unit(&self) -> Unit {

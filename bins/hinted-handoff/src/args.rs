@@ -6,10 +6,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use bench::{
-    ExitStatus, RunArgs,
+    ExitStatus, Report, RunArgs,
     format::{parse_count, parse_duration, seconds},
 };
-use binkit::{Backend, Report, TextArgs, count_in};
+use binkit::{Backend, TextArgs, count_in};
 use clap::Parser;
 use filters::{MAX_BITS, Plan};
 
@@ -212,7 +212,7 @@ impl Args {
         report.add_flag("backend", self.backend);
         report.add_flag("targets", self.targets);
         report.add_flag("keys", self.keys);
-        report.add_switch("all-hints", self.all_hints);
+        report.add_condition_switch("all-hints", self.all_hints);
         if !self.all_hints {
             report.add_flag("outages", self.outages);
             report.add_flag("outage", seconds(self.outage));
@@ -220,6 +220,6 @@ impl Args {
         report.add_flag("bits", self.filter_plan().map_or(self.bits, |plan| plan.bits()));
         report.add_optional_flag("total-bits", self.total_bits);
         report.add_flag("payload", self.payload);
-        report.add_switch("kill", self.kill);
+        report.add_condition_switch("kill", self.kill);
     }
 }

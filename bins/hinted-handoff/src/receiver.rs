@@ -3,6 +3,7 @@
 //! The requests of each key are numbered from 1. An `Inbox` recognizes duplicates: it asks a Bloom filter
 //! first, and then the exact store of handled requests.
 
+use bench::Transit;
 use std::sync::{
     Arc,
     atomic::{AtomicBool, AtomicU64, Ordering},
@@ -15,13 +16,15 @@ use streams::{
     inbox::{Id, InboxStore, Sequences},
 };
 
-use crate::{Args, messages, transit::Transit};
+use crate::{Args, messages, transit::is_timed};
 
 /// The requests that all targets have handled.
 #[derive(Debug)]
 pub(crate) struct HandledLog {
     pub(crate) inbox: Inbox<HandledRequests>,
-    pub(crate) transit: Transit,
+    pub(crate) transit: Transit<Id>,
+    /// One request in this many is timed.
+    pub(crate) sample_every: u64,
     /// For each key, the sequence number of its last handled request; 0 if there is none.
     last_sequences: Box<[AtomicU64]>,
     out_of_order: AtomicU64,
@@ -59,7 +62,9 @@ impl HandledLog {
 
         Ok(Self {
             inbox: Inbox::open_exclusive(plan, store).await?,
-            transit: Transit::new(args.sample_every()).map_err(anyhow::Error::from_boxed)?,
+            // The limit on waiting hints bounds the requests that are under way.
+            transit: Transit::new(usize::MAX).map_err(anyhow::Error::from_boxed)?,
+            sample_every: args.sample_every(),
             // Requests are numbered from 1, so the last number of a key is also the count of its requests.
             handled_before: last_sequences.iter().sum(),
             last_sequences: last_sequences.into_iter().map(AtomicU64::new).collect(),
@@ -98,7 +103,9 @@ impl HandledLog {
             return;
         };
 
-        self.transit.end(id);
+        if is_timed(id, self.sample_every) {
+            self.transit.end(&id);
+        }
 
         let previous = last.swap(id.sequence, Ordering::AcqRel);
         if id.sequence != previous + 1 {

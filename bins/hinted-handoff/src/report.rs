@@ -2,10 +2,9 @@
 //! finds duplicates, and the latency of *live* requests, which are delivered at once.
 
 use bench::{
-    ExtendedReport, Highlight, Label, StageReport,
+    Highlight, Label, Report, StageReport,
     format::{bytes, grouped},
 };
-use binkit::Report;
 use filters::{Plan, rate};
 use streams::Handoff;
 
@@ -34,7 +33,7 @@ pub(crate) fn add(args: &Args, plan: &Plan, state: &RunState, report: &mut Repor
 }
 
 /// The results that lead the report.
-pub(crate) fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
+pub(crate) fn highlights(report: &Report) -> Vec<Highlight> {
     let count = |id| grouped(report.measure(id).unwrap_or_default() as u64);
     vec![
         Highlight::new(

@@ -10,8 +10,8 @@ use std::{
 };
 
 use bench::{
-    BoxError, Check, Class, ClassKind, Completion, Durability, Measurement, MeasurementUnit, Outcome, Rng,
-    RunFacts, Stage, Unit, Workload,
+    BoxError, Check, Class, Completion, Durability, Measurement, MeasurementUnit, Outcome, Rng, RunFacts,
+    Stage, Unit, Workload,
 };
 use clock::{Clock, PreciseClock, Time};
 use parking_lot::Mutex;
@@ -23,6 +23,7 @@ use crate::{
     outages::Outages,
     receiver::{HandledLog, Receiver},
     schedule::Schedule,
+    transit::is_timed,
 };
 
 /// One operation sends one request.
@@ -96,7 +97,9 @@ impl RunState {
             publisher: reserved.key as u64,
             sequence: reserved.sequence(),
         };
-        self.handled_log.transit.begin(id, due);
+        if is_timed(id, self.handled_log.sample_every) {
+            self.handled_log.transit.begin(id, due);
+        }
 
         let mut retries = 0;
         let mut store_error = None;
@@ -223,24 +226,14 @@ impl Workload for RequestWorkload {
     type Output = Result<Accepted, Error>;
 
     fn classes(&self) -> &'static [Class] {
-        &[
-            Class {
-                name: "delivered at once",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "kept as a hint",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "failed",
-                kind: ClassKind::Error,
-            },
-            Class {
-                name: "retried after its hint failed",
-                kind: ClassKind::Error,
-            },
-        ]
+        const {
+            &[
+                Class::success("delivered at once"),
+                Class::success("kept as a hint"),
+                Class::error("failed"),
+                Class::error("retried after its hint failed"),
+            ]
+        }
     }
 
     fn unit(&self) -> Unit {

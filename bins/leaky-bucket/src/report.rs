@@ -4,10 +4,9 @@
 use std::sync::atomic::Ordering;
 
 use bench::{
-    Highlight, Label, Latency, StageReport,
+    Highlight, Label, Latency, Report, StageReport,
     format::{grouped, nanos, quantity},
 };
-use binkit::Report;
 
 use crate::{Args, check::DepartureStats};
 

@@ -3,10 +3,10 @@
 use std::sync::atomic::Ordering;
 
 use bench::{
-    Highlight, Label,
+    Highlight, Label, Report,
     format::{grouped, quantity},
 };
-use binkit::{Fact, Report, count_or_no};
+use binkit::count_or_no;
 
 use crate::{totals::FinalState, workload::RunState};
 
@@ -51,7 +51,7 @@ pub(crate) fn add_facts(state: &RunState, end: &FinalState, report: &mut Report)
         ),
         (wait_name, &ledger.sampled_wait),
     ] {
-        report.facts.extend(Fact::of_stages([(label, wait)]));
+        report.facts.extend(wait.fact(label));
         report.stages.extend(wait.report(label.name()));
     }
 }

@@ -15,7 +15,7 @@ use std::{
 };
 
 use backends::ErrorKind;
-use bench::{BoxError, Check, Class, ClassKind, Completion, Durability, Outcome, Rng, RunFacts, Workload};
+use bench::{BoxError, Check, Class, Completion, Durability, Outcome, Rng, RunFacts, Workload};
 use clock::{Clock, PreciseClock, Time};
 use notification::{
     Backoff, Category, Center, Channel, Channels, Counts, Notification, Priority, Provider, Queue,
@@ -324,16 +324,7 @@ impl Workload for NotifyWorkload {
     type Output = Result<(), backends::Error>;
 
     fn classes(&self) -> &'static [Class] {
-        &[
-            Class {
-                name: "accepted",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "failed",
-                kind: ClassKind::Error,
-            },
-        ]
+        const { &[Class::success("accepted"), Class::error("failed")] }
     }
 
     fn unit(&self) -> bench::Unit {

@@ -21,7 +21,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use bench::ExtendedReport;
+use bench::Report;
 use launcher::Scratch;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::signal::unix::{SignalKind, signal};
@@ -110,7 +110,7 @@ impl Runner {
         &self,
         arguments: &[impl AsRef<OsStr>],
         on_poll: impl FnMut(),
-    ) -> anyhow::Result<ExtendedReport> {
+    ) -> anyhow::Result<Report> {
         let path = self.directory().join("report.json");
         let mut command = self.command(arguments);
         command.args(["--quiet", "--json"]).arg(&path);
@@ -125,7 +125,7 @@ impl Runner {
         // The next child may fail before it writes a report, and must not be credited with this one.
         fs::remove_file(&path)?;
 
-        let report: ExtendedReport = serde_json::from_slice(&json).context("the report cannot be read")?;
+        let report: Report = serde_json::from_slice(&json).context("the report cannot be read")?;
         // Another exit code than the report names means that the child has failed after writing it.
         if status.code() != Some(report.verdict.exit_code.into()) {
             bail!(self.failure_message(status));

@@ -7,7 +7,7 @@ use std::{process::Child, thread};
 
 use anyhow::{Context, bail, ensure};
 use bench::{
-    ExitStatus, ExtendedReport, Output,
+    ExitStatus, Output, Report,
     format::{grouped, nanos, quantity},
 };
 use clap::{Arg, ArgAction, ArgMatches, Command};
@@ -102,7 +102,7 @@ impl Demo {
         let requests = self.requests("20M", "50k");
         let report = self.run_checked(&["rate-limiter", "--keys", "100k", "--requests", requests])?;
 
-        let work = report.work();
+        let work = &report.work;
         let p99 = report.latency().and_then(|latency| latency.at(0.99));
         let denied = report.classes.iter().find(|class| class.name == "denied");
 
@@ -209,7 +209,7 @@ impl Demo {
     }
 
     /// Runs `patterns ARGUMENTS` to its end. A run whose invariants did not hold is an error.
-    fn run_checked(&self, arguments: &[&str]) -> anyhow::Result<ExtendedReport> {
+    fn run_checked(&self, arguments: &[&str]) -> anyhow::Result<Report> {
         let command = format!("patterns {}", arguments.join(" "));
         let report = self
             .runner
@@ -224,7 +224,7 @@ impl Demo {
 }
 
 /// The figure with this id in a report; an error if it has none.
-fn measure(report: &ExtendedReport, id: &str) -> anyhow::Result<f64> {
+fn measure(report: &Report, id: &str) -> anyhow::Result<f64> {
     report
         .measure(id)
         .with_context(|| format!("the report of {} has no measure {id}", report.benchmark))

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bench::{
-    ExitStatus, RunArgs,
+    ExitStatus, Report, RunArgs,
     format::{parse_count, parse_duration, seconds},
 };
-use binkit::{Backend, Report, TextArgs, count_in, defaults};
+use binkit::{Backend, TextArgs, count_in, defaults};
 use clap::Parser;
 use pubsub::{Options, Overflow};
 
@@ -210,8 +210,8 @@ impl Args {
         report.add_flag("batch", self.batch());
         report.add_flag("overflow", self.overflow());
         report.add_flag("capacity", bus.capacity);
-        report.add_switch("queue-group", bus.queue_group);
-        report.add_optional_flag("stall-subscriber", self.faults.stall_subscriber.map(seconds));
-        report.add_optional_flag("lose-message", self.faults.lose_message);
+        report.add_condition_switch("queue-group", bus.queue_group);
+        report.add_condition("stall-subscriber", self.faults.stall_subscriber.map(seconds));
+        report.add_condition("lose-message", self.faults.lose_message);
     }
 }

@@ -1,10 +1,9 @@
 //! The facts of the report: how many messages were published, delivered and lost, and how long delivery took.
 
 use bench::{
-    ExtendedReport, Highlight, Label,
+    Fact, Highlight, Label, Report,
     format::{grouped, quantity},
 };
-use binkit::{Fact, Report};
 
 use crate::{check::FinalState, state::RunState};
 
@@ -24,14 +23,14 @@ pub(crate) fn add<B>(state: &RunState<B>, report: &mut Report) {
 }
 
 /// The results that lead the report.
-pub(crate) fn highlights(report: &ExtendedReport, subscribers: usize) -> Vec<Highlight> {
-    let completed = report.completed();
+pub(crate) fn highlights(report: &Report, subscribers: usize) -> Vec<Highlight> {
+    let completed = &report.completed;
     let published = format!("messages, for {} subscribers", grouped(subscribers as u64));
     let lost = completed.dropped + completed.failed;
     let expected = format!("of {} expected deliveries", grouped(completed.count + lost));
 
     vec![
-        Highlight::new("published", grouped(report.work().count), published),
+        Highlight::new("published", grouped(report.work.count), published),
         Highlight::new("lost", grouped(lost), expected),
     ]
 }

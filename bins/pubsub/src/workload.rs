@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use bench::{
-    BoxError, Check, Class, ClassKind, Completion, Durability, Measurement, Outcome, Rng, RunFacts, Unit,
-    Workload,
+    BoxError, Check, Class, Completion, Durability, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
 };
 use clock::{Clock, PreciseClock, Time};
 use pubsub::{Bus, Result};
@@ -35,16 +34,7 @@ impl<B: Bus + 'static> Workload for PublishWorkload<B> {
     type Output = Result<()>;
 
     fn classes(&self) -> &'static [Class] {
-        &[
-            Class {
-                name: "published",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "failed",
-                kind: ClassKind::Error,
-            },
-        ]
+        const { &[Class::success("published"), Class::error("failed")] }
     }
 
     fn unit(&self) -> Unit {

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use bench::{
-    ClassReport, ExitStatus, ExtendedReport, Run,
+    ClassReport, ExitStatus, Report, Run,
     format::{grouped, nanos, quantity},
 };
 use binkit::table::{FixedColumn, fixed_line};
@@ -65,7 +65,7 @@ pub(crate) fn print_comparison(
     algorithms: &[Algorithm],
     details: bool,
     limit_of: impl Fn(Algorithm) -> anyhow::Result<Limit>,
-    mut measure: impl FnMut(Limit) -> anyhow::Result<(ExtendedReport, Run, ExitStatus)>,
+    mut measure: impl FnMut(Limit) -> anyhow::Result<(Report, Run, ExitStatus)>,
 ) -> anyhow::Result<ExitStatus> {
     bench::print(&fixed_line(
         &COLUMNS,
@@ -98,12 +98,12 @@ pub(crate) fn print_comparison(
 }
 
 /// In the order of [`COLUMNS`].
-fn cells(algorithm: Algorithm, max_burst: u64, report: &ExtendedReport) -> [String; 11] {
+fn cells(algorithm: Algorithm, max_burst: u64, report: &Report) -> [String; 11] {
     // `admitted` is the share of the decisions that were grants. `worst_burst` is the most grants of the
     // busiest key in one period of the quota.
     let admitted = report.measure("admitted").unwrap_or_default();
     let worst_burst = report.measure("worst_burst").unwrap_or_default();
-    let verdict = match (report.verdict.exit_code, report.completed().failed) {
+    let verdict = match (report.verdict.exit_code, report.completed.failed) {
         (0, 0) => "held".to_owned(),
         (0, failed) => format!("held, {} failed", grouped(failed)),
         _ => report.verdict.text.clone(),
@@ -111,8 +111,8 @@ fn cells(algorithm: Algorithm, max_burst: u64, report: &ExtendedReport) -> [Stri
 
     [
         algorithm.to_string(),
-        grouped(report.completed().count),
-        quantity(report.completed().per_s),
+        grouped(report.completed.count),
+        quantity(report.completed.per_s),
         format!("{:.1} %", 100.0 * admitted),
         format!("{} / {}", grouped(worst_burst as u64), grouped(max_burst)),
         latency_cell(report, "allowed", 0.5),
@@ -125,7 +125,7 @@ fn cells(algorithm: Algorithm, max_burst: u64, report: &ExtendedReport) -> [Stri
 }
 
 /// A quantile of the latencies of the outcome `class`, such as "denied"; a dash if there are none.
-fn latency_cell(report: &ExtendedReport, class: &str, quantile: f64) -> String {
+fn latency_cell(report: &Report, class: &str, quantile: f64) -> String {
     let class = report.classes.iter().find(|other| other.name == class);
     match class.and_then(|class| latency_nanos(class, quantile)) {
         Some(latency) => nanos(latency as f64),

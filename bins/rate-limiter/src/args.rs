@@ -5,8 +5,8 @@
 
 use std::path::PathBuf;
 
-use bench::{ExitStatus, KeyDistribution, RunArgs};
-use binkit::{Backend, GivenFlags, Report, TextArgs, count_in, defaults};
+use bench::{ExitStatus, KeyDistribution, Report, RunArgs};
+use binkit::{Backend, GivenFlags, TextArgs, count_in, defaults};
 use clap::Parser;
 use rate_limiter::{Limit, Part, Quota};
 use tracekit::{ExampleArgs, TraceArgs};
@@ -263,7 +263,7 @@ impl Args {
     /// Adds the flags that affect the measurement to the report.
     pub(crate) fn add_to_report(&self, limit: &Limit, report: &mut Report) {
         report.add_flag("backend", self.backend);
-        report.add_flag("algorithm", algorithms_of(limit));
+        report.add_algorithm("algorithm", algorithms_of(limit));
         match (&self.quota[..], limit.parts().next()) {
             ([QuotaFlag::Limit(text, _)], _) => report.add_flag("quota", text),
             (_, part) => report.add_optional_flag("quota", part.map(Part::quota)),

@@ -7,8 +7,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use bench::{Label, Measurement};
-use binkit::Fact;
+use bench::{Fact, Label, Measurement};
 use clock::Time;
 use parking_lot::Mutex;
 use rate_limiter::Limit;

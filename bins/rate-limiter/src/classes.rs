@@ -1,7 +1,7 @@
 //! The classes of outcomes in the report. A workload names the class of an operation by its index in the
 //! list that it gives to the runner.
 
-use bench::{Class, ClassKind};
+use bench::Class;
 
 const ALLOWED: u8 = 0;
 const DENIED: u8 = 1;
@@ -10,22 +10,10 @@ pub(crate) const FAILED: u8 = 2;
 pub(crate) const BATCH: u8 = 3;
 
 const ALL: [Class; 4] = [
-    Class {
-        name: "allowed",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "denied",
-        kind: ClassKind::Rejected,
-    },
-    Class {
-        name: "failed",
-        kind: ClassKind::Error,
-    },
-    Class {
-        name: "batch",
-        kind: ClassKind::Success,
-    },
+    Class::success("allowed"),
+    Class::rejected("denied"),
+    Class::error("failed"),
+    Class::success("batch"),
 ];
 /// The classes of a run with single decisions.
 pub(crate) const WITHOUT_BATCH: &[Class] = ALL.split_at(BATCH as usize).0;

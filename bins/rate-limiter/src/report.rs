@@ -1,7 +1,7 @@
 //! The results that lead the report.
 
 use bench::{
-    ExtendedReport, Highlight,
+    Highlight, Report,
     format::{grouped, percent},
 };
 
@@ -10,8 +10,8 @@ use crate::Args;
 /// On a server, a grant is timed when its reply arrives, so the worst burst can exceed an exact quota.
 pub(crate) const BLURRED: &str = "the client's latency blurs this figure";
 
-pub(crate) fn highlights(args: &Args, report: &ExtendedReport) -> Vec<Highlight> {
-    let decisions = report.completed().count;
+pub(crate) fn highlights(args: &Args, report: &Report) -> Vec<Highlight> {
+    let decisions = report.completed.count;
     let allowed = (report.measure("admitted").unwrap_or_default() * decisions as f64).round() as u64;
     let quota = report.config.get("quota").map_or("", String::as_str);
 
@@ -24,7 +24,8 @@ pub(crate) fn highlights(args: &Args, report: &ExtendedReport) -> Vec<Highlight>
         outcome("denied", decisions - allowed, "requests were turned away"),
     ];
 
-    let shows_burst = args.text.details || args.run.output.report.is_some();
+    let output = &args.run.output;
+    let shows_burst = args.text.details || output.report.is_some() || output.json.is_some();
     if shows_burst && !args.backend.is_memory() {
         let burst = report.measure("worst_burst").unwrap_or_default();
         highlights.push(Highlight::new("worst burst", grouped(burst as u64), BLURRED));

@@ -47,7 +47,7 @@ pub(crate) fn measure(
     let measured = binkit::measure("rate-limiter", &args.run, &config, workload, |report| {
         args.add_to_report(limit, report);
         report.add_flag("batch", batch);
-        report.add_optional_flag("lease", args.server.lease);
+        report.add_condition("lease", args.server.lease);
         report.add_optional_flag("wait", args.server.wait);
         report.ceilings.extend(ceiling);
         state.add_facts(report);

@@ -3,10 +3,10 @@
 use std::{net::SocketAddr, time::Duration};
 
 use bench::{
-    ExitStatus, KeyDistribution, RunArgs,
+    ExitStatus, KeyDistribution, Report, RunArgs,
     format::{parse_duration, parse_share, seconds},
 };
-use binkit::{Backend, GivenFlags, Report, TextArgs, count_in};
+use binkit::{Backend, GivenFlags, TextArgs, count_in};
 use clap::{Parser, Subcommand};
 
 use crate::{bench_service::BenchArgs, serve::ServeArgs};

@@ -12,8 +12,8 @@ use std::{
 };
 
 use bench::{
-    BoxError, Check, Class, ClassKind, ExitStatus, KeyDistribution, Keys, Label, Outcome, Rng, RunArgs,
-    RunFacts, Usage, Workload,
+    BoxError, Check, Class, ExitStatus, KeyDistribution, Keys, Label, Outcome, Rng, RunArgs, RunFacts, Usage,
+    Workload,
     format::{grouped, parse_count, quantity},
 };
 use binkit::{Runtime, TextArgs, servers};
@@ -263,20 +263,13 @@ impl Workload for ServiceWorkload {
     type Output = Result<(), Failure>;
 
     fn classes(&self) -> &'static [Class] {
-        &[
-            Class {
-                name: "counted",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "refused",
-                kind: ClassKind::Error,
-            },
-            Class {
-                name: "unanswered",
-                kind: ClassKind::Error,
-            },
-        ]
+        const {
+            &[
+                Class::success("counted"),
+                Class::error("refused"),
+                Class::error("unanswered"),
+            ]
+        }
     }
 
     fn unit(&self) -> bench::Unit {

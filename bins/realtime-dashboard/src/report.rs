@@ -1,7 +1,6 @@
 //! The figures of the load test of a single board.
 
-use bench::{Highlight, Label, format::grouped};
-use binkit::Report;
+use bench::{Highlight, Label, Report, format::grouped};
 use leaderboard::Score;
 
 use crate::{names, state::RunState};

@@ -12,7 +12,9 @@ use leaderboard::{Board, Score};
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinHandle};
 
-use crate::{game::Game, gate::Gate, observations::Observations, page_times::PageTimes, transit::Transit};
+use crate::{
+    game::Game, gate::Gate, observations::Observations, page_times::PageTimes, transit::BusProgress,
+};
 
 pub(crate) struct RunState<B> {
     /// The board under test.
@@ -30,7 +32,7 @@ pub(crate) struct RunState<B> {
     /// Whether reports go over a network.
     pub(crate) is_remote: bool,
     /// The reports on their way, if the board is built from the messages of a bus.
-    pub(crate) transit: Option<Arc<Transit>>,
+    pub(crate) transit: Option<Arc<BusProgress>>,
     /// Tells the watcher to show the leaders a last time, and end.
     pub(crate) is_over: watch::Sender<bool>,
     /// The task that reads the leaders during the run.

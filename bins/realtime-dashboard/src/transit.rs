@@ -2,15 +2,13 @@
 //! report is complete only when the board of this process has applied it.
 
 use std::{
-    collections::HashMap,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
-use bench::Stage;
+use bench::Transit;
 use clock::{Clock, PreciseClock, Time};
 use leaderboard::Score;
-use parking_lot::Mutex;
 use tokio::time::sleep;
 
 /// If nothing comes over the bus for this long, nothing is in flight.
@@ -18,37 +16,28 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// While this many reports are on their way, further ones are not timed.
 const MAX_TIMED: usize = 1 << 20;
 
-pub(crate) struct Transit {
+pub(crate) struct BusProgress {
     clock: PreciseClock,
-    /// When each report on its way was due. Points only rise, so its first score identifies a report.
-    starts: Mutex<HashMap<(u32, u32), Time>>,
+    /// Points only rise, so its first score identifies a report.
+    pub(crate) to_board: Transit<(u32, u32)>,
     /// The number of scores that the board has applied.
     applied: AtomicU64,
-    /// The time from when a report was due until the board had it.
-    pub(crate) to_board: Stage,
 }
 
-impl Transit {
+impl BusProgress {
     #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only Kafka is such a bus"))]
     pub(crate) fn new() -> Result<Self, bench::BoxError> {
         Ok(Self {
             clock: PreciseClock::new(),
-            starts: Mutex::default(),
             applied: AtomicU64::new(0),
-            to_board: Stage::new(1)?,
+            to_board: Transit::new(MAX_TIMED)?,
         })
     }
 
     /// Notes that a report is about to be sent. Only the reports of an open loop have a `due` time.
     pub(crate) fn begin(&self, report: &[Score], due: Option<Time>) {
-        let start = due.unwrap_or_else(|| self.clock.now());
-        let mut starts = self.starts.lock();
-
-        if let Some(first) = report.first()
-            && starts.len() < MAX_TIMED
-        {
-            // A repeated report keeps its first time.
-            starts.entry((first.participant, first.points)).or_insert(start);
+        if let Some(first) = report.first() {
+            self.to_board.begin((first.participant, first.points), due);
         }
     }
 
@@ -56,10 +45,7 @@ impl Transit {
     pub(crate) fn end(&self, report: &[Score]) {
         let Some(first) = report.first() else { return };
 
-        let start = self.starts.lock().remove(&(first.participant, first.points));
-        if let Some(start) = start {
-            self.to_board.record(self.clock.now().since(start));
-        }
+        self.to_board.end(&(first.participant, first.points));
         self.applied.fetch_add(report.len() as u64, Ordering::Release);
     }
 
@@ -85,7 +71,7 @@ impl Transit {
 
 #[test]
 fn a_report_is_complete_when_the_board_has_it_and_is_timed_from_when_it_was_due() {
-    let transit = Transit::new().unwrap();
+    let transit = BusProgress::new().unwrap();
     let report = [1, 2].map(|participant| Score {
         points: 5,
         participant,
@@ -99,5 +85,5 @@ fn a_report_is_complete_when_the_board_has_it_and_is_timed_from_when_it_was_due(
 
     transit.end(&report);
     assert_eq!(transit.applied(), 2);
-    assert!(transit.to_board.latency().unwrap().at(0.5) > Some(2_990_000_000));
+    assert!(transit.to_board.times.latency().unwrap().at(0.5) > Some(2_990_000_000));
 }

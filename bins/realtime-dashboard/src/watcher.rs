@@ -20,7 +20,7 @@ use crate::{
     observations::Observations,
     page_times::BOARD_NUMBER_LABEL,
     state::RunState,
-    transit::{IDLE_TIMEOUT, Transit},
+    transit::{BusProgress, IDLE_TIMEOUT},
 };
 
 /// The task that reads the board.
@@ -39,7 +39,7 @@ pub(crate) struct BusReplica {
     pub(crate) replica: Replica,
     /// The highest points of each participant so far.
     pub(crate) points: Vec<u32>,
-    pub(crate) transit: Arc<Transit>,
+    pub(crate) transit: Arc<BusProgress>,
 }
 
 /// Measures the lag and the rate of updates, which the page shows above the leaders.

@@ -9,7 +9,7 @@ use std::{
 };
 
 use backends::Result;
-use bench::{BoxError, Check, Class, ClassKind, Completion, Durability, Outcome, Rng, RunFacts, Workload};
+use bench::{BoxError, Check, Class, Completion, Durability, Outcome, Rng, RunFacts, Workload};
 use clock::Time;
 use leaderboard::{Board, Score};
 use parking_lot::Mutex;
@@ -52,20 +52,13 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
     type Output = Result<u8>;
 
     fn classes(&self) -> &'static [Class] {
-        &[
-            Class {
-                name: "updated",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "ranked",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "failed",
-                kind: ClassKind::Error,
-            },
-        ]
+        const {
+            &[
+                Class::success("updated"),
+                Class::success("ranked"),
+                Class::error("failed"),
+            ]
+        }
     }
 
     fn unit(&self) -> bench::Unit {
@@ -93,7 +86,7 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
         self.warmup_updates.store(state.gate.updates(), Ordering::Relaxed);
         state.page_times.to_page.reset();
         if let Some(transit) = &state.transit {
-            transit.to_board.reset();
+            transit.to_board.times.reset();
         }
     }
 
@@ -167,7 +160,7 @@ impl<B: Board + 'static> Workload for ScoreWorkload<B> {
         let measured = applied.saturating_sub(warmup);
 
         let completion = Completion::new("updates", measured).with_failed(acknowledged - applied);
-        Some(completion.with_latency_of(&transit.to_board))
+        Some(completion.with_latency_of(&transit.to_board.times))
     }
 
     fn durability(&self) -> Option<Durability> {

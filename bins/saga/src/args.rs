@@ -3,10 +3,10 @@
 use std::{path::PathBuf, time::Duration};
 
 use bench::{
-    ExitStatus, RunArgs,
+    ExitStatus, Report, RunArgs,
     format::{parse_count, parse_share, percentage},
 };
-use binkit::{Backend, Report, TextArgs, count_in};
+use binkit::{Backend, TextArgs, count_in};
 use clap::Parser;
 
 use crate::operator_commands::Command;
@@ -181,7 +181,7 @@ impl Args {
             self.backend.to_string()
         };
 
-        report.add_flag("log", log);
+        report.add_backend("log", log);
         report.add_switch("shop-in-memory", self.shop_in_memory && self.folder.is_some());
         let shop = &self.shop;
         let faults = &self.faults;
@@ -191,8 +191,8 @@ impl Args {
         report.add_flag("refused", percentage(faults.refused));
         report.add_flag("lost", percentage(faults.lost));
         report.add_flag("cancelled", percentage(faults.cancelled));
-        report.add_flag("stuck", percentage(faults.stuck));
-        report.add_optional_flag("crash-every", faults.crash_every);
+        report.add_condition("stuck", Some(percentage(faults.stuck)));
+        report.add_condition("crash-every", faults.crash_every);
     }
 }
 

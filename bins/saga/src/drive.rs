@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use backends::{Disk, Storage};
-use bench::{ExitStatus, Usage};
-use binkit::{Keyspace, Report, Target, defaults};
+use bench::{ExitStatus, Report, Usage};
+use binkit::{Keyspace, Target, defaults};
 use clock::{Clock, WallClock};
 use parking_lot::Mutex;
 use saga::{Memory, SagaLog};
@@ -16,7 +16,7 @@ use crate::{
     audit::Audit,
     coordinator::Coordinator,
     operator_commands::{self, LOG},
-    report::{add_recovery_facts, highlights, sample_timeline, with_section},
+    report::{add_example, add_recovery_facts, highlights},
     server,
     shop::{InMemory, Ledger, disk::OnDisk},
     state::RunState,
@@ -130,22 +130,11 @@ pub(crate) fn measure<L: SagaLog + Clone>(
         target.add_memory(report);
 
         add_recovery_facts(report, &state, left_over, operator_flags);
+        if args.run.output.is_file() {
+            add_example(report, target.runtime(), &state);
+        }
     };
 
     let measured = binkit::measure("saga", &args.run, &config, workload, complete_report)?;
-
-    let output = &args.run.output;
-    let section = if output.report.is_some() {
-        sample_timeline(target.runtime(), &state)
-    } else {
-        Ok(String::new())
-    };
-
-    // The report is written even if the timeline cannot be read.
-    let add_section = |page: String| with_section(&page, section.as_deref().unwrap_or_default());
-    let status = args
-        .text
-        .write_with_page(output, measured, highlights, add_section)?;
-
-    section.map(|_| status)
+    args.text.write(&args.run.output, measured, highlights)
 }

@@ -1,17 +1,17 @@
 //! The figures of the report, and the timeline on its page.
 
 use bench::{
-    ExtendedReport, Highlight, Label,
+    Highlight, Label, Report,
     format::{grouped, percent},
 };
-use binkit::{Report, Runtime};
+use binkit::Runtime;
 use saga::{History, Recovered, SagaLog};
 
 use crate::{state::RunState, timeline};
 
 /// The results that lead the report.
-pub(crate) fn highlights(report: &ExtendedReport) -> Vec<Highlight> {
-    let sagas = report.completed().count;
+pub(crate) fn highlights(report: &Report) -> Vec<Highlight> {
+    let sagas = report.completed.count;
     let compensated = (report.measure("compensated").unwrap_or_default() * sagas as f64).round() as u64;
     let parked = report.measure("parked").unwrap_or_default() as u64;
 
@@ -87,26 +87,22 @@ const fn finished_count(recovered: Recovered) -> u64 {
     recovered.completed + recovered.undone + recovered.parked
 }
 
-/// The history of the saga that the workload has picked as an example, as HTML; empty if there is none.
-pub(crate) fn sample_timeline<L: SagaLog + Clone>(
-    runtime: &Runtime,
-    state: &RunState<L>,
-) -> anyhow::Result<String> {
+/// Adds the history of the saga that the workload has picked as an example, or a warning if it cannot be read.
+pub(crate) fn add_example<L: SagaLog + Clone>(report: &mut Report, runtime: &Runtime, state: &RunState<L>) {
     let sample_saga = state.sample_saga.lock().clone();
-    let Some(id) = sample_saga else {
-        return Ok(String::new());
-    };
+    let Some(id) = sample_saga else { return };
 
     let log = state.coordinator.log();
-    let Some(stored) = runtime.block_on(log.load(&id))? else {
-        return Ok(String::new());
-    };
+    let history = runtime.block_on(log.load(&id)).and_then(|stored| {
+        let read = |stored| History::read(&stored, log.capability().backend);
+        stored.map(read).transpose()
+    });
 
-    Ok(timeline::html(&History::read(&stored, log.capability().backend)?))
-}
-
-/// Adds a section to the HTML report, before the glossary.
-pub(crate) fn with_section(page: &str, section: &str) -> String {
-    const GLOSSARY_START: &str = "<section class=\"glossary\">";
-    page.replacen(GLOSSARY_START, &format!("{section}{GLOSSARY_START}"), 1)
+    match history {
+        Ok(history) => report.example = history.as_ref().map(timeline::example),
+        Err(error) => {
+            let warning = format!("the timeline of {id} cannot be read: {error}");
+            report.highlights.push(Highlight::warning(warning));
+        }
+    }
 }

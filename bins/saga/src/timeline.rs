@@ -1,8 +1,8 @@
-//! The history of a saga, as text and as a section of the report.
+//! The history of a saga, as text and as the example of a report.
 
 use std::fmt::Write;
 
-use bench::{format::nanos, html::escape};
+use bench::{Example, ExampleEvent, format::nanos};
 use saga::{Entry, History};
 
 /// The history as text, for a terminal.
@@ -13,7 +13,7 @@ pub(crate) fn text(history: &History) -> String {
         history.outcome(),
         cause_suffix(history)
     );
-    for TimedEntry { entry, micros, .. } in timed_entries(history) {
+    for (entry, micros) in timed_entries(history) {
         // Writing to a string cannot fail.
         let _ = writeln!(
             text,
@@ -38,68 +38,30 @@ pub(crate) fn text(history: &History) -> String {
     text
 }
 
-/// The history as a section of the HTML report.
-pub(crate) fn html(history: &History) -> String {
-    let entries = timed_entries(history);
-    // At least 1, since the bars are divided by it.
-    let total_micros = entries.last().map_or(0, |last| last.micros).max(1) as f64;
+/// The history as the example of a report.
+pub(crate) fn example(history: &History) -> Example {
+    let events = timed_entries(history).map(|(entry, micros)| ExampleEvent {
+        text: describe(entry),
+        at_ns: micros.saturating_mul(1_000),
+    });
 
-    let mut rows = String::new();
-    for TimedEntry {
-        entry,
-        previous_micros,
-        micros,
-    } in entries
-    {
-        // The ends of the bar, in percent of the whole duration.
-        let from = 100.0 * previous_micros as f64 / total_micros;
-        let to = 100.0 * micros as f64 / total_micros;
-
-        let _ = writeln!(
-            rows,
-            "<tr><th scope=\"row\">{}</th><td>{}</td><td class=\"bar\"><svg viewBox=\"0 0 100 8\" \
-             preserveAspectRatio=\"none\" aria-hidden=\"true\"><path class=\"track\" d=\"M0 0H100V8H0z\"/>\
-             <path class=\"own area\" d=\"M{from:.2} 0H{to:.2}V8H{from:.2}z\"/></svg></td></tr>",
-            escape(&describe(entry)),
-            format_micros(micros)
-        );
+    Example {
+        title: "One saga".to_owned(),
+        introduction: format!(
+            "{} was {}{}. Each record of its log, when it was written, and how long after the one before.",
+            history.head.saga,
+            history.outcome(),
+            cause_suffix(history)
+        ),
+        events: events.collect(),
     }
-
-    format!(
-        "<section>\n<h2>One saga</h2>\n<p>{} was {}{}. Each record of its log, when it was written, and how long after \
-         the one before.</p>\n<div class=\"scroll\" role=\"region\" aria-label=\"One saga\" tabindex=\"0\">\n\
-         <table class=\"ceilings\">\n<thead><tr><th scope=\"col\">what</th><th scope=\"col\">after</th>\
-         <td class=\"bar\"></td></tr></thead>\n<tbody>\n{rows}</tbody>\n</table>\n</div>\n</section>\n",
-        escape(history.head.saga.as_str()),
-        history.outcome(),
-        escape(&cause_suffix(history))
-    )
 }
 
-/// An entry with its times, in microseconds since the first entry.
-struct TimedEntry<'a> {
-    entry: &'a Entry,
-    /// The time of the entry before it.
-    previous_micros: u64,
-    micros: u64,
-}
-
-fn timed_entries(history: &History) -> Vec<TimedEntry<'_>> {
+/// The entries with their times, in microseconds since the first one.
+fn timed_entries(history: &History) -> impl Iterator<Item = (&Entry, u64)> {
     let start = history.entries.first().map_or(0, |entry| entry.at);
-    let mut timed = Vec::with_capacity(history.entries.len());
-
-    let mut previous_micros = 0;
-    for entry in &history.entries {
-        let micros = entry.at.saturating_sub(start);
-        timed.push(TimedEntry {
-            entry,
-            previous_micros,
-            micros,
-        });
-        previous_micros = micros;
-    }
-
-    timed
+    let entries = history.entries.iter();
+    entries.map(move |entry| (entry, entry.at.saturating_sub(start)))
 }
 
 fn describe(entry: &Entry) -> String {

@@ -6,8 +6,8 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use bench::{
-    BoxError, Check, Class, ClassKind, Completion, Durability, Label, Measurement, Outcome, Rng, RunFacts,
-    Unit, Workload,
+    BoxError, Check, Class, Completion, Durability, Label, Measurement, Outcome, Rng, RunFacts, Unit,
+    Workload,
 };
 use clock::{Clock, WallClock};
 use parking_lot::Mutex;
@@ -41,28 +41,15 @@ impl<L: SagaLog + Clone> Workload for OrderWorkload<L> {
     type Output = (SagaId, Result<Option<SagaOutcome<Order>>>);
 
     fn classes(&self) -> &'static [Class] {
-        &[
-            Class {
-                name: "completed",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "undone",
-                kind: ClassKind::Rejected,
-            },
-            Class {
-                name: "parked",
-                kind: ClassKind::Rejected,
-            },
-            Class {
-                name: "left to the next coordinator",
-                kind: ClassKind::Rejected,
-            },
-            Class {
-                name: "failed",
-                kind: ClassKind::Error,
-            },
-        ]
+        const {
+            &[
+                Class::success("completed"),
+                Class::rejected("undone"),
+                Class::rejected("parked"),
+                Class::rejected("left to the next coordinator"),
+                Class::error("failed"),
+            ]
+        }
     }
 
     fn unit(&self) -> Unit {

@@ -11,10 +11,10 @@
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use bench::{
-    Durability, ExitStatus, RunArgs, Survives,
+    Durability, ExitStatus, Report, RunArgs, Survives,
     format::{parse_duration, seconds},
 };
-use binkit::{Backend, Report, TextArgs, count_in};
+use binkit::{Backend, TextArgs, count_in};
 use clap::{Parser, Subcommand};
 use exchange::Setup;
 
@@ -155,6 +155,6 @@ impl Args {
         report.add_flag("backend", self.backend);
         report.add_flag("traders", self.traders);
         report.add_flag("symbols", self.symbols.0.len());
-        report.add_optional_flag("restart", self.restart.map(seconds));
+        report.add_condition("restart", self.restart.map(seconds));
     }
 }

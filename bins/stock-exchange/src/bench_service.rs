@@ -12,10 +12,10 @@ use std::{
 
 use anyhow::Context;
 use bench::{
-    BoxError, Check, Class, ClassKind, ExitStatus, Label, Outcome, Rng, RunArgs, RunFacts, Usage, Workload,
+    BoxError, Check, Class, ExitStatus, Label, Outcome, Report, Rng, RunArgs, RunFacts, Usage, Workload,
     format::grouped,
 };
-use binkit::{Report, Runtime, TextArgs};
+use binkit::{Runtime, TextArgs};
 use parking_lot::Mutex;
 use service::Role;
 use url::Url;
@@ -238,20 +238,13 @@ impl Workload for OrderWorkload {
     type Output = anyhow::Result<Response>;
 
     fn classes(&self) -> &'static [Class] {
-        &[
-            Class {
-                name: "placed",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "refused",
-                kind: ClassKind::Rejected,
-            },
-            Class {
-                name: "failed",
-                kind: ClassKind::Error,
-            },
-        ]
+        const {
+            &[
+                Class::success("placed"),
+                Class::rejected("refused"),
+                Class::error("failed"),
+            ]
+        }
     }
 
     fn unit(&self) -> bench::Unit {

@@ -1,7 +1,6 @@
 //! The figures of the load run.
 
-use bench::{Label, format::grouped};
-use binkit::Report;
+use bench::{Label, Report, format::grouped};
 
 use crate::{prices::Pace, workload::RunState};
 

@@ -1,10 +1,9 @@
 //! The facts that the load test computes after a run.
 
 use bench::{
-    Label,
+    Fact, Label, Report,
     format::{bytes, quantity},
 };
-use binkit::{Fact, Report};
 
 use crate::ledger::{Ledger, URL_LEN};
 

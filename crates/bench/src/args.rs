@@ -14,8 +14,8 @@ use clap::{
 use clock::{ManualClock, PreciseClock};
 
 use crate::{
-    Amount, Arrivals, BoxError, Config, ExitStatus, ExtendedReport, Late, Origin, Output, Pacing, Plan,
-    Progress, Report, Run, Shape, Threshold, Workload, backend_flag, calibrate,
+    Amount, Arrivals, BoxError, Config, ExitStatus, Late, Origin, Output, Pacing, Plan, Progress, Report,
+    Run, Shape, Threshold, Workload, backend_flag, calibrate,
     completed::is_other_unit,
     disk,
     format::{
@@ -197,8 +197,8 @@ impl RunArgs {
         workload: W,
         complete: impl FnOnce(&mut Report),
     ) -> Result<ExitStatus, BoxError> {
-        let (report, run, status) = self.measure_extended(benchmark, version, config, workload, complete)?;
-        self.output.write_extended(&report, &run)?;
+        let (report, run, status) = self.measure(benchmark, version, config, workload, complete)?;
+        self.output.write(&report, &run, &format!("{report}\n"))?;
         Ok(status)
     }
 
@@ -216,24 +216,6 @@ impl RunArgs {
         workload: W,
         complete: impl FnOnce(&mut Report),
     ) -> Result<(Report, Run, ExitStatus), BoxError> {
-        let (report, run, status) = self.measure_extended(benchmark, version, config, workload, complete)?;
-        Ok((report.into_report(), run, status))
-    }
-
-    /// Runs `workload` as [`measure`](Self::measure) does, and keeps its unit and its measurements in the
-    /// report.
-    ///
-    /// # Errors
-    ///
-    /// If the run cannot be started.
-    pub fn measure_extended<W: Workload>(
-        &self,
-        benchmark: &str,
-        version: &str,
-        config: &Config,
-        workload: W,
-        complete: impl FnOnce(&mut Report),
-    ) -> Result<(ExtendedReport, Run, ExitStatus), BoxError> {
         for warning in self.output.warnings() {
             crate::print_error(&warning);
         }
@@ -252,7 +234,6 @@ impl RunArgs {
         self.add_flags_to_report(config, &mut report);
         complete(&mut report);
 
-        let mut report = ExtendedReport::new(report, &run);
         let rate_threshold = self.hold_rate.map(Threshold::rate_held);
         let thresholds: Vec<Threshold> = self.fail_on.iter().cloned().chain(rate_threshold).collect();
         let status = report.judge(&thresholds);

@@ -4,10 +4,7 @@ use std::hint::black_box;
 
 use clock::{Clock, PreciseClock};
 
-use crate::{
-    Amount, BoxError, Class, ClassKind, Config, Harness, Invariant, Outcome, Pacing, Progress, Rng, RunFacts,
-    Workload, run,
-};
+use crate::{Amount, BoxError, Class, Config, Harness, Outcome, Pacing, Progress, Rng, Workload, run};
 
 /// A workload that does nothing, so that only the cost of the runner remains.
 #[derive(Clone, Copy, Debug, Default)]
@@ -19,10 +16,7 @@ impl Workload for Noop {
     type Output = ();
 
     fn classes(&self) -> &'static [Class] {
-        &[Class {
-            name: "done",
-            kind: ClassKind::Success,
-        }]
+        const { &[Class::success("done")] }
     }
 
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {
@@ -39,10 +33,6 @@ impl Workload for Noop {
 
     fn settle(&self, (): &mut (), _input: u64, (): ()) -> Outcome {
         Outcome::Class(0)
-    }
-
-    fn verify(&self, _run: &RunFacts) -> Vec<Invariant> {
-        Vec::new()
     }
 }
 

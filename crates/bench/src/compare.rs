@@ -14,7 +14,7 @@ use std::{
 };
 
 use crate::{
-    ExitStatus, ExtendedReport, Report, Unit,
+    ExitStatus, Report, Unit,
     format::{nanos, quantity},
     significance::{
         Criterion, Difference, Estimate, Finding, Reason, Samples, difference, paired_difference,
@@ -86,25 +86,25 @@ const OBVIOUS_MIN_SECONDS: f64 = 0.05;
 /// If they complete different units, all count the work of their calls. If one of them names no unit, as
 /// those of version 0.1.0, all keep counting operations. Returns the unit, too.
 #[must_use]
-pub fn in_common_unit(reports: Vec<ExtendedReport>) -> (Vec<Report>, String) {
+pub fn in_common_unit(reports: Vec<Report>) -> (Vec<Report>, String) {
     let operations = Unit::OPERATIONS.name();
 
-    let completed_units = distinct(reports.iter().map(|report| &report.completed().unit));
-    let work_units = distinct(reports.iter().map(|report| &report.work().unit));
-    let (unit, per_operation): (_, fn(&ExtendedReport) -> f64) = if completed_units.len() == 1 {
+    let completed_units = distinct(reports.iter().map(|report| &report.completed.unit));
+    let work_units = distinct(reports.iter().map(|report| &report.work.unit));
+    let (unit, per_operation): (_, fn(&Report) -> f64) = if completed_units.len() == 1 {
         (completed_units.concat(), completed_per_operation)
     } else if work_units.contains(&operations) {
         (operations.to_owned(), |_| 1.0)
     } else {
-        (work_units.join(" and "), ExtendedReport::work_per_operation)
+        (work_units.join(" and "), Report::work_per_operation)
     };
 
-    let convert = |mut report: ExtendedReport| {
+    let convert = |mut report: Report| {
         let factor = per_operation(&report);
         for count in &mut report.series.operations {
             *count = (*count as f64 * factor).round() as u64;
         }
-        report.into_report()
+        report
     };
     (reports.into_iter().map(convert).collect(), unit)
 }
@@ -118,9 +118,9 @@ fn distinct<'a>(units: impl Iterator<Item = &'a String>) -> Vec<&'a str> {
 
 /// The ratio of the completed work to the operations, each a second. It accounts for failures, and for the
 /// time of the drain, which the series do not cover.
-fn completed_per_operation(report: &ExtendedReport) -> f64 {
+fn completed_per_operation(report: &Report) -> f64 {
     if report.summary.ops_per_s > 0.0 {
-        report.completed().per_s / report.summary.ops_per_s
+        report.completed.per_s / report.summary.ops_per_s
     } else {
         report.work_per_operation()
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use crate::{ClassKind, ClassReport, Latency, Report, Stage, Unit, Work};
+use crate::{ClassKind, ClassReport, Latency, Report, Run, Stage, Unit};
 
 /// The share of failures above which a run has failed.
 pub(crate) const MAX_FAILURE_RATE: f64 = 0.01;
@@ -32,7 +32,6 @@ pub struct Completion {
     /// The times that `latency` was computed from, if they are known.
     pub(crate) histogram: Option<Histogram<u64>>,
     idle: Duration,
-    elapsed: Option<Duration>,
     error: Option<String>,
 }
 
@@ -48,7 +47,6 @@ impl Completion {
             latency: None,
             histogram: None,
             idle: Duration::ZERO,
-            elapsed: None,
             error: None,
         }
     }
@@ -92,19 +90,10 @@ impl Completion {
     pub fn with_error(self, error: Option<String>) -> Self {
         Self { error, ..self }
     }
-
-    /// Replaces the time of the run, for a workload whose operations also prepare their work.
-    #[must_use]
-    pub fn with_elapsed(self, elapsed: Duration) -> Self {
-        Self {
-            elapsed: Some(elapsed),
-            ..self
-        }
-    }
 }
 
 /// The completed work of a run. The headline and the thresholds use these figures.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Completed {
     /// What is counted, in the plural: `deliveries`.
@@ -134,9 +123,18 @@ pub struct Completed {
 }
 
 impl Completed {
-    /// The work of the calls that succeeded. `work` is that of all calls, in `unit`.
-    pub(crate) fn of_calls(report: &Report, work: &Work, unit: Unit) -> Self {
-        let summary = &report.summary;
+    /// The work that the workload of `run` has counted, or else that of the calls that succeeded.
+    pub(crate) fn of_run(report: &Report, run: &Run) -> Self {
+        let completed = match &run.completion {
+            Some(completion) => Self::of_effects(report, completion, run.drain, run.units_per_operation),
+            None => Self::of_calls(report, run.unit),
+        };
+        completed.with_units_per_operation(report, run.units_per_operation)
+    }
+
+    /// The work of the calls that succeeded. The report has that of all calls, in `unit`.
+    pub(crate) fn of_calls(report: &Report, unit: Unit) -> Self {
+        let Report { summary, work, .. } = report;
         let failed_calls = report.classes.iter().map(|class| match class.kind {
             ClassKind::Error => class.count,
             ClassKind::Success | ClassKind::Rejected => 0,
@@ -154,40 +152,26 @@ impl Completed {
             count,
             per_s,
             elapsed_s: summary.elapsed_s,
-            drain_s: 0.0,
             failed,
-            dropped: 0,
             failure_rate: summary.error_rate,
-            per_operation: 1.0,
-            offered_per_s: None,
-            latency: None,
-            error: None,
+            ..Self::default()
         };
         completed.with_units_per_operation(report, work.batch as f64)
     }
 
     /// The work that a workload has counted itself. `drain` is the time from its last call until its drain
     /// ended.
-    pub(crate) fn of_effects(
-        report: &Report,
-        completion: &Completion,
-        drain: Duration,
-        per_operation: f64,
-    ) -> Self {
+    fn of_effects(report: &Report, completion: &Completion, drain: Duration, per_operation: f64) -> Self {
         let summary = &report.summary;
-        let (elapsed_s, drain_s) = if let Some(elapsed) = completion.elapsed {
-            (elapsed.as_secs_f64(), 0.0)
-        } else {
-            let drain_s = drain.saturating_sub(completion.idle).as_secs_f64();
-            (summary.elapsed_s + drain_s, drain_s)
-        };
+        let drain_s = drain.saturating_sub(completion.idle).as_secs_f64();
+        let elapsed_s = summary.elapsed_s + drain_s;
 
         let failed_calls: f64 = error_classes(report).map(|class| class.count as f64).sum();
         let in_failed_calls = (failed_calls * per_operation).round() as u64;
         let failed = completion.failed.saturating_add(in_failed_calls);
         let attempted = completion.count as f64 + failed as f64 + completion.dropped as f64;
 
-        let completed = Self {
+        Self {
             unit: completion.unit.clone(),
             count: completion.count,
             per_s: completion.count as f64 / elapsed_s.max(1e-9),
@@ -196,15 +180,13 @@ impl Completed {
             failed,
             dropped: completion.dropped,
             failure_rate: summary.error_rate.max(failed as f64 / attempted.max(1.0)),
-            per_operation: 1.0,
-            offered_per_s: None,
             latency: completion.latency.clone(),
             error: completion.error.clone(),
-        };
-        completed.with_units_per_operation(report, per_operation)
+            ..Self::default()
+        }
     }
 
-    pub(crate) fn with_units_per_operation(self, report: &Report, per_operation: f64) -> Self {
+    fn with_units_per_operation(self, report: &Report, per_operation: f64) -> Self {
         Self {
             per_operation,
             offered_per_s: report.summary.offered_per_s.map(|rate| rate * per_operation),

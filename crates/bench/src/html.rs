@@ -3,9 +3,10 @@
 //! This file assembles the page and writes its header. Each submodule with a function `section` renders one
 //! part. [`page`], [`table`] and [`LinePlot`] build other pages in the same style.
 
-use crate::{ExitStatus, ExtendedReport, Report};
+use crate::{ExitStatus, Report};
 
 mod axis;
+mod example;
 mod figures;
 mod latency_table;
 mod line_plot;
@@ -21,6 +22,7 @@ mod timeline;
 pub use line_plot::{Line, LinePlot};
 pub use scale::Axis;
 pub use text::escape;
+pub(crate) use text::quantile_name;
 use text::{percent, shortened};
 
 /// Renders `report` as a page that needs no other files.
@@ -36,13 +38,6 @@ use text::{percent, shortened};
 /// are per interval, so their average is not the percentile of the whole run.
 #[must_use]
 pub fn render(report: &Report) -> String {
-    render_extended(&report.clone().into())
-}
-
-/// Renders `report` as a page that needs no other files, and counts in the unit of its work.
-#[must_use]
-pub fn render_extended(report: &ExtendedReport) -> String {
-    let report = &report.for_display();
     let name = escape(&report.benchmark);
     let body = [
         header(report),
@@ -54,6 +49,7 @@ pub fn render_extended(report: &ExtendedReport) -> String {
         tables::ceilings(report),
         tables::facts(report),
         tables::origin_and_setup(report),
+        report.example.as_ref().map(example::section).unwrap_or_default(),
         GLOSSARY.to_owned(),
     ]
     .concat();
@@ -117,18 +113,22 @@ const CONTENT_SECURITY_POLICY: &str =
 
 /// The name of the benchmark with its algorithm and its backend, as HTML: `cache: lease, lru on redis`.
 fn heading(report: &Report) -> String {
-    let name = escape(&report.benchmark);
-    let variant = shortened(&report.variant(), 120);
+    let subject = &report.subject;
+    let algorithms = match subject.algorithms.join(", ").as_str() {
+        "" => String::new(),
+        algorithms => format!(": {algorithms}"),
+    };
+    let backend = match subject.backend.as_deref() {
+        None => String::new(),
+        Some("memory") => " in memory".to_owned(),
+        Some(server) => format!(" on {server}"),
+    };
 
-    match variant.as_str() {
-        "" => name,
-        // A variant without an algorithm, such as `on redis`, needs no colon.
-        backend if backend.starts_with("on ") || backend.starts_with("in ") => format!("{name} {backend}"),
-        _ => format!("{name}: {variant}"),
-    }
+    let variant = algorithms + &backend + &subject.circumstances();
+    escape(&report.benchmark) + &shortened(&variant, 120)
 }
 
-fn header(report: &ExtendedReport) -> String {
+fn header(report: &Report) -> String {
     let (css_class, mark) = match report.verdict.exit_code {
         0 if report.missed_rate().is_some() || low_share_on_schedule(report).is_some() => ("warn", "!"),
         0 => ("good", "\u{2713}"),
@@ -174,11 +174,11 @@ fn capitalized(text: &str) -> String {
 }
 
 /// The warnings that a reader needs to interpret the figures, as HTML.
-fn notes(report: &ExtendedReport) -> Vec<String> {
+fn notes(report: &Report) -> Vec<String> {
     let summary = &report.summary;
     let mut notes = Vec::new();
     for invariant in report.invariants.iter().filter(|invariant| !invariant.held) {
-        let name = shortened(&invariant.name, 200);
+        let name = shortened(&invariant.label, 200);
         let detail = shortened(&invariant.detail, 400);
         notes.push(format!("Check failed: {name}: {detail}"));
     }
@@ -225,7 +225,7 @@ fn notes(report: &ExtendedReport) -> Vec<String> {
     notes
 }
 
-fn latencies_and_checks(report: &ExtendedReport) -> String {
+fn latencies_and_checks(report: &Report) -> String {
     let latencies = latency_table::section(report);
     let checks = tables::checks(report) + &tables::harness(report);
 

@@ -1,88 +1,55 @@
 //! Stable ids, and texts for people, for the entries of a report.
 
-/// Gives an invariant, a fact, a ceiling or a class of outcomes a stable id, and optionally a text for
-/// people.
+/// Names a [`Check`](crate::Check), a [`Fact`](crate::Fact), a [`Ceiling`](crate::Ceiling) or a class of
+/// outcomes: with a stable id, a name, and optionally a text for people. A plain string is a name without an id.
 ///
 /// Scripts look entries up by their id or their name, so neither may change. To reword an entry, change its
 /// text: the terminal and the HTML page show that instead of the name.
 ///
 /// ```
-/// use bench::Label;
+/// use bench::{Fact, Label};
 ///
-/// const LABELS: &[Label] = &[
-///     Label::new("good_calls_rejected", "rejected in vain").shown_as("good calls rejected"),
-///     Label::new("node_memory", "memory of *"),
-/// ];
-/// assert!(LABELS[1].matches("memory of 127.0.0.1:6379"));
+/// let label = Label::new("good_calls_rejected", "rejected in vain").shown_as("good calls rejected");
+/// let fact = Fact::new(label, 12);
+/// assert_eq!((&*fact.name, &*fact.label), ("rejected in vain", "good calls rejected"));
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Label {
-    id: &'static str,
-    name: &'static str,
-    text: Option<&'static str>,
+    pub(crate) id: Option<&'static str>,
+    pub(crate) name: &'static str,
+    pub(crate) text: &'static str,
 }
 
 impl Label {
-    /// Gives `id` to the entries called `name`, in which `*` stands for any text.
+    /// Creates the label of an entry that people see by its `name`.
     #[must_use]
     pub const fn new(id: &'static str, name: &'static str) -> Self {
-        Self { id, name, text: None }
+        Self {
+            id: Some(id),
+            name,
+            text: name,
+        }
     }
 
     /// Shows `text` to people instead of the name.
     #[must_use]
     pub const fn shown_as(self, text: &'static str) -> Self {
-        Self {
-            text: Some(text),
-            ..self
-        }
+        Self { text, ..self }
     }
 
-    /// The id.
-    #[must_use]
-    pub const fn id(&self) -> &'static str {
-        self.id
-    }
-
-    /// The name, with its wildcards.
+    /// The name.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         self.name
     }
+}
 
-    /// The text for people, if it differs from the name.
-    #[must_use]
-    pub const fn text(&self) -> Option<&'static str> {
-        self.text
+impl From<&'static str> for Label {
+    fn from(name: &'static str) -> Self {
+        Self {
+            id: None,
+            name,
+            text: name,
+        }
     }
-
-    /// Whether the label is for the entry called `name`.
-    #[must_use]
-    pub fn matches(&self, name: &str) -> bool {
-        matches_pattern(self.name, name)
-    }
-}
-
-/// The first of `labels` that is for the entry called `name`.
-pub(crate) fn find<'a>(labels: &'a [Label], name: &str) -> Option<&'a Label> {
-    labels.iter().find(|label| label.matches(name))
-}
-
-/// The text for people that `labels` give to the entry called `name`, if any.
-pub(crate) fn text_of(labels: &[Label], name: &str) -> Option<&'static str> {
-    find(labels, name)?.text
-}
-
-fn matches_pattern(pattern: &str, name: &str) -> bool {
-    let Some((prefix, pattern_rest)) = pattern.split_once('*') else {
-        return pattern == name;
-    };
-    let Some(name_rest) = name.strip_prefix(prefix) else {
-        return false;
-    };
-
-    // Try each length for the text that the wildcard stands for.
-    (0..=name_rest.len())
-        .filter_map(|skipped| name_rest.get(skipped..))
-        .any(|tail| matches_pattern(pattern_rest, tail))
 }

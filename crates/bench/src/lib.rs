@@ -10,7 +10,6 @@ mod config;
 mod disk;
 mod durability;
 mod exit;
-mod extended;
 pub mod format;
 mod go_flags;
 mod help;
@@ -37,6 +36,7 @@ pub mod significance;
 mod stage;
 mod step;
 mod threshold;
+mod transit;
 mod unit;
 mod workload;
 mod zipf;
@@ -47,7 +47,6 @@ pub use config::{Amount, Config, Late, Pacing, Progress};
 pub use disk::{DiskArgs, StateDirectory};
 pub use durability::{Durability, Survives};
 pub use exit::{ExitStatus, Usage, describe_error, ended, main};
-pub use extended::ExtendedReport;
 pub use help::in_summary;
 pub use highlight::Highlight;
 pub use interrupt::is_interrupted;
@@ -60,8 +59,8 @@ pub use output::{
 pub use plan::{Arrivals, Plan, PlanError, Schedule, Shape};
 pub use process::{Machine, cpus, resident_bytes};
 pub use report::{
-    Ceiling, ClassReport, Fact, Harness, Latency, Quantile, Report, SCHEMA_VERSION, Script, ScriptPhase,
-    StageReport, Summary, ThresholdResult, Verdict,
+    Ceiling, Check, ClassReport, Example, ExampleEvent, Fact, Harness, Latency, Quantile, Report,
+    SCHEMA_VERSION, Script, ScriptPhase, StageReport, Subject, Summary, ThresholdResult, Verdict,
 };
 pub use rng::Rng;
 pub use runner::{Run, run};
@@ -71,5 +70,6 @@ pub use secret::parse_backend;
 pub use short_flags::parse_short_flag;
 pub use stage::Stage;
 pub use threshold::{Threshold, ThresholdError};
+pub use transit::Transit;
 pub use unit::{Measurement, MeasurementUnit, Unit, Work};
-pub use workload::{BoxError, Check, Class, ClassKind, Invariant, Outcome, RunFacts, Workload};
+pub use workload::{BoxError, Class, ClassKind, Invariant, Outcome, RunFacts, Workload};

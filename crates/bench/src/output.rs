@@ -8,7 +8,7 @@ use std::{
 
 use clap::Args;
 
-use crate::{BoxError, ExtendedReport, Report, Run, Screen, hgrm::write_hgrm, html};
+use crate::{BoxError, Report, Run, Screen, hgrm::write_hgrm, html};
 
 mod replace;
 
@@ -88,39 +88,14 @@ impl Output {
         Ok(())
     }
 
-    /// Prints the report, and writes the requested files.
+    /// Prints `text`, such as the [`Report::short_text`], and writes the requested files.
     ///
     /// It is not an error if the reader closes the pipe early (`| head`).
     ///
     /// # Errors
     ///
-    /// Returns an error if a file cannot be written; the error names the file.
-    pub fn write(&self, report: &Report, run: &Run) -> Result<(), BoxError> {
-        self.write_extended(&ExtendedReport::new(report.clone(), run), run)
-    }
-
-    /// Prints a report that has ids, and writes the requested files.
-    ///
-    /// # Errors
-    ///
     /// Returns the first error of printing or of writing a file; the latter names the file.
-    pub fn write_extended(&self, report: &ExtendedReport, run: &Run) -> Result<(), BoxError> {
-        self.write_with_text(report, run, &format!("{report}\n"), |page| page)
-    }
-
-    /// Like [`write_extended`](Self::write_extended), but prints `text` in place of the report, and `edit_page`
-    /// changes the HTML page before it is written. Pass the result of [`ExtendedReport::short_text`], for example.
-    ///
-    /// # Errors
-    ///
-    /// As for [`write_extended`](Self::write_extended).
-    pub fn write_with_text(
-        &self,
-        report: &ExtendedReport,
-        run: &Run,
-        text: &str,
-        edit_page: impl FnOnce(String) -> String,
-    ) -> Result<(), BoxError> {
+    pub fn write(&self, report: &Report, run: &Run, text: &str) -> Result<(), BoxError> {
         // Every output is attempted, so that the result is not lost if one of them fails.
         let mut results = vec![self.print(text).map_err(Into::into)];
 
@@ -131,7 +106,7 @@ impl Output {
         }
 
         if let Some(path) = &self.report {
-            results.push(write_file(path, &edit_page(html::render_extended(report))));
+            results.push(write_file(path, &html::render(report)));
         }
 
         if let Some(path) = &self.hgrm {

@@ -4,31 +4,46 @@
 //! gives each operation a due time beforehand. A *class* is one outcome that the workload distinguishes, such
 //! as `allowed`. The *pattern* is the library under test.
 
-use std::{collections::BTreeMap, fmt::Display};
+use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Class, ClassKind, Config, ExitStatus, Invariant, Origin, Pacing, Run, Sample, Series, args::MAX_WORKERS,
-    format::separated, process::Machine, recorder::ClassStats,
+    Class, ClassKind, Completed, Config, Durability, ExitStatus, Highlight, Measurement, Origin, Pacing, Run,
+    Sample, Series, Work, args::MAX_WORKERS, format::separated, process::Machine, recorder::ClassStats,
 };
 
+mod entries;
 mod histogram;
+mod json;
 mod short;
 mod subject;
 mod text;
+mod units;
+
+pub use entries::{Ceiling, Check, Fact};
+pub use subject::Subject;
 
 /// The version of the JSON format of a [`Report`]. It increases when a field is removed or changes its
 /// meaning.
 pub const SCHEMA_VERSION: u32 = 1;
 
-/// The results of a run, counted in operations. An [`ExtendedReport`](crate::ExtendedReport) adds stable ids,
-/// and figures in the unit that the user counts, such as decisions.
+/// The results of a run. This is what `--json` writes, and it has everything that the HTML page shows.
 ///
 /// The JSON format is versioned and described by `crates/bench/report.schema.json`. The names of times end
-/// with their unit: `_s` for seconds, `_ns` for nanoseconds.
+/// with their unit: `_s` for seconds, `_ns` for nanoseconds. The reports of all earlier versions can be read.
+///
+/// ```
+/// # fn read(json: &str) -> serde_json::Result<()> {
+/// let report: bench::Report = serde_json::from_str(json)?;
+/// let done = &report.completed;
+/// println!("{} {} a second; hit rate {:?}", done.per_s, done.unit, report.measure("hit_rate"));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Report {
     /// [`SCHEMA_VERSION`].
     pub schema: u32,
@@ -39,11 +54,30 @@ pub struct Report {
     /// The command, time and source revision of the run; missing in reports from before version 0.1.0.
     #[serde(default)]
     pub origin: Option<Origin>,
+    /// What the title says about the run.
+    #[serde(default)]
+    pub subject: Subject,
     /// Every flag that affects the measurement, with its value.
     pub config: BTreeMap<String, String>,
     /// The machine of the run.
     pub machine: Machine,
-    /// The totals.
+    /// The results and warnings that lead the report. One or two results are best.
+    #[serde(default)]
+    pub highlights: Vec<Highlight>,
+    /// The work that took effect, and its failures.
+    #[serde(default)]
+    pub completed: Completed,
+    /// The faults that the user has asked for.
+    pub injected_faults: Option<String>,
+    /// What the writes of the run survive; `None` if the workload does not say.
+    pub durability: Option<Durability>,
+    /// What the user counts, and how much of it the operations had, failed ones included.
+    #[serde(default)]
+    pub work: Work,
+    /// The numbers of the pattern, and the memory of client and server.
+    #[serde(default)]
+    pub measures: Vec<Measurement>,
+    /// The totals, counted in operations.
     pub summary: Summary,
     /// Latency from the start to the end of an operation.
     pub service: Option<Latency>,
@@ -68,8 +102,10 @@ pub struct Report {
     pub ceilings: Vec<Ceiling>,
     /// Figures specific to the pattern.
     pub facts: Vec<Fact>,
+    /// One operation with its events, for the HTML page.
+    pub example: Option<Example>,
     /// The invariants, and whether they held. The first one is the most important: the report begins with it.
-    pub invariants: Vec<Invariant>,
+    pub invariants: Vec<Check>,
     /// The thresholds of `--fail-on`, and whether the run met them.
     pub thresholds: Vec<ThresholdResult>,
     /// The exit code and its explanation.
@@ -139,6 +175,9 @@ pub struct Quantile {
 /// One class of outcomes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ClassReport {
+    /// The text for people.
+    #[serde(default)]
+    pub label: String,
     /// The name that the pattern gives the class.
     pub name: String,
     /// How the class is rated.
@@ -195,34 +234,24 @@ pub struct Harness {
     pub share: Option<f64>,
 }
 
-/// The throughput of one part alone, such as the server without the pattern, measured in the same run. It
-/// shows how much the whole could reach.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Ceiling {
-    /// The name of the part.
-    pub name: String,
-    /// Operations a second.
-    pub ops_per_s: f64,
+/// One operation of a run with what happened in it, such as the steps of a saga. All texts are plain text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Example {
+    /// The heading: `One saga`.
+    pub title: String,
+    /// The sentences below the heading.
+    pub introduction: String,
+    /// The events, in order.
+    pub events: Vec<ExampleEvent>,
 }
 
-/// A figure specific to the pattern.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Fact {
-    /// The name.
-    pub name: String,
-    /// The value with its unit.
-    pub value: String,
-}
-
-impl Fact {
-    /// Creates a fact.
-    #[must_use]
-    pub fn new(name: &str, value: impl Display) -> Self {
-        Self {
-            name: name.to_owned(),
-            value: value.to_string(),
-        }
-    }
+/// One event of an [`Example`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExampleEvent {
+    /// What happened.
+    pub text: String,
+    /// The time since the first event.
+    pub at_ns: u64,
 }
 
 /// The result for a threshold.
@@ -257,21 +286,30 @@ impl Report {
         run: &Run,
         machine: Machine,
     ) -> Self {
-        let records = classes.iter().zip(&run.records.classes);
+        let records = classes.iter().zip(&run.class_texts).zip(&run.records.classes);
         let classes: Vec<_> = records
-            .map(|(class, record)| ClassReport::new(class, record.as_deref()))
+            .map(|((class, label), record)| ClassReport::new(class, label, record.as_deref()))
             .collect();
-        let checks = run.checks.iter().cloned();
-        let checks = checks.map(|check| Invariant::new(check.label.name(), check.held, check.detail));
 
-        Self {
+        let summary = Summary::new(&classes, config, run);
+        let peak_rss = summary.peak_rss_bytes;
+        let memory = peak_rss.map(|it| Measurement::bytes("client_memory", "peak memory of the client", it));
+
+        let report = Self {
             schema: SCHEMA_VERSION,
             benchmark: benchmark.to_owned(),
             version: version.to_owned(),
             origin: None,
+            subject: Subject::default(),
             config: BTreeMap::new(),
             machine,
-            summary: Summary::new(&classes, config, run),
+            highlights: Vec::new(),
+            completed: Completed::default(),
+            injected_faults: run.injected_faults.clone(),
+            durability: run.durability.clone(),
+            work: Work::default(),
+            measures: memory.into_iter().chain(run.measures.clone()).collect(),
+            summary,
             service: Latency::of(&run.records.service()),
             response: run.records.response().as_ref().and_then(Latency::of),
             classes,
@@ -282,35 +320,18 @@ impl Report {
             harness: Harness::default(),
             ceilings: Vec::new(),
             facts: Vec::new(),
-            invariants: run.invariants.iter().cloned().chain(checks).collect(),
+            example: None,
+            invariants: run.checks.clone(),
             thresholds: Vec::new(),
             verdict: Verdict {
                 exit_code: 0,
                 text: "ok".to_owned(),
             },
-        }
-    }
+        };
 
-    /// Adds a flag that affects the measurement to the [`config`](Self::config).
-    pub fn add_flag(&mut self, name: &str, value: impl Display) {
-        self.config.insert(name.to_owned(), value.to_string());
-    }
-
-    /// Adds a flag to the [`config`](Self::config) if it has a value.
-    pub fn add_optional_flag(&mut self, name: &str, value: Option<impl Display>) {
-        if let Some(value) = value {
-            self.add_flag(name, value);
-        }
-    }
-
-    /// Adds a flag that takes no value as `yes`, if it is set.
-    pub fn add_switch(&mut self, name: &str, is_set: bool) {
-        self.add_optional_flag(name, is_set.then_some("yes"));
-    }
-
-    /// Appends a figure to the [`facts`](Self::facts).
-    pub fn add_fact(&mut self, name: &str, value: impl Display) {
-        self.facts.push(Fact::new(name, value));
+        let mut report = report.with_unit(run.unit);
+        report.completed = Completed::of_run(&report, run);
+        report
     }
 
     /// The configuration with separated thousands. The seed is unchanged, so that it can be copied.
@@ -407,15 +428,15 @@ impl Report {
             .then_some(workers)
     }
 
-    /// The name and the main figure of the first invariant. The main figure is its detail up to the first
+    /// The text and the main figure of the first invariant. The main figure is its detail up to the first
     /// parenthesis or semicolon.
     pub(crate) fn main_invariant(&self) -> Option<(&str, &str)> {
-        let Invariant { name, detail, .. } = self.invariants.first()?;
+        let Check { label, detail, .. } = self.invariants.first()?;
         let end = [" (", "; "]
             .iter()
             .filter_map(|separator| detail.find(separator))
             .min();
-        Some((name, &detail[..end.unwrap_or(detail.len())]))
+        Some((label, &detail[..end.unwrap_or(detail.len())]))
     }
 
     /// The response times, or the service times if there are none.
@@ -423,14 +444,21 @@ impl Report {
     pub fn latency(&self) -> Option<&Latency> {
         self.response.as_ref().or(self.service.as_ref())
     }
+
+    /// The latency to the effect, which is that of the operations unless they only queue their work.
+    #[must_use]
+    pub fn headline_latency(&self) -> Option<&Latency> {
+        self.completed.latency.as_ref().or_else(|| self.latency())
+    }
 }
 
 impl ClassReport {
     /// `record` is `None` if no operation had this outcome.
-    fn new(class: &Class, record: Option<&ClassStats>) -> Self {
+    fn new(class: &Class, label: &str, record: Option<&ClassStats>) -> Self {
         let messages = record.iter().flat_map(|record| &record.messages);
 
         Self {
+            label: label.to_owned(),
             name: class.name.to_owned(),
             kind: class.kind,
             count: record.map_or(0, |record| record.count),

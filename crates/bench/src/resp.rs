@@ -1,7 +1,7 @@
 //! Measures the ceiling of a Redis server: one request, repeated and pipelined on a single connection without
 //! a driver. RESP is the protocol of Redis.
 //!
-//! A *ceiling* is the throughput of one part alone. A report shows it next to that of the run.
+//! A *ceiling* is the throughput of the bare server. A report shows it next to that of the run.
 
 use std::{
     io::{self, BufRead, BufReader, Read, Write},

@@ -28,8 +28,8 @@ use self::{
     worker::{DynWorker, DynWorkload},
 };
 use crate::{
-    Amount, BoxError, Check, Class, Completion, Config, Durability, Invariant, Measurement, Pacing, Progress,
-    RunFacts, Sample, Series, Unit, Workload, interrupt,
+    Amount, BoxError, Check, Class, Completion, Config, Durability, Measurement, Pacing, Progress, RunFacts,
+    Sample, Series, Unit, Workload, interrupt,
     recorder::{Record, Recorder, Records, Totals},
     sampler::Sampler,
 };
@@ -58,7 +58,8 @@ pub struct Run {
     pub(crate) interrupted: bool,
     pub(crate) digest: Option<u64>,
     pub(crate) cpu_seconds: f64,
-    pub(crate) invariants: Vec<Invariant>,
+    /// The classes as people see them.
+    pub(crate) class_texts: Vec<&'static str>,
     pub(crate) checks: Vec<Check>,
     pub(crate) unit: Unit,
     pub(crate) measures: Vec<Measurement>,
@@ -161,7 +162,7 @@ async fn run_in_runtime(workload: Arc<dyn DynWorkload>, config: &Config) -> Resu
 
     let elapsed = config.clock.now().since(start).saturating_sub(run.drain);
     config.progress.announce("checking the results");
-    (run.invariants, run.checks) = workload.verify(&RunFacts {
+    run.checks = workload.verify(&RunFacts {
         operations,
         elapsed,
         interrupted: run.interrupted,
@@ -197,7 +198,7 @@ const FIRST_WARMUP_INDEX: u64 = 1 << 62;
 struct Phase {
     classes: &'static [Class],
     unit: Unit,
-    /// The classes as the progress names them.
+    /// The classes as people see them.
     class_texts: Vec<&'static str>,
     clock: PreciseClock,
     recorder: Recorder,
@@ -320,7 +321,7 @@ impl Phase {
             interrupted: interrupted || !is_drained,
             digest: self.digest.as_ref().map(|digest| *digest.lock()),
             cpu_seconds,
-            invariants: Vec::new(),
+            class_texts: self.class_texts.clone(),
             checks: Vec::new(),
             unit: self.unit,
             measures: Vec::new(),

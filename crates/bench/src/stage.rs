@@ -13,7 +13,7 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
 use crate::{
-    BoxError, Fact, Latency, StageReport,
+    BoxError, Fact, Label, Latency, StageReport,
     format::{grouped, nanos},
     rng::is_sampled,
 };
@@ -137,7 +137,7 @@ impl Stage {
 
     /// A line for the report; `None` if no call was timed.
     #[must_use]
-    pub fn fact(&self, name: &str) -> Option<Fact> {
+    pub fn fact(&self, label: impl Into<Label>) -> Option<Fact> {
         let merged = self.merged()?;
         let latency_at = |quantile| nanos(merged.value_at_quantile(quantile).min(merged.max()) as f64);
 
@@ -156,7 +156,7 @@ impl Stage {
             grouped(self.calls()),
         );
 
-        Some(Fact::new(name, value))
+        Some(Fact::new(label, value))
     }
 
     /// The distribution for [`Report::stages`](crate::Report::stages); `None` if no call was timed.

@@ -5,7 +5,7 @@ use std::{error, fmt, str::FromStr};
 use backends::{__private::quote, RetryClass};
 
 use crate::{
-    Completed, ExitStatus, ExtendedReport, Report, ThresholdResult, Verdict,
+    ExitStatus, Report, ThresholdResult, Verdict,
     completed::MAX_FAILURE_RATE,
     format::{parse_count, parse_duration},
 };
@@ -77,19 +77,19 @@ impl Threshold {
     }
 
     /// The value of the metric in this run; `None` if the run has no such figure.
-    fn measured_value(&self, report: &Report, completed: &Completed) -> Option<f64> {
-        let latency = completed.latency.as_ref().or_else(|| report.latency());
+    fn measured_value(&self, report: &Report) -> Option<f64> {
+        let latency = report.headline_latency();
         match self.metric {
             Metric::Quantile(quantile) => Some(latency?.at(quantile)? as f64),
             Metric::Mean => Some(latency?.mean_ns),
-            Metric::ErrorRate => Some(completed.failure_rate),
+            Metric::ErrorRate => Some(report.completed.failure_rate),
             Metric::Rate => report.summary.on_schedule,
-            Metric::Throughput => Some(completed.per_s),
+            Metric::Throughput => Some(report.completed.per_s),
         }
     }
 
-    fn judge(&self, report: &Report, completed: &Completed) -> ThresholdResult {
-        let found = self.measured_value(report, completed);
+    fn judge(&self, report: &Report) -> ThresholdResult {
+        let found = self.measured_value(report);
         // A threshold on a figure that the run does not have counts as crossed.
         let kept = found.is_some_and(|found| match self.comparison {
             Comparison::Less => found < self.bound,
@@ -106,29 +106,15 @@ impl Threshold {
     }
 }
 
-/// What the verdict needs to know of a run besides its [`Report`].
-#[derive(Clone, Copy)]
-pub(crate) struct Judged<'a> {
-    pub(crate) completed: &'a Completed,
-    pub(crate) has_injected_faults: bool,
-}
-
 impl Report {
-    /// Checks the invariants, the failures and `thresholds`, and sets the verdict. A violated invariant takes
-    /// precedence, since it invalidates the other figures.
+    /// Says why the run has failed, if more than 1 % of its calls or of its work failed, or if failed calls
+    /// took more than 10 % of the time of all calls.
     ///
-    /// Each operation that did not fail counts as completed. [`ExtendedReport::judge`] also knows the unit of
-    /// the workload, and the faults that it has injected.
-    pub fn judge(&mut self, thresholds: &[Threshold]) -> ExitStatus {
-        let mut extended = ExtendedReport::from(self.clone());
-        let status = extended.judge(thresholds);
-        *self = extended.into_report();
-        status
-    }
-
-    /// See [`ExtendedReport::failure`].
-    pub(crate) fn failure_by(&self, judged: Judged<'_>) -> Option<String> {
-        if let Some(error) = &judged.completed.error {
+    /// `None` if faults were injected, or if the run kept a bound on `error_rate` that allows more than 1 %.
+    /// A backlog that could not be drained is a failure in any case.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        if let Some(error) = &self.completed.error {
             return Some(error.clone());
         }
 
@@ -137,20 +123,23 @@ impl Report {
             .filter_map(|result| result.text.parse::<Threshold>().ok())
             .any(|threshold| threshold.allows_failures());
 
-        if judged.has_injected_faults || are_failures_allowed {
+        if self.injected_faults.is_some() || are_failures_allowed {
             return None;
         }
-        judged.completed.excess_of_failures(self)
+        self.completed.excess_of_failures(self)
     }
 
-    pub(crate) fn judge_by(&mut self, thresholds: &[Threshold], judged: Judged<'_>) -> ExitStatus {
-        self.thresholds = thresholds
-            .iter()
-            .map(|threshold| threshold.judge(self, judged.completed))
-            .collect();
+    /// Finishes the report: checks the invariants, the [`failure`](Self::failure)s and `thresholds`, and sets
+    /// the verdict. A violated invariant takes precedence, since it invalidates the other figures.
+    ///
+    /// Bounds apply to the [`completed`](Self::completed) work and the
+    /// [`headline_latency`](Self::headline_latency).
+    pub fn judge(&mut self, thresholds: &[Threshold]) -> ExitStatus {
+        self.derive_members();
+        self.thresholds = thresholds.iter().map(|threshold| threshold.judge(self)).collect();
 
         // Refusals are fast, so the speed of a failed run meets no bound.
-        let failure = self.failure_by(judged);
+        let failure = self.failure();
         if failure.is_some() {
             for (threshold, result) in thresholds.iter().zip(&mut self.thresholds) {
                 result.kept &= matches!(threshold.metric, Metric::ErrorRate | Metric::Rate);

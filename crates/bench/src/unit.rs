@@ -77,7 +77,7 @@ impl Unit {
 
 /// The calls of a run, in the [`Unit`] of its workload. [`Completed`](crate::Completed) counts only what took
 /// effect.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Work {
     /// What is counted, in the plural: `decisions`.

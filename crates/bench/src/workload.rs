@@ -5,7 +5,7 @@ use std::{error, future::Future, hash::Hash, time::Duration};
 use clock::Time;
 use serde::{Deserialize, Serialize};
 
-use crate::{Completion, Durability, Label, Measurement, Rng, Unit};
+use crate::{Check, Completion, Durability, Label, Measurement, Rng, Unit};
 
 /// The error with which a workload ends the run. It is printed with its causes, and the exit code is 1.
 pub type BoxError = Box<dyn error::Error + Send + Sync>;
@@ -22,9 +22,9 @@ pub type BoxError = Box<dyn error::Error + Send + Sync>;
 /// | to | use |
 /// |---|---|
 /// | count requests rather than batches, everywhere but in `--rate` | [`unit`](Self::unit) |
-/// | get the unit and the [`measures`](Self::measures) in a report, with stable ids | `ExtendedReport`, `Label` |
-/// | print one screen that leads with your own results | `Highlight`, `ExtendedReport::short_text`, `Output::write_with_text` |
-/// | time something that outlasts an operation, such as a delivery | `Stage`, `Report::stages`, and [`due`](Self::due) in an open loop |
+/// | give scripts numbers and results with stable ids | [`measures`](Self::measures), [`checks`](Self::checks), [`Label`] |
+/// | print one screen that leads with your own results | `Highlight`, `Report::short_text`, `Output::write` |
+/// | time something that outlasts an operation, such as a delivery | `Transit`, `Stage`, `Report::stages`, and [`due`](Self::due) in an open loop |
 ///
 /// # Memory
 ///
@@ -58,7 +58,7 @@ pub trait Workload: Send + Sync + 'static {
         None
     }
 
-    /// The texts that the progress shows in place of the names of classes.
+    /// The texts that the progress and the report show in place of the names of classes.
     fn class_labels(&self) -> Vec<Label> {
         Vec::new()
     }
@@ -135,6 +135,36 @@ pub struct Class {
     pub kind: ClassKind,
 }
 
+/// A list of these is `'static` in a constant: `const { &[Class::success("hit"), Class::rejected("miss")] }`.
+impl Class {
+    /// Creates a class of the kind [`Success`](ClassKind::Success).
+    #[must_use]
+    pub const fn success(name: &'static str) -> Self {
+        Self {
+            name,
+            kind: ClassKind::Success,
+        }
+    }
+
+    /// Creates a class of the kind [`Rejected`](ClassKind::Rejected).
+    #[must_use]
+    pub const fn rejected(name: &'static str) -> Self {
+        Self {
+            name,
+            kind: ClassKind::Rejected,
+        }
+    }
+
+    /// Creates a class of the kind [`Error`](ClassKind::Error).
+    #[must_use]
+    pub const fn error(name: &'static str) -> Self {
+        Self {
+            name,
+            kind: ClassKind::Error,
+        }
+    }
+}
+
 /// How a class of outcomes is rated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -177,7 +207,7 @@ pub struct RunFacts {
 }
 
 /// A condition that must hold after a run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invariant {
     /// The condition as a statement: `no key admitted more than its quota`.
     pub name: String,
@@ -196,25 +226,5 @@ impl Invariant {
             held,
             detail,
         }
-    }
-}
-
-/// An [`Invariant`] with a stable id.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Check {
-    /// The id, and the condition as a statement.
-    pub label: Label,
-    /// Whether the condition holds.
-    pub held: bool,
-    /// The figures that support the result.
-    pub detail: String,
-}
-
-impl Check {
-    /// Creates the result of a check.
-    #[must_use]
-    pub const fn new(label: Label, held: bool, detail: String) -> Self {
-        Self { label, held, detail }
     }
 }

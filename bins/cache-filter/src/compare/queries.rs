@@ -1,7 +1,7 @@
 //! A load test of one filter alone. The table times many queries at once, and so has no percentiles for
 //! `--fail-on` and `--hgrm`.
 
-use bench::{BoxError, Class, ClassKind, ExitStatus, Outcome, Output, Rng, Unit, Workload};
+use bench::{BoxError, Class, ExitStatus, Outcome, Output, Rng, Unit, Workload};
 use filters::{AnyFilter, Filter, Kind};
 
 use crate::{
@@ -47,7 +47,7 @@ pub(super) fn judge(
         &args.run.config(None),
         queries,
         |report| {
-            report.add_flag("filter", kind);
+            report.add_algorithm("filter", kind);
         },
     )?;
 
@@ -68,16 +68,7 @@ impl Workload for Queries {
     type Output = bool;
 
     fn classes(&self) -> &'static [Class] {
-        &[
-            Class {
-                name: "denied",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "passed",
-                kind: ClassKind::Success,
-            },
-        ]
+        const { &[Class::success("denied"), Class::success("passed")] }
     }
 
     fn unit(&self) -> Unit {

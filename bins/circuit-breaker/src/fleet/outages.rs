@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bench::{BoxError, Check, Class, ClassKind, Label, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
+use bench::{BoxError, Check, Class, Label, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
 use binkit::count_or_no;
 use parking_lot::Mutex;
 
@@ -85,10 +85,7 @@ impl Workload for Outages {
     type Output = Option<anyhow::Result<Vec<Duration>>>;
 
     fn classes(&self) -> &'static [Class] {
-        &[Class {
-            name: "all stopped",
-            kind: ClassKind::Success,
-        }]
+        const { &[Class::success("all stopped")] }
     }
 
     fn unit(&self) -> Unit {

@@ -2,7 +2,7 @@
 //! looks after the server before and after each run.
 
 use backends::{Config, Scheme};
-use bench::{Durability, ExtendedReport, Measurement, Survives};
+use bench::{Durability, Measurement, Report, Survives};
 use binkit::{Leftovers, Runtime, servers};
 
 use super::{
@@ -70,7 +70,7 @@ impl<'a> RunningCase<'a> {
     /// Runs the case once, and counts that in the progress. Returns a report whose invariants held, or else
     /// the fault. A run that Ctrl-C has cut short is [`Outcome::NotRun`]: it is neither comparable nor a
     /// failure.
-    pub(super) fn run(&mut self, load: Load, shared: &mut Shared) -> Result<ExtendedReport, Outcome> {
+    pub(super) fn run(&mut self, load: Load, shared: &mut Shared) -> Result<Report, Outcome> {
         if shared.runner.is_interrupted() {
             return Err(Outcome::NotRun);
         }
@@ -96,7 +96,7 @@ impl<'a> RunningCase<'a> {
 
         match report.invariants.iter().find(|invariant| !invariant.held) {
             Some(broken) => Err(Outcome::Broken {
-                reason: format!("{}: {}", report.label(&broken.name), broken.detail),
+                reason: format!("{}: {}", broken.label, broken.detail),
             }),
             None => Ok(report),
         }
@@ -107,7 +107,7 @@ impl<'a> RunningCase<'a> {
         self.storage = None;
     }
 
-    fn run_command(&mut self, load: Load, shared: &mut Shared) -> anyhow::Result<ExtendedReport> {
+    fn run_command(&mut self, load: Load, shared: &mut Shared) -> anyhow::Result<Report> {
         let storage = match &self.storage {
             Some(storage) => storage,
             None => self
@@ -144,14 +144,16 @@ impl<'a> RunningCase<'a> {
         {
             let added = (after - before).max(0.0) as u64;
             let name = "memory that the run added";
-            report.add_measure(Measurement::bytes(SERVER_MEMORY_ADDED, name, added));
+            report
+                .measures
+                .push(Measurement::bytes(SERVER_MEMORY_ADDED, name, added));
         }
 
         if self.durability.is_none() {
             let kind = self.case.backend.kind;
             let of_storage =
                 durability::of_storage(self.plan.pattern, kind, &storage.backend, &shared.runtime);
-            self.durability = Some(durability::weaker(of_storage, report.durability()));
+            self.durability = Some(durability::weaker(of_storage, report.durability.as_ref()));
         }
         Ok(report)
     }

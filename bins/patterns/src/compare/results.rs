@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use bench::{Durability, ExitStatus, ExtendedReport, Latency, Machine, Origin};
+use bench::{Durability, ExitStatus, Latency, Machine, Origin, Report};
 use serde::{Serialize, Serializer};
 
 use super::{
@@ -276,14 +276,14 @@ impl Row {
 
 impl Figures {
     /// Summarises the reports of a row, one for each round. `None` if there are none.
-    pub(super) fn from_reports(reports: &[ExtendedReport]) -> Option<Self> {
+    pub(super) fn from_reports(reports: &[Report]) -> Option<Self> {
         let first = reports.first()?;
-        let throughputs: Vec<_> = reports.iter().map(|report| report.work().per_s).collect();
-        let counts = reports.iter().map(|report| report.work().count as f64);
+        let throughputs: Vec<_> = reports.iter().map(|report| report.work.per_s).collect();
+        let counts = reports.iter().map(|report| report.work.count as f64);
         let error_rates = reports.iter().map(|report| report.summary.error_rate);
 
         let mut measures = BTreeMap::new();
-        for measure in first.measures() {
+        for measure in &first.measures {
             let id: &str = &measure.id;
             let rounds = if [SERVER_MEMORY, SERVER_MEMORY_ADDED].contains(&id) {
                 &reports[..1]
@@ -295,19 +295,19 @@ impl Figures {
         }
 
         let node_facts = first.facts.iter();
-        let node_facts = node_facts.filter(|fact| first.id(&fact.name) == Some("node_memory"));
+        let node_facts = node_facts.filter(|fact| fact.id.as_deref() == Some("node_memory"));
         // Only flags of the user give the rounds a rate.
-        let offered_per_s = first.completed().offered_per_s;
+        let offered_per_s = first.completed.offered_per_s;
 
         Some(Self {
             rounds: reports.len(),
-            unit: first.work().unit.clone(),
+            unit: first.work.unit.clone(),
             count: median(counts)? as u64,
             per_s: median(throughputs.iter().copied())?,
             min_per_s: throughputs.iter().copied().reduce(f64::min)?,
             max_per_s: throughputs.iter().copied().reduce(f64::max)?,
             concurrency: first.summary.concurrency,
-            batch: first.work().batch,
+            batch: first.work.batch,
             p50_ns: median_latency(reports, 0.5, |report| report.latency()),
             p99_ns: median_latency(reports, 0.99, |report| report.latency()),
             error_rate: error_rates.reduce(f64::max)?,
@@ -321,33 +321,33 @@ impl Figures {
 }
 
 impl Work {
-    fn from_reports(reports: &[ExtendedReport]) -> Option<Self> {
-        let rounds = reports.iter().map(ExtendedReport::completed);
+    fn from_reports(reports: &[Report]) -> Option<Self> {
+        let rounds = reports.iter().map(|report| &report.completed);
         let throughputs = rounds.clone().map(|round| round.per_s);
         let is_paced = rounds.clone().any(|round| round.offered_per_s.is_some());
         let sustained = reports.iter().filter(|report| report.missed_rate().is_none());
 
         Some(Self {
-            unit: reports.first()?.completed().unit.clone(),
+            unit: reports.first()?.completed.unit.clone(),
             count: median(rounds.clone().map(|round| round.count as f64))? as u64,
             per_s: median(throughputs.clone())?,
             min_per_s: throughputs.clone().reduce(f64::min)?,
             max_per_s: throughputs.reduce(f64::max)?,
             is_paced,
             rate_sustained: is_paced.then(|| 2 * sustained.count() > reports.len()),
-            p50_ns: median_latency(reports, 0.5, ExtendedReport::headline_latency),
-            p99_ns: median_latency(reports, 0.99, ExtendedReport::headline_latency),
+            p50_ns: median_latency(reports, 0.5, Report::headline_latency),
+            p99_ns: median_latency(reports, 0.99, Report::headline_latency),
             failure_rate: rounds.map(|round| round.failure_rate).reduce(f64::max)?,
         })
     }
 }
 
 impl AtRate {
-    pub(super) fn from_reports(offered_per_s: f64, reports: &[ExtendedReport]) -> Self {
+    pub(super) fn from_reports(offered_per_s: f64, reports: &[Report]) -> Self {
         Self {
             offered_per_s,
-            p50_ns: median_latency(reports, 0.5, ExtendedReport::headline_latency),
-            p99_ns: median_latency(reports, 0.99, ExtendedReport::headline_latency),
+            p50_ns: median_latency(reports, 0.5, Report::headline_latency),
+            p99_ns: median_latency(reports, 0.99, Report::headline_latency),
             failure: None,
         }
     }
@@ -379,9 +379,9 @@ pub(super) fn median(values: impl IntoIterator<Item = f64>) -> Option<f64> {
 }
 
 fn median_latency(
-    reports: &[ExtendedReport],
+    reports: &[Report],
     quantile: f64,
-    latency_of: fn(&ExtendedReport) -> Option<&Latency>,
+    latency_of: fn(&Report) -> Option<&Latency>,
 ) -> Option<f64> {
     let latencies = reports
         .iter()
@@ -396,7 +396,7 @@ fn serialize_kind<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S:
 
 #[cfg(test)]
 mod tests {
-    use bench::{Amount, Config, Pacing, Progress, Report, Workload, calibrate::Noop};
+    use bench::{Amount, Config, Pacing, Progress, Workload, calibrate::Noop};
 
     use super::*;
 
@@ -426,14 +426,15 @@ mod tests {
             report.summary.offered_per_s = Some(10.0);
             report.summary.planned = Some(10);
             report.summary.on_schedule = Some(on_schedule);
-            ExtendedReport::from(report)
+            report.completed.offered_per_s = Some(10.0);
+            report
         };
-        let sustained = |rounds: &[ExtendedReport]| Work::from_reports(rounds).unwrap().rate_sustained;
+        let sustained = |rounds: &[Report]| Work::from_reports(rounds).unwrap().rate_sustained;
 
         assert_eq!(sustained(&[1.0].map(round)), Some(true));
         assert_eq!(sustained(&[0.0, 1.0, 1.0].map(round)), Some(true));
         assert_eq!(sustained(&[1.0, 0.0].map(round)), Some(false));
-        assert_eq!(sustained(&[unpaced.into()]), None);
+        assert_eq!(sustained(&[unpaced]), None);
     }
 
     #[test]

@@ -6,7 +6,7 @@
 //!
 //! Each case has its own private servers, so no case meets the data of another.
 
-use bench::{ExtendedReport, Survives, format::command_line};
+use bench::{Report, Survives, format::command_line};
 
 use super::{
     case::{RunningCase, Shared},
@@ -26,7 +26,7 @@ const EQUAL_RATE_SHARE: f64 = 0.5;
 struct CaseState<'a> {
     running: RunningCase<'a>,
     /// The reports of the correct runs at full load.
-    reports: Vec<ExtendedReport>,
+    reports: Vec<Report>,
     /// Set by the first run that failed or broke an invariant. The case does not run again then.
     fault: Option<Outcome>,
     at_equal_rate: Option<AtRate>,
@@ -189,10 +189,7 @@ impl<'a> CaseState<'a> {
 
     /// The load that offers `per_s` units of work a second.
     fn load_at(&self, per_s: f64, plan: &Plan) -> Load {
-        let per_operation = self
-            .reports
-            .first()
-            .map(|report| report.completed().per_operation);
+        let per_operation = self.reports.first().map(|report| report.completed.per_operation);
         plan.load_at(per_s, per_operation.filter(|units| *units > 0.0).unwrap_or(1.0))
     }
 
@@ -244,9 +241,9 @@ impl<'a> CaseState<'a> {
 }
 
 /// Why the figures of a report whose invariants held must not be shown; `None` if the run was correct.
-fn failure_in(report: &ExtendedReport) -> Option<String> {
+fn failure_in(report: &Report) -> Option<String> {
     if report.verdict.exit_code != 0 {
         return Some(report.verdict.text.clone());
     }
-    (report.completed().count == 0).then(|| "no work was completed".to_owned())
+    (report.completed.count == 0).then(|| "no work was completed".to_owned())
 }

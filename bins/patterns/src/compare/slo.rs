@@ -6,7 +6,7 @@
 use std::{str::FromStr, time::Duration};
 
 use bench::{
-    ExtendedReport,
+    Report,
     format::{nanos, parse_duration},
 };
 use serde::Serialize;
@@ -121,13 +121,13 @@ impl Goal {
     /// Judges the report of a run that offered a rate for `duration`, after the `earlier` steps.
     pub(super) fn judge(
         &self,
-        report: &ExtendedReport,
+        report: &Report,
         offered_per_s: f64,
         duration: Duration,
         earlier: &Sweep,
     ) -> Step {
         let summary = &report.summary;
-        let completed = report.completed();
+        let completed = &report.completed;
         let all_work = completed.count + completed.failed + completed.dropped;
         let undone = (completed.failed + completed.dropped) as f64 / all_work.max(1) as f64;
         let latency = report.headline_latency();

@@ -65,7 +65,7 @@ fn leaky_bucket_shows_no_peak_above_a_low_rate() {
     report.assert_row("peak out", "limit of 40.0/s");
     report.assert_row("checks", "4 passed no departures came faster");
 
-    let mean_per_s = 4.0 / report.json.completed().elapsed_s;
+    let mean_per_s = 4.0 / report.json.completed.elapsed_s;
     assert!(
         (0.99 * mean_per_s..=40.0).contains(&report.numbers("peak out")[0]),
         "{report}"
@@ -198,7 +198,7 @@ fn cqrs_rejects_the_withdrawals_above_the_balance() {
         &format!("4 passed {accepted} events acknowledged, {accepted} stored"),
     );
     assert!(
-        report.numbers("read lag")[0] <= 1.01e9 * report.json.completed().drain_s,
+        report.numbers("read lag")[0] <= 1.01e9 * report.json.completed.drain_s,
         "{report}"
     );
 }

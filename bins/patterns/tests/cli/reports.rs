@@ -1,6 +1,6 @@
 //! The report that each load test prints by default.
 
-use bench::{ExtendedReport, Label};
+use bench::Report;
 use testkit::{Trials, tests};
 
 use crate::PATTERNS;
@@ -45,27 +45,38 @@ pub(crate) fn assert_fits_one_screen(text: &str) {
     );
 }
 
-pub(crate) fn assert_ids_are_published(report: &ExtendedReport) {
+pub(crate) fn assert_ids_are_published(report: &Report) {
     let rows = include_str!("../../../../docs/report-ids.csv").lines();
-    let published: Vec<Label> = rows
+    let published: Vec<(&str, &str)> = rows
         .filter_map(|row| {
             let (commands, rest) = row.split_once(',')?;
             let (id, name) = rest.split_once(',')?;
             let applies = commands
                 .split(' ')
                 .any(|command| command == "all" || command == report.benchmark);
-            applies.then(|| Label::new(id, name.trim_matches('"')))
+            applies.then(|| (id, name.trim_matches('"')))
         })
         .collect();
 
-    let invariants = report.invariants.iter().map(|invariant| &invariant.name);
-    let facts = report.facts.iter().map(|fact| &fact.name);
-    let ceilings = report.ceilings.iter().map(|ceiling| &ceiling.name);
-    for name in invariants.chain(facts).chain(ceilings) {
-        let label = published.iter().find(|label| label.matches(name));
-        assert!(label.is_some(), "add {name:?} to docs/report-ids.csv");
-        assert_eq!(report.id(name), label.map(Label::id), "{name}");
+    let invariants = report.invariants.iter().map(|it| (&it.id, &it.name));
+    let facts = report.facts.iter().map(|it| (&it.id, &it.name));
+    let ceilings = report.ceilings.iter().map(|it| (&it.id, &it.name));
+    for (id, name) in invariants.chain(facts).chain(ceilings) {
+        let row = published.iter().find(|(_, pattern)| matches(pattern, name));
+        assert!(row.is_some(), "add {name:?} to docs/report-ids.csv");
+        assert_eq!(id.as_deref(), row.map(|(id, _)| *id), "{name}");
     }
+}
+
+/// Whether `name` has the form of `pattern`, in which `*` stands for any text.
+fn matches(pattern: &str, name: &str) -> bool {
+    let Some((prefix, pattern)) = pattern.split_once('*') else {
+        return pattern == name;
+    };
+    name.strip_prefix(prefix).is_some_and(|rest| {
+        let mut tails = (0..=rest.len()).filter_map(|skipped| rest.get(skipped..));
+        tails.any(|tail| matches(pattern, tail))
+    })
 }
 
 fn the_environment_chooses_color_and_unicode() {

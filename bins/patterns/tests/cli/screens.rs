@@ -11,6 +11,7 @@ pub(crate) fn trials() -> Trials {
         tables_fit_one_screen_and_leave_the_rest_to_details,
         a_table_that_is_too_wide_continues_below_with_its_row_names,
         a_rendered_report_leads_with_the_result_of_its_pattern,
+        a_rendered_report_is_the_page_of_its_run,
     ]
     .into()
 }
@@ -87,7 +88,43 @@ fn a_rendered_report_leads_with_the_result_of_its_pattern() {
     let (_, figures) = page.split_once("Key figures").unwrap();
     let (leading, _) = figures.split_once("Throughput").unwrap();
     assert!(
-        leading.contains("Admitted") && leading.contains("25.0"),
+        leading.contains("Allowed") && leading.contains("25.0"),
         "{leading}"
     );
+}
+
+fn a_rendered_report_is_the_page_of_its_run() {
+    let scratch = Scratch::new().unwrap();
+
+    // Each text is one that only the binary can supply.
+    for (flags, text) in [
+        (
+            "rate-limiter --algorithm gcra --keys 10",
+            "<h1>rate-limiter: gcra in memory ",
+        ),
+        ("cache --rows 100 --no-cache", "in memory, with --no-cache "),
+        (
+            "cache-filter --items 100 --filter none",
+            "<h1>cache-filter: no filter, ",
+        ),
+        ("saga --cancelled 50%", "<h2>One saga</h2>"),
+        ("cqrs --accounts 10", "<h1>cqrs in memory "),
+        ("circuit-breaker", "of those that would have succeeded"),
+        ("pubsub --rate 100k", "expected deliveries"),
+        (
+            "url-shortener bench --work create",
+            "<h1>url-shortener in memory ",
+        ),
+    ] {
+        let files = "--json run.json --report run.html";
+        print(&format!("{flags} --requests 300 --quiet {files}"), "80", &scratch);
+        print("bench render run.json rendered.html", "80", &scratch);
+
+        let [page, rendered] =
+            ["run.html", "rendered.html"].map(|name| fs::read_to_string(scratch.path().join(name)).unwrap());
+        assert!(page.contains(text), "{flags}: {text}");
+
+        let difference = page.lines().zip(rendered.lines()).find(|(a, b)| a != b);
+        assert!(page == rendered, "{flags}: {difference:?}");
+    }
 }

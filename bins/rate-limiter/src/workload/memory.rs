@@ -166,7 +166,7 @@ mod tests {
             .checks(&run)
             .into_iter()
             .filter(|invariant| !invariant.held);
-        broken.map(|check| check.label.name().to_owned()).collect()
+        broken.map(|check| check.name).collect()
     }
 
     #[test]

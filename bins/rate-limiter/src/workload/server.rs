@@ -12,8 +12,9 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Check, Class, Keys, Label, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
-use binkit::{Fact, Report};
+use bench::{
+    BoxError, Check, Class, Fact, Keys, Label, Measurement, Outcome, Report, Rng, RunFacts, Unit, Workload,
+};
 use clock::{Clock, PreciseClock, Time};
 use parking_lot::Mutex;
 use rate_limiter::{
@@ -362,7 +363,7 @@ mod tests {
             .checks(&run)
             .into_iter()
             .filter(|invariant| !invariant.held);
-        broken.map(|check| check.label.name().to_owned()).collect()
+        broken.map(|check| check.name).collect()
     }
 
     #[test]

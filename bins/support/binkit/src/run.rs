@@ -1,16 +1,14 @@
 //! Calls the load runner for a binary.
 
-use bench::{Config, ExitStatus, ExtendedReport, KeyDistribution, Keys, Run, RunArgs, Usage, Workload};
-
-use crate::Report;
+use bench::{Config, ExitStatus, KeyDistribution, Keys, Report, Run, RunArgs, Usage, Workload};
 
 /// All binaries have the version of the workspace.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// A finished run: its report, its raw results, and the exit status that it calls for.
-pub type Measured = (ExtendedReport, Run, ExitStatus);
+pub type Measured = (Report, Run, ExitStatus);
 
-/// Runs `workload` as the benchmark `name`, and returns its report, whose entries have their ids.
+/// Runs `workload` as the benchmark `name`, and returns its report.
 /// `complete` is called after the run, to add the flags and facts of the binary to the report.
 ///
 /// # Errors
@@ -23,15 +21,12 @@ pub fn measure(
     workload: impl Workload,
     complete: impl FnOnce(&mut Report),
 ) -> anyhow::Result<Measured> {
-    let class_labels = workload.class_labels();
-    let measured = args.measure_extended(name, VERSION, config, workload, |_| ());
-    let (report, run, status) = measured.map_err(anyhow::Error::from_boxed)?;
-
-    let mut report = Report::new(report.with_labels(&class_labels));
-    config.progress.announce("collecting the figures for the report");
-    complete(&mut report);
-    config.progress.end_step();
-    Ok((report.finish(), run, status))
+    let measured = args.measure(name, VERSION, config, workload, |report| {
+        config.progress.announce("collecting the figures for the report");
+        complete(report);
+        config.progress.end_step();
+    });
+    measured.map_err(anyhow::Error::from_boxed)
 }
 
 /// Creates the keys that the flags describe.

@@ -1,6 +1,6 @@
 //! Prints the report of a binary, in its short form unless `--details` is given.
 
-use bench::{ExitStatus, ExtendedReport, Highlight, Output, format::grouped};
+use bench::{ExitStatus, Highlight, Output, Report, format::grouped};
 
 use crate::Measured;
 
@@ -15,6 +15,8 @@ pub struct TextArgs {
     pub details: bool,
     #[arg(skip)]
     rows: Option<usize>,
+    #[arg(skip)]
+    phase: Option<&'static str>,
 }
 
 impl TextArgs {
@@ -23,6 +25,15 @@ impl TextArgs {
     pub const fn within(self, rows: usize) -> Self {
         Self {
             rows: Some(rows),
+            ..self
+        }
+    }
+
+    /// Names the flags that select this phase of a command, since it writes a file for only one of them.
+    #[must_use]
+    pub const fn of_phase(self, flags: &'static str) -> Self {
+        Self {
+            phase: Some(flags),
             ..self
         }
     }
@@ -36,27 +47,10 @@ impl TextArgs {
     pub fn write(
         self,
         output: &Output,
-        measured: Measured,
-        highlights: impl FnOnce(&ExtendedReport) -> Vec<Highlight>,
-    ) -> anyhow::Result<ExitStatus> {
-        self.write_with_page(output, measured, highlights, |page| page)
-    }
-
-    /// Like [`write`](Self::write), but `edit_page` changes the HTML page before it is written.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the report cannot be written.
-    pub fn write_with_page(
-        self,
-        output: &Output,
         (mut report, run, status): Measured,
-        highlights: impl FnOnce(&ExtendedReport) -> Vec<Highlight>,
-        edit_page: impl FnOnce(String) -> String,
+        highlights: impl FnOnce(&Report) -> Vec<Highlight>,
     ) -> anyhow::Result<ExitStatus> {
-        for highlight in highlights(&report) {
-            report.add_highlight(highlight);
-        }
+        report.highlights.extend(highlights(&report));
 
         let mut screen = output.screen();
         screen.rows = self.rows.unwrap_or(screen.rows);
@@ -64,11 +58,19 @@ impl TextArgs {
         let text = if self.details {
             report.detailed_text(&screen)
         } else {
-            report.short_text(&run, &screen, &hint(&report, output))
+            report.short_text(&run, &screen, &self.hint(output))
         };
 
-        let written = output.write_with_text(&report, &run, &text, edit_page);
+        let written = output.write(&report, &run, &text);
         written.map(|()| status).map_err(anyhow::Error::from_boxed)
+    }
+
+    fn hint(self, output: &Output) -> String {
+        match (&output.report, self.phase) {
+            (Some(_), _) => "More: --details".to_owned(),
+            (None, Some(flags)) => format!("More: --details, or {flags} --report report.html for plots"),
+            (None, None) => "More: --details, or --report report.html for plots".to_owned(),
+        }
     }
 }
 
@@ -89,19 +91,6 @@ pub fn count_or_no(count: u64) -> String {
         "no".to_owned()
     } else {
         grouped(count)
-    }
-}
-
-fn hint(report: &ExtendedReport, output: &Output) -> String {
-    // A command with several phases writes a file for only one of them.
-    let phase = report.config.get("work").map(|work| format!("--work {work} "));
-
-    match output.report {
-        Some(_) => "More: --details".to_owned(),
-        None => format!(
-            "More: --details, or {}--report report.html for plots",
-            phase.unwrap_or_default()
-        ),
     }
 }
 

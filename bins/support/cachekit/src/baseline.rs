@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use bench::{
-    Amount, BoxError, Class, Config, Label, Machine, Measurement, MeasurementUnit, Outcome, Pacing, Rng,
-    Workload,
+    Amount, BoxError, Class, Config, Fact, Label, Machine, Measurement, MeasurementUnit, Outcome, Pacing,
+    Report, Rng, Workload,
     format::{nanos, quantity},
 };
-use binkit::{Fact, Report};
 
 /// The baseline takes a tenth of the time of the run, within these bounds.
 const MIN_LENGTH: Duration = Duration::from_millis(100);
@@ -34,7 +33,7 @@ pub fn baseline(
     let batch = workload.unit().batch() as f64;
 
     let run = bench::run(Unchecked(workload), &config).ok()?;
-    let without = bench::Report::new(part, "", classes, &config, &run, Machine::this());
+    let without = Report::new(part, "", classes, &config, &run, Machine::this());
     if without.summary.interrupted || without.summary.error_rate > 0.01 {
         return None;
     }
@@ -59,7 +58,7 @@ pub fn baseline(
     ))
 }
 
-fn p99(report: &bench::Report) -> Option<String> {
+fn p99(report: &Report) -> Option<String> {
     Some(nanos(report.latency()?.at(0.99)? as f64))
 }
 

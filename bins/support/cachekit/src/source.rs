@@ -5,8 +5,7 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Label, Stage};
-use binkit::Fact;
+use bench::{BoxError, Fact, Label, Stage};
 use cache::{Cache, Floor, Reads, Result, Row, Source, SourceError, Store};
 use clock::{Clock, PreciseClock};
 
@@ -58,7 +57,9 @@ impl<S> TimedSource<S> {
     pub fn facts(&self) -> impl Iterator<Item = Fact> {
         let loads = Label::new("database_load_times", "database: loads");
         let writes = Label::new("database_write_times", "database: writes");
-        Fact::of_stages([(loads, &self.loads), (writes, &self.writes)])
+        [self.loads.fact(loads), self.writes.fact(writes)]
+            .into_iter()
+            .flatten()
     }
 }
 

@@ -8,8 +8,7 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Label, Rng, Stage};
-use binkit::Fact;
+use bench::{BoxError, Fact, Label, Rng, Stage};
 use cache::{
     Ack, Acks, Error, Floor, Result, Store,
     backend::{Capability, Entry, Fill, FillResponse, LeaseRequest, LeaseResponse, LeaseToken, Namespace},
@@ -112,11 +111,12 @@ impl<T> TimedStore<T> {
         let reads = Label::new("store_read_times", "store: reads");
         let fills = Label::new("store_fill_times", "store: leases and fills");
         let invalidations = Label::new("store_invalidation_times", "store: invalidations");
-        Fact::of_stages([
-            (reads, &self.reads),
-            (fills, &self.fills),
-            (invalidations, &self.invalidations),
-        ])
+        let facts = [
+            self.reads.fact(reads),
+            self.fills.fact(fills),
+            self.invalidations.fact(invalidations),
+        ];
+        facts.into_iter().flatten()
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use bench::{BoxError, Check, Class, ClassKind, Durability, Outcome, Rng, RunFacts, Workload};
+use bench::{BoxError, Check, Class, Durability, Outcome, Rng, RunFacts, Workload};
 use url_shortener::Created;
 
 use crate::{
@@ -32,18 +32,9 @@ const EXISTED: u8 = 1;
 const FAILED: u8 = 2;
 
 const CLASSES: &[Class] = &[
-    Class {
-        name: "made",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "was there",
-        kind: ClassKind::Rejected,
-    },
-    Class {
-        name: "failed",
-        kind: ClassKind::Error,
-    },
+    Class::success("made"),
+    Class::rejected("was there"),
+    Class::error("failed"),
 ];
 
 impl CreateWorkload {

@@ -12,8 +12,8 @@ use std::{
 };
 
 use bench::{
-    BoxError, Check, Class, ClassKind, Durability, Keys, Label, Measurement, Outcome, Rng, RunFacts,
-    Workload, format::grouped,
+    BoxError, Check, Class, Durability, Keys, Label, Measurement, Outcome, Rng, RunFacts, Workload,
+    format::grouped,
 };
 use url_shortener::{ClickTotals, Code, Shortener};
 
@@ -49,18 +49,9 @@ const WRONG: u8 = 1;
 const FAILED: u8 = 2;
 
 const CLASSES: &[Class] = &[
-    Class {
-        name: "found",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "unknown or wrong",
-        kind: ClassKind::Error,
-    },
-    Class {
-        name: "failed",
-        kind: ClassKind::Error,
-    },
+    Class::success("found"),
+    Class::error("unknown or wrong"),
+    Class::error("failed"),
 ];
 
 impl Workload for ResolveWorkload {

@@ -6,7 +6,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use bench::{BoxError, Check, Class, ClassKind, Durability, Label, Outcome, Rng, RunFacts, Workload};
+use bench::{BoxError, Check, Class, Durability, Label, Outcome, Rng, RunFacts, Workload};
 use binkit::count_or_no;
 use tokio::task::JoinSet;
 use url_shortener::{Code, Created};
@@ -38,18 +38,9 @@ const NOT_FOUND: u8 = 1;
 const FAILED: u8 = 2;
 
 const CLASSES: &[Class] = &[
-    Class {
-        name: "found",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "not found",
-        kind: ClassKind::Error,
-    },
-    Class {
-        name: "failed",
-        kind: ClassKind::Error,
-    },
+    Class::success("found"),
+    Class::error("not found"),
+    Class::error("failed"),
 ];
 
 const OWNER: &str = "owner";

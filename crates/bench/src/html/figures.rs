@@ -6,13 +6,13 @@
 
 use super::text::{MISSING, duration, escape, latency_ns, percent, plural, quantity, share, shortened};
 use crate::{
-    ClassKind, ExtendedReport, Report,
+    ClassKind, Report,
     format::{bytes, grouped, separated},
     highlight::Row,
 };
 
 /// Describes what was run, how much, and how fast, as HTML.
-pub(super) fn summary_sentence(report: &ExtendedReport) -> String {
+pub(super) fn summary_sentence(report: &Report) -> String {
     let summary = &report.summary;
     let name = escape(&report.benchmark);
 
@@ -23,14 +23,14 @@ pub(super) fn summary_sentence(report: &ExtendedReport) -> String {
     let workers = plural(summary.concurrency as u64, "worker");
     let pacing = if is_virtual(report) {
         "one after the other, on a simulated clock".to_owned()
-    } else if let Some(offered) = report.completed().offered_per_s {
+    } else if let Some(offered) = report.completed.offered_per_s {
         let offered = quantity(offered);
         format!("offered at {offered} a second in an open loop to {workers}")
     } else {
         format!("with {workers} in a closed loop")
     };
 
-    let work = report.completed();
+    let work = &report.completed;
     let unit = escape(&work.unit);
     // The unit is a plural, such as `requests`.
     let unit_of_count = if work.count == 1 {
@@ -67,7 +67,7 @@ struct Figure {
 
 /// The key figures in two lists. The first has the pattern's results, the throughput, p99 and the invariants,
 /// which also lead the report in a terminal.
-pub(super) fn section(report: &ExtendedReport) -> String {
+pub(super) fn section(report: &Report) -> String {
     let mut main: Vec<_> = report.results().map(result).collect();
     main.push(throughput(report));
     let (p99, other_latencies): (Vec<_>, Vec<_>) = latencies(report)
@@ -116,11 +116,11 @@ fn result(row: &Row) -> Figure {
     }
 }
 
-fn throughput(report: &ExtendedReport) -> Figure {
+fn throughput(report: &Report) -> Figure {
     /// A shorter wait for the backlog is not worth a mention.
     const MIN_DRAIN_S: f64 = 0.001;
 
-    let work = report.completed();
+    let work = &report.completed;
     let unit = escape(&work.unit);
     let mut detail = match work.offered_per_s {
         Some(offered) => format!("{unit}; offered {}/s", quantity(offered)),
@@ -138,7 +138,7 @@ fn throughput(report: &ExtendedReport) -> Figure {
     }
 }
 
-fn latencies(report: &ExtendedReport) -> Vec<Figure> {
+fn latencies(report: &Report) -> Vec<Figure> {
     let percentiles = [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999), ("Slowest", 1.0)];
     percentiles
         .into_iter()
@@ -146,8 +146,8 @@ fn latencies(report: &ExtendedReport) -> Vec<Figure> {
         .collect()
 }
 
-fn latency_figure(report: &ExtendedReport, name: &str, quantile: f64) -> Option<Figure> {
-    if let Some(to_effect) = &report.completed().latency {
+fn latency_figure(report: &Report, name: &str, quantile: f64) -> Option<Figure> {
+    if let Some(to_effect) = &report.completed.latency {
         let of_call = report.latency().and_then(|latency| latency.at(quantile));
         return Some(Figure {
             name: format!("{name} time to the effect"),
@@ -159,11 +159,7 @@ fn latency_figure(report: &ExtendedReport, name: &str, quantile: f64) -> Option<
 
     let is_open_loop = report.response.is_some();
     let kind = if is_open_loop { "response" } else { "service" };
-    let of_batch = if report.work().batch > 1 {
-        " of a batch"
-    } else {
-        ""
-    };
+    let of_batch = if report.work.batch > 1 { " of a batch" } else { "" };
 
     // A closed loop says once, under p50, what it measures. An open loop adds the service time to each
     // figure.
@@ -185,7 +181,7 @@ fn latency_figure(report: &ExtendedReport, name: &str, quantile: f64) -> Option<
     })
 }
 
-fn errors(report: &ExtendedReport) -> Figure {
+fn errors(report: &Report) -> Figure {
     let error_classes = report
         .classes
         .iter()
@@ -195,13 +191,13 @@ fn errors(report: &ExtendedReport) -> Figure {
         .fold(0, u64::saturating_add);
 
     // Work can also fail after the call that has accepted it.
-    let work = report.completed();
+    let work = &report.completed;
     let mut detail = if work.failure_rate > report.summary.error_rate {
         format!("{} {} failed", grouped(work.failed), escape(&work.unit))
     } else {
         plural(errors, "error")
     };
-    if let Some(faults) = report.injected_faults() {
+    if let Some(faults) = &report.injected_faults {
         detail += &format!("; injected: {}", shortened(faults, 200));
     }
 
@@ -214,8 +210,8 @@ fn errors(report: &ExtendedReport) -> Figure {
 }
 
 /// The work that the pattern has given up, as its contract allows; `None` if there is none.
-fn dropped(report: &ExtendedReport) -> Option<Figure> {
-    let work = report.completed();
+fn dropped(report: &Report) -> Option<Figure> {
+    let work = &report.completed;
     let attempted = work
         .count
         .saturating_add(work.failed)
@@ -229,8 +225,8 @@ fn dropped(report: &ExtendedReport) -> Option<Figure> {
     })
 }
 
-fn durability(report: &ExtendedReport) -> Option<Figure> {
-    let durability = report.durability()?;
+fn durability(report: &Report) -> Option<Figure> {
+    let durability = report.durability.as_ref()?;
     Some(Figure {
         name: "Durability".to_owned(),
         value: durability.survives.in_two_words().to_owned(),

@@ -7,15 +7,15 @@ use super::{
     percentiles::{Curve, curves},
     text::{MISSING, latency, latency_ns, quantile_name, shortened},
 };
-use crate::{ExtendedReport, Report, format::grouped};
+use crate::{Report, format::grouped};
 
 /// Whether the table is narrow enough to fit something beside it.
-pub(super) fn is_narrow(report: &ExtendedReport) -> bool {
+pub(super) fn is_narrow(report: &Report) -> bool {
     curves(report).len() <= 3
 }
 
 /// A row for each quantile, and a column for each curve of the plot of percentiles.
-pub(super) fn section(report: &ExtendedReport) -> String {
+pub(super) fn section(report: &Report) -> String {
     let curves = curves(report);
     let Some(first) = curves.first() else {
         return String::new();

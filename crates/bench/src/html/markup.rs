@@ -26,8 +26,13 @@ pub(super) const BAR_HEADER: &str = "<td class=\"bar\"></td>";
 
 /// A cell with a bar that fills `width` percent of it.
 pub(super) fn bar(class: &str, width: f64) -> String {
+    span_bar(class, 0.0, width)
+}
+
+/// A cell with a bar between two positions, in percent of its width.
+pub(super) fn span_bar(class: &str, from: f64, to: f64) -> String {
     format!(
         "<td class=\"bar\"><svg viewBox=\"0 0 100 8\" preserveAspectRatio=\"none\" aria-hidden=\"true\">\
-         <path class=\"track\" d=\"M0 0H100V8H0z\"/><path class=\"{class} area\" d=\"M0 0H{width:.2}V8H0z\"/></svg></td>"
+         <path class=\"track\" d=\"M0 0H100V8H0z\"/><path class=\"{class} area\" d=\"M{from:.2} 0H{to:.2}V8H{from:.2}z\"/></svg></td>"
     )
 }

@@ -8,10 +8,10 @@ use super::{
     plot::Style,
     text::{MISSING, escape, latency_ns, percent, share, shortened},
 };
-use crate::{ClassKind, ClassReport, ExtendedReport, format::grouped};
+use crate::{ClassKind, ClassReport, Report, format::grouped};
 
 /// A row for each class, with its messages below.
-pub(super) fn section(report: &ExtendedReport) -> String {
+pub(super) fn section(report: &Report) -> String {
     if report.classes.is_empty() {
         return String::new();
     }
@@ -19,7 +19,7 @@ pub(super) fn section(report: &ExtendedReport) -> String {
     let is_open_loop = report.response.is_some();
     let (classes, total) = report.shown_outcomes();
     let counted = match report.outcomes_of_work() {
-        Some(_) => escape(&report.work().unit),
+        Some(_) => escape(&report.work.unit),
         None => "operations".to_owned(),
     };
 
@@ -83,7 +83,7 @@ fn row(
         "<tr{faint}><th scope=\"row\">{name}</th><td class=\"text\">{kind}</td><td>{count}</td>\
          <td class=\"share\">{percent}</td>{bar}<td data-name=\"p50\">{p50}</td><td data-name=\"p99\">{p99}</td></tr>\n{messages}",
         faint = if class.count == 0 { " class=\"faint\"" } else { "" },
-        name = style.with_name(&shortened(&class.name, 120)),
+        name = style.with_name(&shortened(&class.label, 120)),
         kind = match class.kind {
             ClassKind::Success => "success",
             ClassKind::Rejected => "rejection",

@@ -13,7 +13,7 @@ use super::{
     plot::{CurveLabel, HoverStrip, Plot, Point, Style, line, spread_labels},
     text::{escape, latency_ns, nines, quantile_name, shortened, shown_classes},
 };
-use crate::{ExtendedReport, Latency, Report};
+use crate::{Latency, Report};
 
 const HEIGHT: f64 = 340.0;
 /// The longest label that fits into the right margin.
@@ -32,7 +32,7 @@ pub(super) struct Curve<'a> {
 /// The curves to draw: the whole distribution first, then each class of outcomes if there are several, and
 /// then up to three stages (parts of an operation that were timed separately), and the time until the work took
 /// effect.
-pub(super) fn curves(report: &ExtendedReport) -> Vec<Curve<'_>> {
+pub(super) fn curves(report: &Report) -> Vec<Curve<'_>> {
     let is_open_loop = report.response.is_some();
     let mut curves = Vec::new();
     if let Some(latency) = &report.response {
@@ -46,7 +46,7 @@ pub(super) fn curves(report: &ExtendedReport) -> Vec<Curve<'_>> {
     if let Some(latency) = &report.service {
         let (name, css) = if is_open_loop {
             ("service, all", "service")
-        } else if report.completed().latency.is_some() {
+        } else if report.completed.latency.is_some() {
             ("call only", "all")
         } else {
             ("all", "all")
@@ -70,7 +70,7 @@ pub(super) fn curves(report: &ExtendedReport) -> Vec<Curve<'_>> {
     }
 
     // The time to the effect may be one of the stages.
-    if let Some(latency) = &report.completed().latency
+    if let Some(latency) = &report.completed.latency
         && !curves.iter().any(|curve| curve.latency == latency)
     {
         curves.push(Curve {
@@ -104,7 +104,7 @@ fn class_curves(report: &Report) -> Vec<Curve<'_>> {
         };
         if let Some(latency) = latency {
             curves.push(Curve {
-                name: class.name.clone(),
+                name: class.label.clone(),
                 latency,
                 style: styles[index].clone(),
             });
@@ -114,7 +114,7 @@ fn class_curves(report: &Report) -> Vec<Curve<'_>> {
 }
 
 /// The plot with its legend, or a sentence if no operation was timed.
-pub(super) fn section(report: &ExtendedReport) -> String {
+pub(super) fn section(report: &Report) -> String {
     let curves = curves(report);
     let is_open_loop = report.response.is_some();
     let title = if is_open_loop {

@@ -6,7 +6,7 @@ use super::{
     markup::{BAR_HEADER, bar, header_cells, section, table},
     text::{MISSING, latency, percent, quantity, shortened},
 };
-use crate::{Ceiling, ExtendedReport, Harness, Invariant, Report, ThresholdResult, format::separated};
+use crate::{Ceiling, Check, Harness, Report, ThresholdResult, format::separated};
 
 /// The longest text of a report that is shown, in characters.
 const MAX_CHARS: usize = 1_000;
@@ -41,7 +41,7 @@ pub(super) fn checks(report: &Report) -> String {
     html
 }
 
-fn invariant_row(invariant: &Invariant) -> String {
+fn invariant_row(invariant: &Check) -> String {
     let (css_class, badge) = if invariant.held {
         ("good", "held")
     } else {
@@ -51,7 +51,7 @@ fn invariant_row(invariant: &Invariant) -> String {
     check_row(
         css_class,
         badge,
-        &shortened(&invariant.name, MAX_CHARS),
+        &shortened(&invariant.label, MAX_CHARS),
         &shortened(&separated(&invariant.detail), MAX_CHARS),
     )
 }
@@ -99,14 +99,14 @@ fn format_measured(text: &str, found: f64) -> String {
 
 /// The ceilings, next to the throughput of the run. A ceiling is the throughput of one part alone, such as
 /// the server without the pattern.
-pub(super) fn ceilings(report: &ExtendedReport) -> String {
+pub(super) fn ceilings(report: &Report) -> String {
     if report.ceilings.is_empty() {
         return String::new();
     }
 
     // The rates are in units of work, such as decisions. A ceiling counts operations, each of which may be a
     // batch of such units, so `in_completed_units` converts it. The highest rate gets a bar of the full width.
-    let this_run = report.completed().per_s;
+    let this_run = report.completed.per_s;
     let highest = report
         .ceilings
         .iter()
@@ -128,17 +128,17 @@ pub(super) fn ceilings(report: &ExtendedReport) -> String {
     };
 
     let mut rows = row("this run", this_run, "", "own");
-    for Ceiling { name, ops_per_s } in &report.ceilings {
+    for Ceiling { label, ops_per_s, .. } in &report.ceilings {
         let per_s = report.in_completed_units(*ops_per_s);
         rows += &row(
-            &shortened(name, 200),
+            &shortened(label, 200),
             per_s,
             &share_reached(this_run, per_s),
             "rest",
         );
     }
 
-    let rate = format!("{} a second", shortened(&report.completed().unit, 40));
+    let rate = format!("{} a second", shortened(&report.completed.unit, 40));
     let header_cells =
         header_cells(&["measured", &rate]) + BAR_HEADER + &header_cells(&["reached by this run"]);
     let introduction = "The throughput of each part alone on this machine, measured in the same run. The ratio depends less on the machine than the absolute figures.";
@@ -166,7 +166,7 @@ pub(super) fn facts(report: &Report) -> String {
     let facts = report
         .facts
         .iter()
-        .map(|fact| (fact.name.as_str(), separated(&fact.value)));
+        .map(|fact| (fact.label.as_str(), separated(&fact.value)));
 
     section_of_pairs(
         "Facts",

@@ -130,7 +130,7 @@ pub(super) fn plural(count: u64, singular: &str) -> String {
 }
 
 /// Names a quantile, such as `min`, `p99.9` or `max`.
-pub(super) fn quantile_name(quantile: f64) -> String {
+pub(crate) fn quantile_name(quantile: f64) -> String {
     if !quantile.is_finite() {
         return MISSING.to_owned();
     }

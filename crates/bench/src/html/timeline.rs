@@ -12,7 +12,7 @@ use super::{
     plot::{Band, CurveLabel, HoverStrip, Plot, Point, Segment, Style, bands, spread_labels, step_line},
     text::{duration, escape, latency_ns, quantity, shortened, shown_classes},
 };
-use crate::ExtendedReport;
+use crate::Report;
 
 mod span;
 
@@ -31,7 +31,7 @@ const LATENCY_LINES: [(&str, LatencyOf); 3] = [
 type LatencyOf = fn(&Span) -> u64;
 
 /// Both plots, one above the other, or a sentence if the run was too short.
-pub(super) fn section(report: &ExtendedReport) -> String {
+pub(super) fn section(report: &Report) -> String {
     let (mut spans, pauses) = spans(&report.timeline);
     // The plot shows what the user counts, of which one operation may have a whole batch.
     for span in &mut spans {
@@ -63,11 +63,7 @@ pub(super) fn section(report: &ExtendedReport) -> String {
         ""
     };
 
-    let of_batch = if report.work().batch > 1 {
-        " of a batch"
-    } else {
-        ""
-    };
+    let of_batch = if report.work.batch > 1 { " of a batch" } else { "" };
     let pause_note = pauses.first().map_or(String::new(), |pause| {
         format!(
             " Shaded: no operation ended, for at least {} from {}.",
@@ -96,8 +92,8 @@ pub(super) fn section(report: &ExtendedReport) -> String {
 }
 
 /// What the user counts, such as `decisions`, as HTML.
-fn unit(report: &ExtendedReport) -> String {
-    shortened(&report.work().unit, 40)
+fn unit(report: &Report) -> String {
+    shortened(&report.work.unit, 40)
 }
 
 /// A phase of the script, with its start and its end as shares of the width.
@@ -108,7 +104,7 @@ struct Phase<'a> {
 }
 
 /// The phases of the script, if there is one, in a run of `seconds`.
-fn phases(report: &ExtendedReport, seconds: f64) -> Vec<Phase<'_>> {
+fn phases(report: &Report, seconds: f64) -> Vec<Phase<'_>> {
     let phases = report.script.iter().flat_map(|script| &script.phases);
     phases
         .map(|phase| Phase {
@@ -123,7 +119,7 @@ fn phases(report: &ExtendedReport, seconds: f64) -> Vec<Phase<'_>> {
 
 /// What both plots draw.
 struct Timeline<'a> {
-    report: &'a ExtendedReport,
+    report: &'a Report,
     spans: Vec<Span>,
     /// The longest first.
     pauses: Vec<Span>,
@@ -171,7 +167,7 @@ impl Timeline<'_> {
         }
 
         let plot = Plot {
-            label: format!("{} a second over time", capitalized(&report.work().unit)),
+            label: format!("{} a second over time", capitalized(&report.work.unit)),
             description: self.describe_throughput(),
             height: RATES_HEIGHT,
             x_ticks: time_ticks(self.seconds),
@@ -207,7 +203,7 @@ impl Timeline<'_> {
             }
 
             areas += &bands(&format!("{} area", styles[class].css), &class_bands);
-            legend += &styles[class].legend_entry(&classes[class].name);
+            legend += &styles[class].legend_entry(&classes[class].label);
         }
 
         // What remains between the stack and the total rate belongs to the other classes.
@@ -366,7 +362,7 @@ impl Timeline<'_> {
             quantity(self.rates().fold(f64::INFINITY, f64::min)),
             quantity(self.rates().fold(0.0, f64::max)),
             unit(self.report),
-            quantity(self.report.work().per_s),
+            quantity(self.report.work.per_s),
             escape(&self.report.benchmark)
         );
 
@@ -423,11 +419,11 @@ fn margin_label(text: &str, y: f64) -> String {
 }
 
 /// The throughput of a span for its hover strip: in total, and for each class if there are several.
-fn throughput_text(span: &Span, report: &ExtendedReport, coloured_classes: &[usize]) -> String {
+fn throughput_text(span: &Span, report: &Report, coloured_classes: &[usize]) -> String {
     let mut text = format!("\n{} {}/s", quantity(span.ops_per_s), unit(report));
     if coloured_classes.len() > 1 && span.ops_per_s > 0.0 {
         for &class in coloured_classes {
-            let name = shortened(&report.classes[class].name, 24);
+            let name = shortened(&report.classes[class].label, 24);
             text += &format!("\n{name} {}/s", quantity(span.share(class) * span.ops_per_s));
         }
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::{histogram, subject::product, text::status};
 use crate::{
-    ClassKind, ExitStatus, ExtendedReport, Run, Screen, Survives,
+    ClassKind, ExitStatus, Report, Run, Screen, Survives,
     format::{grouped, nanos, percent, quantity, separated},
     highlight::Row,
     screen::{BOLD, RED, YELLOW},
@@ -18,9 +18,9 @@ const MAX_BUCKETS: usize = 10;
 /// The least width of the names and of the values in the headline.
 const CELL_WIDTH: usize = 12;
 
-impl ExtendedReport {
+impl Report {
     /// Formats the report on `run` for one screen: the verdict, the throughput, the latency, the
-    /// [highlights](Self::add_highlight), the checks, and a latency histogram. `hint` is the last line, where
+    /// [highlights](Self::highlights), the checks, and a latency histogram. `hint` is the last line, where
     /// you can say how to get more.
     ///
     /// Failures and warnings are never left out. If they do not fit, the verdict is repeated at the end.
@@ -30,18 +30,17 @@ impl ExtendedReport {
     /// unless the workload counts its [completed work](crate::Workload::completed) itself.
     #[must_use]
     pub fn short_text(&self, run: &Run, screen: &Screen, hint: &str) -> String {
-        let report = &self.for_display();
-        let is_correct = report.invariants.iter().all(|invariant| invariant.held);
+        let is_correct = self.invariants.iter().all(|invariant| invariant.held);
 
         // The figures of an incorrect run do not count.
-        let mut text = title(report, &report.full_name(), screen) + "\n";
+        let mut text = title(self, &self.full_name(), screen) + "\n";
         if is_correct {
             // A ceiling counts calls, which says nothing about work that calls only queue.
             let server = self.server_ceiling().filter(|_| run.completion.is_none());
-            text += &table(&headline(report, server), screen);
+            text += &table(&headline(self, server), screen);
         }
 
-        let problems = problems(report, screen);
+        let problems = problems(self, screen);
         if is_correct && !problems.is_empty() {
             text.push('\n');
         }
@@ -54,21 +53,29 @@ impl ExtendedReport {
 
         if let Some(free_lines) = free_lines {
             if is_correct {
-                text += &latency_histogram(report, run, free_lines, screen).unwrap_or_default();
+                text += &latency_histogram(self, run, free_lines, screen).unwrap_or_default();
             }
             text += &hint;
-        } else if text.lines().count() > max_lines && report.objection().is_some() {
-            text += &format!("\n{}", title(report, &report.benchmark, screen));
+        } else if text.lines().count() > max_lines && self.objection().is_some() {
+            text += &format!("\n{}", title(self, &self.benchmark, screen));
         }
 
         text
     }
 
+    /// The name of the benchmark with its algorithms: `cache (lease, lru)`.
+    fn full_name(&self) -> String {
+        match self.subject.algorithms.join(", ").as_str() {
+            "" => self.benchmark.clone(),
+            algorithms => format!("{} ({algorithms})", self.benchmark),
+        }
+    }
+
     /// What the bare server did, such as `bare GETs, 64 in flight`, and its throughput per second.
     fn server_ceiling(&self) -> Option<(&str, f64)> {
-        let mut names = self.ceilings.iter().map(|ceiling| &ceiling.name);
-        let name = names.find(|name| self.id(name) == Some("server"))?;
-        Some((self.label(name), self.ceiling_per_s("server")?))
+        let mut ceilings = self.ceilings.iter();
+        let server = ceilings.find(|ceiling| ceiling.id.as_deref() == Some("server"))?;
+        Some((&server.label, self.in_units(server.ops_per_s)))
     }
 
     /// Says why the run is not simply good, with advice if there is any.
@@ -93,12 +100,11 @@ impl ExtendedReport {
 }
 
 /// The verdict: `OK  cache (lease, lru) on Redis: 10,000,000 requests in 75.2 s`.
-fn title(report: &ExtendedReport, name: &str, screen: &Screen) -> String {
+fn title(report: &Report, name: &str, screen: &Screen) -> String {
     let (word, style) = status(report);
-    let is_stored = report
-        .durability()
-        .is_some_and(|it| it.survives > Survives::Nothing);
-    let place = match report.backend() {
+    let durability = report.durability.as_ref();
+    let is_stored = durability.is_some_and(|it| it.survives > Survives::Nothing);
+    let place = match report.subject.backend.as_deref() {
         None => "",
         // Some commands also use this backend for a directory.
         Some("memory") if is_stored => " on disk",
@@ -110,20 +116,20 @@ fn title(report: &ExtendedReport, name: &str, screen: &Screen) -> String {
     let line = format!(
         "{}  {name}{place}{}: {outcome}",
         screen.paint(style, word),
-        report.conditions()
+        report.subject.circumstances()
     );
     screen.wrap(&line, word.len() + 2)
 }
 
 /// The completed work and its time: `10,000,000 requests in 75.2 s`.
-fn amount(report: &ExtendedReport) -> String {
-    let completed = report.completed();
+fn amount(report: &Report) -> String {
+    let completed = &report.completed;
     let time = nanos(completed.elapsed_s * 1e9);
     format!("{} {} in {time}", grouped(completed.count), completed.unit)
 }
 
-fn headline(report: &ExtendedReport, server: Option<(&str, f64)>) -> Vec<Row> {
-    let completed = report.completed();
+fn headline(report: &Report, server: Option<(&str, f64)>) -> Vec<Row> {
+    let completed = &report.completed;
     let rate = format!("{}/s", quantity(completed.per_s));
     let mut rows = vec![Row::new("throughput", rate, throughput_note(report, server))];
 
@@ -136,7 +142,7 @@ fn headline(report: &ExtendedReport, server: Option<(&str, f64)>) -> Vec<Row> {
 
     if let Some(latency) = report.headline_latency() {
         let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| super::text::percentile(latency, quantile));
-        let is_of_batches = completed.latency.is_none() && report.work().batch > 1;
+        let is_of_batches = completed.latency.is_none() && report.work.batch > 1;
         let scope = if is_of_batches { "; per batch" } else { "" };
         rows.push(Row::new(
             "p99 latency",
@@ -153,7 +159,7 @@ fn headline(report: &ExtendedReport, server: Option<(&str, f64)>) -> Vec<Row> {
     }
 
     // A run that stores nothing says `in memory` in its title.
-    if let Some(durability) = report.durability()
+    if let Some(durability) = &report.durability
         && durability.survives > Survives::Nothing
     {
         let note = format!("writes survive {}", durability.survives);
@@ -163,7 +169,7 @@ fn headline(report: &ExtendedReport, server: Option<(&str, f64)>) -> Vec<Row> {
     rows
 }
 
-fn throughput_note(report: &ExtendedReport, server: Option<(&str, f64)>) -> String {
+fn throughput_note(report: &Report, server: Option<(&str, f64)>) -> String {
     // The title has the amount, unless it has to explain a problem.
     if report.objection().is_some() {
         return amount(report);
@@ -171,8 +177,9 @@ fn throughput_note(report: &ExtendedReport, server: Option<(&str, f64)>) -> Stri
 
     // A ceiling says nothing about a run at a fixed rate, or about one whose calls mostly bypass the server.
     let is_at_full_load = report.summary.offered_per_s.is_none();
-    match server.map(|(work, per_s)| (work, report.completed().per_s / per_s)) {
-        Some((work, share)) if share <= 1.0 && is_at_full_load && report.backend() != Some("memory") => {
+    let is_in_memory = report.subject.backend.as_deref() == Some("memory");
+    match server.map(|(work, per_s)| (work, report.completed.per_s / per_s)) {
+        Some((work, share)) if share <= 1.0 && is_at_full_load && !is_in_memory => {
             format!("{} of what the bare server achieves ({work})", percent(share))
         }
         _ => {
@@ -180,7 +187,7 @@ fn throughput_note(report: &ExtendedReport, server: Option<(&str, f64)>) -> Stri
             let plural = if workers == 1 { "" } else { "s" };
             format!(
                 "{}, with {} worker{plural}",
-                report.completed().unit,
+                report.completed.unit,
                 grouped(workers)
             )
         }
@@ -206,7 +213,7 @@ fn table(rows: &[Row], screen: &Screen) -> String {
 }
 
 /// A line for each broken invariant, crossed threshold, kind of failure and warning.
-fn problems(report: &ExtendedReport, screen: &Screen) -> String {
+fn problems(report: &Report, screen: &Screen) -> String {
     let mut text = String::new();
     let mut add = |style, mark: &str, problem: &str| {
         text += &screen.wrap(
@@ -219,7 +226,7 @@ fn problems(report: &ExtendedReport, screen: &Screen) -> String {
         add(
             RED,
             "BROKEN",
-            &format!("{}: {}", invariant.name, separated(&invariant.detail)),
+            &format!("{}: {}", invariant.label, separated(&invariant.detail)),
         );
     }
     for threshold in report.thresholds.iter().filter(|threshold| !threshold.kept) {
@@ -232,7 +239,7 @@ fn problems(report: &ExtendedReport, screen: &Screen) -> String {
         add(style, "failed", &failure);
     }
 
-    let completed = report.completed();
+    let completed = &report.completed;
     if completed.dropped > 0 {
         add(
             YELLOW,
@@ -259,12 +266,12 @@ fn problems(report: &ExtendedReport, screen: &Screen) -> String {
 }
 
 /// Describes the failed work, followed by the first error messages.
-fn failures(report: &ExtendedReport) -> Vec<String> {
-    let completed = report.completed();
+fn failures(report: &Report) -> Vec<String> {
+    let completed = &report.completed;
     let mut failures = Vec::from_iter(completed.error.clone());
 
     if completed.failure_rate > 0.0 {
-        let remark = match (report.injected_faults(), report.failure()) {
+        let remark = match (&report.injected_faults, report.failure()) {
             (Some(faults), _) => format!("; injected: {faults}"),
             (None, Some(_)) => "; --fail-on 'error_rate<0.2' sets your own limit".to_owned(),
             (None, None) => String::new(),
@@ -290,15 +297,10 @@ fn failures(report: &ExtendedReport) -> Vec<String> {
 }
 
 /// The histogram of the latency that the headline quotes, with its heading, in at most `max_lines`.
-fn latency_histogram(
-    report: &ExtendedReport,
-    run: &Run,
-    max_lines: usize,
-    screen: &Screen,
-) -> Option<String> {
+fn latency_histogram(report: &Report, run: &Run, max_lines: usize, screen: &Screen) -> Option<String> {
     let operation = report.batch_description().unwrap_or_else(|| "a call".to_owned());
-    let heading = match (&report.completed().latency, &report.response) {
-        (Some(_), _) => format!("latency of {}, end to end", report.completed().unit),
+    let heading = match (&report.completed.latency, &report.response) {
+        (Some(_), _) => format!("latency of {}, end to end", report.completed.unit),
         (None, Some(_)) => format!("latency of {operation}, from when it was due"),
         (None, None) => format!("latency of {operation}"),
     };

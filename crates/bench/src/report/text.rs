@@ -1,42 +1,37 @@
 //! The full report as text: first the verdict and the most important figures, and then the details.
 //!
-//! An *invariant* is a condition that a correct run meets. A *ceiling* is the throughput of one part alone.
+//! An *invariant* is a condition that a correct run meets. A *ceiling* is the throughput of the bare server.
 //! The *harness* is the runner itself, whose overhead is shown. Rates are in the unit of the *work*, which is
 //! what the user counts; one operation may be a batch of many.
-//!
-//! The same code writes two forms. Programs may parse the output of `Display`, so it does not change.
-//! `detailed_text` is for people: the functions that take a `Screen` adapt it to one, and word it more plainly.
 
 use std::fmt::{self, Display, Formatter};
 
 use super::{ClassReport, Harness, Latency, Report};
 use crate::{
-    ClassKind, ExitStatus, ExtendedReport, Screen, Survives,
+    ClassKind, ExitStatus, Screen,
     completed::is_other_unit,
     format::{bytes, grouped, nanos, quantity, separated},
+    html::quantile_name,
     screen::{GREEN, RED, Style, YELLOW},
 };
 
-/// Formats the report for a terminal, and counts operations.
+/// Formats everything that [`detailed_text`](Report::detailed_text) shows, without color and without wrapping
+/// its sentences.
 impl Display for Report {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        ExtendedReport::from(self.clone()).fmt(f)
+        let wide = Screen {
+            columns: 120,
+            ..Screen::default()
+        };
+        FullText(self, &wide).fmt(f)
     }
 }
 
-/// Formats the report for a terminal, and counts in the unit of its work.
-impl Display for ExtendedReport {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        FullText(self, None).fmt(f)
-    }
-}
-
-impl ExtendedReport {
-    /// Formats everything that `Display` shows, and the [highlights](Self::add_highlight), wrapped to the
-    /// width of `screen`.
+impl Report {
+    /// Formats the whole report for `screen`.
     #[must_use]
     pub fn detailed_text(&self, screen: &Screen) -> String {
-        let text = FullText(self, Some(screen)).to_string();
+        let text = FullText(self, screen).to_string();
         text.lines()
             .map(|line| fit_line(line, status(self), screen))
             .collect()
@@ -83,23 +78,19 @@ fn fit_line(line: &str, status: (&str, Style), screen: &Screen) -> String {
     screen.wrap(&line, indent)
 }
 
-struct FullText<'a>(&'a ExtendedReport, Option<&'a Screen>);
+struct FullText<'a>(&'a Report, &'a Screen);
 
 impl Display for FullText<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Self(report, screen) = *self;
 
-        // In this copy, the names of classes, invariants, facts and ceilings are replaced by their texts for
-        // people.
-        let report = &report.for_display();
-
-        write_headline(f, report, screen)?;
+        write_headline(f, report)?;
         write_outcomes(f, report)?;
         write_latencies(f, report, screen)?;
         write_invariants(f, report)?;
         write_thresholds(f, report)?;
         write_facts(f, report, screen)?;
-        write_ceilings(f, report, screen)?;
+        write_ceilings(f, report)?;
 
         write_heading(f, "resources and cost of measuring")?;
         write_resources(f, report)?;
@@ -108,8 +99,8 @@ impl Display for FullText<'_> {
         write_heading(f, "configuration")?;
         write_configuration(f, report, screen)?;
 
-        let verdict = match (screen, report.objection()) {
-            (Some(_), Some(objection)) if report.verdict.exit_code == 0 => format!("ok, but {objection}"),
+        let verdict = match report.objection() {
+            Some(objection) if report.verdict.exit_code == 0 => format!("ok, but {objection}"),
             _ => report.verdict.text.clone(),
         };
         write!(f, "\nverdict: {verdict}")
@@ -118,12 +109,9 @@ impl Display for FullText<'_> {
 
 /// The verdict and, in most reports, three figures: the throughput, the 99th percentile, and the most
 /// important invariant.
-fn write_headline(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Option<&Screen>) -> fmt::Result {
+fn write_headline(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
     let (status, _) = status(report);
-    let conclusion = match screen {
-        Some(_) => report.with_advice(report.conclusion()),
-        None => report.conclusion(),
-    };
+    let conclusion = report.with_advice(report.conclusion());
 
     writeln!(f, "{status}  {}: {conclusion}\n", report.benchmark)?;
 
@@ -133,18 +121,18 @@ fn write_headline(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Option
             writeln!(
                 f,
                 "  broken       {}: {}",
-                invariant.name,
+                invariant.label,
                 separated(&invariant.detail)
             )?;
         }
         return Ok(());
     }
 
-    write_key_figures(f, report, screen)
+    write_key_figures(f, report)
 }
 
-fn write_key_figures(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Option<&Screen>) -> fmt::Result {
-    let completed = report.completed();
+fn write_key_figures(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
+    let completed = &report.completed;
     let rate = format!("{}/s", quantity(completed.per_s));
     write!(
         f,
@@ -153,8 +141,8 @@ fn write_key_figures(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Opt
         completed.unit,
         completed.elapsed_s
     )?;
-    if report.work().batch > 1 && report.work().unit == completed.unit {
-        write!(f, ", in batches of {}", grouped(report.work().batch))?;
+    if report.work.batch > 1 && report.work.unit == completed.unit {
+        write!(f, ", in batches of {}", grouped(report.work.batch))?;
     }
     // A shorter drain would be shown as zero.
     if completed.drain_s >= 0.001 {
@@ -184,26 +172,17 @@ fn write_key_figures(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Opt
         writeln!(f, "  p99 latency  {p99:<12} p50 {p50}, slowest {max}{scope}")?;
     }
 
-    if screen.is_some() {
-        for row in report.results() {
-            writeln!(f, "  {:<11}  {:<12} {}", row.name, row.value, row.note)?;
-        }
-        for warning in report.warnings() {
-            writeln!(f, "  warning      {warning}")?;
-        }
+    for row in report.results() {
+        writeln!(f, "  {:<11}  {:<12} {}", row.name, row.value, row.note)?;
+    }
+    for warning in report.warnings() {
+        writeln!(f, "  warning      {warning}")?;
     }
 
     write_losses(f, report)?;
 
-    if let Some(durability) = report.durability() {
-        writeln!(
-            f,
-            "  durability   {}",
-            match durability.survives {
-                Survives::Nothing if screen.is_none() => format!("writes survive {durability}"),
-                _ => durability.sentence(),
-            }
-        )?;
+    if let Some(durability) = &report.durability {
+        writeln!(f, "  durability   {}", durability.sentence())?;
     }
 
     if let Some((name, detail)) = report.main_invariant() {
@@ -223,7 +202,7 @@ fn write_key_figures(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Opt
 }
 
 /// Writes the shares of the outcomes in the completed work, if the workload has counted them.
-fn write_shares(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
+fn write_shares(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
     let Some(mut outcomes) = report.outcomes_of_work() else {
         return Ok(());
     };
@@ -236,14 +215,14 @@ fn write_shares(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
         .max(1.0);
     let shares: Vec<_> = outcomes
         .iter()
-        .map(|class| format!("{:.1} % {}", 100.0 * class.count as f64 / total, class.name))
+        .map(|class| format!("{:.1} % {}", 100.0 * class.count as f64 / total, class.label))
         .collect();
     writeln!(f, "  of these     {}", shares.join(", "))
 }
 
 /// Writes the work that failed or was dropped, if there is any.
-fn write_losses(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
-    let completed = report.completed();
+fn write_losses(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
+    let completed = &report.completed;
     let percent = |share: f64| format!("{:.2} %", 100.0 * share);
 
     if completed.failure_rate > 0.0 {
@@ -254,7 +233,7 @@ fn write_losses(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
             grouped(completed.failed),
             completed.unit
         )?;
-        match report.injected_faults() {
+        match &report.injected_faults {
             Some(faults) => writeln!(f, "; injected: {faults}")?,
             None if report.failure().is_some() => {
                 writeln!(f, "; --fail-on 'error_rate<0.2' sets your own limit")?;
@@ -284,14 +263,14 @@ pub(super) fn percentile(latency: &Latency, quantile: f64) -> String {
 }
 
 /// Writes a line for each class of outcomes, such as `allowed`, with its count and its share.
-fn write_outcomes(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
+fn write_outcomes(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
     match (report.batch_description(), report.outcomes_of_work()) {
         (Some(batch), None) => write_heading(f, &format!("outcomes, each of {batch}"))?,
         _ => write_heading(f, "outcomes")?,
     }
 
     let (classes, total) = report.shown_outcomes();
-    let width = classes.iter().map(|class| class.name.len()).fold(16, usize::max);
+    let width = classes.iter().map(|class| class.label.len()).fold(16, usize::max);
     for class in &classes {
         write_outcome(f, class, total, width)?;
     }
@@ -310,7 +289,7 @@ fn write_outcome(f: &mut Formatter<'_>, class: &ClassReport, operations: u64, wi
     writeln!(
         f,
         "  {:<width$} {:>14}  {share:>6.2} %{kind}",
-        class.name,
+        class.label,
         grouped(class.count)
     )?;
 
@@ -320,7 +299,7 @@ fn write_outcome(f: &mut Formatter<'_>, class: &ClassReport, operations: u64, wi
     Ok(())
 }
 
-fn write_latencies(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Option<&Screen>) -> fmt::Result {
+fn write_latencies(f: &mut Formatter<'_>, report: &Report, screen: &Screen) -> fmt::Result {
     let operation = report
         .batch_description()
         .unwrap_or_else(|| "an operation".to_owned());
@@ -331,12 +310,9 @@ fn write_latencies(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Optio
     write_heading(f, &title)?;
 
     let mut columns = latency_columns(report);
-    let Some(screen) = screen else {
-        return write_latency_table(f, &columns);
-    };
 
     // If calls only queue their work, the headline quotes another latency than the first columns.
-    if let Some(end_to_end) = &report.completed().latency {
+    if let Some(end_to_end) = &report.completed.latency {
         for (heading, _) in columns.iter_mut().filter(|(heading, _)| *heading == "all") {
             *heading = "call only";
         }
@@ -378,10 +354,10 @@ fn write_latency_table(f: &mut Formatter<'_>, columns: &[(&str, &Latency)]) -> f
     let headings = columns.iter().map(|(heading, _)| (*heading).to_owned());
     write_latency_row(f, "", columns, headings)?;
 
-    for (row, point) in first.percentiles.iter().enumerate() {
+    for point in &first.percentiles {
         let cells = columns
             .iter()
-            .map(|(_, latency)| nanos(latency.percentiles[row].ns as f64));
+            .map(|(_, latency)| percentile(latency, point.quantile));
         write_latency_row(f, &quantile_name(point.quantile), columns, cells)?;
     }
 
@@ -423,7 +399,7 @@ fn latency_columns(report: &Report) -> Vec<(&str, &Latency)> {
     if report.classes.iter().filter(|class| class.count > 0).count() > 1 {
         for class in &report.classes {
             let latency = class.response.as_ref().or(class.service.as_ref());
-            columns.extend(latency.map(|latency| (class.name.as_str(), latency)));
+            columns.extend(latency.map(|latency| (class.label.as_str(), latency)));
         }
     }
 
@@ -434,19 +410,6 @@ fn latency_columns(report: &Report) -> Vec<(&str, &Latency)> {
             .map(|stage| (stage.name.as_str(), &stage.latency)),
     );
     columns
-}
-
-/// Names a quantile, such as `p99.9`, `min` or `max`.
-fn quantile_name(quantile: f64) -> String {
-    if quantile <= 0.0 {
-        "min".to_owned()
-    } else if quantile >= 1.0 {
-        "max".to_owned()
-    } else {
-        // Five decimals are enough for every percentile of the table, and hide the binary rounding error.
-        let percent = format!("{:.5}", 100.0 * quantile);
-        format!("p{}", percent.trim_end_matches('0').trim_end_matches('.'))
-    }
 }
 
 fn write_invariants(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
@@ -460,7 +423,7 @@ fn write_invariants(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
         writeln!(
             f,
             "  {mark}  {}: {}",
-            invariant.name,
+            invariant.label,
             separated(&invariant.detail)
         )?;
     }
@@ -469,7 +432,7 @@ fn write_invariants(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
 }
 
 /// Writes the thresholds: bounds that the user has set on figures of the run.
-fn write_thresholds(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
+fn write_thresholds(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
     if !report.thresholds.is_empty() {
         write_heading(f, "thresholds")?;
     }
@@ -495,18 +458,18 @@ fn write_thresholds(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Resu
 }
 
 /// Writes the facts: figures that are specific to the pattern under test.
-fn write_facts(f: &mut Formatter<'_>, report: &Report, screen: Option<&Screen>) -> fmt::Result {
+fn write_facts(f: &mut Formatter<'_>, report: &Report, screen: &Screen) -> fmt::Result {
     if !report.facts.is_empty() {
         write_heading(f, "more figures")?;
     }
 
     for fact in &report.facts {
         let value = separated(&fact.value);
-        let line = format!("  {:<28} {value}", fact.name);
+        let line = format!("  {:<28} {value}", fact.label);
 
         // A long value gets its own line, so that plots stay aligned with each other.
-        if screen.is_some_and(|screen| line.chars().count() > screen.width()) {
-            writeln!(f, "  {}\n    {value}", fact.name)?;
+        if line.chars().count() > screen.width() {
+            writeln!(f, "  {}\n    {value}", fact.label)?;
         } else {
             writeln!(f, "{line}")?;
         }
@@ -515,8 +478,8 @@ fn write_facts(f: &mut Formatter<'_>, report: &Report, screen: Option<&Screen>) 
     Ok(())
 }
 
-fn write_ceilings(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Option<&Screen>) -> fmt::Result {
-    let completed = report.completed();
+fn write_ceilings(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
+    let completed = &report.completed;
     if !report.ceilings.is_empty() {
         write_heading(
             f,
@@ -529,16 +492,16 @@ fn write_ceilings(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Option
 
     for ceiling in &report.ceilings {
         let per_s = report.in_completed_units(ceiling.ops_per_s);
-        let percent = 100.0 * completed.per_s / per_s;
-        let comparison = match screen {
-            None => format!("{percent:.0} % of it reached"),
-            Some(_) if percent > 100.0 => format!("this run: {:.1}x as fast", percent / 100.0),
-            Some(_) => format!("this run: {}", crate::format::percent(percent / 100.0)),
+        let share = completed.per_s / per_s;
+        let comparison = if share > 1.0 {
+            format!("this run: {share:.1}x as fast")
+        } else {
+            format!("this run: {}", crate::format::percent(share))
         };
         writeln!(
             f,
             "  {:<40} {:>10}/s  {comparison}",
-            ceiling.name,
+            ceiling.label,
             quantity(per_s)
         )?;
     }
@@ -546,12 +509,12 @@ fn write_ceilings(f: &mut Formatter<'_>, report: &ExtendedReport, screen: Option
     Ok(())
 }
 
-fn write_resources(f: &mut Formatter<'_>, report: &ExtendedReport) -> fmt::Result {
+fn write_resources(f: &mut Formatter<'_>, report: &Report) -> fmt::Result {
     let summary = &report.summary;
 
     // Only a run with a planned rate has an offered load.
-    if let Some(offered) = report.completed().offered_per_s {
-        write!(f, "  offered {} {}/s", quantity(offered), report.completed().unit)?;
+    if let Some(offered) = report.completed.offered_per_s {
+        write!(f, "  offered {} {}/s", quantity(offered), report.completed.unit)?;
 
         if let (Some(planned), Some(on_schedule)) = (summary.planned, summary.on_schedule) {
             // Dropped operations were too late to run, and have a count of their own.
@@ -620,10 +583,10 @@ fn write_harness(f: &mut Formatter<'_>, harness: &Harness, service: Option<&Late
     Ok(())
 }
 
-/// The flags, wrapped at the usual width, followed by the origin of the report.
-fn write_configuration(f: &mut Formatter<'_>, report: &Report, screen: Option<&Screen>) -> fmt::Result {
+/// The flags, wrapped at the width of the screen, followed by the origin of the report.
+fn write_configuration(f: &mut Formatter<'_>, report: &Report, screen: &Screen) -> fmt::Result {
     // A line also has a margin, and a gap before its last pair.
-    let width = screen.map_or(100, |screen| screen.width() - 4);
+    let width = screen.width() - 4;
 
     let mut line = String::new();
     for (name, value) in report.shown_config() {

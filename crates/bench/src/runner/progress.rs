@@ -16,7 +16,6 @@ use clock::{Clock, PreciseClock, Time};
 use crate::{
     Class, ClassKind, Label, Progress, Unit,
     format::{grouped, nanos, quantity, unwrapped},
-    label,
     sampler::Sampler,
 };
 
@@ -35,10 +34,11 @@ pub(super) struct RunLength {
 
 /// Returns the text of each class: that of its label, or else its name.
 pub(super) fn class_texts(classes: &[Class], labels: &[Label]) -> Vec<&'static str> {
-    let names = classes.iter().map(|class| class.name);
-    names
-        .map(|name| label::text_of(labels, name).unwrap_or(name))
-        .collect()
+    let text_of = |class: &Class| {
+        let label = labels.iter().find(|label| label.name == class.name);
+        label.map_or(class.name, |label| label.text)
+    };
+    classes.iter().map(text_of).collect()
 }
 
 /// Shows progress once a second.
@@ -342,10 +342,7 @@ mod tests {
 
     #[test]
     fn a_class_is_shown_by_the_text_of_its_label() {
-        let classes = ["hit", "saved"].map(|name| Class {
-            name,
-            kind: ClassKind::Success,
-        });
+        let classes = ["hit", "saved"].map(Class::success);
         let labels = [Label::new("rejected", "saved").shown_as("call rejected")];
 
         assert_eq!(class_texts(&classes, &labels), ["hit", "call rejected"]);

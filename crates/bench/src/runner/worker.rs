@@ -14,8 +14,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::{Buffer, Phase};
 use crate::{
-    BoxError, Check, Class, Completion, Durability, Invariant, Label, Measurement, Outcome, Rng, RunFacts,
-    Unit, Workload,
+    BoxError, Check, Class, Completion, Durability, Label, Measurement, Outcome, Rng, RunFacts, Unit,
+    Workload,
     recorder::{Record, Timing},
     rng::is_sampled,
 };
@@ -29,7 +29,7 @@ pub(super) trait DynWorkload: Send + Sync {
     /// Prepares worker `id`.
     fn worker(self: Arc<Self>, id: usize) -> BoxFuture<'static, Result<Box<dyn DynWorker>, BoxError>>;
 
-    fn verify(&self, run: &RunFacts) -> (Vec<Invariant>, Vec<Check>);
+    fn verify(&self, run: &RunFacts) -> Vec<Check>;
 
     fn unit(&self) -> Unit;
 
@@ -86,8 +86,9 @@ impl<W: Workload> DynWorkload for W {
         })
     }
 
-    fn verify(&self, run: &RunFacts) -> (Vec<Invariant>, Vec<Check>) {
-        (Workload::verify(self, run), self.checks(run))
+    fn verify(&self, run: &RunFacts) -> Vec<Check> {
+        let invariants = Workload::verify(self, run).into_iter().map(Check::from);
+        invariants.chain(self.checks(run)).collect()
     }
 
     fn unit(&self) -> Unit {

@@ -1,7 +1,7 @@
 //! Comparisons between reports.
 
 use bench::{
-    Amount, Config, ExitStatus, ExtendedReport, Machine, Pacing, Progress, Report, Unit,
+    Amount, Config, ExitStatus, Machine, Pacing, Progress, Report, Unit,
     calibrate::Noop,
     compare::{Comparison, Measure, Verdict, in_common_unit},
     run,
@@ -128,9 +128,8 @@ fn one_short_run_a_side_shows_a_large_factor_but_not_a_small_one() {
 
 #[test]
 fn runs_with_different_batches_are_compared_by_their_work() {
-    let in_batches = |ops_per_s, batch| {
-        ExtendedReport::from(report(ops_per_s)).with_unit(Unit::new("decisions").in_batches_of(batch))
-    };
+    let in_batches =
+        |ops_per_s, batch| report(ops_per_s).with_unit(Unit::new("decisions").in_batches_of(batch));
 
     let (reports, unit) = in_common_unit(vec![in_batches(1_000_000, 1), in_batches(100_000, 20)]);
     let text = compare(&reports[..1], &reports[1..])
@@ -140,7 +139,7 @@ fn runs_with_different_batches_are_compared_by_their_work() {
     assert!(text.ends_with("B is better\n"), "{text}");
 
     // A report of 0.1.0 does not say how large its operations are.
-    let (reports, unit) = in_common_unit(vec![report(100_000).into(), in_batches(100_000, 20)]);
+    let (reports, unit) = in_common_unit(vec![report(100_000), in_batches(100_000, 20)]);
     assert_eq!(unit, "operations");
     assert_eq!(reports[0].series, reports[1].series);
 }

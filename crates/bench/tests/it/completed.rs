@@ -6,8 +6,8 @@ use std::{
 };
 
 use bench::{
-    BoxError, Class, ClassKind, Completion, ExitStatus, ExtendedReport, Invariant, Outcome, Rng, RunArgs,
-    RunFacts, Stage, Unit, Workload, compare::in_common_unit,
+    BoxError, Class, Completion, ExitStatus, Invariant, Outcome, Report, Rng, RunArgs, RunFacts, Stage, Unit,
+    Workload, compare::in_common_unit,
 };
 use clap::Parser;
 
@@ -36,16 +36,7 @@ impl Workload for Outbox {
     type Output = ();
 
     fn classes(&self) -> &'static [Class] {
-        &[
-            Class {
-                name: "queued",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "refused",
-                kind: ClassKind::Error,
-            },
-        ]
+        const { &[Class::success("queued"), Class::error("refused")] }
     }
 
     fn unit(&self) -> Unit {
@@ -108,10 +99,10 @@ struct Args {
 }
 
 /// Makes 200 calls.
-fn measure(outbox: Outbox, flags: &str) -> (ExtendedReport, ExitStatus) {
+fn measure(outbox: Outbox, flags: &str) -> (Report, ExitStatus) {
     let line = format!("outbox --quiet --requests 200 {flags}");
     let args = Args::parse_from(line.split_whitespace()).run;
-    let measured = args.measure_extended("outbox", "1.0.0", &args.config(None), outbox, |_| ());
+    let measured = args.measure("outbox", "1.0.0", &args.config(None), outbox, |_| ());
     let (report, _, status) = measured.unwrap();
     (report, status)
 }
@@ -135,11 +126,8 @@ fn a_run_whose_calls_all_fail_has_no_throughput_and_keeps_no_bound() {
     let (report, status) = measure(failing(100), "--fail-on p99<1h,throughput>1");
 
     assert_eq!(status, ExitStatus::Failed);
-    assert_eq!(
-        (report.completed().per_s, report.completed().failed),
-        (0.0, 2_000)
-    );
-    assert_eq!(report.work().count, 2_000);
+    assert_eq!((report.completed.per_s, report.completed.failed), (0.0, 2_000));
+    assert_eq!(report.work.count, 2_000);
     assert!(report.thresholds.iter().all(|threshold| !threshold.kept));
 
     let text = report.to_string();
@@ -168,14 +156,14 @@ fn more_than_one_percent_of_failures_fail_a_run_unless_the_user_expects_them() {
         let percent = outbox.failing_percent;
         let (report, status) = measure(outbox, flags);
         assert_eq!(status, expected, "{percent} % {flags}");
-        assert_eq!(report.completed().count, 20 * (100 - percent));
+        assert_eq!(report.completed.count, 20 * (100 - percent));
     }
 }
 
 #[test]
 fn a_few_calls_that_time_out_fail_a_run_if_they_take_much_of_its_time() {
     let mut report = full();
-    report.summary.error_rate = 0.001;
+    (report.summary.error_rate, report.completed.failure_rate) = (0.001, 0.001);
     assert_eq!(report.judge(&[]), ExitStatus::Ok);
 
     let timeouts = report.classes[2].service.as_mut().unwrap();
@@ -192,7 +180,7 @@ fn a_few_calls_that_time_out_fail_a_run_if_they_take_much_of_its_time() {
 #[test]
 fn the_clock_and_the_latency_run_to_the_effect_and_the_warm_up_does_not_count() {
     let (report, status) = measure(counting_effects(), "--warmup 20ms --fail-on p50<30s");
-    let completed = report.completed();
+    let completed = &report.completed;
 
     assert_eq!(
         (completed.unit.as_str(), completed.count),
@@ -206,8 +194,8 @@ fn the_clock_and_the_latency_run_to_the_effect_and_the_warm_up_does_not_count() 
     assert_eq!(status, ExitStatus::Threshold);
 
     let json = serde_json::to_value(&report).unwrap();
-    let read: ExtendedReport = serde_json::from_value(json).unwrap();
-    assert_eq!(read.completed(), completed);
+    let read: Report = serde_json::from_value(json).unwrap();
+    assert_eq!(&read.completed, completed);
 }
 
 #[test]
@@ -226,9 +214,9 @@ fn work_that_fails_after_its_call_fails_the_run() {
 fn the_rate_counts_operations_and_the_headline_converts_it() {
     let (report, _) = measure(Outbox::default(), "--rate 2k");
 
-    assert_eq!(report.completed().offered_per_s, Some(20_000.0));
+    assert_eq!(report.completed.offered_per_s, Some(20_000.0));
     assert_eq!(report.summary.offered_per_s, Some(2_000.0));
-    assert!(report.completed().per_s < 21_000.0, "{:?}", report.completed());
+    assert!(report.completed.per_s < 21_000.0, "{:?}", report.completed);
 
     let text = report.to_string();
     let offered = "  offered      20.0 k/s     letters; --rate counts operations, 2.00 k/s\n";
@@ -239,10 +227,10 @@ fn the_rate_counts_operations_and_the_headline_converts_it() {
 fn a_report_without_completed_work_counts_its_successful_calls() {
     let mut json = serde_json::to_value(extended()).unwrap();
     json.as_object_mut().unwrap().remove("completed");
-    let read: ExtendedReport = serde_json::from_value(json).unwrap();
+    let read: Report = serde_json::from_value(json).unwrap();
 
     assert_eq!(
-        (read.completed().count, read.completed().failed),
+        (read.completed.count, read.completed.failed),
         (4_250_000, 250_000)
     );
 }
@@ -263,7 +251,7 @@ fn the_page_shows_the_completed_work_and_its_latency() {
         lost: 10,
         ..counting_effects()
     };
-    let page = bench::html::render_extended(&measure(outbox, "").0);
+    let page = bench::html::render(&measure(outbox, "").0);
 
     for text in [
         "completed <strong>1,990 sent letters</strong>",

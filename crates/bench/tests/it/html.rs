@@ -2,7 +2,7 @@
 
 use bench::{Invariant, Report, html::render};
 
-use crate::samples::{closed, empty, full, huge, no_numbers, zero_latencies};
+use crate::samples::{closed, empty, extended, full, huge, no_numbers, zero_latencies};
 
 fn all() -> [(&'static str, Report); 6] {
     [
@@ -103,10 +103,10 @@ fn text_of_a_report_stays_text() {
         &mut report.benchmark,
         &mut report.version,
         &mut report.machine.os,
-        &mut report.classes[0].name,
-        &mut report.ceilings[0].name,
-        &mut report.facts[0].name,
-        &mut report.invariants[0].name,
+        &mut report.classes[0].label,
+        &mut report.ceilings[0].label,
+        &mut report.facts[0].label,
+        &mut report.invariants[0].label,
         &mut report.thresholds[0].text,
         &mut report.verdict.text,
     ] {
@@ -125,6 +125,48 @@ fn text_of_a_report_stays_text() {
     assert_eq!(page.matches("<script>").count(), 1);
     assert_eq!(page.matches("<img").count(), 0);
     assert!(page.matches("&lt;script&gt;alert(1)").count() >= 14);
+}
+
+#[test]
+fn the_subject_the_highlights_and_the_example_of_a_stored_report_stay_text() {
+    let markup = "<img src=x onerror='alert(1)'>\"";
+    let mut json = serde_json::to_value(extended()).unwrap();
+    json["subject"]["servers"] = [""].as_slice().into();
+    json["subject"]["conditions"] = [""].as_slice().into();
+
+    for place in [
+        "/subject/algorithms/0",
+        "/subject/backend",
+        "/subject/servers/0",
+        "/subject/conditions/0",
+        "/highlights/0/name",
+        "/highlights/0/value",
+        "/highlights/0/note",
+        "/highlights/1/text",
+        "/example/title",
+        "/example/introduction",
+        "/example/events/1/text",
+    ] {
+        let mut json = json.clone();
+        *json.pointer_mut(place).unwrap() = markup.into();
+
+        let page = render(&serde_json::from_value(json).unwrap());
+        check_tags(&page).unwrap();
+        assert!(page.contains("&lt;img") && !page.contains("<img"), "{place}");
+    }
+}
+
+#[test]
+fn each_event_of_an_example_has_a_bar_from_the_one_before() {
+    let mut report = extended();
+    let page = render(&report);
+    for bar in ["M0.00 0H25.00V8", "M25.00 0H100.00V8"] {
+        assert!(page.contains(bar), "{bar}");
+    }
+
+    report.example.as_mut().unwrap().events.truncate(1);
+    assert!(!render(&report).contains("NaN"));
+    assert!(!render(&full()).contains("One decision"));
 }
 
 #[test]
@@ -190,11 +232,9 @@ fn a_debug_build_is_named() {
 #[test]
 fn a_broken_invariant_comes_before_any_figure() {
     let mut report = full();
-    report.invariants.push(Invariant {
-        name: "sums agree".to_owned(),
-        held: false,
-        detail: "3 and 4".to_owned(),
-    });
+    report
+        .invariants
+        .push(Invariant::new("sums agree", false, "3 and 4".to_owned()).into());
 
     let page = text_of(&report);
     let warning = page.find("Check failed").unwrap();

@@ -12,25 +12,16 @@ use std::{
 };
 
 use bench::{
-    Amount, Arrivals, BoxError, Class, ClassKind, Config, ExitStatus, Invariant, Late, Machine, Outcome,
-    Pacing, Plan, Progress, Report, Rng, RunFacts, Shape, Threshold, Workload, run,
+    Amount, Arrivals, BoxError, Class, Config, ExitStatus, Invariant, Late, Machine, Outcome, Pacing, Plan,
+    Progress, Report, Rng, RunFacts, Shape, Threshold, Workload, run,
 };
 use clock::{Clock, ManualClock, PreciseClock, Time};
 use parking_lot::Mutex;
 
 const CLASSES: &[Class] = &[
-    Class {
-        name: "even",
-        kind: ClassKind::Success,
-    },
-    Class {
-        name: "odd",
-        kind: ClassKind::Rejected,
-    },
-    Class {
-        name: "failed",
-        kind: ClassKind::Error,
-    },
+    Class::success("even"),
+    Class::rejected("odd"),
+    Class::error("failed"),
 ];
 
 /// Draws a number, and reports whether it is even. Every `fail_every`th operation fails, and the first

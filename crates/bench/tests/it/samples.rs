@@ -3,23 +3,40 @@
 use std::collections::BTreeMap;
 
 use bench::{
-    Ceiling, ClassKind, ClassReport, Durability, ExtendedReport, Fact, Harness, Invariant, Label, Latency,
-    Machine, Measurement, Origin, Quantile, Report, SCHEMA_VERSION, Sample, Script, ScriptPhase, Series,
-    StageReport, Summary, Survives, ThresholdResult, Unit, Verdict,
+    Ceiling, Check, ClassKind, ClassReport, Completed, Durability, Example, ExampleEvent, Fact, Harness,
+    Highlight, Label, Latency, Machine, Measurement, Origin, Quantile, Report, SCHEMA_VERSION, Sample,
+    Script, ScriptPhase, Series, StageReport, Subject, Summary, Survives, ThresholdResult, Unit, Verdict,
+    Work,
 };
 
-/// [`full`] in batches of 500 decisions, with a measurement, and with an id and a text for its first
-/// invariant.
-pub(crate) fn extended() -> ExtendedReport {
-    let labels = [Label::new("within_quota", "no key exceeds *").shown_as("all keys kept their quota")];
-    let mut report = ExtendedReport::from(full())
-        .with_unit(Unit::new("decisions").in_batches_of(500))
-        .with_labels(&labels);
+/// [`full`] in batches of 500 decisions, with a subject, a measurement, highlights and an example, and with an id
+/// and a text for its first invariant.
+pub(crate) fn extended() -> Report {
+    let mut report = full().with_unit(Unit::new("decisions").in_batches_of(500));
+    let label = Label::new("within_quota", "no key exceeds its quota").shown_as("all keys kept their quota");
+    report.invariants[0] = Check::new(label, true, "64 keys".to_owned());
+    report.ceilings[0].per_s *= 500.0;
 
-    report.add_flag("algorithm", "gcra");
-    report.add_flag("backend", "redis");
-    report.add_measure(Measurement::share("admitted", "admitted", 1, 4));
-    report.set_durability(Durability::new(Survives::ProcessExit, "appendonly no"));
+    report.add_algorithm("algorithm", "gcra");
+    report.add_backend("backend", "redis");
+    report
+        .measures
+        .push(Measurement::share("admitted", "admitted", 1, 4));
+    report.durability = Some(Durability::new(Survives::ProcessExit, "appendonly no"));
+    report.highlights = vec![
+        Highlight::new("allowed", "25.0 %", "within 10/s per key"),
+        Highlight::warning("a key was evicted"),
+    ];
+
+    let events = [("asked", 0), ("granted", 1_000), ("answered", 4_000)];
+    report.example = Some(Example {
+        title: "One decision".to_owned(),
+        introduction: "It was granted.".to_owned(),
+        events: Vec::from(events.map(|(text, at_ns)| ExampleEvent {
+            text: text.to_owned(),
+            at_ns,
+        })),
+    });
     report
 }
 
@@ -29,6 +46,7 @@ pub(crate) fn full() -> Report {
     let response = latency(9_000, 30.0, 900_000_000);
 
     let class = |name: &str, kind, count: u64, messages: &[&str]| ClassReport {
+        label: name.to_owned(),
         name: name.to_owned(),
         kind,
         count,
@@ -37,7 +55,7 @@ pub(crate) fn full() -> Report {
         messages: messages.iter().map(ToString::to_string).collect(),
     };
 
-    Report {
+    let report = Report {
         schema: SCHEMA_VERSION,
         benchmark: "rate-limiter".to_owned(),
         version: "0.1.0".to_owned(),
@@ -47,6 +65,14 @@ pub(crate) fn full() -> Report {
             commit: Some("0123456789ab".to_owned()),
             profile: "release".to_owned(),
         }),
+        subject: Subject::default(),
+        highlights: Vec::new(),
+        completed: Completed::default(),
+        injected_faults: None,
+        durability: None,
+        work: Work::default(),
+        measures: Vec::new(),
+        example: None,
         config: [("loop", "open, 1000/s constant"), ("seed", "1")]
             .map(|(k, v)| (k.to_owned(), v.to_owned()))
             .into(),
@@ -106,19 +132,13 @@ pub(crate) fn full() -> Report {
             noop_ns: 45.0,
             share: Some(0.1),
         },
-        ceilings: vec![Ceiling {
-            name: "redis-benchmark".to_owned(),
-            ops_per_s: 3_600.0,
-        }],
-        facts: vec![Fact {
-            name: "bytes a key".to_owned(),
-            value: "48 B".to_owned(),
-        }],
-        invariants: vec![Invariant {
-            name: "no key exceeds its quota".to_owned(),
-            held: true,
-            detail: "64 keys".to_owned(),
-        }],
+        ceilings: vec![Ceiling::new("redis-benchmark", 3_600.0)],
+        facts: vec![Fact::new("bytes a key", "48 B")],
+        invariants: vec![Check::new(
+            "no key exceeds its quota".into(),
+            true,
+            "64 keys".to_owned(),
+        )],
         thresholds: vec![
             ThresholdResult {
                 text: "p99<5ms".to_owned(),
@@ -140,7 +160,8 @@ pub(crate) fn full() -> Report {
             exit_code: 3,
             text: "threshold crossed: p99<5ms does not hold".to_owned(),
         },
-    }
+    };
+    report.with_unit(Unit::OPERATIONS)
 }
 
 /// A closed loop with a single class.
@@ -150,7 +171,7 @@ pub(crate) fn closed() -> Report {
     report.script = None;
     report.classes.truncate(1);
     report.classes[0].response = None;
-    report.summary.operations = 9_000;
+    report.classes[0].count = 9_000;
     report.summary.offered_per_s = None;
     report.summary.on_schedule = None;
     report.summary.dropped = 0;
@@ -161,7 +182,7 @@ pub(crate) fn closed() -> Report {
         exit_code: 0,
         text: "ok".to_owned(),
     };
-    report
+    report.with_unit(Unit::OPERATIONS)
 }
 
 /// A run that was interrupted before the first operation, on a machine that reports nothing.
@@ -208,7 +229,7 @@ pub(crate) fn empty() -> Report {
         exit_code: 130,
         text: "interrupted".to_owned(),
     };
-    report
+    report.with_unit(Unit::OPERATIONS)
 }
 
 /// The largest values of all types, and more entries than a page shows.
@@ -219,7 +240,8 @@ pub(crate) fn huge() -> Report {
     report.response = most();
 
     let class = |place: usize| ClassReport {
-        name: format!("{place} {}", "long ".repeat(200)),
+        label: format!("{place} {}", "long ".repeat(200)),
+        name: place.to_string(),
         kind: [ClassKind::Success, ClassKind::Rejected, ClassKind::Error][place % 3],
         count: u64::MAX - place as u64,
         service: most(),
@@ -247,11 +269,9 @@ pub(crate) fn huge() -> Report {
     report.summary.offered_per_s = Some(1e300);
     report.summary.elapsed_s = 1e12;
     report.summary.peak_rss_bytes = Some(u64::MAX);
-    report
-        .config
-        .insert("store".to_owned(), "redis://127.0.0.1:7000,".repeat(10_000));
+    report.add_backend("store", "redis://127.0.0.1:7000,".repeat(10_000));
     report.verdict.text = "why ".repeat(10_000);
-    report
+    report.with_unit(Unit::OPERATIONS)
 }
 
 /// Operations with a latency of zero.
@@ -303,7 +323,7 @@ pub(crate) fn no_numbers() -> Report {
     if let Some(response) = &mut report.response {
         response.percentiles[2].quantile = f64::NAN;
     }
-    report
+    report.with_unit(Unit::OPERATIONS)
 }
 
 fn sample(tenth: u32, busy: bool) -> Sample {

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bench::{
-    Amount, BoxError, Class, ClassKind, Config, Invariant, Machine, Outcome, Pacing, Progress, Report, Rng,
-    RunFacts, SCHEMA_VERSION, Workload, calibrate, run,
+    Amount, BoxError, Class, Config, Invariant, Machine, Outcome, Pacing, Progress, Report, Rng, RunFacts,
+    SCHEMA_VERSION, Workload, calibrate, run,
 };
 use clock::PreciseClock;
 use serde_json::Value;
@@ -31,7 +31,7 @@ fn the_schema_is_a_schema() {
 
 #[test]
 fn reports_are_valid_and_survive_a_round_trip() {
-    for report in [full(), closed(), empty(), huge(), zero_latencies()] {
+    for report in [full(), extended(), closed(), empty(), huge(), zero_latencies()] {
         let value = serde_json::to_value(&report).unwrap();
         assert_eq!(faults(&value), [] as [String; 0]);
         let text = serde_json::to_string_pretty(&report).unwrap();
@@ -42,18 +42,33 @@ fn reports_are_valid_and_survive_a_round_trip() {
 }
 
 #[test]
-fn an_extended_report_is_valid_and_keeps_every_member_of_the_plain_one() {
-    let value = serde_json::to_value(extended()).unwrap();
-    assert_eq!(faults(&value), [] as [String; 0]);
+fn a_report_with_only_the_required_members_counts_operations_and_shows_names() {
+    let mut expected = full();
+    expected.add_backend("backend", "redis");
 
-    assert_eq!(
-        serde_json::from_value::<Report>(value.clone()).unwrap(),
-        *extended()
-    );
-    assert_eq!(
-        serde_json::from_value::<bench::ExtendedReport>(value).unwrap(),
-        extended()
-    );
+    let schema = schema();
+    let keep_required = |object: &mut Value, schema: &Value| {
+        let required = schema["required"].as_array().unwrap();
+        object
+            .as_object_mut()
+            .unwrap()
+            .retain(|name, _| required.contains(&name.as_str().into()));
+    };
+
+    let mut json = serde_json::to_value(&expected).unwrap();
+    keep_required(&mut json, &schema);
+    for (list, entry) in [
+        ("classes", "class"),
+        ("ceilings", "ceiling"),
+        ("facts", "fact"),
+        ("invariants", "invariant"),
+    ] {
+        for object in json[list].as_array_mut().unwrap() {
+            keep_required(object, &schema["$defs"][entry]);
+        }
+    }
+
+    assert_eq!(serde_json::from_value::<Report>(json).unwrap(), expected);
 }
 
 #[test]
@@ -121,7 +136,16 @@ fn every_field_is_required_and_explained_and_no_other_is_allowed() {
 
             // Earlier reports lack these members, and remain valid.
             let added: &[&str] = match place {
-                "" => &["completed", "injected_faults", "durability", "work", "measures"],
+                "" => &[
+                    "subject",
+                    "highlights",
+                    "completed",
+                    "injected_faults",
+                    "durability",
+                    "work",
+                    "measures",
+                    "example",
+                ],
                 "class" => &["label"],
                 "ceiling" => &["id", "label", "per_s"],
                 "fact" | "invariant" => &["id", "label"],
@@ -277,16 +301,7 @@ impl Workload for Nothing {
     type Output = ();
 
     fn classes(&self) -> &'static [Class] {
-        &[
-            Class {
-                name: "done",
-                kind: ClassKind::Success,
-            },
-            Class {
-                name: "never",
-                kind: ClassKind::Error,
-            },
-        ]
+        const { &[Class::success("done"), Class::error("never")] }
     }
 
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bench::{
-    BoxError, Ceiling, Class, ClassKind, Completion, Durability, ExtendedReport, Highlight, Invariant,
-    Outcome, Rng, Run, RunArgs, RunFacts, Screen, Stage, Survives, Workload, html,
+    BoxError, Ceiling, Class, Completion, Durability, Highlight, Invariant, Label, Outcome, Report, Rng, Run,
+    RunArgs, RunFacts, Screen, Stage, Survives, Workload, html,
 };
 use clap::Parser;
 
@@ -24,10 +24,7 @@ impl Workload for Deliveries {
     type Output = ();
 
     fn classes(&self) -> &'static [Class] {
-        &[Class {
-            name: "sent",
-            kind: ClassKind::Success,
-        }]
+        const { &[Class::success("sent")] }
     }
 
     async fn worker(&self, _id: usize) -> Result<(), BoxError> {
@@ -68,16 +65,18 @@ struct Flags {
     run: RunArgs,
 }
 
-fn measure(workload: Deliveries, flags: &str) -> (ExtendedReport, Run) {
+fn measure(workload: Deliveries, flags: &str) -> (Report, Run) {
     let line = format!("test --quiet --details {flags}");
     let args = Flags::parse_from(line.split_whitespace()).run;
     let (mut report, run, _) = args
-        .measure_extended("mail", "1", &args.config(None), workload, |_| ())
+        .measure("mail", "1", &args.config(None), workload, |_| ())
         .unwrap();
 
     report.origin = None;
-    report.add_flag("backend", "redis");
-    report.add_highlight(Highlight::new("hit rate", "91.4 %", "86 database calls"));
+    report.add_backend("backend", "redis");
+    report
+        .highlights
+        .push(Highlight::new("hit rate", "91.4 %", "86 database calls"));
     (report, run)
 }
 
@@ -135,11 +134,9 @@ fn a_good_run_shows_verdict_speed_result_and_the_histogram_of_its_headline() {
         ]
     );
 
-    let page = html::render_extended(&report);
+    let page = html::render(&report);
     assert!(page.find("<dt>Hit rate").unwrap() < page.find("<dt>Throughput").unwrap());
-    assert!(
-        !serde_json::to_string(&report).unwrap().contains("91.4 %") && !report.to_string().contains("91.4 %")
-    );
+    assert!(report.to_string().contains("91.4 %"));
 }
 
 #[test]
@@ -150,12 +147,8 @@ fn only_calls_that_stay_below_the_ceiling_are_compared_with_the_bare_server() {
         (TYPICAL, 4.0, false),
     ] {
         let (mut report, run) = measure(workload, "--requests 1k");
-        report.set_id("bare GETs", "server", None);
         let ops_per_s = factor * report.summary.ops_per_s;
-        report.ceilings = vec![Ceiling {
-            name: "bare GETs".to_owned(),
-            ops_per_s,
-        }];
+        report.ceilings = vec![Ceiling::new(Label::new("server", "bare GETs"), ops_per_s)];
         let text = report.short_text(&run, &Screen::default(), HINT);
         assert_eq!(
             text.contains("25.0 % of what the bare server achieves"),
@@ -189,7 +182,9 @@ fn any_distribution_fits_the_screen_and_its_buckets_add_up() {
 fn color_and_unicode_are_used_only_if_the_screen_has_them() {
     let (mut report, run) = measure(TYPICAL, "--requests 1");
     report.add_fact("over time", "▁▄█");
-    report.add_highlight(Highlight::new("long", 1, "a note that wraps ".repeat(9)));
+    report
+        .highlights
+        .push(Highlight::new("long", 1, "a note that wraps ".repeat(9)));
     let texts = |screen| {
         [
             report.short_text(&run, &screen, HINT),
@@ -222,7 +217,9 @@ fn color_and_unicode_are_used_only_if_the_screen_has_them() {
 fn failures_and_warnings_are_never_cut_and_the_verdict_is_on_the_last_screen() {
     let (_, run) = measure(TYPICAL, "--requests 1");
     let mut report = extended();
-    report.add_highlight(Highlight::warning("stale keys are possible"));
+    report
+        .highlights
+        .push(Highlight::warning("stale keys are possible"));
     let problems = [
         "CROSSED p99<5ms",
         "failed 250,000 decisions (5.6 %)",
@@ -242,7 +239,7 @@ fn failures_and_warnings_are_never_cut_and_the_verdict_is_on_the_last_screen() {
 
     let detail = "with a long explanation ".repeat(5) + "and its end";
     let broken = (0..15).map(|number| Invariant::new(&format!("rule {number}"), false, detail.clone()));
-    report.invariants.extend(broken);
+    report.invariants.extend(broken.map(Into::into));
     report.judge(&["p99<5ms".parse().unwrap()]);
 
     let wrapped = report.short_text(&run, &Screen::default(), HINT);
@@ -263,7 +260,7 @@ fn failures_and_warnings_are_never_cut_and_the_verdict_is_on_the_last_screen() {
 
 #[test]
 fn the_details_have_every_figure_of_the_full_report_at_any_width() {
-    let mut report = ExtendedReport::from(full());
+    let mut report = full();
     report.add_fact("timeline", "x".repeat(100));
     report.add_fact("advice", "a long sentence ".repeat(9));
     let full_text = report.to_string();
@@ -288,12 +285,9 @@ fn the_details_have_every_figure_of_the_full_report_at_any_width() {
 #[test]
 fn the_details_say_what_a_column_times_and_word_extremes_plainly() {
     let (mut report, _) = measure(TYPICAL, "--requests 10");
-    let ops_per_s = report.completed().per_s / 63.0;
-    report.ceilings.push(Ceiling {
-        name: "the disk".to_owned(),
-        ops_per_s,
-    });
-    report.set_durability(Durability::new(Survives::Nothing, "in memory"));
+    let ops_per_s = report.completed.per_s / 63.0;
+    report.ceilings.push(Ceiling::new("the disk", ops_per_s));
+    report.durability = Some(Durability::new(Survives::Nothing, "in memory"));
 
     let text = unwrapped(&report.detailed_text(&Screen::default()));
     for expected in [
@@ -303,12 +297,6 @@ fn the_details_say_what_a_column_times_and_word_extremes_plainly() {
     ] {
         assert!(text.contains(expected), "{expected}: {text}");
     }
-
-    let text = report.to_string();
-    assert!(
-        text.contains("6300 % of it reached") && text.contains("writes survive nothing"),
-        "{text}"
-    );
 }
 
 #[test]
@@ -323,7 +311,7 @@ fn more_workers_are_advised_only_if_they_would_help() {
         (2, 100, 0.1, true, false),
         (64, 100, 0.1, false, false),
     ] {
-        let mut report = ExtendedReport::from(closed());
+        let mut report = closed();
         report.service.as_mut().unwrap().mean_ns = 200e6;
         let summary = &mut report.summary;
         (summary.offered_per_s, summary.planned) = (Some(50.0), Some(500));
@@ -334,7 +322,7 @@ fn more_workers_are_advised_only_if_they_would_help() {
         for text in [
             report.short_text(&run, &Screen::default(), HINT),
             report.detailed_text(&Screen::default()),
-            html::render_extended(&report),
+            html::render(&report),
         ] {
             assert_eq!(
                 unwrapped(&text).contains("--concurrency 30"),
@@ -348,7 +336,7 @@ fn more_workers_are_advised_only_if_they_would_help() {
 
 #[test]
 fn the_advice_for_a_saturated_server_is_a_bounded_step() {
-    let mut report = ExtendedReport::from(closed());
+    let mut report = closed();
     report.service.as_mut().unwrap().mean_ns = 60e6;
     let summary = &mut report.summary;
     (summary.offered_per_s, summary.planned) = (Some(200e3), Some(400_000));
@@ -366,30 +354,34 @@ fn the_advice_for_a_saturated_server_is_a_bounded_step() {
 #[test]
 fn the_first_line_names_the_variant_each_server_and_the_faults() {
     let (plain, run) = measure(TYPICAL, "--requests 1");
-
-    for (flags, subject) in [
-        ("db=memory stuck=0% keys=7", "on Redis"),
-        ("algorithm=gcra", "(gcra) on Redis"),
-        ("filter=none policy=lru", "(no filter, lru) on Redis"),
-        (
-            "backend=memory filter=hosted",
-            "(hosted) in memory, filter on Redis",
-        ),
-        (
-            "backend=memory db=scylla",
-            "in memory, database on ScyllaDB/Cassandra",
-        ),
-        ("feed=kafka stuck=1%", "on Redis, feed on Kafka, with --stuck"),
-        ("kill-store=1s evict=5/s", "on Redis, with --evict --kill-store"),
-    ] {
+    let assert_subject = |expected: &str, add_flags: &dyn Fn(&mut Report)| {
         let mut report = plain.clone();
-        for (name, value) in flags.split(' ').filter_map(|flag| flag.split_once('=')) {
-            report.add_flag(name, value);
-        }
-
+        add_flags(&mut report);
         let text = report.short_text(&run, &Screen::default(), HINT);
-        assert!(text.starts_with(&format!("OK  mail {subject}: ")), "{text}");
-    }
+        assert!(text.starts_with(&format!("OK  mail {expected}: ")), "{text}");
+    };
+
+    assert_subject("on Redis", &|report| {
+        report.add_server("db", "database", "memory");
+        report.add_condition("stuck", Some("0%"));
+        report.add_condition("evict", None::<u64>);
+        report.add_condition_switch("kill", false);
+        // The name of a flag means nothing to the report.
+        report.add_flag("algorithm", "gcra");
+    });
+    assert_subject("(no filter, lru) on Redis", &|report| {
+        report.add_algorithm("filter", "none");
+        report.add_algorithm("policy", "lru");
+    });
+    assert_subject("in memory, database on ScyllaDB/Cassandra", &|report| {
+        report.add_backend("store", "memory");
+        report.add_server("db", "database", "scylla");
+    });
+    assert_subject("on Redis, feed on Kafka, with --stuck --kill", &|report| {
+        report.add_condition("stuck", Some("1%"));
+        report.add_server("feed", "feed", "kafka");
+        report.add_condition_switch("kill", true);
+    });
 }
 
 #[test]

@@ -14,7 +14,7 @@ fn a_run_without_errors_keeps_an_error_rate_of_nothing() {
     let mut report = samples::closed();
     assert_eq!(judged(&mut report, "error_rate<=0"), ExitStatus::Ok);
     assert_eq!(judged(&mut report, "error_rate<0"), ExitStatus::Threshold);
-    report.summary.error_rate = 1e-9;
+    report.completed.failure_rate = 1e-9;
     assert_eq!(judged(&mut report, "error_rate<=0"), ExitStatus::Threshold);
 }
 

@@ -1,6 +1,6 @@
 //! Reports count what the user counts, also where an operation is a batch.
 
-use bench::{ExitStatus, ExtendedReport, Measurement, Unit, html};
+use bench::{Ceiling, ExitStatus, Label, Measurement, Unit, html};
 
 use crate::samples::{extended, full};
 
@@ -25,8 +25,8 @@ fn outcomes_that_the_workload_has_counted_replace_those_of_batches() {
     assert!(!report.to_string().contains("of these"));
 
     let [allowed, denied] = [0, 1].map(|class| report.classes[class].name.clone());
-    report.add_measure(Measurement::outcome(&allowed, 1_062_500));
-    report.add_measure(Measurement::outcome(&denied, 3_187_500));
+    report.measures.push(Measurement::outcome(&allowed, 1_062_500));
+    report.measures.push(Measurement::outcome(&denied, 3_187_500));
 
     let text = report.to_string();
     let shares = format!("  of these     25.0 % {allowed}, 75.0 % {denied}\n");
@@ -38,12 +38,12 @@ fn outcomes_that_the_workload_has_counted_replace_those_of_batches() {
     ] {
         assert!(text.contains(expected), "{expected}: {text}");
     }
-    assert!(html::render_extended(&report).contains("<td>3,187,500</td>"));
+    assert!(html::render(&report).contains("<td>3,187,500</td>"));
 }
 
 #[test]
 fn the_page_counts_decisions_and_names_algorithm_and_backend() {
-    let page = html::render_extended(&extended()).replace('\u{a0}', " ");
+    let page = html::render(&extended()).replace('\u{a0}', " ");
     for expected in [
         "<h1>rate-limiter: gcra on redis <small>",
         "<strong>425 k decisions a second</strong>",
@@ -78,7 +78,19 @@ fn json_keeps_the_name_beside_the_id_and_the_text() {
 
 #[test]
 fn operations_of_an_excluded_class_are_not_counted() {
-    let report =
-        ExtendedReport::from(full()).with_unit(Unit::new("updates").in_batches_of(10).without_class(0));
-    assert_eq!(report.work().count, 10 * (9_000 - report.classes[0].count));
+    let report = full().with_unit(Unit::new("updates").in_batches_of(10).without_class(0));
+    assert_eq!(report.work.count, 10 * (9_000 - report.classes[0].count));
+}
+
+#[test]
+fn a_finished_report_has_its_ceilings_in_the_unit_of_the_work() {
+    let mut report = extended();
+    report.ceilings = vec![Ceiling::new(Label::new("server", "bare GETs, * in flight"), 2.0).filled_with(64)];
+    report.judge(&[]);
+
+    let name = "bare GETs, 64 in flight";
+    assert_eq!(
+        serde_json::to_value(&report.ceilings[0]).unwrap(),
+        serde_json::json!({"id": "server", "label": name, "name": name, "ops_per_s": 2.0, "per_s": 1_000.0})
+    );
 }

@@ -3,7 +3,7 @@
 use std::{fmt, fs};
 
 use bench::{
-    ExtendedReport, Latency,
+    Latency, Report,
     format::{grouped, nanos, percent, quantity},
 };
 use clock::{Clock, PreciseClock};
@@ -13,7 +13,7 @@ use crate::reports::{assert_fits_one_screen, assert_ids_are_published, print};
 
 pub(super) struct ShortReport {
     text: String,
-    pub(super) json: ExtendedReport,
+    pub(super) json: Report,
 }
 
 impl ShortReport {
@@ -33,7 +33,7 @@ impl ShortReport {
 
         let report = Self { text, json };
         assert!(
-            report.json.completed().elapsed_s < lifetime.as_secs_f64(),
+            report.json.completed.elapsed_s < lifetime.as_secs_f64(),
             "{report}"
         );
         assert!(
@@ -52,7 +52,7 @@ impl ShortReport {
     }
 
     pub(super) fn assert_completed(&self, count: u64, unit: &str) {
-        let seconds = self.json.completed().elapsed_s;
+        let seconds = self.json.completed.elapsed_s;
         let amount = format!(" {} {unit} in {} ", grouped(count), nanos(1e9 * seconds));
         assert!(spaced(&self.text).contains(&amount), "{amount}: {self}");
 
@@ -73,7 +73,7 @@ impl ShortReport {
             panic!("{self}")
         };
         assert!(p99 >= wait && (p50 >= wait || share <= 0.5), "{self}");
-        assert!(1e9 * self.json.completed().elapsed_s >= wait, "{self}");
+        assert!(1e9 * self.json.completed.elapsed_s >= wait, "{self}");
         assert!(self.share_above(wait) >= share - 0.01, "{self}");
     }
 
@@ -105,7 +105,7 @@ impl ShortReport {
 
     fn latency(&self) -> &Latency {
         self.json
-            .completed()
+            .completed
             .latency
             .as_ref()
             .or(self.json.latency())
