@@ -17,7 +17,7 @@ pub mod telemetry;
 pub mod transaction;
 pub mod warning;
 
-pub use excerpt::{excerpt, quote, truncate};
+pub use excerpt::{excerpt, quote, shorten, truncate};
 
 #[cfg(feature = "rdkafka-0_39")]
 pub use crate::kafka::kit as kafka;

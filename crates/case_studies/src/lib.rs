@@ -2,6 +2,7 @@
 //! [leaderboard]: crate::leaderboard
 //! [notification]: crate::notification
 //! [service]: ::service
+//! [table]: #
 //! [url_shortener]: crate::url_shortener
 //! [services]: #
 #![doc = include_str!("../README.md")]

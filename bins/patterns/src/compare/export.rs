@@ -3,8 +3,8 @@
 //! CSV is for programs, so it has unrounded numbers, and the name of each column ends in its unit. Markdown is
 //! for people, and has the same cells as the terminal.
 
+use ::table::Writer;
 use binkit::table::{self, Role};
-use service::table::Writer;
 
 use super::{
     columns::{Column, Figure},

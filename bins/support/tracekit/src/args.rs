@@ -3,14 +3,17 @@
 use std::{
     ffi::OsString,
     fs,
+    io::Read,
     path::{Path, PathBuf},
 };
 
+use anyhow::anyhow;
 use bench::RunArgs;
 use binkit::GivenFlags;
 use clap::{Args, Command, ValueEnum};
+use table::__private::{self as log, Hints, Log, LogError, TimeFormat};
 
-use crate::time::{Day, TimeFormat};
+use crate::{fields::is_known_name, time::Day};
 
 /// The file to replay, and how to read it.
 #[derive(Args, Clone, Debug, Default)]
@@ -42,9 +45,9 @@ pub struct TraceArgs {
     /// column [default: found by its name]
     #[arg(long, value_name = "FIELD", requires = "trace")]
     pub(crate) trace_status: Option<String>,
-    /// Format of the file. It may be encoded as UTF-8, UTF-16 or Windows-1252. Joined CSV files need the same
-    /// columns. If the file has HTTP methods, a cache sees only the GET and HEAD requests [default: found
-    /// from the first lines]
+    /// Format of the file. It is in UTF-8, or in UTF-16 with a byte order mark; other lines are counted and
+    /// left out. Joined CSV files need the same columns. If the file has HTTP methods, a cache sees only the
+    /// GET and HEAD requests [default: found from the first lines]
     #[arg(long, value_name = "FORMAT", requires = "trace")]
     pub(crate) trace_format: Option<Format>,
     /// Replay only this day, in the time zone of the file: yesterday, today, or a date like 2026-12-31
@@ -124,6 +127,27 @@ impl TraceArgs {
             !id.starts_with("trace") && !ALWAYS_USED.contains(&id) && !used.contains(&id)
         });
         given.note_ignored("--trace", ignored);
+    }
+
+    /// Begins to read `input` as these flags describe it.
+    pub(crate) fn open(&self, input: Box<dyn Read>) -> anyhow::Result<Log> {
+        let hints = Hints {
+            format: self.trace_format.map(|format| match format {
+                Format::AccessLog => log::Format::AccessLog,
+                Format::Json => log::Format::Json,
+                Format::Csv => log::Format::Csv,
+                Format::Keys => log::Format::Keys,
+            }),
+            is_label: &|cell| is_known_name(cell, self),
+            has_status: self.trace_status.is_some(),
+        };
+
+        Log::open(input, hints).map_err(|error| match error {
+            LogError::NeedsConversion { reason, command } => {
+                anyhow!("{reason}; pipe {command} into --trace -")
+            }
+            LogError::Other(reason) => anyhow!(reason),
+        })
     }
 
     fn is_trace_file(&self, path: &Path) -> bool {

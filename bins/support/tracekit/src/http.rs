@@ -1,11 +1,9 @@
 //! Recognises the parts of an HTTP request in the cells of a trace.
 
-use std::{
-    borrow::Cow,
-    net::{IpAddr, Ipv4Addr},
-};
+use std::{borrow::Cow, net::Ipv4Addr};
 
 use rate_limiter::{__private::identify, tower::ClientIp};
+use table::__private::parse_address;
 
 const READ_METHODS: [&str; 2] = ["GET", "HEAD"];
 const OTHER_METHODS: [&str; 7] = ["POST", "PUT", "PATCH", "DELETE", "OPTIONS", "CONNECT", "TRACE"];
@@ -22,10 +20,6 @@ pub(crate) fn has_method(cell: &str) -> bool {
 
 pub(crate) fn has_url(cell: &str) -> bool {
     cell.starts_with('/') || cell.contains("://") || split_request_line(cell).is_some()
-}
-
-pub(crate) fn is_status(cell: &str) -> bool {
-    matches!(cell.as_bytes(), [b'1'..=b'5', b'0'..=b'9', b'0'..=b'9'])
 }
 
 /// The method and the URL of `GET /a HTTP/1.1`.
@@ -50,7 +44,7 @@ pub(crate) fn client_key(cell: &str) -> Option<Cow<'_, str>> {
     }
 
     let json_list = cell.strip_prefix("[\"").and_then(|list| list.strip_suffix("\"]"));
-    let mut list = json_list.unwrap_or(cell).split(',').map(address);
+    let mut list = json_list.unwrap_or(cell).split(',').map(parse_address);
     let first = list.next()??;
     let is_list = list.next_back().is_none_or(|last| last.is_some());
     is_list.then(|| {
@@ -62,16 +56,6 @@ pub(crate) fn client_key(cell: &str) -> Option<Cow<'_, str>> {
 
 pub(crate) fn has_address(cell: &str) -> bool {
     client_key(cell).is_some()
-}
-
-/// Parses an IP address with or without a port.
-fn address(text: &str) -> Option<IpAddr> {
-    let text = text.trim_matches('"');
-    let parse = |text: &str| text.trim_matches([' ', '[', ']']).parse().ok();
-    parse(text).or_else(|| {
-        let (address, port) = text.rsplit_once(':')?;
-        port.trim().parse::<u16>().ok().and(parse(address))
-    })
 }
 
 fn is_among(cell: &str, methods: &[&str]) -> bool {

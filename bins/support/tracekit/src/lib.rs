@@ -1,12 +1,12 @@
 //! Reads a *trace*, a file of a user's own requests, so that a binary can replay it.
 //!
 //! ```text
-//! file ─► lines ─► layout ─► fields ─► keys, spool ─► Trace::replay ─► Report
-//!         gzip,    cells     key,      a number for    once for each
-//!         UTF-16   of a line time      each key; order algorithm or size
+//! file ─► Log ─────► fields ─► keys, spool ─► Trace::replay ─► Report
+//!         the cells  key,      a number for   once for each
+//!         of a line  time      each key; order algorithm or size
 //! ```
 //!
-//! Cells, encodings and dates are read by `service::table`, as in the imports of the services.
+//! The crate `table` turns the file into cells and reads its dates, as it does for the imports of the services.
 //!
 //! The file is read once. Memory holds its distinct keys and a buffer of fixed size; the requests themselves
 //! go to a temporary file.
@@ -16,8 +16,6 @@ mod example;
 mod fields;
 mod http;
 mod keys;
-mod layout;
-mod lines;
 mod progress;
 mod report;
 mod spool;

@@ -2,10 +2,10 @@
 
 use bench::format::grouped;
 use serde::{Serialize, Serializer};
+use table::__private::Line;
 
 use crate::{
     KeyKind,
-    lines::Line,
     text::{counted, printable},
     time::Time,
 };

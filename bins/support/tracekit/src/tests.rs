@@ -7,7 +7,10 @@ use flate2::{Compression, write::GzEncoder};
 
 use crate::{KeyKind, Needs, Times, Trace, TraceArgs, text::printable};
 
+mod encodings;
+mod offsets;
 mod servers;
+mod two_keys;
 
 /// 2026-03-14 10:00:00 UTC.
 const START: u64 = 1_773_482_400;
@@ -90,7 +93,6 @@ fn an_access_log_is_read_however_it_was_saved() {
             .encode_utf16()
             .flat_map(u16::to_le_bytes)
             .collect(),
-        LOG.encode_utf16().flat_map(u16::to_be_bytes).collect(),
         with_prefix("example.org:443 "),
         with_prefix("web-1  | "),
         LOG.replace(".1 - -", ".1, 10.0.0.1 - -").into_bytes(),
@@ -469,7 +471,6 @@ fn a_list_has_one_key_a_line() {
         OBJECTS,
         "new york le mans",
     );
-    check(b"caf\xe9\ncaf\xe8", &[], OBJECTS, "caf\u{e9} caf\u{e8}");
 }
 
 #[test]

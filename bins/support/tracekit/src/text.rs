@@ -2,7 +2,6 @@
 //! command.
 
 use bench::format::grouped;
-use service::__private::is_padding;
 
 /// The most characters of a key or a line that are shown.
 const MAX_SHOWN: usize = 60;
@@ -33,9 +32,4 @@ pub(crate) fn quoted(text: &str) -> String {
 pub(crate) fn counted(count: u64, noun: &str) -> String {
     let plural = if count == 1 { "" } else { "s" };
     format!("{} {noun}{plural}", grouped(count))
-}
-
-/// Removes the padding of a cell.
-pub(crate) fn trim(cell: &str) -> &str {
-    cell.trim_matches(is_padding)
 }

@@ -1,22 +1,28 @@
 //! Reads a trace from its first line to its last, and replays it.
 
-use std::{borrow::Cow, env, fs::File, io, path::Path, time::Duration};
+use std::{
+    borrow::Cow,
+    env,
+    fs::File,
+    io::{self, Read},
+    path::Path,
+    time::Duration,
+};
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow, bail};
 use bench::{RunArgs, format::grouped};
+use table::__private::{Cells, Format, Line, Log};
 
 use crate::{
     KeyKind, Needs, Request, TraceArgs,
     fields::{Fields, cell, joined},
     http::is_read,
     keys::Keys,
-    layout::{Cells, Layout, Table},
-    lines::{Input, Line, Lines},
     progress::Progress,
     spool::{RUN_LENGTH, Spool},
     summary::Summary,
-    text::{printable, quoted},
-    time::{Day, Time},
+    text::{counted, printable, quoted},
+    time::{Day, Time, refuse_two_readings},
 };
 
 const LINES_PER_PROGRESS: u64 = 100_000;
@@ -44,7 +50,7 @@ impl Trace {
     /// of its times is in doubt, if most of its lines are unreadable, or if it has no request.
     pub fn read(args: &TraceArgs, run: &RunArgs, needs: Needs) -> anyhow::Result<Self> {
         let path = args.trace.as_deref().context("no trace is given")?;
-        let (name, input): (String, Input) = if path == Path::new("-") {
+        let (name, input): (String, Box<dyn Read>) = if path == Path::new("-") {
             ("standard input".to_owned(), Box::new(io::stdin()))
         } else {
             let name = path.display().to_string();
@@ -72,13 +78,27 @@ impl Trace {
         }
     }
 
-    pub(crate) fn fill(&mut self, input: Input, args: &TraceArgs, needs: Needs) -> anyhow::Result<()> {
-        let mut lines = Lines::new(input)?;
-        let (layout, fields) = examine(&lines.sample()?, args, needs)?;
-        self.summary.read_as = describe(&layout, &fields, &lines.wrappers);
-        self.summary
-            .warnings
-            .extend(layout.table().and_then(Table::warning));
+    pub(crate) fn fill(
+        &mut self,
+        input: Box<dyn Read>,
+        args: &TraceArgs,
+        needs: Needs,
+    ) -> anyhow::Result<()> {
+        let mut log = args.open(input)?;
+        let fields = Fields::choose(&log, &first_rows(&log)?, args, needs)?;
+        log.set_key(&fields.key);
+
+        self.summary.read_as = match log.format() {
+            Format::Keys => log.describe(),
+            _ => format!("{}; {}", log.describe(), fields.description),
+        };
+        // These lines are requests if a row only looks like a header.
+        if log.title_lines() > 0 {
+            let lines = counted(log.title_lines(), "line");
+            self.summary
+                .warnings
+                .push(format!("{lines} above the header, and left out"));
+        }
         self.summary.warnings.extend(fields.warning.clone());
         self.found = fields.status.map(|_| Vec::new());
         self.forwarded_field.clone_from(&fields.forwarded);
@@ -89,12 +109,9 @@ impl Trace {
             day: args.trace_day,
             last_time: None,
         };
-        while let Some(mut line) = lines.next()? {
-            if let Some(table) = layout.table() {
-                table.complete(&mut line, &mut lines)?;
-            }
-            match layout.cells(&line) {
-                Ok(Some(cells)) if layout.table().is_some_and(|table| table.is_other_header(&cells)) => {
+        while let Some(line) = log.next_line()? {
+            match log.cells(&line) {
+                Ok(Some(cells)) if log.is_other_header(&cells) => {
                     bail!(
                         "line {} is a header with other columns than the first; give the joined files the same columns",
                         line.number
@@ -113,7 +130,7 @@ impl Trace {
             }
         }
 
-        reader.finish(lines.count)
+        reader.finish(log.line_count())
     }
 
     /// Calls `visit` for each request. A terminal shows `label` meanwhile.
@@ -178,43 +195,26 @@ impl Trace {
     }
 }
 
-/// Finds the format and the fields from the first lines.
-fn examine(sample: &[Line], args: &TraceArgs, needs: Needs) -> anyhow::Result<(Layout, Fields)> {
-    ensure!(!sample.is_empty(), "it is empty");
-    let mut layout = Layout::detect(sample, args)?;
-
-    let rows: Vec<Cells<'_>> = sample
+/// The cells of the first lines, of which there is at least one.
+fn first_rows(log: &Log) -> anyhow::Result<Vec<Cells<'_>>> {
+    let rows: Vec<_> = log
+        .sample()
         .iter()
-        .filter_map(|line| layout.cells(line).ok()?)
+        .filter_map(|line| log.cells(line).ok()?)
         .collect();
     if rows.is_empty() {
-        let unread = sample
+        let unread = log
+            .sample()
             .iter()
-            .find_map(|line| Some((line.number, layout.cells(line).err()?)));
+            .find_map(|line| Some((line.number, log.cells(line).err()?)));
         let cause = unread.map(|(number, reason)| format!("; line {number}: {reason}"));
         bail!(
             "read as {}, it has no requests{}",
-            layout.describe(),
+            log.describe(),
             cause.unwrap_or_default()
         );
     }
-
-    let fields = Fields::choose(&layout, &rows, args, needs)?;
-    if let Layout::Table(table) = &mut layout {
-        table.set_key(&fields.key);
-    }
-    Ok((layout, fields))
-}
-
-fn describe(layout: &Layout, fields: &Fields, wrappers: &[&str]) -> String {
-    let mut text = layout.describe();
-    if !wrappers.is_empty() {
-        text += &format!(" ({})", wrappers.join(", "));
-    }
-    if !matches!(layout, Layout::Keys { .. }) {
-        text += &format!("; {}", fields.description);
-    }
-    text
+    Ok(rows)
 }
 
 fn spool_failure() -> String {
@@ -277,12 +277,9 @@ impl Reader<'_> {
         }
 
         // Unix seconds among milliseconds would all fall on a few days of 1970.
-        let Some(time) = format
-            .read(&text)
-            .filter(|time| time.has_date() || !field.has_dates)
-        else {
+        let Some(time) = Time::read(format, &text).filter(|time| time.has_date() || !field.has_dates) else {
             let in_line = |reason| anyhow!("line {}: {reason}", line.number);
-            format.refuse_two_readings(&text).map_err(in_line)?;
+            refuse_two_readings(format, &text).map_err(in_line)?;
 
             let reason = format!("{} is not a time {}", quoted(&text), format.describe());
             self.trace.summary.add_unread(line, reason);

@@ -7,6 +7,8 @@ use std::{borrow::Cow, fmt::Display};
 const MAX_QUOTED_CHARS: usize = 100;
 /// How many characters remain of what a parser has expected, which can be a list of all variants of an enum.
 const MAX_EXPECTED_CHARS: usize = 300;
+/// How many characters of one word [`shorten`] keeps.
+const MAX_WORD_CHARS: usize = 200;
 
 /// Returns `text` in quotation marks, with control characters escaped, and cut after 100 characters.
 #[must_use]
@@ -36,6 +38,55 @@ pub fn truncate(text: &str, max_bytes: usize) -> &str {
         end -= 1;
     }
     &text[..end]
+}
+
+/// Cuts very long words, and then the middle of a message that has more than `max_length` bytes. Its
+/// beginning says what is wrong, and its end often what to do.
+#[must_use]
+pub fn shorten(message: Box<str>, max_length: usize) -> Box<str> {
+    // Such a message is neither too long, nor can it contain a word that is.
+    if message.len() <= max_length.min(MAX_WORD_CHARS) {
+        return message;
+    }
+
+    let mut shortened = cut_long_words(&message);
+    if shortened.len() > max_length {
+        cut_middle(&mut shortened, max_length);
+    }
+    shortened.into()
+}
+
+/// Replaces the end of each word of more than [`MAX_WORD_CHARS`] characters by an ellipsis.
+fn cut_long_words(text: &str) -> String {
+    let mut shortened = String::new();
+    let mut word_chars = 0;
+    for c in text.chars() {
+        word_chars = if c.is_whitespace() { 0 } else { word_chars + 1 };
+        if word_chars <= MAX_WORD_CHARS {
+            shortened.push(c);
+        } else if word_chars == MAX_WORD_CHARS + 1 {
+            shortened.push('…');
+        }
+    }
+
+    shortened
+}
+
+/// Replaces the middle of a longer text by an ellipsis, so that it has at most `max_length` bytes.
+fn cut_middle(text: &mut String, max_length: usize) {
+    let bytes_per_side = (max_length - '…'.len_utf8()) / 2;
+
+    // The cut widens until it splits no character.
+    let mut start = bytes_per_side;
+    while !text.is_char_boundary(start) {
+        start -= 1;
+    }
+    let mut end = text.len() - bytes_per_side;
+    while !text.is_char_boundary(end) {
+        end += 1;
+    }
+
+    text.replace_range(start..end, "…");
 }
 
 fn cut(text: &str, max_chars: usize) -> Cow<'_, str> {

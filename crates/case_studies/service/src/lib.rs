@@ -8,7 +8,6 @@
 //! [request]: crate::request
 //! [response]: crate::response
 //! [server]: crate::server
-//! [table]: crate::table
 // The example in the README needs the feature.
 #![cfg_attr(feature = "http", doc = include_str!("../README.md"))]
 #![cfg_attr(
@@ -21,7 +20,7 @@
 pub mod __private;
 #[cfg(feature = "http")]
 mod access;
-#[cfg(any(feature = "http", feature = "table"))]
+#[cfg(feature = "http")]
 mod excerpt;
 mod followed;
 #[cfg(feature = "http")]
@@ -47,8 +46,6 @@ pub mod request;
 pub mod response;
 #[cfg(feature = "server")]
 pub mod server;
-#[cfg(feature = "table")]
-pub mod table;
 #[cfg(feature = "http")]
 mod tokens;
 

@@ -6,10 +6,10 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use backends::{Error, ErrorKind};
+use backends::{__private::shorten, Error, ErrorKind};
 use serde::Serialize;
 
-use crate::{excerpt::shorten, response::typed};
+use crate::response::typed;
 
 /// The max length of a detail, in bytes.
 const MAX_DETAIL_LENGTH: usize = 4096;
@@ -149,13 +149,6 @@ impl From<Error> for Problem {
             cause: Some(Arc::new(error)),
             ..problem
         }
-    }
-}
-
-#[cfg(feature = "table")]
-impl From<crate::table::Errors> for Problem {
-    fn from(errors: crate::table::Errors) -> Self {
-        Self::bad_request(errors.to_string())
     }
 }
 

@@ -56,7 +56,7 @@ mod visit;
 pub use export::Export;
 pub use import::{ImportOptions, ImportReport, LineMessage, UsedColumn};
 /// How an import reads dates like `03/04/2024`.
-pub use service::table::DateOrder;
+pub use table::DateOrder;
 
 /// The HTTP service of a [`Shortener`].
 ///

@@ -2,13 +2,8 @@
 
 use std::io;
 
-use backends::{Error, HandlerError, RetryClass};
-use service::{
-    Problem, PublicUrl, Role,
-    ownership::is_locked,
-    request,
-    table::{Errors, LineError},
-};
+use backends::Error;
+use service::{Problem, PublicUrl, Role, ownership::is_locked, request};
 
 #[test]
 fn errors_repeat_at_most_100_characters_of_huge_input() {
@@ -23,16 +18,6 @@ fn errors_repeat_at_most_100_characters_of_huge_input() {
         PublicUrl::parse(&huge).unwrap_err().to_string(),
     ] {
         assert!(!text.contains(&huge[..101]), "{} bytes", text.len());
-    }
-}
-
-#[test]
-fn a_mistake_in_a_table_is_not_retried() {
-    let error = LineError::new(3, "there is no URL");
-
-    for error in [HandlerError::from(error.clone()), Errors::from(error).into()] {
-        assert_eq!(error.class(), RetryClass::Permanent);
-        assert_eq!(error.to_string(), "line 3: there is no URL");
     }
 }
 

@@ -7,4 +7,3 @@ mod errors;
 mod list;
 mod response;
 mod server;
-mod table;

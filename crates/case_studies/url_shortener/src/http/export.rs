@@ -6,7 +6,8 @@ use std::{
     sync::Arc,
 };
 
-use service::{Problem, PublicUrl, table::Writer};
+use service::{Problem, PublicUrl};
+use table::Writer;
 
 use super::Service;
 use crate::{

@@ -19,10 +19,8 @@ use std::{
 };
 
 use backends::__private::compile_once;
-use service::{
-    Permit, Problem,
-    table::{ColumnChoice, DateOrder},
-};
+use service::{Permit, Problem};
+use table::{ColumnChoice, DateOrder};
 use tokio::{
     sync::OwnedMutexGuard,
     task::{spawn_blocking, yield_now},
@@ -122,16 +120,17 @@ impl Service {
     ///
     /// # Files and columns
     ///
-    /// The file may be UTF-8, UTF-16 or Windows-1252, with any common separator, and with titles above its header.
-    /// Without a header, the import recognizes `url,keyword,title`, `keyword,url,title` and the YOURLS table.
-    /// Otherwise it finds columns by their labels, and ignores unknown labels.
+    /// The file is in UTF-8, or in UTF-16 with a byte order mark. It may have any common separator, and titles above
+    /// its header. Without a header, the import recognizes `url,keyword,title`, `keyword,url,title` and the YOURLS
+    /// table. Otherwise it finds columns by their labels, and ignores unknown labels.
     ///
     /// A file is ambiguous, and is refused until you choose its [`columns`](ImportOptions::columns), if:
     ///
     /// - two columns could have the same role, such as `keyword` and `alias`.
     /// - a column only might hold the codes, as in `Team,Website`.
     /// - there is no column of codes, but an unused one has paths like `/spring`, short URLs, distinct values
-    ///   like `aB3xZ`, or words below a label like `short`, `id` or `Promo code`. Choose `code:` to make new codes.
+    ///   like `aB3xZ`, `spring` or `4711`, or any words below a label like `short`, `id`, `Token` or `Promo code`.
+    ///   Choose `code:` to make new codes.
     ///
     /// # Lines
     ///

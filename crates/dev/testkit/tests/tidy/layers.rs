@@ -18,6 +18,8 @@ enum Layer {
     Base,
     Filters,
     Pattern,
+    /// The reader of files, which the services share with the binaries.
+    Table,
     /// What the services share.
     Service,
     /// One of the four services. They share a layer, so none may import another.
@@ -31,6 +33,7 @@ fn layer(directory: &str) -> Layer {
     match directory {
         "crates/clock" | "crates/backends" => Layer::Base,
         "crates/filters" => Layer::Filters,
+        "crates/case_studies/table" => Layer::Table,
         "crates/case_studies/service" => Layer::Service,
         "crates/case_studies" => Layer::Facade,
         _ if directory.starts_with("crates/case_studies/") => Layer::CaseStudy,
@@ -72,8 +75,7 @@ pub(crate) fn directory(package: &Package) -> String {
 fn wrong_arrow(from: (&str, &str), to: (&str, &str), kind: DependencyKind) -> Option<String> {
     let (name, directory) = from;
     let (to_name, to_directory) = to;
-    let advice =
-        "arrows go from binaries to case studies to `service` to patterns to filters to backends and clock";
+    let advice = "arrows go from binaries to case studies to `service` to `table` to patterns to filters to backends and clock";
     let is_binary = directory.starts_with("bins/");
 
     let allowed = match to_name {
@@ -87,6 +89,8 @@ fn wrong_arrow(from: (&str, &str), to: (&str, &str), kind: DependencyKind) -> Op
         // `patterns` includes every binary.
         _ if name == "patterns" => true,
         _ if name == "testkit" => false,
+        // A pattern's binary reads a log without any part of a service.
+        _ if name == "tracekit" => layer(to_directory) <= Layer::Table,
         _ => layer(to_directory) < layer(directory),
     };
 
@@ -158,6 +162,8 @@ fn services_import_what_they_share_but_not_each_other() {
     let exchange = ("exchange", "crates/case_studies/exchange");
     let leaderboard = ("leaderboard", "crates/case_studies/leaderboard");
     let service = ("service", "crates/case_studies/service");
+    let table = ("table", "crates/case_studies/table");
+    let tracekit = ("tracekit", "bins/support/tracekit");
     let servicekit = ("servicekit", "bins/support/servicekit");
     let cache = ("cache", "crates/cache");
 
@@ -165,6 +171,8 @@ fn services_import_what_they_share_but_not_each_other() {
         (facade, exchange),
         (exchange, service),
         (service, cache),
+        (service, table),
+        (tracekit, table),
         (servicekit, service),
     ] {
         assert!(
@@ -173,6 +181,7 @@ fn services_import_what_they_share_but_not_each_other() {
         );
     }
     assert!(!is_allowed(exchange, leaderboard));
+    assert!(!is_allowed(tracekit, service));
 }
 
 #[test]

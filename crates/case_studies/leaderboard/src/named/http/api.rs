@@ -20,8 +20,8 @@ use service::{
     page::KEY_FIELD,
     request::{self, Names, idempotency_key, parameter, wants_page},
     response::{self, HandlerResult, typed, with_header},
-    table::ColumnChoice,
 };
+use table::ColumnChoice;
 use url::form_urlencoded;
 
 use super::{

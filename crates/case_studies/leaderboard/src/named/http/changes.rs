@@ -12,7 +12,8 @@ use clock::Time;
 use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
 use serde_json::{Number, value::RawValue};
-use service::{Problem, quote, request, table::Decimal};
+use service::{Problem, quote, request};
+use table::Decimal;
 
 use super::{
     format::utc,

@@ -1,7 +1,8 @@
 //! Reads points from the body of a request, in any of its formats.
 
 use axum::http::StatusCode;
-use service::{__private::json_reason, Problem, request, table::ColumnChoice};
+use service::{__private::json_reason, Problem, request};
+use table::{ColumnChoice, Errors};
 
 pub(super) use self::{csv::Layout, order::warning};
 use crate::Batch;
@@ -70,10 +71,13 @@ impl Format {
             Self::Json => json::read(without_byte_order_mark(body), &mut batch)
                 .map_err(|error| invalid(json_reason(&error)))?,
             Self::JsonLines => {
-                json::read_lines(without_byte_order_mark(body), &mut batch).map_err(Problem::from)?;
+                json::read_lines(without_byte_order_mark(body), &mut batch)
+                    .map_err(|errors| wrong_lines(&errors))?;
             }
             // The CSV reader gets the byte order mark too, because it detects the encoding.
-            Self::Csv => layout = Some(csv::read(body, choice, &mut batch).map_err(Problem::from)?),
+            Self::Csv => {
+                layout = Some(csv::read(body, choice, &mut batch).map_err(|errors| wrong_lines(&errors))?);
+            }
             Self::Form => read_form(body, &mut batch)?,
         }
 
@@ -103,6 +107,10 @@ fn read_form(body: &[u8], batch: &mut Batch) -> Result<(), Problem> {
 
 fn without_byte_order_mark(body: &[u8]) -> &[u8] {
     body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body)
+}
+
+fn wrong_lines(errors: &Errors) -> Problem {
+    Problem::bad_request(errors.to_string())
 }
 
 fn invalid(reason: impl std::fmt::Display) -> Problem {

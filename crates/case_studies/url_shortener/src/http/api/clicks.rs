@@ -10,8 +10,8 @@ use serde::Serialize;
 use service::{
     request::{Names, number},
     response::{HandlerResult, json},
-    table::Writer,
 };
+use table::Writer;
 
 use super::download;
 use crate::{

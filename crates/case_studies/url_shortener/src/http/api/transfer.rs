@@ -15,8 +15,8 @@ use service::{
     Problem, Role,
     request::{self, parameter},
     response::{HandlerResult, json, with_header},
-    table::DateOrder,
 };
+use table::DateOrder;
 
 use super::{download, json_body, require_content_type};
 use crate::http::{App, Export, ImportOptions, ImportReport, access::flag};

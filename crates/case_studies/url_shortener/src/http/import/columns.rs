@@ -8,7 +8,7 @@
 use std::{collections::HashSet, net::IpAddr};
 
 use service::quote;
-use service::table::{Column, ColumnChoice, LineError, NULLS, Table};
+use table::{Column, ColumnChoice, LineError, NULLS, Table};
 
 use crate::Code;
 
@@ -56,7 +56,7 @@ const CODE_LABELS: &[&str] = &[
 const LOOSE_CODE_LABELS: &[&str] = &[
     CODE, "address", "key", "path", "id", "hash", "handle", "from", "short", "shortened", "shortcut", "short name",
     "short key", "short path", "hash code", "url code", "link code", "custom code", "url slug", "custom slug",
-    "url alias", "custom alias", "kürzel", "kurzcode", "kurzlink", "kurzname",
+    "url alias", "custom alias", "kürzel", "kurzcode", "kurzlink", "kurzname", "token",
 ];
 const TARGET_LABELS: &[&str] = &[
     "long url",
@@ -130,7 +130,8 @@ pub(super) fn open_table<'a>(
     choice: &ColumnChoice,
     keep_owners: bool,
 ) -> Result<Table<'a>, LineError> {
-    let mut table = Table::read(file, COLUMNS, choice)?;
+    // The limit of an import is on its links, and not on its lines.
+    let mut table = Table::read(file, COLUMNS, choice, u64::MAX)?;
 
     assign_url_and_link(&mut table, choice);
     assign_name(&mut table, choice);
@@ -273,7 +274,7 @@ fn check_unused_columns(table: &Table<'_>, choice: &ColumnChoice) -> Result<(), 
             || (table.has_label(position, &["url"]) && !choice.has(TARGET));
 
         let has_paths = is_mostly(table, position, if words_count { is_path } else { is_short_link });
-        if has_paths || has_generated_codes(table, position) {
+        if has_paths || may_have_codes(table, position) {
             let has_codes = is_mostly(table, position, is_code);
             options.push((if has_codes { CODE } else { SHORT_URL }, Some(position)));
         }
@@ -453,15 +454,27 @@ fn is_mostly(table: &Table<'_>, position: usize, test: fn(&str) -> bool) -> bool
     2 * cells.iter().filter(|cell| test(cell)).count() > cells.len()
 }
 
-/// Whether the first filled cells of a column look like the codes that a service generates: all are valid and
-/// distinct, and some mix letters with digits, as words and numbers do not.
-fn has_generated_codes(table: &Table<'_>, position: usize) -> bool {
+/// Whether the first filled cells of a column may be codes, whatever its label is: all are valid and distinct, and
+/// they are not evidently something else.
+fn may_have_codes(table: &Table<'_>, position: usize) -> bool {
     let sample = table.column(position).take(SAMPLE_SIZE);
     let cells: Vec<String> = sample.filter(|cell| !NULLS.contains(&cell.as_str())).collect();
-    let is_mixed = |cell: &String| is_text(cell) && cell.contains(|c: char| c.is_ascii_digit());
+
+    // Names of people or places, and dates. Without a header, a number is more likely a count of clicks.
+    let may_be_code = |cell: &String| {
+        (is_text(cell) && !is_capitalized_word(cell)) || (table.has_header() && cell.parse::<u64>().is_ok())
+    };
 
     let mut seen = HashSet::new();
-    cells.iter().all(|cell| is_code(cell) && seen.insert(cell)) && cells.iter().any(is_mixed)
+    cells.iter().all(|cell| is_code(cell) && seen.insert(cell))
+        && cells.iter().any(may_be_code)
+        && !counts_rows(&cells)
+}
+
+/// Whether the cells are consecutive numbers.
+fn counts_rows(cells: &[String]) -> bool {
+    let numbers: Option<Vec<u64>> = cells.iter().map(|cell| cell.parse().ok()).collect();
+    numbers.is_some_and(|numbers| numbers.windows(2).all(|pair| pair[0].abs_diff(pair[1]) == 1))
 }
 
 fn is_url(cell: &str) -> bool {

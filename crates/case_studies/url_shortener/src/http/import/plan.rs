@@ -7,7 +7,8 @@ use std::{cell::OnceCell, collections::HashSet, hash::BuildHasher, sync::Arc};
 use axum::http::StatusCode;
 use clock::Time;
 use hashbrown::{DefaultHashBuilder, HashTable};
-use service::{Problem, PublicUrl, table::LineError};
+use service::{Problem, PublicUrl};
+use table::LineError;
 
 use super::{
     ImportOptions, ImportReport, UsedColumn,

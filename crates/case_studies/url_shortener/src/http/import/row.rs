@@ -11,10 +11,8 @@ use std::{
 
 use clock::Time;
 use jiff::Timestamp;
-use service::{
-    PublicUrl, quote,
-    table::{LineError, Row, Table},
-};
+use service::{PublicUrl, quote};
+use table::{LineError, Row, Table};
 
 use super::columns::{
     ACTIVE, BANNED, BOTS, CLICKS, CODE, CREATED, DISABLED, EXPIRES, MAX_CLICKS, OWNER, PASSES_QUERY,

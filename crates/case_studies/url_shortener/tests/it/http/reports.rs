@@ -250,6 +250,8 @@ async fn old_codes_are_replaced_only_if_the_user_says_so() {
         ),
         ("long_url,Tiny\n*,t.example/spring", "", "short_url:Tiny"),
         ("Token,Long URL\nspring,*\naB3xZ,*2", "", "code:Token"),
+        ("Token,Long URL\nspring,*\nSale,*2", "", "code:Token"),
+        ("Ref,Long URL\nspring,*\nsale,*2", "", "code:Ref"),
         ("1,spring,*", "", "code:2"),
         ("https://t.example/spring,*", "target:2,", "short_url:1"),
         ("spring,*,12", "target:2,", "code:1"),
@@ -273,8 +275,46 @@ async fn old_codes_are_replaced_only_if_the_user_says_so() {
 }
 
 #[tokio::test]
-async fn a_column_of_words_numbers_or_repeated_values_is_not_taken_for_codes() {
-    for [first, second] in [["Berlin", "Paris"], ["17", "18"], ["Q1", "Q1"], ["B12", "Room 7"]] {
+async fn numbers_may_be_old_codes() {
+    for (label, first, second) in [("Ref", 4711, 815), ("Token", 1, 2)] {
+        let file = format!("{label},Long URL\n{first},https://x.example/1\n{second},https://x.example/2\n");
+        assert_eq!(offered("", &file).await, [&format!("code:{label}"), "code:"]);
+    }
+}
+
+#[tokio::test]
+async fn a_file_in_another_encoding_creates_no_link() {
+    // Москва in Windows-1251.
+    let file = b"code,url\na,https://x.example/1\nb,https://x.example/\xcc\xee\xf1\xea\xe2\xe0\n";
+
+    for query in ["", "?skip_invalid=true"] {
+        let site = site();
+        let request = format!("POST /api/import{query}");
+        let response = site
+            .send(&request, &["content-type: text/csv"], file.to_vec().into())
+            .await;
+
+        let report = response.json();
+        assert_eq!(response.status, 422, "{report}");
+        assert!(
+            report
+                .to_string()
+                .contains("line 3: this line is not text in UTF-8"),
+            "{report}"
+        );
+        assert!(exported(&site, &[CODE]).await.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn names_row_numbers_dates_and_repeated_values_are_not_taken_for_codes() {
+    for [first, second] in [
+        ["Berlin", "Paris"],
+        ["17", "18"],
+        ["2026-03-01", "2026-03-07"],
+        ["Q1", "Q1"],
+        ["B12", "Room 7"],
+    ] {
         let file = format!("Place,Long URL\n{first},https://x.example/1\n{second},https://x.example/2\n");
         let (_, report) = import(&site(), "", &file).await;
         assert_eq!(report["new_codes"], 2, "{file}: {report}");

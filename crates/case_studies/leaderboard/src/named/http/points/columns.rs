@@ -5,7 +5,9 @@
 //! may be meant, the table is refused, and the client chooses by the parameter `columns`.
 
 use hashbrown::HashSet;
-use service::table::{Column, ColumnChoice, LineError, Table};
+use table::{Column, ColumnChoice, LineError, Table};
+
+use crate::Batch;
 
 /// The columns, in the order that they have in a table without a header.
 pub(super) const NAMES: [&str; 3] = ["id", "points", "name"];
@@ -53,13 +55,15 @@ const GROUP_ID_LABELS: &[&str] = &[
     "department id", "company id", "city id", "region id", "country id",
 ];
 
+/// More than the rows of a batch, since titles, empty rows and cells with line breaks take lines too.
+const MAX_LINES: u64 = 10 * Batch::MAX_LEN as u64;
 const MAX_COLUMNS: usize = 200;
 /// Each column that may compete for the id takes a pass over the file.
 const MAX_CANDIDATES: usize = 12;
 
 /// Opens a table, and makes sure that it has the columns `id` and `points`.
 pub(super) fn open_table<'a>(file: &'a [u8], choice: &ColumnChoice) -> Result<Table<'a>, LineError> {
-    let mut table = Table::read(file, COLUMNS, choice)?;
+    let mut table = Table::read(file, COLUMNS, choice, MAX_LINES)?;
     if table.width() > MAX_COLUMNS {
         return Err(LineError::new(
             1,

@@ -1,13 +1,11 @@
-//! Reads points from a table. [`Table`] finds its encoding, its separator and its header, and reads its
+//! Reads points from a table. [`Table`] decodes it, finds its separator and its header, and reads its
 //! numbers. `columns` decides which columns are the id, the points and the name.
 
 use std::{collections::BTreeMap, num::NonZeroUsize};
 
 use serde::Serialize;
-use service::{
-    quote,
-    table::{ColumnChoice, Errors, LineError, Row, Table, count_lines},
-};
+use service::quote;
+use table::{ColumnChoice, Errors, LineError, Row, Table};
 
 use super::{
     columns::{NAMES, open_table},
@@ -18,8 +16,6 @@ use crate::{Batch, Entry};
 /// What a spreadsheet calls a row that adds up the others.
 const TOTAL_LABELS: [&str; 4] = ["total", "totals", "sum", "grand total"];
 
-/// More than the rows of a batch, since titles, empty rows and cells with line breaks take lines too.
-const MAX_LINES: usize = 10 * Batch::MAX_LEN;
 /// Every number of so many digits is within the range of points.
 const MAX_PLAIN_DIGITS: usize = 15;
 
@@ -88,7 +84,6 @@ pub(super) fn read_plain(file: &[u8]) -> Option<Batch> {
 
 /// Like `read`, but without the shortcut for plain files.
 pub(super) fn read_table(file: &[u8], choice: &ColumnChoice, batch: &mut Batch) -> Result<Layout, Errors> {
-    check_size(file)?;
     let table = open_table(file, choice)?;
 
     // `errors.check` records the error of a result, and returns its value if it has one.
@@ -138,18 +133,6 @@ pub(super) fn read_table(file: &[u8], choice: &ColumnChoice, batch: &mut Batch) 
         skipped_rows: NonZeroUsize::new(skipped_rows),
         warning: has_default_order.then(|| order::warning(rows)).flatten(),
     })
-}
-
-/// Refuses a file that is far beyond the limits, before the table reader spends several passes on it.
-fn check_size(file: &[u8]) -> Result<(), LineError> {
-    if count_lines(file) > MAX_LINES as u64 {
-        let message = format!(
-            "a request has up to {} rows in {MAX_LINES} lines, counting empty ones; split the file",
-            Batch::MAX_LEN
-        );
-        return Err(LineError::new(1, message));
-    }
-    Ok(())
 }
 
 fn too_many_rows(line: u64) -> LineError {

@@ -1,6 +1,7 @@
 //! Turns the values that a format has read into an entry of a batch. Errors are sentences for the client.
 
-use service::{quote, table::Decimal};
+use service::quote;
+use table::Decimal;
 
 use crate::{
     Batch, Entry, MAX_POINTS,

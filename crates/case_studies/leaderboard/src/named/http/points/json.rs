@@ -8,10 +8,8 @@ use serde::{
     de::{Error as _, MapAccess, SeqAccess, Visitor, value::MapAccessDeserializer},
 };
 use serde_json::value::RawValue;
-use service::{
-    __private::json_reason,
-    table::{Errors, LineError},
-};
+use service::__private::json_reason;
+use table::{Errors, LineError};
 
 use super::entry;
 use crate::Batch;

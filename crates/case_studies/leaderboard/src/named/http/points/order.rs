@@ -2,7 +2,7 @@
 //!
 //! Such a table is still read in that order, because a name may be a number. The client only gets a warning.
 
-use service::{__private::DateFormat, table::DateOrder};
+use table::{__private::DateFormat, DateOrder};
 
 const WARNING: &str = "All names are dates, times or numbers, or all ids are dates. A table without a header is read as \
     id, points, name. If yours has another order, remove its participants and send it again with the numbers of its \

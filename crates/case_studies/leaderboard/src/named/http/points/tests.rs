@@ -65,8 +65,8 @@ fn all_formats_and_layouts_are_understood() {
         (CSV, b"ann, 3, Ann\nann ,4\n", "ann=3(Ann) ann=4"),
         (
             CSV,
-            // A title above the header, semicolons, a byte that is not UTF-8, and a space between thousands.
-            b"Results\r\n\r\nID;Player;Score\r\n7;J\xfcrgen;1 234\r\n",
+            // A title above the header, semicolons, a letter beyond ASCII, and a space between thousands.
+            b"Results\r\n\r\nID;Player;Score\r\n7;J\xc3\xbcrgen;1 234\r\n",
             "7=1234(Jürgen)",
         ),
         (CSV, b"name,points\nAnn,\"1,234\"\n", "Ann=1234"),
@@ -415,7 +415,7 @@ fn errors_name_their_cause_and_line() {
             CSV,
             // More than `MAX_LINES` lines are refused as a whole, with line 1 as the position.
             &too_many_rows.repeat(11),
-            "line 1: a request has up to 10000",
+            "line 1: the file has more than 100000 lines",
         ),
         (CSV, &long_id.repeat(6), "line 1: this line is longer than 1 MiB"),
         (

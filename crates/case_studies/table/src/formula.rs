@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 /// Adds the guard where it is needed. Negative numbers stay numbers.
-pub(super) fn guard(cell: &str) -> Cow<'_, str> {
+pub(crate) fn guard(cell: &str) -> Cow<'_, str> {
     let is_negative_number = cell.strip_prefix('-').is_some_and(|digits| {
         !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.')
     });
@@ -19,7 +19,7 @@ pub(super) fn guard(cell: &str) -> Cow<'_, str> {
 }
 
 /// Removes the guard. Also unwraps `="007"`, by which some programs protect leading zeros.
-pub(super) fn unguard(cell: &str) -> &str {
+pub(crate) fn unguard(cell: &str) -> &str {
     if let Some(guarded) = cell.strip_prefix('\'').filter(|rest| looks_like_formula(rest)) {
         return guarded;
     }

@@ -2,26 +2,26 @@
 
 use std::borrow::Cow;
 
-use anyhow::bail;
 use serde_json::{Map, Value};
 
-use super::Cells;
-use crate::{lines::Line, text::trim};
+use super::{Line, LogError};
+use crate::records::{Cells, trim};
 
 /// Bounds the work for each line if the names of members are data.
 const MAX_FIELDS: usize = 500;
 
-pub(crate) struct JsonLines {
+pub(super) struct JsonLines {
     /// For each field that the first lines have, the names of the members that lead to it.
     paths: Vec<Vec<String>>,
 }
 
 impl JsonLines {
-    pub(super) fn new(sample: &[Line]) -> anyhow::Result<Self> {
+    pub(super) fn new(sample: &[Line]) -> Result<Self, LogError> {
         if starts_document(&sample[0].text) {
-            bail!(
-                "this JSON is not one object a line; pipe `jq -c '.[]' FILE`, or `jq -c . FILE`, into --trace -"
-            );
+            return Err(LogError::NeedsConversion {
+                reason: "this JSON is not one object a line",
+                command: "`jq -c '.[]' FILE` or `jq -c . FILE`",
+            });
         }
 
         let mut json = Self { paths: Vec::new() };
@@ -33,7 +33,7 @@ impl JsonLines {
             let reason = parse(&sample[0].text)
                 .err()
                 .unwrap_or_else(|| "no members".to_owned());
-            bail!("line {}: {reason}", sample[0].number);
+            return Err(LogError::Other(format!("line {}: {reason}", sample[0].number)));
         }
         Ok(json)
     }

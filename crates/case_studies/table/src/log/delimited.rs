@@ -1,35 +1,18 @@
-//! CSV, and tables with other separators.
+//! Logs in CSV, or with other separators.
 //!
 //! Each line is split by itself, so a stray quote costs one line that can be named, and not the rest of the file.
 //!
 //! If a table does not start with a header, one of its first 20 rows becomes the header if it has no numbers and a
-//! common name such as `user`. The report counts the lines skipped above it.
+//! common name such as `user`.
 
-use std::{
-    borrow::Cow,
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::{borrow::Cow, cmp::Reverse, collections::BTreeSet};
 
-use service::__private::split_row;
-
-use super::{Cells, is_comment};
+use super::{Hints, Line, Lines, LogError, access_log::is_status, is_comment};
 use crate::{
-    TraceArgs,
-    fields::is_known_name,
-    http::is_status,
-    lines::{Line, Lines},
-    text::{counted, trim},
+    records::{Cells, split_row, trim},
+    separator::{self, KnownHeader, Sample, Source, usual_width},
 };
 
-/// With their names. Of two that fit equally well, the earlier one is taken.
-const SEPARATORS: [(u8, &str); 5] = [
-    (b'\t', "tabs"),
-    (b';', "semicolons"),
-    (b',', "commas"),
-    (b'|', "bars"),
-    (b' ', "spaces"),
-];
 /// What precedes the header in the log formats of the W3C and of Zeek.
 const DIRECTIVES: [&str; 2] = ["#Fields:", "#fields\t"];
 /// The header is among this many first lines.
@@ -37,9 +20,11 @@ const MAX_HEADER_LINE: usize = 20;
 /// The most line breaks in the cells of one row.
 const MAX_CONTINUATIONS: usize = 20;
 
-pub(crate) struct Table {
-    separator: u8,
-    separator_name: &'static str,
+/// A line that has several cells.
+type Row<'a> = (&'a Line, Cells<'a>);
+
+pub(super) struct Delimited {
+    pub(super) separator: u8,
     /// The number of columns.
     width: usize,
     header: Option<Header>,
@@ -56,73 +41,21 @@ struct Header {
     is_directive: bool,
 }
 
-/// How well a separator fits the first lines. The fields are in the order of their weight.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Fit {
-    /// Any title has spaces, so a header between spaces counts for less.
-    has_punctuated_header: bool,
-    has_known_header: bool,
-    /// The number of lines with the most frequent number of cells.
-    regular_lines: usize,
-    /// A separator within quotes, as in `"X11; Linux"`, leaves these in its cells.
-    lines_without_quotes: usize,
-}
-
-impl Table {
+impl Delimited {
     /// `None` if the lines have only one column.
-    pub(super) fn detect(sample: &[Line], args: &TraceArgs) -> Option<Self> {
-        let candidates = SEPARATORS
-            .iter()
-            .filter_map(|separator| Self::with(*separator, sample, args));
-        // Of equal elements, `max_by` returns the last.
-        let (table, _) = candidates.rev().max_by(|(_, a), (_, b)| a.cmp(b))?;
-        Some(table)
-    }
+    pub(super) fn detect(lines: &[Line], hints: Hints<'_>) -> Option<Self> {
+        let separator = separator::detect(Source::Log, |separator| sample(lines, separator, hints))?;
 
-    fn with(
-        (separator, separator_name): (u8, &'static str),
-        sample: &[Line],
-        args: &TraceArgs,
-    ) -> Option<(Self, Fit)> {
-        let rows: Vec<(&Line, Cells<'_>)> = sample
-            .iter()
-            .filter_map(|line| Some((line, split_row(without_header_mark(&line.text), separator)?)))
-            .filter(|(_, cells)| cells.len() > 1)
-            .collect();
-
-        let mut frequencies = BTreeMap::new();
-        for (_, cells) in &rows {
-            *frequencies.entry(cells.len()).or_insert(0) += 1;
-        }
-        let (width, regular_lines) = frequencies.into_iter().max_by_key(|(_, lines)| *lines)?;
-
-        let first_rows = &rows[..rows.len().min(MAX_HEADER_LINE)];
-        let known_header = find_known_header(first_rows, width, args)
-            .filter(|header| separator != b' ' || (header.cells.len() == width && rows.len() > 1));
-        let lines = sample.iter().filter(|line| !is_comment(&line.text)).count();
-        let data_rows = rows.iter().filter(|(line, _)| !is_comment(&line.text)).count();
-        // A list of URLs has a comma here and there.
-        let min_share = if known_header.is_some() { 0.25 } else { 0.5 };
-        if data_rows as f64 <= lines as f64 * min_share {
-            return None;
-        }
-
-        let with_quotes = rows.iter().filter(|(_, cells)| cells.concat().contains('"'));
-        let fit = Fit {
-            has_punctuated_header: known_header.is_some() && separator != b' ',
-            has_known_header: known_header.is_some(),
-            regular_lines,
-            lines_without_quotes: rows.len() - with_quotes.count(),
-        };
-        let header = known_header.or_else(|| find_words_above_numbers(first_rows, width));
-        let table = Self {
+        let rows = split_lines(lines, separator);
+        let (width, _) = usual_width(rows.iter().map(|(_, cells)| cells));
+        let header =
+            find_known_header(&rows, separator, hints).or_else(|| find_words_above_numbers(&rows, width));
+        Some(Self {
             separator,
-            separator_name,
-            width: header.as_ref().map_or(width, |header| header.cells.len()),
-            header,
-            may_have_reasons: separator == b' ' && args.trace_status.is_some(),
-        };
-        Some((table, fit))
+            width: header.map_or(width, |(_, cells)| cells.len()),
+            header: header.map(Header::new),
+            may_have_reasons: separator == b' ' && hints.has_status,
+        })
     }
 
     pub(super) fn fields(&self) -> Vec<String> {
@@ -138,17 +71,21 @@ impl Table {
             Some(header) => format!("with its header in line {}", header.line),
             None => "without a header".to_owned(),
         };
-        format!("a table separated by {}, {header}", self.separator_name)
+        let separators = match self.separator {
+            b'\t' => "tabs",
+            b';' => "semicolons",
+            b',' => "commas",
+            b'|' => "bars",
+            _ => "spaces",
+        };
+        format!("a table separated by {separators}, {header}")
     }
 
-    /// Names the lines above the header. They are requests if a row only looks like a header.
-    pub(crate) fn warning(&self) -> Option<String> {
-        let lines = self.header.as_ref()?.line - 1;
-        (lines > 0).then(|| format!("{} above the header, and left out", counted(lines, "line")))
+    pub(super) fn title_lines(&self) -> u64 {
+        self.header.as_ref().map_or(0, |header| header.line - 1)
     }
 
-    /// Whether a row has several names of the header, and one of them in another column.
-    pub(crate) fn is_other_header(&self, cells: &Cells<'_>) -> bool {
+    pub(super) fn is_other_header(&self, cells: &Cells<'_>) -> bool {
         let Some(header) = self.header.as_ref().filter(|_| !has_number(cells)) else {
             return false;
         };
@@ -161,7 +98,7 @@ impl Table {
     }
 
     /// If a quoted cell of `line` has line breaks, appends the lines up to its end.
-    pub(crate) fn complete(&self, line: &mut Line, lines: &mut Lines) -> anyhow::Result<()> {
+    pub(super) fn complete(&self, line: &mut Line, lines: &mut Lines) -> Result<(), LogError> {
         if !line.text.contains('"') || split_row(&line.text, self.separator).is_some() {
             return Ok(());
         }
@@ -177,6 +114,7 @@ impl Table {
 
             if split_row(&joined, self.separator).is_some_and(|cells| cells.len() == self.width) {
                 line.text = joined;
+                line.defect = line.defect.or_else(|| taken.iter().find_map(|next| next.defect));
                 return Ok(());
             }
         }
@@ -207,8 +145,8 @@ impl Table {
         Ok(Some(cells))
     }
 
-    /// Notes which columns hold the key. If the last one does, it is no reason, and a further cell would cut the key short.
-    pub(crate) fn set_key(&mut self, columns: &[usize]) {
+    /// If the last column holds the key, it is no reason, and a further cell would cut the key short.
+    pub(super) fn set_key(&mut self, columns: &[usize]) {
         self.may_have_reasons &= columns.iter().all(|column| column + 1 < self.width);
     }
 
@@ -226,7 +164,7 @@ impl Table {
 }
 
 impl Header {
-    fn new((line, cells): &(&Line, Cells<'_>)) -> Self {
+    fn new((line, cells): &Row<'_>) -> Self {
         Self {
             line: line.number,
             cells: cells.iter().map(|cell| cell.to_string().into()).collect(),
@@ -236,21 +174,61 @@ impl Header {
     }
 }
 
-/// The row with the most names of fields that a trace is known to have.
-fn find_known_header(rows: &[(&Line, Cells<'_>)], width: usize, args: &TraceArgs) -> Option<Header> {
-    let known = |cells: &Cells<'_>| cells.iter().filter(|cell| is_known_name(cell, args)).count();
+/// The first lines and their header, by which a separator is judged.
+fn sample<'a>(lines: &'a [Line], separator: u8, hints: Hints<'_>) -> Sample<'a> {
+    let split = split_lines(lines, separator);
+    let header = find_known_header(&split, separator, hints).map(|(_, cells)| KnownHeader {
+        width: cells.len(),
+        known_labels: count_labels(cells, hints),
+    });
 
-    rows.iter()
-        .filter(|(_, cells)| !has_number(cells) && known(cells) > 0)
-        .max_by_key(|(line, cells)| (known(cells), cells.len() == width, Reverse(line.number)))
-        .map(Header::new)
+    // Each line counts, also if it has one cell or a stray quote.
+    let is_data = |line: &Line| !is_comment(&line.text);
+    let data = split.into_iter().filter(|(line, _)| is_data(line));
+    let mut rows: Vec<_> = data.map(|(_, cells)| cells).collect();
+    rows.resize(lines.iter().filter(|line| is_data(line)).count(), Vec::new());
+    Sample { rows, header }
 }
 
-/// The first row, if it has only words and all others have a number.
-fn find_words_above_numbers(rows: &[(&Line, Cells<'_>)], width: usize) -> Option<Header> {
-    let mut rows = rows.iter().filter(|(_, cells)| cells.len() == width);
+fn split_lines(lines: &[Line], separator: u8) -> Vec<Row<'_>> {
+    lines
+        .iter()
+        .filter_map(|line| Some((line, split_row(without_header_mark(&line.text), separator)?)))
+        .filter(|(_, cells)| cells.len() > 1)
+        .collect()
+}
+
+/// The row near the top with the most labels that the caller knows.
+fn find_known_header<'r, 'a>(rows: &'r [Row<'a>], separator: u8, hints: Hints<'_>) -> Option<&'r Row<'a>> {
+    let (width, _) = usual_width(rows.iter().map(|(_, cells)| cells));
+    let best = rows
+        .iter()
+        .take(MAX_HEADER_LINE)
+        .filter(|(_, cells)| !has_number(cells) && count_labels(cells, hints) > 0)
+        .max_by_key(|(line, cells)| {
+            (
+                count_labels(cells, hints),
+                cells.len() == width,
+                Reverse(line.number),
+            )
+        });
+
+    // Words between spaces may as well be a title.
+    best.filter(|(_, cells)| separator != b' ' || (cells.len() == width && rows.len() > 1))
+}
+
+/// The first row, if it has only words and the others near the top have a number.
+fn find_words_above_numbers<'r, 'a>(rows: &'r [Row<'a>], width: usize) -> Option<&'r Row<'a>> {
+    let mut rows = rows
+        .iter()
+        .take(MAX_HEADER_LINE)
+        .filter(|(_, cells)| cells.len() == width);
     let first = rows.next()?;
-    (!has_number(&first.1) && rows.all(|(_, cells)| has_number(cells))).then(|| Header::new(first))
+    (!has_number(&first.1) && rows.all(|(_, cells)| has_number(cells))).then_some(first)
+}
+
+fn count_labels(cells: &Cells<'_>, hints: Hints<'_>) -> usize {
+    cells.iter().filter(|cell| (hints.is_label)(cell)).count()
 }
 
 fn has_number(cells: &Cells<'_>) -> bool {

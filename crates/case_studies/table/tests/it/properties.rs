@@ -1,6 +1,6 @@
 //! Properties that hold for any file. A seeded test checks them, and so does the target `csv` in `fuzz/`.
 
-use service::table::{Column, ColumnChoice, Decimal, LineError, Table, Writer};
+use table::{Column, ColumnChoice, Decimal, LineError, Table, Writer};
 
 const COLUMNS: &[Column] = &[
     Column::new("id", &["url"]),
@@ -17,7 +17,7 @@ pub(crate) fn file(bytes: &[u8]) {
         );
     };
 
-    let mut table = match Table::read(bytes, COLUMNS, &ColumnChoice::default()) {
+    let mut table = match Table::read(bytes, COLUMNS, &ColumnChoice::default(), u64::MAX) {
         Ok(table) => table,
         Err(error) => return check_error(error),
     };
@@ -55,7 +55,8 @@ pub(crate) fn cell(bytes: &[u8]) {
     }
     let file = writer.take();
 
-    let table = Table::read(&file, COLUMNS, &ColumnChoice::default()).expect("the writer quotes cells");
+    let table =
+        Table::read(&file, COLUMNS, &ColumnChoice::default(), u64::MAX).expect("the writer quotes cells");
     let rows = table.rows().map(|row| row.expect("it has two cells"));
     let values: Vec<String> = rows.map(|row| row.get("value").to_owned()).collect();
     assert_eq!(values, [text.trim(), ""]);

@@ -1,7 +1,8 @@
 //! The columns that a caller looks for, and how the labels in the header of a file are matched to them.
 
-use super::{ColumnChoice, LineError};
-use crate::quote;
+use backends::__private::quote;
+
+use crate::{ColumnChoice, LineError};
 
 /// A column that a caller looks for, with the labels that it may have in a file.
 ///
@@ -25,7 +26,7 @@ impl Column {
         }
     }
 
-    /// Uses all columns of a file that match; see [`Row::all`](super::Row::all).
+    /// Uses all columns of a file that match; see [`Row::all`](crate::Row::all).
     #[must_use]
     pub const fn repeated(self) -> Self {
         Self {
@@ -35,7 +36,7 @@ impl Column {
     }
 
     /// How well a label matches: 0 for the name, 1 for the first alias, and so on.
-    pub(super) fn rank(&self, label: &str) -> Option<usize> {
+    pub(crate) fn rank(&self, label: &str) -> Option<usize> {
         let mut known = [self.name].into_iter().chain(self.aliases.iter().copied());
         known.position(|known| is_same_label(known, label))
     }
@@ -43,13 +44,13 @@ impl Column {
 
 /// The labels by which a header is recognized.
 #[derive(Clone, Copy)]
-pub(super) struct KnownLabels<'a> {
-    pub(super) columns: &'a [Column],
-    pub(super) choice: &'a ColumnChoice,
+pub(crate) struct KnownLabels<'a> {
+    pub(crate) columns: &'a [Column],
+    pub(crate) choice: &'a ColumnChoice,
 }
 
 impl KnownLabels<'_> {
-    pub(super) fn contains(self, cell: &str) -> bool {
+    pub(crate) fn contains(self, cell: &str) -> bool {
         // Each comparison skips all punctuation, so a long cell would be read once for every known label.
         const MAX_LABEL_BYTES: usize = 256;
 
@@ -58,7 +59,7 @@ impl KnownLabels<'_> {
     }
 }
 
-pub(super) fn is_same_label(one: &str, other: &str) -> bool {
+pub(crate) fn is_same_label(one: &str, other: &str) -> bool {
     normalized(one).eq(normalized(other))
 }
 
@@ -71,7 +72,7 @@ fn normalized(label: &str) -> impl Iterator<Item = char> {
 }
 
 /// Returns, for each label of the header on `line`, the name of the column that it stands for.
-pub(super) fn match_header(
+pub(crate) fn match_header(
     header: &[String],
     line: u64,
     KnownLabels { columns, choice }: KnownLabels<'_>,

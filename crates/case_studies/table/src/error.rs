@@ -2,9 +2,7 @@
 
 use std::{error::Error, fmt};
 
-use backends::RetryClass;
-
-use crate::excerpt::shorten;
+use backends::{__private::shorten, RetryClass};
 
 /// The max length of the message about one line, in bytes.
 const MAX_MESSAGE_LENGTH: usize = 400;
@@ -33,7 +31,7 @@ impl LineError {
     }
 
     /// An error that asks the user to pick one of the `options`, which are values of the option `columns`.
-    pub(super) fn asking(line: u64, reason: &str, options: impl Iterator<Item = String>) -> Self {
+    pub(crate) fn asking(line: u64, reason: &str, options: impl Iterator<Item = String>) -> Self {
         let reason = shorten(reason.into(), MAX_MESSAGE_LENGTH);
         let question = format!("{reason}; choose by setting the option columns");
         // `Errors` shows only the messages that fit into its text.

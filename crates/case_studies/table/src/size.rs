@@ -1,12 +1,12 @@
 //! Bounds the work that a file can cause, before it is parsed.
 
-use super::{LineError, encoding::encoding_of, records::count_line_breaks};
+use crate::{LineError, records::count_line_breaks};
 
-/// 64 bytes for each of the 16,384 cells that a row can have.
-const MAX_LINE_BYTES: usize = 1 << 20;
+/// 64 bytes for each of the 16,384 cells that a row can have. It bounds the memory for a log without line breaks.
+pub(crate) const MAX_LINE_BYTES: usize = 1 << 20;
 
 /// Refuses a file with a line that no table has. It reads no further than the limit into that line.
-pub(super) fn check_lines(file: &[u8]) -> Result<(), LineError> {
+pub(crate) fn check_line_lengths(file: &[u8]) -> Result<(), LineError> {
     let mut start = 0;
 
     while let Some(window) = file.get(start..=start + MAX_LINE_BYTES) {
@@ -20,19 +20,18 @@ pub(super) fn check_lines(file: &[u8]) -> Result<(), LineError> {
     Ok(())
 }
 
-/// The number of lines of a file in any encoding, up to the last one with content. Empty lines above it count.
-#[must_use]
-pub fn count_lines(file: &[u8]) -> u64 {
-    // In UTF-16, many letters contain the byte of a line break.
-    let (encoding, bom_length) = encoding_of(file);
-    let (text, _) = encoding.decode_without_bom_handling(&file[bom_length..]);
-
-    let text = text.as_bytes();
-    1 + count_line_breaks(&text[..content_length(text)])
+/// Refuses a text with more than `max_lines`, before several passes are spent on it.
+pub(crate) fn check_line_count(text: &str, max_lines: u64) -> Result<(), LineError> {
+    // Each line takes a byte, so a short text needs no counting.
+    if text.len() as u64 > max_lines && count_line_breaks(text.as_bytes()) >= max_lines {
+        let message = format!("the file has more than {max_lines} lines, counting empty ones; split it");
+        return Err(LineError::new(1, message));
+    }
+    Ok(())
 }
 
 /// Cuts off the empty rows at the end. A sheet in which whole columns were formatted is saved with a million of them.
-pub(super) fn without_empty_end(text: &str) -> &str {
+pub(crate) fn without_empty_end(text: &str) -> &str {
     let length = content_length(text.as_bytes());
     // The last row keeps its own empty cells.
     let rest_of_row = text[length..].find(['\r', '\n']);

@@ -1,6 +1,9 @@
 //! Tables as people, spreadsheets and databases save them.
 
-use service::table::{Column, ColumnChoice, DateOrder, Errors, LineError, Row, Table};
+#![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
+
+use backends::{HandlerError, RetryClass};
+use table::{Column, ColumnChoice, DateOrder, Errors, LineError, Row, Table};
 use testkit::check_mutations;
 
 mod properties;
@@ -11,9 +14,17 @@ const COLUMNS: &[Column] = &[
     Column::new("name", &[]),
 ];
 
+fn open(file: &[u8]) -> Result<Table<'_>, LineError> {
+    Table::read(file, COLUMNS, &ColumnChoice::default(), u64::MAX)
+}
+
+fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+    text.encode_utf16().flat_map(to_bytes).collect()
+}
+
 /// The rows of a file as `id=points`, or its errors. Without a header, these are the first two columns.
 fn read(file: impl AsRef<[u8]>) -> Result<Vec<String>, Errors> {
-    let mut table = Table::read(file.as_ref(), COLUMNS, &ColumnChoice::default())?;
+    let mut table = open(file.as_ref())?;
     if !table.has_header() {
         table.assign(0, "id");
         table.assign(1, "points");
@@ -45,7 +56,7 @@ fn read(file: impl AsRef<[u8]>) -> Result<Vec<String>, Errors> {
 /// Reads `cells`, which are separated by `|`, as one column. Returns the values or messages in the same form.
 fn column<T: ToString>(cells: &str, get: fn(&Row<'_>) -> Result<Option<T>, LineError>) -> String {
     let file = format!("id;points\nx;{}", cells.replace('|', "\nx;"));
-    let table = Table::read(file.as_bytes(), COLUMNS, &ColumnChoice::default()).unwrap();
+    let table = open(file.as_bytes()).unwrap();
 
     let values = table.rows().map(|row| match get(&row.unwrap()) {
         Ok(value) => value.map(|value| value.to_string()).unwrap_or_default(),
@@ -57,18 +68,15 @@ fn column<T: ToString>(cells: &str, get: fn(&Row<'_>) -> Result<Option<T>, LineE
 #[test]
 fn every_usual_form_of_a_file_gives_the_same_rows() {
     let plain = "id,points\nJürgen,1204\nben,7\n";
-    let utf16 =
-        |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
 
     let mut files = vec![
-        b"id,points\r\nJ\xfcrgen,1204\r\nben,7".to_vec(),
         utf16(&format!("\u{feff}{plain}"), u16::to_le_bytes),
         utf16(&format!("\u{feff}{plain}"), u16::to_be_bytes),
-        utf16(plain, u16::to_le_bytes),
     ];
     files.extend(
         [
             plain,
+            "id,points\r\nJürgen,1204\r\nben,7",
             "\u{feff}\"id\",\"points\"\r\n\"Jürgen\",\"1,204\"\r\n\"ben\",\"7\"\r\n",
             "id,points\rJürgen,1204\rben,7\r",
             "Score;Name;Player\n1.204;A, B, C;Jürgen\n7;;ben\n",
@@ -92,6 +100,51 @@ fn every_usual_form_of_a_file_gives_the_same_rows() {
             Ok(vec!["Jürgen=1204".into(), "ben=7".into()]),
             "{text}"
         );
+    }
+}
+
+#[test]
+fn any_other_encoding_is_refused_with_its_line_and_the_remedy() {
+    let mut half_of_a_pair = utf16("\u{feff}id,points\nann,1\n", u16::to_le_bytes);
+    half_of_a_pair.extend(b"\x3d\xd8,\x002\0");
+
+    for (file, line) in [
+        // Jürgen in Windows-1252, Иван in Windows-1251, and Łukasz in Windows-1250.
+        (b"id,points\r\nJ\xfcrgen,1".to_vec(), 2),
+        (b"id,points\nann,1\n\xc8\xe2\xe0\xed,2".to_vec(), 3),
+        (b"\xa3ukasz,1".to_vec(), 1),
+        // The replacement character on line 2 is valid.
+        (b"\xef\xbb\xbfid,points\n\xef\xbf\xbd,1\n\xfc,2".to_vec(), 3),
+        (utf16("id,points\nann,1", u16::to_le_bytes), 1),
+        (utf16("id,points\nann,1", u16::to_be_bytes), 1),
+        (half_of_a_pair, 3),
+    ] {
+        let error = open(&file).unwrap_err();
+        assert_eq!(error.line(), line, "{error}");
+        assert!(error.message().contains("save the file as UTF-8"), "{error}");
+    }
+
+    assert_eq!(
+        read("Иван,1\nŁukasz,2\n\u{fffd},3").unwrap(),
+        ["Иван=1", "Łukasz=2", "\u{fffd}=3"]
+    );
+}
+
+#[test]
+fn a_separator_within_quotation_marks_does_not_count() {
+    assert_eq!(
+        read("ann,3,\"A; B\"\nben,4,\"C; D\"").unwrap(),
+        ["ann=3", "ben=4"]
+    );
+}
+
+#[test]
+fn a_mistake_in_a_table_is_not_retried() {
+    let error = LineError::new(3, "there is no URL");
+
+    for error in [HandlerError::from(error.clone()), Errors::from(error).into()] {
+        assert_eq!(error.class(), RetryClass::Permanent);
+        assert_eq!(error.to_string(), "line 3: there is no URL");
     }
 }
 
@@ -123,7 +176,7 @@ fn a_file_that_would_be_misread_is_refused_with_its_line() {
         (b"id,points\n\"ann,3\n\"ben,4", "line 2: a quotation mark"),
         (
             b"id,points\nJ\xc3\xbcrg,1\nJ\xfcrg,2",
-            "line 3: the file is in UTF-8",
+            "line 3: this line is not text in UTF-8",
         ),
         (b"PK\x03\x04", "line 1: this is a spreadsheet"),
         (b"\n,\n", "line 1: the file is empty"),
@@ -138,12 +191,7 @@ fn a_file_that_would_be_misread_is_refused_with_its_line() {
 
 #[test]
 fn a_table_reports_its_columns() {
-    let table = Table::read(
-        b"Title\nScore,Level,Empty,Player,\n1,2,,a,note",
-        COLUMNS,
-        &ColumnChoice::default(),
-    )
-    .unwrap();
+    let table = open(b"Title\nScore,Level,Empty,Player,\n1,2,,a,note").unwrap();
     assert_eq!(
         table.used(),
         [("Score".into(), "points"), ("Player".into(), "id")]
@@ -157,7 +205,7 @@ fn a_question_lists_a_working_choice_for_each_candidate() {
     let file = b"Score,\"Name, first\",$(x) & y,Car,car,#\n1,a,b,c,d,e";
     let open = |choice: &str| {
         let choice = ColumnChoice::parse(choice, &["id", "points"]).unwrap();
-        Table::read(file, COLUMNS, &choice)
+        Table::read(file, COLUMNS, &choice, u64::MAX)
     };
 
     let doubt = open("points:1").unwrap().doubt("id", &[1, 2, 3, 4, 5]);
@@ -187,7 +235,7 @@ fn a_question_about_a_wide_table_stays_short() {
             .map(|n| format!(",{}{n}", "c".repeat(padding)))
             .collect();
         let file = format!("points{labels}\n1");
-        let table = Table::read(file.as_bytes(), COLUMNS, &ColumnChoice::default()).unwrap();
+        let table = open(file.as_bytes()).unwrap();
 
         let text = Errors::from(table.ask("there is no id", "id", table.unnamed())).to_string();
         assert!(text.len() < 4096 && text.ends_with("c49\n  and more"), "{text}");
@@ -247,6 +295,8 @@ fn times_are_read_as_their_column_shows() {
         "Friday, June 25th, 2021 at 8:30pm",
         "Fri, 25 Jun 2021 15:30:00 -0500",
         "25/Jun/2021:22:30:00 +0200",
+        "[25/Jun/2021:22:30:00 +0200]",
+        "2021-06-25T22:30[Europe/Rome]",
         "Jun 25, 2021 @ 20:30:00.000",
         "1624653000000000000",
         "1624653000",
@@ -268,7 +318,7 @@ fn times_are_read_as_their_column_shows() {
 
 #[test]
 fn the_user_can_decide_what_a_column_does_not() {
-    let mut table = Table::read(b"id;points\n01/02/2021;1", COLUMNS, &ColumnChoice::default()).unwrap();
+    let mut table = open(b"id;points\n01/02/2021;1").unwrap();
     table.set_date_order(DateOrder::MonthFirst);
 
     let row = table.rows().next().unwrap().unwrap();
@@ -328,15 +378,22 @@ fn a_line_of_more_than_a_mebibyte_is_refused_with_its_number() {
     );
 }
 
+/// Checks that a file is read with a limit of this many lines, and refused with one less.
+#[track_caller]
+fn check_line_count(file: &[u8], lines: u64) {
+    let read = |max_lines| Table::read(file, COLUMNS, &ColumnChoice::default(), max_lines);
+    read(lines).unwrap();
+
+    let error = read(lines - 1).unwrap_err();
+    assert!(error.message().contains("counting empty ones"), "{error}");
+}
+
 #[test]
 fn empty_lines_count_unless_they_end_the_file() {
-    let utf16: Vec<u8> = "a,1\r\n,\r\nb,2\r\n,\r\n"
-        .encode_utf16()
-        .flat_map(u16::to_le_bytes)
-        .collect();
+    let text = "\u{feff}a,1\r\n,\r\nb,2\r\n,\r\n,\r\n";
+    check_line_count(text.as_bytes(), 3);
+    check_line_count(&utf16(text, u16::to_le_bytes), 3);
 
-    assert_eq!(service::table::count_lines(b"a,1\r\n,\r\nb,2\r\n,\r\n,\r\n"), 3);
-    assert_eq!(service::table::count_lines(&utf16), 3);
     assert_eq!(
         read(format!("id;points\nann;1{}", "\n;".repeat(1 << 20))).unwrap(),
         ["ann=1"]
@@ -349,7 +406,6 @@ fn letters_in_utf16_do_not_count_as_line_breaks() {
     let text = "\u{feff}അനിൽ,1\r\nમીરા,2\r\n";
 
     for to_bytes in [u16::to_le_bytes, u16::to_be_bytes] {
-        let file: Vec<u8> = text.encode_utf16().flat_map(to_bytes).collect();
-        assert_eq!(service::table::count_lines(&file), 2);
+        check_line_count(&utf16(text, to_bytes), 2);
     }
 }

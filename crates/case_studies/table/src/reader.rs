@@ -5,25 +5,26 @@
 
 use std::{borrow::Cow, collections::BTreeMap, fmt, sync::OnceLock};
 
+use backends::__private::{quote, shorten};
 use jiff::Timestamp;
 
-use super::{
+use crate::{
     Column, ColumnChoice, DateOrder, Decimal, LineError,
     column::{KnownLabels, is_same_label, match_header},
-    encoding, formula, layout,
+    encoding, formula, header,
     number::NumberFormat,
     records::{Record, Records},
+    separator::{self, Source},
     size,
     time::DateFormat,
 };
-use crate::{excerpt::shorten, quote};
 
 /// How databases write a missing value.
 pub const NULLS: [&str; 3] = ["NULL", "null", "\\N"];
 /// The max length of a label in a report, in bytes.
 const MAX_LABEL_LENGTH: usize = 80;
 
-/// A table in a CSV file; see the [module](super) for an example.
+/// A table in a CSV file; see the [crate](crate) for an example.
 ///
 /// It holds the text of the file, which it borrows if that is UTF-8. Rows are parsed while they are iterated.
 pub struct Table<'a> {
@@ -74,11 +75,17 @@ impl<'a> Table<'a> {
     ///
     /// # Errors
     ///
-    /// Fails if the file is empty or not text, has a line of more than 1 MiB, a stray quotation mark, the same label
-    /// twice or rows of the table above its header, or lacks a chosen column.
-    pub fn read(file: &'a [u8], columns: &[Column], choice: &ColumnChoice) -> Result<Self, LineError> {
+    /// Fails if the file is empty, is neither UTF-8 nor UTF-16 with a byte order mark, has more than `max_lines`
+    /// (empty ones count, except at its end), a line of more than 1 MiB, a stray quotation mark, the same label twice
+    /// or rows of the table above its header, or lacks a chosen column.
+    pub fn read(
+        file: &'a [u8],
+        columns: &[Column],
+        choice: &ColumnChoice,
+        max_lines: u64,
+    ) -> Result<Self, LineError> {
         let known = KnownLabels { columns, choice };
-        size::check_lines(file)?;
+        size::check_line_lengths(file)?;
         let text = match encoding::decode(file)? {
             Cow::Borrowed(text) => Cow::Borrowed(size::without_empty_end(text)),
             Cow::Owned(mut text) => {
@@ -86,9 +93,11 @@ impl<'a> Table<'a> {
                 Cow::Owned(text)
             }
         };
+        size::check_line_count(&text, max_lines)?;
 
-        let declared = layout::declared_separator(&text);
-        let separator = declared.unwrap_or_else(|| layout::detect_separator(&text, known));
+        let declared = separator::declared(&text);
+        let detect = || separator::detect(Source::Sheet, |separator| header::sample(&text, separator, known));
+        let separator = declared.or_else(detect).unwrap_or(b',');
 
         // A first line like `sep=;` is no row. This is its number, or 0 without one.
         let declaration_line = u64::from(declared.is_some());
@@ -98,9 +107,9 @@ impl<'a> Table<'a> {
             return Err(LineError::new(1, "the file is empty"));
         }
 
-        let mut first_rows = layout::sample(&text, separator);
+        let mut first_rows = header::first_rows(&text, separator);
         first_rows.retain(|row| row.line > declaration_line);
-        let header_index = layout::find_header(&first_rows, known)?;
+        let header_index = header::find_header(&first_rows, known)?;
         let header = header_index.map(|index| Header::from(&first_rows[index]));
 
         let names = match &header {

@@ -2,15 +2,15 @@
 
 use std::mem;
 
-use super::formula;
+use crate::formula;
 
 /// Writes a table as CSV in UTF-8, with commas.
 ///
 /// A cell that a spreadsheet would run as a formula gets an apostrophe before it, which
-/// [`Row::get`](super::Row::get) removes. White space around a cell is not written.
+/// [`Row::get`](crate::Row::get) removes. White space around a cell is not written.
 ///
 /// ```
-/// let mut writer = service::table::Writer::new();
+/// let mut writer = table::Writer::new();
 /// writer.row(["a, b", "=1+1", "-5"]);
 /// assert_eq!(writer.take(), b"\"a, b\",'=1+1,-5\n");
 /// ```

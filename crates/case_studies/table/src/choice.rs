@@ -1,7 +1,8 @@
 //! The columns that the user has named, since their labels leave a doubt.
 
-use super::{LineError, column::is_same_label};
-use crate::quote;
+use backends::__private::quote;
+
+use crate::{LineError, column::is_same_label};
 
 /// Says which columns of a file hold what, whatever their labels suggest.
 ///
@@ -9,12 +10,12 @@ use crate::quote;
 /// punctuation do not count, or by its number from 1. `name:` says that no column holds the name.
 ///
 /// ```
-/// use service::table::{Column, ColumnChoice, Table};
+/// use table::{Column, ColumnChoice, Table};
 ///
 /// const COLUMNS: &[Column] = &[Column::new("id", &["team"]), Column::new("points", &[])];
 ///
 /// let choice = ColumnChoice::parse("id:Driver", &["id", "points"])?;
-/// let table = Table::read(b"Driver,Team,Points\nAnn,Red,30\n", COLUMNS, &choice)?;
+/// let table = Table::read(b"Driver,Team,Points\nAnn,Red,30\n", COLUMNS, &choice, 100)?;
 /// assert_eq!(table.ignored(), ["Team"]);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -67,14 +68,14 @@ impl ColumnChoice {
     }
 
     /// Whether a cell is one of the chosen labels. A number does not count, since it may be a value.
-    pub(super) fn has_label(&self, cell: &str) -> bool {
+    pub(crate) fn has_label(&self, cell: &str) -> bool {
         let mut labels = self.pairs.iter().map(|(_, label)| label);
         labels.any(|label| label.contains(char::is_alphabetic) && is_same_label(label, cell))
     }
 
     /// Returns the chosen name for each of the `width` columns below `header`, which is on `line` and may be
     /// empty.
-    pub(super) fn names(
+    pub(crate) fn names(
         &self,
         header: &[String],
         width: usize,
@@ -96,7 +97,7 @@ impl ColumnChoice {
 
     /// The option that gives `name` to the column at `position`, or to none. It keeps the user's other choices, so
     /// that it can replace the option that they gave.
-    pub(super) fn option(&self, header: &[String], name: &str, position: Option<usize>) -> String {
+    pub(crate) fn option(&self, header: &[String], name: &str, position: Option<usize>) -> String {
         let others = self.pairs.iter().filter(|(other, _)| *other != name);
         let mut parts: Vec<String> = others.map(|(other, label)| format!("{other}:{label}")).collect();
         let label = position.map_or_else(String::new, |position| choosable_label(header, position));

@@ -9,8 +9,7 @@
 
 use std::{borrow::Cow, net::IpAddr};
 
-use super::Cells;
-use crate::http::has_address;
+use crate::records::Cells;
 
 #[rustfmt::skip]
 pub(super) const FIELDS: [&str; 14] = [
@@ -71,9 +70,26 @@ fn sender(text: &str) -> Option<[&str; 3]> {
 
     // Some formats have the host after the address. Without any address, the client is a name.
     Some(match ip_in(host) {
-        Some(ip) if !has_address(client) => [client, ip, user],
+        Some(ip) if parse_address(client).is_none() => [client, ip, user],
         _ => [host, client, user],
     })
+}
+
+/// Parses an IP address with or without a port.
+#[must_use]
+pub fn parse_address(text: &str) -> Option<IpAddr> {
+    let text = text.trim_matches('"');
+    let parse = |text: &str| text.trim_matches([' ', '[', ']']).parse().ok();
+    parse(text).or_else(|| {
+        let (address, port) = text.rsplit_once(':')?;
+        port.trim().parse::<u16>().ok().and(parse(address))
+    })
+}
+
+/// Whether a cell is an HTTP status.
+#[must_use]
+pub fn is_status(cell: &str) -> bool {
+    matches!(cell.as_bytes(), [b'1'..=b'5', b'0'..=b'9', b'0'..=b'9'])
 }
 
 /// The IP address that `word` is, or that follows the `file:` or `file:line:` of grep.

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use crate::quote;
+use backends::__private::quote;
 
 /// Characters that group thousands under both conventions: spaces of several widths, and apostrophes.
 const GROUP_MARKS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];
@@ -25,7 +25,7 @@ enum DecimalMark {
 /// An exact decimal number of up to 38 digits.
 ///
 /// ```
-/// use service::table::Decimal;
+/// use table::Decimal;
 ///
 /// let price = Decimal::parse("10.50").unwrap();
 /// assert_eq!((price.scaled(2), price.scaled(0)), (Some(1050), None));
@@ -77,7 +77,7 @@ impl fmt::Display for Decimal {
 
 /// What the cells of one column show about the way in which its numbers are written.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct NumberFormat {
+pub(crate) struct NumberFormat {
     /// Whether a cell is valid only with a decimal point, or only with a decimal comma.
     requires_point: bool,
     requires_comma: bool,
@@ -91,7 +91,7 @@ pub(super) struct NumberFormat {
 impl NumberFormat {
     /// Collects the evidence from all cells of a column. `separator` is the character between cells in the
     /// file.
-    pub(super) fn detect(cells: impl Iterator<Item = String>, separator: u8) -> Self {
+    pub(crate) fn detect(cells: impl Iterator<Item = String>, separator: u8) -> Self {
         let mut format = Self {
             is_comma_separated: separator == b',',
             ..Self::default()
@@ -111,7 +111,7 @@ impl NumberFormat {
     }
 
     /// Reads a cell of a column whose numbers have at most `max_decimals`.
-    pub(super) fn decimal_within(self, cell: &str, max_decimals: u32) -> Result<Decimal, String> {
+    pub(crate) fn decimal_within(self, cell: &str, max_decimals: u32) -> Result<Decimal, String> {
         // Some spreadsheets separate cells by commas in every country, so that only makes the decimal point
         // likely. It counts if the other reading is unlikely, too. A cell with two readings has three digits
         // after its mark.
@@ -128,7 +128,7 @@ impl NumberFormat {
     }
 
     /// Reads a cell of a column of whole numbers.
-    pub(super) fn integer(self, cell: &str) -> Result<i128, String> {
+    pub(crate) fn integer(self, cell: &str) -> Result<i128, String> {
         let number = self.read(cell, self.decimal_mark_of_integer(cell))?;
         number
             .scaled(0)
@@ -190,7 +190,7 @@ impl NumberFormat {
 }
 
 /// Whether a cell is a number under one of the two conventions.
-pub(super) fn is_number(cell: &str) -> bool {
+pub(crate) fn is_number(cell: &str) -> bool {
     parse(cell, DecimalMark::Point)
         .or_else(|| parse(cell, DecimalMark::Comma))
         .is_some()

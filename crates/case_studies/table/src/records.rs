@@ -6,43 +6,45 @@
 
 use std::borrow::Cow;
 
-use super::LineError;
+use crate::LineError;
 
 /// As many as a spreadsheet has. The limit bounds the memory that one row takes.
 const MAX_CELLS: usize = 16_384;
 
+/// The values of a row, without padding and quotation marks.
+pub type Cells<'a> = Vec<Cow<'a, str>>;
+
 /// A row of a file that has at least one cell with content.
 #[derive(Clone, Debug)]
-pub(super) struct Record<'a> {
+pub(crate) struct Record<'a> {
     /// The line on which it begins, from 1.
-    pub(super) line: u64,
-    /// Without padding and quotation marks.
-    cells: Vec<Cow<'a, str>>,
+    pub(crate) line: u64,
+    pub(crate) cells: Cells<'a>,
 }
 
 impl Record<'_> {
     /// The number of cells, including empty ones.
-    pub(super) fn width(&self) -> usize {
+    pub(crate) fn width(&self) -> usize {
         self.cells.len()
     }
 
     /// The cell at `position`; empty if the record is shorter.
-    pub(super) fn cell(&self, position: usize) -> &str {
+    pub(crate) fn cell(&self, position: usize) -> &str {
         self.cells.get(position).map_or("", AsRef::as_ref)
     }
 
-    pub(super) fn cells(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn cells(&self) -> impl Iterator<Item = &str> {
         self.cells.iter().map(AsRef::as_ref)
     }
 
     /// The cells that have content.
-    pub(super) fn filled_cells(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn filled_cells(&self) -> impl Iterator<Item = &str> {
         self.cells().filter(|cell| !cell.is_empty())
     }
 }
 
 /// An iterator over the records of a text. It skips empty rows, and ends after an error.
-pub(super) struct Records<'a> {
+pub(crate) struct Records<'a> {
     unread: &'a str,
     /// The line on which `unread` begins.
     line: u64,
@@ -51,7 +53,7 @@ pub(super) struct Records<'a> {
 
 impl<'a> Records<'a> {
     /// `separator` is a character of ASCII.
-    pub(super) const fn new(text: &'a str, separator: u8) -> Self {
+    pub(crate) const fn new(text: &'a str, separator: u8) -> Self {
         Self {
             unread: text,
             line: 1,
@@ -95,7 +97,7 @@ impl<'a> Records<'a> {
             return self.read_quoted_cell(after_quote);
         }
         self.unread = rest;
-        Ok(Cow::Borrowed(cell.trim_matches(is_padding)))
+        Ok(Cow::Borrowed(trim(cell)))
     }
 
     /// Reads a cell from after its opening quotation mark. It may contain separators and line breaks.
@@ -116,7 +118,7 @@ impl<'a> Records<'a> {
         self.unread = rest;
         self.line += count_line_breaks(&text.as_bytes()[..length]);
 
-        let cell = text[..length].trim_matches(is_padding);
+        let cell = trim(&text[..length]);
         Ok(if cell.contains('"') {
             cell.replace("\"\"", "\"").into()
         } else {
@@ -154,8 +156,8 @@ impl<'a> Iterator for Records<'a> {
 
 /// The cells of a single row, in which several spaces count as one separator. `None` if the row has a stray
 /// quotation mark or line break.
-#[must_use]
-pub fn split_row(row: &str, separator: u8) -> Option<Vec<Cow<'_, str>>> {
+#[cfg(feature = "log")]
+pub(crate) fn split_row(row: &str, separator: u8) -> Option<Cells<'_>> {
     let mut records = Records::new(row.trim_matches(' '), separator);
     let mut cells = vec![records.read_cell().ok()?];
 
@@ -167,9 +169,14 @@ pub fn split_row(row: &str, separator: u8) -> Option<Vec<Cow<'_, str>>> {
     Some(cells)
 }
 
-/// White space, and the invisible characters that joined files and copied text bring along.
+/// Removes the padding of a cell.
 #[must_use]
-pub fn is_padding(c: char) -> bool {
+pub fn trim(cell: &str) -> &str {
+    cell.trim_matches(is_padding)
+}
+
+/// White space, and the invisible characters that joined files and copied text bring along.
+fn is_padding(c: char) -> bool {
     // The byte order mark, the zero-width space, and the end-of-file mark of DOS.
     c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}' | '\u{1a}')
 }
@@ -187,7 +194,7 @@ fn find_closing_quote(text: &str) -> Option<usize> {
 }
 
 /// Counts `\n`, `\r\n` and `\r`.
-pub(super) fn count_line_breaks(text: &[u8]) -> u64 {
+pub(crate) fn count_line_breaks(text: &[u8]) -> u64 {
     let mut count = 0;
     let mut previous = 0;
     for &byte in text {

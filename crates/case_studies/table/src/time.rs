@@ -3,14 +3,20 @@
 //! A date like `01/02/2021` has two readings. The other cells of its column decide: `25/06/2021` shows that
 //! the day comes first.
 
+use backends::__private::quote;
 use jiff::{
-    SignedDuration, Timestamp, ZonedDateTime,
-    civil::{self, Date, Time},
+    Timestamp,
+    Unit::Second,
+    ZonedDateTime,
+    civil::{Date, Time},
     fmt::temporal::Pieces,
     tz::{Offset, TimeZone},
 };
 
-use crate::quote;
+use self::unit::{Unit, parse_decimal};
+
+pub(crate) mod format;
+pub(crate) mod unit;
 
 /// In English and German. Three or more letters of a name stand for it.
 const MONTHS: [&[&str]; 12] = [
@@ -39,9 +45,6 @@ const FILLERS: [&str; 9] = [
     "at",
     "of",
 ];
-/// Spreadsheets store a date as the number of days since this one, its *serial day*.
-const SERIAL_DAY_ZERO: Date = civil::date(1899, 12, 30);
-const SECONDS_PER_DAY: i64 = 86_400;
 /// No time is written with more bytes.
 const MAX_LENGTH: usize = 100;
 
@@ -79,8 +82,9 @@ impl DateFormat {
     pub fn detect(cells: impl Iterator<Item = String>) -> Self {
         let mut format = Self::default();
         for cell in cells {
-            let day_first = parse(&cell, DateOrder::DayFirst).is_some();
-            let month_first = parse(&cell, DateOrder::MonthFirst).is_some();
+            let cell = without_brackets(&cell);
+            let day_first = parse(cell, DateOrder::DayFirst).is_some();
+            let month_first = parse(cell, DateOrder::MonthFirst).is_some();
 
             format.requires_day_first |= day_first && !month_first;
             format.requires_month_first |= month_first && !day_first;
@@ -101,6 +105,8 @@ impl DateFormat {
                 quote(cell)
             )
         };
+        let cell = without_brackets(cell);
+
         // A date that begins with its year, or like `25/Jun`, has one reading, and is parsed only once.
         let has_one_reading = cell.bytes().take(4).all(|byte| byte.is_ascii_digit())
             || matches!(cell.as_bytes(), [b'0'..=b'3', _, b'/', b'A'..=b'Z', ..]);
@@ -146,6 +152,12 @@ impl DateFormat {
     }
 }
 
+/// Logs put their times in brackets. Those at the end of `2021-06-25T08:30[Europe/Rome]` stay.
+fn without_brackets(cell: &str) -> &str {
+    let inner = cell.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
+    inner.unwrap_or(cell)
+}
+
 /// Parses a time under one order of day and month.
 fn parse(text: &str, order: DateOrder) -> Option<ZonedDateTime> {
     if text.len() > MAX_LENGTH {
@@ -188,23 +200,12 @@ fn parse(text: &str, order: DateOrder) -> Option<ZonedDateTime> {
 
 /// Parses a time that is one number. The count of its digits shows what it is.
 fn parse_number(text: &str) -> Option<Timestamp> {
-    let (whole, fraction) = text.split_once(['.', ',']).unwrap_or((text, ""));
-    let mut digits = whole.bytes().chain(fraction.bytes());
-    if !digits.all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let number: i64 = whole.parse().ok()?;
-    // The appended zero gives an empty fraction a digit.
-    let fraction: f64 = format!("0.{fraction}0").parse().ok()?;
+    let whole = text.split(['.', ',']).next()?;
+    let (number, _) = parse_decimal(text).filter(|_| !whole.starts_with('+'))?;
 
     match whole.len() {
-        // Serial days from 1954 to 2119, with the time of day as the fraction.
-        5 if (20_000..=80_000).contains(&number) => {
-            let seconds = number * SECONDS_PER_DAY + (fraction * SECONDS_PER_DAY as f64).round() as i64;
-            let midnight = SERIAL_DAY_ZERO.to_datetime(Time::midnight());
-            let datetime = midnight.checked_add(SignedDuration::from_secs(seconds)).ok()?;
-            TimeZone::UTC.to_timestamp(datetime).ok()
-        }
+        // Serial days from 1954 to 2119, with the time of day as the fraction. Sheets show it in whole seconds.
+        5 if (20_000..=80_000).contains(&number) => Unit::DAYS.read(text)?.round(Second).ok(),
         // `20210625`, and `20210625083000`: the compact form of ISO 8601, once the second has its `T`.
         8 => TimeZone::UTC.to_timestamp(whole.parse().ok()?).ok(),
         14 => {
@@ -214,10 +215,10 @@ fn parse_number(text: &str) -> Option<Timestamp> {
                 .ok()
         }
         // Unix time: from seconds to nanoseconds.
-        9 | 10 => Timestamp::new(number, (fraction * 1e9) as i32).ok(),
-        12 | 13 => Timestamp::from_millisecond(number).ok(),
-        16 => Timestamp::from_microsecond(number).ok(),
-        19 => Timestamp::from_nanosecond(number.into()).ok(),
+        9 | 10 => Unit::SECONDS.read(text),
+        12 | 13 => Unit::MILLIS.read(text),
+        16 => Unit::MICROS.read(text),
+        19 => Unit::NANOS.read(text),
         _ => None,
     }
 }
