@@ -179,7 +179,7 @@ impl FaultProxy {
     }
 
     /// Drops the bytes of one direction. With [`Direction::ToClient`], the server executes requests, and
-    /// their responses are lost.
+    /// their responses are lost, even those that it sends only after [`heal`](Self::heal).
     pub fn drop_bytes(&self, direction: Direction) {
         self.shared
             .change(|state| state.flow[direction as usize] = Flow::Drop);

@@ -191,6 +191,13 @@ impl ProxiedConnection {
             if state.flow[direction as usize].drops(&bytes) {
                 has_lost_bytes.store(true, Ordering::SeqCst);
             }
+
+            // The response to a request is lost from now on. A test can see the effect of the request, and heal
+            // the proxy, before the response has arrived here.
+            let is_request = direction == Direction::ToServer && !bytes.is_empty();
+            if is_request && state.flow[Direction::ToClient as usize] == Flow::Drop {
+                self.has_lost_bytes[Direction::ToClient as usize].store(true, Ordering::SeqCst);
+            }
             drop(state);
 
             if self.is_cut() {

@@ -155,6 +155,32 @@ fn lost_answers_leave_the_requests_carried_out_and_the_connection_dead() {
 }
 
 #[test]
+fn an_answer_is_lost_even_if_the_server_sends_it_after_the_fault() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let proxy = FaultProxy::start(listener.local_addr().unwrap()).unwrap();
+    let connect = || {
+        let client = Client::of(proxy.addr());
+        (client, Client(listener.accept().unwrap().0))
+    };
+    let (mut client, mut server) = connect();
+    let (mut idle_client, mut idle_server) = connect();
+
+    proxy.drop_bytes(ToClient);
+    client.send("request");
+    server.gets("request");
+    proxy.heal();
+
+    // The server's side may have been reset already.
+    let _ = server.0.write_all(b"answer");
+    client.is_reset();
+
+    idle_client.send("request");
+    idle_server.gets("request");
+    idle_server.send("answer");
+    idle_client.gets("answer");
+}
+
+#[test]
 fn a_loss_from_a_text_on_spares_other_messages_and_connections() {
     let proxy = echo();
     proxy.drop_from(ToClient, "record");
