@@ -94,8 +94,6 @@ pub trait Job: Serialize + DeserializeOwned + Send + 'static {
 /// | a visibility timeout | [`Options::ack_timeout`](crate::Options::ack_timeout) |
 /// | one run after many requests | a `unique` job with a delay, or [`Options::skip_copies`](crate::Options::skip_copies) on a stream |
 /// | an archive | a second group on the kind's stream that copies the records, but cannot see their results |
-///
-/// There is no MySQL backend.
 #[derive(Clone)]
 pub struct Jobs(Arc<Inner>);
 
