@@ -259,9 +259,9 @@ impl Builder {
     /// | a [`Permit`](crate::Permit) | a failure |
     /// | an incoming request in `CircuitBreakerLayer::http` | nothing (ignored) |
     ///
-    /// Until a call that had to wait has completed, every dropped future except a probe is a failure. A long call is
-    /// forgotten within about a hundred calls, and until then, shorter timeouts around other calls are ignored. A
-    /// timeout inside the call always counts.
+    /// Until a call that had to wait has completed, every dropped future except a probe is a failure. After an unusually
+    /// long call that did not fail, shorter timeouts around other calls are ignored. That ends within about a hundred
+    /// successes or such timeouts. A timeout inside the call always counts.
     ///
     /// These times come from the circuit's [`clock`](Self::clock), so a test that pauses Tokio's time needs a
     /// `TokioClock`.

@@ -4,6 +4,9 @@
 //! client that leaves a healthy service leaves before its call ends. So the circuit remembers how long recent calls
 //! took, its *patience*, and a call that is dropped sooner was dropped *early*.
 //!
+//! One long call raises the patience, as does a stall of this process, and a service that hangs completes no calls
+//! that would lower it. So a drop that is early, but later than the *usual* call ends, lowers it too.
+//!
 //! The age of a call counts from its first `Pending`, so a call that is ready at once reads no clock.
 
 use std::{
@@ -20,38 +23,74 @@ use crate::{Dropped, Outcome, settings::micros};
 /// this, the patience does not change, and so is not written.
 const MIN_PATIENCE: u64 = 1_000;
 
-/// In microseconds, or 0 until a call has completed.
+/// All times are in microseconds. Of two concurrent updates one may be lost, which later calls make up for.
 #[derive(Debug, Default)]
-pub(super) struct Patience(AtomicU64);
+pub(super) struct Patience {
+    /// Follows the longest recent calls. It is 0 until a call has completed.
+    longest: AtomicU64,
+    /// Follows the median. It is 0 until a call has completed that did not fail.
+    usual: AtomicU64,
+    /// When the last call ended that took more than twice as long as usual, and was learned from.
+    last_outlier_end: AtomicU64,
+}
 
 impl Patience {
-    /// Learns from a completed call. Of two concurrent updates one may be lost, which later calls make up for.
+    /// Learns from a call that has completed.
     #[inline]
-    fn learn(&self, took: Duration, outcome: Outcome) {
-        let old = self.0.load(Ordering::Relaxed);
-
-        // An outlier fades within about a hundred calls. A quick failure says nothing about healthy calls.
-        let faded = if outcome == Outcome::Failure {
-            old
-        } else {
-            old - old / 16
-        };
-        // A call can complete just as its timeout fires, and the next timeout must not look early.
-        let took = micros(took);
-        let new = (took - took / 8).max(faded).max(MIN_PATIENCE);
-
-        if new != old {
-            self.0.store(new, Ordering::Relaxed);
+    fn learn(&self, start: Time, end: Time, outcome: Outcome) {
+        // A failure says nothing about healthy calls, however long it took.
+        if outcome == Outcome::Failure {
+            return update(&self.longest, |longest| longest.max(MIN_PATIENCE));
         }
+
+        // A call can complete just as its timeout fires, and the next timeout must not look early.
+        let took = micros(end.since(start));
+        let took = (took - took / 8).max(MIN_PATIENCE);
+        update(&self.longest, |longest| fade(longest).max(took));
+
+        // A stall delays all calls in flight, so outliers that overlap count as one.
+        if took / 2 > self.usual.load(Ordering::Relaxed) {
+            if start.as_micros() < self.last_outlier_end.load(Ordering::Relaxed) {
+                return;
+            }
+            self.last_outlier_end.store(end.as_micros(), Ordering::Relaxed);
+        }
+
+        update(&self.usual, |usual| match usual {
+            0 => took,
+            _ => took.clamp(usual - usual / 8, usual.saturating_add(usual / 8)),
+        });
     }
 
-    fn is_early(&self, age: Duration, is_probe: bool) -> bool {
-        let patience = match self.0.load(Ordering::Relaxed) {
+    /// Returns whether a call that is dropped at this `age` is early, and learns from it.
+    fn judge_drop(&self, age: Duration, is_probe: bool) -> bool {
+        let patience = match self.longest.load(Ordering::Relaxed) {
             // Nothing speaks for the service yet. But `try_join!` drops a probe at once, and would do so forever.
             0 if is_probe => MIN_PATIENCE,
             patience => patience,
         };
-        age < Duration::from_micros(patience)
+        let is_early = age < Duration::from_micros(patience);
+
+        let usual = self.usual.load(Ordering::Relaxed);
+        if is_early && usual != 0 && micros(age) >= usual {
+            update(&self.longest, |longest| fade(longest).max(usual));
+        }
+        is_early
+    }
+}
+
+/// Lowers the patience by so much that an outlier is forgotten within about a hundred calls.
+const fn fade(patience: u64) -> u64 {
+    patience - patience / 16
+}
+
+/// Writes only if the value changes, because all threads share it.
+#[inline]
+fn update(value: &AtomicU64, change: impl FnOnce(u64) -> u64) {
+    let old = value.load(Ordering::Relaxed);
+    let new = change(old);
+    if new != old {
+        value.store(new, Ordering::Relaxed);
     }
 }
 
@@ -60,7 +99,7 @@ impl<C: Clock> AtomicCircuit<C> {
     #[inline]
     pub(crate) fn note_completed(&self, pending_since: Option<Time>, outcome: Outcome) {
         if let Some(since) = pending_since {
-            self.recent.patience.learn(self.now().since(since), outcome);
+            self.recent.patience.learn(since, self.now(), outcome);
         }
     }
 
@@ -68,7 +107,7 @@ impl<C: Clock> AtomicCircuit<C> {
     #[cold]
     pub(crate) fn abandon_future(&self, ticket: Ticket, pending_since: Option<Time>) {
         let age = pending_since.map_or(Duration::ZERO, |since| self.now().since(since));
-        if !self.recent.patience.is_early(age, ticket.is_probe()) {
+        if !self.recent.patience.judge_drop(age, ticket.is_probe()) {
             return self.abandon(ticket, Dropped::Failure);
         }
 
@@ -89,6 +128,6 @@ impl<C: Clock> AtomicCircuit<C> {
     #[cfg(feature = "tower")]
     pub(crate) fn has_left_early(&self, since: Time) -> bool {
         self.settings.on_drop != Some(Dropped::Failure)
-            && self.recent.patience.is_early(self.now().since(since), false)
+            && self.recent.patience.judge_drop(self.now().since(since), false)
     }
 }

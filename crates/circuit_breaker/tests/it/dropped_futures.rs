@@ -89,6 +89,70 @@ fn a_long_call_is_forgotten_after_successes_but_not_after_quick_failures() {
     }
 }
 
+/// Drops up to 1,000 hanging calls at this age, and returns how many it takes to open the circuit.
+fn drops_until_open(breaker: &Breaker, clock: &ManualClock, age: Duration) -> Option<u32> {
+    (1..=1_000).find(|_| {
+        drop_after(breaker, clock, age);
+        breaker.state() == State::Open
+    })
+}
+
+/// Returns a circuit whose calls take `LATENCY`, but whose process has stalled for a minute during the last ones.
+fn after_stall(calls_in_flight: usize) -> (Breaker, ManualClock) {
+    let (breaker, clock) = build(opens_at_once());
+    complete_after(&breaker, &clock, LATENCY, Ok(()));
+
+    let mut context = Context::from_waker(Waker::noop());
+    let mut calls = Vec::new();
+    for _ in 0..calls_in_flight {
+        let mut polls = [Poll::Pending, Poll::Ready(Ok::<_, ()>(()))].into_iter();
+        let mut call = Box::pin(breaker.call_async(|| poll_fn(move |_| polls.next().unwrap())));
+        assert!(call.as_mut().poll(&mut context).is_pending());
+        calls.push(call);
+    }
+
+    clock.advance(60 * SECOND);
+    for mut call in calls {
+        assert!(call.as_mut().poll(&mut context).is_ready());
+    }
+    (breaker, clock)
+}
+
+#[test]
+fn timeouts_open_the_circuit_after_a_stall_but_clients_that_leave_do_not() {
+    for calls_in_flight in [1, 200] {
+        let (breaker, clock) = after_stall(calls_in_flight);
+        assert_eq!(drops_until_open(&breaker, &clock, LATENCY / 2), None);
+
+        let drops = drops_until_open(&breaker, &clock, SECOND);
+        assert!(matches!(drops, Some(2..=70)), "{calls_in_flight}: {drops:?}");
+    }
+}
+
+#[test]
+fn clients_that_leave_open_no_circuit_after_its_calls_have_become_slower() {
+    let (breaker, clock) = build(opens_at_once());
+    complete_after(&breaker, &clock, LATENCY, Ok(()));
+    for _ in 0..40 {
+        complete_after(&breaker, &clock, 10 * SECOND, Ok(()));
+    }
+
+    assert_eq!(drops_until_open(&breaker, &clock, 5 * SECOND), None);
+}
+
+#[test]
+fn a_late_failure_excuses_no_timeout() {
+    for successes in [0, 1] {
+        let (breaker, clock) = build(CircuitBreaker::builder().consecutive_failures(2));
+        for _ in 0..successes {
+            complete_after(&breaker, &clock, LATENCY, Ok(()));
+        }
+        complete_after(&breaker, &clock, 120 * SECOND, Err(()));
+
+        assert_eq!(drops_until_open(&breaker, &clock, SECOND), Some(1));
+    }
+}
+
 #[test]
 fn a_setting_or_a_permit_disregards_the_age() {
     for (dropped, age, state) in [
