@@ -1,7 +1,9 @@
 //! Under `Overflow::Block`, a publish that waits for its own task fails, and any other keeps waiting.
 
 use std::{
+    cell::Cell,
     future::pending,
+    panic,
     pin::pin,
     task::{Context, Waker},
     time::Duration,
@@ -368,7 +370,16 @@ fn a_publish_waits_for_its_own_task_without_a_runtime() {
 
 #[test]
 fn a_deadlock_is_found_in_a_runtime_without_timers() {
+    // Even a panic that is caught ends a program that aborts, or whose hook exits.
+    thread_local!(static HAS_PANICKED: Cell<bool> = const { Cell::new(false) });
+    let hook = panic::take_hook();
+    panic::set_hook(Box::new(move |info| {
+        HAS_PANICKED.set(true);
+        hook(info);
+    }));
+
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let result = runtime.block_on(publish_to_own_subscription(&Memory::new()));
     assert_eq!(result.unwrap_err().kind(), ErrorKind::Overloaded);
+    assert!(!HAS_PANICKED.get());
 }
