@@ -11,8 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Message, Topic};
 
 impl Message {
-    /// Creates a message whose payload is `value` serialized as JSON. NaN and infinite floats become `null`.
-    /// Requires the `json` feature.
+    /// Creates a message whose payload is `value` serialized as JSON. Requires the `json` feature.
     ///
     /// ```
     /// use pubsub::Message;
@@ -29,10 +28,10 @@ impl Message {
     ///
     /// # Errors
     ///
-    /// [`Invalid`](crate::ErrorKind::Invalid) if the value cannot be serialized as JSON, for example a map whose keys
-    /// are tuples.
+    /// [`Invalid`](crate::ErrorKind::Invalid) if the value cannot be serialized as JSON, for example NaN, an infinite
+    /// float, or a map whose keys are tuples.
     pub fn from_json<T: Serialize + ?Sized>(topic: &Topic, value: &T) -> Result<Self> {
-        let payload = json::to_vec_lenient(value).map_err(|error| {
+        let payload = json::to_vec(value).map_err(|error| {
             let text = format!(
                 "{} cannot be serialized as JSON: {}",
                 type_name::<T>(),

@@ -32,9 +32,15 @@ async fn a_subscriber_gets_the_value_that_was_published() {
 }
 
 #[test]
-fn numbers_that_json_lacks_are_written_as_null() {
-    let message = Message::from_json(&"readings".parse().unwrap(), &[f64::NAN, f64::INFINITY, 0.5]);
-    assert_eq!(message.unwrap().payload(), "[null,null,0.5]");
+fn numbers_that_json_lacks_are_refused() {
+    let topic = "readings".parse().unwrap();
+    for number in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
+        let error = Message::from_json(&topic, &[Some(0.5), Some(number)]).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Invalid);
+    }
+
+    let message = Message::from_json(&topic, &[Some(0.5), None]).unwrap();
+    assert_eq!(message.payload(), "[0.5,null]");
 }
 
 #[test]
