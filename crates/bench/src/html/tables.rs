@@ -97,8 +97,8 @@ fn format_measured(text: &str, found: f64) -> String {
     }
 }
 
-/// The ceilings, next to the throughput of the run. A ceiling is the throughput of one part alone, such as
-/// the server without the pattern.
+/// The ceilings, next to the throughput of the run. A ceiling is the throughput of the server without
+/// the pattern.
 pub(super) fn ceilings(report: &Report) -> String {
     if report.ceilings.is_empty() {
         return String::new();
