@@ -10,8 +10,8 @@ use bench::{
     ExitStatus, KeyDistribution, Report, RunArgs,
     format::{parse_count, parse_duration, parse_share, percentage, seconds},
 };
-use binkit::{Backend, GivenFlags, TextArgs};
-use cachekit::{EntryArgs, SizeArgs, check_conflicts, check_run, parse_positive};
+use binkit::{Backend, GivenFlags, LoadTest, Location, Setup, Target, TextArgs, servers};
+use cachekit::{EntryArgs, SizeArgs, check_conflicts, parse_positive};
 use clap::Parser;
 use tracekit::{ExampleArgs, TraceArgs};
 
@@ -39,6 +39,8 @@ Examples:
   cache-filter --compare-filters --items 10M    all kinds of filters on the same keys
   cache-filter --report out/cache-filter.html   a report as one HTML page with plots";
 
+const URL_HELP: &str = "URL of the server for cache entries and for a hosted filter [default: the one that scripts/backends starts]";
+
 /// What a replay does with the flags and the file, for `--help`.
 const REPLAYS: &str = "\
 Replays (--trace):
@@ -51,23 +53,20 @@ Replays (--trace):
 /// Load test a Bloom filter or a similar filter in front of a cache
 #[derive(Debug, Parser)]
 #[command(name = NAME, version, after_help = format!("{EXAMPLES}\n\n{REPLAYS}\n\n{}", ExitStatus::HELP))]
+#[command(mut_arg("backend", Location::help("Where cache entries are stored", Self::BACKENDS)))]
+#[command(mut_arg("url", |flag| flag.help(URL_HELP)))]
 #[command(mut_args(bench::in_summary(&["db", "filter", "bits", "items", "compare-filters", "trace"])))]
 pub struct Args {
     #[command(flatten)]
     pub(crate) given: GivenFlags,
-    /// Where cache entries are stored
-    #[arg(long, default_value = "memory", value_parser = Backend::among_or(["memory", "redis", "redis-cluster"], ["kafka", "scylla"]))]
-    pub(crate) backend: Backend,
+    #[command(flatten)]
+    pub(crate) location: Location,
     /// Where rows are stored
     #[arg(long, default_value = "memory", value_parser = cachekit::database::parser())]
     pub(crate) db: Backend,
-    /// URL of the server for cache entries and for a hosted filter [default: the one that scripts/backends
-    /// starts]
-    #[arg(long)]
-    pub(crate) url: Option<String>,
     /// URL of the database, with its keyspace. Runs on CQL reuse the same table, so give each concurrent run
     /// its own keyspace [default: the one that scripts/backends starts]
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_parser = bench::parse_backend)]
     pub(crate) db_url: Option<String>,
     #[command(flatten)]
     pub(crate) filter: FilterArgs,
@@ -166,21 +165,18 @@ pub(crate) struct FaultArgs {
     pub(crate) lose_keys: Option<f64>,
 }
 
-impl Args {
-    /// Checks for flags that contradict each other, and warns of a hash function that may change.
-    ///
-    /// # Errors
-    ///
-    /// One line for the user.
-    pub fn check(&self) -> Result<(), String> {
+impl LoadTest for Args {
+    const BACKENDS: &[Backend] = &[Backend::Memory, Backend::Redis, Backend::RedisCluster];
+    const NEEDS_REAL_TIME: Option<&str> = cachekit::NEEDS_REAL_TIME;
+
+    fn check(&self) -> Result<(), String> {
         if self.db == Backend::Postgres {
             return Err(format!(
                 "{NAME} cannot use postgres as its database; use --db memory"
             ));
         }
 
-        cachekit::database::check(NAME, self.backend, self.db)?;
-        check_run(&self.run)?;
+        cachekit::database::check(NAME, self.store(), self.db)?;
         self.check_store_and_database_flags()?;
         self.check_filter()?;
         self.check_items()?;
@@ -198,9 +194,28 @@ impl Args {
         Ok(())
     }
 
+    fn setup(&self) -> Setup {
+        let server = Location::new(self.server(), self.location.url().map(str::to_owned));
+        let target = Target::builder(NAME, &server).name(servers::run_name("cache-filter-bench"));
+        Setup::new(target, &self.run, self.text)
+            .workers(cachekit::workers(self.server(), self.db))
+            .batch(self.rows.size.batch)
+    }
+}
+
+impl Args {
+    /// Where the entries are stored. With a hosted filter, `--url` alone names only the server of that filter.
+    pub(crate) fn store(&self) -> Backend {
+        if self.filter.filter == FilterName::Hosted && !self.given.contains("backend") {
+            Backend::Memory
+        } else {
+            self.location.kind()
+        }
+    }
+
     /// The server for the entries and for a hosted filter. With the entries in memory, it is a single Redis.
-    pub(crate) fn server(&self) -> Backend {
-        match self.backend {
+    fn server(&self) -> Backend {
+        match self.store() {
             Backend::Memory if self.uses_redis() => Backend::Redis,
             backend => backend,
         }
@@ -214,7 +229,7 @@ impl Args {
     }
 
     fn check_store_and_database_flags(&self) -> Result<(), String> {
-        let backend = self.backend;
+        let backend = self.store();
         let db = self.db;
         let entries = &self.cache.entries;
         let url_advice = "use --backend URL, or --filter hosted";
@@ -222,7 +237,11 @@ impl Args {
 
         // Each tuple has a flag, whether it conflicts, and the advice for the user.
         let flags = [
-            ("--url", self.url.is_some() && !self.uses_redis(), url_advice),
+            (
+                "--url",
+                self.location.url().is_some() && !self.uses_redis(),
+                url_advice,
+            ),
             (
                 "--capacity",
                 entries.capacity.is_some() && !backend.is_memory(),
@@ -336,7 +355,7 @@ impl Args {
 
     /// Whether the entries or the filter are on a Redis server.
     pub(crate) fn uses_redis(&self) -> bool {
-        !self.backend.is_memory() || self.filter.filter == FilterName::Hosted
+        !self.store().is_memory() || self.filter.filter == FilterName::Hosted
     }
 
     /// Whether the filter is stored outside this process, in a directory or on a server.
@@ -353,8 +372,8 @@ impl Args {
         self.cache.entries.describe(report);
         self.rows.size.describe(report);
         report.add_algorithm("filter", self.filter.filter);
-        report.add_flag("backend", self.backend);
-        if self.filter.filter == FilterName::Hosted && self.backend.is_memory() {
+        report.add_flag("backend", self.store());
+        if self.filter.filter == FilterName::Hosted && self.store().is_memory() {
             report.subject.servers.push("filter on Redis".to_owned());
         }
         report.add_server("db", "database", self.db);
@@ -363,7 +382,7 @@ impl Args {
         report.add_flag("distribution", self.rows.distribution);
         report.add_flag("writes", percentage(self.rows.writes));
 
-        if self.backend.is_memory() {
+        if self.store().is_memory() {
             report.add_flag("capacity", self.cache.entries.capacity(self.rows.items));
             report.add_algorithm("policy", self.cache.entries.policy_name());
         }

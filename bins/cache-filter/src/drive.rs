@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use backends::Storage;
-use bench::{Ceiling, Config, ExitStatus, Keys, Report, Usage};
-use binkit::{Keyspace, Runtime, Target};
+use bench::{Ceiling, ExitStatus, Keys, Report};
+use binkit::{Keyspace, LoadRun, LoadTest, Location, Target};
 use bytes::Bytes;
 use cache::{Raw, RedisStore, Store};
 use cachekit::{MeasuredPhase, ReadMemoryStats, TimedStore, timed_every};
@@ -31,12 +31,11 @@ const MAX_INSERTS: u64 = 1 << 30;
 
 /// The components of a run.
 struct Parts<'a> {
-    config: Config,
+    run: &'a LoadRun<'a>,
     keys: Keys,
-    target: &'a Target,
     database: Database,
     filter: Option<(Arc<filter::TimedFilter>, InitialFilter)>,
-    ceiling: Option<Ceiling>,
+    database_ceiling: Option<Ceiling>,
 }
 
 /// Runs the command that the flags describe.
@@ -53,59 +52,43 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         return replay::drive(args);
     }
 
-    args.check().map_err(Usage)?;
+    binkit::check(args)?;
     if args.filter.compare_filters {
         return compare::show(args);
     }
 
-    let batch = args.rows.size.batch;
-    let run = cachekit::run_with_defaults(NAME, &args.run, args.server(), args.db, batch);
-    let config = run.config(None).in_batches(batch);
     let keys = binkit::keys(args.rows.items, args.rows.distribution)?;
-
-    let runtime = Runtime::with_threads(2)?;
-    let (database, database_ceiling) = Target::builder(NAME, args.db, args.db_url.as_deref())
+    let db = Target::builder(NAME, &Location::new(args.db, args.db_url.clone()))
         .progress(args.run.progress())
         .url_flag("--db-url")
         .keyspace(Keyspace::Permanent("cache_filter_bench"))
-        .runtime(&runtime)
-        .run(|db| {
-            let database = database::open(args, db, insert_capacity(args))?;
-            // Reads go to the filter and the store first, so their server is the one to compare with.
-            let ceiling = if args.uses_redis() {
-                None
-            } else {
-                db.ceiling(&config, batch)?
+        .threads(2);
+
+    db.run(|db| {
+        let database = database::open(args, db, insert_capacity(args))?;
+
+        let mut setup = args.setup();
+        setup.target = setup.target.runtime(db.runtime());
+        setup.run(|run| {
+            // A hosted filter is a part of what the run adds.
+            run.target.track_memory();
+            let filter = db.block_on(filter::open(args, run.target, &database.inner.rows))?;
+
+            let parts = Parts {
+                run,
+                keys,
+                database,
+                filter,
+                database_ceiling: cachekit::database::ceiling(db, run)?,
             };
-            Ok((database, ceiling))
-        })?;
-
-    let store = Target::builder(NAME, args.server(), args.url.as_deref())
-        .progress(args.run.progress())
-        .name(binkit::servers::run_name("cache-filter-bench"))
-        .runtime(&runtime);
-    store.run(|target| {
-        let ceiling = target.ceiling(&config, batch)?.or(database_ceiling);
-
-        // A hosted filter is a part of what the run adds.
-        target.track_memory();
-        let filter = target.block_on(filter::open(args, target, &database.inner.rows))?;
-
-        let parts = Parts {
-            config,
-            keys,
-            target,
-            database,
-            filter,
-            ceiling,
-        };
-        open_store_and_measure(args, parts)
+            open_store_and_measure(args, parts)
+        })
     })
 }
 
 /// Opens the store, and continues with `measure`.
 fn open_store_and_measure(args: &Args, parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
-    let target = parts.target;
+    let target = parts.run.target;
     if let Some((filter, _)) = &parts.filter {
         // This removes a hosted filter from its server, and closes a stored one.
         let to_close = Arc::clone(filter);
@@ -113,7 +96,7 @@ fn open_store_and_measure(args: &Args, parts: Parts<'_>) -> anyhow::Result<ExitS
     }
 
     match target.storage() {
-        Storage::Redis(redis) if !args.backend.is_memory() => {
+        Storage::Redis(redis) if !args.store().is_memory() => {
             let builder = RedisStore::<u64, Bytes>::builder()
                 .prefix(target.name())
                 .codec(Raw);
@@ -145,15 +128,15 @@ fn measure<T: Store<u64, Bytes> + Clone>(
     memory_stats: ReadMemoryStats,
 ) -> anyhow::Result<ExitStatus> {
     let Parts {
-        config,
+        run,
         keys,
-        target,
         database,
         filter,
-        ceiling,
+        database_ceiling,
     } = parts;
+    let target = run.target;
 
-    let store = TimedStore::new(store, timed_every(args.backend.is_memory()), Trace::record_hit);
+    let store = TimedStore::new(store, timed_every(args.store().is_memory()), Trace::record_hit);
     let store = store.map_err(anyhow::Error::from_boxed)?;
     let builder = args.cache.entries.cache(database, store, args.run.seed);
 
@@ -190,7 +173,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
     let mut final_state = None;
     let complete_report = |report: &mut Report| {
         args.describe(report);
-        report.ceilings.extend(ceiling);
+        report.ceilings.extend(database_ceiling);
 
         final_state = match &run_state.filter {
             Some(filter) => target.block_on(Membership::state(&**filter)).ok(),
@@ -212,20 +195,16 @@ fn measure<T: Store<u64, Bytes> + Clone>(
                 .push(args.cache.entries.fact(args.rows.items, &stats));
         }
 
-        target.add_memory(report);
-
         // Rows that were inserted now would stay in the database.
         if let Some(filter) = run_state.filter.as_ref().filter(|_| args.rows.writes <= 0.0) {
             filter.switch_off();
-            let measures = cachekit::baseline("filter", workload(), &config, report);
+            let measures = cachekit::baseline("filter", workload(), &run.config, report);
             report.measures.extend(measures);
         }
     };
 
-    let measured = binkit::measure(NAME, &args.run, &config, workload(), complete_report)?;
-    args.text.write(&args.run.output, measured, |report| {
-        report::highlights(report, final_state)
-    })
+    let measured = run.measure(workload(), complete_report)?;
+    run.write(measured, |report| report::highlights(report, final_state))
 }
 
 /// Starts to rebuild the filter in the background, with a pause of `interval` before each rebuild.

@@ -61,7 +61,7 @@ struct Setup {
 }
 
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    let uses_server = args.uses_redis() || !args.db.is_memory() || args.url.is_some();
+    let uses_server = args.uses_redis() || !args.db.is_memory() || args.location.url().is_some();
     args.trace.check(&args.run, uses_server).map_err(Usage)?;
     args.check_items().map_err(Usage)?;
     TraceArgs::note_ignored(&args.given, &Args::command(), &USED_FLAGS);

@@ -5,13 +5,14 @@
 
 use std::{path::PathBuf, str::FromStr, time::Duration};
 
+use backends::Scheme;
 use bench::{
     ExitStatus, KeyDistribution, Report, RunArgs,
     format::{parse_count, parse_duration, parse_share, percentage, seconds},
 };
-use binkit::{Backend, GivenFlags, TextArgs};
+use binkit::{Backend, GivenFlags, LoadTest, Location, Setup, Target, TextArgs, servers};
 use cache::{Ack, Protocol};
-use cachekit::{EntryArgs, SizeArgs, check_run, parse_positive};
+use cachekit::{EntryArgs, SizeArgs, parse_positive};
 use clap::{Parser, ValueEnum};
 use tracekit::{ExampleArgs, TraceArgs};
 
@@ -54,22 +55,25 @@ Replays (--trace):
 /// Load test cache-aside in memory or on Redis, and check for stale entries
 #[derive(Debug, Parser)]
 #[command(name = "cache", version, after_help = format!("{EXAMPLES}\n\n{REPLAYS}\n\n{}", ExitStatus::HELP))]
+#[command(mut_arg(
+    "backend",
+    Location::help(
+        "Where cache entries are stored (tiered is Redis with copies in memory)",
+        Self::BACKENDS
+    )
+))]
 #[command(mut_args(bench::in_summary(&["db", "protocol", "capacity", "policy", "ttl", "rows", "trace"])))]
 pub struct Args {
     #[command(flatten)]
     pub(crate) given: GivenFlags,
-    /// Where cache entries are stored; tiered: in Redis, with copies in memory
-    #[arg(long, default_value = "memory")]
-    pub(crate) backend: StoreKind,
+    #[command(flatten)]
+    pub(crate) location: Location,
     /// Where rows are stored
     #[arg(long, default_value = "memory", value_parser = cachekit::database::parser())]
     pub(crate) db: Backend,
-    /// URL of the server for cache entries [default: the one that scripts/backends starts]
-    #[arg(long)]
-    pub(crate) url: Option<String>,
     /// URL of the database, for CQL with its keyspace. Runs on CQL reuse the same table, so give each
     /// concurrent run its own keyspace [default: the one that scripts/backends starts]
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_parser = bench::parse_backend)]
     pub(crate) db_url: Option<String>,
     /// Consistency level of loads and writes in the database [default: quorum]
     #[arg(long)]
@@ -90,36 +94,8 @@ pub struct Args {
     pub(crate) text: TextArgs,
 }
 
-/// Where entries are stored. Backends that cannot store them are also parsed: users who try one get the
-/// reason instead of "invalid value".
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum StoreKind {
-    Memory,
-    Redis,
-    RedisCluster,
-    /// Copies in memory, in front of a Redis.
-    Tiered,
-    #[value(hide = true)]
-    Kafka,
-    #[value(hide = true)]
-    Scylla,
-}
-
-impl StoreKind {
-    pub(crate) const fn server(self) -> Backend {
-        match self {
-            Self::Memory => Backend::Memory,
-            Self::Redis | Self::Tiered => Backend::Redis,
-            Self::RedisCluster => Backend::RedisCluster,
-            Self::Kafka => Backend::Kafka,
-            Self::Scylla => Backend::Scylla,
-        }
-    }
-
-    pub(crate) const fn is_memory(self) -> bool {
-        matches!(self, Self::Memory)
-    }
-}
+/// A short timeout: operations query the database instead of waiting for a server that was killed or frozen.
+pub(crate) const FAULT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How many replicas of a row a load and a write wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -128,7 +104,7 @@ pub(crate) enum Level {
     One,
 }
 
-binkit::shown_as_flags!(StoreKind, Level);
+binkit::shown_as_flags!(Level);
 
 #[derive(clap::Args, Debug)]
 #[command(next_help_heading = "Cache")]
@@ -270,15 +246,17 @@ fn parse_rate(text: &str) -> Result<f64, String> {
     }
 }
 
-impl Args {
-    /// Checks for flags that contradict each other.
-    ///
-    /// # Errors
-    ///
-    /// One line for the user.
-    pub fn check(&self) -> Result<(), String> {
-        cachekit::database::check("cache", self.backend.server(), self.db)?;
-        check_run(&self.run)?;
+impl LoadTest for Args {
+    const BACKENDS: &[Backend] = &[
+        Backend::Memory,
+        Backend::Redis,
+        Backend::RedisCluster,
+        Backend::Tiered,
+    ];
+    const NEEDS_REAL_TIME: Option<&str> = cachekit::NEEDS_REAL_TIME;
+
+    fn check(&self) -> Result<(), String> {
+        cachekit::database::check("cache", self.location.kind(), self.db)?;
         self.check_store_flags()?;
         self.check_database_flags()?;
         self.check_ack()?;
@@ -288,7 +266,7 @@ impl Args {
                 chosen: "--no-cache",
                 advice: "the database gets single requests, and there is no store",
             };
-            conflict.refuse_if_given("--backend", !self.backend.is_memory())?;
+            conflict.refuse_if_given("--backend", !self.location.is_memory())?;
             conflict.refuse_if_given("--batch", self.workload.size.batch > 1)?;
         }
 
@@ -302,9 +280,24 @@ impl Args {
         self.workload.size.check(MIN_PAYLOAD)
     }
 
+    fn setup(&self) -> Setup {
+        let mut target = Target::builder("cache", &self.location).name(servers::run_name("cache-bench"));
+        if self.fails_over() {
+            target = target.timeout(Scheme::RedisCluster, FAULT_TIMEOUT);
+        } else if self.faults.kill_store.is_some() || self.faults.freeze_store.is_some() {
+            target = target.timeout(Scheme::Redis, FAULT_TIMEOUT);
+        }
+
+        Setup::new(target, &self.run, self.text)
+            .workers(cachekit::workers(self.location.kind(), self.db))
+            .batch(self.workload.size.batch)
+    }
+}
+
+impl Args {
     /// Refuses flags that the store of `--backend` does not support.
     fn check_store_flags(&self) -> Result<(), String> {
-        let backend = self.backend;
+        let backend = self.location.kind();
         let faults = &self.faults;
         let entries = &self.cache.entries;
         let chosen = format!("--backend {backend}");
@@ -314,13 +307,12 @@ impl Args {
                 chosen: &chosen,
                 advice: "use --backend redis, redis-cluster or tiered",
             };
-            Backend::Memory.check_flags("cache", self.url.as_deref())?;
             conflict.refuse_if_given("--spawn-store", faults.spawn_store)?;
             conflict.refuse_if_given("--spawn-replica", faults.spawn_replica)?;
             conflict.refuse_if_given("--redis-server", faults.redis_server.is_some())?;
         }
 
-        if !matches!(backend, StoreKind::Redis | StoreKind::Tiered) {
+        if !matches!(backend, Backend::Redis | Backend::Tiered) {
             let conflict = Conflict {
                 chosen: &chosen,
                 advice: "use --backend redis or tiered",
@@ -329,7 +321,7 @@ impl Args {
             conflict.refuse_if_given("--freeze-store", faults.freeze_store.is_some())?;
         }
 
-        if backend != StoreKind::RedisCluster {
+        if backend != Backend::RedisCluster {
             let conflict = Conflict {
                 chosen: &chosen,
                 advice: "a replica takes the place of a master in a cluster; use --backend redis-cluster",
@@ -338,7 +330,7 @@ impl Args {
             conflict.refuse_if_given("--cut-off", faults.cut_off.is_some())?;
         }
 
-        if !matches!(backend, StoreKind::Memory | StoreKind::Tiered) {
+        if !matches!(backend, Backend::Memory | Backend::Tiered) {
             let conflict = Conflict {
                 chosen: &chosen,
                 advice: "the server decides how much it holds; use --backend memory or tiered",
@@ -354,7 +346,7 @@ impl Args {
             conflict.refuse_if_given("--policy", entries.policy.is_some())?;
         }
 
-        if self.starts_server() && self.url.is_some() {
+        if self.starts_server() && self.location.url().is_some() {
             return Err(
                 "--url: faults act only on a server that this binary starts itself; remove either --url, or \
                 all of --spawn-store, --spawn-replica, --redis-server, --kill-store, --freeze-store, --fail-over \
@@ -401,7 +393,7 @@ impl Args {
     /// Refuses acknowledgements that the store or the protocol cannot give.
     fn check_ack(&self) -> Result<(), String> {
         if self.cache.ack != Ack::None {
-            if self.backend.is_memory() {
+            if self.location.is_memory() {
                 return Err(format!(
                     "--ack {}: the memory of a process has no replicas and no disk; use --backend redis",
                     self.cache.ack
@@ -421,13 +413,6 @@ impl Args {
         }
 
         Ok(())
-    }
-
-    /// Returns the flags of the benchmark runner. Unless `--concurrency` is given, it gets a default that
-    /// suits the slower of the store and the database.
-    pub(crate) fn run_with_defaults(&self) -> RunArgs {
-        let store = self.backend.server();
-        cachekit::run_with_defaults("cache", &self.run, store, self.db, self.workload.size.batch)
     }
 
     /// Whether the run starts its own Redis, as every fault of a server requires.
@@ -470,7 +455,7 @@ impl Args {
     pub(crate) fn describe(&self, report: &mut Report) {
         self.cache.entries.describe(report);
         self.workload.size.describe(report);
-        report.add_flag("backend", self.backend);
+        report.add_flag("backend", self.location.kind());
         report.add_server("db", "database", self.db);
         report.add_algorithm("protocol", self.cache.protocol);
         report.add_flag("ack", self.cache.ack);
@@ -480,11 +465,11 @@ impl Args {
         report.add_flag("writes", percentage(self.workload.writes));
         report.add_flag("absent", percentage(self.workload.absent));
 
-        if matches!(self.backend, StoreKind::Memory | StoreKind::Tiered) {
+        if matches!(self.location.kind(), Backend::Memory | Backend::Tiered) {
             report.add_flag("capacity", self.capacity());
         }
 
-        if self.backend == StoreKind::Memory {
+        if self.location.is_memory() {
             report.add_algorithm("policy", self.cache.entries.policy_name());
         }
 

@@ -7,8 +7,8 @@ use std::{
 };
 
 use backends::{Redis, Scheme, Storage};
-use bench::{Ceiling, Config, ExitStatus, Keys, Report, Usage};
-use binkit::{Keyspace, Target};
+use bench::{Ceiling, ExitStatus, Keys, Report};
+use binkit::{Keyspace, LoadRun, LoadTest, Location, Target};
 use cache::Store;
 use cachekit::{MeasuredPhase, ReadMemoryStats, TimedStore, timed_every};
 use parking_lot::Mutex;
@@ -29,12 +29,11 @@ const POSTGRES_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The parts of a run that do not depend on the type of the store.
 struct Parts<'a> {
-    config: Config,
     keys: Keys,
     database: Database,
     /// The servers that this run has started itself, so that faults can stop them.
     private_servers: &'a PrivateServers,
-    ceiling: Option<Ceiling>,
+    database_ceiling: Option<Ceiling>,
 }
 
 /// Runs the benchmark that the flags describe.
@@ -51,12 +50,10 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         return replay::drive(args);
     }
 
-    args.check().map_err(Usage)?;
-    let run = args.run_with_defaults();
-    let config = run.config(None).in_batches(args.workload.size.batch);
+    binkit::check(args)?;
     let keys = binkit::keys(args.workload.rows, args.workload.distribution)?;
 
-    let db = Target::builder("cache", args.db, args.db_url.as_deref())
+    let db = Target::builder("cache", &Location::new(args.db, args.db_url.clone()))
         .progress(args.run.progress())
         .url_flag("--db-url")
         .keyspace(Keyspace::Permanent("cache_bench"))
@@ -64,64 +61,71 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     db.run(|db| {
         let database = database::open(args, db)?;
         let private_servers = &servers::spawn(args)?;
-        let url = private_servers.url().or_else(|| args.url.clone());
 
-        let store = servers::target(args, url.as_deref()).runtime(db.runtime());
-        store.progress(args.run.progress()).run(|target| {
-            // Reads go to the store first, so its server is the one to compare with.
-            let server = if args.backend.is_memory() { db } else { target };
+        let mut setup = args.setup();
+        setup.target = setup.target.runtime(db.runtime());
+        if let Some(url) = private_servers.url() {
+            setup.target = setup.target.at(Location::new(args.location.kind(), Some(url)));
+        }
+
+        setup.run(|run| {
             let parts = Parts {
-                ceiling: server.ceiling(&config, args.workload.size.batch)?,
-                config,
+                database_ceiling: cachekit::database::ceiling(db, run)?,
                 keys,
                 database,
                 private_servers,
             };
 
-            match target.storage() {
-                Storage::Redis(redis) => run_on_redis(args, target, redis, parts),
-                _ => run_in_memory(args, target, parts),
+            match run.target.storage() {
+                Storage::Redis(redis) => run_on_redis(args, run, redis, parts),
+                _ => run_in_memory(args, run, parts),
             }
         })
     })
 }
 
-fn run_in_memory(args: &Args, target: &Target, parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
+fn run_in_memory(args: &Args, run: &LoadRun<'_>, parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
     let store = args.cache.entries.memory(args.workload.rows)?;
 
     let memory = Arc::clone(&store);
     let memory_stats = Box::new(move || Some(memory.stats()));
-    measure(args, target, parts, store, memory_stats, None)
+    measure(args, run, parts, store, memory_stats, None)
 }
 
-fn run_on_redis(args: &Args, target: &Target, redis: &Redis, parts: Parts<'_>) -> anyhow::Result<ExitStatus> {
-    let server_store = target.block_on(servers::open(args, target, redis.clone()))?;
+fn run_on_redis(
+    args: &Args,
+    run: &LoadRun<'_>,
+    redis: &Redis,
+    parts: Parts<'_>,
+) -> anyhow::Result<ExitStatus> {
+    let server_store = run
+        .target
+        .block_on(servers::open(args, run.target, redis.clone()))?;
     let store = Arc::clone(&server_store.store);
 
     let copies = server_store.copies.clone();
     let memory_stats = Box::new(move || Some(copies.as_ref()?.stats()));
-    target.track_memory();
-    measure(args, target, parts, store, memory_stats, Some(&server_store))
+    run.target.track_memory();
+    measure(args, run, parts, store, memory_stats, Some(&server_store))
 }
 
 /// Starts the faults, builds the cache, runs the workload, and writes the report.
 fn measure<T: Store<u64, Value> + Clone>(
     args: &Args,
-    target: &Target,
+    run: &LoadRun<'_>,
     parts: Parts<'_>,
     store: T,
     memory_stats: ReadMemoryStats,
     server_store: Option<&ServerStore>,
 ) -> anyhow::Result<ExitStatus> {
-    let config = &parts.config;
     let keys = &parts.keys;
-    let runtime = target.runtime();
+    let runtime = run.target.runtime();
 
     let faults = Faults::start(args, runtime.handle(), parts.private_servers, &store, keys);
     // The wrapper times the calls of the store, and reports each hit to the workload by `record_hit`. As a
     // fault, it can lose a share of the invalidations.
     let loss_share = args.faults.lose_invalidations.unwrap_or_default();
-    let store = TimedStore::new(store, timed_every(args.backend.is_memory()), record_hit)
+    let store = TimedStore::new(store, timed_every(args.location.is_memory()), record_hit)
         .map_err(anyhow::Error::from_boxed)?
         .losing(loss_share, args.run.seed);
 
@@ -143,7 +147,7 @@ fn measure<T: Store<u64, Value> + Clone>(
         faults,
         phase: MeasuredPhase::new(memory_stats),
         is_uncached: args.cache.no_cache,
-        is_in_memory: args.backend.is_memory(),
+        is_in_memory: args.location.is_memory(),
         has_private_server: args.starts_server(),
         fails_over: args.fails_over(),
         injected_faults: args.injected_faults(),
@@ -158,7 +162,7 @@ fn measure<T: Store<u64, Value> + Clone>(
     };
     let complete_report = |report: &mut Report| {
         args.describe(report);
-        report.ceilings.extend(parts.ceiling);
+        report.ceilings.extend(parts.database_ceiling);
         report::add(args, &state, report);
         if let Some(stats) = state.phase.memory_stats() {
             report.facts.extend(match server_store {
@@ -166,21 +170,14 @@ fn measure<T: Store<u64, Value> + Clone>(
                 None => Some(args.cache.entries.fact(args.workload.rows, &stats)),
             });
         }
-        target.add_memory(report);
 
         // The database has no reads in batches to compare with.
         if !args.cache.no_cache && args.workload.size.batch == 1 {
-            let measures = cachekit::baseline("cache", workload(true), config, report);
+            let measures = cachekit::baseline("cache", workload(true), &run.config, report);
             report.measures.extend(measures);
         }
     };
 
-    let measured = binkit::measure(
-        "cache",
-        &args.run,
-        config,
-        workload(args.cache.no_cache),
-        complete_report,
-    )?;
-    args.text.write(&args.run.output, measured, report::highlights)
+    let measured = run.measure(workload(args.cache.no_cache), complete_report)?;
+    run.write(measured, report::highlights)
 }

@@ -63,7 +63,7 @@ fn add_hit_rate(args: &Args, stats: &Stats, report: &mut Report) {
     let reads = stats.hits + stats.misses;
 
     // Only a store in memory has a known capacity, from which the best possible hit rate follows.
-    let comparison = if args.backend.is_memory() {
+    let comparison = if args.location.is_memory() {
         let best = best_hit_rate::hit_rate(args.workload.rows, args.capacity(), args.workload.distribution);
         format!(
             "; {:.2} % if it held the hottest keys from the start, without writes",

@@ -10,22 +10,19 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use backends::{Config, Redis, Scheme};
+use backends::{Config, Redis};
 use bench::{Fact, Label, Usage};
-use binkit::{Target, TargetBuilder, servers};
+use binkit::{Backend, Target};
 use bytes::Bytes;
 use cache::{Ack, Codec, DynStore, MemoryStats, RedisStore, Result, Tiered};
 use launcher::{RedisBuilder, RedisServer, poll};
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{Args, args::StoreKind, cluster::Cluster, row::Value};
+use crate::{Args, args::FAULT_TIMEOUT, cluster::Cluster, row::Value};
 
 pub(crate) type AnyStore = Arc<dyn DynStore<u64, Value>>;
 type TieredStore = Tiered<u64, Value, RedisStore<u64, Value, ValueCodec>>;
-
-/// A short timeout: operations query the database instead of waiting for a server that was killed or frozen.
-const FAULT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// How long an invalidation waits for replicas or the disk (`--ack`). Under `appendfsync everysec`, the disk
 /// takes up to two seconds.
@@ -87,7 +84,7 @@ pub(crate) fn spawn(args: &Args) -> anyhow::Result<PrivateServers> {
         _ => &["--appendonly", "no"],
     };
 
-    if args.backend == StoreKind::RedisCluster {
+    if args.location.kind() == Backend::RedisCluster {
         let with_replicas = args.faults.spawn_replica || args.fails_over();
         let cluster = Cluster::start(&program, persistence_args, with_replicas)?;
         return Ok(PrivateServers {
@@ -163,22 +160,10 @@ impl PrivateServers {
     }
 }
 
-/// Where the entries are stored.
-pub(crate) fn target<'a>(args: &Args, url: Option<&'a str>) -> TargetBuilder<'a> {
-    let target = Target::builder("cache", args.backend.server(), url).name(servers::run_name("cache-bench"));
-    if args.fails_over() {
-        target.timeout(Scheme::RedisCluster, FAULT_TIMEOUT)
-    } else if args.faults.kill_store.is_some() || args.faults.freeze_store.is_some() {
-        target.timeout(Scheme::Redis, FAULT_TIMEOUT)
-    } else {
-        target
-    }
-}
-
 /// Opens the store that `--backend` names.
 pub(crate) async fn open(args: &Args, target: &Target, redis: Redis) -> anyhow::Result<ServerStore> {
     let redis_store = open_store(args, target, redis).await?;
-    if args.backend != StoreKind::Tiered {
+    if args.location.kind() != Backend::Tiered {
         return Ok(ServerStore {
             store: Arc::new(redis_store),
             shared_store: None,

@@ -6,7 +6,7 @@ use bench::{
     ExitStatus, Report, RunArgs, Usage,
     format::{parse_count, parse_duration},
 };
-use binkit::{Backend, GivenFlags, TextArgs, count_in};
+use binkit::{Backend, GivenFlags, LoadTest, Location, Setup, Target, TextArgs, count_in, servers};
 use circuit_breaker::{Builder, CircuitBreaker, Dropped, Mode};
 use clap::{Parser, ValueEnum};
 
@@ -45,11 +45,18 @@ would have succeeded.";
     version,
     after_help = format!("{EXAMPLES}\n\n{SCRIPT_HELP}\n\n{FIGURES}\n\n{}", ExitStatus::HELP),
 )]
+#[command(mut_arg(
+    "backend",
+    Location::help("Where the processes of --fleet share their state", Self::BACKENDS)
+))]
+#[command(mut_arg("backend", |flag| flag.requires("fleet")), mut_arg("url", |flag| flag.requires("fleet")))]
 #[command(mut_args(bench::in_summary(&["consecutive", "failures", "window", "open-for", "fleet"])))]
 pub struct Args {
     // Must be the first field.
     #[command(flatten)]
     pub(crate) given: GivenFlags,
+    #[command(flatten)]
+    pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) rules: RuleArgs,
     #[command(flatten)]
@@ -73,29 +80,9 @@ pub(crate) struct FleetArgs {
     /// Number of outages
     #[arg(long, default_value = "10", value_name = "N", value_parser = count_in::<u32>(1..=MAX_COUNT), requires = "fleet")]
     pub(crate) outages: u32,
-    /// Where the processes share their state
-    #[arg(long, default_value = "memory", requires = "fleet", value_parser = Backend::among(["memory", "redis", "redis-cluster"]))]
-    pub(crate) backend: Backend,
-    /// URL of the server [default: the one that scripts/backends starts]
-    #[arg(long, requires = "fleet")]
-    pub(crate) url: Option<String>,
 }
 
 const MAX_COUNT: u64 = 1_000;
-
-impl FleetArgs {
-    pub(crate) fn check(&self, processes: u32) -> Result<(), String> {
-        self.backend.check_flags(NAME, self.url.as_deref())?;
-
-        if self.agree >= processes {
-            return Err(
-                "--agree must be less than --fleet, so that other processes can be notified".to_owned(),
-            );
-        }
-
-        Ok(())
-    }
-}
 
 #[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Circuit")]
@@ -161,15 +148,28 @@ fn parse_window(text: &str) -> Result<Window, String> {
         .map_err(to_message)
 }
 
-impl Args {
-    /// Checks the flags of the load test without running it.
-    ///
-    /// # Errors
-    ///
-    /// One line for the user.
-    pub fn check(&self) -> Result<(), String> {
+impl LoadTest for Args {
+    const BACKENDS: &[Backend] = &[Backend::Memory, Backend::Redis, Backend::RedisCluster];
+    const NEEDS_REAL_TIME: Option<&str> = None;
+
+    fn check(&self) -> Result<(), String> {
         self.rules.builder().build().map_err(|error| error.to_string())?;
-        self.run.check()
+
+        if self
+            .fleet
+            .fleet
+            .is_some_and(|processes| self.fleet.agree >= processes)
+        {
+            return Err(
+                "--agree must be less than --fleet, so that other processes can be notified".to_owned(),
+            );
+        }
+        Ok(())
+    }
+
+    fn setup(&self) -> Setup {
+        let target = Target::builder(NAME, &self.location).name(servers::run_name("fleet").replace(':', "-"));
+        Setup::new(target, &self.run, self.text)
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use bench::{ExitStatus, Report, Usage};
+use bench::{ExitStatus, Report};
+use binkit::LoadRun;
 
-use crate::{Args, NAME, check::CallStats, fleet, report, timeline::Timeline, workload::CallWorkload};
+use crate::{Args, check::CallStats, fleet, report, timeline::Timeline, workload::CallWorkload};
 
 /// Runs the scripted outages once, or the measurement of a fleet if `--fleet` is given.
 ///
@@ -12,13 +13,15 @@ use crate::{Args, NAME, check::CallStats, fleet, report, timeline::Timeline, wor
 ///
 /// If the flags are invalid, or the run fails.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    args.run.check().map_err(Usage)?;
-    if let Some(processes) = args.fleet.fleet {
-        return fleet::drive(&args.fleet, processes, &args.run, args.text, &args.given);
+    match args.fleet.fleet {
+        Some(processes) => fleet::drive(args, processes),
+        None => binkit::drive(args, |run| measure(args, run)),
     }
+}
 
-    let config = args.run.config(args.run.virtual_clock());
-    let timeline = Timeline::new(&config);
+fn measure(args: &Args, run: &LoadRun<'_>) -> anyhow::Result<ExitStatus> {
+    let config = &run.config;
+    let timeline = Timeline::new(config);
     let breaker = args.rules.build(timeline.clone())?;
     let call_stats = CallStats::new(config.concurrency, &args.rules).map_err(anyhow::Error::from_boxed)?;
     let call_stats = Arc::new(call_stats);
@@ -29,6 +32,6 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         report::add_results(&call_stats, breaker, report);
     };
 
-    let measured = binkit::measure(NAME, &args.run, &config, workload, complete_report)?;
-    args.text.write(&args.run.output, measured, report::highlights)
+    let measured = run.measure(workload, complete_report)?;
+    run.write(measured, report::highlights)
 }

@@ -19,17 +19,17 @@ use std::{
 };
 
 use backends::{Redis, Storage};
-use bench::{ExitStatus, RunArgs, Usage};
-use binkit::{GivenFlags, Runtime, Target, TextArgs, servers};
+use bench::{ExitStatus, Progress, RunArgs};
+use binkit::{LoadTest, Runtime, Target};
 use circuit_breaker::{Cause, CircuitBreaker, Event, FleetMember, FleetRules, State};
-use clap::{Args, Command};
+use clap::{Args as _, Command};
 use clock::{Clock as _, PreciseClock, Time};
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::sleep};
 
 use self::outages::{Findings, Outages};
 use crate::{
-    NAME,
+    Args, NAME,
     args::{FleetArgs, RuleArgs},
 };
 
@@ -73,32 +73,29 @@ impl Dependency {
 }
 
 /// Runs the outages, and prints a summary. The full report follows if a file or a bound is requested.
-pub(crate) fn drive(
-    args: &FleetArgs,
-    count: u32,
-    run: &RunArgs,
-    text: TextArgs,
-    given: &GivenFlags,
-) -> anyhow::Result<ExitStatus> {
+pub(crate) fn drive(args: &Args, count: u32) -> anyhow::Result<ExitStatus> {
     const EFFECTIVE: [&str; 5] = ["quiet", "fail_on", "json", "report", "hgrm"];
 
-    args.check(count).map_err(Usage)?;
+    binkit::check(args)?;
+    let Args { fleet, run, text, .. } = args;
     let flags = RunArgs::augment_args(RuleArgs::augment_args(Command::new(NAME)));
     let ignored = flags
         .get_arguments()
         .filter(|flag| !EFFECTIVE.contains(&flag.get_id().as_str()));
-    given.note_ignored("--fleet", ignored);
+    args.given.note_ignored("--fleet", ignored);
 
     run.progress().only_in_terminal().announce("running the outages");
     let runtime = Runtime::new()?;
     let dependency = Arc::<Dependency>::default();
     // The processes keep calling for as long as `_callers` lives.
-    let (processes, _callers) = Target::builder(NAME, args.backend, args.url.as_deref())
-        .name(servers::run_name("fleet").replace(':', "-"))
+    let (processes, _callers) = args
+        .setup()
+        .target
+        .progress(Progress::Quiet)
         .runtime(&runtime)
-        .run(|target| target.block_on(start_processes(args, target, count, &dependency)))?;
+        .run(|target| target.block_on(start_processes(fleet, target, count, &dependency)))?;
     let stopped_by_too_few =
-        runtime.block_on(count_stopped_by_too_few(&processes, &dependency, args.agree))?;
+        runtime.block_on(count_stopped_by_too_few(&processes, &dependency, fleet.agree))?;
 
     let findings = Arc::new(Mutex::new(Findings {
         stopped_by_too_few,
@@ -107,12 +104,12 @@ pub(crate) fn drive(
     let outages = Outages {
         processes: Mutex::new(Some(processes)),
         dependency,
-        agree: args.agree,
+        agree: fleet.agree,
         findings: Arc::clone(&findings),
     };
 
     let run_args = RunArgs {
-        requests: args.outages.into(),
+        requests: fleet.outages.into(),
         duration: None,
         concurrency: Some(1),
         warmup: None,
@@ -126,8 +123,8 @@ pub(crate) fn drive(
     let (report, result, status) =
         binkit::measure(NAME, &run_args, &run_args.config(None), outages, |report| {
             report.add_flag("fleet", count);
-            report.add_flag("agree", args.agree);
-            report.add_flag("backend", args.backend);
+            report.add_flag("agree", fleet.agree);
+            report.add_flag("backend", args.location.kind());
         })?;
 
     let mut findings = findings.lock();

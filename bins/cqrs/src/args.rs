@@ -1,12 +1,15 @@
 //! The flags, and the rules for their combinations.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
+use backends::Scheme;
 use bench::{
     ExitStatus, KeyDistribution, Report, RunArgs,
     format::{parse_duration, seconds},
 };
-use binkit::{Backend, TextArgs, count_in, positive};
+use binkit::{
+    Backend, GivenFlags, Keyspace, LoadTest, Location, Setup, Target, TextArgs, count_in, positive,
+};
 use clap::Parser;
 use cqrs::{Checkpoint, Memory};
 
@@ -36,43 +39,33 @@ Figures:
 /// Load test event sourcing and CQRS with an event store and read models
 #[derive(Clone, Debug, Parser)]
 #[command(name = "cqrs", version, after_help = format!("{EXAMPLES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP))]
+#[command(mut_arg("backend", Location::help("Where events are stored", Self::BACKENDS)))]
+#[command(arg = Location::directory_flag("folder", "Store events in this directory; a later run continues with them"))]
 #[command(mut_args(bench::in_summary(&["folder", "accounts", "shards", "rate"])))]
 pub struct Args {
     #[command(flatten)]
-    pub(crate) shop: ShopArgs,
+    given: GivenFlags,
     #[command(flatten)]
-    pub(crate) disk: bench::DiskArgs,
+    pub(crate) location: Location,
+    #[command(flatten)]
+    pub(crate) shop: ShopArgs,
     #[command(flatten)]
     pub(crate) run: RunArgs,
     #[command(flatten)]
     pub(crate) text: TextArgs,
 }
 
-const BACKENDS: [&str; 7] = [
-    "memory",
-    "disk",
-    "redis",
-    "redis-cluster",
-    "scylla",
-    "scylla-cluster",
-    "postgres",
-];
+/// Removing millions of events takes a while.
+const POSTGRES_TIMEOUT: Duration = Duration::from_secs(300);
+/// Creating a table is slow on a busy server.
+const CQL_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Shop")]
 pub(crate) struct ShopArgs {
-    /// Where events are stored; disk is a temporary directory
-    #[arg(long, default_value = "memory", value_parser = Backend::among(BACKENDS))]
-    pub(crate) backend: Backend,
-    /// URL of the server [default: the one that scripts/backends starts]
-    #[arg(long)]
-    pub(crate) url: Option<String>,
     /// Feed the read models over Kafka, at this URL, instead of from the event store
     #[arg(long, value_name = "URL")]
     pub(crate) feed: Option<String>,
-    /// Store events in this directory; a later run continues with them
-    #[arg(long, value_name = "DIRECTORY")]
-    pub(crate) folder: Option<PathBuf>,
     /// Number of accounts, which get six of ten commands; the others go to new orders
     #[arg(long, value_name = "N", default_value = "100k", value_parser = count_in::<u64>(1..=MAX_ACCOUNTS))]
     pub(crate) accounts: u64,
@@ -80,7 +73,7 @@ pub(crate) struct ShopArgs {
     #[arg(long, value_name = "DISTRIBUTION", default_value = "uniform")]
     pub(crate) distribution: KeyDistribution,
     /// Number of event logs, in memory and on a server; with one, all events have one order
-    #[arg(long, value_name = "N", default_value_t = Memory::SHARDS, value_parser = clap::value_parser!(u32).range(1..=i64::from(Checkpoint::MAX_SHARDS)), conflicts_with_all = ["folder", "backend_disk"])]
+    #[arg(long, value_name = "N", default_value_t = Memory::SHARDS, value_parser = clap::value_parser!(u32).range(1..=i64::from(Checkpoint::MAX_SHARDS)))]
     pub(crate) shards: u32,
     /// Rebuild the read models at this interval, while commands continue
     #[arg(long, value_name = "TIME", value_parser = interval)]
@@ -103,41 +96,52 @@ fn interval(text: &str) -> Result<Duration, String> {
     }
 }
 
-impl Args {
-    /// Fails if the flags contradict each other.
-    ///
-    /// # Errors
-    ///
-    /// One line for the user.
-    pub fn check(&self) -> Result<(), String> {
-        self.run.check()?;
+impl LoadTest for Args {
+    const BACKENDS: &[Backend] = &[
+        Backend::Memory,
+        Backend::Disk,
+        Backend::Redis,
+        Backend::RedisCluster,
+        Backend::Scylla,
+        Backend::ScyllaCluster,
+        Backend::Postgres,
+    ];
+    const NEEDS_REAL_TIME: Option<&str> = Some("read models follow on a real clock");
 
-        let ShopArgs {
-            backend, folder, url, ..
-        } = &self.shop;
-        if *backend != Backend::Memory && folder.is_some() {
-            return Err(format!("--folder does not go with --backend {backend}"));
+    fn check(&self) -> Result<(), String> {
+        if self.given.contains("shards") && self.location.kind() == Backend::Disk {
+            return Err("--shards does not go with a directory, which has one log".to_owned());
         }
-
-        backend.check_flags("cqrs", url.as_deref())?;
         if self.shop.feed.is_some() {
             Backend::Kafka.require("cqrs", "--feed URL")?;
         }
-
-        self.run.require_real_time("read models follow on a real clock")
+        Ok(())
     }
 
+    fn setup(&self) -> Setup {
+        let target = Target::builder("cqrs", &self.location)
+            .exclusive()
+            .keyspace(Keyspace::Temporary)
+            .timeout(Scheme::Postgres, POSTGRES_TIMEOUT)
+            .timeout(Scheme::Scylla, CQL_TIMEOUT)
+            // Read models have separate threads, as in a busy service.
+            .threads(2);
+
+        let setup = Setup::new(target, &self.run, self.text);
+        if self.location.is_memory() {
+            setup
+        } else {
+            setup.workers(1_024)
+        }
+    }
+}
+
+impl Args {
     /// The flags that decide what is measured.
     pub(crate) fn describe(&self, report: &mut Report) {
         let shop = &self.shop;
-        let store = if shop.folder.is_some() {
-            "disk".to_owned()
-        } else {
-            shop.backend.to_string()
-        };
-
-        report.add_backend("store", store);
-        if shop.folder.is_none() {
+        report.add_backend("store", self.location.kind());
+        if self.location.kind() != Backend::Disk {
             report.add_flag("shards", shop.shards);
         }
 

@@ -1,14 +1,11 @@
 //! Sets up a run: the event store, aggregates, read models and clients.
 
-use std::{
-    sync::{Arc, atomic::AtomicU64},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::AtomicU64};
 
 use anyhow::bail;
 use backends::{Scheme, Storage};
-use bench::{Config, Durability, ExitStatus, Keys, Report, RunArgs, Stage, Usage};
-use binkit::{Backend, KAFKA_TIMEOUT, Keyspace, Runtime, Target, defaults};
+use bench::{Durability, ExitStatus, Keys, Report, Stage};
+use binkit::{Backend, KAFKA_TIMEOUT, LoadRun, Location, Target};
 use cqrs::{Aggregates, EventStore, Feed, Memory, View};
 use parking_lot::Mutex;
 
@@ -21,11 +18,6 @@ use crate::{
     workload::{RunState, ShopWorkload},
 };
 
-/// Removing millions of events takes a while.
-const POSTGRES_TIMEOUT: Duration = Duration::from_secs(300);
-/// Creating a table is slow on a busy server.
-const CQL_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// Runs the benchmark that the flags describe.
 ///
 /// # Errors
@@ -33,67 +25,35 @@ const CQL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot
 /// be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    let mut args = args.clone();
-    let _directory = args.disk.create_directory(&mut args.shop.folder)?;
-    args.check().map_err(Usage)?;
-    let shop = &args.shop;
-    let keys = binkit::keys(shop.accounts, shop.distribution)?;
-    let run = match shop.folder {
-        Some(_) => defaults::concurrency_on_disk("cqrs", &args.run),
-        None => defaults::concurrency("cqrs", shop.backend, &args.run),
-    };
-    let config = run.config(None);
+    let keys = binkit::keys(args.shop.accounts, args.shop.distribution)?;
 
-    let _lock = shop.folder.as_deref().map(binkit::folder::take).transpose()?;
-    Target::builder("cqrs", shop.backend, shop.url.as_deref())
-        .progress(args.run.progress())
-        .directory(shop.folder.as_deref())
-        .keyspace(Keyspace::Temporary)
-        .timeout(Scheme::Postgres, POSTGRES_TIMEOUT)
-        .timeout(Scheme::Scylla, CQL_TIMEOUT)
-        // Read models have separate threads, as in a busy service.
-        .runtime(&Runtime::with_threads(2)?)
-        .run(|target| {
-            let test = LoadTest {
-                args: &args,
-                target,
-                run,
-                config,
-                keys,
-            };
-            test.open_store_and_measure()
-        })
+    binkit::drive(args, |run| {
+        let test = ShopTest { args, run, keys };
+        match run.target.storage() {
+            Storage::Memory => test.measure(&Memory::with_shards(args.shop.shards)),
+            _ => test.measure(&store::open(run.target, args.shop.shards)?),
+        }
+    })
 }
 
 /// A load test, apart from its event store.
-struct LoadTest<'a> {
+struct ShopTest<'a> {
     args: &'a Args,
-    target: &'a Target,
-    /// The flags of the runner, with the default concurrency of the store.
-    run: RunArgs,
-    config: Config,
+    run: &'a LoadRun<'a>,
     keys: Keys,
 }
 
-impl LoadTest<'_> {
-    fn open_store_and_measure(&self) -> anyhow::Result<ExitStatus> {
-        let shards = self.args.shop.shards;
-        match self.target.storage() {
-            Storage::Memory => self.measure(&Memory::with_shards(shards)),
-            _ => self.measure(&store::open(self.target, shards)?),
-        }
-    }
-
+impl ShopTest<'_> {
     /// Runs the benchmark on `store`, with read models that follow it directly or over Kafka.
     fn measure<S: EventStore + Clone + 'static>(&self, store: &S) -> anyhow::Result<ExitStatus> {
         let Some(url) = &self.args.shop.feed else {
             return self.measure_with_feed(store, store);
         };
 
-        Target::builder("cqrs", Backend::Kafka, Some(url))
+        Target::builder("cqrs", &Location::new(Backend::Kafka, Some(url.clone())))
             .url_flag("--feed")
             .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
-            .runtime(self.target.runtime())
+            .runtime(self.run.target.runtime())
             .run(|brokers| match brokers.storage() {
                 #[cfg(feature = "kafka")]
                 Storage::Kafka(kafka) => {
@@ -110,9 +70,8 @@ impl LoadTest<'_> {
         store: &S,
         feed: &(impl Feed + Clone + 'static),
     ) -> anyhow::Result<ExitStatus> {
-        let ceiling = self.target.ceiling(&self.config, 1)?;
-        let durability = self.target.durability();
-        let shop = Arc::new(self.target.block_on(self.open(store, feed, durability))?);
+        let durability = self.run.target.durability();
+        let shop = Arc::new(self.run.target.block_on(self.open(store, feed, durability))?);
         let rebuilds = Arc::new(Rebuilds::default());
 
         // With `--rebuild-every`, a task rebuilds both read models again and again during the run.
@@ -121,7 +80,7 @@ impl LoadTest<'_> {
             let rebuilds = Arc::clone(&rebuilds);
             let skipped_event = self.args.shop.skip_event;
 
-            self.target.runtime().spawn(async move {
+            self.run.target.runtime().spawn(async move {
                 loop {
                     tokio::time::sleep(every).await;
                     rebuilds
@@ -134,20 +93,16 @@ impl LoadTest<'_> {
 
         let complete_report = |report: &mut Report| {
             self.args.describe(report);
-            report.ceilings.extend(ceiling);
             report::add(&shop, &rebuilds, report);
-            self.target.add_memory(report);
         };
 
         let workload = ShopWorkload(Arc::clone(&shop));
-        let measured = binkit::measure("cqrs", &self.run, &self.config, workload, complete_report);
+        let measured = self.run.measure(workload, complete_report);
 
         if let Some(rebuilding) = rebuilding {
             rebuilding.abort();
         }
-        self.args
-            .text
-            .write(&self.run.output, measured?, report::highlights)
+        self.run.write(measured?, report::highlights)
     }
 
     /// Creates the aggregates, starts the read models, and sets up the *oracle*, against which the results

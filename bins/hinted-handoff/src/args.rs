@@ -5,11 +5,12 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use backends::Scheme;
 use bench::{
     ExitStatus, Report, RunArgs,
     format::{parse_count, parse_duration, seconds},
 };
-use binkit::{Backend, TextArgs, count_in};
+use binkit::{Backend, KAFKA_TIMEOUT, LoadTest, Location, Setup, Target, TextArgs, count_in, servers};
 use clap::Parser;
 use filters::{MAX_BITS, Plan};
 
@@ -37,16 +38,6 @@ Figures:
     the probe that detects recovery.
   - Long, fast runs time only a sample of the messages, so they may miss the slowest ones.";
 
-const BACKENDS: [&str; 7] = [
-    "memory",
-    "disk",
-    "redis",
-    "redis-cluster",
-    "kafka",
-    "kafka-cluster",
-    "postgres",
-];
-
 const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
 
 /// Load test hinted handoff, which stores requests while a service is down
@@ -58,14 +49,14 @@ const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
     mut_arg("requests", |arg| arg.default_value("100k")),
     mut_arg("concurrency", |arg| arg.help("Requests in flight [default: 64, or 256 with --all-hints]")),
 )]
+#[command(mut_arg(
+    "backend",
+    Location::help("Where hints are stored (memory means disk here)", Self::BACKENDS)
+))]
 #[command(mut_args(bench::in_summary(&["targets", "outages", "outage", "kill", "rate"])))]
 pub struct Args {
-    /// Where hints are stored; memory and disk mean a directory on this machine
-    #[arg(long, default_value = "memory", value_parser = Backend::among(BACKENDS))]
-    pub(crate) backend: Backend,
-    /// URL of the server [default: the one that scripts/backends starts]
-    #[arg(long)]
-    pub(crate) url: Option<String>,
+    #[command(flatten)]
+    pub(crate) location: Location,
     /// Number of targets, each with its own hints
     #[arg(long, default_value = "4", value_name = "N", value_parser = count_in::<usize>(1..=10_000_000))]
     pub(crate) targets: usize,
@@ -107,25 +98,30 @@ pub struct Args {
     #[arg(long, hide = true)]
     pub(crate) name: Option<String>,
     #[command(flatten)]
-    pub(crate) disk: bench::DiskArgs,
-    #[command(flatten)]
     pub(crate) run: RunArgs,
     #[command(flatten)]
     pub(crate) text: TextArgs,
 }
 
-impl Args {
-    /// Checks for values that are out of range, and for flags that contradict each other.
-    ///
-    /// # Errors
-    ///
-    /// One line for the user.
-    pub fn check(&self) -> Result<(), String> {
-        self.backend.check_flags("hinted-handoff", self.url.as_deref())?;
-        self.run.check()?;
+impl LoadTest for Args {
+    const BACKENDS: &[Backend] = &[
+        Backend::Memory,
+        Backend::Disk,
+        Backend::Redis,
+        Backend::RedisCluster,
+        Backend::Kafka,
+        Backend::KafkaCluster,
+        Backend::Postgres,
+    ];
+    const NEEDS_REAL_TIME: Option<&str> = Some("outages need a real clock");
+
+    fn check(&self) -> Result<(), String> {
         // The plan is discarded. Making it fails for a size that no filter can have.
         self.filter_plan()?;
-        self.run.require_real_time("outages need a real clock")?;
+
+        if self.state.is_some() && self.location.directory().is_some() {
+            return Err("--state does not go with another directory in --backend".to_owned());
+        }
 
         // The second process derives what remains to be sent from what was handled, and a warm-up adds to that.
         if self.run.warmup.is_some() && self.kill {
@@ -155,24 +151,37 @@ impl Args {
         Ok(())
     }
 
-    /// The number of requests in flight: `--concurrency`, or else the default for the backend.
-    pub(crate) fn concurrency(&self) -> usize {
+    fn setup(&self) -> Setup {
+        let name = self
+            .name
+            .clone()
+            .unwrap_or_else(|| servers::run_name("hinted-handoff"));
+        let target = Target::builder("hinted-handoff", &self.location)
+            .name(name)
+            .timeout(Scheme::Kafka, KAFKA_TIMEOUT);
+        Setup::new(target, &self.run, self.text).workers(self.concurrency())
+    }
+}
+
+impl Args {
+    /// The number of requests in flight: `--concurrency`, or else the default.
+    fn concurrency(&self) -> usize {
         /// Every request then waits for the backend, as in the load tests of other stores.
         const FOR_ALL_HINTS: usize = 256;
 
-        if self.all_hints {
-            return self.run.concurrency.unwrap_or(FOR_ALL_HINTS.min(self.keys));
-        }
-
-        let run = binkit::defaults::concurrency("hinted-handoff", self.backend, &self.run);
-        run.concurrency.unwrap_or_else(bench::cpus)
+        let default = if self.all_hints {
+            FOR_ALL_HINTS.min(self.keys)
+        } else {
+            64
+        };
+        self.run.concurrency.unwrap_or(default)
     }
 
     /// One request in this many is timed, because that costs as much as a delivery in memory.
     pub(crate) fn sample_every(&self) -> u64 {
         const AT_FULL_SPEED: u64 = 16;
 
-        binkit::defaults::timing_interval(&self.run, 1.0, AT_FULL_SPEED)
+        binkit::timing_interval(&self.run, 1.0, AT_FULL_SPEED)
     }
 
     /// Whether the number of requests is known beforehand.
@@ -209,7 +218,7 @@ impl Args {
 
     /// Adds the flags that affect the measurement to the report.
     pub(crate) fn describe(&self, report: &mut Report) {
-        report.add_flag("backend", self.backend);
+        report.add_flag("backend", self.location.kind());
         report.add_flag("targets", self.targets);
         report.add_flag("keys", self.keys);
         report.add_condition_switch("all-hints", self.all_hints);

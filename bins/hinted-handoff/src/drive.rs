@@ -6,16 +6,19 @@
 //!
 //! With `--kill`, the first process only supervises. It runs this code in child processes with `--resume`.
 
-use std::sync::{Arc, OnceLock, atomic::AtomicBool};
+use std::{
+    path::PathBuf,
+    sync::{Arc, OnceLock, atomic::AtomicBool},
+};
 
 use backends::{Disk, Storage};
-use bench::{ExitStatus, Label, RunArgs, Stage, StateDirectory, Usage};
-use binkit::{Target, servers};
+use bench::{ExitStatus, Label, Stage, StateDirectory, Usage};
+use binkit::{LoadRun, LoadTest, Location, Target};
 use filters::Plan;
 use streams::{DiskLedger, Handoff, SharedStream, inbox::Sequences};
 
 use crate::{
-    Args, hints, kill,
+    Args, kill,
     messages::Messages,
     outages::Outages,
     receiver::{HandledLog, HandledRequests, Receiver},
@@ -35,28 +38,28 @@ const UNLIMITED_REQUESTS: u64 = u64::MAX / 2;
 ///
 /// If the flags are invalid, or the server or the directory cannot be used.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    args.check().map_err(Usage)?;
+    binkit::check(args)?;
 
-    let mut path = args.resume.clone().or_else(|| args.state.clone());
-    let _temporary = args.disk.create_directory(&mut path)?;
-    let directory = StateDirectory::new(path.as_deref())?;
+    // A run with a kill needs a directory even if its hints are on a server.
+    let path = args.resume.as_ref().or(args.state.as_ref());
+    let directory = StateDirectory::new(path.map(PathBuf::as_path).or(args.location.directory()))?;
     if args.kill && args.resume.is_none() {
         return kill::drive(args, &directory);
     }
 
-    let run_name = match &args.name {
-        Some(name) => name.clone(),
-        None => servers::run_name("hinted-handoff"),
-    };
-
-    hints::storage(args, directory.path(), run_name)
-        .progress(args.run.progress())
-        .run(|storage| measure(args, storage))
+    let mut setup = args.setup();
+    if !args.location.kind().is_server() {
+        setup.target = setup
+            .target
+            .at(Location::in_directory(directory.path().to_owned()));
+    }
+    setup.run(|run| measure(args, run))
 }
 
-fn measure(args: &Args, storage: &Target) -> anyhow::Result<ExitStatus> {
+fn measure(args: &Args, run: &LoadRun<'_>) -> anyhow::Result<ExitStatus> {
+    let storage = run.target;
     let plan = args.filter_plan().map_err(Usage)?;
-    let hints = (0..args.targets).map(|number| hints::open(storage, number));
+    let hints = (0..args.targets).map(|number| open_hints(storage, number));
     let hints = hints.collect::<anyhow::Result<Vec<_>>>()?;
     let handled = storage.block_on(open_handled_requests(args, storage))?;
     let state = Arc::new(storage.block_on(open_targets(args, plan, handled, &hints))?);
@@ -65,15 +68,17 @@ fn measure(args: &Args, storage: &Target) -> anyhow::Result<ExitStatus> {
     let handled_at_start = state.schedule.total_accepted();
     let hints_at_start: u64 = state.targets.iter().map(Handoff::waiting).sum();
 
-    let run_args = run_args(args, &state.schedule);
-    let config = run_args.config(None);
-    let ceiling = storage.ceiling(&config, 1)?;
+    // After a kill, only the remaining requests are sent.
+    let run = &run.with_flags(|flags| {
+        if args.has_request_count() {
+            flags.requests = state.schedule.total_remaining().max(1);
+        }
+    });
 
     let durability = storage.durability();
     let workload = RequestWorkload::new(Arc::clone(&state), args.all_hints, durability);
-    let measured = binkit::measure("hinted-handoff", &run_args, &config, workload, |report| {
+    let measured = run.measure(workload, |report| {
         args.describe(report);
-        report.ceilings.extend(ceiling);
 
         if args.resume.is_some() {
             let text =
@@ -82,19 +87,20 @@ fn measure(args: &Args, storage: &Target) -> anyhow::Result<ExitStatus> {
         }
 
         report::add(args, &plan, &state, report);
-        storage.add_memory(report);
     })?;
-    args.text.write(&args.run.output, measured, report::highlights)
+    run.write(measured, report::highlights)
 }
 
-/// The settings of the load runner. After a kill, it sends only the remaining requests.
-fn run_args(args: &Args, schedule: &Schedule) -> RunArgs {
-    let mut run_args = args.run.clone();
-    run_args.concurrency = Some(args.concurrency());
-    if args.has_request_count() {
-        run_args.requests = schedule.total_remaining().max(1);
+/// Opens the stream for the hints of the target with this number. It stays after the run only in a directory.
+fn open_hints(storage: &Target, number: usize) -> anyhow::Result<SharedStream> {
+    /// The hints of a target are replayed by one consumer, in one order.
+    const PARTITIONS: u16 = 1;
+
+    if let Storage::Disk(_) = storage.storage() {
+        let name = format!("target-{number}");
+        return Ok(storage.block_on(streams::open(storage.backend(), &name))?);
     }
-    run_args
+    storage.open_stream(&format!(":{number}"), PARTITIONS)
 }
 
 /// Opens the record of handled requests, which is on disk in a run with a kill.

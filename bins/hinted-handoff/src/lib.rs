@@ -3,7 +3,6 @@
 mod args;
 mod check;
 mod drive;
-mod hints;
 mod kill;
 mod messages;
 mod outages;

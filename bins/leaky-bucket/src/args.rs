@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use backends::Scheme;
 use bench::{Arrivals, ExitStatus, Output, Report, RunArgs, Shape, format::parse_count};
-use binkit::{Backend, TextArgs, positive};
+use binkit::{Backend, Compare, KAFKA_TIMEOUT, LoadTest, Location, Setup, Target, TextArgs, positive};
 use clap::Parser;
 
 use crate::payload;
@@ -34,15 +35,6 @@ Figures:
     waits a few seconds for them.
   - Long, fast runs time only a sample of the messages, so they may miss the slowest ones.";
 
-const BACKENDS: [&str; 6] = [
-    "memory",
-    "redis",
-    "redis-cluster",
-    "kafka",
-    "kafka-cluster",
-    "postgres",
-];
-
 const MAX_PUBLISHERS: u64 = 100_000_000;
 const MAX_FLOOD: u64 = MAX_PUBLISHERS;
 const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
@@ -54,14 +46,11 @@ const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
     version,
     after_help = format!("{EXAMPLES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP),
 )]
+#[command(mut_arg("backend", Location::help("Where entries wait", Self::BACKENDS)))]
 #[command(mut_args(bench::in_summary(&["publishers", "burst", "rate", "consumers"])))]
 pub struct Args {
-    /// Where entries wait
-    #[arg(long, default_value = "memory", value_parser = Backend::among(BACKENDS))]
-    pub(crate) backend: Backend,
-    /// URL of the server [default: the one that scripts/backends starts]
-    #[arg(long)]
-    pub(crate) url: Option<String>,
+    #[command(flatten)]
+    pub(crate) location: Location,
     /// Number of publishers, each of which sends one burst
     #[arg(long, default_value = "100k", value_name = "N", value_parser = positive)]
     pub(crate) publishers: u64,
@@ -99,24 +88,18 @@ pub struct Args {
     pub(crate) text: TextArgs,
 }
 
-impl Args {
-    /// A copy of these flags in which `--requests`, if it is given, is converted to a number of publishers.
-    pub(crate) fn with_requests_as_publishers(&self) -> Self {
-        let mut args = self.clone();
-        if let Some(entries) = self.requests {
-            args.publishers = entries.div_ceil(self.burst);
-        }
-        args
-    }
+impl LoadTest for Args {
+    const BACKENDS: &[Backend] = &[
+        Backend::Memory,
+        Backend::Redis,
+        Backend::RedisCluster,
+        Backend::Kafka,
+        Backend::KafkaCluster,
+        Backend::Postgres,
+    ];
+    const NEEDS_REAL_TIME: Option<&str> = None;
 
-    /// Checks for values that are out of range, and for flags that contradict each other.
-    ///
-    /// # Errors
-    ///
-    /// One line for the user.
-    pub fn check(&self) -> Result<(), String> {
-        self.backend.check_flags("leaky-bucket", self.url.as_deref())?;
-
+    fn check(&self) -> Result<(), String> {
         if self.publishers > MAX_PUBLISHERS || self.flood() > MAX_FLOOD || self.burst > 1_000_000 {
             return Err(format!(
                 "--publishers and --flood take up to {MAX_PUBLISHERS}, --burst up to 1,000,000"
@@ -142,12 +125,28 @@ impl Args {
             ));
         }
 
-        self.output.check()
+        Ok(())
+    }
+
+    fn setup(&self) -> Setup {
+        let target = Target::builder("leaky-bucket", &self.location).timeout(Scheme::Kafka, KAFKA_TIMEOUT);
+        Setup::new(target, &self.run_args(), self.text).compare(Compare::WithRequests(self.burst as usize))
+    }
+}
+
+impl Args {
+    /// A copy of these flags in which `--requests`, if it is given, is converted to a number of publishers.
+    pub(crate) fn with_requests_as_publishers(&self) -> Self {
+        let mut args = self.clone();
+        if let Some(entries) = self.requests {
+            args.publishers = entries.div_ceil(self.burst);
+        }
+        args
     }
 
     /// Departures a second.
     pub(crate) fn rate(&self) -> u64 {
-        let default = match self.backend {
+        let default = match self.location.kind() {
             Backend::Memory => 100_000,
             _ => 20_000,
         };
@@ -165,8 +164,8 @@ impl Args {
     }
 
     /// The settings of the load runner, for which each publisher is an operation.
-    pub(crate) fn run_args(&self) -> RunArgs {
-        let default = match self.backend {
+    fn run_args(&self) -> RunArgs {
+        let default = match self.location.kind() {
             Backend::Memory => 1,
             Backend::Redis | Backend::Postgres => 64,
             // Redis Cluster and Kafka. With fewer publishers at once, the nodes of a cluster get small
@@ -196,7 +195,7 @@ impl Args {
 
     /// Adds the flags that affect the measurement to the report.
     pub(crate) fn describe(&self, report: &mut Report) {
-        report.add_flag("backend", self.backend);
+        report.add_flag("backend", self.location.kind());
         report.add_flag("publishers", self.publishers);
         report.add_flag("payload", self.payload);
         report.add_flag("burst", self.burst);

@@ -13,9 +13,9 @@ use std::{
     time::Duration,
 };
 
-use backends::{Scheme, Storage};
-use bench::{Durability, ExitStatus, Survives, Usage};
-use binkit::{Backend, KAFKA_TIMEOUT, Runtime, Target};
+use backends::Storage;
+use bench::{Durability, ExitStatus, Survives};
+use binkit::{Backend, LoadRun, Runtime};
 use streams::{
     Consumer, Delivery, Memory, Options, Shaper, Stream,
     shaper::{LocalPermits, Permits},
@@ -47,49 +47,41 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// If the flags are invalid, or the server cannot be used.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let args = &args.with_requests_as_publishers();
-    args.check().map_err(Usage)?;
 
-    Target::builder("leaky-bucket", args.backend, args.url.as_deref())
-        .progress(args.run_args().progress())
-        .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
-        .run(|target| match target.storage() {
-            Storage::Memory => {
-                let stream = Memory::with_capacity("leaky-bucket", PARTITIONS, MEMORY_CAPACITY);
-                measure(args, target, stream, LocalPermits::default())
-            }
-            #[cfg(feature = "redis")]
-            Storage::Redis(redis) => {
-                let permits = streams::redis::RedisPermits::new(redis.clone(), target.name())?;
-                measure_on_server(args, target, permits)
-            }
-            #[cfg(not(feature = "redis"))]
-            Storage::Redis(_) => Err(target.not_built_in()),
-            // Only Redis provides permits, so here the consumers of this process share local ones.
-            _ => measure_on_server(args, target, LocalPermits::default()),
-        })
+    binkit::drive(args, |run| match run.target.storage() {
+        Storage::Memory => {
+            let stream = Memory::with_capacity("leaky-bucket", PARTITIONS, MEMORY_CAPACITY);
+            measure(args, run, stream, LocalPermits::default())
+        }
+        #[cfg(feature = "redis")]
+        Storage::Redis(redis) => {
+            let permits = streams::redis::RedisPermits::new(redis.clone(), run.target.name())?;
+            measure_on_server(args, run, permits)
+        }
+        #[cfg(not(feature = "redis"))]
+        Storage::Redis(_) => Err(run.target.not_built_in()),
+        // Only Redis provides permits, so here the consumers of this process share local ones.
+        _ => measure_on_server(args, run, LocalPermits::default()),
+    })
 }
 
-fn measure_on_server(args: &Args, target: &Target, permits: impl Permits) -> anyhow::Result<ExitStatus> {
-    let stream = target.open_stream("", PARTITIONS as u16)?;
-    measure(args, target, stream, permits)
+fn measure_on_server(args: &Args, run: &LoadRun<'_>, permits: impl Permits) -> anyhow::Result<ExitStatus> {
+    let stream = run.target.open_stream("", PARTITIONS as u16)?;
+    measure(args, run, stream, permits)
 }
 
 /// Starts a shaper for each of `--consumers`, runs the publishers, and writes the report.
 fn measure<S: Stream + Clone + 'static>(
     args: &Args,
-    target: &Target,
+    run: &LoadRun<'_>,
     stream: S,
     permits: impl Permits,
 ) -> anyhow::Result<ExitStatus> {
-    let runtime = target.runtime();
-    let durability = match args.backend {
+    let runtime = run.target.runtime();
+    let durability = match args.location.kind() {
         Backend::Memory => Durability::new(Survives::Nothing, ""),
-        _ => target.durability(),
+        _ => run.target.durability(),
     };
-
-    let run_args = args.run_args();
-    let config = run_args.config(None);
-    let ceiling = target.ceiling(&config, args.burst as usize)?;
 
     let consumers = runtime.block_on(join_consumers(args, &stream))?;
     let stats = Arc::new(DepartureStats::new(args).map_err(anyhow::Error::from_boxed)?);
@@ -110,17 +102,11 @@ fn measure<S: Stream + Clone + 'static>(
         server_error: OnceLock::new(),
     };
 
-    let measured = binkit::measure("leaky-bucket", &run_args, &config, publishers, |report| {
+    let measured = run.measure(publishers, |report| {
         args.describe(report);
-        report.ceilings.extend(ceiling);
         report::add(args, &stats, report);
-
-        target.add_memory(report);
     });
-    let status = measured.and_then(|measured| {
-        args.text
-            .write(&args.output, measured, |_| report::highlights(args, &stats))
-    });
+    let status = measured.and_then(|measured| run.write(measured, |_| report::highlights(args, &stats)));
 
     if let Some(killer) = killer {
         // The task still waits if the run has ended before half of the entries had departed.
@@ -143,7 +129,7 @@ async fn join_consumers(args: &Args, stream: &impl Stream) -> streams::Result<Ve
         consumers.push(Consumer::join(stream, "bucket", consumer_options(args)).await?);
     }
 
-    if args.backend != Backend::Memory {
+    if !args.location.is_memory() {
         warm_up::wait_for_balance(stream, &consumers, PARTITIONS).await?;
     }
     Ok(consumers)

@@ -70,7 +70,7 @@ pub(crate) struct ServeArgs {
     service: ServiceArgs,
     /// Of several services with the same --backend and --name, one is active. Another takes over if that one
     /// is silent for this long
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration, requires = "backend")]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     lease: Duration,
     /// Head start of each priority over the next lower one. Set it longer than a campaign takes to send.
     /// Critical messages go first in any case

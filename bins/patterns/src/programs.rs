@@ -4,13 +4,11 @@
 //!
 //! A new pattern needs:
 //!
-//! - Its binary under `bins/NAME`: a `main.rs` of one line, and a library with `args.rs`, `drive.rs`, `workload.rs`,
-//!   `check.rs` and `report.rs`. `drive` opens the pattern on a `binkit::Target`, which connects and
-//!   cleans up. Forward features: `kafka` must enable `binkit/kafka`.
+//! - Its load test under `bins/NAME`, as ARCHITECTURE.md describes. Forward features: `kafka` must enable
+//!   `binkit/kafka`.
 //! - A line in the table below, and the dependency in this package.
 //! - The library in the root `Cargo.toml`, and both libraries in `crates/dev/workspace_hack/Cargo.toml`.
 //! - Its pure core in `crates/dev/testkit/tests/tidy/rules.txt`.
-//! - Its entry in `defaults.rs` of `bins/support/binkit`.
 //! - Its comparison in `compare/catalog.rs`, and a line in `PATTERNS` there: workload, variants, backends and measures.
 //! - The unit and the measures of its workload (`Workload::unit`, `Workload::measures`), its `Highlight`s, and its ids
 //!   (`bench::Label`) in `docs/report-ids.csv`.
@@ -20,7 +18,7 @@
 
 use anyhow::bail;
 use bench::{ExitStatus, Usage};
-use clap::{ArgMatches, Command, CommandFactory, FromArgMatches};
+use clap::{ArgMatches, Command, CommandFactory};
 
 /// Second names of binaries: the alias, then the name.
 const ALIASES: [(&str, &str); 1] = [("leaderboard", "realtime-dashboard")];
@@ -30,43 +28,40 @@ struct Program {
     /// Declares its name and flags.
     command: fn() -> Command,
     /// Checks what the parser cannot, such as flags that contradict each other.
-    check: fn(&ArgMatches) -> Result<(), String>,
+    check: fn(&ArgMatches) -> Result<(), Usage>,
     /// Runs it with the parsed flags.
     drive: fn(&ArgMatches) -> anyhow::Result<ExitStatus>,
 }
 
-/// Defines `PROGRAMS` from the names of the libraries. A load test also names the method that checks its flags.
+/// Defines `PROGRAMS` from the names of the libraries. A load test also names the function that checks its flags.
 macro_rules! programs {
-    ($($library:ident $(: $check:ident)?,)*) => {
+    ($($library:ident $(: $check:path)?,)*) => {
         const PROGRAMS: &[Program] = &[$(Program {
             command: $library::Args::command,
             check: |_matches| {
-                $($library::Args::from_arg_matches(_matches).map_err(|error| error.to_string())?.$check()?;)?
+                $($check(&bench::flags::<$library::Args>(_matches)?)?;)?
                 Ok(())
             },
-            drive: |matches| {
-                let args = $library::Args::from_arg_matches(matches).map_err(|error| Usage(error.to_string()))?;
-                $library::drive(&args)
-            },
+            drive: |matches| $library::drive(&bench::flags(matches)?),
         }),*];
     };
 }
 
 // In the order of `patterns --help`. Each is a dependency in Cargo.toml, too.
 programs! {
-    rate_limiter_bin: check,
-    leaky_bucket_bin: check,
-    circuit_breaker_bin: check,
-    cache_bin: check,
-    cache_filter_bin: check,
-    pubsub_bin: check,
-    hinted_handoff_bin: check,
-    saga_bin: check,
-    cqrs_bin: check,
-    url_shortener_bin: check,
-    notification_bin: check,
-    realtime_dashboard_bin: check,
-    stock_exchange_bin: check,
+    rate_limiter_bin: binkit::check,
+    leaky_bucket_bin: binkit::check,
+    circuit_breaker_bin: binkit::check,
+    cache_bin: binkit::check,
+    cache_filter_bin: binkit::check,
+    pubsub_bin: binkit::check,
+    hinted_handoff_bin: binkit::check,
+    saga_bin: binkit::check,
+    cqrs_bin: binkit::check,
+    url_shortener_bin: url_shortener_bin::Args::check,
+    notification_bin: notification_bin::Args::check,
+    realtime_dashboard_bin: binkit::check,
+    stock_exchange_bin: binkit::check,
     bench_bin,
 }
 
@@ -96,7 +91,7 @@ pub(crate) fn run(name: &str, matches: &ArgMatches) -> anyhow::Result<ExitStatus
 /// Checks the flags of the load test that `matches` selects, without running it.
 pub(crate) fn check(matches: &ArgMatches) -> Result<(), String> {
     let (name, matches) = matches.subcommand().ok_or("no command")?;
-    (find(name).ok_or("no such command")?.check)(matches)
+    (find(name).ok_or("no such command")?.check)(matches).map_err(|usage| usage.0)
 }
 
 fn find(name: &str) -> Option<&'static Program> {

@@ -1,4 +1,4 @@
-//! What all load tests have in common: short flags, `--backend disk`, advice and progress.
+//! What all load tests have in common: short flags, `--backend`, advice and progress.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
@@ -100,32 +100,110 @@ fn disk_is_listed_only_where_it_works() {
         PATTERNS.refuses(
             &format!("{command} --backend dsk"),
             2,
-            "values: memory, disk, redis",
+            "one of memory, disk, redis",
         );
     }
-    PATTERNS.refuses("pubsub --backend disk", 2, "values: memory, redis");
+    PATTERNS.refuses("pubsub --backend disk", 2, "one of memory, redis");
 }
 
 #[test]
-fn errors_name_the_disk_backend_as_users_write_it() {
-    for (command, reason) in [
-        ("url-shortener bench --backend redis", "takes disk or the URL"),
-        ("notification bench --backend=redis", "takes disk or the URL"),
-        (
-            "cqrs --backend disk --shards 2",
-            "'--backend disk' cannot be used",
-        ),
-        ("saga --backend-dir x", "exists: '--backend disk'"),
-        ("saga --backends x", "exists: '--backend'"),
-    ] {
-        PATTERNS.refuses(command, 2, reason);
+fn an_address_without_its_scheme_is_refused_and_neither_shown_nor_created() {
+    let scratch = Scratch::new().unwrap();
+    let commands = ON_DISK.into_iter().chain(OTHERS).chain(["saga list"]);
+
+    for command in commands {
+        for flags in [
+            "--backend app:secret@host/shop",
+            "--url app:secret@host/shop",
+            "--backend secret@host",
+        ] {
+            // Without the colon, an operator's command looks for a directory of this name.
+            if command == "saga list" && !flags.contains(':') {
+                continue;
+            }
+
+            let mut command = PATTERNS.command(&format!("{command} {flags}"));
+            let output = command.current_dir(scratch.path()).output().unwrap();
+            let error = String::from_utf8(output.stderr).unwrap();
+            assert_eq!(output.status.code(), Some(2), "{command:?}: {error}");
+            assert!(
+                error.contains("--") && !error.contains("secret"),
+                "{command:?}: {error}"
+            );
+        }
+    }
+    assert_eq!(fs::read_dir(scratch.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn a_url_does_not_go_with_memory() {
+    for command in ON_DISK.into_iter().chain(OTHERS) {
+        let flags = format!("{command} --backend memory --url redis://127.0.0.1");
+        PATTERNS.refuses(&flags, 2, "--backend URL");
     }
 }
 
 #[test]
-fn a_url_without_a_backend_gets_advice() {
-    for command in OTHERS.into_iter().chain(["saga", "cqrs", "hinted-handoff"]) {
-        PATTERNS.refuses(&format!("{command} --url redis://127.0.0.1"), 2, "--backend URL");
+fn the_backend_may_come_before_or_after_a_subcommand() {
+    let scratch = Scratch::new().unwrap();
+    let backend = format!("--backend {}", scratch.path().display());
+    let links = scratch.path().join("links.csv");
+    fs::write(&links, "keyword,url\nsale,https://example.com/sale\n").unwrap();
+
+    for flags in [
+        format!("saga {backend} --customers 10 --items 10 -n 10 -c 2"),
+        format!("url-shortener {backend} import {}", links.display()),
+    ] {
+        let ended = PATTERNS.run(&flags);
+        assert_eq!(ended.code, Some(0), "{ended:?}");
+    }
+
+    for (command, subcommand, expected) in [
+        ("saga", "list", "10 sagas"),
+        ("url-shortener", "export", "https://example.com/sale"),
+        ("streams", "list --json", ""),
+        ("notification", "bench --people 100 -n 10", "on disk"),
+    ] {
+        for flags in [
+            format!("{command} {backend} {subcommand}"),
+            format!("{command} {subcommand} {backend}"),
+        ] {
+            let ended = PATTERNS.run(&flags);
+            assert!(
+                ended.code == Some(0) && ended.stdout.contains(expected),
+                "{flags}: {ended:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn no_flag_before_a_subcommand_is_ignored() {
+    for (flags, reason) in [
+        ("saga --requests 5 list", "--requests cannot come before"),
+        (
+            "stock-exchange --url redis://127.0.0.1 serve",
+            "--url cannot come before",
+        ),
+        (
+            "stock-exchange --backend redis serve",
+            "the journal of an exchange is a file",
+        ),
+        (
+            "stock-exchange --backend redis bench",
+            "the service has its own storage",
+        ),
+        (
+            "leaderboard --backend redis bench",
+            "the service has its own storage",
+        ),
+        (
+            "leaderboard --backend memory: serve --data boards",
+            "--data cannot be used with --backend",
+        ),
+        ("streams list", "--backend is missing"),
+    ] {
+        PATTERNS.refuses(flags, 2, reason);
     }
 }
 
@@ -182,11 +260,15 @@ fn disk_keeps_a_named_directory_and_refuses_flags_for_servers() {
     PATTERNS.refuses(
         "cqrs --backend disk --url redis://127.0.0.1",
         2,
-        "cannot be used with",
+        "--url goes only with the name of a server",
     );
-    PATTERNS.refuses("saga --backend disk --backend memory", 2, "another --backend");
-    PATTERNS.refuses("cqrs --backend disk --shards 2", 2, "cannot be used with");
-    PATTERNS.refuses("saga list --backend disk", 2, "invalid value");
+    PATTERNS.refuses(
+        "saga --backend disk --backend memory",
+        2,
+        "cannot be used multiple times",
+    );
+    PATTERNS.refuses("cqrs --backend disk --shards 2", 2, "--shards does not go with");
+    PATTERNS.refuses("saga list --backend disk", 2, "name the directory or the server");
 }
 
 #[test]

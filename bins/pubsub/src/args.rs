@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use backends::Scheme;
 use bench::{
     ExitStatus, Report, RunArgs,
     format::{parse_count, parse_duration, seconds},
 };
-use binkit::{Backend, TextArgs, count_in, defaults};
+use binkit::{Backend, KAFKA_TIMEOUT, LoadTest, Location, Setup, Target, TextArgs, count_in, servers};
 use clap::Parser;
 use pubsub::{Options, Overflow};
 
@@ -52,14 +53,11 @@ Times:
     version,
     after_help = format!("{EXAMPLES}\n\n{TIMES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP),
 )]
+#[command(mut_arg("backend", Location::help("What carries the messages", Self::BACKENDS)))]
 #[command(mut_args(bench::in_summary(&["subscribers", "patterns", "overflow", "rate"])))]
 pub struct Args {
-    /// Message broker, or memory
-    #[arg(long, default_value = "memory", value_parser = Backend::among_or(Backend::MESSAGING, ["scylla"]))]
-    pub(crate) backend: Backend,
-    /// URL of the server [default: the one that scripts/backends starts]
-    #[arg(long)]
-    pub(crate) url: Option<String>,
+    #[command(flatten)]
+    pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) bus: BusArgs,
     #[command(flatten)]
@@ -119,23 +117,17 @@ pub(crate) struct FaultArgs {
     pub(crate) lose_message: Option<usize>,
 }
 
-impl Args {
-    /// Fails if the flags contradict each other.
-    ///
-    /// # Errors
-    ///
-    /// One line for the user.
-    pub fn check(&self) -> Result<(), String> {
+impl LoadTest for Args {
+    const BACKENDS: &[Backend] = Backend::MESSAGING;
+    const NEEDS_REAL_TIME: Option<&str> = Some("subscribers read on a real clock");
+
+    fn check(&self) -> Result<(), String> {
         /// In bytes.
         const MAX_PAYLOAD: u64 = 1 << 26;
 
-        if self.backend == Backend::Scylla {
+        if self.location.kind() == Backend::Scylla {
             return Err("scylla has no subscriptions; use --backend memory".to_owned());
         }
-
-        self.backend.check_flags("pubsub", self.url.as_deref())?;
-        self.run.check()?;
-        self.run.require_real_time("subscribers read on a real clock")?;
 
         if !(payload::HEADER_LENGTH as u64..=MAX_PAYLOAD).contains(&self.bus.payload) {
             let min = payload::HEADER_LENGTH;
@@ -147,21 +139,28 @@ impl Args {
         Ok(())
     }
 
-    /// These flags, with the concurrency and the batch size that load the backend where the user has set
-    /// none.
-    pub(crate) fn with_defaults(&self) -> Self {
-        let mut args = self.clone();
-        args.run.concurrency = self.bus.publishers.or(self.run.concurrency);
+    fn setup(&self) -> Setup {
+        let target = Target::builder("pubsub", &self.location)
+            .name(servers::run_name("pubsub-bench"))
+            .timeout(Scheme::Kafka, KAFKA_TIMEOUT);
+        let run = RunArgs {
+            concurrency: self.bus.publishers.or(self.run.concurrency),
+            ..self.run.clone()
+        };
 
-        let (run, batch) = defaults::concurrency_and_batch("pubsub", self.backend, &args.run, self.bus.batch);
-        args.run = run;
-        args.bus.batch = Some(batch);
-        args
+        let setup = Setup::new(target, &run, self.text);
+        match self.location.kind() {
+            Backend::Memory => setup.batch(self.bus.batch.unwrap_or(1)),
+            Backend::Kafka | Backend::KafkaCluster => setup.workers(1_024).batches(self.bus.batch, 8, 1_000),
+            _ => setup.batches(self.bus.batch, 20, 250),
+        }
     }
+}
 
+impl Args {
     /// The number of messages in one operation.
     pub(crate) fn batch(&self) -> usize {
-        self.bus.batch.unwrap_or(1)
+        self.setup().batch
     }
 
     pub(crate) fn subscribers(&self, topics: &Topics) -> usize {
@@ -180,7 +179,7 @@ impl Args {
 
     pub(crate) fn overflow(&self) -> Overflow {
         // Redis cannot make a publisher wait for a slow subscriber.
-        let default = match self.backend {
+        let default = match self.location.kind() {
             Backend::Redis | Backend::RedisCluster => Overflow::DropOldest,
             _ => Overflow::Block,
         };
@@ -202,7 +201,7 @@ impl Args {
     /// Adds the flags that decide what is measured to the report.
     pub(crate) fn describe(&self, subscribers: usize, topics: usize, report: &mut Report) {
         let bus = &self.bus;
-        report.add_flag("backend", self.backend);
+        report.add_flag("backend", self.location.kind());
         report.add_flag("subscribers", subscribers);
         report.add_flag("patterns", &bus.patterns);
         report.add_flag("topics", topics);

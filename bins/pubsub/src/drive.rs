@@ -5,9 +5,9 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64},
 };
 
-use backends::{Scheme, Storage};
-use bench::{Config, Durability, ExitStatus, Measurement, MeasurementUnit, Report, Stage, Survives, Usage};
-use binkit::{Backend, KAFKA_TIMEOUT, Target, servers};
+use backends::Storage;
+use bench::{Durability, ExitStatus, Measurement, MeasurementUnit, Stage, Survives, Usage};
+use binkit::{Backend, LoadRun};
 use clock::PreciseClock;
 use parking_lot::Mutex;
 use pubsub::{Bus, ErrorKind, Memory, RedisBus};
@@ -38,13 +38,28 @@ const MAX_COUNTERS: usize = 1 << 27;
 ///
 /// If the flags contradict each other, the run cannot be started, or its report cannot be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    args.check().map_err(Usage)?;
-    let args = &args.with_defaults();
+    binkit::drive(args, |run| {
+        let target = run.target;
 
-    let config = args.run.config(None).in_batches(args.batch());
+        // The buses keep their types, because each clone is a publisher of its own, unlike that of a `SharedBus`.
+        match target.storage() {
+            Storage::Memory => measure(args, run, &Memory::new()),
+            Storage::Redis(redis) => {
+                let bus = RedisBus::with_prefix(redis.clone(), &format!("{}:", target.name()))?;
+                measure(args, run, &bus)
+            }
+            #[cfg(feature = "kafka")]
+            Storage::Kafka(_) => measure(args, run, &target.kafka_bus()?),
+            _ => Err(target.not_built_in()),
+        }
+    })
+}
+
+/// Runs on `bus`, of which each publisher has a clone.
+fn measure<B: Bus + Clone + 'static>(args: &Args, run: &LoadRun<'_>, bus: &B) -> anyhow::Result<ExitStatus> {
+    let publishers = run.config.concurrency;
     let topics = Topics::new(args.bus.patterns.list(), args.bus.topics, args.run.seed);
-    let counters = config
-        .concurrency
+    let counters = publishers
         .saturating_mul(topics.names.len())
         .saturating_mul(args.subscribers(&topics));
 
@@ -53,70 +68,20 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         return Err(Usage(format!("{text}: use fewer")).into());
     }
 
-    Target::builder("pubsub", args.backend, args.url.as_deref())
-        .progress(args.run.progress())
-        .name(servers::run_name("pubsub-bench"))
-        .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
-        .run(|target| {
-            let test = LoadTest { args, target, config };
-            test.open_bus_and_measure(topics)
-        })
-}
+    let buses = (0..publishers).map(|_| bus.clone()).collect();
+    let state = Arc::new(run.target.block_on(subscribe_all(args, topics, buses))?);
+    let subscribers = state.subscribers.lock().len();
 
-/// A load test, apart from its bus.
-struct LoadTest<'a> {
-    args: &'a Args,
-    target: &'a Target,
-    config: Config,
-}
-
-impl LoadTest<'_> {
-    fn open_bus_and_measure(&self, topics: Topics) -> anyhow::Result<ExitStatus> {
-        let target = self.target;
-
-        // The buses keep their types, because each clone is a publisher of its own, unlike that of a `SharedBus`.
-        match target.storage() {
-            Storage::Memory => self.measure(topics, &Memory::new()),
-            Storage::Redis(redis) => {
-                let bus = RedisBus::with_prefix(redis.clone(), &format!("{}:", target.name()))?;
-                self.measure(topics, &bus)
-            }
-            #[cfg(feature = "kafka")]
-            Storage::Kafka(_) => self.measure(topics, &target.kafka_bus()?),
-            _ => Err(target.not_built_in()),
-        }
-    }
-
-    /// What a published message survives.
-    fn durability(&self) -> Durability {
-        match self.args.backend {
-            Backend::Kafka | Backend::KafkaCluster => self.target.durability(),
+    let workload = PublishWorkload {
+        state: Arc::clone(&state),
+        durability: match args.location.kind() {
+            Backend::Kafka | Backend::KafkaCluster => run.target.durability(),
             _ => Durability::new(Survives::Nothing, "the bus stores no messages"),
-        }
-    }
-
-    /// Runs on `bus`, of which each publisher has a clone.
-    fn measure<B: Bus + Clone + 'static>(&self, topics: Topics, bus: &B) -> anyhow::Result<ExitStatus> {
-        let args = self.args;
-        let ceiling = self.target.ceiling(&self.config, args.batch())?;
-
-        let buses = (0..self.config.concurrency).map(|_| bus.clone()).collect();
-        let state = Arc::new(self.target.block_on(subscribe_all(args, topics, buses))?);
-        let subscribers = state.subscribers.lock().len();
-
-        let complete = |report: &mut Report| {
-            args.describe(subscribers, state.published().topics.names.len(), report);
-            report.ceilings.extend(ceiling);
-            report::add(&state, report);
-            self.target.add_memory(report);
-        };
-
-        let workload = PublishWorkload {
-            state: Arc::clone(&state),
-            durability: self.durability(),
-        };
-        let (mut report, run, status) =
-            binkit::measure("pubsub", &args.run, &self.config, workload, complete)?;
+        },
+    };
+    let measured = run.measure(workload, |report| {
+        args.describe(subscribers, state.published().topics.names.len(), report);
+        report::add(&state, report);
 
         let per_s = report.completed.per_s;
         report.measures.push(Measurement::new(
@@ -125,12 +90,8 @@ impl LoadTest<'_> {
             per_s,
             MeasurementUnit::Ratio,
         ));
-
-        args.text
-            .write(&args.run.output, (report, run, status), |report| {
-                report::highlights(report, subscribers)
-            })
-    }
+    })?;
+    run.write(measured, |report| report::highlights(report, subscribers))
 }
 
 /// Subscribes before the run, so that every message has to arrive.
@@ -207,9 +168,9 @@ pub(crate) async fn subscribe_all<B: Bus>(
         subscribers: Mutex::new(subscribers),
         readers: Mutex::default(),
         batch: args.batch(),
-        timing_interval: if args.backend == Backend::Memory {
+        timing_interval: if args.location.is_memory() {
             let deliveries = args.batch() as f64 * mean_matches;
-            binkit::defaults::timing_interval(&args.run, deliveries, TIMING_INTERVAL_IN_MEMORY)
+            binkit::timing_interval(&args.run, deliveries, TIMING_INTERVAL_IN_MEMORY)
         } else {
             1
         },

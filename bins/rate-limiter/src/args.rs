@@ -6,7 +6,9 @@
 use std::path::PathBuf;
 
 use bench::{ExitStatus, KeyDistribution, Report, RunArgs};
-use binkit::{Backend, GivenFlags, TextArgs, count_in, defaults};
+use binkit::{
+    Backend, Compare, GivenFlags, Keyspace, LoadTest, Location, Setup, Target, TextArgs, count_in, servers,
+};
 use clap::Parser;
 use rate_limiter::{Limit, Part, Quota};
 use tracekit::{ExampleArgs, TraceArgs};
@@ -40,9 +42,6 @@ Replays (--trace):
   - --algorithm applies to the quotas that name no algorithm.
   - If the file has no times, --rate spaces the requests evenly.";
 
-/// The backends that can store limits.
-const BACKENDS: [&str; 5] = ["memory", "redis", "redis-cluster", "scylla", "postgres"];
-
 /// Load test a rate limiter (token bucket, GCRA, leaky bucket, windows)
 #[derive(Clone, Debug, Parser)]
 #[command(
@@ -50,13 +49,16 @@ const BACKENDS: [&str; 5] = ["memory", "redis", "redis-cluster", "scylla", "post
     version,
     after_help = format!("{EXAMPLES}\n\n{REPLAYS}\n\n{}", ExitStatus::HELP),
 )]
+#[command(mut_arg(
+    "backend",
+    Location::help("Where the state of the limits is stored", Self::BACKENDS)
+))]
 #[command(mut_args(bench::in_summary(&["algorithm", "quota", "keys", "trace"])))]
 pub struct Args {
     #[command(flatten)]
     pub(crate) given: GivenFlags,
-    /// Where the state of the limits is stored
-    #[arg(long, default_value = "memory", value_parser = Backend::among_or(BACKENDS, ["kafka"]))]
-    pub(crate) backend: Backend,
+    #[command(flatten)]
+    pub(crate) location: Location,
     /// Algorithm: token-bucket, gcra, leaky-bucket, leaky-bucket-queue, fixed-window, sliding-window-counter,
     /// sliding-window-log, several with commas, or all. A table of several shows the most grants that the busiest
     /// key got within one period of the quota (worst burst), and the most that the algorithm may admit (max)
@@ -94,10 +96,6 @@ const DEFAULT_LEASE: u32 = 1_000;
 #[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Servers")]
 pub(crate) struct ServerArgs {
-    /// URL of the server; for scylla with a keyspace, which is created if it is missing [default: the one
-    /// that scripts/backends starts]
-    #[arg(long)]
-    pub(crate) url: Option<String>,
     /// Decisions in one round trip to Redis; --requests is rounded up to whole batches [default: enough to
     /// saturate it; 1 with --concurrency or --rate]
     #[arg(long, value_name = "N")]
@@ -122,14 +120,12 @@ pub(crate) struct ServerArgs {
 
 impl ServerArgs {
     /// Checks that these flags fit `backend` and each other. The error is a message for the user.
-    pub(crate) fn check(&self, backend: Backend) -> Result<(), String> {
+    fn check(&self, backend: Backend) -> Result<(), String> {
         if backend == Backend::Kafka {
             let message = "kafka cannot keep limits, since a log has no read-modify-write; \
                            use --backend memory, redis or postgres";
             return Err(message.to_owned());
         }
-
-        backend.check_flags("rate-limiter", self.url.as_deref())?;
 
         if let Some(flag) = self.unsupported_flag(backend) {
             return Err(format!("{flag} does not go with --backend {backend}"));
@@ -164,7 +160,7 @@ impl ServerArgs {
             }
         }
 
-        if !matches!(backend, Backend::Redis | Backend::RedisCluster) {
+        if !backend.is_redis() {
             // With a lease, a batch is decided in memory, whatever the server is.
             if self.batch_size() != 1 && self.lease.is_none() {
                 return Some("--batch");
@@ -183,15 +179,24 @@ impl ServerArgs {
     }
 }
 
-impl Args {
-    /// Fails if the flags of a load test contradict each other.
-    ///
-    /// # Errors
-    ///
-    /// One line for the user.
-    pub fn check(&self) -> Result<(), String> {
-        self.run.check()?;
-        self.server.check(self.backend)?;
+impl LoadTest for Args {
+    const BACKENDS: &[Backend] = &[
+        Backend::Memory,
+        Backend::Redis,
+        Backend::RedisCluster,
+        Backend::Scylla,
+        Backend::Postgres,
+    ];
+    const NEEDS_REAL_TIME: Option<&str> = None;
+
+    fn check(&self) -> Result<(), String> {
+        self.server.check(self.location.kind())?;
+        if self.run.virtual_time && !self.location.is_memory() {
+            return Err(format!(
+                "--virtual-time: the backend {} has a clock of its own",
+                self.location.kind()
+            ));
+        }
         if self.quota.len() > 1 {
             return Err("--quota can be repeated only with --trace".to_owned());
         }
@@ -220,26 +225,46 @@ impl Args {
         Ok(())
     }
 
-    /// A copy in which `--concurrency`, `--batch` and `--lease`, unless given, have values that saturate the
-    /// backend.
-    pub(crate) fn with_defaults(&self) -> Self {
-        // Leased permits are spent in memory, and a decision that waits for replicas cannot be batched.
-        let can_batch = self.server.lease.is_none() && self.server.wait.is_none();
-        let fixed_batch_size = if can_batch {
-            self.server.batch
-        } else {
-            Some(self.server.batch_size())
+    fn setup(&self) -> Setup {
+        let ServerArgs {
+            batch, lease, wait, ..
+        } = self.server;
+        // Processes share their quotas by using the same name.
+        let name = match &self.server.share {
+            Some(name) => format!("rate-limiter:{name}"),
+            None => servers::run_name("rate-limiter"),
         };
+        let target = Target::builder("rate-limiter", &self.location)
+            .name(name)
+            .keyspace(Keyspace::Permanent("rate_limiter"));
 
-        let (run, batch_size) =
-            defaults::concurrency_and_batch("rate-limiter", self.backend, &self.run, fixed_batch_size);
+        let mut setup = Setup::new(target, &self.run, self.text).batch(batch.unwrap_or(1));
+        if lease.is_some() {
+            setup = setup.compare(Compare::WithNothing);
+        }
 
+        // Leased permits are spent in memory, and a decision that waits for replicas cannot be batched.
+        let batch = batch.or((lease.is_some() || wait.is_some()).then_some(1));
+        match self.location.kind() {
+            Backend::Redis | Backend::RedisCluster => setup.workers(1_024).batches(batch, 32, 100),
+            Backend::Postgres => setup.workers(1_024),
+            Backend::Scylla => setup.workers(64),
+            _ => setup,
+        }
+    }
+}
+
+impl Args {
+    /// A copy in which `--batch` and `--lease`, unless given, have values that saturate the backend.
+    pub(crate) fn with_defaults(&self) -> Self {
         let mut args = self.clone();
-        args.run = run;
-        args.server.batch = Some(batch_size);
+        args.server.batch = Some(self.setup().batch);
 
         // A decision in CQL takes a round of Paxos, so that store is meant to hand out leases.
-        if self.backend == Backend::Scylla && !self.server.no_lease && self.quota.iter().any(allows_leases) {
+        if self.location.kind() == Backend::Scylla
+            && !self.server.no_lease
+            && self.quota.iter().any(allows_leases)
+        {
             args.server.lease = self.server.lease.or(Some(DEFAULT_LEASE));
         }
         args
@@ -247,11 +272,11 @@ impl Args {
 
     /// A rough guess of the decisions per second at full speed, from which the default quota is calculated.
     pub(crate) fn expected_rate(&self) -> f64 {
-        if self.backend == Backend::Memory {
+        if self.location.is_memory() {
             10_000_000.0
         } else if self.server.lease.is_some() {
             3_000_000.0
-        } else if self.backend == Backend::Scylla {
+        } else if self.location.kind() == Backend::Scylla {
             1_000.0
         } else if self.server.batch_size() > 1 {
             100_000.0
@@ -262,7 +287,7 @@ impl Args {
 
     /// Adds the flags that affect the measurement to the report.
     pub(crate) fn add_to_report(&self, limit: &Limit, report: &mut Report) {
-        report.add_flag("backend", self.backend);
+        report.add_flag("backend", self.location.kind());
         report.add_algorithm("algorithm", algorithms_of(limit));
         match (&self.quota[..], limit.parts().next()) {
             ([QuotaFlag::Limit(text, _)], _) => report.add_flag("quota", text),

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context, bail};
-use bench::{Config, ExitStatus, Keys, Label, Usage};
-use binkit::{Backend, Keyspace, Measured, Target};
+use anyhow::Context;
+use bench::{ExitStatus, Keys, Label, Pacing, Usage};
+use binkit::{LoadRun, LoadTest, Measured};
 use clock::PreciseClock;
 use rate_limiter::{Algorithm, Limit, Memory, RateLimiter};
 
@@ -27,7 +27,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         return replay::drive(args);
     }
 
-    args.check().map_err(Usage)?;
+    binkit::check(args)?;
     let args = &args.with_defaults();
     let keys = binkit::keys(args.keys, args.distribution)?;
 
@@ -44,7 +44,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
                 |algorithm| limit_of(args, algorithm),
                 |limit| measure(args, &keys, limit),
             )?;
-            if !args.backend.is_memory() {
+            if !args.location.is_memory() {
                 args.run
                     .output
                     .print(&format!("worst burst: {}\n", report::BLURRED))?;
@@ -62,7 +62,7 @@ fn limit_of(args: &Args, algorithm: Algorithm) -> anyhow::Result<Limit> {
         Some(QuotaFlag::Limit(_, limit)) => Ok(limit.clone()),
         Some(QuotaFlag::Plain(quota)) => Limit::new(algorithm, *quota),
         None => {
-            let config = args.run.config(args.run.virtual_clock());
+            let config = args.setup().flags().config(args.run.virtual_clock());
             let rate = args.expected_rate();
             let quota =
                 quota::admitting_half(&config, args.keys, args.distribution, has_separate_burst, rate);
@@ -74,35 +74,21 @@ fn limit_of(args: &Args, algorithm: Algorithm) -> anyhow::Result<Limit> {
 
 /// Runs one limit, and checks the admitted requests.
 fn measure(args: &Args, keys: &Keys, limit: Limit) -> anyhow::Result<Measured> {
-    let virtual_clock = args.run.virtual_clock();
-    let config = args.run.config(virtual_clock.clone());
-
-    if args.backend != Backend::Memory {
-        if virtual_clock.is_some() {
-            bail!(Usage(format!(
-                "--virtual-time: the backend {} has a clock of its own",
-                args.backend
-            )));
+    binkit::drive(args, |run| {
+        if args.location.is_memory() {
+            measure_in_memory(args, run, keys, limit)
+        } else {
+            server::measure(args, run, keys, &limit)
         }
-
-        return Target::builder("rate-limiter", args.backend, args.server.url.as_deref())
-            .progress(args.run.progress())
-            .name(server::name_of_quotas(args))
-            .keyspace(Keyspace::Permanent("rate_limiter"))
-            .run(|target| server::measure(args, target, &config, keys, &limit));
-    }
-
-    let clock = virtual_clock.map_or_else(|| RunClock::Real(PreciseClock::new()), RunClock::Virtual);
-    measure_in_memory(args, &config, keys, limit, clock)
+    })
 }
 
-fn measure_in_memory(
-    args: &Args,
-    config: &Config,
-    keys: &Keys,
-    limit: Limit,
-    clock: RunClock,
-) -> anyhow::Result<Measured> {
+fn measure_in_memory(args: &Args, run: &LoadRun<'_>, keys: &Keys, limit: Limit) -> anyhow::Result<Measured> {
+    let clock = match &run.config.pacing {
+        Pacing::Virtual { clock, .. } => RunClock::Virtual(clock.clone()),
+        _ => RunClock::Real(PreciseClock::new()),
+    };
+
     // A fifth more than necessary, because keys are spread over the shards of the store at random.
     let capacity =
         usize::try_from(args.keys + args.keys / 5 + 1).context("too many keys for this machine")?;
@@ -116,7 +102,7 @@ fn measure_in_memory(
     let limiter = Arc::clone(&workload.limiter);
     let worst_burst = Arc::clone(&workload.worst_burst);
 
-    binkit::measure("rate-limiter", &args.run, config, workload, |report| {
+    run.measure(workload, |report| {
         args.add_to_report(limiter.limit(), report);
         report.facts.push(worst_burst.fact());
 

@@ -64,7 +64,7 @@ struct Replay {
 
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     args.trace
-        .check(&args.run, !args.backend.is_memory())
+        .check(&args.run, !args.location.is_memory())
         .map_err(Usage)?;
     TraceArgs::note_ignored(
         &args.given,

@@ -26,7 +26,7 @@ pub(crate) fn highlights(args: &Args, report: &Report) -> Vec<Highlight> {
 
     let output = &args.run.output;
     let shows_burst = args.text.details || output.report.is_some() || output.json.is_some();
-    if shows_burst && !args.backend.is_memory() {
+    if shows_burst && !args.location.is_memory() {
         let burst = report.measure("worst_burst").unwrap_or_default();
         highlights.push(Highlight::new("worst burst", grouped(burst as u64), BLURRED));
     }

@@ -1,12 +1,10 @@
 //! Runs the benchmark on a server.
-//!
-//! The report compares the result with a *ceiling*: the throughput of bare requests to the same server.
 
 use std::sync::Arc;
 
 use backends::Storage;
-use bench::{Config, Keys};
-use binkit::{Backend, Measured, Target, servers};
+use bench::Keys;
+use binkit::{Backend, LoadRun, Measured, Target};
 use rate_limiter::{DynStore, Limit, RedisStore, lease::Leased};
 
 use crate::{
@@ -17,21 +15,15 @@ use crate::{
 /// Makes decisions under `limit` on a server, and checks the admitted requests.
 pub(crate) fn measure(
     args: &Args,
-    target: &Target,
-    config: &Config,
+    run: &LoadRun<'_>,
     keys: &Keys,
     limit: &Limit,
 ) -> anyhow::Result<Measured> {
+    let &LoadRun { target, batch, .. } = run;
     let strategy = target.block_on(open(args, target))?;
-    let batch = args.server.batch_size();
-    let ceiling = match args.server.lease {
-        // Most decisions then do not reach the server.
-        Some(_) => None,
-        None => target.ceiling(config, batch)?,
-    };
 
     // In CQL, all runs use one table, so the name of the limit keeps them apart.
-    let stored_limit = match args.backend {
+    let stored_limit = match args.location.kind() {
         Backend::Scylla => limit.clone().named(target.name()),
         _ => limit.clone(),
     };
@@ -43,30 +35,18 @@ pub(crate) fn measure(
     let state = workload.state();
 
     target.track_memory();
-    let config = config.in_batches(batch);
-    let measured = binkit::measure("rate-limiter", &args.run, &config, workload, |report| {
+    let measured = run.measure(workload, |report| {
         args.add_to_report(limit, report);
         report.add_flag("batch", batch);
         report.add_condition("lease", args.server.lease);
         report.add_optional_flag("wait", args.server.wait);
-        report.ceilings.extend(ceiling);
         state.add_facts(report);
-
-        target.add_memory(report);
     });
 
     if let Some(path) = &args.server.tally {
         state.write_tally(path)?;
     }
     measured
-}
-
-/// Processes share their quotas by using the same name. Without `--share`, the run has a name of its own.
-pub(crate) fn name_of_quotas(args: &Args) -> String {
-    match &args.server.share {
-        Some(name) => format!("rate-limiter:{name}"),
-        None => servers::run_name("rate-limiter"),
-    }
 }
 
 /// Opens the store, and returns the strategy that the flags select.
@@ -104,7 +84,9 @@ async fn open(args: &Args, target: &Target) -> anyhow::Result<Strategy> {
             Arc::new(store)
         }
         // On CQL, this is the name of the table that all runs share.
-        _ if args.backend == Backend::Scylla => rate_limiter::open(target.backend(), "rate_limits").await?,
+        _ if args.location.kind() == Backend::Scylla => {
+            rate_limiter::open(target.backend(), "rate_limits").await?
+        }
         _ => return Err(target.not_built_in()),
     };
 

@@ -2,11 +2,15 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use backends::Scheme;
 use bench::{
     ExitStatus, KeyDistribution, Report, RunArgs,
     format::{parse_duration, parse_share, seconds},
 };
-use binkit::{Backend, GivenFlags, TextArgs, count_in};
+use binkit::{
+    Backend, Compare, GivenFlags, KAFKA_TIMEOUT, LoadTest, Location, Setup, Target, TextArgs, count_in,
+    servers,
+};
 use clap::{Parser, Subcommand};
 
 use crate::{bench_service::BenchArgs, serve::ServeArgs};
@@ -46,16 +50,13 @@ Figures:
     args_conflicts_with_subcommands = true,
     after_help = format!("{EXAMPLES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP),
 )]
+#[command(mut_arg("backend", Location::help("Where the leaderboard is stored", Self::BACKENDS)))]
 #[command(mut_args(bench::in_summary(&["participants", "k"])))]
 pub struct Args {
+    #[command(flatten)]
+    pub(crate) location: Location,
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
-    /// Where the leaderboard is stored
-    #[arg(long, default_value = "memory", value_parser = Backend::among(Backend::MESSAGING))]
-    pub(crate) backend: Backend,
-    /// URL of the server [default: the one that scripts/backends starts]
-    #[arg(long)]
-    pub(crate) url: Option<String>,
     /// Number of participants
     #[arg(long, default_value = "2M", value_name = "N", value_parser = count_in::<u32>(1..=100_000_000))]
     pub(crate) participants: u32,
@@ -102,26 +103,38 @@ pub(crate) enum Command {
     Bench(Box<BenchArgs>),
 }
 
+/// The default of `--batch` on a server.
+const SERVER_BATCH: usize = 512;
 /// 30 days, which stands for a run that only Ctrl-C ends.
 const UNTIL_INTERRUPTED: Duration = Duration::from_secs(30 * 24 * 3600);
 
-impl Args {
-    /// Fails if the flags contradict each other.
-    ///
-    /// # Errors
-    ///
-    /// One line for the user.
-    pub fn check(&self) -> Result<(), String> {
-        self.backend
-            .check_flags("realtime-dashboard", self.url.as_deref())?;
-        self.run
-            .require_real_time("the board is sampled on a real clock")?;
-        self.run.check()
-    }
+impl LoadTest for Args {
+    const BACKENDS: &[Backend] = Backend::MESSAGING;
+    const NEEDS_REAL_TIME: Option<&str> = Some("the board is sampled on a real clock");
 
+    fn setup(&self) -> Setup {
+        let target = Target::builder("realtime-dashboard", &self.location)
+            .name(servers::run_name("dashboard"))
+            .timeout(Scheme::Kafka, KAFKA_TIMEOUT);
+
+        let setup = Setup::new(target, &self.run_args(), self.text);
+        let batch = Some(self.batch());
+        match self.location.kind() {
+            Backend::Memory => setup.batch(self.batch()),
+            // On a bus, a whole batch of scores is one message.
+            Backend::Kafka | Backend::KafkaCluster => setup
+                .batches(batch, 256, SERVER_BATCH)
+                .compare(Compare::WithRequests(1)),
+            Backend::RedisCluster => setup.batches(batch, 64, SERVER_BATCH),
+            _ => setup.batches(batch, 8, SERVER_BATCH),
+        }
+    }
+}
+
+impl Args {
     /// The settings of the run. A run with `--serve` lasts until it is interrupted, unless the flags limit
     /// it.
-    pub(crate) fn run(&self) -> RunArgs {
+    fn run_args(&self) -> RunArgs {
         let mut run = self.run.clone();
         let has_limit = run.duration.is_some() || self.given.contains("requests");
         if self.serve.is_some() && !has_limit {
@@ -132,14 +145,14 @@ impl Args {
 
     pub(crate) fn batch(&self) -> usize {
         // Batches would turn an even rate into bursts.
-        let is_single = self.backend.is_memory() || self.run.rate.is_some();
-        let default = if is_single { 1 } else { 512 };
+        let is_single = self.location.is_memory() || self.run.rate.is_some();
+        let default = if is_single { 1 } else { SERVER_BATCH };
         self.batch.unwrap_or(default)
     }
 
     /// The flags that decide what is measured.
     pub(crate) fn describe(&self, report: &mut Report) {
-        report.add_flag("backend", self.backend);
+        report.add_flag("backend", self.location.kind());
         report.add_flag("participants", self.participants);
         report.add_flag("k", self.k);
         report.add_flag("batch", self.batch());
@@ -173,6 +186,6 @@ fn only_a_served_run_without_a_limit_lasts_until_it_is_interrupted() {
         ("bench --requests 10M", None),
     ] {
         let args = Args::parse_from(["test"].into_iter().chain(flags.split(' ')));
-        assert_eq!(args.run().duration, duration, "{flags}");
+        assert_eq!(args.run_args().duration, duration, "{flags}");
     }
 }

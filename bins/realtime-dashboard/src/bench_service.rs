@@ -38,8 +38,11 @@ may be restarted during a run.";
 #[command(mut_args(bench::in_summary(&["url", "token", "participants", "rate"])))]
 pub(crate) struct BenchArgs {
     /// URL of the service
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8090")]
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8090", value_parser = bench::parse_backend)]
     url: String,
+    /// Hides the global flag of the load run.
+    #[arg(long, hide = true)]
+    backend: Option<String>,
     /// Token of an owner with the roles read, write and operate
     #[arg(long, value_name = "TOKEN")]
     token: Option<String>,
@@ -60,6 +63,10 @@ pub(crate) struct BenchArgs {
 
 impl BenchArgs {
     fn check(&self) -> Result<(), String> {
+        if self.backend.is_some() {
+            return Err(servicekit::BACKEND_OF_CLIENT.to_owned());
+        }
+
         if !(1..=10_000_000).contains(&self.participants) {
             return Err("--participants: use from 1 to 10,000,000".to_owned());
         }

@@ -6,9 +6,9 @@ use std::{
     sync::{Arc, atomic::AtomicU64},
 };
 
-use backends::{Redis, Scheme, Storage};
-use bench::{Config, ExitStatus, Report, RunArgs, Usage};
-use binkit::{Backend, KAFKA_TIMEOUT, Target, servers};
+use backends::{Redis, Storage};
+use bench::{ExitStatus, Report};
+use binkit::LoadRun;
 use leaderboard::{Board, Leaderboard, Limits, RedisBoard, page::Page};
 use parking_lot::Mutex;
 use servicekit::http;
@@ -37,68 +37,50 @@ use crate::{
 /// If the flags contradict each other, a server is unreachable, or the report cannot be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     match &args.command {
-        Some(Command::Serve(args)) => return serve::serve(args),
-        Some(Command::Bench(args)) => return bench_service::run(args),
-        None => args.check().map_err(Usage)?,
-    }
-
-    // Fill in the default concurrency of the backend. The batch size is passed in, so the one that comes back
-    // is not needed.
-    let (run, _) = binkit::defaults::concurrency_and_batch(
-        "realtime-dashboard",
-        args.backend,
-        &args.run(),
-        Some(args.batch()),
-    );
-    let config = run.config(None).in_batches(args.batch());
-
-    Target::builder("realtime-dashboard", args.backend, args.url.as_deref())
-        .name(servers::run_name("dashboard"))
-        .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
-        .progress(args.run.progress())
-        .run(|target| {
-            let test = LoadTest {
-                args,
-                target,
-                run,
-                config,
-            };
-            match target.storage() {
+        Some(Command::Serve(args)) => serve::serve(args),
+        Some(Command::Bench(args)) => bench_service::run(args),
+        None => binkit::drive(args, |run| {
+            let test = BoardTest { args, run };
+            match run.target.storage() {
                 Storage::Memory => test.run_in_memory(),
                 Storage::Redis(redis) => test.run_on_redis(redis),
                 #[cfg(feature = "kafka")]
                 Storage::Kafka(_) => test.run_on_kafka(),
-                _ => Err(target.not_built_in()),
+                _ => Err(run.target.not_built_in()),
             }
-        })
+        }),
+    }
 }
 
 /// A load test, apart from its board.
-struct LoadTest<'a> {
+struct BoardTest<'a> {
     args: &'a Args,
-    target: &'a Target,
-    run: RunArgs,
-    config: Config,
+    run: &'a LoadRun<'a>,
 }
 
-impl LoadTest<'_> {
+impl BoardTest<'_> {
     fn run_in_memory(&self) -> anyhow::Result<ExitStatus> {
         let board = Arc::new(Leaderboard::new(self.limits())?);
         self.measure(&board, None)
     }
 
     fn run_on_redis(&self, redis: &Redis) -> anyhow::Result<ExitStatus> {
-        let board = Arc::new(RedisBoard::new(redis.clone(), self.target.name(), self.args.k)?);
+        let board = Arc::new(RedisBoard::new(
+            redis.clone(),
+            self.run.target.name(),
+            self.args.k,
+        )?);
         let to_remove = Arc::clone(&board);
-        self.target.defer(async move { to_remove.remove().await });
+        self.run.target.defer(async move { to_remove.remove().await });
 
         self.measure(&board, None)
     }
 
     #[cfg(feature = "kafka")]
     fn run_on_kafka(&self) -> anyhow::Result<ExitStatus> {
-        let join = leaderboard::BusBoard::join(self.target.kafka_bus()?, "reports".parse()?, self.limits());
-        let (board, replica) = self.target.block_on(join)?;
+        let join =
+            leaderboard::BusBoard::join(self.run.target.kafka_bus()?, "reports".parse()?, self.limits());
+        let (board, replica) = self.run.target.block_on(join)?;
         let bus_replica = BusReplica {
             replica,
             points: vec![0; self.args.participants as usize],
@@ -124,20 +106,16 @@ impl LoadTest<'_> {
         bus_replica: Option<BusReplica>,
     ) -> anyhow::Result<ExitStatus> {
         let args = self.args;
-        // On a bus, a whole batch of scores is one message.
-        let requests_per_batch = if bus_replica.is_some() { 1 } else { args.batch() };
-        let ceiling = self.target.ceiling(&self.config, requests_per_batch)?;
-
         let page_times = Arc::new(PageTimes::new().map_err(anyhow::Error::from_boxed)?);
 
         let state = Arc::new(RunState {
             board: board.clone(),
             game: Game::new(args.participants),
-            gate: Gate::new(self.config.concurrency),
+            gate: Gate::new(self.run.config.concurrency),
             keys: binkit::keys(args.participants.into(), args.distribution)?,
             batch: args.batch(),
             read_share: args.reads,
-            is_remote: args.backend != Backend::Memory,
+            is_remote: !args.location.is_memory(),
             transit: bus_replica.as_ref().map(|bus| Arc::clone(&bus.transit)),
             is_over: watch::Sender::new(false),
             watcher: Mutex::default(),
@@ -158,26 +136,23 @@ impl LoadTest<'_> {
             bus: bus_replica,
         };
 
-        *state.watcher.lock() = Some(self.target.runtime().spawn(watcher.watch()));
+        *state.watcher.lock() = Some(self.run.target.runtime().spawn(watcher.watch()));
 
         // Adds the details of this test to the report, after the run.
         let complete = |report: &mut Report| {
             args.describe(report);
-            report.ceilings.extend(ceiling);
             add_observations(&state, report);
-            self.target.add_memory(report);
         };
 
         let workload = ScoreWorkload {
             state: Arc::clone(&state),
-            durability: self.target.durability(),
+            durability: self.run.target.durability(),
             warmup_updates: AtomicU64::new(0),
             flush_error: Mutex::default(),
         };
-        let measured = binkit::measure("realtime-dashboard", &self.run, &self.config, workload, complete)?;
-        args.text.write(&self.run.output, measured, |_| {
-            highlights(&state.observations.lock().leaders)
-        })
+        let measured = self.run.measure(workload, complete)?;
+        self.run
+            .write(measured, |_| highlights(&state.observations.lock().leaders))
     }
 
     /// Serves the page if it is needed, and opens the pages that were requested. Returns the connection of
@@ -197,7 +172,7 @@ impl LoadTest<'_> {
             None => return Ok(None),
         };
 
-        let listener = self.target.block_on(http::listen("--serve", address))?;
+        let listener = self.run.target.block_on(http::listen("--serve", address))?;
         let address = listener.local_addr()?;
 
         if args.serve.is_some() {
@@ -208,7 +183,7 @@ impl LoadTest<'_> {
         // of leaders.
         let mut last_board = state.page_times.last_board.subscribe();
         let shutdown = async move { drop(last_board.wait_for(Option::is_some).await) };
-        self.target.runtime().spawn(http::serve(
+        self.run.target.runtime().spawn(http::serve(
             listener,
             page.router(board.clone()),
             Box::pin(shutdown),
@@ -216,12 +191,12 @@ impl LoadTest<'_> {
 
         for _ in 0..args.pages {
             let reader = pages::read(address, Arc::clone(&state.page_times));
-            state.pages.lock().push(self.target.runtime().spawn(reader));
+            state.pages.lock().push(self.run.target.runtime().spawn(reader));
         }
 
         if !args.stall_page {
             return Ok(None);
         }
-        Ok(Some(self.target.block_on(pages::open_feed(address))?))
+        Ok(Some(self.run.target.block_on(pages::open_feed(address))?))
     }
 }

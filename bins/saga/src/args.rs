@@ -1,29 +1,17 @@
 //! The flags, and the rules for their combinations.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use bench::{
     ExitStatus, Report, RunArgs,
     format::{parse_count, parse_share, percentage},
 };
-use binkit::{Backend, TextArgs, count_in};
+use binkit::{Backend, Keyspace, LoadTest, Location, Setup, Target, TextArgs, count_in};
 use clap::Parser;
 
 use crate::operator_commands::Command;
 
 const MAX_CUSTOMERS: u64 = 100_000_000;
-
-const BACKENDS: [&str; 9] = [
-    "memory",
-    "disk",
-    "redis",
-    "redis-cluster",
-    "kafka",
-    "kafka-cluster",
-    "scylla",
-    "scylla-cluster",
-    "postgres",
-];
 
 const EXAMPLES: &str = "\
 Examples:
@@ -43,6 +31,9 @@ Examples:
                                            the same in ScyllaDB or Cassandra
   saga --report out/saga.html              an HTML page with plots and the timeline of a saga";
 
+const FOLDER_HELP: &str = "Store sagas, balances and stock in this directory; unfinished sagas in it are finished \
+                           first. Runs with the same directory wait for each other";
+
 /// What the figures of a run mean, for `--help`.
 const FIGURES: &str = "\
 Figures:
@@ -54,32 +45,28 @@ Figures:
 #[derive(Clone, Debug, Parser)]
 #[command(name = "saga", version, after_help = format!("{EXAMPLES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP))]
 #[command(args_conflicts_with_subcommands = true)]
+#[command(mut_arg(
+    "backend",
+    Location::help(
+        "Where the saga log is stored; on a server, balances and stock stay in memory",
+        Self::BACKENDS
+    )
+))]
+#[command(arg = Location::directory_flag("folder", FOLDER_HELP).global(true), mut_arg("url", |url| url.global(true)))]
 #[command(mut_args(bench::in_summary(&[])))]
 pub struct Args {
+    #[command(flatten)]
+    pub(crate) location: Location,
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
-    /// Store sagas, balances and stock in this directory; unfinished sagas in it are finished first. Runs
-    /// with the same directory wait for each other
-    #[arg(long, value_name = "DIRECTORY")]
-    pub(crate) folder: Option<PathBuf>,
     /// With --folder, store only a new saga log there, and keep balances and stock in memory, as a run on a
     /// server does
     #[arg(long)]
     pub(crate) shop_in_memory: bool,
-    /// Where the saga log is stored during the run; balances and stock are in memory. With disk, all are in a
-    /// temporary directory
-    #[arg(long, default_value = "memory", value_parser = Backend::among(BACKENDS))]
-    pub(crate) backend: Backend,
-    /// URL of the server; without a keyspace, the run creates one [default: the one that scripts/backends
-    /// starts]
-    #[arg(long)]
-    pub(crate) url: Option<String>,
     #[command(flatten)]
     pub(crate) shop: ShopArgs,
     #[command(flatten)]
     pub(crate) faults: FaultArgs,
-    #[command(flatten)]
-    pub(crate) disk: bench::DiskArgs,
     #[command(flatten)]
     pub(crate) run: RunArgs,
     #[command(flatten)]
@@ -126,27 +113,27 @@ pub(crate) struct FaultArgs {
     pub(crate) crash_every: Option<u64>,
 }
 
-impl Args {
-    /// Fails if the flags contradict each other.
-    ///
-    /// # Errors
-    ///
-    /// One line for the user.
-    pub fn check(&self) -> Result<(), String> {
+impl LoadTest for Args {
+    const BACKENDS: &[Backend] = &[
+        Backend::Memory,
+        Backend::Disk,
+        Backend::Redis,
+        Backend::RedisCluster,
+        Backend::Kafka,
+        Backend::KafkaCluster,
+        Backend::Scylla,
+        Backend::ScyllaCluster,
+        Backend::Postgres,
+    ];
+    const NEEDS_REAL_TIME: Option<&str> = Some("attempts pause on a real clock");
+
+    fn check(&self) -> Result<(), String> {
         /// With fewer writes, hardly any saga would reach its end.
         const MIN_WRITES: u64 = 100;
         const MAX_PIECES: u64 = 1 << 40;
 
-        self.run.check()?;
-        self.run.require_real_time("attempts pause on a real clock")?;
-
         if self.faults.crash_every.is_some_and(|writes| writes < MIN_WRITES) {
             return Err(format!("--crash-every: use at least {MIN_WRITES}"));
-        }
-
-        self.backend.check_flags("saga", self.url.as_deref())?;
-        if self.folder.is_some() && self.backend != Backend::Memory {
-            return Err(format!("--folder does not go with --backend {}", self.backend));
         }
 
         if self.shop.pieces > MAX_PIECES {
@@ -155,13 +142,22 @@ impl Args {
         Ok(())
     }
 
+    fn setup(&self) -> Setup {
+        let target = Target::builder("saga", &self.location)
+            .exclusive()
+            .keyspace(Keyspace::ExistingOrTemporary);
+        Setup::new(target, &self.run, self.text)
+    }
+}
+
+impl Args {
     /// Without `--customers`, chooses enough customers to pay for all orders of the run.
     pub(crate) fn choose_customers(mut self) -> Self {
         /// A balance pays for about 370 orders, and some customers order more than others.
         const ORDERS_PER_CUSTOMER: u64 = 300;
 
         // The speed is not known yet, so assume a fast machine.
-        let is_in_memory = self.backend.is_memory() && self.folder.is_none();
+        let is_in_memory = self.location.is_memory();
         let rate = self.run.rate.unwrap_or(if is_in_memory { 1e6 } else { 1e5 });
         let orders_in = |time: Duration| (time.as_secs_f64() * rate) as u64;
         let measured = self.run.duration.map_or(self.run.requests, orders_in);
@@ -175,14 +171,11 @@ impl Args {
 
     /// Adds the flags that decide what is measured to the report.
     pub(crate) fn describe(&self, report: &mut Report) {
-        let log = if self.folder.is_some() {
-            "disk".to_owned()
-        } else {
-            self.backend.to_string()
-        };
-
-        report.add_backend("log", log);
-        report.add_switch("shop-in-memory", self.shop_in_memory && self.folder.is_some());
+        report.add_backend("log", self.location.kind());
+        report.add_switch(
+            "shop-in-memory",
+            self.shop_in_memory && self.location.kind() == Backend::Disk,
+        );
         let shop = &self.shop;
         let faults = &self.faults;
         report.add_flag("customers", shop.accounts);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use backends::{Disk, Storage};
 use bench::{ExitStatus, Report, Usage};
-use binkit::{Keyspace, Target, defaults};
+use binkit::LoadRun;
 use clock::{Clock, WallClock};
 use parking_lot::Mutex;
 use saga::{Memory, SagaLog};
@@ -32,32 +32,20 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     if let Some(command) = &args.command {
         return operator_commands::run(command);
     }
-    let mut args = args.clone();
-    let _directory = args.disk.create_directory(&mut args.folder)?;
-    args.check().map_err(Usage)?;
 
-    let run = match args.folder {
-        Some(_) => defaults::concurrency_on_disk("saga", &args.run),
-        None => defaults::concurrency("saga", args.backend, &args.run),
-    };
-    let args = &Args { run, ..args.clone() }.choose_customers();
-
-    let _lock = args.folder.as_deref().map(binkit::folder::take).transpose()?;
-    Target::builder("saga", args.backend, args.url.as_deref())
-        .progress(args.run.progress())
-        .directory(args.folder.as_deref())
-        .keyspace(Keyspace::ExistingOrTemporary)
-        .run(|target| match target.storage() {
-            Storage::Memory => {
-                let ledger = Ledger::Memory(InMemory::new(&args.shop));
-                measure(args, target, ledger, Memory::new(), "order-", None)
-            }
-            Storage::Disk(disk) => drive_on_disk(args, target, disk),
-            _ => server::drive(args, target),
-        })
+    let args = &args.clone().choose_customers();
+    binkit::drive(args, |run| match run.target.storage() {
+        Storage::Memory => {
+            let ledger = Ledger::Memory(InMemory::new(&args.shop));
+            measure(args, run, ledger, Memory::new(), "order-", None)
+        }
+        Storage::Disk(disk) => drive_on_disk(args, run, disk),
+        _ => server::drive(args, run),
+    })
 }
 
-fn drive_on_disk(args: &Args, target: &Target, disk: &Disk) -> anyhow::Result<ExitStatus> {
+fn drive_on_disk(args: &Args, run: &LoadRun<'_>, disk: &Disk) -> anyhow::Result<ExitStatus> {
+    let target = run.target;
     // The sagas that other runs have left in `LOG` belong to the shop on disk.
     let name = if args.shop_in_memory { target.name() } else { LOG };
     let log = target.block_on(saga::open(target.backend(), name))?;
@@ -70,7 +58,7 @@ fn drive_on_disk(args: &Args, target: &Target, disk: &Disk) -> anyhow::Result<Ex
 
     // A directory keeps the sagas of earlier runs, and an id can be used only once. So ids include the time.
     let id_prefix = format!("order-{}-", WallClock.now().as_micros() / 1_000);
-    measure(args, target, ledger, log, &id_prefix, None)
+    measure(args, run, ledger, log, &id_prefix, None)
 }
 
 async fn open_shop(args: &Args, disk: &Disk) -> anyhow::Result<OnDisk> {
@@ -90,15 +78,13 @@ async fn open_shop(args: &Args, disk: &Disk) -> anyhow::Result<OnDisk> {
 /// the flags with which an operator reaches `log` after the run.
 pub(crate) fn measure<L: SagaLog + Clone>(
     args: &Args,
-    target: &Target,
+    run: &LoadRun<'_>,
     ledger: Ledger,
     log: L,
     id_prefix: &str,
     operator_flags: Option<String>,
 ) -> anyhow::Result<ExitStatus> {
-    let config = args.run.config(None);
-    let ceiling = target.ceiling(&config, 1)?;
-
+    let target = run.target;
     let coordinator = Coordinator::new(Arc::new(ledger), log, args.faults.crash_every)?;
     // Finishes the sagas of an earlier run that was killed, so that they do not change the totals during this
     // one.
@@ -115,7 +101,7 @@ pub(crate) fn measure<L: SagaLog + Clone>(
         undone: Default::default(),
         parked: Default::default(),
         sample_saga: Mutex::default(),
-        audit: (!args.backend.is_memory()).then(Audit::default),
+        audit: args.location.kind().is_server().then(Audit::default),
         recovered: Mutex::default(),
     });
 
@@ -126,15 +112,12 @@ pub(crate) fn measure<L: SagaLog + Clone>(
     };
     let complete_report = |report: &mut Report| {
         args.describe(report);
-        report.ceilings.extend(ceiling);
-        target.add_memory(report);
-
         add_recovery_facts(report, &state, left_over, operator_flags);
         if args.run.output.is_file() {
             add_example(report, target.runtime(), &state);
         }
     };
 
-    let measured = binkit::measure("saga", &args.run, &config, workload, complete_report)?;
-    args.text.write(&args.run.output, measured, highlights)
+    let measured = run.measure(workload, complete_report)?;
+    run.write(measured, highlights)
 }

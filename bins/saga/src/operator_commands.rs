@@ -4,7 +4,7 @@
 //! step that cannot be undone. A decision is only written to the saga log; an engine acts on it at its next
 //! recovery.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, bail};
 use backends::{__private::excerpt, Disk};
@@ -12,7 +12,7 @@ use bench::{
     ExitStatus, Usage,
     format::{grouped, nanos, parse_count},
 };
-use binkit::{Backend, Runtime, Target};
+use binkit::{Location, Runtime, Target};
 use clap::{Args, Subcommand};
 use clock::{Clock, WallClock};
 use saga::{DiskLog, ListFilter, Operator, Phase};
@@ -24,6 +24,9 @@ use crate::{
 
 /// The name of the log for orders.
 pub(crate) const LOG: &str = "orders";
+
+const BACKEND_HELP: &str = "Where the sagas are: a directory, a server's URL (also from @FILE or env:NAME), or a name \
+                            such as redis";
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Command {
@@ -111,21 +114,11 @@ pub(crate) enum Command {
 }
 
 #[derive(Args, Clone, Debug)]
+#[command(mut_arg("backend", |flag| flag.help(BACKEND_HELP)))]
+#[command(arg = Location::directory_flag("folder", "Directory with the sagas"))]
 pub(crate) struct LogArgs {
-    /// Directory with the sagas
-    #[arg(
-        long,
-        value_name = "DIRECTORY",
-        required_unless_present = "backend",
-        conflicts_with = "backend"
-    )]
-    folder: Option<PathBuf>,
-    /// Kind of server with the sagas, instead of a directory
-    #[arg(long, value_parser = Backend::among(server::KINDS))]
-    backend: Option<Backend>,
-    /// URL of the server; for CQL with the keyspace [default: the one that scripts/backends starts]
-    #[arg(long, requires = "backend")]
-    url: Option<String>,
+    #[command(flatten)]
+    location: Location,
     /// Name of the saga log
     #[arg(long, default_value = LOG, value_name = "NAME")]
     log: String,
@@ -133,24 +126,23 @@ pub(crate) struct LogArgs {
 
 impl LogArgs {
     fn open(&self, runtime: &Runtime) -> anyhow::Result<Operator<Log>> {
-        let Some(backend) = self.backend else {
-            return runtime.block_on(self.open_directory());
-        };
+        if let Some(directory) = self.location.directory() {
+            return runtime.block_on(self.open_directory(directory));
+        }
+        if !self.location.kind().is_server() {
+            let text = "--backend: name the directory or the server that has the sagas";
+            bail!(Usage(text.to_owned()));
+        }
 
-        Target::builder("saga", backend, self.url.as_deref())
+        Target::builder("saga", &self.location)
             .runtime(runtime)
             .run(|target| server::open_existing(target, &self.log).map(Operator::new))
     }
 
-    async fn open_directory(&self) -> anyhow::Result<Operator<Log>> {
-        // Without `--backend`, clap requires `--folder`, so the empty path is never used. The directory is
-        // checked first, because opening would create it.
-        let directory = self.folder.as_deref().unwrap_or(Path::new(""));
+    async fn open_directory(&self, directory: &Path) -> anyhow::Result<Operator<Log>> {
+        // Opening would create the directory.
         if !directory.is_dir() {
-            bail!(Usage(format!(
-                "--folder: there is no directory {}",
-                directory.display()
-            )));
+            bail!(Usage(format!("there is no directory {}", directory.display())));
         }
 
         // The name is checked against the existing logs, so that a mistyped one is an error.

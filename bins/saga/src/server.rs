@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use anyhow::ensure;
 use backends::Storage;
 use bench::{ExitStatus, Usage};
-use binkit::{Backend, Target};
+use binkit::{Backend, LoadRun, Target};
 use clock::{Clock, WallClock};
 use saga::{DynSagaLog, ListFilter, RedisLog, SagaLog, backend::BoxFuture};
 use tokio::time::interval;
@@ -17,17 +17,6 @@ use crate::{
     drive::measure,
     shop::{InMemory, Ledger},
 };
-
-/// The names of the backends that are servers.
-pub(crate) const KINDS: [&str; 7] = [
-    "redis",
-    "redis-cluster",
-    "kafka",
-    "kafka-cluster",
-    "scylla",
-    "scylla-cluster",
-    "postgres",
-];
 
 /// How long a saga can be shown after it has ended.
 pub(crate) const RETENTION: Duration = Duration::from_secs(10);
@@ -42,8 +31,9 @@ struct OpenLog {
 }
 
 /// Runs the orders on a new log of the server, and removes it afterwards.
-pub(crate) fn drive(args: &Args, target: &Target) -> anyhow::Result<ExitStatus> {
-    let name = match args.backend {
+pub(crate) fn drive(args: &Args, run: &LoadRun<'_>) -> anyhow::Result<ExitStatus> {
+    let target = run.target;
+    let name = match args.location.kind() {
         // The name of a Kafka topic cannot have a colon.
         Backend::Kafka | Backend::KafkaCluster => target.name().replace(':', "."),
         _ => target.name().to_owned(),
@@ -56,7 +46,7 @@ pub(crate) fn drive(args: &Args, target: &Target) -> anyhow::Result<ExitStatus> 
     let forget_task = target.runtime().spawn(forget_ended_sagas(orders.log.clone()));
     let status = measure(
         args,
-        target,
+        run,
         ledger,
         orders.log.clone(),
         "order-",
@@ -79,10 +69,10 @@ pub(crate) fn drive(args: &Args, target: &Target) -> anyhow::Result<ExitStatus> 
 
 /// The flags with which an operator reaches the server.
 fn server_flags(args: &Args, target: &Target) -> String {
-    let backend = args.backend;
+    let backend = args.location.kind();
 
     // A given URL may have a password, so only a placeholder is shown.
-    match (&args.url, target.temporary_keyspace()) {
+    match (args.location.url(), target.temporary_keyspace()) {
         (None, None) => format!("--backend {backend}"),
         (None, Some(keyspace)) => format!("--backend {backend} --url {}/{keyspace}", backend.url()),
         (Some(_), None) => format!("--backend {backend} --url URL"),

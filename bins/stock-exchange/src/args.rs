@@ -10,13 +10,13 @@
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
+use backends::Scheme;
 use bench::{
     Durability, ExitStatus, Report, RunArgs, Survives,
     format::{parse_duration, seconds},
 };
-use binkit::{Backend, TextArgs, count_in};
+use binkit::{Backend, KAFKA_TIMEOUT, LoadTest, Location, Setup, Target, TextArgs, count_in, servers};
 use clap::{Parser, Subcommand};
-use exchange::Setup;
 
 use crate::{bench_service, serve, symbols::Symbols};
 
@@ -56,16 +56,16 @@ Figures:
     after_help = format!("{EXAMPLES}\n\n{FIGURES}\n\n{}", ExitStatus::HELP),
 )]
 #[command(args_conflicts_with_subcommands = true)]
+#[command(mut_arg(
+    "backend",
+    Location::help("What carries the orders, responses and prices of a load run", Self::BACKENDS)
+))]
 #[command(mut_args(bench::in_summary(&["traders", "symbols"])))]
 pub struct Args {
+    #[command(flatten)]
+    pub(crate) location: Location,
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
-    /// Message broker for orders, responses and prices, or memory
-    #[arg(long, default_value = "memory", value_parser = Backend::among(Backend::MESSAGING))]
-    pub(crate) backend: Backend,
-    /// URL of the server [default: the one that scripts/backends starts]
-    #[arg(long)]
-    pub(crate) url: Option<String>,
     /// Number of traders, each with one order in flight; the same as --concurrency
     #[arg(long, default_value = "2k", value_name = "N", value_parser = count_in::<u32>(1..=100_000))]
     pub(crate) traders: u32,
@@ -102,25 +102,29 @@ const DEFAULT_REQUESTS: u64 = 10_000_000;
 /// 30 days, which stands for a run that only Ctrl-C ends.
 const UNTIL_INTERRUPTED: Duration = Duration::from_secs(30 * 24 * 3600);
 
-impl Args {
-    /// Fails if the flags contradict each other.
-    ///
-    /// # Errors
-    ///
-    /// One line for the user.
-    pub fn check(&self) -> Result<(), String> {
-        self.backend.check_flags("stock-exchange", self.url.as_deref())?;
-        self.run.require_real_time("orders are sent on a real clock")?;
+impl LoadTest for Args {
+    const BACKENDS: &[Backend] = Backend::MESSAGING;
+    const NEEDS_REAL_TIME: Option<&str> = Some("orders are sent on a real clock");
 
+    fn check(&self) -> Result<(), String> {
         if self.run.concurrency.is_some() {
             return Err("--concurrency: the concurrency is the number of traders; use --traders".to_owned());
         }
-        self.run.check()
+        Ok(())
     }
 
+    fn setup(&self) -> Setup {
+        let target = Target::builder("stock-exchange", &self.location)
+            .name(servers::run_name("exchange"))
+            .timeout(Scheme::Kafka, KAFKA_TIMEOUT);
+        Setup::new(target, &self.run_args(), self.text)
+    }
+}
+
+impl Args {
     /// The settings for the load runner, with one worker for each trader. A run with `--serve` lasts until it
     /// is interrupted, unless `--duration` or `--requests` limits it.
-    pub(crate) fn run(&self) -> RunArgs {
+    fn run_args(&self) -> RunArgs {
         let is_unlimited = self.serve.is_some() && self.run.requests == DEFAULT_REQUESTS;
         RunArgs {
             concurrency: Some(self.traders as usize),
@@ -130,8 +134,8 @@ impl Args {
     }
 
     /// The initial state of the exchange in a load run.
-    pub(crate) fn setup(&self) -> Setup {
-        Setup {
+    pub(crate) fn initial_state(&self) -> exchange::Setup {
+        exchange::Setup {
             traders: self.traders,
             symbols: self.symbols.0.clone(),
             // The highest price of an order, in ticks.
@@ -152,7 +156,7 @@ impl Args {
 
     /// The flags that decide what is measured.
     pub(crate) fn describe(&self, report: &mut Report) {
-        report.add_flag("backend", self.backend);
+        report.add_flag("backend", self.location.kind());
         report.add_flag("traders", self.traders);
         report.add_flag("symbols", self.symbols.0.len());
         report.add_condition("restart", self.restart.map(seconds));

@@ -27,8 +27,11 @@ use crate::client::{NewOrder, Response, SocketClient, symbols};
 #[command(mut_args(bench::in_summary(&["url", "rate"])))]
 pub(crate) struct Args {
     /// URL of a test service, since the orders really trade
-    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8090")]
+    #[arg(long, value_name = "URL", default_value = "http://127.0.0.1:8090", value_parser = parse_url)]
     url: Url,
+    /// Hides the global flag of the load run.
+    #[arg(long, hide = true)]
+    backend: Option<String>,
     /// File with the names and tokens of the traders, as the service has it [default: 8 traders without
     /// tokens]
     #[arg(long, value_name = "FILE")]
@@ -45,7 +48,14 @@ const TRADERS: usize = 8;
 /// The default number of orders in flight.
 const IN_FLIGHT: usize = 1_024;
 
+fn parse_url(text: &str) -> Result<Url, String> {
+    Url::parse(&bench::parse_backend(text)?).map_err(|error| error.to_string())
+}
+
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    if args.backend.is_some() {
+        return Err(Usage(servicekit::BACKEND_OF_CLIENT.to_owned()).into());
+    }
     args.run
         .require_real_time("orders are sent on a real clock")
         .map_err(Usage)?;

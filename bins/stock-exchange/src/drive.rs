@@ -12,9 +12,9 @@ use std::{
     time::Duration,
 };
 
-use backends::{Scheme, Storage};
+use backends::Storage;
 use bench::{ExitStatus, Highlight, Report, Usage, format::grouped};
-use binkit::{KAFKA_TIMEOUT, Runtime, Target, servers};
+use binkit::{LoadRun, Runtime};
 use exchange::{Exchange, Gateway, Prices, Venue, page::Page};
 use parking_lot::Mutex;
 use pubsub::{Bus, Memory, RedisBus};
@@ -48,33 +48,29 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         None => {}
     }
 
-    args.check().map_err(Usage)?;
-    Target::builder("stock-exchange", args.backend, args.url.as_deref())
-        .name(servers::run_name("exchange"))
-        .timeout(Scheme::Kafka, KAFKA_TIMEOUT)
-        .progress(args.run.progress())
-        .run(|target| match target.storage() {
-            Storage::Memory => run_on_bus(args, target, &Memory::new()),
-            Storage::Redis(redis) => {
-                let bus = RedisBus::with_prefix(redis.clone(), &format!("{}:", target.name()))?;
-                run_on_bus(args, target, &bus)
-            }
-            #[cfg(feature = "kafka")]
-            Storage::Kafka(_) => run_on_bus(args, target, &target.kafka_bus()?),
-            _ => Err(target.not_built_in()),
-        })
+    binkit::drive(args, |run| match run.target.storage() {
+        Storage::Memory => run_on_bus(args, run, &Memory::new()),
+        Storage::Redis(redis) => {
+            let bus = RedisBus::with_prefix(redis.clone(), &format!("{}:", run.target.name()))?;
+            run_on_bus(args, run, &bus)
+        }
+        #[cfg(feature = "kafka")]
+        Storage::Kafka(_) => run_on_bus(args, run, &run.target.kafka_bus()?),
+        _ => Err(run.target.not_built_in()),
+    })
 }
 
 /// Opens the exchange on `bus`, and runs the traders.
-fn run_on_bus<B: Bus + Clone + 'static>(args: &Args, target: &Target, bus: &B) -> anyhow::Result<ExitStatus> {
-    let runtime = target.runtime();
-    let setup = args.setup();
-    let run = args.run();
-    let config = run.config(None);
+fn run_on_bus<B: Bus + Clone + 'static>(
+    args: &Args,
+    run: &LoadRun<'_>,
+    bus: &B,
+) -> anyhow::Result<ExitStatus> {
+    let runtime = run.target.runtime();
+    let setup = args.initial_state();
     // This exchange is built only to check the setup, so that an invalid one is an error in the flags.
     Exchange::new(setup.clone()).map_err(|error| Usage(error.to_string()))?;
 
-    let ceiling = target.ceiling(&config, 1)?;
     let (journal, exchange) = Journal::open(args.journal.as_deref(), &setup)?;
     // The journal may have commands of earlier runs. The final check subtracts them.
     let executed_before = executed_commands(&exchange);
@@ -100,7 +96,7 @@ fn run_on_bus<B: Bus + Clone + 'static>(args: &Args, target: &Target, bus: &B) -
     let open = async {
         let mut venue = Venue::open(bus.clone(), EXCHANGE_NAME, exchange).await?;
         let subscribers = spawn_subscribers(bus, symbols, &final_quotes).await?;
-        binkit::spawn(Arc::clone(&values).drift(run.seed));
+        binkit::spawn(Arc::clone(&values).drift(run.flags.seed));
         let gateway = Gateway::open(bus.clone(), EXCHANGE_NAME, "traders", RETRY_TIMEOUT).await?;
         warm_up(bus, &mut venue, &gateway).await;
         Ok::<_, backends::Error>((venue, subscribers, gateway))
@@ -138,14 +134,12 @@ fn run_on_bus<B: Bus + Clone + 'static>(args: &Args, target: &Target, bus: &B) -
 
     let complete_report = |report: &mut Report| {
         args.describe(report);
-        report.ceilings.extend(ceiling);
         add_facts(&state, report);
-        target.add_memory(report);
     };
 
     let workload = TradeWorkload(Arc::clone(&state));
-    let measured = binkit::measure("stock-exchange", &run, &config, workload, complete_report)?;
-    args.text.write(&run.output, measured, |_| {
+    let measured = run.measure(workload, complete_report)?;
+    run.write(measured, |_| {
         let market = format!(
             "between {} traders, in {symbols} symbols",
             grouped(args.traders.into())

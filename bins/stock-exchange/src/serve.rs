@@ -8,9 +8,9 @@ use std::{
 };
 
 use anyhow::Context;
+use backends::__private::Address;
 use bench::{ExitStatus, Usage, format::parse_count};
 use binkit::{Runtime, count_in};
-use clap::ValueEnum;
 use exchange::{Market, Setup, http::Service as ExchangeService, journal::JournalFile};
 use servicekit::{Server, Service, ServiceArgs};
 use tokio::task::spawn_blocking;
@@ -128,22 +128,16 @@ impl Args {
     /// The file of the journal; `None` if the exchange is in memory alone.
     fn journal_path(&self) -> anyhow::Result<Option<PathBuf>> {
         let service = &self.service;
-        let directory = match service.backend.as_deref() {
-            Some("memory:" | "memory") => return Ok(None),
-            Some(backend) if names_server(backend) => {
-                // The message leaves out the URL, which may have a password.
+        let directory = match service.storage().map(str::parse) {
+            None => service.folder(&SERVICE),
+            Some(Ok(Address::Directory(directory))) => directory,
+            Some(Ok(Address::Memory)) => return Ok(None),
+            Some(Ok(Address::Server(_))) => {
                 let text =
                     "the journal of an exchange is a file; name its directory with --data, or use memory:";
                 return Err(Usage(format!("--backend: {text}")).into());
             }
-            Some(backend) if has_scheme(backend) => {
-                return Err(
-                    Usage("--backend: name a directory with --data, or use memory:".to_owned()).into(),
-                );
-            }
-            // Any other value of `--backend` is the path of a directory.
-            Some(directory) => directory.into(),
-            None => service.folder(&SERVICE),
+            Some(Err(error)) => return Err(Usage(format!("--backend: {error}")).into()),
         };
 
         let name = service.checked_name(&SERVICE, "an exchange")?;
@@ -200,18 +194,6 @@ impl Args {
 
         Ok(())
     }
-}
-
-/// Whether the value of `--backend` is a URL, a PostgreSQL keyword string, or a name such as `redis`.
-fn names_server(backend: &str) -> bool {
-    let ignore_case = true;
-    let has_keywords = backend.contains(' ') && binkit::servers::config("--backend", backend).is_ok();
-    backend.contains("://") || has_keywords || binkit::Backend::from_str(backend, ignore_case).is_ok()
-}
-
-/// Whether the value of `--backend` is like `sqlite:data`, and so no path.
-fn has_scheme(backend: &str) -> bool {
-    backend.contains(':') && !backend.starts_with(['.', '/'])
 }
 
 /// Creates a missing directory for its owner alone. Its parents get the usual mode, because they may hold other things.

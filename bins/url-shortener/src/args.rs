@@ -1,12 +1,10 @@
 //! The commands, and the flags of `bench`.
 
-use std::path::PathBuf;
-
-use bench::{ExitStatus, KeyDistribution, RunArgs, format::parse_count};
-use binkit::TextArgs;
+use bench::{ExitStatus, KeyDistribution, RunArgs, Usage, format::parse_count};
+use binkit::{Backend, Keyspace, LoadTest, Location, Setup, Target, TextArgs};
 use clap::{Parser, Subcommand, ValueEnum};
 
-use crate::{serve, transfer};
+use crate::{serve, storage::NO_LINKS_ON_KAFKA, transfer};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -46,6 +44,7 @@ Figures:
 /// Run or load test a URL shortener
 #[derive(Debug, Parser)]
 #[command(name = "url-shortener", version, after_help = format!("{EXAMPLES}\n\n{}", ExitStatus::HELP))]
+#[command(arg = Location::backend_flag())]
 pub struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -67,23 +66,18 @@ pub(crate) enum Command {
     Bench(BenchArgs),
 }
 
-#[expect(clippy::doc_markdown, reason = "shown as help, where brackets would be noise")]
 #[derive(Clone, Debug, clap::Args)]
-#[command(mut_args(bench::in_summary(&["work", "url", "clean-up", "rate"])))]
+#[command(mut_arg("backend", Location::help("Where links are stored", Self::BACKENDS)))]
+#[command(arg = Location::directory_flag("data", "Store links in this directory, which must be new or empty"))]
+#[command(mut_args(bench::in_summary(&["work", "clean-up", "rate"])))]
 pub(crate) struct BenchArgs {
+    #[command(flatten)]
+    pub(crate) location: Location,
     /// What to measure: create makes links, resolve follows them, search finds them by a part of their text;
     /// all does the first two
     #[arg(long, default_value = "all")]
     pub(crate) work: Phases,
-    /// Store links in this directory, which must be new or empty; --backend disk uses a temporary one
-    /// [default: in memory]
-    #[arg(long, value_name = "DIRECTORY")]
-    pub(crate) data: Option<PathBuf>,
-    /// Store links on this Redis, Valkey, PostgreSQL, ScyllaDB or Cassandra, like redis://127.0.0.1 or
-    /// scylla://127.0.0.1/short
-    #[arg(long, value_name = "URL", conflicts_with = "data")]
-    pub(crate) url: Option<String>,
-    /// Remove the links from the server of --url afterwards [default: they stay]
+    /// Remove the links from the server afterwards [default: they stay]
     #[arg(long)]
     pub(crate) clean_up: bool,
     /// Ask the directory or the server for every link, without a cache in front of it
@@ -105,8 +99,6 @@ pub(crate) struct BenchArgs {
     /// Count a click for each request
     #[arg(long)]
     pub(crate) clicks: bool,
-    #[command(flatten)]
-    pub(crate) disk: bench::DiskArgs,
     #[command(flatten)]
     pub(crate) run: RunArgs,
     #[command(flatten)]
@@ -134,19 +126,30 @@ impl Args {
     /// # Errors
     ///
     /// One line for the user.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), Usage> {
         match &self.command {
-            Command::Bench(args) => args.check(),
+            Command::Bench(args) => binkit::check(args),
             _ => Ok(()),
         }
     }
 }
 
-impl BenchArgs {
-    /// Returns an error for flags that do not fit together.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        self.run.check()?;
-        self.run.require_real_time("a store has no clock of its own")?;
+impl LoadTest for BenchArgs {
+    const BACKENDS: &[Backend] = &[
+        Backend::Memory,
+        Backend::Disk,
+        Backend::Redis,
+        Backend::RedisCluster,
+        Backend::Scylla,
+        Backend::ScyllaCluster,
+        Backend::Postgres,
+    ];
+    const NEEDS_REAL_TIME: Option<&str> = Some("a store has no clock of its own");
+
+    fn check(&self) -> Result<(), String> {
+        if matches!(self.location.kind(), Backend::Kafka | Backend::KafkaCluster) {
+            return Err(format!("--backend: {NO_LINKS_ON_KAFKA}"));
+        }
 
         if !(1..=1_000_000).contains(&self.owners) {
             return Err("--owners: use from 1 to 1,000,000".to_owned());
@@ -178,11 +181,11 @@ impl BenchArgs {
             return Err("--clicks applies to --work resolve only".to_owned());
         }
 
-        if let Some(directory) = &self.data
+        if let Some(directory) = self.location.directory()
             && crate::storage::has_data(directory)
         {
             return Err(format!(
-                "--data: {} has links already; name another directory",
+                "{} has links already; name another directory",
                 directory.display()
             ));
         }
@@ -190,18 +193,10 @@ impl BenchArgs {
         Ok(())
     }
 
-    /// Whether the links are neither on a disk nor on a server.
-    pub(crate) fn is_in_memory(&self) -> bool {
-        self.data.is_none() && self.url.is_none()
-    }
-
-    /// Returns these flags with a higher default concurrency if the links are on a disk or a server.
-    pub(crate) fn with_defaults(&self) -> Self {
-        let mut args = self.clone();
-        if !self.is_in_memory() {
-            args.run = binkit::defaults::concurrency_on_disk("url-shortener", &self.run);
-        }
-
-        args
+    fn setup(&self) -> Setup {
+        let target = Target::builder("url-shortener", &self.location)
+            .keyspace(Keyspace::Permanent("short"))
+            .threads(bench::cpus());
+        Setup::new(target, &self.run, self.text).batch(self.batch as usize)
     }
 }

@@ -24,7 +24,6 @@ pub(crate) struct Args {
     #[arg(
         long,
         value_name = "URL",
-        requires = "backend",
         help = "Send clicks over this Kafka, like kafka://127.0.0.1:9092, and store them from there in \
                 batches. The topic's retention must be longer than any outage of the store, and at most a \
                 month. Add partitions only while no clicks are waiting"

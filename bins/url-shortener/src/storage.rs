@@ -21,6 +21,9 @@ pub(crate) const SERVICE: servicekit::Service = servicekit::Service {
 /// The number of links in the cache, at about 300 bytes each.
 const CACHED_LINKS: usize = 200_000;
 
+pub(crate) const NO_LINKS_ON_KAFKA: &str =
+    "Kafka keeps no links, since a log has no look-up; it takes clicks, by --clicks";
+
 /// Who opens the links.
 #[derive(Clone, Copy)]
 pub(crate) enum User {
@@ -39,8 +42,13 @@ pub(crate) async fn open_for_service(
 ) -> anyhow::Result<(Builder, String)> {
     let name = service.checked_name(&SERVICE, "links")?;
     service.check_name_separates(&SERVICE)?;
-    if let Some(backend) = &service.backend {
-        prepare("--backend", backend).await?;
+    let needs_server =
+        || Usage("--clicks: the links must be stored on a server, such as --backend redis://..".to_owned());
+    match &service.backend {
+        Some(backend) => prepare(backend).await?,
+        // Opening would create the default directory.
+        None if clicks.is_some() => return Err(needs_server().into()),
+        None => {}
     }
 
     let backend = match user {
@@ -61,10 +69,7 @@ pub(crate) async fn open_for_service(
     // fast, or have a cache already.
     let builder = match (store.identity(), clicks) {
         (None, None) => Shortener::builder(store),
-        (None, Some(_)) => {
-            let text = "--clicks: the links must be stored on a server, such as --backend redis://..";
-            return Err(Usage(text.to_owned()).into());
-        }
+        (None, Some(_)) => return Err(needs_server().into()),
         (Some(_), None) => Shortener::builder(Cached::new(store, CACHED_LINKS)?),
         #[cfg(feature = "kafka")]
         (Some(id), Some(url)) => {
@@ -84,21 +89,18 @@ pub(crate) fn has_data(directory: &Path) -> bool {
     directory.join("patterns.db").exists()
 }
 
-/// Prepares the storage that `flag` names: refuses a server that cannot store links, and creates a missing
+/// Prepares the storage of `--backend`: refuses a server that cannot store links, and creates a missing
 /// keyspace.
-pub(crate) async fn prepare(flag: &str, url: &str) -> anyhow::Result<()> {
+async fn prepare(url: &str) -> anyhow::Result<()> {
     // A directory is not a URL, and needs no preparation.
     let Ok(config) = Config::parse(url) else {
         return Ok(());
     };
 
     match config.scheme() {
-        Scheme::Kafka => {
-            let text = "Kafka keeps no links, since a log has no look-up; it takes clicks, by --clicks";
-            Err(Usage(format!("{flag}: {text}")).into())
-        }
+        Scheme::Kafka => Err(Usage(format!("--backend: {NO_LINKS_ON_KAFKA}")).into()),
         #[cfg(feature = "scylla")]
-        Scheme::Scylla => binkit::keyspace::prepare(flag, url, &config).await,
+        Scheme::Scylla => binkit::keyspace::prepare("--backend", url, &config).await,
         // This `await` keeps the function async without the feature `scylla`.
         _ => std::future::ready(Ok(())).await,
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use backends::{Disk, Result, Storage};
+use backends::{Result, Storage};
 use bench::{Durability, Survives};
 use clock::{Clock, Time, WallClock};
 use url_shortener::{
@@ -40,26 +40,13 @@ impl StoreAccess {
 
     /// Opens the store that the flags describe.
     pub(crate) fn open(args: &BenchArgs, target: &binkit::Target) -> anyhow::Result<Self> {
-        if args.is_in_memory() {
+        if args.location.is_memory() {
             return Ok(Self::memory(args.run.seed));
         }
 
-        let kinds = ["memory", "disk", "redis", "scylla", "postgres"];
-        let backend: Arc<dyn DynStore> = match target.block_on(target.backend().choose("links", &kinds))? {
-            Storage::Disk(disk) if args.data.is_some() => {
-                Arc::new(target.block_on(DiskStore::open(disk.clone()))?)
-            }
-            // Unlike `--data`, `--url` may name the directory of a service, which has only one set of links.
-            Storage::Disk(disk) => {
-                let disk = target.block_on(Disk::open(disk.directory().join("load-test")))?;
-                Arc::new(target.block_on(DiskStore::open(disk))?)
-            }
+        let backend: Arc<dyn DynStore> = match target.storage() {
+            Storage::Disk(disk) => Arc::new(target.block_on(DiskStore::open(disk.clone()))?),
             _ => target.block_on(url_shortener::open(target.backend(), target.name()))?,
-        };
-        let durability = match (&args.url, target.server()) {
-            // The URL is a list of storages, or not that of a server.
-            (Some(_), Err(_)) => Durability::new(Survives::Unknown, ""),
-            _ => target.durability(),
         };
 
         let (store, cache): (Arc<dyn DynStore>, _) = if args.no_cache {
@@ -72,7 +59,7 @@ impl StoreAccess {
             store,
             backend,
             cache,
-            durability,
+            durability: target.durability(),
         })
     }
 

@@ -9,9 +9,9 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use bench::{ExitStatus, Usage, print};
+use bench::{ExitStatus, Usage, parse_backend, print};
 use binkit::Runtime;
-use clap::{Args as _, Command, ValueEnum, builder::ValueParser};
+use clap::ValueEnum;
 use service::{Access, PublicUrl};
 use servicekit::{LogFormat, ServiceArgs};
 use url_shortener::{
@@ -23,7 +23,7 @@ use crate::storage::{self, SERVICE};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ImportArgs {
-    /// CSV file; - reads standard input
+    /// CSV file in UTF-8; - reads standard input
     file: PathBuf,
     /// Owner of the links, as in the file of tokens [default: the owners that an export names, or none]
     #[arg(long, value_name = "NAME")]
@@ -72,7 +72,7 @@ struct StorageArgs {
     #[arg(long, value_name = "DIRECTORY", conflicts_with = "backend")]
     data: Option<PathBuf>,
     /// Storage of the service, as for serve
-    #[arg(long, value_name = "URL", value_parser = backend_parser())]
+    #[arg(long, value_name = "URL", value_parser = parse_backend)]
     backend: Option<String>,
     /// Name of the service's data on a server
     #[arg(long, value_name = "NAME")]
@@ -190,13 +190,6 @@ async fn require_links(shortener: &Shortener, owner: &str) -> anyhow::Result<()>
         bail!("the owner {owner:?} has no links; owners with links include {owners:?}");
     }
     Ok(())
-}
-
-/// The parser that `serve` has for `--backend`, so that every form of its value works here too.
-fn backend_parser() -> ValueParser {
-    let serve = ServiceArgs::augment_args(Command::new("serve"));
-    let backend = serve.get_arguments().find(|arg| arg.get_id() == "backend");
-    backend.map_or_else(ValueParser::string, |arg| arg.get_value_parser().clone())
 }
 
 /// The contents of a file or of standard input, and its name for messages.

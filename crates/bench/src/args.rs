@@ -7,7 +7,7 @@
 use std::{ffi::OsString, sync::atomic::Ordering, time::Duration};
 
 use clap::{
-    ArgMatches, Args, Command, Parser,
+    ArgMatches, Args, Command, FromArgMatches,
     error::{ContextKind, ContextValue, ErrorKind},
     parser::ValueSource,
 };
@@ -15,15 +15,14 @@ use clock::{ManualClock, PreciseClock};
 
 use crate::{
     Amount, Arrivals, BoxError, Config, ExitStatus, Late, Origin, Output, Pacing, Plan, Progress, Report,
-    Run, Shape, Threshold, Workload, backend_flag, calibrate,
+    Run, Shape, Threshold, Usage, Workload, calibrate,
     completed::is_other_unit,
-    disk,
     format::{
         describe_ambiguity, parse_count, parse_duration, parse_share, quantity, seconds, without_credentials,
     },
     go_flags, help, interrupt,
     process::Machine,
-    run, runner,
+    run, runner, subcommands,
 };
 
 /// How to run: flags that every binary has. They take the letters `-n`, `-c` and `-z`.
@@ -285,11 +284,16 @@ impl RunArgs {
     }
 }
 
-/// Parses the flags of a binary. The error is its exit status: [`ExitStatus::Ok`] after `--help` and
-/// `--version`, and [`ExitStatus::Usage`] for invalid flags, after printing the reason in one line.
-pub(crate) fn parse<A: Parser>(arguments: impl IntoIterator<Item = OsString>) -> Result<A, ExitStatus> {
-    let mut matches = matches(A::command(), arguments)?;
-    A::from_arg_matches_mut(&mut matches).map_err(|error| print_clap_error(&error.format(&mut A::command())))
+/// Converts the result of [`matches`](matches()) into the flags of a binary.
+///
+/// # Errors
+///
+/// If flags contradict each other in a way that only their type knows.
+pub fn flags<A: FromArgMatches>(matches: &ArgMatches) -> Result<A, Usage> {
+    A::from_arg_matches(matches).map_err(|error| {
+        let reason = reason_in_one_line(&error);
+        Usage(reason.trim_start_matches("error: ").to_owned())
+    })
 }
 
 /// Parses the flags of a `command` that is built at run time, in the same way as [`main`](crate::main) parses
@@ -311,22 +315,15 @@ pub fn matches(
     let arguments: Vec<_> = arguments.into_iter().collect();
     let command = help::with_leading_example(ignore_case_of_values(command));
     let command = if arguments.iter().any(|argument| argument == "-h") {
-        help::as_summary(backend_flag::extend_summary(command))
+        help::as_summary(command)
     } else {
-        help::in_full(backend_flag::extend_help(command))
+        help::in_full(command)
     };
 
-    // Before clap reads the arguments, they are rewritten twice: flags in the style of Go (`-requests=5`)
-    // become long flags, and `--backend URL` becomes `--backend KIND --url URL`.
+    // Flags in the style of Go (`-requests=5`) become long flags.
     let translated = go_flags::translate(&command, arguments);
-    let arguments = backend_flag::expand(&command, translated.arguments).map_err(|error| {
-        crate::print_error(&error);
-        ExitStatus::Usage
-    })?;
-
-    let matches = command
-        .try_get_matches_from(arguments)
-        .map_err(|error| print_clap_error(&error))?;
+    let matches =
+        subcommands::parse(&command, translated.arguments).map_err(|error| print_clap_error(&error))?;
     // The notes name flags in the style of Go that have no effect here.
     for note in &translated.notes {
         crate::print_error(note);
@@ -378,13 +375,7 @@ fn print_clap_error(error: &clap::Error) -> ExitStatus {
 
 /// The reason of an error, without the usage and the pointer to the help.
 fn reason_in_one_line(error: &clap::Error) -> String {
-    // Users know the hidden switch only as `--backend disk`. Some commands have it without a `--backend`.
-    let names = |kind, flag: &str| error.get(kind).is_some_and(|value| value.to_string() == flag);
-    if names(ContextKind::InvalidArg, "--backend") && names(ContextKind::SuggestedArg, disk::SWITCH) {
-        return "error: --backend takes disk or the URL of a server in this command".to_owned();
-    }
-    let switch = format!("'{}'", disk::SWITCH);
-    let text = error.to_string().replace(&switch, "'--backend disk'");
+    let text = error.to_string();
 
     // A misplaced URL is quoted with its password, and the message may end up in a report. A password may
     // contain spaces, so the argument is cleaned as a whole, and only the text around it word by word.

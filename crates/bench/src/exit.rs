@@ -5,7 +5,7 @@ use std::{error::Error, fmt, iter, process::ExitCode};
 use backends::__private::causes;
 use clap::Parser;
 
-use crate::{args::parse, print_error};
+use crate::{BoxError, flags, matches, print_error};
 
 /// The complete `main` of a binary: parses its flags, calls `drive`, and returns the exit code.
 ///
@@ -17,8 +17,12 @@ where
     A: Parser,
     E: fmt::Display + AsRef<dyn Error + Send + Sync>,
 {
-    let status = match parse(std::env::args_os()) {
-        Ok(args) => ended(A::command().get_name(), drive(&args)),
+    let command = A::command();
+    let name = command.get_name().to_owned();
+
+    let status = match matches(command, std::env::args_os()).map(|matches| flags(&matches)) {
+        Ok(Ok(args)) => ended(&name, drive(&args)),
+        Ok(Err(usage)) => ended(&name, Err(BoxError::from(usage))),
         Err(status) => status,
     };
     status.into()
@@ -156,7 +160,7 @@ mod tests {
 
     #[test]
     fn an_error_that_does_not_show_its_causes_is_left_as_it_is() {
-        let error: crate::BoxError = anyhow!("Connection refused").context("no server").into();
+        let error: BoxError = anyhow!("Connection refused").context("no server").into();
         assert_eq!(describe_error(&error), "no server");
     }
 

@@ -2,7 +2,6 @@
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod args;
-mod backend_flag;
 pub mod calibrate;
 pub mod compare;
 mod completed;
@@ -35,16 +34,17 @@ mod short_flags;
 pub mod significance;
 mod stage;
 mod step;
+mod subcommands;
 mod threshold;
 mod transit;
 mod unit;
 mod workload;
 mod zipf;
 
-pub use args::{RunArgs, matches};
+pub use args::{RunArgs, flags, matches};
 pub use completed::{Completed, Completion};
 pub use config::{Amount, Config, Late, Pacing, Progress};
-pub use disk::{DiskArgs, StateDirectory};
+pub use disk::StateDirectory;
 pub use durability::{Durability, Survives};
 pub use exit::{ExitStatus, Usage, describe_error, ended, main};
 pub use help::in_summary;

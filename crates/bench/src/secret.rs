@@ -8,8 +8,8 @@ use backends::{Config, Scheme};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-/// Resolves `@FILE` and `env:NAME`; any other value stands for itself. [`main`](crate::main) and
-/// [`matches`](crate::matches()) apply it to `--backend` and `--url`.
+/// Resolves `@FILE` and `env:NAME`; any other value stands for itself. This is the parser of each flag
+/// that takes the URL of a server.
 ///
 /// If there is no file `name` but a directory `@name`, then `@name` is that directory.
 ///
@@ -45,7 +45,7 @@ pub fn parse_backend(value: &str) -> Result<String, String> {
 }
 
 /// Whether `text` is a valid PostgreSQL connection string of the form `host=db user=ann`.
-pub(crate) fn is_keyword_string(text: &str) -> bool {
+fn is_keyword_string(text: &str) -> bool {
     let config = Config::parse(text);
     !text.contains("://") && config.is_ok_and(|config| config.scheme() == Scheme::Postgres)
 }

@@ -9,9 +9,7 @@ use bench::{BoxError, Check, Class, Label, Measurement, Outcome, Rng, RunFacts, 
 use binkit::count_or_no;
 use parking_lot::Mutex;
 
-use super::{
-    Dependency, FleetArgs, Process, measure_concurrent_probes, measure_recovery, measure_stop_delays,
-};
+use super::{Args, Dependency, Process, measure_concurrent_probes, measure_recovery, measure_stop_delays};
 
 /// The workload. It needs a run with one worker.
 pub(super) struct Outages {
@@ -35,8 +33,8 @@ pub(super) struct Findings {
 }
 
 impl Findings {
-    pub(super) fn summary(&self, args: &FleetArgs, count: u32) -> String {
-        let FleetArgs { agree, backend, .. } = args;
+    pub(super) fn summary(&self, args: &Args, count: u32) -> String {
+        let (agree, backend) = (args.fleet.agree, args.location.kind());
         let lines = [
             format!("{count} processes, {agree} of which have to agree, {backend}"),
             format!(

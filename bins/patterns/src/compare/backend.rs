@@ -68,7 +68,7 @@ impl Kind {
         matches!(self, Self::Scylla | Self::ScyllaCluster | Self::Postgres)
     }
 
-    /// The value of `--backend` in a load test. A directory has `memory`.
+    /// The value of `--backend` in a load test.
     pub(super) fn backend(self) -> binkit::Backend {
         let ignore_case = false;
         clap::ValueEnum::from_str(self.name(), ignore_case).unwrap_or(binkit::Backend::Memory)

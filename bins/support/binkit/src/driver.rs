@@ -19,8 +19,8 @@ mod select;
 /// A kind of server. Each call opens a connection of its own, so that it does not disturb the run.
 pub(crate) trait Driver {
     /// Returns the URL to connect to. CQL also creates the keyspace in it.
-    fn url(&self, flags: &TargetBuilder<'_>, _: &mut Target) -> anyhow::Result<String> {
-        Ok(flags.url.unwrap_or(flags.kind.url()).to_owned())
+    fn url(&self, flags: &TargetBuilder, _: &mut Target) -> anyhow::Result<String> {
+        Ok(flags.url().to_owned())
     }
 
     fn connect(&self, runtime: &Runtime, server: &Config) -> backends::Result<Storage>;
@@ -32,12 +32,12 @@ pub(crate) trait Driver {
     fn ceiling(&self, target: &Target, run: &bench::Config, batch: usize) -> anyhow::Result<Option<Ceiling>>;
 }
 
-/// Returns the driver of a backend; `None` for memory, and if it is not built in.
+/// Returns the driver of a backend; `None` without a server, and if it is not built in.
 #[allow(unused_qualifications, reason = "the crates of drivers have these names")]
 pub(crate) fn of(backend: Backend) -> Option<&'static dyn Driver> {
     match backend {
         #[cfg(feature = "redis")]
-        Backend::Redis | Backend::RedisCluster => Some(&self::redis::RedisDriver),
+        Backend::Redis | Backend::RedisCluster | Backend::Tiered => Some(&self::redis::RedisDriver),
         #[cfg(feature = "kafka")]
         Backend::Kafka | Backend::KafkaCluster => Some(&kafka::KafkaDriver),
         #[cfg(feature = "cql")]

@@ -14,12 +14,8 @@ use rustix::{
 };
 
 /// Locks a directory until the result is dropped, and creates it if it is missing. Waits while another run
-/// uses the directory, since each run would mistake the orders and rows of the other for its own.
-///
-/// # Errors
-///
-/// Returns an error if the directory cannot be created or locked.
-pub fn take(directory: &Path) -> anyhow::Result<File> {
+/// uses the directory.
+pub(crate) fn take(directory: &Path) -> anyhow::Result<File> {
     fs::create_dir_all(directory)
         .with_context(|| format!("the directory {} cannot be created", directory.display()))?;
     lock(directory).with_context(|| format!("the directory {} cannot be locked", directory.display()))

@@ -56,11 +56,11 @@ pub async fn prepare(flag: &str, url: &str, config: &Config) -> anyhow::Result<(
 }
 
 /// Creates the keyspace that `flags` call for, and returns the URL with it.
-pub(crate) fn select(flags: &TargetBuilder<'_>, target: &mut Target) -> anyhow::Result<String> {
+pub(crate) fn select(flags: &TargetBuilder, target: &mut Target) -> anyhow::Result<String> {
     let flag = flags.url_flag;
-    let url = &match (flags.url, flags.keyspace) {
-        (None, Keyspace::Permanent(name)) => format!("{}/{name}", flags.kind.url()),
-        (url, _) => url.unwrap_or(flags.kind.url()).to_owned(),
+    let url = &match (flags.location.url(), flags.keyspace) {
+        (None, Keyspace::Permanent(name)) => format!("{}/{name}", flags.url()),
+        _ => flags.url().to_owned(),
     };
     let config = servers::config(flag, url)?;
 

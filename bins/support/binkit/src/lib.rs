@@ -2,14 +2,15 @@
 //!
 //! | | |
 //! |---|---|
-//! | [`Target`] | where a run takes place: its connection, the name of its data, its ceiling and its clean-up |
-//! | [`Backend`] | the values of `--backend`, and the advice if one is not built in |
-//! | [`defaults`] | the concurrency and the batch size for each backend |
+//! | [`LoadTest`], [`drive`] | the steps of every load test, from its flags to its report |
+//! | [`Location`], [`Backend`] | the flag `--backend`, and the advice if a driver is not built in |
+//! | [`Setup`] | the storage of a load test, its number of workers and its batch size |
+//! | [`Target`] | the connection of a run, the name of its data, its ceiling and its clean-up |
 //! | [`count_in`], [`positive`] | parse a count within a range |
 //! | [`measure`], [`keys`] | call the load runner, with the errors of a binary |
 //! | [`table`] | lays out a table for the width of the terminal |
 //! | [`TextArgs`] | prints the report, in its short or its detailed form |
-//! | [`folder`] | a directory that only one run uses at a time |
+//! | [`folder`] | what the writes to a directory survive |
 //! | [`GivenFlags`] | the flags on the command line, and a note on those that a mode ignores |
 //! | [`Leftovers`] | removes the keys that a run has left on Redis |
 //! | [`Runtime`], [`spawn`], [`wait`] | run futures from synchronous code |
@@ -19,18 +20,20 @@
 
 mod backend;
 mod count;
-pub mod defaults;
 mod driver;
 pub mod folder;
 mod given_flags;
 #[cfg(feature = "cql")]
 pub mod keyspace;
 mod leftovers;
+mod load_test;
+mod location;
 mod name;
 mod run;
 mod run_target;
 mod runtime;
 pub mod servers;
+mod setup;
 pub mod table;
 mod text;
 
@@ -38,7 +41,10 @@ pub use backend::Backend;
 pub use count::{count_in, positive};
 pub use given_flags::GivenFlags;
 pub use leftovers::Leftovers;
+pub use load_test::{LoadRun, LoadTest, check, drive};
+pub use location::Location;
 pub use run::{Measured, keys, measure};
 pub use run_target::{KAFKA_TIMEOUT, Keyspace, Target, TargetBuilder};
 pub use runtime::{Runtime, spawn, wait, wait_on};
+pub use setup::{Compare, Setup, timing_interval};
 pub use text::{TextArgs, count_or_no, part_of};

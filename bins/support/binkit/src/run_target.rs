@@ -2,14 +2,13 @@
 
 use std::{
     cell::{Cell, RefCell},
-    path::PathBuf,
     pin::Pin,
     time::Duration,
 };
 
 use anyhow::Context;
 use backends::{Config, Storage};
-use bench::{Ceiling, Durability, Label, Measurement, Report, Survives};
+use bench::{Ceiling, Durability, Label, Measurement, Report, StateDirectory, Survives};
 
 use crate::{Backend, Runtime, driver, servers};
 
@@ -24,8 +23,8 @@ pub const KAFKA_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where a run takes place: in memory, in a directory, or on a server.
 ///
-/// A load test passes its flags to [`builder`](Self::builder), and gets the connected target from
-/// [`run`](TargetBuilder::run). It opens its pattern on the [`backend`](Self::backend) under the
+/// A load test describes it with [`builder`](Self::builder), and gets the connected target from
+/// [`drive`](crate::drive). It opens its pattern on the [`backend`](Self::backend) under the
 /// [`name`](Self::name) of the run, and hands the removal of that data to [`defer`](Self::defer).
 pub struct Target {
     command: &'static str,
@@ -33,13 +32,14 @@ pub struct Target {
     name: String,
     backend: backends::Backend,
     server: Option<Config>,
-    directory: Option<PathBuf>,
     pub(crate) temporary_keyspace: Option<String>,
     /// In bytes.
     memory_before: Cell<Option<u64>>,
     clean_ups: RefCell<Vec<CleanUp>>,
-    /// The last field, so that the connections are dropped first.
+    /// Comes after the connections, so that they are dropped first.
     runtime: Runtime,
+    /// The last field, because a temporary one is removed when it is dropped.
+    directory: Option<StateDirectory>,
 }
 
 type CleanUp = Pin<Box<dyn Future<Output = anyhow::Result<()>>>>;
@@ -47,6 +47,10 @@ type CleanUp = Pin<Box<dyn Future<Output = anyhow::Result<()>>>>;
 backends::impl_debug!(Target { name, backend });
 
 impl Target {
+    pub(crate) const fn command(&self) -> &'static str {
+        self.command
+    }
+
     /// The backend to pass to the `open` function of a pattern.
     pub const fn backend(&self) -> &backends::Backend {
         &self.backend
@@ -102,7 +106,7 @@ impl Target {
     pub fn durability(&self) -> Durability {
         match (&self.server, &self.directory) {
             (Some(server), _) => servers::durability(&self.runtime, server),
-            (None, Some(directory)) => crate::folder::durability(directory),
+            (None, Some(directory)) => crate::folder::durability(directory.path()),
             (None, None) => Durability::new(Survives::Nothing, "in memory"),
         }
     }
@@ -181,12 +185,13 @@ mod tests {
     use anyhow::anyhow;
 
     use super::*;
+    use crate::Location;
 
     /// Runs `body` after deferring the clean-ups 1 and 2, of which 1 fails. Returns the error of the run, and
     /// the clean-ups that were awaited.
     fn run(body: impl FnOnce(&Target) -> anyhow::Result<()>) -> (Option<String>, Vec<u8>) {
         let awaited = Rc::new(RefCell::new(Vec::new()));
-        let result = Target::builder("test", Backend::Memory, None).run(|target| {
+        let result = Target::builder("test", &Location::new(Backend::Memory, None)).run(|target| {
             for (number, result) in [(1, Err(anyhow!("clean-up"))), (2, Ok(()))] {
                 let awaited = Rc::clone(&awaited);
                 target.defer(async move {

@@ -7,10 +7,10 @@ use std::{str::FromStr, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use bench::{
-    Fact, Label, Report, RunArgs,
+    Fact, Label, Report,
     format::{parse_count, parse_duration, parse_share, seconds},
 };
-use binkit::{Backend, defaults};
+use binkit::Backend;
 use cache::{Builder, Cache, Memory, MemoryStats, Policy};
 use clap::Args;
 
@@ -151,25 +151,17 @@ impl SizeArgs {
     }
 }
 
-/// Returns `run` with the default concurrency for the slowest of the store and the database, unless a flag
-/// sets it.
+/// Why a load test of a cache cannot run in virtual time.
+pub const NEEDS_REAL_TIME: Option<&str> = Some("loads and leases take the time of a real clock");
+
+/// The default number of workers, which suits the slower of the store and the database.
 #[must_use]
-pub fn run_with_defaults(command: &str, run: &RunArgs, store: Backend, db: Backend, batch: usize) -> RunArgs {
-    let slowest = if db.is_memory() { store } else { db };
-
-    // The batch size is given, so only the concurrency gets a default.
-    let (run, _batch) = defaults::concurrency_and_batch(command, slowest, run, Some(batch));
-    run
-}
-
-/// Checks the flags of the runner.
-///
-/// # Errors
-///
-/// Returns one line for the user.
-pub fn check_run(args: &RunArgs) -> Result<(), String> {
-    args.check()?;
-    args.require_real_time("loads and leases take the time of a real clock")
+pub fn workers(store: Backend, db: Backend) -> usize {
+    match (store, db) {
+        (Backend::Memory, Backend::Memory) => bench::cpus(),
+        (_, Backend::Memory) => 1_024,
+        _ => 256,
+    }
 }
 
 /// Refuses the first of `flags` that conflicts with the flag `chosen_flag`. Each has its name, whether it

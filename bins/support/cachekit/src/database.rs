@@ -1,7 +1,11 @@
 //! The databases behind a cache.
 
-use binkit::Backend;
-use clap::builder::TypedValueParser;
+use bench::Ceiling;
+use binkit::{Backend, LoadRun, Target};
+use clap::{
+    ValueEnum,
+    builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
+};
 
 #[cfg(feature = "scylla")]
 pub mod scylla;
@@ -9,10 +13,26 @@ pub mod scylla;
 /// The number of concurrent requests that fill, check or clean up a table.
 pub const IN_FLIGHT: usize = 128;
 
-/// Parses `--db`.
+/// Parses `--db`. It also takes the servers that [`check`] refuses, so that users get the reason.
 pub fn parser() -> impl TypedValueParser<Value = Backend> {
-    let databases = ["memory", "scylla", "scylla-cluster", "postgres"];
-    Backend::among_or(databases, ["redis", "kafka"])
+    let databases = ["memory", "scylla", "scylla-cluster", "postgres"].map(PossibleValue::new);
+    let refused = ["redis", "kafka"].map(|name| PossibleValue::new(name).hide(true));
+
+    let ignore_case = true;
+    PossibleValuesParser::new(databases.into_iter().chain(refused))
+        .try_map(move |name| Backend::from_str(&name, ignore_case))
+}
+
+/// Measures the ceiling of the database `db`, unless the run has a server that its reads reach first.
+///
+/// # Errors
+///
+/// Returns the errors of [`Target::ceiling`].
+pub fn ceiling(db: &Target, run: &LoadRun<'_>) -> anyhow::Result<Option<Ceiling>> {
+    match run.target.server() {
+        Ok(_) => Ok(None),
+        Err(_) => db.ceiling(&run.config, run.batch),
+    }
 }
 
 /// Checks that `binary` can keep its entries in `store`, and its rows in `db`.

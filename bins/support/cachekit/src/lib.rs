@@ -11,8 +11,8 @@ mod store;
 
 pub use self::{
     args::{
-        Capacity, EntryArgs, SizeArgs, check_conflicts, check_run, parse_policy, parse_positive,
-        run_with_defaults,
+        Capacity, EntryArgs, NEEDS_REAL_TIME, SizeArgs, check_conflicts, parse_policy, parse_positive,
+        workers,
     },
     baseline::baseline,
     bits::Bits,

@@ -36,6 +36,9 @@ pub use args::ServiceArgs;
 pub use log::LogFormat;
 pub use server::Server;
 
+/// Why a command that sends requests to a running service refuses `--backend`.
+pub const BACKEND_OF_CLIENT: &str = "--backend: the service has its own storage; name the service with --url";
+
 /// The target for messages of a binary that its operators always see, such as
 /// `tracing::info!(target: servicekit::LOG, ..)`. Of other targets, only warnings and errors are logged.
 pub const LOG: &str = service::server::LOG_TARGET;

@@ -3,7 +3,7 @@
 use std::{ffi::OsString, time::Duration};
 
 use backends::{HandlerError, RetryClass};
-use bench::{Arrivals, DiskArgs, KeyDistribution, RunArgs, Shape, Threshold};
+use bench::{Arrivals, KeyDistribution, RunArgs, Shape, Threshold};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
 fn load_test() -> Command {
@@ -38,27 +38,6 @@ fn short_flags_take_their_value_in_each_form() {
 fn the_value_of_a_flag_may_look_like_a_short_flag() {
     let own = Arg::new("own").long("own").allow_hyphen_values(true);
     assert_eq!(text(&parse(load_test().arg(own), "load --own -n"), "own"), "-n");
-}
-
-#[test]
-fn disk_is_a_temporary_directory_only_for_a_program_that_opts_in() {
-    let command = load_test().args(["backend", "url", "folder"].map(|name| Arg::new(name).long(name)));
-    assert_eq!(
-        text(&parse(command.clone(), "load --backend disk"), "backend"),
-        "disk"
-    );
-
-    let command = DiskArgs::augment_args(command);
-    for (line, is_on_disk) in [
-        ("load", false),
-        ("load --backend disk", true),
-        ("load -backend=Disk", true),
-    ] {
-        let disk = DiskArgs::from_arg_matches(&parse(command.clone(), line)).unwrap();
-        let mut path = None;
-        let _directory = disk.create_directory(&mut path).unwrap();
-        assert_eq!(path.is_some_and(|path| path.is_dir()), is_on_disk, "{line}");
-    }
 }
 
 #[test]

@@ -2,29 +2,28 @@
 
 use std::{
     cell::{Cell, RefCell},
-    path::Path,
     time::Duration,
 };
 
 use backends::{Scheme, Storage};
-use bench::{Progress, Usage};
+use bench::{Progress, StateDirectory};
 
-use crate::{Backend, Runtime, Target, driver, servers};
+use crate::{Backend, Location, Runtime, Target, driver, folder, servers};
 
 /// The flags and settings that choose a [`Target`].
 #[derive(Debug)]
 #[must_use]
-pub struct TargetBuilder<'a> {
-    command: &'static str,
-    pub(crate) kind: Backend,
-    pub(crate) url: Option<&'a str>,
+pub struct TargetBuilder {
+    pub(crate) command: &'static str,
+    pub(crate) location: Location,
     pub(crate) url_flag: &'static str,
-    directory: Option<&'a Path>,
+    is_exclusive: bool,
     name: String,
     #[allow(dead_code, reason = "only the optional driver for CQL reads it")]
     pub(crate) keyspace: Keyspace,
     timeouts: Vec<(Scheme, Duration)>,
     runtime: Option<Runtime>,
+    threads: usize,
     progress: Progress,
 }
 
@@ -42,39 +41,41 @@ pub enum Keyspace {
 }
 
 impl Target {
-    /// Describes the target of `command` by the values of `--backend` and `--url`. Without a URL, a server is
-    /// the one that `scripts/backends` starts.
-    pub fn builder<'a>(command: &'static str, kind: Backend, url: Option<&'a str>) -> TargetBuilder<'a> {
+    /// Describes the target of `command`.
+    pub fn builder(command: &'static str, location: &Location) -> TargetBuilder {
         TargetBuilder {
             command,
-            kind,
-            url,
+            location: location.clone(),
             url_flag: "--url",
-            directory: None,
+            is_exclusive: false,
             name: servers::run_name(command),
             keyspace: Keyspace::Existing,
             timeouts: Vec::new(),
             runtime: None,
+            threads: 1,
             progress: Progress::Quiet,
         }
     }
-
-    /// Describes the target of a command that has only `--url`, with anything that [`backends::Backend::open`]
-    /// accepts. Every failure to open it is a [`Usage`]. The keyspace and the timeouts are those of the URL.
-    pub fn at_url<'a>(command: &'static str, url: Option<&'a str>) -> TargetBuilder<'a> {
-        Self::builder(command, Backend::Memory, url)
-    }
 }
 
-impl<'a> TargetBuilder<'a> {
+impl TargetBuilder {
+    /// Replaces the location, for one that the run has prepared itself.
+    pub fn at(self, location: Location) -> Self {
+        Self { location, ..self }
+    }
+
     /// Sets the flag that errors about the URL name, instead of `--url`.
     pub fn url_flag(self, url_flag: &'static str) -> Self {
         Self { url_flag, ..self }
     }
 
-    /// Uses a directory instead of memory, if one is given. Needs the feature `disk`.
-    pub fn directory(self, directory: Option<&'a Path>) -> Self {
-        Self { directory, ..self }
+    /// Waits until no other run uses the directory, and keeps others out of it. Runs that continue with the data
+    /// of a directory would mistake each other's records for their own.
+    pub fn exclusive(self) -> Self {
+        Self {
+            is_exclusive: true,
+            ..self
+        }
     }
 
     /// Sets the name of the data. The default is the [`run_name`](servers::run_name) of the command.
@@ -93,7 +94,12 @@ impl<'a> TargetBuilder<'a> {
         self
     }
 
-    /// Sets the runtime. The default is a new one with one thread.
+    /// Sets the number of threads for connections and tasks. The default is one.
+    pub fn threads(self, threads: usize) -> Self {
+        Self { threads, ..self }
+    }
+
+    /// Shares the runtime of another target, instead of starting one.
     pub fn runtime(mut self, runtime: &Runtime) -> Self {
         self.runtime = Some(runtime.clone());
         self
@@ -108,22 +114,27 @@ impl<'a> TargetBuilder<'a> {
     ///
     /// # Errors
     ///
-    /// Returns the first error of these three steps. That of a malformed URL is a [`Usage`].
+    /// Returns the first error of these three steps. That of a malformed URL is a [`Usage`](bench::Usage).
     pub fn run<T>(self, body: impl FnOnce(&Target) -> anyhow::Result<T>) -> anyhow::Result<T> {
+        let is_on_disk = self.location.kind() == Backend::Disk;
+        let path = self.location.directory();
+        let _lock = path.filter(|_| self.is_exclusive).map(folder::take).transpose()?;
+        let directory = is_on_disk.then(|| StateDirectory::new(path)).transpose()?;
+
         let mut target = Target {
             command: self.command,
-            kind: self.kind,
+            kind: self.location.kind(),
             name: self.name.clone(),
             backend: Storage::Memory.into(),
             server: None,
-            directory: self.directory.map(Path::to_owned),
+            directory,
             temporary_keyspace: None,
             memory_before: Cell::default(),
             clean_ups: RefCell::default(),
             runtime: self
                 .runtime
                 .clone()
-                .map_or_else(|| Runtime::with_threads(1), Ok)?,
+                .map_or_else(|| Runtime::with_threads(self.threads), Ok)?,
         };
 
         // Some constructors spawn tasks although they are not async.
@@ -145,18 +156,17 @@ impl<'a> TargetBuilder<'a> {
         result.and_then(|value| cleaned_up.map(|()| value))
     }
 
+    /// The URL of the server: the given one, or the one of `scripts/backends`.
+    pub(crate) fn url(&self) -> &str {
+        self.location.url().unwrap_or(self.location.kind().url())
+    }
+
     fn open(&self, target: &mut Target) -> anyhow::Result<()> {
-        match (self.kind, self.directory, self.url) {
-            (Backend::Memory, None, None) => {}
-            (Backend::Memory, None, Some(url)) => {
-                let opened = target.block_on(backends::Backend::open(url));
-                target.backend = opened.map_err(|error| Usage(format!("{}: {error}", self.url_flag)))?;
-                target.server = servers::config(self.url_flag, url).ok();
-                target.kind = target.server.as_ref().and_then(Backend::of).unwrap_or(self.kind);
-            }
+        match &target.directory {
+            None if self.location.is_memory() => {}
             #[cfg(feature = "disk")]
-            (Backend::Memory, Some(directory), _) => {
-                target.backend = target.block_on(backends::Disk::open(directory))?.into();
+            Some(directory) => {
+                target.backend = target.block_on(backends::Disk::open(directory.path()))?.into();
                 let backend = target.backend.clone();
                 target.defer(async move { backend.close().await });
             }
@@ -169,7 +179,7 @@ impl<'a> TargetBuilder<'a> {
     }
 
     fn connect(&self, target: &mut Target) -> anyhow::Result<()> {
-        let driver = driver::of(self.kind).ok_or_else(|| target.not_built_in())?;
+        let driver = driver::of(self.location.kind()).ok_or_else(|| target.not_built_in())?;
 
         let url = driver.url(self, target)?;
         let mut server = servers::config(self.url_flag, &url)?;
