@@ -51,6 +51,16 @@ fn a_header_does_not_hide_a_flood_from_few_addresses() {
 }
 
 #[test]
+fn a_header_does_not_settle_a_doubt_between_fields_of_the_server() {
+    let file = log(|n| format!(r#""a":{{"user":"u"}},"b":{{"user":"v"}},"headers":{{"api-key":"k{n}"}}"#));
+    let message = read(file, &[], CLIENTS).unwrap_err().to_string();
+
+    for field in ["a.user", "b.user", "headers.api-key"] {
+        assert!(message.contains(&format!("--trace-key {field} ")), "{message}");
+    }
+}
+
+#[test]
 fn a_header_raises_no_doubt_beside_many_clients_or_without_more_values() {
     for (clients, sent) in [(17, 200), (5, 10), (5, 1), (1, 1)] {
         let file = log(|n| {

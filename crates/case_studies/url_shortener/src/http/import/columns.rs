@@ -56,7 +56,7 @@ const CODE_LABELS: &[&str] = &[
 const LOOSE_CODE_LABELS: &[&str] = &[
     CODE, "address", "key", "path", "id", "hash", "handle", "from", "short", "shortened", "shortcut", "short name",
     "short key", "short path", "hash code", "url code", "link code", "custom code", "url slug", "custom slug",
-    "url alias", "custom alias", "kürzel", "kurzcode", "kurzlink", "kurzname", "token",
+    "url alias", "custom alias", "kürzel", "kurzcode", "kurzlink", "kurzname",
 ];
 const TARGET_LABELS: &[&str] = &[
     "long url",
@@ -263,18 +263,19 @@ fn check_target(table: &Table<'_>) -> Result<(), LineError> {
 
 /// Stops the import from making new codes while an unused column may hold the old codes or short URLs.
 fn check_unused_columns(table: &Table<'_>, choice: &ColumnChoice) -> Result<(), LineError> {
-    const CODE_WORDS: [&str; 7] = ["code", "short", "slug", "alias", "half", "kurz", "kürz"];
+    const CODE_WORDS: [&str; 8] = ["code", "short", "slug", "alias", "half", "token", "kurz", "kürz"];
 
     let mut options = Vec::new();
     for position in table.unnamed().take(4 * MAX_CANDIDATES) {
         // Any single word is a valid code, so words do not count below a label such as `Team`.
         let label = table.header().get(position).map(|label| label.to_lowercase());
-        let words_count = label.is_none_or(|label| CODE_WORDS.iter().any(|word| label.contains(word)))
+        let has_code_word = label.map(|label| CODE_WORDS.iter().any(|word| label.contains(word)));
+        let words_count = has_code_word.unwrap_or(true)
             || table.has_label(position, LOOSE_CODE_LABELS)
             || (table.has_label(position, &["url"]) && !choice.has(TARGET));
 
         let has_paths = is_mostly(table, position, if words_count { is_path } else { is_short_link });
-        if has_paths || may_have_codes(table, position) {
+        if has_paths || may_have_codes(table, position, has_code_word == Some(true)) {
             let has_codes = is_mostly(table, position, is_code);
             options.push((if has_codes { CODE } else { SHORT_URL }, Some(position)));
         }
@@ -454,9 +455,9 @@ fn is_mostly(table: &Table<'_>, position: usize, test: fn(&str) -> bool) -> bool
     2 * cells.iter().filter(|cell| test(cell)).count() > cells.len()
 }
 
-/// Whether the first filled cells of a column may be codes, whatever its label is: all are valid and distinct, and
-/// they are not evidently something else.
-fn may_have_codes(table: &Table<'_>, position: usize) -> bool {
+/// Whether the first filled cells of a column may be codes: all are valid and distinct, and they are not evidently
+/// something else. Consecutive numbers count only if the label `names_codes`.
+fn may_have_codes(table: &Table<'_>, position: usize, names_codes: bool) -> bool {
     let sample = table.column(position).take(SAMPLE_SIZE);
     let cells: Vec<String> = sample.filter(|cell| !NULLS.contains(&cell.as_str())).collect();
 
@@ -468,7 +469,7 @@ fn may_have_codes(table: &Table<'_>, position: usize) -> bool {
     let mut seen = HashSet::new();
     cells.iter().all(|cell| is_code(cell) && seen.insert(cell))
         && cells.iter().any(may_be_code)
-        && !counts_rows(&cells)
+        && (names_codes || !counts_rows(&cells))
 }
 
 /// Whether the cells are consecutive numbers.
