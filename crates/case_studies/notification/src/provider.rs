@@ -74,7 +74,8 @@ impl OutgoingMessage {
 /// | HTTP 401 or 403 from a push service, as for a subscription to another key | `RecipientDeferred` |
 /// | your account is rejected: SMTP 530, 534, 535, 538, or HTTP 401, 402, 403, 407 | `Later` |
 /// | a mail server rejects the sender, denies relaying, or reports a daily limit (5.4.5) | `Later` |
-/// | HTTP 408, 500, 502, 504, 409 from an SMS gateway, or no reply | `Unknown`, so the retry is marked as a duplicate |
+/// | a mail server that has accepted other mails denies relaying to this recipient | `RecipientDeferred` |
+/// | HTTP 408, 500, 502, 504, 409 from an SMS gateway for a retry, or no reply | `Unknown`, so the retry is marked as a duplicate |
 /// | SMTP 5.1.x for the recipient, or HTTP 404, 410 from a push service | `Gone` |
 /// | any other rejection | `Refused`, which makes a dead letter |
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -212,7 +213,7 @@ pub trait Wait: Sync {
     fn end(&self) -> bool;
 
     /// Adds `extra` to the [timeout](crate::Builder::timeout) of this attempt, for a server that has the message and
-    /// may be slow to confirm it. Only the first call counts.
+    /// may be slow to confirm it. Only the first call counts, and only up to a quarter of the message's lifetime.
     fn extend_timeout(&self, extra: Duration);
 }
 

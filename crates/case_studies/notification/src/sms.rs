@@ -28,7 +28,7 @@ use crate::{
 /// attempt may have arrived, it also has the header `X-Possible-Repeat: yes`.
 ///
 /// The gateway may respond with 409 while it is still at work on an earlier request with that key. The message is
-/// then retried. See [`Outcome`] for other responses.
+/// then retried. A 409 for the first request is a refusal. See [`Outcome`] for other responses.
 pub struct Sms {
     client: Client,
     gateway: Url,
@@ -105,9 +105,10 @@ impl Sms {
             request = request.header(AUTHORIZATION, authorization);
         }
 
+        let is_retry = message.repeat || message.attempt > 1;
         match self.client.send(request).await {
             // The earlier request may still succeed, so no other provider must get the message.
-            Ok(response) if response.status == StatusCode::CONFLICT => Outcome::Unknown {
+            Ok(response) if is_retry && response.status == StatusCode::CONFLICT => Outcome::Unknown {
                 after: response.retry_after,
                 why: response.reason,
             },

@@ -99,7 +99,7 @@ impl Builder {
         Self { backoff, ..self }
     }
 
-    /// Sets how long a provider may take to reply. The default is 30 seconds. A mail server has ten more
+    /// Sets how long a provider may take to reply. The default is 30 seconds. A mail server has up to ten more
     /// minutes to confirm a mail that it has received.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {

@@ -7,7 +7,9 @@ use crate::provider::Outcome;
 
 /// The outcome for a mail that could not be sent: `Later` if another attempt may succeed, `Refused` if none
 /// can, `Gone` if the address does not exist, and `Unknown` if the server may have the mail.
-pub(super) fn outcome_of(failure: Failure) -> Outcome {
+///
+/// `has_taken_mail` says whether the server has accepted an earlier mail of this process.
+pub(super) fn outcome_of(failure: Failure, has_taken_mail: bool) -> Outcome {
     let Failure {
         stage,
         code,
@@ -46,6 +48,15 @@ pub(super) fn outcome_of(failure: Failure) -> Outcome {
         return Outcome::Later { after: None, why };
     }
 
+    if stage != Stage::Mail && denies_relaying(&reply_text) {
+        // A server may relay to some domains only. The retries of the others must not open its circuit.
+        return if stage == Stage::Recipient && has_taken_mail {
+            Outcome::RecipientDeferred { after: None, why }
+        } else {
+            Outcome::Later { after: None, why }
+        };
+    }
+
     Outcome::Refused { why }
 }
 
@@ -75,13 +86,7 @@ pub(super) fn blames_recipient(reply_text: &str) -> bool {
 /// Whether a permanent refusal is about the sender, its account or this machine, and so concerns all mails.
 fn blames_sender(stage: Stage, reply_text: &str) -> bool {
     /// Servers have one code for all their policies, 5.7.1, or none at all. So only the text tells them apart.
-    const PHRASES: [&str; 10] = [
-        "authenticat",
-        "relay access denied",
-        "relay not permitted",
-        "relaying denied",
-        "relaying not allowed",
-        "unable to relay",
+    const PHRASES: [&str; 4] = [
         "sender address rejected",
         "sender verify failed",
         "client host rejected",
@@ -94,8 +99,25 @@ fn blames_sender(stage: Stage, reply_text: &str) -> bool {
     }
 
     // The reply to the mail itself may use these words about its content.
+    stage != Stage::Mail && contains_any(reply_text, &PHRASES)
+}
+
+/// Whether a permanent refusal says that this client may not send to a recipient, or not without a login.
+fn denies_relaying(reply_text: &str) -> bool {
+    const PHRASES: [&str; 6] = [
+        "authenticat",
+        "relay access denied",
+        "relay not permitted",
+        "relaying denied",
+        "relaying not allowed",
+        "unable to relay",
+    ];
+    contains_any(reply_text, &PHRASES)
+}
+
+fn contains_any(reply_text: &str, lowercase_phrases: &[&str]) -> bool {
     let text = reply_text.to_lowercase();
-    stage != Stage::Mail && PHRASES.iter().any(|phrase| text.contains(phrase))
+    lowercase_phrases.iter().any(|phrase| text.contains(phrase))
 }
 
 /// Whether the server demands a login, or refuses the one that it got (RFC 4954).

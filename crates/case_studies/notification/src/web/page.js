@@ -139,7 +139,7 @@ function showRecent({ recent }) {
 }
 
 async function sendTest(form) {
-  // The response waits for the provider, and a mail server may take ten minutes.
+  // The response waits for the provider, whose timeout may be longer than that of other requests.
   const timeout = 15 * 60_000;
   const { channel } = form.closest("section").dataset;
   const json = { [channel === "push" ? "to" : "address"]: form.elements.to.value };

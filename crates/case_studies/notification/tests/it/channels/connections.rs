@@ -161,12 +161,13 @@ async fn a_mail_in_transfer_cannot_be_cancelled() {
 }
 
 #[tokio::test]
-async fn a_server_has_ten_minutes_to_confirm_a_mail() {
-    for (minutes, failures) in [(9, 0), (11, 1)] {
+async fn a_server_has_ten_minutes_to_confirm_a_mail_or_a_quarter_of_its_lifetime() {
+    for (lifetime, minutes, failures) in [(1_440, 9, 0), (1_440, 11, 1), (20, 4, 0), (20, 6, 1)] {
         let sink = Sink::start(0).await;
         let held = sink.hold().await;
         let (center, ada) = mail_center(&sink.url()).await;
-        center.send(mail(ada, "news")).await.unwrap();
+        let news = mail(ada, "news").within(Duration::from_secs(lifetime * 60));
+        center.send(news).await.unwrap();
 
         until("the server has the mail", || sink.mails().len() == 1).await;
         skip(Duration::from_secs(minutes * 60)).await;
@@ -177,7 +178,7 @@ async fn a_server_has_ten_minutes_to_confirm_a_mail() {
         assert_eq!(
             counts.failed[Email as usize].min(1),
             failures,
-            "{minutes} minutes"
+            "{minutes} of {lifetime} minutes"
         );
         if failures == 0 {
             assert_eq!((counts.sent[Email as usize], sink.mails().len()), (1, 1));

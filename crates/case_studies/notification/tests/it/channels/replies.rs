@@ -44,6 +44,33 @@ async fn a_refusal_that_concerns_the_account_makes_the_mail_wait() {
 }
 
 #[tokio::test]
+async fn once_a_server_has_taken_a_mail_denied_relaying_concerns_only_the_recipient() {
+    for (command, reply, concerns_all) in [
+        ("RCPT", "554 5.7.1 <ada@example.com>: Relay access denied", false),
+        ("RCPT", "550 5.7.133 Sender not authenticated for group", false),
+        (
+            "RCPT",
+            "553 5.7.1 Sender address rejected: not authenticated",
+            true,
+        ),
+        ("RCPT", "530 5.7.0 Authentication required", true),
+        ("MAIL", "550 relay not permitted", true),
+        ("DATA", "550 relay not permitted", true),
+    ] {
+        let sink = Sink::start(0).await;
+        let (center, ada) = mail_center(&sink.url()).await;
+        assert_eq!(attempt(&center, Email, ada).await, Outcome::Sent);
+
+        sink.refuse(command, reply);
+        match attempt(&center, Email, ada).await {
+            Outcome::Later { .. } if concerns_all => {}
+            Outcome::RecipientDeferred { .. } if !concerns_all => {}
+            outcome => panic!("{command}, {reply}: {outcome:?}"),
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_refusal_that_concerns_one_mail_is_final() {
     for (command, reply) in [
         (

@@ -61,18 +61,29 @@ async fn a_text_message_is_posted_until_the_gateway_takes_it_and_always_with_one
 
 #[tokio::test]
 async fn what_a_gateway_refuses_goes_to_the_dead_letters() {
-    let (url, asked) = gateway(&[(422, "")]).await;
+    // A first request has no earlier one that could be the cause of a 409.
+    for status in [422, 409] {
+        let (url, asked) = gateway(&[(status, ""), (200, "")]).await;
+        let (center, ada) = sms_center(&url).await;
+
+        let notification = Notification::new(ada).content(Content::message("", "x"));
+        assert_eq!(end(&center, Sms, notification).await, State::Dead, "{status}");
+
+        let letters = center.queue().dead_letters(None, 1).await.unwrap();
+        assert_eq!(*letters[0].why, format!("HTTP {status}: as the test wants it"));
+        assert_eq!(asked.lock().unwrap().len(), 1);
+        center.close(LONG).await;
+    }
+}
+
+#[tokio::test]
+async fn a_conflict_is_retried_after_any_earlier_request() {
+    // A proxy may respond with 503 although it has passed the request on.
+    let (url, _) = gateway(&[(503, ""), (409, ""), (200, "")]).await;
     let (center, ada) = sms_center(&url).await;
 
     let notification = Notification::new(ada).content(Content::message("", "x"));
-    assert_eq!(end(&center, Sms, notification).await, State::Dead);
-
-    let letters = center.queue().dead_letters(None, 1).await.unwrap();
-    assert_eq!(
-        (&*letters[0].why, asked.lock().unwrap().len()),
-        ("HTTP 422: as the test wants it", 1)
-    );
-    center.close(LONG).await;
+    assert_eq!(end(&center, Sms, notification).await, State::Sent);
 }
 
 #[tokio::test]
