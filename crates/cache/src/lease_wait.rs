@@ -20,6 +20,8 @@ use crate::backend::LeaseToken;
 const MAX_HOLDERS: u32 = 2;
 /// The maximum number of leases that are remembered.
 const MAX_LEASES: usize = 4_096;
+/// The longest pause between two requests for a lease.
+const MAX_PAUSE: Duration = Duration::from_millis(500);
 
 /// When this process first found each lease that it still waits for.
 ///
@@ -98,6 +100,16 @@ impl<'a> LeaseWait<'a> {
         self.deadline = Some(deadline);
 
         now < deadline && self.holders <= MAX_HOLDERS
+    }
+
+    /// Returns the shortest pause before the next request. It grows with the wait, so that slow loads do not flood the
+    /// store with requests, and their waiters are late by a sixteenth at most.
+    pub(crate) fn min_pause(&self) -> Duration {
+        let left = self
+            .deadline
+            .map_or(self.max_wait, |deadline| deadline - Instant::now());
+        let waited = self.max_wait.saturating_sub(left);
+        (waited / 16).min(MAX_PAUSE).min(left)
     }
 
     /// Records that the lease which the caller has waited for has ended.

@@ -24,7 +24,7 @@ use crate::{
     rng::fraction,
 };
 
-/// The backoff between attempts to get a lease that another process holds.
+/// The backoff between the first attempts to get a lease that another process holds.
 const BACKOFF: Pauses = Pauses::new(Duration::from_millis(1), Duration::from_millis(50));
 
 /// The result of a load, and the step in which it was read.
@@ -187,7 +187,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
                     }
 
                     // The lease expires in `for_ms`, unless its holder renews it.
-                    let pause = backoff.pause_with_random(self.rng.next());
+                    let pause = backoff.pause_with_random(self.rng.next()).max(wait.min_pause());
                     tokio::time::sleep(pause.min(Duration::from_millis(for_ms))).await;
                 }
                 Err(error) => {

@@ -19,6 +19,8 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+use crate::unreliable::Unreliable;
+
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns a source whose row is the number of its load, and whose load number `hung` never ends.
@@ -211,4 +213,30 @@ async fn a_lease_that_stays_held_is_waited_for_until_the_load_timeout() {
     let start = Instant::now();
     assert_eq!(caches[0].get(&7).await.unwrap(), Some(0));
     assert_eq!(start.elapsed().as_secs(), 31);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_wait_for_another_process_takes_few_requests_and_ends_soon_after_its_load() {
+    for (load_time, max_requests, max_delay) in [
+        (SECOND / 2, 25, Duration::from_millis(60)),
+        (4 * SECOND, 60, Duration::from_millis(260)),
+        (200 * SECOND, 470, Duration::from_millis(510)),
+    ] {
+        let store = Memory::builder().clock(TokioClock::new()).build().unwrap();
+        let store = Arc::new(Unreliable::new(store));
+        let [loading, waiting] = [(); 2].map(|()| {
+            let source = ReadOnly::new(Reads::Latest, move |_: u64| async move {
+                sleep(load_time).await;
+                Ok(Row::new(String::new(), Version::MAX))
+            });
+            Cache::builder(source, Arc::clone(&store)).build().unwrap()
+        });
+
+        let start = Instant::now();
+        tokio::try_join!(biased; loading.get(&7), waiting.get(&7)).unwrap();
+
+        let (requests, delay) = (store.lease_requests(), start.elapsed() - load_time);
+        assert!(requests <= max_requests, "{requests} in {load_time:?}");
+        assert!(delay <= max_delay, "{delay:?} after {load_time:?}");
+    }
 }
