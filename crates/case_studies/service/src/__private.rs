@@ -2,3 +2,4 @@
 
 #[cfg(feature = "http")]
 pub use crate::excerpt::json_reason;
+pub use crate::search_text::SearchText;

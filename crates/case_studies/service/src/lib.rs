@@ -44,6 +44,7 @@ mod public_url;
 pub mod request;
 #[cfg(feature = "http")]
 pub mod response;
+mod search_text;
 #[cfg(feature = "server")]
 pub mod server;
 #[cfg(feature = "http")]

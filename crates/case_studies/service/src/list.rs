@@ -28,7 +28,7 @@ use maud::{Markup, html};
 use serde::{Serialize, Serializer, ser::SerializeMap};
 use url::form_urlencoded;
 
-use crate::{Problem, page::grouped, quote, request, response};
+use crate::{Problem, page::grouped, quote, request, response, search_text::SearchText};
 
 /// The part of a list that a request asks for.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ pub struct Query {
     pub after: Option<String>,
     /// The most items to return.
     pub limit: usize,
-    lowercase_text: String,
+    wanted: SearchText,
 }
 
 impl Query {
@@ -56,7 +56,7 @@ impl Query {
             text: text.to_owned(),
             after: request::parameter(uri, "after").filter(|after| !after.is_empty()),
             limit: request::number(uri, "limit", default_limit as u64, 1..=max_limit as u64)? as usize,
-            lowercase_text: text.to_lowercase(),
+            wanted: SearchText::new(text),
         })
     }
 
@@ -76,22 +76,10 @@ impl Query {
         })
     }
 
-    /// Whether one of the `fields` of an item contains the text, in upper or lower case. Without a text, every
-    /// item matches.
+    /// Whether one of the `fields` of an item contains the text, whatever its case and accents are. Without a
+    /// text, every item matches.
     pub fn matches(&self, fields: impl IntoIterator<Item = impl AsRef<str>>) -> bool {
-        self.lowercase_text.is_empty() || fields.into_iter().any(|field| self.is_in(field.as_ref()))
-    }
-
-    /// The text must not be empty.
-    fn is_in(&self, field: &str) -> bool {
-        let text = &self.lowercase_text;
-        if !field.is_ascii() {
-            return field.to_lowercase().contains(text);
-        }
-
-        // A request may examine many items, so the usual case allocates nothing.
-        let mut windows = field.as_bytes().windows(text.len());
-        windows.any(|window| window.eq_ignore_ascii_case(text.as_bytes()))
+        self.text.is_empty() || fields.into_iter().any(|field| self.wanted.is_in(field.as_ref()))
     }
 }
 

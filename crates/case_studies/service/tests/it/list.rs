@@ -15,16 +15,22 @@ fn only_a_list_that_is_cut_has_a_next_page() {
 }
 
 #[test]
-fn a_filter_ignores_case_and_surrounding_spaces() {
+fn a_filter_ignores_case_accents_and_surrounding_spaces() {
     for (query, matches) in [
         ("", true),
         ("q=+", true),
         ("q=+bERG+", true),
         ("q=K%C3%96LN", true),
+        ("q=koln", true),
+        ("q=GIESSEN", true),
         ("q=bonn", false),
         ("q=Heidelberger", false),
     ] {
-        assert_eq!(parse(query).matches(["Heidelberg", "Köln"]), matches, "{query}");
+        assert_eq!(
+            parse(query).matches(["Heidelberg", "Köln", "Gießen"]),
+            matches,
+            "{query}"
+        );
     }
 }
 
