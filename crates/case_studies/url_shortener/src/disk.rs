@@ -21,6 +21,7 @@ use super::{
     ClickTotals, Clicks, Code, Created, DetailedLink, Key, Link, Numbering,
     backend::{Batch, Capability, Change, ClickCounts, ClickStore, ImportedLink, NewLink, Store},
     details::Pattern,
+    rewind::warn_if_ahead,
     store::full,
 };
 
@@ -62,6 +63,7 @@ impl DiskStore {
             connection.query_row("SELECT key FROM short_key", [], |row| row.get(0))
         });
         let numbering = Numbering::Scattered(Key::from_bytes(key.await?));
+        warn_if_ahead(disk.read("open", create::first_free_number).await?);
 
         Ok(Self { disk, numbering })
     }

@@ -29,7 +29,7 @@ use super::{
     Referrer, Target,
     backend::{Batch, Capability, Change, ClickCounts, ClickStore, ImportedLink, NewLink, Store},
     details::Pattern,
-    rewind::lowest_number,
+    rewind::{lowest_number, warn_if_ahead},
     store::full,
     system::{from_seconds, seconds},
     words::is_barred,
@@ -103,7 +103,7 @@ impl PostgresStore {
             .await?;
 
         // The store may have existed, with another key.
-        let select = "SELECT store, key FROM patterns.short_stores1 WHERE name = $1";
+        let select = "SELECT store, key, next FROM patterns.short_stores1 WHERE name = $1";
         let rows = postgres
             .query("open", select, &[(&name, Type::TEXT)])
             .await
@@ -111,6 +111,7 @@ impl PostgresStore {
         let row = first_row("open", &rows)?;
         let key = column::<&[u8]>("open", row, 1)?.try_into();
         let key = key.map_err(|_| Error::unexpected_reply(BACKEND, "open"))?;
+        warn_if_ahead(column::<i64>("open", row, 2)?.unsigned_abs());
 
         let store_id = column("open", row, 0)?;
         Ok(Self {
@@ -174,7 +175,7 @@ impl PostgresStore {
         let mut numbers = self.numbers.lock().await;
         loop {
             let Some(number) = numbers.next() else {
-                *numbers = self.reserve_numbers().await?;
+                *numbers = self.reserve_numbers(numbers.end).await?;
                 continue;
             };
 
@@ -220,11 +221,12 @@ impl PostgresStore {
             .ok_or_else(|| Error::unexpected_reply(BACKEND, "create"))
     }
 
-    /// Reserves a range of numbers that no other process gets.
-    async fn reserve_numbers(&self) -> Result<Range<u64>> {
+    /// Reserves a range of numbers that no other process gets. It does not begin before `previous_end`, even if a
+    /// failover has lost the previous reservation.
+    async fn reserve_numbers(&self, previous_end: u64) -> Result<Range<u64>> {
         let sql = "UPDATE patterns.short_stores1 SET next = greatest(next, $3) + $2 WHERE store = $1 RETURNING next";
         let count = NUMBERS_PER_RANGE.cast_signed();
-        let lowest = lowest_number().cast_signed();
+        let lowest = lowest_number().max(previous_end).cast_signed();
         let values: [Value<'_>; 2] = [(&count, Type::INT8), (&lowest, Type::INT8)];
         let rows = self.query("create", sql, &values).await?;
 

@@ -271,7 +271,7 @@ impl Numbers {
 
 /// A number above those of all rows, including rows that a restore has lost. Only rows of aliases are ever
 /// deleted, and no code was made of their numbers.
-fn first_free_number(connection: &Connection) -> rusqlite::Result<u64> {
+pub(super) fn first_free_number(connection: &Connection) -> rusqlite::Result<u64> {
     let sql = "SELECT coalesce(max(number) + 1, 0) FROM short_links";
     let above_rows = connection
         .prepare_cached(sql)?

@@ -13,14 +13,14 @@ use backends::{
 };
 
 use super::keys::Keys;
-use crate::{Key, Numbering};
+use crate::{Key, Numbering, rewind::warn_if_ahead};
 
 pub(super) struct Client {
     pub(super) redis: Arc<Redis>,
     pub(super) keys: Keys,
     pub(super) numbering: Numbering,
     pub(super) scripts: Scripts,
-    /// The number that this process has taken last.
+    /// The highest number that this process has taken.
     pub(super) last_number: AtomicU64,
     is_closed: AtomicBool,
 }
@@ -66,8 +66,10 @@ impl Client {
         let commands = [
             cmd("HSETNX").arg(&settings).arg("key").arg(&new_key[..]).take(),
             cmd("HGET").arg(&settings).arg("key").take(),
+            cmd("HGET").arg(&settings).arg("next").take(),
         ];
-        let [_, key] = client.send("open", commands).await?;
+        let [_, key, counter] = client.send("open", commands).await?;
+        warn_if_ahead(client.decode::<Option<u64>>("open", counter)?.unwrap_or_default());
 
         let key: Vec<u8> = client.decode("open", key)?;
         let key = key.try_into().map_err(|_| client.bad_reply("open"))?;

@@ -186,9 +186,13 @@ impl Client {
         let claim_key = self.keys.claim(new.owner, new.target.as_str());
 
         // Taking the number at once saves a round trip, and unused numbers are fine.
-        let commands = [self.take_numbers_command(1), cmd("GET").arg(&claim_key).take()];
+        let previous = self.last_number.load(Ordering::Relaxed);
+        let commands = [
+            self.take_numbers_command(1, previous),
+            cmd("GET").arg(&claim_key).take(),
+        ];
         let [number, claim] = self.send("create", commands).await?;
-        let number = self.parse_last_number(number)?;
+        let number = self.accept_numbers("create", 1, previous, number).await?;
 
         match self.parse_claim(claim)? {
             Some(existing) => Ok(existing),
@@ -226,8 +230,16 @@ impl Client {
     }
 
     async fn take_number(&self) -> Result<u64> {
-        let [reply] = self.send("create", [self.take_numbers_command(1)]).await?;
-        self.parse_last_number(reply)
+        self.take_numbers("create", 1).await
+    }
+
+    /// Takes `count` consecutive numbers, and returns the last one.
+    async fn take_numbers(&self, op: &'static str, count: u64) -> Result<u64> {
+        let previous = self.last_number.load(Ordering::Relaxed);
+        let [reply] = self
+            .send(op, [self.take_numbers_command(count, previous)])
+            .await?;
+        self.accept_numbers(op, count, previous, reply).await
     }
 
     /// Takes `count` ascending numbers whose codes are not offensive.
@@ -237,33 +249,53 @@ impl Client {
         let mut numbers = Vec::with_capacity(count);
         while numbers.len() < count {
             let missing = (count - numbers.len()) as u64;
-            let [reply] = self.send("import", [self.take_numbers_command(missing)]).await?;
-            let last = self.parse_last_number(reply)?;
+            let last = self.take_numbers("import", missing).await?;
             numbers.extend((last.saturating_sub(missing - 1)..=last).filter(is_usable));
         }
         Ok(numbers)
     }
 
-    /// The command that takes `count` numbers, and replies with the last one.
-    fn take_numbers_command(&self, count: u64) -> Cmd {
+    /// The command that takes `count` numbers, and replies with the last one. `previous` is the highest number
+    /// that this process has taken so far.
+    fn take_numbers_command(&self, count: u64, previous: u64) -> Cmd {
         let lowest = lowest_number();
-        let key = self.keys.settings();
 
         // Under load the counter is ahead of the clock, and the server is spared the script.
-        if self.last_number.load(Ordering::Relaxed) > lowest {
-            return cmd("HINCRBY").arg(key).arg("next").arg(count).take();
+        if previous > lowest {
+            return cmd("HINCRBY")
+                .arg(self.keys.settings())
+                .arg("next")
+                .arg(count)
+                .take();
         }
-
-        // The text is sent, since a server may not know the hash, and the command shares its round trip.
-        let mut script = cmd("EVAL");
-        script.arg(include_str!("numbers.lua")).arg(1).arg(key);
-        script.arg(count).arg(lowest).take()
+        self.take_numbers_above_command(count, lowest)
     }
 
-    fn parse_last_number(&self, reply: Value) -> Result<u64> {
-        let number = self.decode("create", reply)?;
-        self.last_number.store(number, Ordering::Relaxed);
-        Ok(number)
+    fn take_numbers_above_command(&self, count: u64, bound: u64) -> Cmd {
+        // The text is sent, since a server may not know the hash, and the command shares its round trip.
+        let mut script = cmd("EVAL");
+        script
+            .arg(include_str!("numbers.lua"))
+            .arg(1)
+            .arg(self.keys.settings());
+        script.arg(count).arg(bound).take()
+    }
+
+    /// Returns the number in the `reply` to [`take_numbers_command`](Self::take_numbers_command). If that shows
+    /// that a failover has rewound the counter, this takes other numbers instead.
+    async fn accept_numbers(&self, op: &'static str, count: u64, previous: u64, reply: Value) -> Result<u64> {
+        let mut last: u64 = self.decode(op, reply)?;
+
+        if last.saturating_sub(count) < previous {
+            let bound = self.last_number.load(Ordering::Relaxed).max(lowest_number());
+            let [reply] = self
+                .send(op, [self.take_numbers_above_command(count, bound)])
+                .await?;
+            last = self.decode(op, reply)?;
+        }
+
+        self.last_number.fetch_max(last, Ordering::Relaxed);
+        Ok(last)
     }
 
     /// Parses a claim, `CODE NUMBER`; `None` if the URL is not claimed.

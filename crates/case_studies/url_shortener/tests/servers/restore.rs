@@ -4,25 +4,30 @@ use std::{fs, path::Path, time::Duration};
 
 use backends::{Config, Disk, Postgres, Redis};
 use clock::{Clock, WallClock};
-use testkit::{Backend, Scratch, Test, Trials, block_on, eventually, manual, tests, unique};
+use testkit::{Backend, Log, Scratch, Test, Trials, block_on, eventually, manual, tests, unique};
 use url_shortener::{Code, CreateRequest, DiskStore, DynStore, PostgresStore, RedisStore, Shortener};
 
 use crate::cql;
 
 const PAGE: &str = "services.md";
 
+/// How far a clock that was wrong by a day leaves the counter ahead.
+const DAY_OF_NUMBERS: u64 = 86_400_000;
+const WARNING: &str = "ahead of the clock";
+
 pub(crate) fn trials() -> Trials {
     let disk = tests![|test, _program| block_on(test());
         a_directory_is_restored_after_a_crash,
         the_last_successful_backup_is_restored_into_an_empty_directory,
         a_restore_from_a_missing_or_damaged_copy_destroys_nothing,
+        a_directory_reports_a_counter_that_is_ahead,
     ]
     .on(Backend::Disk, Test::setup().at(manual::find("sqlite3")));
     let redis =
-        tests![|test, url| block_on(test(url)); redis_reuses_no_code, redis_reuses_no_code_after_a_failover]
+        tests![|test, url| block_on(test(url)); redis_reuses_no_code, redis_reuses_no_code_after_a_failover, redis_with_a_counter_that_is_ahead]
             .on(Backend::Redis, Test::setup());
     let postgres =
-        tests![|test, url| block_on(test(url)); postgres_reuses_no_code].on(Backend::Postgres, Test::setup());
+        tests![|test, url| block_on(test(url)); postgres_reuses_no_code, postgres_with_a_counter_that_is_ahead].on(Backend::Postgres, Test::setup());
     let cql = tests![|test, url| block_on(test(url)); cql_reuses_no_code].on(Backend::Scylla, Test::setup());
 
     disk.and(redis).and(postgres).and(cql).into()
@@ -92,6 +97,23 @@ async fn a_restore_from_a_missing_or_damaged_copy_destroys_nothing() {
     assert!(has_link(&root.join("original"), &code).await);
 }
 
+async fn a_directory_reports_a_counter_that_is_ahead() {
+    let log = Log::start();
+    let scratch = Scratch::new().unwrap();
+    let disk = Disk::open(scratch.path()).await.unwrap();
+    let open = async || DiskStore::open(disk.clone()).await.unwrap();
+
+    shorten(open().await, "first").await;
+    open().await;
+    assert!(log.levels(WARNING).is_empty());
+
+    let advance = format!("UPDATE short_links SET number = number + {DAY_OF_NUMBERS}");
+    let advanced = disk.write("advance", move |connection| connection.execute(&advance, []));
+    advanced.await.unwrap();
+    open().await;
+    assert_eq!(log.levels(WARNING), ["WARN"]);
+}
+
 async fn redis_reuses_no_code(url: &str) {
     let redis = Redis::connect(&Config::parse(url).unwrap()).await.unwrap();
     let (name, copy) = (unique("live"), unique("copy"));
@@ -126,6 +148,38 @@ async fn redis_reuses_no_code_after_a_failover(url: &str) {
     assert_ne!(shorten(store, "new").await, lost);
 }
 
+/// The clock is no help then, so the process has to remember its own numbers.
+async fn redis_with_a_counter_that_is_ahead(url: &str) {
+    let log = Log::start();
+    let redis = Redis::connect(&Config::parse(url).unwrap()).await.unwrap();
+    let mut connection = redis.connection().unwrap();
+    let name = unique("live");
+    let settings = format!("{{{name}}}:links1");
+    let open = async || RedisStore::open(redis.clone(), &name).await.unwrap();
+
+    shorten(open().await, "first").await;
+    let store = open().await;
+    assert!(log.levels(WARNING).is_empty());
+
+    let mut advance = redis::cmd("HINCRBY");
+    advance.arg(&settings).arg("next").arg(DAY_OF_NUMBERS);
+    let replicated: u64 = advance.query_async(&mut connection).await.unwrap();
+    open().await;
+    assert_eq!(log.levels(WARNING), ["WARN"]);
+
+    let mut lost = Vec::new();
+    for path in ["a", "b", "c"] {
+        let code = shorten(store.clone(), path).await;
+        assert!(!lost.contains(&code), "{path}");
+        lost.push(code);
+
+        let mut rewind = redis::pipe();
+        rewind.hset(&settings, "next", replicated);
+        rewind.del(format!("{name}:links1:l:{code}"));
+        rewind.exec_async(&mut connection).await.unwrap();
+    }
+}
+
 async fn postgres_reuses_no_code(url: &str) {
     let postgres = Postgres::connect(&Config::parse(url).unwrap()).await.unwrap();
     let (name, copy) = (unique("live"), unique("copy"));
@@ -141,6 +195,40 @@ async fn postgres_reuses_no_code(url: &str) {
     let_the_restore_take_time();
     let restored = PostgresStore::open(postgres, &copy).await.unwrap();
     assert_ne!(shorten(restored, "new").await, lost);
+}
+
+async fn postgres_with_a_counter_that_is_ahead(url: &str) {
+    /// A process reserves 256 numbers at a time.
+    const MORE_THAN_A_RANGE: usize = 300;
+
+    let log = Log::start();
+    let postgres = Postgres::connect(&Config::parse(url).unwrap()).await.unwrap();
+    let name = unique("live");
+    let open = async || PostgresStore::open(postgres.clone(), &name).await.unwrap();
+    let run = async |sql: String| postgres.query("test", &sql, &[]).await.unwrap();
+    let row = format!("patterns.short_stores1 WHERE name = '{name}'");
+    let set_counter =
+        |value: String| format!("UPDATE patterns.short_stores1 SET next = {value} WHERE name = '{name}'");
+
+    shorten(open().await, "first").await;
+    open().await;
+    assert!(log.levels(WARNING).is_empty());
+
+    let advanced = run(set_counter(format!("next + {DAY_OF_NUMBERS}")) + " RETURNING next").await;
+    let replicated: i64 = advanced[0].get(0);
+    let store = open().await;
+    assert_eq!(log.levels(WARNING), ["WARN"]);
+
+    let lost = shorten(store.clone(), "lost").await;
+    run(set_counter(replicated.to_string())).await;
+    run(format!(
+        "DELETE FROM patterns.short_links1 WHERE store = (SELECT store FROM {row})"
+    ))
+    .await;
+
+    for number in 0..MORE_THAN_A_RANGE {
+        assert_ne!(shorten(store.clone(), &number.to_string()).await, lost);
+    }
 }
 
 async fn cql_reuses_no_code(url: &str) {
