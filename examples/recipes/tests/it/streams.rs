@@ -103,6 +103,7 @@ async fn the_sender_disables_an_endpoint_on_410_retries_429_and_follows_no_redir
     let data = Scratch::new()?;
     let sender = start_sender(&data, webhooks).await?;
     endpoints.wait_for("/busy", 2).await?;
+    endpoints.wait_for("/moved", 1).await?;
     endpoints.wait_for("/last", 1).await?;
     sender.terminate();
 

@@ -129,6 +129,7 @@ fn the_recipes_work_on_one_store(program: &str) -> Result<(), Failed> {
     let _sender = Process::start(env!("CARGO_BIN_EXE_send_webhooks"), &arguments);
     eventually(DEADLINE, "the webhook is sent", || endpoint.accept().is_ok());
 
+    worker.wait_for_log("not an email address");
     assert!(worker.terminate().contains(&"dead reminders: 1".to_owned()));
     Ok(())
 }

@@ -22,7 +22,7 @@ use rustix::{
 use testkit::{Scratch, SplitMix64, Test, Trials, block_on, block_on_threads, tests};
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::{DEADLINE, Fixture, KEY, Outcome, is_ready, on_single_servers, take, until, until_held};
+use super::{DEADLINE, Fixture, KEY, Outcome, is_ready, on_single_servers, until, until_held};
 
 /// Pass the server and the name of the semaphore to a child process.
 const URL: &str = "SEMAPHORE_TEST_URL";
@@ -84,8 +84,13 @@ async fn kill_and_pause(fixture: &Fixture, kills: usize) -> Outcome {
     drop(processes);
     assert_eq!(Journal::read(&path)?.most_at_work(), LIMIT);
 
+    // The server may still execute the last request of a killed process, so these calls may have to wait.
     until_held(&semaphore, 0).await?;
-    for permit in take(&semaphore, LIMIT as usize).await? {
+    let mut permits = Vec::new();
+    for _ in 0..LIMIT {
+        permits.push(semaphore.acquire(KEY, DEADLINE).await?);
+    }
+    for permit in permits {
         permit.release().await?;
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! The conformance suite of timers, through the API of jobs.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -9,11 +9,15 @@ use std::{
 use futures_util::future::try_join_all;
 use streams::{DeadLetters, HandlerError, Options, Stream, jobs::Schedule};
 use testkit::Failed;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::{
+    sync::{Semaphore, mpsc},
+    time::{Instant, timeout_at},
+};
 
-use super::{HOUR, MILLI, Other, Running, Runs, SECOND, Site, Task, now, until, until_time};
+use super::{DEADLINE, HOUR, MILLI, Other, Run, Running, Runs, SECOND, Site, Task, now, until, until_time};
 
 pub(super) async fn a_job_runs_when_it_is_due_and_no_sooner(site: Site) -> Result<(), Failed> {
+    let before_first_use = now();
     let mut runs = Runs::new();
     let worker = Running::start(runs.worker(&site.other_process().await?));
 
@@ -21,15 +25,20 @@ pub(super) async fn a_job_runs_when_it_is_due_and_no_sooner(site: Site) -> Resul
     let plain = runs.next().await;
     assert_eq!((plain.delivery.due(), plain.delivery.key()), (None, None));
 
+    // The clock in memory is set at its first use, and lags by as long as its thread was interrupted then.
     let start = now();
+    let max_lag = match &*site.url {
+        "memory:" => start.duration_since(before_first_use)?,
+        _ => Duration::ZERO,
+    };
     site.jobs.push(&Task(300)).after(300 * MILLI).await?;
     site.jobs.push(&Task(600)).at(start + 600 * MILLI).await?;
     site.jobs.push(&Task(0)).at(SystemTime::UNIX_EPOCH).await?;
 
     for _ in 0..3 {
         let run = runs.next().await;
-        // The header has whole milliseconds, and the clock in memory is not exactly the time of day.
-        let earliest = start + Duration::from_millis(run.number) - 2 * MILLI;
+        // The header has whole milliseconds.
+        let earliest = start + Duration::from_millis(run.number) - max_lag - 2 * MILLI;
         let due = run.delivery.due().unwrap();
         assert!(
             earliest <= due && due <= run.started_at + MILLI,
@@ -228,11 +237,19 @@ pub(super) async fn a_schedule_fires_once_for_all_workers(site: Site) -> Result<
         ));
     }
 
-    until("there were many runs", async || runs.receiver.len() >= 30).await;
+    // One job may run many times while the partition of the other changes its owner.
+    let deadline = Instant::now() + DEADLINE;
+    let mut first_runs = Vec::<Run>::new();
+    for number in [1, 2] {
+        while first_runs.iter().filter(|run| run.number == number).count() < 15 {
+            first_runs.push(timeout_at(deadline, runs.next()).await?);
+        }
+    }
     try_join_all(workers.into_iter().map(Running::stop)).await?;
 
-    let mut times = BTreeMap::<_, BTreeSet<_>>::new();
-    for run in runs.drain() {
+    // A record that is delivered again has the same id.
+    let mut ids = BTreeMap::new();
+    for run in first_runs.into_iter().chain(runs.drain()) {
         let millis = run
             .delivery
             .due()
@@ -240,12 +257,10 @@ pub(super) async fn a_schedule_fires_once_for_all_workers(site: Site) -> Result<
             .duration_since(SystemTime::UNIX_EPOCH)?
             .as_millis();
         assert_eq!(millis % 100, 0);
-        assert!(
-            times.entry(run.number).or_default().insert(millis),
-            "twice: {run:?}"
-        );
+
+        let first_id = *ids.entry((run.number, millis)).or_insert(run.delivery.id());
+        assert_eq!(first_id, run.delivery.id(), "twice: {run:?}");
     }
-    assert_eq!(times.len(), 2);
     Ok(())
 }
 
