@@ -47,6 +47,7 @@ pub fn render(report: &Report) -> String {
         outcomes::section(report),
         latencies_and_checks(report),
         tables::ceilings(report),
+        tables::measures(report),
         tables::facts(report),
         tables::origin_and_setup(report),
         report.example.as_ref().map(example::section).unwrap_or_default(),

@@ -6,7 +6,10 @@ use super::{
     markup::{BAR_HEADER, bar, header_cells, section, table},
     text::{MISSING, latency, percent, quantity, shortened},
 };
-use crate::{Ceiling, Check, Harness, Report, ThresholdResult, format::separated};
+use crate::{
+    Ceiling, Check, Harness, MeasurementUnit, Report, ThresholdResult,
+    format::{self, separated},
+};
 
 /// The longest text of a report that is shown, in characters.
 const MAX_CHARS: usize = 1_000;
@@ -172,6 +175,29 @@ pub(super) fn facts(report: &Report) -> String {
         "Facts",
         "Figures that are specific to the pattern.",
         &pairs(facts),
+    )
+}
+
+/// The numbers of the pattern, for a report that has no highlights to present them.
+pub(super) fn measures(report: &Report) -> String {
+    if report.results().next().is_some() {
+        return String::new();
+    }
+
+    let measures = report.measures.iter().map(|measure| {
+        let value = match measure.unit {
+            MeasurementUnit::Share => format::percent(measure.value),
+            MeasurementUnit::Bytes => format::bytes(measure.value as u64),
+            MeasurementUnit::Count => format::grouped(measure.value as u64),
+            MeasurementUnit::Seconds => latency(measure.value * 1e9),
+            MeasurementUnit::Ratio => quantity(measure.value),
+        };
+        (measure.name.as_str(), value)
+    });
+    section_of_pairs(
+        "Measurements",
+        "The numbers by which runs are compared.",
+        &pairs(measures),
     )
 }
 

@@ -157,6 +157,15 @@ fn the_subject_the_highlights_and_the_example_of_a_stored_report_stay_text() {
 }
 
 #[test]
+fn measurements_are_listed_unless_highlights_present_the_results() {
+    let mut report = extended();
+    assert!(!render(&report).contains("Measurements"));
+
+    report.highlights.clear();
+    assert!(render(&report).contains("<dt>admitted</dt><dd>25.0 %</dd>"));
+}
+
+#[test]
 fn each_event_of_an_example_has_a_bar_from_the_one_before() {
     let mut report = extended();
     let page = render(&report);
