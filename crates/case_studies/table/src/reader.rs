@@ -24,7 +24,7 @@ pub const NULLS: [&str; 3] = ["NULL", "null", "\\N"];
 /// The max length of a label in a report, in bytes.
 const MAX_LABEL_LENGTH: usize = 80;
 
-/// A table in a CSV file; see the [crate](crate) for an example.
+/// A table in a CSV file; see the [crate] for an example.
 ///
 /// It holds the text of the file, which it borrows if that is UTF-8. Rows are parsed while they are iterated.
 pub struct Table<'a> {
