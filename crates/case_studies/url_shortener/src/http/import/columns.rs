@@ -461,15 +461,20 @@ fn may_have_codes(table: &Table<'_>, position: usize, names_codes: bool) -> bool
     let sample = table.column(position).take(SAMPLE_SIZE);
     let cells: Vec<String> = sample.filter(|cell| !NULLS.contains(&cell.as_str())).collect();
 
-    // Names of people or places, and dates. Without a header, a number is more likely a count of clicks.
-    let may_be_code = |cell: &String| {
-        (is_text(cell) && !is_capitalized_word(cell)) || (table.has_header() && cell.parse::<u64>().is_ok())
-    };
-
     let mut seen = HashSet::new();
-    cells.iter().all(|cell| is_code(cell) && seen.insert(cell))
-        && cells.iter().any(may_be_code)
-        && (names_codes || !counts_rows(&cells))
+    if !cells.iter().all(|cell| is_code(cell) && seen.insert(cell)) {
+        return false;
+    }
+
+    // Generated codes mix letters with digits. A word or a number says something only beside others that differ.
+    let is_mixed = |cell: &String| is_text(cell) && cell.contains(|c: char| c.is_ascii_digit());
+    let is_word = |cell: &String| is_text(cell) && !is_capitalized_word(cell);
+    // Without a header, a number is more likely a count of clicks.
+    let has_numbers = table.has_header()
+        && cells.iter().any(|cell| cell.parse::<u64>().is_ok())
+        && (names_codes || !counts_rows(&cells));
+
+    cells.iter().any(is_mixed) || (cells.len() > 1 && (cells.iter().any(is_word) || has_numbers))
 }
 
 /// Whether the cells are consecutive numbers.
