@@ -24,6 +24,8 @@ pub(super) struct Vitals {
     pub(super) begins: Writes,
     pub(super) appends: Writes,
     pub(super) claims: Writes,
+    /// When the log last failed to renew a lease.
+    pub(super) renewal_failed_at: Timestamp,
     /// The results of attempts, by the id of their saga.
     progress: Progress,
     failing_calls: AtomicU64,

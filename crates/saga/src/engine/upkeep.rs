@@ -20,7 +20,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{runtime::Handle, task::AbortHandle, time::sleep};
+use tokio::{
+    runtime::Handle,
+    task::AbortHandle,
+    time::{Instant, sleep},
+};
 
 use super::{
     Engine, Inner, Value, micros,
@@ -152,6 +156,23 @@ impl Rounds {
         engine: &Arc<Inner<T, S, L>>,
         scope: Scope,
     ) {
+        // Removing the backlog of months takes minutes, so recovery runs in between.
+        loop {
+            self.recover(engine, scope).await;
+
+            let may_remove = engine.upkeep.may_remove.load(Ordering::Relaxed);
+            let has_more = may_remove && forget_old_sagas(engine).await;
+            if !has_more || engine.running.is_closed() {
+                return;
+            }
+        }
+    }
+
+    async fn recover<T: Value, S: Send + Sync + 'static, L: SagaLog>(
+        &mut self,
+        engine: &Arc<Inner<T, S, L>>,
+        scope: Scope,
+    ) {
         // A saga that fails now is due again in the next round. A round does not wait for the sagas, which may
         // take long.
         let swept = sweep(engine, Sweep::InBackground, scope).await;
@@ -166,10 +187,6 @@ impl Rounds {
         has_failed |= log_failure(engine, Request::List, &visited);
         if !has_failed {
             log_success(engine, Request::List);
-        }
-
-        if engine.upkeep.may_remove.load(Ordering::Relaxed) {
-            forget_old_sagas(engine).await;
         }
     }
 }
@@ -236,12 +253,14 @@ async fn run_rounds<T: Value, S: Send + Sync + 'static, L: SagaLog>(engine: Weak
     }
 }
 
-/// Deletes the sagas whose retention has passed. After an error, the rest is left to the next call.
-async fn forget_old_sagas<T, S, L: SagaLog>(engine: &Inner<T, S, L>) {
+/// Deletes sagas whose retention has passed, for about `INTERVAL`. Returns whether it has stopped for lack of time.
+/// After an error, the rest is left to the next round.
+async fn forget_old_sagas<T, S, L: SagaLog>(engine: &Inner<T, S, L>) -> bool {
+    let deadline = Instant::now() + INTERVAL;
     let ended_before = engine.now().saturating_sub(micros(engine.retention));
     let result = loop {
         match engine.log.forget(ended_before, FORGET_BATCH).await {
-            Ok(forgotten) if forgotten >= FORGET_BATCH => {}
+            Ok(forgotten) if forgotten >= FORGET_BATCH && Instant::now() < deadline => {}
             result => break result,
         }
     };
@@ -252,4 +271,5 @@ async fn forget_old_sagas<T, S, L: SagaLog>(engine: &Inner<T, S, L>) {
     } else {
         log_success(engine, Request::Cleanup);
     }
+    result.is_ok_and(|forgotten| forgotten >= FORGET_BATCH)
 }

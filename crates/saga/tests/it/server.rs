@@ -26,12 +26,16 @@ pub(crate) struct ServerState {
     pub(crate) refuses_records: AtomicBool,
     /// Whether appends and clean-ups fail.
     pub(crate) is_down: AtomicBool,
+    /// Whether claims also fail while the server is down.
+    pub(crate) refuses_claims: AtomicBool,
     /// Whether `begin` fails.
     pub(crate) refuses_sagas: AtomicBool,
     /// The number of calls of `load`.
     pub(crate) loads: AtomicU64,
     /// How long it takes to list the due sagas.
     pub(crate) list_latency: Mutex<Duration>,
+    /// If set, there seem to be ever more old sagas, and it takes this long to remove a batch.
+    pub(crate) endless_cleanup: Mutex<Option<Duration>>,
     hooks: Mutex<HashMap<Point, BoxFuture<'static, Result<()>>>>,
 }
 
@@ -163,6 +167,9 @@ impl SagaLog for Server {
     }
 
     async fn claim(&self, head: &Head, lease: &Lease) -> Result<Option<Stored>> {
+        if self.refuses_claims.load(Ordering::SeqCst) {
+            self.check_up()?;
+        }
         self.reach(Point::BeforeClaim).await?;
         let claimed = self.data().claim(head, lease).await;
         self.reach(Point::AfterClaim).await.and(claimed)
@@ -188,6 +195,11 @@ impl SagaLog for Server {
 
     async fn forget(&self, before: u64, limit: usize) -> Result<usize> {
         self.check_up()?;
+        let endless_cleanup = *self.endless_cleanup.lock();
+        if let Some(latency) = endless_cleanup {
+            tokio::time::sleep(latency).await;
+            return Ok(limit);
+        }
         self.data().forget(before, limit).await
     }
 

@@ -3,16 +3,21 @@
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     pin::pin,
+    sync::atomic::Ordering::SeqCst,
     time::Duration,
 };
 
+use clock::TokioClock;
 use saga::{Engine, EngineBuilder, ManualClock, Memory, Saga, SagaLog, Step, Time};
 use tokio::{
     runtime::{Builder, Runtime},
     time::{sleep, timeout},
 };
 
-use crate::left::{Leaves, act};
+use crate::{
+    left::{Leaves, act},
+    server::Server,
+};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -122,6 +127,69 @@ async fn an_engine_in_memory_does_not_take_over_a_saga_that_it_still_runs() {
 
     assert_eq!(site.outcome("x").await, "completed");
     assert!(stalled.await.unwrap().is_completed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_an_outage_of_the_log_an_engine_takes_over_only_the_sagas_that_it_has_given_up() {
+    let server = Server::default();
+    server.refuses_claims.store(true, SeqCst);
+    let engine = on_server(server.clone(), TokioClock::new()).build().unwrap();
+
+    // These renew their leases at different times, so some are in a pause when the log is back.
+    let mut running = Vec::new();
+    for number in 0..100 {
+        let engine = engine.clone();
+        running.push(tokio::spawn(async move {
+            engine.execute(format!("slow-{number}"), 200).await
+        }));
+        sleep(SECOND / 7).await;
+    }
+    assert!(engine.start("given-up", 1).await.unwrap());
+
+    server.is_down.store(true, SeqCst);
+    sleep(MINUTE).await;
+    // The next search for abandoned sagas comes a moment after the outage.
+    sleep(SECOND * 7 / 10).await;
+    server.is_down.store(false, SeqCst);
+
+    let recovered = engine.outcome("given-up", 30 * SECOND).await.unwrap();
+    assert!(recovered.unwrap().is_completed());
+    for saga in running {
+        assert!(saga.await.unwrap().unwrap().is_completed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_goes_on_while_many_old_sagas_are_removed() {
+    let (server, clock) = (Server::default(), TokioClock::new());
+    *server.endless_cleanup.lock() = Some(SECOND / 10);
+    let engine = on_server(server.clone(), clock).retention(DAY).build().unwrap();
+    sleep(MINUTE).await;
+
+    let dying = on_server(Leaves::new(server, 1), clock).manual_recovery();
+    dying.build().unwrap().execute("x", 1).await.unwrap_err();
+
+    let recovered = engine.outcome("x", 20 * SECOND).await.unwrap();
+    assert!(recovered.unwrap().is_completed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_removes_old_sagas_without_a_pause_until_the_engine_is_closed() {
+    let server = Server::default();
+    *server.endless_cleanup.lock() = Some(SECOND / 10);
+    let engine = on_server(server.clone(), TokioClock::new()).build().unwrap();
+    let mut watch = pin!(engine.watch(DAY));
+    timeout(MINUTE, &mut watch).await.unwrap_err();
+
+    // Only a removal that is still going on notices this.
+    server.is_down.store(true, SeqCst);
+    timeout(SECOND, &mut watch).await.unwrap_err();
+    assert_eq!(engine.failed_cleanups(), 1);
+
+    server.is_down.store(false, SeqCst);
+    timeout(DAY + MINUTE, &mut watch).await.unwrap_err();
+    engine.close().await.unwrap();
+    timeout(10 * SECOND, watch).await.unwrap();
 }
 
 #[test]
@@ -237,6 +305,12 @@ impl Site {
         let history = saga::Operator::new(self.log.clone()).show(&id.into()).await;
         history.unwrap().unwrap().outcome()
     }
+}
+
+/// An engine whose only step takes as many seconds as the value says, and whose leases follow the paused clock.
+fn on_server<L: SagaLog>(log: L, clock: TokioClock) -> EngineBuilder<u64, (), L> {
+    let saga = Saga::new([Step::new("ship", wait_or_ship)]);
+    Engine::builder(saga, (), log).clock(clock)
 }
 
 async fn wait_or_ship(seconds: &mut u64, _: &saga::Call) -> saga::HandlerResult {
