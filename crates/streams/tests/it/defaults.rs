@@ -2,6 +2,7 @@
 
 use std::{
     future::pending,
+    iter::repeat_n,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
@@ -15,7 +16,7 @@ use streams::{
     Memory, Options, Record, Stream,
     backend::{DeadLetterOpener, dead_letter_name},
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::link::pass;
 
@@ -103,6 +104,35 @@ async fn a_dependency_that_hangs_for_an_hour_makes_no_dead_letter() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn records_that_always_hang_leave_half_of_the_time_to_the_others() {
+    let jobs = Memory::new("jobs");
+    for payload in repeat_n("hangs", 20).chain(repeat_n("good", 10_000)) {
+        jobs.try_append(Record::new(payload)).unwrap();
+    }
+
+    let (done, hangs) = (AtomicU32::new(0), AtomicU32::new(0));
+    let handle = async |job: Delivery| {
+        if job.payload() == "hangs" {
+            hangs.fetch_add(1, Relaxed);
+            pending::<()>().await;
+        }
+        pass(Duration::from_secs(1)).await;
+        done.fetch_add(1, Relaxed);
+        Ok(())
+    };
+    timeout(4 * HOUR, join(&jobs).await.process(handle))
+        .await
+        .unwrap_err();
+
+    // Four hours have room for 14,400 good records, or for 480 attempts that hang.
+    let (done, hangs) = (done.into_inner(), hangs.into_inner());
+    assert!(
+        done > 5_000 && hangs > 200,
+        "{done} done, and {hangs} attempts hung"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_taken_record_that_gets_no_answer_for_an_hour_is_no_dead_letter() {
     let jobs = jobs(&["paid"]);
     let consumer = join(&jobs).await;
@@ -110,7 +140,7 @@ async fn a_taken_record_that_gets_no_answer_for_an_hour_is_no_dead_letter() {
 
     let mut attempt = 0;
     while start.elapsed() < HOUR {
-        let taken = tokio::time::timeout(HOUR, consumer.take(1)).await;
+        let taken = timeout(HOUR, consumer.take(1)).await;
         attempt = taken.unwrap().unwrap()[0].attempt();
     }
     assert!(attempt > 10, "{attempt}");

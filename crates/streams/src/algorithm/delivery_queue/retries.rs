@@ -4,7 +4,10 @@
 //! A *last chance* is an attempt in which a crash of the consumer would make the entry a dead letter. One
 //! such attempt runs at a time, and it is stored only when a handler is free for it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use clock::Time;
 
@@ -43,6 +46,11 @@ pub(super) struct Retries {
     /// How many new entries are delivered before the next batch starts. Otherwise, retries that are always
     /// due would starve them.
     new_entries_owed: usize,
+    /// How long the current batch has kept the handlers busy, and when one of them last took an entry of it.
+    batch_time: Option<(Duration, Time)>,
+    /// Until then, waiting entries that are new go before the next batch. They get as much time as the last batch has
+    /// taken. Otherwise, a quick entry would wait for a whole timeout of each retry that hangs.
+    new_entries_until: Time,
 }
 
 impl Retries {
@@ -59,6 +67,8 @@ impl Retries {
             ready: VecDeque::new(),
             batch_size: FIRST_BATCH_SIZE,
             new_entries_owed: 0,
+            batch_time: None,
+            new_entries_until: Time::ZERO,
         }
     }
 
@@ -208,18 +218,30 @@ impl Retries {
         !self.ready.is_empty()
     }
 
-    pub(super) fn pop_ready(&mut self) -> Option<QueuedEntry> {
+    /// Returns the next entry of the batch. An attempt takes at most `ack_timeout`, so the rest of a longer time since
+    /// the previous call was a pause of the consumer.
+    pub(super) fn pop_ready(&mut self, now: Time, ack_timeout: Duration) -> Option<QueuedEntry> {
         let item = self.ready.pop_front()?;
         self.has_free_handler = false;
         // For each retry that is delivered, one new entry may go before the next batch.
         self.new_entries_owed += 1;
+
+        let (earlier, taken_at) = self.batch_time.unwrap_or((Duration::ZERO, now));
+        let busy = earlier + now.since(taken_at).min(ack_timeout);
+        self.batch_time = self.has_ready().then_some((busy, now));
+        self.new_entries_until = now + busy;
         Some(item)
     }
 
     /// Notes that `taken` new entries were delivered, and that `waiting` others could be.
-    pub(super) fn count_new_entries(&mut self, taken: usize, waiting: usize) {
+    pub(super) fn count_new_entries(&mut self, now: Time, taken: usize, waiting: usize) {
+        let has_time_left = now < self.new_entries_until;
+        let owed = self
+            .new_entries_owed
+            .saturating_sub(taken)
+            .max(has_time_left.into());
         // Owe no more than are waiting, or retries would wait for new entries that may never come.
-        self.new_entries_owed = self.new_entries_owed.saturating_sub(taken).min(waiting);
+        self.new_entries_owed = owed.min(waiting);
     }
 
     /// Notes that the attempt of an entry is over.
@@ -237,6 +259,7 @@ impl Retries {
     ) -> (VecDeque<QueuedEntry>, VecDeque<QueuedEntry>) {
         self.has_free_handler = false;
         self.new_entries_owed = 0;
+        self.batch_time = None;
 
         let mut started = extract(&mut self.ready, &is_removed);
         started.extend(extract(&mut self.starting, &is_removed));
