@@ -4,14 +4,17 @@ use std::time::Duration;
 
 use backends::{Config, Kafka, Postgres};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
-use streams::{KafkaStream, PostgresStream, Record, Stream};
+use streams::{Consumer, KafkaStream, Options, PostgresStream, Record, Stream};
 use testkit::{Backend, Failed, Test, Trials, block_on_cores, tests, unique};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn trials() -> Trials {
     let kafka = tests![|test, url| block_on_cores(test(url))?; the_marker_of_a_transaction_is_no_record];
-    let postgres = tests![|test, url| block_on_cores(test(url))?; records_without_a_position_come_last];
+    let postgres = tests![|test, url| block_on_cores(test(url))?;
+        records_without_a_position_come_last,
+        a_record_is_listed_once_while_it_gets_its_position,
+    ];
 
     kafka
         .on(Backend::Kafka, Test::setup())
@@ -72,5 +75,50 @@ async fn records_without_a_position_come_last(url: &str) -> Result<(), Failed> {
         stream.oldest_records(3).await?,
         stream.waiting_records("workers", 3).await?
     );
+    Ok(stream.remove().await?)
+}
+
+async fn a_record_is_listed_once_while_it_gets_its_position(url: &str) -> Result<(), Failed> {
+    /// More than a list reads at once.
+    const BATCH: u32 = 150;
+
+    let postgres = Postgres::connect(&Config::parse(url)?).await?;
+    let name = unique("streams");
+    let stream = PostgresStream::open_with_partitions(postgres.clone(), &name, 1).await?;
+    // It gives the records their positions, and handles none.
+    let options = Options::new().idle_poll_interval(Duration::from_millis(5));
+    let consumer = Consumer::join(&stream, "workers", options).await?;
+
+    for count in (1..=10).map(|round| round * BATCH) {
+        let sql = format!(
+            "SELECT patterns.stream_append1('{name}', NULL, n::text::bytea) FROM generate_series({}, {count}) n",
+            count - BATCH + 1
+        );
+        postgres.query("append", &sql, &[]).await?;
+
+        let mut has_pending = true;
+        while has_pending {
+            let (waiting, oldest) = tokio::try_join!(
+                stream.waiting_records("workers", usize::MAX),
+                stream.oldest_records(usize::MAX)
+            )?;
+            has_pending = waiting.records.iter().any(|listed| listed.id.is_pending());
+
+            for list in [waiting, oldest] {
+                let mut numbers = Vec::new();
+                for listed in list.records {
+                    numbers.push(str::from_utf8(listed.record.payload())?.parse::<u32>()?);
+                }
+                numbers.sort_unstable();
+                assert!(
+                    numbers.iter().copied().eq(1..=count),
+                    "{} of {count}",
+                    numbers.len()
+                );
+            }
+        }
+    }
+
+    consumer.close().await?;
     Ok(stream.remove().await?)
 }
