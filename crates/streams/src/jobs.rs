@@ -245,7 +245,12 @@ impl Jobs {
             }
 
             Ok(Self(Arc::new(Inner {
-                backend: backend.clone(),
+                backend: match storage.name() {
+                    // Each kind has a topic with its own settings.
+                    "kafka" => backend.clone(),
+                    // The server has passed the check. Refusing it at the first use of a kind would only lose jobs.
+                    _ => backend.clone().unchecked(),
+                },
                 storage: storage.name(),
                 #[cfg(feature = "postgres")]
                 postgres: match storage {

@@ -76,6 +76,7 @@ pub(crate) fn trials() -> Trials {
     let on_own_redis = tests![|test, program| block_on_cores(test(program))?;
         operators::streams_on_redis_are_listed,
         redis::a_full_server_refuses_new_jobs_and_drains,
+        redis::only_open_refuses_a_server_that_loses_writes,
         redis::a_missing_permission_neither_loses_nor_repeats_a_job,
     ];
     let with_paused_clock = tests![|test, program| testkit::block_on(test(program))?;

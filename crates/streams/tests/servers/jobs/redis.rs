@@ -1,6 +1,6 @@
 //! Jobs on a Redis server that is full, forbids a command, or counts commands.
 
-use streams::{ErrorKind, Options, Record, Stream};
+use streams::{Backend, ErrorKind, Options, Record, Stream, jobs::Jobs};
 use testkit::{Failed, RedisServer};
 
 use super::{HOUR, MILLI, Running, Runs, SECOND, Site, Task, now, start_five_kinds, until, until_time};
@@ -29,6 +29,21 @@ pub(super) async fn a_full_server_refuses_new_jobs_and_drains(program: &str) -> 
     assert_eq!(runs.next().await.number, 1);
     site.until_counts_are([0, 0, 0]).await;
     worker.stop().await
+}
+
+/// A kind is opened at its first use, which can be long after the service has started.
+pub(super) async fn only_open_refuses_a_server_that_loses_writes(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program).start()?;
+    server.command(&["CONFIG", "SET", "appendonly", "yes"])?;
+    let backend = Backend::open(&server.url()).await?;
+    let jobs = Jobs::open(&backend, "shop").await?;
+
+    server.command(&["CONFIG", "SET", "appendonly", "no"])?;
+    jobs.push(&Task(1)).await?;
+
+    let error = Jobs::open(&backend, "shop").await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Config);
+    Ok(())
 }
 
 pub(super) async fn a_missing_permission_neither_loses_nor_repeats_a_job(
