@@ -7,8 +7,7 @@
 use std::cell::Cell;
 
 use serde::{Serialize, de::DeserializeOwned, ser::Error as _};
-/// Serializes a value as JSON, writing `null` for NaN and infinity. Use this for messages, whose readers may
-/// expect that.
+/// Serializes a value as JSON, writing `null` for NaN and infinity.
 pub use serde_json::to_vec as to_vec_lenient;
 pub use serde_json::{Error, from_slice};
 

@@ -6,7 +6,7 @@ use super::{Redis, memory::info_field};
 use crate::Result;
 
 const EVICTS: &str = "when it is full (set maxmemory-policy to noeviction)";
-const FORGETS: &str = "in a crash (set appendonly to yes)";
+const FORGETS: &str = "in a crash (run CONFIG SET appendonly yes before you add it to the configuration)";
 
 /// Whether the keys of a pattern have a time to live, which exposes them to the `volatile-*` policies.
 #[derive(Clone, Copy, PartialEq, Eq)]
