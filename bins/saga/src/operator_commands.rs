@@ -4,18 +4,16 @@
 //! step that cannot be undone. A decision is only written to the saga log; an engine acts on it at its next
 //! recovery.
 
-use std::path::Path;
-
 use anyhow::{Context, bail};
-use backends::{__private::excerpt, Disk};
+use backends::__private::excerpt;
 use bench::{
     ExitStatus, Usage,
     format::{grouped, nanos, parse_count},
 };
-use binkit::{Location, Runtime, Target};
+use binkit::{Location, Target};
 use clap::{Args, Subcommand};
 use clock::{Clock, WallClock};
-use saga::{DiskLog, ListFilter, Operator, Phase};
+use saga::{ErrorKind, ListFilter, Operator, Phase, SagaId};
 
 use crate::{
     server::{self, Log},
@@ -124,87 +122,75 @@ pub(crate) struct LogArgs {
     log: String,
 }
 
-impl LogArgs {
-    fn open(&self, runtime: &Runtime) -> anyhow::Result<Operator<Log>> {
-        if let Some(directory) = self.location.directory() {
-            return runtime.block_on(self.open_directory(directory));
-        }
-        if !self.location.kind().is_server() {
-            let text = "--backend: name the directory or the server that has the sagas";
-            bail!(Usage(text.to_owned()));
-        }
-
-        Target::builder("saga", &self.location)
-            .runtime(runtime)
-            .run(|target| server::open_existing(target, &self.log).map(Operator::new))
-    }
-
-    async fn open_directory(&self, directory: &Path) -> anyhow::Result<Operator<Log>> {
-        // Opening would create the directory.
-        if !directory.is_dir() {
-            bail!(Usage(format!("there is no directory {}", directory.display())));
-        }
-
-        // The name is checked against the existing logs, so that a mistyped one is an error.
-        let disk = Disk::open(directory).await?;
-        let names = DiskLog::names(&disk).await?;
-        if !names.contains(&self.log) {
-            let known = if names.is_empty() {
-                "no saga".to_owned()
-            } else {
-                names.join(", ")
-            };
-            bail!(Usage(format!(
-                "--log {}: the directory has {known}",
-                excerpt(&self.log)
-            )));
-        }
-
-        Ok(Operator::new(saga::open(&disk.into(), &self.log).await?))
+impl Command {
+    const fn log(&self) -> &LogArgs {
+        let (Self::List { log, .. }
+        | Self::Show { log, .. }
+        | Self::Retry { log, .. }
+        | Self::Refuse { log, .. }
+        | Self::Undo { log, .. }
+        | Self::Park { log, .. }
+        | Self::Interrupt { log, .. }
+        | Self::Resolve { log, .. }) = self;
+        log
     }
 }
 
 pub(crate) fn run(command: &Command) -> anyhow::Result<ExitStatus> {
-    let runtime = Runtime::with_threads(1)?;
-    let text = runtime.block_on(execute(command, &runtime))?;
+    let LogArgs { location, log } = command.log();
+    match location.directory() {
+        // Opening would create it.
+        Some(directory) if !directory.is_dir() => {
+            bail!(Usage(format!("there is no directory {}", directory.display())))
+        }
+        None if !location.kind().is_server() => bail!(Usage(
+            "--backend: name the directory or the server that has the sagas".to_owned()
+        )),
+        _ => {}
+    }
+
+    let text = Target::builder("saga", location).run(|target| {
+        let operator = Operator::new(server::open_existing(target, log)?);
+        target.block_on(execute(command, &operator))
+    })?;
     // `print` returns no error if the reader of the output has closed it early, as `head` does.
     bench::print(&text)?;
     Ok(ExitStatus::Ok)
 }
 
-async fn execute(command: &Command, runtime: &Runtime) -> anyhow::Result<String> {
+async fn execute(command: &Command, operator: &Operator<Log>) -> anyhow::Result<String> {
     match command {
-        Command::List { log, parked, limit } => list(&log.open(runtime)?, *parked, *limit).await,
-        Command::Show { id, log } => {
-            let history = log.open(runtime)?.show(&id.as_str().into()).await?;
+        Command::List { parked, limit, .. } => list(operator, *parked, *limit).await,
+        Command::Show { id, .. } => {
+            let history = operator.show(&id.as_str().into()).await?;
             Ok(timeline::text(
                 &history.with_context(|| format!("there is no saga {}", excerpt(id)))?,
             ))
         }
-        Command::Retry { id, log } => {
-            log.open(runtime)?.retry(&id.as_str().into()).await?;
+        Command::Retry { id, .. } => {
+            operator.retry(&id.as_str().into()).await?;
             Ok(format!("{id} continues at the next recovery\n"))
         }
-        Command::Refuse { id, step, why, log } => {
-            log.open(runtime)?.refuse(&id.as_str().into(), step, why).await?;
+        Command::Refuse { id, step, why, .. } => {
+            operator.refuse(&id.as_str().into(), step, why).await?;
             Ok(format!("{id} is undone at the next recovery\n"))
         }
-        Command::Undo { id, why, log } => {
-            log.open(runtime)?.undo(&id.as_str().into(), why).await?;
+        Command::Undo { id, why, .. } => {
+            operator.undo(&id.as_str().into(), why).await?;
             Ok(format!("{id} is undone at the next recovery\n"))
         }
-        Command::Park { id, why, log } => {
-            log.open(runtime)?.park(&id.as_str().into(), why).await?;
+        Command::Park { id, why, .. } => {
+            operator.park(&id.as_str().into(), why).await?;
             Ok(format!("{id} waits for an operator\n"))
         }
-        Command::Interrupt { id, why, log } => {
-            log.open(runtime)?.interrupt(&id.as_str().into(), why).await?;
+        Command::Interrupt { id, why, .. } => {
+            operator.interrupt(&id.as_str().into(), why).await?;
             Ok(format!(
                 "{id} is interrupted; its step may run until its lease expires (10 s by default)\n"
             ))
         }
-        Command::Resolve { id, step, why, log } => {
-            log.open(runtime)?.resolve(&id.as_str().into(), step, why).await?;
+        Command::Resolve { id, step, why, .. } => {
+            operator.resolve(&id.as_str().into(), step, why).await?;
             Ok(format!("{id} continues after {step} at the next recovery\n"))
         }
     }
@@ -228,7 +214,7 @@ async fn list(operator: &Operator<Log>, only_parked: bool, limit: u64) -> anyhow
             Phase::Running if head.lease.until < now => "left",
             Phase::Running => "running",
             Phase::Parked => "parked",
-            Phase::Ended => "ended",
+            Phase::Ended => outcome(operator, &head.saga).await?,
         };
 
         // The times are in microseconds, and `nanos` formats nanoseconds.
@@ -244,4 +230,15 @@ async fn list(operator: &Operator<Log>, only_parked: bool, limit: u64) -> anyhow
     };
 
     Ok(text + &format!("{} sagas{hint}\n", grouped(heads.len() as u64)))
+}
+
+/// Whether a saga that has ended was completed or undone, which only its records tell.
+async fn outcome(operator: &Operator<Log>, saga: &SagaId) -> saga::Result<&'static str> {
+    match operator.show(saga).await {
+        Ok(Some(history)) => Ok(history.outcome()),
+        // The saga was removed meanwhile, or its records cannot be read. That must not hide the others.
+        Ok(None) => Ok("ended"),
+        Err(error) if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unsupported) => Ok("ended"),
+        Err(error) => Err(error),
+    }
 }

@@ -1,11 +1,11 @@
-//! A run with its saga log on a server, and the saga logs that an operator opens there.
+//! A run with its saga log on a server, and the saga logs that an operator opens.
 //!
 //! A *parked* saga is one that cannot continue until an operator decides.
 
 use std::{sync::Arc, time::Duration};
 
-use anyhow::ensure;
-use backends::Storage;
+use anyhow::bail;
+use backends::{__private::excerpt, Storage};
 use bench::{ExitStatus, Usage};
 use binkit::{Backend, LoadRun, Target};
 use clock::{Clock, WallClock};
@@ -16,6 +16,7 @@ use crate::{
     Args,
     drive::measure,
     shop::{InMemory, Ledger},
+    timeline::without_control_chars,
 };
 
 /// How long a saga can be shown after it has ended.
@@ -123,42 +124,38 @@ async fn forget_ended_sagas(log: Log) {
     }
 }
 
-/// Opens a log, which must have a saga.
+/// Opens a log that has a saga. If there is none of this name, the error names those that exist.
 pub(crate) fn open_existing(target: &Target, name: &str) -> anyhow::Result<Log> {
-    let no_sagas = Usage(format!("--log {name}: the server has no sagas in this log"));
+    let names = || target.block_on(saga::log_names(target.backend()));
 
-    // Opening a log may create its topic or its tables, which an operator's command must not.
-    match target.storage() {
-        #[cfg(feature = "kafka")]
-        Storage::Kafka(kafka) => {
-            for topic in target.block_on(kafka.topics("list", vec![format!("saga.{name}")]))? {
-                ensure!(topic?.is_some(), no_sagas);
-            }
+    // Opening a log may create its topic or its tables, which an operator's command must not. On Redis it creates
+    // nothing, and finding the names takes a scan of all keys.
+    if matches!(target.storage(), Storage::Redis(_)) || names()?.contains(name) {
+        let log = match target.storage() {
+            Storage::Disk(_) => target.block_on(saga::open(target.backend(), name))?,
+            _ => open(target, name)?.log,
+        };
+        if !target
+            .block_on(SagaLog::list(&log, ListFilter::All, None, 1))?
+            .is_empty()
+        {
+            return Ok(log);
         }
-        #[cfg(feature = "scylla")]
-        Storage::Cql(cql) => {
-            let session = cql.session()?;
-            let state = session.get_cluster_state();
-            let keyspace = session.get_keyspace().and_then(|name| state.get_keyspace(&*name));
-            let has_table = keyspace.is_some_and(|keyspace| keyspace.tables.contains_key("sagas1"));
-            let no_table = Usage("--url: the keyspace has no table of sagas".to_owned());
-            ensure!(has_table, no_table);
-        }
-        #[cfg(feature = "postgres")]
-        Storage::Postgres(postgres) => {
-            // A missing table gives an error that is not worth a retry.
-            let select = postgres.query("list", "SELECT FROM patterns.saga_heads1 LIMIT 0", &[]);
-            if let Err(error) = target.block_on(select) {
-                ensure!(error.retry() != saga::Retry::Never, no_sagas);
-                return Err(error.into());
-            }
-        }
-        Storage::Redis(_) => {}
-        _ => return Err(target.not_built_in()),
     }
 
-    let log = open(target, name)?.log;
-    let first = target.block_on(SagaLog::list(&log, ListFilter::All, None, 1))?;
-    ensure!(!first.is_empty(), no_sagas);
-    Ok(log)
+    let others = match names() {
+        Ok(names) => {
+            let others = names.iter().filter(|other| *other != name);
+            others
+                .map(|other| without_control_chars(other))
+                .collect::<Vec<_>>()
+                .join(", ")
+        }
+        Err(error) => format!("unknown ({error})"),
+    };
+    let others = if others.is_empty() { "none" } else { &others };
+    bail!(Usage(format!(
+        "--log {}: this log has no sagas; other logs here: {others}",
+        excerpt(name)
+    )))
 }

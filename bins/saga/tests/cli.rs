@@ -8,6 +8,32 @@ use testkit::{Binary, Scratch};
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_saga"));
 
 #[test]
+fn the_list_tells_completed_sagas_from_undone_ones_and_names_the_logs() {
+    for (refused, expected, other) in [
+        ("0%", " completed ", " undone "),
+        ("100%", " undone ", " completed "),
+    ] {
+        let scratch = testkit::Scratch::new().unwrap();
+        let folder = format!("--folder {}", scratch.path().display());
+        let shop = "--customers 10 --items 10 --lost 0 --cancelled 0";
+        let ended = BINARY.run(&format!("{folder} {shop} --refused {refused} -n 5 -c 1"));
+        assert_eq!(ended.code, Some(0), "{ended:?}");
+
+        let list = BINARY.run(&format!("list {folder}")).stdout;
+        assert_eq!(
+            (list.matches(expected).count(), list.matches(other).count()),
+            (5, 0),
+            "{list}"
+        );
+        BINARY.refuses(
+            &format!("list {folder} --log order"),
+            2,
+            "other logs here: orders",
+        );
+    }
+}
+
+#[test]
 fn a_page_on_standard_output_has_the_timeline() {
     let ended = BINARY.run("--requests 300 --concurrency 32 --stuck 10% --quiet --report -");
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
@@ -22,12 +48,12 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--crash-every 5", "use at least 100"),
         ("--virtual-time", "leave it out"),
         ("list --folder /nowhere/at/all", "there is no directory"),
-        ("show order-1", "--folder"),
-        ("--requests 5 list --folder x", "cannot be used with"),
-        ("list --folder x --backend redis", "cannot be used with"),
+        ("show order-1", "--backend"),
+        ("--requests 5 list --folder x", "cannot come before"),
+        ("list --folder x --backend redis", "does not go with"),
         ("--folder x --backend Redis", "does not go with --backend redis"),
-        ("--url redis://127.0.0.1", "does not go with"),
-        ("--backend kafkaesque", "possible values"),
+        ("--backend memory --url redis://127.0.0.1", "does not go with"),
+        ("--backend kafkaesque", "one of memory, disk"),
         ("--backend redsi://127.0.0.1", "does not begin with one of"),
         (
             "--backend redis://127.0.0.1 --url redis://127.0.0.1",

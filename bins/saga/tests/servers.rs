@@ -117,7 +117,7 @@ fn decides_in_cql() -> Setup<&'static str> {
         BINARY.refuses(
             &format!("list --backend scylla --url {url}/system"),
             2,
-            "has no table of sagas",
+            "other logs here: none",
         );
 
         Ok(())
@@ -159,7 +159,9 @@ fn decides(backend: &str, url: &str) -> Result<(String, String), Failed> {
 
     assert_eq!(list().lines().count(), parked.lines().count() - 2);
     let (there, name) = log.split_once(" --log ").ok_or("no name")?;
-    BINARY.refuses(&format!("list {there} --log nobody"), 2, "has no saga");
+    for reason in ["has no saga", name] {
+        BINARY.refuses(&format!("list {there} --log nobody"), 2, reason);
+    }
     Ok((
         there.rsplit('/').next().unwrap_or_default().to_owned(),
         name.to_owned(),

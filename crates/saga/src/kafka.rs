@@ -183,6 +183,13 @@ impl KafkaLog {
         &self.topic_log().name
     }
 
+    /// The names of all logs that have a topic.
+    pub(crate) async fn names(kafka: &Kafka) -> Result<Vec<String>> {
+        let topics = kafka.topic_names("names").await?;
+        let names = topics.iter().filter_map(|topic| topic.strip_prefix("saga."));
+        Ok(names.map(str::to_owned).collect())
+    }
+
     /// Writes a snapshot of all sagas to the topic, and deletes the records before it.
     /// [`forget`](SagaLog::forget) does this automatically when compacting would free more space than the
     /// snapshot needs.

@@ -1,6 +1,6 @@
 //! Opens a saga log on a backend that is chosen at run time.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use backends::{__private::in_memory, Backend, BoxFuture, Name, Result, Storage};
 
@@ -103,5 +103,35 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSag
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => Arc::new(PostgresLog::open(postgres.clone(), &name.portable())?),
         other => return Err(other.not_compiled("saga")),
+    })
+}
+
+/// Returns the names of the saga logs on a server or in a directory, for an operator's tool. No log is created.
+///
+/// A log without sagas may be listed too. On Redis, this scans all keys of the server. Cancel safe.
+///
+/// # Errors
+///
+/// Returns [`Unsupported`](crate::ErrorKind::Unsupported) for memory, and if this crate's feature for the storage is
+/// not enabled. Also returns an error if the storage fails, or refuses to list its contents.
+pub fn log_names(backend: &Backend) -> BoxFuture<'_, Result<BTreeSet<String>>> {
+    Box::pin(async move {
+        let backend = backend.clone().unchecked();
+        let kinds = ["disk", "redis", "kafka", "scylla", "postgres"];
+
+        let names: Result<Vec<String>> = match backend.choose("saga logs", &kinds).await? {
+            #[cfg(feature = "disk")]
+            Storage::Disk(disk) => DiskLog::names(disk).await,
+            #[cfg(feature = "redis")]
+            Storage::Redis(redis) => RedisLog::names(redis).await,
+            #[cfg(feature = "kafka")]
+            Storage::Kafka(kafka) => KafkaLog::names(kafka).await,
+            #[cfg(feature = "scylla")]
+            Storage::Cql(cql) => CqlLog::names(cql).await,
+            #[cfg(feature = "postgres")]
+            Storage::Postgres(postgres) => PostgresLog::names(postgres).await,
+            other => Err(other.not_compiled("saga")),
+        };
+        Ok(names?.into_iter().collect())
     })
 }

@@ -119,6 +119,21 @@ impl RedisLog {
         &self.0.name
     }
 
+    /// The names of all logs that have a saga. This scans all keys of the server.
+    pub(crate) async fn names(redis: &Redis) -> Result<Vec<String>> {
+        let mut scan = redis.scan(b"{").await?;
+        let mut names = Vec::new();
+        while let Some(keys) = scan.next().await? {
+            names.extend(keys.iter().filter_map(|key| {
+                let tag = str::from_utf8(key).ok()?.strip_prefix('{')?;
+                let (tag, rest) = tag.split_once('}')?;
+                let (name, _partition) = tag.rsplit_once(':')?;
+                (rest == ":saga1:all").then(|| name.to_owned())
+            }));
+        }
+        Ok(names)
+    }
+
     /// Deletes the log and all its sagas, including running ones, for every process that uses it.
     ///
     /// # Errors
