@@ -183,6 +183,8 @@ fn compare_lists(path: &str, old: &[Value], new: &[Value], losses: &mut Vec<Stri
             Some("invariants") => key == "id",
             // Not every run has each of these.
             Some("facts" | "ceilings") => false,
+            // This repeated a ceiling that 0.2 no longer measures.
+            _ if entry[key] == "engine_per_s" => false,
             // A fast run ends before its replay begins.
             _ if entry[key] == "live, beside a replay" => false,
             Some("classes") => true,
