@@ -8,10 +8,10 @@ use std::{path::PathBuf, time::Duration};
 
 use bench::{
     ExitStatus, KeyDistribution, Report, RunArgs,
-    format::{parse_count, parse_duration, parse_share, percentage, seconds},
+    format::{parse_duration, parse_share, percentage, seconds},
 };
-use binkit::{Backend, GivenFlags, LoadTest, Location, Setup, Target, TextArgs, servers};
-use cachekit::{EntryArgs, SizeArgs, check_conflicts, parse_positive};
+use binkit::{Backend, GivenFlags, LoadTest, Location, Setup, Target, TextArgs, count_in, servers};
+use cachekit::{DatabaseArgs, EntryArgs, SizeArgs, parse_positive};
 use clap::Parser;
 use tracekit::{ExampleArgs, TraceArgs};
 
@@ -61,17 +61,12 @@ pub struct Args {
     pub(crate) given: GivenFlags,
     #[command(flatten)]
     pub(crate) location: Location,
-    /// Where rows are stored
-    #[arg(long, default_value = "memory", value_parser = cachekit::database::parser())]
-    pub(crate) db: Backend,
-    /// URL of the database, with its keyspace. Runs on CQL reuse the same table, so give each concurrent run
-    /// its own keyspace [default: the one that scripts/backends starts]
-    #[arg(long, value_name = "URL", value_parser = bench::parse_backend)]
-    pub(crate) db_url: Option<String>,
+    #[command(flatten)]
+    pub(crate) db: DatabaseArgs,
     #[command(flatten)]
     pub(crate) filter: FilterArgs,
-    #[command(flatten)]
-    pub(crate) cache: CacheArgs,
+    #[command(flatten, next_help_heading = "Cache")]
+    pub(crate) entries: EntryArgs,
     #[command(flatten)]
     pub(crate) rows: RowArgs,
     #[command(flatten)]
@@ -126,18 +121,11 @@ pub(crate) struct FilterArgs {
     pub(crate) compare_filters: bool,
 }
 
-#[derive(clap::Args, Debug)]
-#[command(next_help_heading = "Cache")]
-pub(crate) struct CacheArgs {
-    #[command(flatten)]
-    pub(crate) entries: EntryArgs,
-}
-
 #[derive(clap::Args, Clone, Debug)]
 #[command(next_help_heading = "Rows and operations")]
 pub(crate) struct RowArgs {
     /// Number of rows at the start
-    #[arg(long, default_value = "1M", value_name = "N", value_parser = parse_count)]
+    #[arg(long, default_value = "1M", value_name = "N", value_parser = count_in::<u64>(1..=MAX_ITEMS))]
     pub(crate) items: u64,
     /// Share of the reads that ask for existing rows. With --trace, the share of keys that exist. It
     /// overrides the file's status field, so pass it if that field is missing or has your application's own
@@ -170,16 +158,15 @@ impl LoadTest for Args {
     const NEEDS_REAL_TIME: Option<&str> = cachekit::NEEDS_REAL_TIME;
 
     fn check(&self) -> Result<(), String> {
-        if self.db == Backend::Postgres {
+        if self.db.kind == Backend::Postgres {
             return Err(format!(
                 "{NAME} cannot use postgres as its database; use --db memory"
             ));
         }
 
-        cachekit::database::check(NAME, self.store(), self.db)?;
+        self.db.check(NAME, self.store())?;
         self.check_store_and_database_flags()?;
         self.check_filter()?;
-        self.check_items()?;
 
         self.rows.size.check(MIN_PAYLOAD)?;
         // The plan is discarded. Making it fails for a size that no filter can have.
@@ -198,7 +185,7 @@ impl LoadTest for Args {
         let server = Location::new(self.server(), self.location.url().map(str::to_owned));
         let target = Target::builder(NAME, &server).name(servers::run_name("cache-filter-bench"));
         Setup::new(target, &self.run, self.text)
-            .workers(cachekit::workers(self.server(), self.db))
+            .workers(cachekit::workers(self.server(), self.db.kind))
             .batch(self.rows.size.batch)
     }
 }
@@ -221,55 +208,24 @@ impl Args {
         }
     }
 
-    pub(crate) fn check_items(&self) -> Result<(), String> {
-        if !(1..=MAX_ITEMS).contains(&self.rows.items) {
-            return Err(format!("{} rows; use 1 to {MAX_ITEMS}", self.rows.items));
-        }
-        Ok(())
-    }
-
     fn check_store_and_database_flags(&self) -> Result<(), String> {
-        let backend = self.store();
-        let db = self.db;
-        let entries = &self.cache.entries;
-        let url_advice = "use --backend URL, or --filter hosted";
-        let capacity_advice = "the server decides how much it holds";
+        let choice = format!("--backend {}", self.store());
+        let refuse = |flag, advice| self.given.refuse(&[flag], &choice, advice);
+        if !self.uses_redis() {
+            refuse("url", "use --backend URL, or --filter hosted")?;
+        }
+        if !self.store().is_memory() {
+            refuse("capacity", "the server decides how much it holds")?;
+            refuse("policy", "use --backend memory")?;
+        }
 
-        // Each tuple has a flag, whether it conflicts, and the advice for the user.
-        let flags = [
-            (
-                "--url",
-                self.location.url().is_some() && !self.uses_redis(),
-                url_advice,
-            ),
-            (
-                "--capacity",
-                entries.capacity.is_some() && !backend.is_memory(),
-                capacity_advice,
-            ),
-            (
-                "--policy",
-                entries.policy.is_some() && !backend.is_memory(),
-                "use --backend memory",
-            ),
-        ];
-
-        check_conflicts(&format!("--backend {backend}"), &flags)?;
-
-        let flags = [
-            (
-                "--db-url",
-                self.db_url.is_some() && db.is_memory(),
-                "use --db scylla or scylla-cluster",
-            ),
-            (
-                "--db-latency",
-                self.faults.db_latency.is_some() && !db.is_memory(),
-                "use --db memory",
-            ),
-        ];
-
-        check_conflicts(&format!("--db {db}"), &flags)
+        let choice = format!("--db {}", self.db.kind);
+        let refuse = |flag, advice| self.given.refuse(&[flag], &choice, advice);
+        if self.db.kind.is_memory() {
+            refuse("db-url", "use --db scylla or scylla-cluster")
+        } else {
+            refuse("db-latency", "use --db memory")
+        }
     }
 
     fn check_filter(&self) -> Result<(), String> {
@@ -278,42 +234,27 @@ impl Args {
         const FIXED: &str = "this filter has a fixed value; leave it out, or use --filter bloom";
 
         let args = &self.filter;
-        let filter_flag = format!("--filter {}", args.filter);
+        let choice = format!("--filter {}", args.filter);
+        let refuse = |flags: &[&str], advice| self.given.refuse(flags, &choice, advice);
 
         // A comparison builds filters even with `--filter none`, so the flags for them are allowed then.
         if args.filter == FilterName::None && !args.compare_filters {
-            let flags = [
-                ("--bits", args.bits.is_some(), NOTHING_TO_BUILD),
-                ("--positions", args.positions.is_some(), NOTHING_TO_BUILD),
-                ("--total-bits", args.total_bits.is_some(), NOTHING_TO_BUILD),
-                ("--fpr", args.fpr.is_some(), NOTHING_TO_BUILD),
-                ("--memory", args.memory.is_some(), NOTHING_TO_BUILD),
-                ("--rebuild-every", args.rebuild_every.is_some(), NOTHING_TO_BUILD),
-                ("--lose-keys", self.faults.lose_keys.is_some(), NOTHING_TO_BUILD),
-            ];
-            check_conflicts(&filter_flag, &flags)?;
+            let sizes = ["bits", "positions", "total-bits", "fpr", "memory"];
+            refuse(&sizes, NOTHING_TO_BUILD)?;
+            refuse(&["rebuild-every", "lose-keys"], NOTHING_TO_BUILD)?;
         }
 
-        let is_local = matches!(args.filter, FilterName::Local(_));
-        let has_fixed_size = !args.filter.has_bits();
-        let has_fixed_positions = !args.filter.has_positions();
-        let folder_advice = match args.filter {
-            FilterName::Hosted => ON_SERVER,
-            _ => NOTHING_TO_BUILD,
-        };
-
-        let flags = [
-            ("--total-bits", args.total_bits.is_some() && has_fixed_size, FIXED),
-            ("--folder", args.folder.is_some() && !is_local, folder_advice),
-            (
-                "--positions",
-                args.positions.is_some() && has_fixed_positions,
-                FIXED,
-            ),
-            ("--bits", args.bits.is_some() && has_fixed_size, FIXED),
-            ("--memory", args.memory.is_some() && has_fixed_size, FIXED),
-        ];
-        check_conflicts(&filter_flag, &flags)?;
+        match args.filter {
+            FilterName::None => refuse(&["folder"], NOTHING_TO_BUILD)?,
+            FilterName::Hosted => refuse(&["folder"], ON_SERVER)?,
+            FilterName::Local(_) => {}
+        }
+        if !args.filter.has_bits() {
+            refuse(&["total-bits", "bits", "memory"], FIXED)?;
+        }
+        if !args.filter.has_positions() {
+            refuse(&["positions"], FIXED)?;
+        }
 
         if args.folder.is_some() && self.faults.lose_keys.is_some() {
             return Err("--lose-keys does not go with --folder: the next run would continue with a filter that lacks rows; \
@@ -369,22 +310,22 @@ impl Args {
 
     /// Adds the flags that decide what is measured to the report.
     pub(crate) fn describe(&self, report: &mut Report) {
-        self.cache.entries.describe(report);
+        self.entries.describe(report);
         self.rows.size.describe(report);
         report.add_algorithm("filter", self.filter.filter);
         report.add_flag("backend", self.store());
         if self.filter.filter == FilterName::Hosted && self.store().is_memory() {
             report.subject.servers.push("filter on Redis".to_owned());
         }
-        report.add_server("db", "database", self.db);
+        report.add_server("db", "database", self.db.kind);
         report.add_flag("items", self.rows.items);
         report.add_flag("present-share", percentage(self.rows.present_share));
         report.add_flag("distribution", self.rows.distribution);
         report.add_flag("writes", percentage(self.rows.writes));
 
         if self.store().is_memory() {
-            report.add_flag("capacity", self.cache.entries.capacity(self.rows.items));
-            report.add_algorithm("policy", self.cache.entries.policy_name());
+            report.add_flag("capacity", self.entries.capacity(self.rows.items));
+            report.add_algorithm("policy", self.entries.policy_name());
         }
 
         if self.filter.filter != FilterName::None {

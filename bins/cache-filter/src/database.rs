@@ -32,12 +32,14 @@ pub(crate) fn open(args: &Args, db: &Target, inserts: u64) -> anyhow::Result<Dat
         }
         #[cfg(feature = "scylla")]
         Storage::Cql(cql) => db.block_on(crate::scylla::open(args, cql))?,
-        _ => bail!(args.db.not_built_in(NAME, &format!("--db {}", args.db))),
+        _ => bail!(args.db.not_built_in(NAME)),
     };
 
-    let responds_at_once = args.db.is_memory() && latency.is_zero();
-    let database = Database::new(CountedRows::new(rows), timed_every(responds_at_once));
-    database.map_err(anyhow::Error::from_boxed)
+    let responds_at_once = args.db.kind.is_memory() && latency.is_zero();
+    Ok(Database::new(
+        CountedRows::new(rows),
+        timed_every(responds_at_once),
+    ))
 }
 
 impl CountedRows {

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use anyhow::Context;
 use backends::Storage;
 use bench::{Ceiling, ExitStatus, Keys, Report};
-use binkit::{Keyspace, LoadRun, LoadTest, Location, Target};
+use binkit::{Keyspace, LoadRun, LoadTest};
 use bytes::Bytes;
 use cache::{Raw, RedisStore, Store};
 use cachekit::{MeasuredPhase, ReadMemoryStats, TimedStore, timed_every};
@@ -58,9 +58,9 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     }
 
     let keys = binkit::keys(args.rows.items, args.rows.distribution)?;
-    let db = Target::builder(NAME, &Location::new(args.db, args.db_url.clone()))
-        .progress(args.run.progress())
-        .url_flag("--db-url")
+    let db = args
+        .db
+        .target(NAME, &args.run)
         .keyspace(Keyspace::Permanent("cache_filter_bench"))
         .threads(2);
 
@@ -104,7 +104,7 @@ fn open_store_and_measure(args: &Args, parts: Parts<'_>) -> anyhow::Result<ExitS
             measure(args, parts, store, Box::new(|| None))
         }
         _ => {
-            let store = args.cache.entries.memory(args.rows.items)?;
+            let store = args.entries.memory(args.rows.items)?;
             let memory = Arc::clone(&store);
             measure(args, parts, store, Box::new(move || Some(memory.stats())))
         }
@@ -137,8 +137,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
     let target = run.target;
 
     let store = TimedStore::new(store, timed_every(args.store().is_memory()), Trace::record_hit);
-    let store = store.map_err(anyhow::Error::from_boxed)?;
-    let builder = args.cache.entries.cache(database, store, args.run.seed);
+    let builder = args.entries.cache(database, store, args.run.seed);
 
     // `initial` describes the filter before the run, for the report.
     let (filter, initial) = filter.unzip();
@@ -158,7 +157,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
         phase: MeasuredPhase::new(memory_stats),
         inserts: Inserts::new(insert_capacity(args)),
         rebuilds: Arc::default(),
-        is_all_in_memory: !args.uses_redis() && args.db.is_memory(),
+        is_all_in_memory: !args.uses_redis() && args.db.kind.is_memory(),
         handle: target.runtime().handle().clone(),
         snapshot: Mutex::default(),
     });
@@ -190,9 +189,7 @@ fn measure<T: Store<u64, Bytes> + Clone>(
 
         report::add(args, &run_state, &filter_facts, report);
         if let Some(stats) = run_state.snapshot.lock().memory_stats {
-            report
-                .facts
-                .push(args.cache.entries.fact(args.rows.items, &stats));
+            report.facts.push(args.entries.fact(args.rows.items, &stats));
         }
 
         // Rows that were inserted now would stay in the database.

@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::Context;
 use backends::Redis;
-use bench::{BoxError, Fact, Label, Rng, Stage, Usage};
+use bench::{Fact, Label, Rng, Stage, Usage};
 use binkit::Target;
 use clock::{Clock, PreciseClock};
 use filters::{
@@ -55,22 +55,19 @@ pub(crate) enum InitialFilter {
 }
 
 impl TimedFilter {
-    fn new(
-        inner: Arc<dyn filters::DynMembership>,
-        hosted: Option<Arc<HostedBloom>>,
-    ) -> Result<Self, BoxError> {
+    fn new(inner: Arc<dyn filters::DynMembership>, hosted: Option<Arc<HostedBloom>>) -> Self {
         // Only a filter in memory answers `look`, whatever the hash.
         let is_local = inner.look(0).is_some();
         let sampling_interval = cachekit::timed_every(is_local);
 
-        Ok(Self {
+        Self {
             inner,
             hosted,
             is_local,
-            queries: Stage::new(sampling_interval)?,
-            announces: Stage::new(1)?,
+            queries: Stage::new(sampling_interval),
+            announces: Stage::new(1),
             is_off: AtomicBool::new(false),
-        })
+        }
     }
 
     /// Removes a hosted filter from the server, or closes a local one. A stored filter that was closed
@@ -148,7 +145,7 @@ pub(crate) async fn open(
         }
     };
 
-    let filter = TimedFilter::new(inner, hosted).map_err(anyhow::Error::from_boxed)?;
+    let filter = TimedFilter::new(inner, hosted);
     match fill(args, rows, &*filter.inner).await {
         Ok(initial) => Ok(Some((Arc::new(filter), initial))),
         Err(error) => {

@@ -61,9 +61,8 @@ struct Setup {
 }
 
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    let uses_server = args.uses_redis() || !args.db.is_memory() || args.location.url().is_some();
+    let uses_server = args.uses_redis() || !args.db.kind.is_memory() || args.location.url().is_some();
     args.trace.check(&args.run, uses_server).map_err(Usage)?;
-    args.check_items().map_err(Usage)?;
     TraceArgs::note_ignored(&args.given, &Args::command(), &USED_FLAGS);
 
     let times = if args.given.contains("ttl") || args.given.contains("negative_ttl") {
@@ -147,7 +146,7 @@ impl Setup {
         };
         rows.extend((rows.len() as u64..min_rows).map(|row| hasher.hash(format!("\0{row}").as_bytes())));
 
-        let entries = &args.cache.entries;
+        let entries = &args.entries;
         Self {
             hashes,
             exists,
@@ -218,7 +217,7 @@ impl Setup {
             row.false_negatives += u64::from(!passes && *exists);
         }
 
-        let cache = ReplayCache::new(args.cache.entries.policy.unwrap_or_default(), self.capacity)?;
+        let cache = ReplayCache::new(args.entries.policy.unwrap_or_default(), self.capacity)?;
         trace.replay(row.filter, |request| {
             let key = request.key as usize;
             let ttl = if self.exists[key] {

@@ -7,8 +7,7 @@ use bytes::Bytes;
 use cache::{Result, Source};
 use cachekit::database::IN_FLIGHT;
 use filters::{Scan, backend::BoxFuture};
-use parking_lot::Mutex;
-use tokio::task::JoinSet;
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::{hasher::AnyHasher, table::Table};
 
@@ -39,39 +38,13 @@ impl Rows {
         &self,
         keys: impl Iterator<Item = u64> + Send + 'static,
     ) -> anyhow::Result<()> {
-        match self {
-            Self::Memory(_) => Ok(()),
-            Self::Server(rows) => delete(rows, keys).await,
-        }
-    }
-}
+        let Self::Server(rows) = self else { return Ok(()) };
 
-/// Deletes the rows that the run inserted.
-async fn delete(
-    rows: &Arc<dyn ServerRows>,
-    keys: impl Iterator<Item = u64> + Send + 'static,
-) -> anyhow::Result<()> {
-    // `IN_FLIGHT` tasks take keys from one iterator. It is fused, because each of them reads past its
-    // end.
-    let keys = Arc::new(Mutex::new(keys.fuse()));
-    let mut writers = JoinSet::new();
-    for _ in 0..IN_FLIGHT {
-        let rows = Arc::clone(rows);
-        let keys = Arc::clone(&keys);
-
-        writers.spawn(async move {
-            loop {
-                let Some(key) = keys.lock().next() else {
-                    return anyhow::Ok(());
-                };
-                // Storing `None` deletes the row.
-                Source::store(&rows, &key, None).await?;
-            }
-        });
+        // Storing `None` deletes the row.
+        let delete = |key| async move { Source::store(rows, &key, None).await.map(drop) };
+        let deleted = stream::iter(keys)
+            .map(Ok)
+            .try_for_each_concurrent(IN_FLIGHT, delete);
+        deleted.await.context("cannot delete the rows that were inserted")
     }
-
-    while let Some(writer) = writers.join_next().await {
-        writer?.context("cannot delete the rows that were inserted")?;
-    }
-    Ok(())
 }

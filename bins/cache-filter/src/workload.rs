@@ -7,9 +7,7 @@
 
 use std::sync::Arc;
 
-use bench::{
-    BoxError, Check, Class, ClassKind, Completion, Label, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
-};
+use bench::{BoxError, Check, Class, Completion, Label, Measurement, Outcome, Rng, RunFacts, Unit, Workload};
 use bytes::Bytes;
 use cache::{Acks, Error, Result, Store, WriteError};
 use filters::Answer;
@@ -74,10 +72,7 @@ const CLASSES: [Class; 9] = [
     Class::error("read failed"),
     Class::success("insert"),
     Class::error("insert failed"),
-    Class {
-        name: "inserted, queued",
-        kind: ClassKind::Rejected,
-    },
+    Class::rejected("inserted, queued"),
     Class::success("batch"),
 ];
 /// How many of `CLASSES` single operations can have: without inserts, and with them.

@@ -19,7 +19,7 @@ fn first_number(text: &str) -> f64 {
 #[test]
 fn what_makes_no_sense_is_refused_with_a_reason() {
     for (args, why) in [
-        ("--items 0", "0 rows"),
+        ("--items 0", "use 1 to"),
         ("--items 99999999999", "use 1 to"),
         ("--bits 0.5", "--bits"),
         ("--bits 65", "--bits"),
@@ -46,13 +46,13 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--lose-keys 2", "not a share"),
         ("--rebuild-every 0s", "at least a millisecond"),
         ("--distribution zipf:-1", "use uniform, zipf"),
-        ("--batch 0", "from 1 to 10,000"),
+        ("--batch 0", "use 1 to 10000"),
         ("--payload 4", "from 8 bytes"),
         ("--capacity 0", "at least one entry"),
         ("--policy arc", "lru or s3-fifo"),
         ("--virtual-time", "leave it out"),
         (
-            "--url redis://127.0.0.1",
+            "--backend memory --url redis://127.0.0.1",
             "--url does not go with --backend memory",
         ),
         ("--backend redis --capacity 10%", "the server decides"),
@@ -62,7 +62,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             "--db-url scylla://127.0.0.1/k",
             "--db-url does not go with --db memory",
         ),
-        ("--backend mysql", "possible values"),
+        ("--backend mysql", "one of memory"),
         ("--backend kafka", "no look-up by key; use --backend redis"),
         ("--backend scylla", "--db scylla"),
         ("--db redis", "cannot be the database; use --backend redis"),

@@ -10,9 +10,9 @@ use bench::{
     ExitStatus, KeyDistribution, Report, RunArgs,
     format::{parse_count, parse_duration, parse_share, percentage, seconds},
 };
-use binkit::{Backend, GivenFlags, LoadTest, Location, Setup, Target, TextArgs, servers};
+use binkit::{Backend, GivenFlags, LoadTest, Location, Setup, Target, TextArgs, count_in, servers};
 use cache::{Ack, Protocol};
-use cachekit::{EntryArgs, SizeArgs, parse_positive};
+use cachekit::{DatabaseArgs, EntryArgs, SizeArgs, parse_positive};
 use clap::{Parser, ValueEnum};
 use tracekit::{ExampleArgs, TraceArgs};
 
@@ -68,13 +68,8 @@ pub struct Args {
     pub(crate) given: GivenFlags,
     #[command(flatten)]
     pub(crate) location: Location,
-    /// Where rows are stored
-    #[arg(long, default_value = "memory", value_parser = cachekit::database::parser())]
-    pub(crate) db: Backend,
-    /// URL of the database, for CQL with its keyspace. Runs on CQL reuse the same table, so give each
-    /// concurrent run its own keyspace [default: the one that scripts/backends starts]
-    #[arg(long, value_name = "URL", value_parser = bench::parse_backend)]
-    pub(crate) db_url: Option<String>,
+    #[command(flatten)]
+    pub(crate) db: DatabaseArgs,
     /// Consistency level of loads and writes in the database [default: quorum]
     #[arg(long)]
     pub(crate) consistency: Option<Level>,
@@ -133,7 +128,7 @@ pub(crate) struct CacheArgs {
 #[command(next_help_heading = "Rows and operations")]
 pub(crate) struct WorkloadArgs {
     /// Number of rows
-    #[arg(long, default_value = "1M", value_name = "N", value_parser = parse_count)]
+    #[arg(long, default_value = "1M", value_name = "N", value_parser = count_in::<u64>(1..=MAX_ROWS))]
     pub(crate) rows: u64,
     /// Key distribution: uniform, zipf:EXPONENT or hotspot:FRACTION:SHARE
     #[arg(long, default_value = "zipf:0.99")]
@@ -256,25 +251,19 @@ impl LoadTest for Args {
     const NEEDS_REAL_TIME: Option<&str> = cachekit::NEEDS_REAL_TIME;
 
     fn check(&self) -> Result<(), String> {
-        cachekit::database::check("cache", self.location.kind(), self.db)?;
+        self.db.check("cache", self.location.kind())?;
         self.check_store_flags()?;
         self.check_database_flags()?;
         self.check_ack()?;
 
         if self.cache.no_cache {
-            let conflict = Conflict {
-                chosen: "--no-cache",
-                advice: "the database gets single requests, and there is no store",
-            };
-            conflict.refuse_if_given("--backend", !self.location.is_memory())?;
-            conflict.refuse_if_given("--batch", self.workload.size.batch > 1)?;
-        }
-
-        if !(1..=MAX_ROWS).contains(&self.workload.rows) {
-            return Err(format!(
-                "{} rows cannot be checked one by one; use 1 to {MAX_ROWS}",
-                self.workload.rows
-            ));
+            let advice = "the database gets single requests, and there is no store";
+            if !self.location.is_memory() {
+                return Err(format!("--backend does not go with --no-cache: {advice}"));
+            }
+            if self.workload.size.batch > 1 {
+                return Err(format!("--batch does not go with --no-cache: {advice}"));
+            }
         }
 
         self.workload.size.check(MIN_PAYLOAD)
@@ -289,7 +278,7 @@ impl LoadTest for Args {
         }
 
         Setup::new(target, &self.run, self.text)
-            .workers(cachekit::workers(self.location.kind(), self.db))
+            .workers(cachekit::workers(self.location.kind(), self.db.kind))
             .batch(self.workload.size.batch)
     }
 }
@@ -298,52 +287,30 @@ impl Args {
     /// Refuses flags that the store of `--backend` does not support.
     fn check_store_flags(&self) -> Result<(), String> {
         let backend = self.location.kind();
-        let faults = &self.faults;
-        let entries = &self.cache.entries;
-        let chosen = format!("--backend {backend}");
+        let choice = format!("--backend {backend}");
+        let refuse = |flags: &[&str], advice| self.given.refuse(flags, &choice, advice);
 
         if backend.is_memory() {
-            let conflict = Conflict {
-                chosen: &chosen,
-                advice: "use --backend redis, redis-cluster or tiered",
-            };
-            conflict.refuse_if_given("--spawn-store", faults.spawn_store)?;
-            conflict.refuse_if_given("--spawn-replica", faults.spawn_replica)?;
-            conflict.refuse_if_given("--redis-server", faults.redis_server.is_some())?;
+            let advice = "use --backend redis, redis-cluster or tiered";
+            refuse(&["spawn-store", "spawn-replica", "redis-server"], advice)?;
         }
 
         if !matches!(backend, Backend::Redis | Backend::Tiered) {
-            let conflict = Conflict {
-                chosen: &chosen,
-                advice: "use --backend redis or tiered",
-            };
-            conflict.refuse_if_given("--kill-store", faults.kill_store.is_some())?;
-            conflict.refuse_if_given("--freeze-store", faults.freeze_store.is_some())?;
+            refuse(&["kill-store", "freeze-store"], "use --backend redis or tiered")?;
         }
 
         if backend != Backend::RedisCluster {
-            let conflict = Conflict {
-                chosen: &chosen,
-                advice: "a replica takes the place of a master in a cluster; use --backend redis-cluster",
-            };
-            conflict.refuse_if_given("--fail-over", faults.fail_over.is_some())?;
-            conflict.refuse_if_given("--cut-off", faults.cut_off.is_some())?;
+            let advice = "a replica takes the place of a master in a cluster; use --backend redis-cluster";
+            refuse(&["fail-over", "cut-off"], advice)?;
         }
 
         if !matches!(backend, Backend::Memory | Backend::Tiered) {
-            let conflict = Conflict {
-                chosen: &chosen,
-                advice: "the server decides how much it holds; use --backend memory or tiered",
-            };
-            conflict.refuse_if_given("--capacity", entries.capacity.is_some())?;
+            let advice = "the server decides how much it holds; use --backend memory or tiered";
+            refuse(&["capacity"], advice)?;
         }
 
         if !backend.is_memory() {
-            let conflict = Conflict {
-                chosen: &chosen,
-                advice: "use --backend memory",
-            };
-            conflict.refuse_if_given("--policy", entries.policy.is_some())?;
+            refuse(&["policy"], "use --backend memory")?;
         }
 
         if self.starts_server() && self.location.url().is_some() {
@@ -360,31 +327,18 @@ impl Args {
 
     /// Refuses flags that the database of `--db` does not support.
     fn check_database_flags(&self) -> Result<(), String> {
-        let db = self.db;
-        let faults = &self.faults;
-        let chosen = format!("--db {db}");
+        let db = self.db.kind;
+        let choice = format!("--db {db}");
+        let refuse = |flags: &[&str], advice| self.given.refuse(flags, &choice, advice);
 
         if db.is_memory() {
-            let conflict = Conflict {
-                chosen: &chosen,
-                advice: "use --db postgres, scylla or scylla-cluster",
-            };
-            conflict.refuse_if_given("--db-url", self.db_url.is_some())?;
+            refuse(&["db-url"], "use --db postgres, scylla or scylla-cluster")?;
         } else {
-            let conflict = Conflict {
-                chosen: &chosen,
-                advice: "use --db memory",
-            };
-            conflict.refuse_if_given("--db-latency", faults.db_latency.is_some())?;
-            conflict.refuse_if_given("--replica-lag", faults.replica_lag.is_some())?;
+            refuse(&["db-latency", "replica-lag"], "use --db memory")?;
         }
 
         if !matches!(db, Backend::Scylla | Backend::ScyllaCluster) {
-            let conflict = Conflict {
-                chosen: &chosen,
-                advice: "use --db scylla or scylla-cluster",
-            };
-            conflict.refuse_if_given("--consistency", self.consistency.is_some())?;
+            refuse(&["consistency"], "use --db scylla or scylla-cluster")?;
         }
 
         Ok(())
@@ -456,7 +410,7 @@ impl Args {
         self.cache.entries.describe(report);
         self.workload.size.describe(report);
         report.add_flag("backend", self.location.kind());
-        report.add_server("db", "database", self.db);
+        report.add_server("db", "database", self.db.kind);
         report.add_algorithm("protocol", self.cache.protocol);
         report.add_flag("ack", self.cache.ack);
         report.add_flag("stale-for", seconds(self.cache.stale_for));
@@ -497,19 +451,5 @@ impl Args {
         report.add_condition("fail-over", faults.fail_over.map(seconds));
         report.add_optional_flag("fail-over-lag", faults.fail_over_lag.map(seconds));
         report.add_condition("cut-off", faults.cut_off.map(seconds));
-    }
-}
-
-/// A choice of store or database that some flags do not support.
-struct Conflict<'a> {
-    /// The choice as it is typed, such as `--backend memory`.
-    chosen: &'a str,
-    /// What to choose instead.
-    advice: &'a str,
-}
-
-impl Conflict<'_> {
-    fn refuse_if_given(&self, flag: &str, is_given: bool) -> Result<(), String> {
-        cachekit::check_conflicts(self.chosen, &[(flag, is_given, self.advice)])
     }
 }

@@ -23,18 +23,18 @@ pub(crate) fn open(args: &Args, db: &Target) -> anyhow::Result<Database> {
     const TIME_EVERY_CALL: u64 = 1;
 
     let rows: anyhow::Result<Arc<dyn ServerRows>> = match db.storage() {
-        Storage::Memory => return in_memory(args),
+        Storage::Memory => return Ok(in_memory(args)),
         #[cfg(feature = "scylla")]
         Storage::Cql(cql) => db.block_on(crate::scylla::open(args, cql)),
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => crate::postgres::open(args, db, postgres),
-        _ => Err(args.db.not_built_in("cache", &format!("--db {}", args.db)).into()),
+        _ => Err(args.db.not_built_in("cache").into()),
     };
 
-    Database::new(Rows::Server(rows?), TIME_EVERY_CALL).map_err(anyhow::Error::from_boxed)
+    Ok(Database::new(Rows::Server(rows?), TIME_EVERY_CALL))
 }
 
-fn in_memory(args: &Args) -> anyhow::Result<Database> {
+fn in_memory(args: &Args) -> Database {
     let latency = args.faults.db_latency.unwrap_or_default();
     let mut table = Table::new(
         args.workload.rows,
@@ -48,7 +48,7 @@ fn in_memory(args: &Args) -> anyhow::Result<Database> {
 
     // Without a latency, reading the clock costs as much as a call, so only some calls are timed.
     let timing_interval = timed_every(latency.is_zero());
-    Database::new(Rows::Memory(table), timing_interval).map_err(anyhow::Error::from_boxed)
+    Database::new(Rows::Memory(table), timing_interval)
 }
 
 impl Rows {

@@ -8,7 +8,7 @@ use std::{
 
 use backends::{Redis, Scheme, Storage};
 use bench::{Ceiling, ExitStatus, Keys, Report};
-use binkit::{Keyspace, LoadRun, LoadTest, Location, Target};
+use binkit::{Keyspace, LoadRun, LoadTest, Location};
 use cache::Store;
 use cachekit::{MeasuredPhase, ReadMemoryStats, TimedStore, timed_every};
 use parking_lot::Mutex;
@@ -53,9 +53,9 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     binkit::check(args)?;
     let keys = binkit::keys(args.workload.rows, args.workload.distribution)?;
 
-    let db = Target::builder("cache", &Location::new(args.db, args.db_url.clone()))
-        .progress(args.run.progress())
-        .url_flag("--db-url")
+    let db = args
+        .db
+        .target("cache", &args.run)
         .keyspace(Keyspace::Permanent("cache_bench"))
         .timeout(Scheme::Postgres, POSTGRES_TIMEOUT);
     db.run(|db| {
@@ -126,7 +126,6 @@ fn measure<T: Store<u64, Value> + Clone>(
     // fault, it can lose a share of the invalidations.
     let loss_share = args.faults.lose_invalidations.unwrap_or_default();
     let store = TimedStore::new(store, timed_every(args.location.is_memory()), record_hit)
-        .map_err(anyhow::Error::from_boxed)?
         .losing(loss_share, args.run.seed);
 
     let cache = args

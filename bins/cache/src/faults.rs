@@ -10,7 +10,6 @@ use std::{
 
 use bench::{Fact, Keys, Label, Rng, format::grouped};
 use cache::Store;
-use launcher::RedisServer;
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -19,7 +18,9 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, interval_at},
 };
 
-use crate::{Args, cluster::Cluster, row::Value, servers::PrivateServers};
+use crate::{Args, row::Value, servers::PrivateServers};
+
+const MAX_FREEZE: Duration = Duration::from_secs(1);
 
 /// The injected faults, which continue until [`stop`](Self::stop).
 pub(crate) struct Faults {
@@ -60,21 +61,42 @@ impl Faults {
             faults.start_evictions(runtime, store.clone(), keys.clone(), per_second);
         }
 
-        if let (Some(server), Some(period)) = (&servers.master, flags.kill_store) {
-            faults.start_kills(runtime, Arc::clone(server), period);
+        if let (Some(server), Some(period)) = (servers.master.clone(), flags.kill_store) {
+            faults.repeat(runtime, period, move |counts| {
+                counts.killed.fetch_add(1, Ordering::Relaxed);
+                Ok(server.lock().restart()?)
+            });
         }
 
-        if let (Some(server), Some(period)) = (&servers.master, flags.freeze_store) {
-            faults.start_freezes(runtime, Arc::clone(server), period);
+        if let (Some(server), Some(period)) = (servers.master.clone(), flags.freeze_store) {
+            faults.repeat(runtime, period, move |counts| {
+                // Keep the lock, so that a kill waits until the server continues.
+                let server = server.lock();
+                counts.frozen.fetch_add(1, Ordering::Relaxed);
+                server.freeze()?;
+                std::thread::sleep((period / 4).min(MAX_FREEZE));
+                Ok(server.thaw()?)
+            });
         }
 
-        if let (Some(cluster), Some(period)) = (&servers.cluster, flags.fail_over) {
+        // A master is killed or frozen only as long as a replica can replace it.
+        if let (Some(cluster), Some(period)) = (servers.cluster.clone(), flags.fail_over) {
             let lag = flags.fail_over_lag.unwrap_or_default();
-            faults.start_failovers(runtime, Arc::clone(cluster), period, lag);
+            faults.repeat(runtime, period, move |counts| {
+                if cluster.lock().fail_over(lag)? {
+                    counts.failed_over.fetch_add(1, Ordering::Relaxed);
+                }
+                Ok(())
+            });
         }
 
-        if let (Some(cluster), Some(period)) = (&servers.cluster, flags.cut_off) {
-            faults.start_cut_offs(runtime, Arc::clone(cluster), period);
+        if let (Some(cluster), Some(period)) = (servers.cluster.clone(), flags.cut_off) {
+            faults.repeat(runtime, period, move |counts| {
+                if cluster.lock().cut_off()? {
+                    counts.cut_off.fetch_add(1, Ordering::Relaxed);
+                }
+                Ok(())
+            });
         }
         faults
     }
@@ -119,68 +141,6 @@ impl Faults {
         self.tasks.lock().push(task);
     }
 
-    /// Kills and restarts `server` at an interval.
-    fn start_kills(&self, runtime: &Handle, server: Arc<Mutex<RedisServer>>, period: Duration) {
-        let counts = Arc::clone(&self.counts);
-        let fault = move || {
-            counts.killed.fetch_add(1, Ordering::Relaxed);
-            Ok(server.lock().restart()?)
-        };
-        self.repeat(runtime, period, Arc::new(fault));
-    }
-
-    /// Freezes `server` for a while at an interval.
-    fn start_freezes(&self, runtime: &Handle, server: Arc<Mutex<RedisServer>>, period: Duration) {
-        const MAX_FREEZE: Duration = Duration::from_secs(1);
-
-        let counts = Arc::clone(&self.counts);
-        let fault = move || {
-            // Keep the lock, so that a kill waits until the server continues.
-            let server = server.lock();
-            counts.frozen.fetch_add(1, Ordering::Relaxed);
-            server.freeze()?;
-            std::thread::sleep((period / 4).min(MAX_FREEZE));
-            Ok(server.thaw()?)
-        };
-
-        self.repeat(runtime, period, Arc::new(fault));
-    }
-
-    /// Kills a master of `cluster` permanently at an interval, as long as a replica can replace it. The
-    /// replica misses the writes of the time `lag` before.
-    fn start_failovers(
-        &self,
-        runtime: &Handle,
-        cluster: Arc<Mutex<Cluster>>,
-        period: Duration,
-        lag: Duration,
-    ) {
-        let counts = Arc::clone(&self.counts);
-        let fault = move || {
-            let has_happened = cluster.lock().fail_over(lag)?;
-            counts
-                .failed_over
-                .fetch_add(u64::from(has_happened), Ordering::Relaxed);
-            Ok(())
-        };
-
-        self.repeat(runtime, period, Arc::new(fault));
-    }
-
-    /// Freezes a master of `cluster` at an interval until its replica has replaced it.
-    fn start_cut_offs(&self, runtime: &Handle, cluster: Arc<Mutex<Cluster>>, period: Duration) {
-        let counts = Arc::clone(&self.counts);
-        let fault = move || {
-            let has_happened = cluster.lock().cut_off()?;
-            counts
-                .cut_off
-                .fetch_add(u64::from(has_happened), Ordering::Relaxed);
-            Ok(())
-        };
-
-        self.repeat(runtime, period, Arc::new(fault));
-    }
-
     /// Whether a replica has replaced its master.
     pub(crate) fn has_failed_over(&self) -> bool {
         let Counts {
@@ -194,8 +154,9 @@ impl Faults {
         &self,
         runtime: &Handle,
         period: Duration,
-        fault: Arc<dyn Fn() -> anyhow::Result<()> + Send + Sync>,
+        fault: impl Fn(&Counts) -> anyhow::Result<()> + Clone + Send + 'static,
     ) {
+        let counts = Arc::clone(&self.counts);
         let mut stop_signal = self.stop_signal.subscribe();
         let task = runtime.spawn(async move {
             let mut ticks = interval_at(Instant::now() + period, period);
@@ -208,8 +169,8 @@ impl Faults {
                     _ = ticks.tick() => {}
                 }
 
-                let fault = Arc::clone(&fault);
-                let result = spawn_blocking(move || fault())
+                let (fault, counts) = (fault.clone(), Arc::clone(&counts));
+                let result = spawn_blocking(move || fault(&counts))
                     .await
                     .map_err(|error| error.to_string())?;
                 result.map_err(|error| bench::describe_error(&error))?;

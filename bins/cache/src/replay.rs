@@ -29,7 +29,8 @@ struct Point {
 }
 
 pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
-    let uses_server = !args.location.is_memory() || !args.db.is_memory() || args.location.url().is_some();
+    let uses_server =
+        !args.location.is_memory() || !args.db.kind.is_memory() || args.location.url().is_some();
     args.trace.check(&args.run, uses_server).map_err(Usage)?;
     TraceArgs::note_ignored(&args.given, &Args::command(), &["capacity", "policy", "ttl"]);
 

@@ -9,7 +9,7 @@ use cache::{
     scylla::{Consistency, CqlSource},
 };
 use cachekit::database::{IN_FLIGHT, scylla::CqlTable};
-use tokio::task::JoinSet;
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::{Args, args::Level, row::Value, server_rows::ServerRows};
 
@@ -65,29 +65,13 @@ impl ServerRows for CqlRows {
     }
 
     fn latest_rows<'a>(&'a self, keys: &'a [u64]) -> BoxFuture<'a, Result<Vec<Row<Value>>>> {
-        Box::pin(async move {
-            let mut rows = vec![Row::ABSENT; keys.len()];
-            let mut loads = JoinSet::new();
-
-            let mut keys = keys.iter().copied().enumerate();
-            // Keep up to `IN_FLIGHT` loads running: top them up, then wait for one.
-            loop {
-                for (index, key) in keys.by_ref().take(IN_FLIGHT - loads.len()) {
-                    let all_replicas = Arc::clone(&self.all_replicas);
-                    loads.spawn(async move { (index, all_replicas.load(&key).await) });
-                }
-
-                match loads.join_next().await {
-                    None => return Ok(rows),
-                    Some(Ok((index, row))) => rows[index] = with_version(row?),
-                    Some(Err(error)) => match error.try_into_panic() {
-                        Ok(panic) => std::panic::resume_unwind(panic),
-                        // Tasks are cancelled only when the runtime is shutting down.
-                        Err(_) => return Ok(rows),
-                    },
-                }
-            }
-        })
+        let load = move |key| async move { self.all_replicas.load(&key).await.map(with_version) };
+        Box::pin(
+            stream::iter(keys.to_vec())
+                .map(load)
+                .buffered(IN_FLIGHT)
+                .try_collect(),
+        )
     }
 }
 

@@ -14,8 +14,7 @@ use std::{
 };
 
 use bench::{
-    BoxError, Check, Class, ClassKind, Completion, Keys, Label, Measurement, Outcome, Rng, RunFacts, Unit,
-    Workload,
+    BoxError, Check, Class, Completion, Keys, Label, Measurement, Outcome, Rng, RunFacts, Unit, Workload,
 };
 use binkit::wait_on;
 use cache::{Acks, Cache, DynStore, Reads, Result, Source, Stats, Store, WriteError};
@@ -117,18 +116,9 @@ const CLASSES: [Class; 9] = [
     Class::success("write"),
     Class::error("read failed"),
     Class::error("write failed"),
-    Class {
-        name: "written, queued",
-        kind: ClassKind::Rejected,
-    },
-    Class {
-        name: "written, under",
-        kind: ClassKind::Rejected,
-    },
-    Class {
-        name: "written, lost",
-        kind: ClassKind::Error,
-    },
+    Class::rejected("written, queued"),
+    Class::rejected("written, under"),
+    Class::error("written, lost"),
     Class::success("batch"),
 ];
 /// How many of `CLASSES` can occur without batches: in memory, where no invalidation fails, and with a

@@ -16,8 +16,8 @@ fn first_number(text: &str) -> u64 {
 #[test]
 fn what_makes_no_sense_is_refused_with_a_reason() {
     for (args, why) in [
-        ("--rows 0", "0 rows"),
-        ("--rows 999999999999", "cannot be checked"),
+        ("--rows 0", "use 1 to"),
+        ("--rows 999999999999", "use 1 to 200000000"),
         ("--capacity 0", "at least one entry"),
         ("--capacity 200%", "not a share"),
         ("--policy arc", "lru or s3-fifo"),
@@ -35,7 +35,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ),
         ("--writes 101%", "not a share"),
         ("--distribution zipf:-1", "use uniform, zipf"),
-        ("--batch 0", "from 1 to 10,000"),
+        ("--batch 0", "use 1 to 10000"),
         ("--payload 8", "from 16 bytes"),
         ("--ttl 0s", "at least a millisecond"),
         ("--ttl 5", "with a unit"),
@@ -43,7 +43,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--evict 100", "100/s"),
         ("--virtual-time", "leave it out"),
         (
-            "--url redis://127.0.0.1",
+            "--backend memory --url redis://127.0.0.1",
             "--url does not go with --backend memory",
         ),
         ("--kill-store 1s", "use --backend redis or tiered"),
@@ -73,7 +73,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             "--db-url does not go with --db memory",
         ),
         ("--consistency one", "use --db scylla"),
-        ("--backend mysql", "possible values"),
+        ("--backend mysql", "one of memory"),
         ("--backend kafka", "no look-up by key; use --backend redis"),
         ("--backend scylla", "--db scylla"),
         ("--db redis", "cannot be the database; use --backend redis"),

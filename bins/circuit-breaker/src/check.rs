@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use bench::{BoxError, Check, Label, RunFacts, Stage, format::grouped};
+use bench::{Check, Label, RunFacts, Stage, format::grouped};
 use binkit::part_of;
 use circuit_breaker::{CircuitBreaker, Event, Mode, State};
 use hdrhistogram::Histogram;
@@ -125,10 +125,7 @@ fn new_wait_histogram() -> Option<Histogram<u64>> {
 }
 
 impl CallStats {
-    /// # Errors
-    ///
-    /// If there is not enough memory.
-    pub(crate) fn new(callers: usize, rules: &RuleArgs) -> Result<Self, BoxError> {
+    pub(crate) fn new(callers: usize, rules: &RuleArgs) -> Self {
         let shard = || {
             Mutex::new(Shard {
                 intervals: vec![Interval::default(); INTERVALS],
@@ -138,8 +135,8 @@ impl CallStats {
             })
         };
 
-        Ok(Self {
-            circuit_time: Stage::new(TIMING_SAMPLE_PERIOD)?,
+        Self {
+            circuit_time: Stage::new(TIMING_SAMPLE_PERIOD),
             // A shard has a histogram for each interval, so callers that cannot run at once share them.
             shards: (0..callers.clamp(1, 2 * bench::cpus()))
                 .map(|_| shard())
@@ -148,7 +145,7 @@ impl CallStats {
             epochs_with_calls: Mutex::default(),
             events: Mutex::default(),
             rules: rules.clone(),
-        })
+        }
     }
 
     /// Forgets the calls of the warm-up.

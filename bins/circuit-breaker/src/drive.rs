@@ -23,8 +23,7 @@ fn measure(args: &Args, run: &LoadRun<'_>) -> anyhow::Result<ExitStatus> {
     let config = &run.config;
     let timeline = Timeline::new(config);
     let breaker = args.rules.build(timeline.clone())?;
-    let call_stats = CallStats::new(config.concurrency, &args.rules).map_err(anyhow::Error::from_boxed)?;
-    let call_stats = Arc::new(call_stats);
+    let call_stats = Arc::new(CallStats::new(config.concurrency, &args.rules));
     let workload = CallWorkload::new(breaker, timeline, Arc::clone(&call_stats));
 
     let complete_report = |report: &mut Report| {

@@ -249,7 +249,7 @@ mod tests {
         let args = Args::parse_from(["circuit-breaker"].iter().chain(flags));
         let timeline = Timeline::new(&args.run.config(None));
         let breaker = args.rules.build(timeline.clone()).unwrap();
-        let call_stats = Arc::new(CallStats::new(1, &args.rules).unwrap());
+        let call_stats = Arc::new(CallStats::new(1, &args.rules));
         CallWorkload::new(breaker, timeline, call_stats)
     }
 

@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use backends::Scheme;
-use bench::{
-    ExitStatus, KeyDistribution, Report, RunArgs,
-    format::{parse_duration, seconds},
-};
+use bench::{ExitStatus, KeyDistribution, Report, RunArgs, format::seconds};
 use binkit::{
     Backend, GivenFlags, Keyspace, LoadTest, Location, Setup, Target, TextArgs, count_in, positive,
 };
@@ -76,7 +73,7 @@ pub(crate) struct ShopArgs {
     #[arg(long, value_name = "N", default_value_t = Memory::SHARDS, value_parser = clap::value_parser!(u32).range(1..=i64::from(Checkpoint::MAX_SHARDS)))]
     pub(crate) shards: u32,
     /// Rebuild the read models at this interval, while commands continue
-    #[arg(long, value_name = "TIME", value_parser = interval)]
+    #[arg(long, value_name = "TIME", value_parser = bench::positive_duration)]
     pub(crate) rebuild_every: Option<Duration>,
     /// After every Nth command on an account, read the account from its read model
     #[arg(long, value_name = "N", default_value = "10k", value_parser = positive)]
@@ -89,23 +86,8 @@ pub(crate) struct ShopArgs {
 /// The read model has an array of all accounts, which this bounds.
 pub(crate) const MAX_ACCOUNTS: u64 = 100_000_000;
 
-fn interval(text: &str) -> Result<Duration, String> {
-    match parse_duration(text)? {
-        Duration::ZERO => Err("the value must be above zero".to_owned()),
-        interval => Ok(interval),
-    }
-}
-
 impl LoadTest for Args {
-    const BACKENDS: &[Backend] = &[
-        Backend::Memory,
-        Backend::Disk,
-        Backend::Redis,
-        Backend::RedisCluster,
-        Backend::Scylla,
-        Backend::ScyllaCluster,
-        Backend::Postgres,
-    ];
+    const BACKENDS: &[Backend] = Backend::STORES;
     const NEEDS_REAL_TIME: Option<&str> = Some("read models follow on a real clock");
 
     fn check(&self) -> Result<(), String> {

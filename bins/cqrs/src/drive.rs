@@ -130,7 +130,7 @@ impl ShopTest<'_> {
             first_order: existing.tally.events,
             oracle: Oracle::new(&existing.tally, shop.accounts),
             read_back_every: shop.read_back,
-            reads: Stage::new(1).map_err(anyhow::Error::from_boxed)?,
+            reads: Stage::new(1),
             stale: AtomicU64::new(0),
             done: AtomicU64::new(0),
             refused: AtomicU64::new(0),

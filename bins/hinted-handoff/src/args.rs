@@ -3,12 +3,12 @@
 //! A *target* is a simulated service with outages. A *hint* is a request that is stored while its target is
 //! down, and delivered later. Targets recognize duplicates with the help of a Bloom filter.
 
-use std::{path::PathBuf, time::Duration};
+use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use backends::Scheme;
 use bench::{
     ExitStatus, Report, RunArgs,
-    format::{parse_count, parse_duration, seconds},
+    format::{parse_duration, seconds},
 };
 use binkit::{Backend, KAFKA_TIMEOUT, LoadTest, Location, Setup, Target, TextArgs, count_in, servers};
 use clap::Parser;
@@ -38,7 +38,8 @@ Figures:
     the probe that detects recovery.
   - Long, fast runs time only a sample of the messages, so they may miss the slowest ones.";
 
-const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
+/// The header of a request is needed to verify its delivery.
+const PAYLOAD_BYTES: RangeInclusive<u64> = messages::HEADER_LENGTH as u64..=1 << 20;
 
 /// Load test hinted handoff, which stores requests while a service is down
 #[derive(Clone, Debug, Parser)]
@@ -58,13 +59,13 @@ pub struct Args {
     #[command(flatten)]
     pub(crate) location: Location,
     /// Number of targets, each with its own hints
-    #[arg(long, default_value = "4", value_name = "N", value_parser = count_in::<usize>(1..=10_000_000))]
+    #[arg(long, default_value = "4", value_name = "N", value_parser = count_in::<usize>(1..=1_000))]
     pub(crate) targets: usize,
     /// Number of keys; requests with one key stay in order
     #[arg(long, default_value = "10k", value_name = "N", value_parser = count_in::<usize>(1..=10_000_000))]
     pub(crate) keys: usize,
     /// Number of outages of a target, one after the other, spread over the run
-    #[arg(long, default_value = "3", value_name = "N", value_parser = parse_count)]
+    #[arg(long, default_value = "3", value_name = "N", value_parser = count_in::<u64>(0..=1_000))]
     pub(crate) outages: u64,
     /// Length of an outage
     #[arg(long, default_value = "300ms", value_name = "TIME", value_parser = parse_duration)]
@@ -86,8 +87,8 @@ pub struct Args {
     #[arg(long, value_name = "N")]
     pub(crate) positions: Option<u32>,
     /// Size of a request in bytes
-    #[arg(long, default_value = "100", value_name = "BYTES", value_parser = parse_count)]
-    pub(crate) payload: u64,
+    #[arg(long, default_value = "100", value_name = "BYTES", value_parser = count_in::<usize>(PAYLOAD_BYTES))]
+    pub(crate) payload: usize,
     /// Keep hints, and with --kill all state, in this directory [default: a temporary one]
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) state: Option<PathBuf>,
@@ -104,15 +105,7 @@ pub struct Args {
 }
 
 impl LoadTest for Args {
-    const BACKENDS: &[Backend] = &[
-        Backend::Memory,
-        Backend::Disk,
-        Backend::Redis,
-        Backend::RedisCluster,
-        Backend::Kafka,
-        Backend::KafkaCluster,
-        Backend::Postgres,
-    ];
+    const BACKENDS: &[Backend] = Backend::QUEUES;
     const NEEDS_REAL_TIME: Option<&str> = Some("outages need a real clock");
 
     fn check(&self) -> Result<(), String> {
@@ -128,24 +121,14 @@ impl LoadTest for Args {
             return Err("--warmup does not go with --kill".to_owned());
         }
 
-        if self.targets > 1_000 || self.targets > self.keys || self.outages > 1_000 {
-            return Err(
-                "--targets must be at most 1,000 and no more than --keys, and --outages at most 1,000"
-                    .to_owned(),
-            );
+        if self.targets > self.keys {
+            return Err("--targets must be no more than --keys".to_owned());
         }
 
         if self.concurrency() > self.keys {
             return Err(
                 "--keys must be at least --concurrency, since each key has one request in flight".to_owned(),
             );
-        }
-
-        if !(messages::HEADER_LENGTH as u64..=MAX_PAYLOAD_BYTES).contains(&self.payload) {
-            let min = messages::HEADER_LENGTH;
-            return Err(format!(
-                "--payload must be from {min} bytes (needed to verify delivery) to 1 MiB"
-            ));
         }
 
         Ok(())

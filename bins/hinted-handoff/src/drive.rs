@@ -158,10 +158,10 @@ async fn open_targets(
         targets,
         handled_log,
         schedule,
-        messages: Messages::new(args.keys, args.payload as usize),
+        messages: Messages::new(args.keys, args.payload),
         outages,
         warmup_hints: OnceLock::new(),
-        without_replay: Stage::new(args.sample_every()).map_err(anyhow::Error::from_boxed)?,
-        during_replay: Stage::new(SAMPLE_EVERY_DURING_REPLAY).map_err(anyhow::Error::from_boxed)?,
+        without_replay: Stage::new(args.sample_every()),
+        during_replay: Stage::new(SAMPLE_EVERY_DURING_REPLAY),
     })
 }

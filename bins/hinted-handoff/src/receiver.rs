@@ -63,7 +63,7 @@ impl HandledLog {
         Ok(Self {
             inbox: Inbox::open_exclusive(plan, store).await?,
             // The limit on waiting hints bounds the requests that are under way.
-            transit: Transit::new(usize::MAX).map_err(anyhow::Error::from_boxed)?,
+            transit: Transit::new(usize::MAX),
             sample_every: args.sample_every(),
             // Requests are numbered from 1, so the last number of a key is also the count of its requests.
             handled_before: last_sequences.iter().sum(),

@@ -43,12 +43,15 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--all-hints --outages 2", "cannot be used with"),
         ("--bits 0.5", "bits per key must be from 1 to 64"),
         ("--positions 40", "positions per key must be from 1 to 32"),
-        ("--payload 8", "from 16 bytes"),
+        ("--payload 8", "use 16 to"),
         ("--outage 5", "with a unit"),
         ("--kill --duration 1s", "cannot be used with"),
-        ("--url redis://127.0.0.1", "does not go with --backend memory"),
+        (
+            "--backend memory --url redis://127.0.0.1",
+            "does not go with --backend memory",
+        ),
         ("--virtual-time", "leave it out"),
-        ("--backend mysql", "possible values"),
+        ("--backend mysql", "one of memory"),
     ] {
         BINARY.refuses(args, 2, why);
     }

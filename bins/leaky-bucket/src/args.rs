@@ -3,11 +3,13 @@
 //! Publishers append entries to a stream in bursts. An entry *departs* when a consumer releases it, and all
 //! consumers together keep to `--rate`. The *flood* is the extra entries of the first publisher.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use backends::Scheme;
-use bench::{Arrivals, ExitStatus, Output, Report, RunArgs, Shape, format::parse_count};
-use binkit::{Backend, Compare, KAFKA_TIMEOUT, LoadTest, Location, Setup, Target, TextArgs, positive};
+use bench::{Arrivals, ExitStatus, Output, Report, RunArgs, Shape};
+use binkit::{
+    Backend, Compare, KAFKA_TIMEOUT, LoadTest, Location, Setup, Target, TextArgs, count_in, positive,
+};
 use clap::Parser;
 
 use crate::payload;
@@ -36,8 +38,8 @@ Figures:
   - Long, fast runs time only a sample of the messages, so they may miss the slowest ones.";
 
 const MAX_PUBLISHERS: u64 = 100_000_000;
-const MAX_FLOOD: u64 = MAX_PUBLISHERS;
-const MAX_PAYLOAD_BYTES: u64 = 1 << 20;
+/// The header of an entry is needed to verify its delivery.
+const PAYLOAD_BYTES: RangeInclusive<u64> = payload::HEADER_BYTES as u64..=1 << 20;
 
 /// Load test a traffic shaper that smooths bursts to a constant rate
 #[derive(Clone, Debug, Parser)]
@@ -58,26 +60,26 @@ pub struct Args {
     #[arg(short = 'n', long, value_name = "N", value_parser = positive, conflicts_with = "publishers")]
     requests: Option<u64>,
     /// Entries in a burst
-    #[arg(long, default_value = "4", value_name = "N", value_parser = positive)]
+    #[arg(long, default_value = "4", value_name = "N", value_parser = count_in::<u64>(1..=1_000_000))]
     pub(crate) burst: u64,
     /// Departures per second over all consumers [default: 100k in memory, else 20k]
-    #[arg(long, value_name = "PER_SECOND", value_parser = positive)]
+    #[arg(long, value_name = "PER_SECOND", value_parser = count_in::<u64>(1..=10_000_000))]
     pub(crate) rate: Option<u64>,
     /// Number of consumers, which share the rate
-    #[arg(long, default_value = "2", value_name = "N", value_parser = positive)]
+    #[arg(long, default_value = "2", value_name = "N", value_parser = count_in::<u64>(1..=64))]
     pub(crate) consumers: u64,
     /// Entries that the first publisher sends before its burst [default: as many as there are publishers, up
     /// to 10k]
-    #[arg(long, value_name = "N", value_parser = parse_count)]
+    #[arg(long, value_name = "N", value_parser = count_in::<u64>(0..=MAX_PUBLISHERS))]
     pub(crate) flood: Option<u64>,
     /// Kill a consumer when half of the entries have departed
     #[arg(long)]
     pub(crate) kill_consumer: bool,
     /// Size of an entry in bytes
-    #[arg(long, default_value = "100", value_name = "BYTES", value_parser = positive)]
+    #[arg(long, default_value = "100", value_name = "BYTES", value_parser = count_in::<u64>(PAYLOAD_BYTES))]
     pub(crate) payload: u64,
     /// Publishers that send at the same time [default: 1 in memory, 64 on Redis and PostgreSQL, else 1024]
-    #[arg(short = 'c', long, value_name = "N", value_parser = positive)]
+    #[arg(short = 'c', long, value_name = "N", value_parser = count_in::<u64>(1..=10_000))]
     pub(crate) concurrency: Option<u64>,
     /// Show no progress
     #[arg(long)]
@@ -100,29 +102,13 @@ impl LoadTest for Args {
     const NEEDS_REAL_TIME: Option<&str> = None;
 
     fn check(&self) -> Result<(), String> {
-        if self.publishers > MAX_PUBLISHERS || self.flood() > MAX_FLOOD || self.burst > 1_000_000 {
-            return Err(format!(
-                "--publishers and --flood take up to {MAX_PUBLISHERS}, --burst up to 1,000,000"
-            ));
-        }
-
-        if self.rate() > 10_000_000 {
-            return Err("--rate takes up to 10M".to_owned());
-        }
-
-        if !(1..=64).contains(&self.consumers) || self.concurrency.is_some_and(|workers| workers > 10_000) {
-            return Err("--consumers takes 1 to 64, --concurrency up to 10,000".to_owned());
+        // The number may follow from `--requests`, so the parser cannot check it.
+        if self.publishers > MAX_PUBLISHERS {
+            return Err(format!("--publishers takes up to {MAX_PUBLISHERS}"));
         }
 
         if self.kill_consumer && self.consumers < 2 {
             return Err("--kill-consumer needs a second consumer: --consumers 2".to_owned());
-        }
-
-        if !(payload::HEADER_BYTES as u64..=MAX_PAYLOAD_BYTES).contains(&self.payload) {
-            return Err(format!(
-                "--payload must be from {} bytes (needed to verify delivery) to 1 MiB",
-                payload::HEADER_BYTES
-            ));
         }
 
         Ok(())

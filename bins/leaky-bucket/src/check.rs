@@ -138,7 +138,7 @@ impl DepartureStats {
             last_sequences: (0..args.publishers).map(|_| AtomicU32::new(0)).collect(),
             timing_interval: timing_interval as u32,
             send_times: (0..timed_publishers).map(|_| AtomicU64::new(0)).collect(),
-            waits: Stage::new(1)?,
+            waits: Stage::new(1),
             others_arrived: AtomicU64::new(0),
             others_departed: AtomicU64::new(0),
             others_total: (args.publishers - 1) * args.burst,

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Rng, Stage};
+use bench::{Rng, Stage};
 use clock::{Clock, PreciseClock};
 use notification::{
     BoxFuture, Channel, Faults, Outcome, OutgoingMessage, Priority, Provider, Recording, WorkerConfig,
@@ -55,7 +55,7 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     /// Creates a ledger that recognizes a repeat as long as fewer than `window` later ids were assigned.
-    pub(crate) fn new(window: u64, faults: Faults, timed: Timed) -> Result<Self, BoxError> {
+    pub(crate) fn new(window: u64, faults: Faults, timed: Timed) -> Self {
         const SAMPLE_OF_BACKLOG: u64 = 64;
 
         let sample_every = match timed {
@@ -63,19 +63,19 @@ impl Ledger {
             Timed::Critical => SAMPLE_OF_BACKLOG,
         };
 
-        Ok(Self {
+        Self {
             recording: Recording::new().failing(faults),
             arrived: Channel::ALL.map(|_| ArrivedIds::new(window)),
             is_opted_out: [const { AtomicBool::new(false) }; TOGGLING_RECIPIENTS],
             after_opt_out: AtomicU64::new(0),
             unmarked_repeats: AtomicU64::new(0),
             marked_repeats: AtomicU64::new(0),
-            critical_wait: Stage::new(1)?,
-            sampled_wait: Stage::new(sample_every)?,
+            critical_wait: Stage::new(1),
+            sampled_wait: Stage::new(sample_every),
             timed,
-            until_sent: Stage::new(1)?,
+            until_sent: Stage::new(1),
             clock: PreciseClock::new(),
-        })
+        }
     }
 
     /// The number of messages that arrived, each counted once.

@@ -467,7 +467,7 @@ mod tests {
                 reminders: false,
             };
             let queue = Arc::new(Memory::with(Settings::default(), Arc::new(PreciseClock::new())));
-            let ledger = Ledger::new(1_000, Faults::default(), Timed::Critical).unwrap();
+            let ledger = Ledger::new(1_000, Faults::default(), Timed::Critical);
             let state = Arc::new(RunState::new(load, queue, None, ledger).unwrap());
 
             let started = tokio::time::timeout(Duration::from_secs(60), state.start()).await;

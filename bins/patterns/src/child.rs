@@ -80,6 +80,8 @@ impl Runner {
     pub(crate) fn command(&self, arguments: &[impl AsRef<OsStr>]) -> Command {
         let mut command = Command::new(&self.executable);
         command.stdin(Stdio::null()).process_group(0);
+        // A child that is killed cannot remove its temporary files.
+        command.env("TMPDIR", self.directory());
 
         let mut previous = OsStr::new("");
         for (index, argument) in arguments.iter().map(AsRef::as_ref).enumerate() {

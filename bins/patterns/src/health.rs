@@ -1,20 +1,17 @@
-//! `patterns health`: a minimal HTTP client for the health check of a container, whose image has no `curl`.
+//! `patterns health`: the health check of a container, whose image has no `curl`.
 
-use std::{
-    io::{self, Read, Write},
-    net::{TcpStream, ToSocketAddrs},
-    time::Duration,
-};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use bench::ExitStatus;
 use clap::{Arg, ArgMatches, Command};
+use reqwest_0_12::{Client, StatusCode, redirect, retry};
 
-/// The timeout for connecting, and for each read and write.
+/// The timeout for connecting, and for each read.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The rest of a response is ignored: the reason why a service is not ready is short.
-const MAX_RESPONSE_BYTES: u64 = 64 * 1024;
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 
 pub(crate) fn command(name: &'static str) -> Command {
     Command::new(name)
@@ -32,66 +29,49 @@ pub(crate) fn command(name: &'static str) -> Command {
         )
 }
 
-/// Succeeds if the response has the status 200. Otherwise the error has the status line and the body.
+/// Succeeds if the response has the status 200. Otherwise the error has the status and the body.
 pub(crate) fn run(matches: &ArgMatches) -> anyhow::Result<ExitStatus> {
     // The argument has a default value, so the empty fallback is never used.
     let url = matches.get_one::<String>("url").map_or("", String::as_str);
     let host_and_path = url
         .strip_prefix("http://")
         .with_context(|| format!("{url}: the URL must start with http://"))?;
-    let (host, path) = match host_and_path.find('/') {
-        Some(slash) => host_and_path.split_at(slash),
-        None => (host_and_path, "/healthz"),
+    let default_path = if host_and_path.contains('/') {
+        ""
+    } else {
+        "/healthz"
     };
 
-    let response = get(host, path).with_context(|| url.to_owned())?;
-    let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
-
-    // For example `HTTP/1.1 200 OK`.
-    let status_line = head.lines().next().unwrap_or_default();
-    if status_line.split(' ').nth(1) != Some("200") {
-        let reason = body.split_whitespace().collect::<Vec<_>>().join(" ");
-        bail!("{url}: {}", [status_line, &reason].join(" ").trim());
-    }
-
+    let runtime = binkit::Runtime::with_threads(1)?;
+    let checked = runtime.block_on(check(format!("{url}{default_path}")));
+    checked.with_context(|| url.to_owned())?;
     Ok(ExitStatus::Ok)
 }
 
-/// Sends a GET request, and returns the response with its head.
-fn get(host: &str, path: &str) -> anyhow::Result<String> {
-    let mut stream = connect(host)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    stream.set_write_timeout(Some(TIMEOUT))?;
+async fn check(url: String) -> anyhow::Result<()> {
+    let client = Client::builder()
+        .no_proxy()
+        .redirect(redirect::Policy::none())
+        .retry(retry::never())
+        .connect_timeout(TIMEOUT)
+        .read_timeout(TIMEOUT)
+        .build()?;
 
-    // With HTTP/1.0 the body is not chunked, and ends with the connection.
-    let request = format!("GET {path} HTTP/1.0\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes())?;
-
-    let mut response = Vec::new();
-    stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut response)?;
-    Ok(String::from_utf8_lossy(&response).into_owned())
-}
-
-/// Tries the addresses of `host` in turn: `localhost` may resolve to `::1` first, while a service listens on
-/// `127.0.0.1`.
-fn connect(host: &str) -> io::Result<TcpStream> {
-    let mut last_error = io::Error::other("the host has no address");
-    for address in with_port(host).to_socket_addrs()? {
-        match TcpStream::connect_timeout(&address, TIMEOUT) {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last_error = error,
-        }
+    let sent = client.get(url).send().await;
+    let mut response = sent.map_err(reqwest_0_12::Error::without_url)?;
+    let status = response.status();
+    if status == StatusCode::OK {
+        return Ok(());
     }
-    Err(last_error)
-}
 
-/// Appends port 80 if `host` has no port.
-fn with_port(host: &str) -> String {
-    // The colons inside the brackets of an IPv6 address do not count.
-    let after_brackets = host.rsplit(']').next().unwrap_or(host);
-    if after_brackets.contains(':') {
-        host.to_owned()
-    } else {
-        format!("{host}:80")
+    let mut text = format!("{status} ").into_bytes();
+    while text.len() < MAX_RESPONSE_BYTES
+        && let Ok(Some(chunk)) = response.chunk().await
+    {
+        text.extend_from_slice(&chunk);
     }
+    text.truncate(MAX_RESPONSE_BYTES);
+
+    let text = String::from_utf8_lossy(&text);
+    bail!(text.split_whitespace().collect::<Vec<_>>().join(" "))
 }

@@ -1,11 +1,11 @@
 //! The flags, and the rules for their combinations.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use backends::Scheme;
 use bench::{
     ExitStatus, Report, RunArgs,
-    format::{parse_count, parse_duration, seconds},
+    format::{parse_duration, seconds},
 };
 use binkit::{Backend, KAFKA_TIMEOUT, LoadTest, Location, Setup, Target, TextArgs, count_in, servers};
 use clap::Parser;
@@ -45,6 +45,9 @@ Times:
   publish     from the call to its return; in an open loop also from when it was due (response)
   delivery    from the call to when a subscriber has the message
   end to end  from when the message was due to when a subscriber has it; in an open loop only";
+
+/// The header of a message is needed to verify its delivery.
+const PAYLOAD_BYTES: RangeInclusive<u64> = payload::HEADER_LENGTH as u64..=1 << 26;
 
 /// Load test publish/subscribe with wildcards and queue groups
 #[derive(Clone, Debug, Parser)]
@@ -88,8 +91,8 @@ pub(crate) struct BusArgs {
     #[arg(long, default_value = "32", value_name = "N", value_parser = count_in::<usize>(1..=1_000_000))]
     pub(crate) topics: usize,
     /// Size of a message in bytes
-    #[arg(long, default_value = "100", value_name = "BYTES", value_parser = parse_count)]
-    pub(crate) payload: u64,
+    #[arg(long, default_value = "100", value_name = "BYTES", value_parser = count_in::<usize>(PAYLOAD_BYTES))]
+    pub(crate) payload: usize,
     /// Publish this many messages with one call; --requests is rounded up to whole calls [default: what loads
     /// a server; 1 in memory, and with --publishers or --rate]
     #[arg(long, value_name = "N", value_parser = count_in::<usize>(1..=1_000_000))]
@@ -122,18 +125,8 @@ impl LoadTest for Args {
     const NEEDS_REAL_TIME: Option<&str> = Some("subscribers read on a real clock");
 
     fn check(&self) -> Result<(), String> {
-        /// In bytes.
-        const MAX_PAYLOAD: u64 = 1 << 26;
-
         if self.location.kind() == Backend::Scylla {
             return Err("scylla has no subscriptions; use --backend memory".to_owned());
-        }
-
-        if !(payload::HEADER_LENGTH as u64..=MAX_PAYLOAD).contains(&self.bus.payload) {
-            let min = payload::HEADER_LENGTH;
-            return Err(format!(
-                "--payload must be from {min} bytes (needed to verify delivery) to 64 MiB"
-            ));
         }
 
         Ok(())

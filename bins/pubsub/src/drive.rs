@@ -107,7 +107,7 @@ pub(crate) async fn subscribe_all<B: Bus>(
     let published = Published {
         topics,
         ledger,
-        payloads: Payloads::new(args.bus.payload as usize),
+        payloads: Payloads::new(args.bus.payload),
         may_be_in_flight: buses[0].capability().shared,
     };
 
@@ -146,18 +146,14 @@ pub(crate) async fn subscribe_all<B: Bus>(
         });
     }
 
-    // A `Stage` is a histogram of times. With 1, it takes every sample.
-    let new_histogram = || Stage::new(1).map_err(anyhow::Error::from_boxed);
-    let is_over = watch::Sender::new(false);
-
     let reading = ReaderState {
         published,
-        delivery: new_histogram()?,
-        end_to_end: new_histogram()?,
+        delivery: Stage::new(1),
+        end_to_end: Stage::new(1),
         clock: PreciseClock::new(),
         last_delivery_nanos: AtomicU64::new(0),
         is_measuring: AtomicBool::new(false),
-        is_over,
+        is_over: watch::Sender::new(false),
         is_closing: AtomicBool::new(false),
     };
 

@@ -24,7 +24,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--patterns 0", "use 1 to"),
         ("--subscribers 0", "use 1 to"),
         ("--publishers 2 --concurrency 2", "cannot be used with"),
-        ("--payload 8", "from 32 bytes"),
+        ("--payload 8", "use 32 to"),
         ("--overflow spill", "the choices are block, drop-oldest"),
         ("--batch 0", "use 1 to"),
         (
@@ -32,10 +32,13 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
             "topics x subscribers is too large",
         ),
         ("--stall-subscriber 5", "with a unit"),
-        ("--url redis://127.0.0.1", "does not go with --backend memory"),
+        (
+            "--backend memory --url redis://127.0.0.1",
+            "does not go with --backend memory",
+        ),
         ("--backend redis --url mysql://127.0.0.1", "--url"),
         ("--virtual-time", "leave it out"),
-        ("--backend mysql", "possible values"),
+        ("--backend mysql", "one of memory"),
         ("--backend scylla", "no subscriptions; use --backend memory"),
     ] {
         BINARY.refuses(args, 2, why);

@@ -72,7 +72,7 @@ pub struct Args {
     #[arg(long, default_value = "10", value_name = "N", requires = "trace", value_parser = binkit::count_in::<usize>(0..=u32::MAX.into()))]
     pub(crate) top: usize,
     /// Number of keys, such as clients
-    #[arg(long, default_value = "100k", value_name = "N", value_parser = bench::format::parse_count)]
+    #[arg(long, default_value = "100k", value_name = "N", value_parser = count_in::<u64>(1..=MAX_KEYS))]
     pub(crate) keys: u64,
     /// Key distribution: uniform, zipf:EXPONENT or hotspot:FRACTION:SHARE
     #[arg(long, default_value = "zipf:0.99")]
@@ -89,7 +89,6 @@ pub struct Args {
     pub(crate) text: TextArgs,
 }
 
-const MAX_BATCH_SIZE: usize = 10_000;
 /// The largest lease where leases are the default.
 const DEFAULT_LEASE: u32 = 1_000;
 
@@ -98,11 +97,11 @@ const DEFAULT_LEASE: u32 = 1_000;
 pub(crate) struct ServerArgs {
     /// Decisions in one round trip to Redis; --requests is rounded up to whole batches [default: enough to
     /// saturate it; 1 with --concurrency or --rate]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = count_in::<usize>(1..=10_000))]
     pub(crate) batch: Option<usize>,
     /// Take permits from the server in batches of up to N, and decide in memory; a batch is at most 10 ms
     /// of the quota [default: 1000 on scylla with a --quota of 200/s or more]
-    #[arg(long, value_name = "N", value_parser = count_in::<u32>(0..=u32::MAX.into()))]
+    #[arg(long, value_name = "N", value_parser = count_in::<u32>(1..=u32::MAX.into()))]
     pub(crate) lease: Option<u32>,
     /// Ask the server for each decision, also where leases are the default
     #[arg(long, conflicts_with = "lease")]
@@ -120,15 +119,24 @@ pub(crate) struct ServerArgs {
 
 impl ServerArgs {
     /// Checks that these flags fit `backend` and each other. The error is a message for the user.
-    fn check(&self, backend: Backend) -> Result<(), String> {
+    fn check(&self, backend: Backend, given: &GivenFlags) -> Result<(), String> {
         if backend == Backend::Kafka {
             let message = "kafka cannot keep limits, since a log has no read-modify-write; \
                            use --backend memory, redis or postgres";
             return Err(message.to_owned());
         }
 
-        if let Some(flag) = self.unsupported_flag(backend) {
-            return Err(format!("{flag} does not go with --backend {backend}"));
+        let choice = format!("--backend {backend}");
+        if backend.is_memory() {
+            given.refuse(&["lease", "share", "tally"], &choice, "use a server")?;
+        }
+        if !backend.is_redis() {
+            given.refuse(&["wait"], &choice, "use --backend redis")?;
+
+            // With a lease, a batch is decided in memory, whatever the server is.
+            if self.batch_size() > 1 && self.lease.is_none() {
+                given.refuse(&["batch"], &choice, "use --backend redis")?;
+            }
         }
 
         if self.tally.as_ref().is_some_and(|path| path.as_os_str() == "-") {
@@ -140,37 +148,7 @@ impl ServerArgs {
             return Err("--wait goes with neither --lease nor --batch".to_owned());
         }
 
-        if self.lease == Some(0) || !(1..=MAX_BATCH_SIZE).contains(&self.batch_size()) {
-            return Err("--lease takes at least 1, --batch from 1 to 10,000".to_owned());
-        }
         Ok(())
-    }
-
-    /// The first flag that is given although `backend` does not support it.
-    fn unsupported_flag(&self, backend: Backend) -> Option<&'static str> {
-        if backend == Backend::Memory {
-            if self.lease.is_some() {
-                return Some("--lease");
-            }
-            if self.share.is_some() {
-                return Some("--share");
-            }
-            if self.tally.is_some() {
-                return Some("--tally");
-            }
-        }
-
-        if !backend.is_redis() {
-            // With a lease, a batch is decided in memory, whatever the server is.
-            if self.batch_size() != 1 && self.lease.is_none() {
-                return Some("--batch");
-            }
-            if self.wait.is_some() {
-                return Some("--wait");
-            }
-        }
-
-        None
     }
 
     /// The number of decisions in one batch.
@@ -190,7 +168,7 @@ impl LoadTest for Args {
     const NEEDS_REAL_TIME: Option<&str> = None;
 
     fn check(&self) -> Result<(), String> {
-        self.server.check(self.location.kind())?;
+        self.server.check(self.location.kind(), &self.given)?;
         if self.run.virtual_time && !self.location.is_memory() {
             return Err(format!(
                 "--virtual-time: the backend {} has a clock of its own",
@@ -206,13 +184,6 @@ impl LoadTest for Args {
         {
             return Err(format!(
                 "--quota '{text}' already determines the algorithm; leave --algorithm out"
-            ));
-        }
-
-        if self.keys > MAX_KEYS {
-            return Err(format!(
-                "{} keys cannot be checked one by one; the maximum is {MAX_KEYS}",
-                self.keys
             ));
         }
 

@@ -14,14 +14,15 @@ use std::{
 use bench::{
     BoxError, Check, Class, ExitStatus, KeyDistribution, Keys, Label, Outcome, Rng, RunArgs, RunFacts, Usage,
     Workload,
-    format::{grouped, parse_count, quantity},
+    format::{grouped, quantity},
 };
-use binkit::{Runtime, TextArgs, servers};
+use binkit::{Runtime, TextArgs, count_in, servers};
 use parking_lot::Mutex;
+use reqwest_0_12::{Client, Method, StatusCode};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::client::{Client, Target};
+use crate::client::{Target, new_client, send};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -47,10 +48,10 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "TOKEN")]
     token: Option<String>,
     /// Number of participants
-    #[arg(long, default_value = "100k", value_name = "N", value_parser = parse_count)]
+    #[arg(long, default_value = "100k", value_name = "N", value_parser = count_in::<u64>(1..=10_000_000))]
     participants: u64,
     /// Points per request, each for one participant; --requests counts points
-    #[arg(long, default_value = "10k", value_name = "N", value_parser = parse_count)]
+    #[arg(long, default_value = "10k", value_name = "N", value_parser = count_in::<u64>(1..=10_000))]
     batch: u64,
     /// Distribution of points over participants: uniform, zipf:EXPONENT or hotspot:FRACTION:SHARE
     #[arg(long, default_value = "uniform")]
@@ -67,14 +68,6 @@ impl BenchArgs {
             return Err(servicekit::BACKEND_OF_CLIENT.to_owned());
         }
 
-        if !(1..=10_000_000).contains(&self.participants) {
-            return Err("--participants: use from 1 to 10,000,000".to_owned());
-        }
-
-        if !(1..=10_000).contains(&self.batch) {
-            return Err("--batch: use from 1 to 10,000".to_owned());
-        }
-
         self.run.require_real_time("a service has a real clock")?;
         self.run.check()
     }
@@ -86,7 +79,7 @@ pub(crate) fn run(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
     // The name is unique to this run. The name of a board cannot have colons.
     let board = format!("/boards/{}", servers::run_name("load").replace(':', "-"));
     let runtime = Runtime::new()?;
-    runtime.block_on(target.request_json(&format!("PUT {board}"), r#"{"scoring": "sum"}"#))?;
+    runtime.block_on(target.request_json(Method::PUT, &board, r#"{"scoring": "sum"}"#))?;
 
     let config = args.run.config(None).in_batches(args.batch as usize);
     let zero_points = || (0..args.participants).map(|_| AtomicI64::new(0)).collect();
@@ -118,7 +111,7 @@ pub(crate) fn run(args: &BenchArgs) -> anyhow::Result<ExitStatus> {
     let status = measured.and_then(|measured| args.text.write(&args.run.output, measured, |_| Vec::new()));
 
     // The result of the run counts even if its board cannot be removed.
-    let _ = runtime.block_on(Client::new(target).send(&format!("DELETE {board}"), "", b""));
+    let _ = runtime.block_on(target.request_json(Method::DELETE, &board, ""));
     status
 }
 
@@ -157,10 +150,9 @@ impl Hash for Request {
 }
 
 /// Why the points of a request were not acknowledged.
-struct Failure {
-    /// `REFUSED` or `UNANSWERED`.
-    class: u8,
-    reason: Box<str>,
+enum Failure {
+    Refused(String),
+    Unanswered(String),
 }
 
 /// What the service has after the run.
@@ -240,8 +232,8 @@ impl ServiceWorkload {
 
         let mut next_offset = Some(0);
         while let Some(offset) = next_offset {
-            let request_line = format!("GET {}?limit={PAGE_ROWS}&after={offset}", self.board);
-            let page = self.target.request_json(&request_line, "").await?;
+            let path = format!("{}?limit={PAGE_ROWS}&after={offset}", self.board);
+            let page = self.target.request_json(Method::GET, &path, "").await?;
 
             for row in page["leaders"].as_array().into_iter().flatten() {
                 match participant_number(&row["id"]) {
@@ -286,7 +278,7 @@ impl Workload for ServiceWorkload {
     async fn worker(&self, id: usize) -> Result<Worker, BoxError> {
         Ok(Worker {
             id,
-            client: Client::new(self.target.clone()),
+            client: new_client()?,
         })
     }
 
@@ -301,32 +293,28 @@ impl Workload for ServiceWorkload {
     }
 
     async fn op(&self, Worker { id, client }: &mut Worker, Request { seed, body }: &Request) -> Self::Output {
-        let request_line = format!("POST {}/points", self.board);
+        let path = format!("{}/points", self.board);
         let start = Instant::now();
-        let headers = format!("content-type: text/csv\r\nidempotency-key: {seed:016x}\r\n");
         *self.in_flight[*id].lock() = Some(*seed);
 
         loop {
-            let reason = match client.send(&request_line, &headers, body.as_bytes()).await {
-                Ok((200, _)) => return Ok(()),
+            let request = self
+                .target
+                .request(client, Method::POST, &path)
+                .header("content-type", "text/csv")
+                .header("idempotency-key", format!("{seed:016x}"));
+
+            let reason = match send(request.body(body.clone())).await {
+                Ok((StatusCode::OK, _)) => return Ok(()),
                 // The service is starting, or its store is unavailable.
-                Ok((503, text)) => String::from_utf8_lossy(&text).into(),
+                Ok((StatusCode::SERVICE_UNAVAILABLE, text)) => text,
                 // Any other status is a refusal, and is not repeated.
-                Ok((_, text)) => {
-                    let reason = String::from_utf8_lossy(&text).into();
-                    return Err(Failure {
-                        class: REFUSED,
-                        reason,
-                    });
-                }
-                Err(error) => error.to_string().into(),
+                Ok((_, text)) => return Err(Failure::Refused(text)),
+                Err(error) => error.root_cause().to_string(),
             };
 
             if start.elapsed() > RETRY_TIMEOUT {
-                return Err(Failure {
-                    class: UNANSWERED,
-                    reason,
-                });
+                return Err(Failure::Unanswered(reason));
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -340,12 +328,11 @@ impl Workload for ServiceWorkload {
                 self.add_points(&self.acknowledged, request.seed);
                 Outcome::Class(COUNTED)
             }
-            Err(Failure { class, reason }) => {
-                // An unanswered request may have been counted, so it raises the upper bound in `compare`.
-                if class == UNANSWERED {
-                    self.add_points(&self.unanswered, request.seed);
-                }
-                Outcome::Error(class, reason)
+            Err(Failure::Refused(reason)) => Outcome::Error(REFUSED, reason.into()),
+            Err(Failure::Unanswered(reason)) => {
+                // The request may have been counted, so it raises the upper bound in `compare`.
+                self.add_points(&self.unanswered, request.seed);
+                Outcome::Error(UNANSWERED, reason.into())
             }
         }
     }

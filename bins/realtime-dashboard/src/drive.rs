@@ -84,7 +84,7 @@ impl BoardTest<'_> {
         let bus_replica = BusReplica {
             replica,
             points: vec![0; self.args.participants as usize],
-            transit: Arc::new(crate::transit::BusProgress::new().map_err(anyhow::Error::from_boxed)?),
+            transit: Arc::new(crate::transit::BusProgress::new()),
         };
 
         self.measure(&board, Some(bus_replica))
@@ -106,7 +106,7 @@ impl BoardTest<'_> {
         bus_replica: Option<BusReplica>,
     ) -> anyhow::Result<ExitStatus> {
         let args = self.args;
-        let page_times = Arc::new(PageTimes::new().map_err(anyhow::Error::from_boxed)?);
+        let page_times = Arc::new(PageTimes::new());
 
         let state = Arc::new(RunState {
             board: board.clone(),
@@ -172,26 +172,19 @@ impl BoardTest<'_> {
             None => return Ok(None),
         };
 
-        let listener = self.run.target.block_on(http::listen("--serve", address))?;
-        let address = listener.local_addr()?;
-
-        if args.serve.is_some() {
-            bench::print_error(&format!("the page is at http://{address}"));
-        }
-
         // The server stops when the run is over, which is when `last_board` gets the number of the last list
         // of leaders.
         let mut last_board = state.page_times.last_board.subscribe();
         let shutdown = async move { drop(last_board.wait_for(Option::is_some).await) };
-        self.run.target.runtime().spawn(http::serve(
-            listener,
-            page.router(board.clone()),
-            Box::pin(shutdown),
-        ));
+        let runtime = self.run.target.runtime();
+        let address = http::serve(runtime, address, page.router(board.clone()), Box::pin(shutdown))?;
+        if args.serve.is_some() {
+            bench::print_error(&format!("the page is at http://{address}"));
+        }
 
         for _ in 0..args.pages {
             let reader = pages::read(address, Arc::clone(&state.page_times));
-            state.pages.lock().push(self.run.target.runtime().spawn(reader));
+            state.pages.lock().push(runtime.spawn(reader));
         }
 
         if !args.stall_page {

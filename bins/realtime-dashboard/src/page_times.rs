@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use bench::{BoxError, Stage};
+use bench::Stage;
 use clock::Time;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -27,13 +27,13 @@ pub(crate) struct PageTimes {
 }
 
 impl PageTimes {
-    pub(crate) fn new() -> Result<Self, BoxError> {
-        Ok(Self {
+    pub(crate) fn new() -> Self {
+        Self {
             recent_boards: Mutex::default(),
             // Every arrival is timed, without sampling.
-            to_page: Stage::new(1)?,
+            to_page: Stage::new(1),
             last_board: watch::Sender::new(None),
-        })
+        }
     }
 
     /// Records that the next board is about to be sent to the pages.

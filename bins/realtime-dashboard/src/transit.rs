@@ -26,12 +26,12 @@ pub(crate) struct BusProgress {
 
 impl BusProgress {
     #[cfg_attr(not(feature = "kafka"), allow(dead_code, reason = "only Kafka is such a bus"))]
-    pub(crate) fn new() -> Result<Self, bench::BoxError> {
-        Ok(Self {
+    pub(crate) fn new() -> Self {
+        Self {
             clock: PreciseClock::new(),
             applied: AtomicU64::new(0),
-            to_board: Transit::new(MAX_TIMED)?,
-        })
+            to_board: Transit::new(MAX_TIMED),
+        }
     }
 
     /// Notes that a report is about to be sent. Only the reports of an open loop have a `due` time.
@@ -71,7 +71,7 @@ impl BusProgress {
 
 #[test]
 fn a_report_is_complete_when_the_board_has_it_and_is_timed_from_when_it_was_due() {
-    let transit = BusProgress::new().unwrap();
+    let transit = BusProgress::new();
     let report = [1, 2].map(|participant| Score {
         points: 5,
         participant,

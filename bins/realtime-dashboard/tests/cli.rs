@@ -15,13 +15,16 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--every 10ms", "at most 20 times a second"),
         ("--reads 2", "not a share"),
         ("--distribution x", "not a key distribution"),
-        ("--url redis://127.0.0.1", "does not go with --backend memory"),
+        (
+            "--backend memory --url redis://127.0.0.1",
+            "does not go with --backend memory",
+        ),
         ("--backend redis --url mysql://127.0.0.1", "--url"),
         ("--virtual-time", "leave it out"),
         ("--serve nowhere", "invalid"),
-        ("--k 3 serve", "cannot be used"),
+        ("--k 3 serve", "cannot come before"),
         ("serve --name a/b", "--name"),
-        ("bench --batch 0", "use from 1 to"),
+        ("bench --batch 0", "use 1 to"),
         ("bench --url ftp://127.0.0.1", "begins neither with http"),
     ] {
         BINARY.refuses(args, 2, why);

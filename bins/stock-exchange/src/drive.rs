@@ -7,14 +7,13 @@
 //! when both subscribers have the final prices.
 
 use std::{
-    net::SocketAddr,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
 
 use backends::Storage;
 use bench::{ExitStatus, Highlight, Report, Usage, format::grouped};
-use binkit::{LoadRun, Runtime};
+use binkit::LoadRun;
 use exchange::{Exchange, Gateway, Prices, Venue, page::Page};
 use parking_lot::Mutex;
 use pubsub::{Bus, Memory, RedisBus};
@@ -79,7 +78,11 @@ fn run_on_bus<B: Bus + Clone + 'static>(
     let prices_delivered = watch::Sender::new(false);
 
     if let Some(address) = args.serve {
-        serve_page(runtime, address, &page, prices_delivered.subscribe())?;
+        // `wait_for` fails if the sender is gone. The run is over then too.
+        let mut delivered = prices_delivered.subscribe();
+        let ended = async move { drop(delivered.wait_for(|delivered| *delivered).await) };
+        let address = http::serve(runtime, address, page.router(), Box::pin(ended))?;
+        bench::print_error(&format!("the page is at http://{address}"));
     }
 
     let symbols = setup.symbols.len();
@@ -162,20 +165,4 @@ async fn spawn_subscribers(
     }
 
     Ok(subscribers)
-}
-
-/// Serves the page until the final prices are delivered.
-fn serve_page(
-    runtime: &Runtime,
-    address: SocketAddr,
-    page: &Page,
-    mut prices_delivered: watch::Receiver<bool>,
-) -> anyhow::Result<()> {
-    let listener = runtime.block_on(http::listen("--serve", address))?;
-    bench::print_error(&format!("the page is at http://{}", listener.local_addr()?));
-
-    // `wait_for` fails if the sender is gone. The run is over then too.
-    let ended = async move { drop(prices_delivered.wait_for(|delivered| *delivered).await) };
-    runtime.spawn(http::serve(listener, page.router(), Box::pin(ended)));
-    Ok(())
 }

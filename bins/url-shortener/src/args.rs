@@ -1,7 +1,7 @@
 //! The commands, and the flags of `bench`.
 
-use bench::{ExitStatus, KeyDistribution, RunArgs, Usage, format::parse_count};
-use binkit::{Backend, Keyspace, LoadTest, Location, Setup, Target, TextArgs};
+use bench::{ExitStatus, KeyDistribution, RunArgs, Usage};
+use binkit::{Backend, Keyspace, LoadTest, Location, Setup, Target, TextArgs, count_in};
 use clap::{Parser, Subcommand, ValueEnum};
 
 use crate::{serve, storage::NO_LINKS_ON_KAFKA, transfer};
@@ -84,18 +84,18 @@ pub(crate) struct BenchArgs {
     #[arg(long)]
     pub(crate) no_cache: bool,
     /// Number of owners
-    #[arg(long, value_name = "N", default_value = "1000", value_parser = parse_count)]
+    #[arg(long, value_name = "N", default_value = "1000", value_parser = count_in::<u64>(1..=1_000_000))]
     pub(crate) owners: u64,
     /// Distribution of requests over links: uniform, zipf:EXPONENT or hotspot:FRACTION:SHARE
     #[arg(long, default_value = "uniform")]
     pub(crate) distribution: KeyDistribution,
     /// Search among this many links of one owner; outside of memory, --work resolve --duration follows this
     /// many
-    #[arg(long, value_name = "N", default_value = "100k", value_parser = parse_count)]
+    #[arg(long, value_name = "N", default_value = "100k", value_parser = count_in::<u64>(1..=MAX_SEARCHED_LINKS))]
     pub(crate) links: u64,
     /// Follow this many links at once, so that memory accesses overlap
-    #[arg(long, value_name = "N", default_value = "1", value_parser = parse_count)]
-    pub(crate) batch: u64,
+    #[arg(long, value_name = "N", default_value = "1", value_parser = count_in::<usize>(1..=10_000))]
+    pub(crate) batch: usize,
     /// Count a click for each request
     #[arg(long)]
     pub(crate) clicks: bool,
@@ -135,28 +135,12 @@ impl Args {
 }
 
 impl LoadTest for BenchArgs {
-    const BACKENDS: &[Backend] = &[
-        Backend::Memory,
-        Backend::Disk,
-        Backend::Redis,
-        Backend::RedisCluster,
-        Backend::Scylla,
-        Backend::ScyllaCluster,
-        Backend::Postgres,
-    ];
+    const BACKENDS: &[Backend] = Backend::STORES;
     const NEEDS_REAL_TIME: Option<&str> = Some("a store has no clock of its own");
 
     fn check(&self) -> Result<(), String> {
         if matches!(self.location.kind(), Backend::Kafka | Backend::KafkaCluster) {
             return Err(format!("--backend: {NO_LINKS_ON_KAFKA}"));
-        }
-
-        if !(1..=1_000_000).contains(&self.owners) {
-            return Err("--owners: use from 1 to 1,000,000".to_owned());
-        }
-
-        if !(1..=10_000).contains(&self.batch) {
-            return Err("--batch: use from 1 to 10,000".to_owned());
         }
 
         if self.batch > 1 && self.work != Phases::Resolve {
@@ -167,10 +151,6 @@ impl LoadTest for BenchArgs {
             return Err(format!(
                 "--requests: at most {MAX_LINKS} links can be checked one by one"
             ));
-        }
-
-        if !(1..=MAX_SEARCHED_LINKS).contains(&self.links) {
-            return Err(format!("--links: use from 1 to {MAX_SEARCHED_LINKS}"));
         }
 
         if self.work == Phases::All && self.run.output.is_file() {
@@ -197,6 +177,6 @@ impl LoadTest for BenchArgs {
         let target = Target::builder("url-shortener", &self.location)
             .keyspace(Keyspace::Permanent("short"))
             .threads(bench::cpus());
-        Setup::new(target, &self.run, self.text).batch(self.batch as usize)
+        Setup::new(target, &self.run, self.text).batch(self.batch)
     }
 }

@@ -434,7 +434,12 @@ fn parse_concurrency(text: &str) -> Result<usize, String> {
     }
 }
 
-fn positive_duration(text: &str) -> Result<Duration, String> {
+/// Parses the length of a run or of an interval in it, for a flag.
+///
+/// # Errors
+///
+/// Returns one line for the user unless the text is a duration above zero and of at most 30 days.
+pub fn positive_duration(text: &str) -> Result<Duration, String> {
     const MAX_DURATION: Duration = Duration::from_secs(30 * 24 * 3600);
     match parse_duration(text)? {
         Duration::ZERO => Err("the value must be above zero".to_owned()),

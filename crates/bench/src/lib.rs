@@ -41,7 +41,7 @@ mod unit;
 mod workload;
 mod zipf;
 
-pub use args::{RunArgs, flags, matches};
+pub use args::{RunArgs, flags, matches, positive_duration};
 pub use completed::{Completed, Completion};
 pub use config::{Amount, Config, Late, Pacing, Progress};
 pub use disk::StateDirectory;

@@ -13,8 +13,9 @@ use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
 use crate::{
-    BoxError, Fact, Label, Latency, StageReport,
+    Fact, Label, Latency, StageReport,
     format::{grouped, nanos},
+    recorder::new_histogram,
     rng::is_sampled,
 };
 
@@ -48,17 +49,13 @@ thread_local! {
 
 impl Stage {
     /// Times one in `sample_every` calls, since reading the clock costs as much as a call in memory.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if there is not enough memory for the histograms.
-    pub fn new(sample_every: u64) -> Result<Self, BoxError> {
-        let shards = (0..*SHARDS).map(|_| Shard::new()).collect::<Result<_, _>>()?;
-        Ok(Self {
+    #[must_use]
+    pub fn new(sample_every: u64) -> Self {
+        Self {
             clock: PreciseClock::new(),
             sample_every,
-            shards,
-        })
+            shards: (0..*SHARDS).map(|_| Shard::new()).collect(),
+        }
     }
 
     /// Counts a call; returns the start time if this call is timed.
@@ -197,15 +194,11 @@ impl Stage {
 }
 
 impl Shard {
-    fn new() -> Result<Self, BoxError> {
-        const MAX_NANOS: u64 = 3_600_000_000_000;
-        const SIGNIFICANT_DIGITS: u8 = 3;
-
-        let histogram = Histogram::new_with_bounds(1, MAX_NANOS, SIGNIFICANT_DIGITS)?;
-        Ok(Self {
+    fn new() -> Self {
+        Self {
             calls: AtomicU64::new(0),
-            histogram: Mutex::new(histogram),
-        })
+            histogram: Mutex::new(new_histogram()),
+        }
     }
 
     #[inline]

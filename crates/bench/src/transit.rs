@@ -5,7 +5,7 @@ use std::{collections::HashMap, hash::Hash};
 use clock::{Clock, PreciseClock, Time};
 use parking_lot::Mutex;
 
-use crate::{BoxError, Stage};
+use crate::Stage;
 
 /// Times items, such as messages, from when they were due until they arrive somewhere else. A key identifies
 /// an item at both ends. Each call takes one lock, so pass only a sample of the items if they are very many.
@@ -21,17 +21,14 @@ pub struct Transit<K> {
 
 impl<K: Eq + Hash> Transit<K> {
     /// While `max_under_way` items are under way, further ones are not timed.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if there is not enough memory for the histograms.
-    pub fn new(max_under_way: usize) -> Result<Self, BoxError> {
-        Ok(Self {
+    #[must_use]
+    pub fn new(max_under_way: usize) -> Self {
+        Self {
             clock: PreciseClock::new(),
             max_under_way,
             starts: Mutex::default(),
-            times: Stage::new(1)?,
-        })
+            times: Stage::new(1),
+        }
     }
 
     /// Notes that an item is about to be sent. Only the items of an open loop have a
@@ -55,7 +52,7 @@ impl<K: Eq + Hash> Transit<K> {
 
 #[test]
 fn only_items_within_the_limit_are_timed_and_each_once() {
-    let transit = Transit::new(2).unwrap();
+    let transit = Transit::new(2);
     for key in [1, 2, 3] {
         transit.begin(key, None);
     }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::Context;
-use bench::{ExitStatus, Screen, Survives, format::parse_duration};
+use bench::{ExitStatus, Screen, Survives, format::parse_duration, positive_duration};
 use clap::value_parser;
 use tracekit::TraceArgs;
 
@@ -322,11 +322,4 @@ pub(super) fn help() -> String {
     }
 
     format!("{help}\n{EXAMPLES}\n{METHOD}\n\n{}", ExitStatus::HELP)
-}
-
-fn positive_duration(text: &str) -> Result<Duration, String> {
-    match parse_duration(text)? {
-        Duration::ZERO => Err("the duration must be above zero".to_owned()),
-        duration => Ok(duration),
-    }
 }

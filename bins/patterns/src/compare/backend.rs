@@ -3,76 +3,38 @@
 use std::str::FromStr;
 
 use backends::Config;
+pub(super) use binkit::Backend as Kind;
+use clap::ValueEnum;
 
-/// A kind of storage.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    Memory,
-    Disk,
-    Redis,
-    RedisCluster,
-    Kafka,
-    KafkaCluster,
-    Scylla,
-    ScyllaCluster,
-    Postgres,
+/// The kinds that can be compared. Copies in front of Redis are a variant of the cache instead.
+fn kinds() -> impl Iterator<Item = Kind> {
+    let all = Kind::value_variants().iter().copied();
+    all.filter(|kind| *kind != Kind::Tiered)
 }
 
-impl Kind {
-    pub(super) const ALL: &[Self] = &[
-        Self::Memory,
-        Self::Disk,
-        Self::Redis,
-        Self::RedisCluster,
-        Self::Kafka,
-        Self::KafkaCluster,
-        Self::Scylla,
-        Self::ScyllaCluster,
-        Self::Postgres,
-    ];
+fn kind_named(name: &str) -> Option<Kind> {
+    kinds().find(|kind| kind.to_string().eq_ignore_ascii_case(name))
+}
 
-    /// The name on command lines, which `scripts/backends` uses as well.
-    pub(super) const fn name(self) -> &'static str {
-        match self {
-            Self::Memory => "memory",
-            Self::Disk => "disk",
-            Self::Redis => "redis",
-            Self::RedisCluster => "redis-cluster",
-            Self::Kafka => "kafka",
-            Self::KafkaCluster => "kafka-cluster",
-            Self::Scylla => "scylla",
-            Self::ScyllaCluster => "scylla-cluster",
-            Self::Postgres => "postgres",
-        }
-    }
+/// The names of `kinds`, separated by commas.
+pub(super) fn names(kinds: impl Iterator<Item = Kind>) -> String {
+    let names: Vec<_> = kinds.map(|kind| kind.to_string()).collect();
+    names.join(", ")
+}
 
-    pub(super) fn from_name(name: &str) -> Option<Self> {
-        Self::ALL
-            .iter()
-            .copied()
-            .find(|kind| kind.name().eq_ignore_ascii_case(name))
+/// For a cluster, the kind of a single server of the same product.
+pub(super) const fn single_server(kind: Kind) -> Option<Kind> {
+    match kind {
+        Kind::RedisCluster => Some(Kind::Redis),
+        Kind::KafkaCluster => Some(Kind::Kafka),
+        Kind::ScyllaCluster => Some(Kind::Scylla),
+        _ => None,
     }
+}
 
-    /// For a cluster, the kind of a single server of the same product.
-    pub(super) const fn single_server(self) -> Option<Self> {
-        match self {
-            Self::RedisCluster => Some(Self::Redis),
-            Self::KafkaCluster => Some(Self::Kafka),
-            Self::ScyllaCluster => Some(Self::Scylla),
-            _ => None,
-        }
-    }
-
-    /// Whether it is a database that can hold the rows behind a cache.
-    pub(super) const fn is_database(self) -> bool {
-        matches!(self, Self::Scylla | Self::ScyllaCluster | Self::Postgres)
-    }
-
-    /// The value of `--backend` in a load test.
-    pub(super) fn backend(self) -> binkit::Backend {
-        let ignore_case = false;
-        clap::ValueEnum::from_str(self.name(), ignore_case).unwrap_or(binkit::Backend::Memory)
-    }
+/// Whether it is a database that can hold the rows behind a cache.
+pub(super) const fn is_database(kind: Kind) -> bool {
+    matches!(kind, Kind::Scylla | Kind::ScyllaCluster | Kind::Postgres)
 }
 
 /// One entry of `--backend`.
@@ -90,7 +52,7 @@ impl From<Kind> for Backend {
         Self {
             kind,
             url: None,
-            label: kind.name().to_owned(),
+            label: kind.to_string(),
         }
     }
 }
@@ -101,16 +63,14 @@ impl FromStr for Backend {
     fn from_str(text: &str) -> Result<Self, String> {
         if !text.contains("://") {
             // The text is not quoted, since it may be a part of a mistyped URL with a password.
-            let names: Vec<_> = Kind::ALL.iter().map(|kind| kind.name()).collect();
-            let unknown = format!("an entry is neither a URL nor one of {}", names.join(", "));
-            return Kind::from_name(text).map(Self::from).ok_or(unknown);
+            let unknown = format!("an entry is neither a URL nor one of {}", names(kinds()));
+            return kind_named(text).map(Self::from).ok_or(unknown);
         }
 
         let config = Config::parse(text).map_err(|error| error.to_string())?;
-        let kind = Kind::from_name(config.scheme().as_str());
 
         Ok(Self {
-            kind: kind.ok_or_else(|| format!("{config} cannot be compared"))?,
+            kind: Kind::of(&config).ok_or_else(|| format!("{config} cannot be compared"))?,
             url: Some(text.to_owned()),
             label: config.to_string(),
         })
@@ -165,7 +125,7 @@ fn split_entries(list: &str) -> Vec<String> {
     for (index, &part) in parts.iter().enumerate() {
         let mut until_next_url = parts[index..].iter().take_while(|later| !later.contains("://"));
         let is_in_login = until_next_url.any(|later| later.contains('@'));
-        let begins_entry = part.contains("://") || (Kind::from_name(part).is_some() && !is_in_login);
+        let begins_entry = part.contains("://") || (kind_named(part).is_some() && !is_in_login);
 
         match entries.last_mut() {
             Some(url) if url.contains("://") && !begins_entry => {

@@ -30,14 +30,13 @@ pub(super) struct RunningCase<'a> {
     /// What the writes of a private Redis are made to survive.
     pub(super) persistence: Survives,
     storage: Option<CaseStorage>,
-    started_runs: u32,
     /// Known after the first run that has a report.
     pub(super) durability: Option<Durability>,
     /// Why keys of a run have stayed on a server.
     pub(super) cleanup_error: Option<String>,
 }
 
-/// The servers or directories that were started for a case: that of its backend, and that of a cache if it
+/// The servers that were started for a case: that of its backend, and that of a cache if it
 /// has one.
 struct CaseStorage {
     backend: Storage,
@@ -61,7 +60,6 @@ impl<'a> RunningCase<'a> {
                 persistence
             },
             storage: None,
-            started_runs: 0,
             durability: None,
             cleanup_error: None,
         }
@@ -116,10 +114,11 @@ impl<'a> RunningCase<'a> {
         };
         anyhow::ensure!(!shared.runner.is_interrupted(), "interrupted");
 
-        let cache = storage.cache.as_ref().map(|(_, cache)| cache);
-        let addresses = Addresses::new(&storage.backend, cache, self.started_runs);
+        let addresses = Addresses {
+            url: storage.backend.url(),
+            cache_url: storage.cache.as_ref().and_then(|(_, cache)| cache.url()),
+        };
         let arguments = self.plan.arguments(self.case, &addresses, load);
-        self.started_runs += 1;
 
         let redis = storage.redis(self.case.backend.kind);
         let memory_before = redis

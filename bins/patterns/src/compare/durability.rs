@@ -59,10 +59,10 @@ pub(super) fn of_storage(pattern: &Pattern, kind: Kind, storage: &Storage, runti
         return Durability::new(volatile.survives, volatile.why);
     }
 
-    match (storage.directory(), storage.config(kind)) {
-        (Some(directory), _) => binkit::folder::durability(directory),
-        (None, Some(config)) => binkit::servers::durability(runtime, &config),
-        (None, None) => Durability::new(Survives::Nothing, ""),
+    match storage.config(kind) {
+        Some(config) => binkit::servers::durability(runtime, &config),
+        None if kind == Kind::Disk => binkit::folder::durability(&std::env::temp_dir()),
+        None => Durability::new(Survives::Nothing, ""),
     }
 }
 

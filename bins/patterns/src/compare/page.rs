@@ -158,8 +158,7 @@ fn series_label(comparison: &Comparison, row: &Row) -> String {
     let backend = escape(&row.backend);
     format!(
         "{} <span class=\"backend {}\">{backend}</span>",
-        row.variant,
-        row.kind.name()
+        row.variant, row.kind
     )
 }
 
@@ -236,7 +235,7 @@ fn line_of(row: &Row, points: impl IntoIterator<Item = (f64, f64)>) -> Line {
     let line = Line::new(&row.series(), points);
     // Each backend has its colour throughout the page, which cannot tell variants apart.
     match row.variant {
-        "" => line.coloured_by(row.kind.name()),
+        "" => line.coloured_by(&row.kind.to_string()),
         _ => line,
     }
 }
@@ -296,7 +295,7 @@ fn plot(comparison: &Comparison, column: &Column) -> String {
             html,
             "<li><span>{}</span><span class=\"track {}\"><i style=\"width:{:.1}%\"></i></span><b>{}</b></li>",
             row_label(comparison, row),
-            row.kind.name(),
+            row.kind,
             100.0 * axis.position(value),
             column.format(value)
         );

@@ -27,9 +27,10 @@ pub(super) struct Pattern {
     pub(super) variants: &'static [Variant],
     /// The backends that the command supports.
     pub(super) backends: &'static [Kind],
-    /// The backends on which `compare all --requests N` runs a hundredth of N, because N would take hours.
-    pub(super) slow_backends: &'static [Kind],
-    pub(super) backend_flags: BackendFlags,
+    /// Whether `compare all --requests N` runs a hundredth of N on a backend, because N would take hours.
+    pub(super) is_slow_on: fn(Kind) -> bool,
+    /// Whether the command is a cache that takes a database as `--db`, with a Redis in front of it.
+    pub(super) has_database: bool,
     pub(super) length: Length,
     /// Why a goal for the latency makes no sense, if it does not.
     pub(super) without_goal: Option<&'static str>,
@@ -80,8 +81,8 @@ pub(super) struct Variant {
     pub(super) flags: &'static str,
     /// When to choose it.
     pub(super) advice: &'static str,
-    /// The backends on which it exists, as far as the pattern supports them.
-    pub(super) backends: &'static [Kind],
+    /// The backends on which it exists; `None` for all that the pattern supports.
+    pub(super) backends: Option<&'static [Kind]>,
     /// Whether `compare all` runs it.
     pub(super) is_main: bool,
     /// Whether a private Redis must write each change to disk for it.
@@ -98,12 +99,16 @@ impl Variant {
             name,
             flags,
             advice,
-            backends: Kind::ALL,
+            backends: None,
             is_main: false,
             needs_fsync: false,
             is_baseline: false,
             ignored_flags: "",
         }
+    }
+
+    pub(super) fn runs_on(&self, kind: Kind) -> bool {
+        self.backends.is_none_or(|backends| backends.contains(&kind))
     }
 
     /// Whether a database needs a Redis in front of it for this variant.
@@ -112,7 +117,10 @@ impl Variant {
     }
 
     pub(super) const fn only_on(self, backends: &'static [Kind]) -> Self {
-        Self { backends, ..self }
+        Self {
+            backends: Some(backends),
+            ..self
+        }
     }
 
     pub(super) const fn main(self) -> Self {
@@ -136,18 +144,6 @@ impl Variant {
             ..self
         }
     }
-}
-
-/// How the command of a pattern is pointed at a backend.
-#[derive(Clone, Copy)]
-pub(super) enum BackendFlags {
-    /// `--backend KIND --url URL`, and the given flag for a directory on disk.
-    KindAndUrl { directory_flag: &'static str },
-    /// `--url URL` alone, and the given flag for a directory on disk.
-    UrlOnly { directory_flag: &'static str },
-    /// `--backend KIND --url URL` for the cache. A database is `--db KIND --db-url URL`, with a Redis as the
-    /// cache in front of it.
-    CacheAndDatabase,
 }
 
 /// How a run is given its length.

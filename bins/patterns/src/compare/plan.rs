@@ -3,7 +3,7 @@
 //!
 //! A *variant* is one choice within a pattern, such as an algorithm. A *round* runs each case once. An *overview*
 //! is `compare all`, which runs only the main variants of every pattern. A [`Source`] says where the server
-//! of a case comes from, and a [`Storage`] is that server once it runs.
+//! of a case comes from, and a [`Storage`](super::servers::Storage) is that server once it runs.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use bench::{
 
 use super::{
     args::{Args, DEFAULT_SEED},
-    backend::{Backend, BackendList, Kind},
+    backend::{Backend, BackendList, Kind, is_database, names, single_server},
     catalog::PATTERNS,
-    pattern::{BackendFlags, Length, Pattern, Variant},
+    pattern::{Length, Pattern, Variant},
     results::LeftOut,
-    servers::{Source, Storage, script_url},
+    servers::Source,
     slo::{Goal, search::USUAL_STEPS},
     vary::{Value, Variation},
 };
@@ -89,24 +89,10 @@ pub(super) enum Load {
     },
 }
 
-/// Where the state of one run is.
+/// The URLs of the servers of a run. Without one, a command uses the server of `scripts/backends`.
 pub(super) struct Addresses {
     pub(super) url: Option<String>,
     pub(super) cache_url: Option<String>,
-    pub(super) directory: String,
-}
-
-impl Addresses {
-    /// The addresses for a run on started storage. Each `run` gets a new directory.
-    pub(super) fn new(storage: &Storage, cache: Option<&Storage>, run: u32) -> Self {
-        let directory = storage.directory().map(|parent| parent.join(run.to_string()));
-
-        Self {
-            url: storage.url(),
-            cache_url: cache.and_then(Storage::url),
-            directory: directory.unwrap_or_default().to_string_lossy().into_owned(),
-        }
-    }
 }
 
 impl Plan {
@@ -285,14 +271,13 @@ impl Plan {
         let addresses = Addresses {
             url: case.backend.url.clone(),
             cache_url: None,
-            directory: format!("out/{}", self.pattern.name),
         };
         [words("patterns"), self.arguments(case, &addresses, Load::Full)].concat()
     }
 
     /// The arguments of `patterns` for a run of `case`.
     pub(super) fn arguments(&self, case: &Case, addresses: &Addresses, load: Load) -> Vec<String> {
-        let mut flags = backend_flags(self.pattern.backend_flags, case, addresses);
+        let mut flags = backend_flags(self.pattern, case, addresses);
         flags.extend(self.workload());
         flags.extend(match load {
             Load::Full => self.length_flag(case.backend.kind),
@@ -351,7 +336,7 @@ impl Plan {
 
         // The stress flags simulate a slow database. If one case has a real one, no case gets them, since all
         // rows must share a workload.
-        let has_database = self.cases.iter().any(|case| case.backend.kind.is_database());
+        let has_database = self.cases.iter().any(|case| is_database(case.backend.kind));
         if !self.is_overview && !has_database {
             flags.extend(words(self.pattern.stress_flags));
         }
@@ -361,7 +346,7 @@ impl Plan {
     /// The requests of a run on this kind of backend, if `--requests` is given.
     fn requests_on(&self, kind: Kind) -> Option<u64> {
         // An overview gives slow backends a hundredth of the requests, since all of them would take hours.
-        let is_reduced = self.is_overview && self.pattern.slow_backends.contains(&kind);
+        let is_reduced = self.is_overview && (self.pattern.is_slow_on)(kind);
         let divisor = if is_reduced { 100 } else { 1 };
         self.requests.map(|requests| requests.div_ceil(divisor))
     }
@@ -476,15 +461,15 @@ fn cases_on(
 ) -> Result<Vec<Case>, String> {
     let kind = backend.kind;
     if !pattern.backends.contains(&kind) {
-        let names: Vec<_> = pattern.backends.iter().map(|kind| kind.name()).collect();
-        return Err(format!("{} is compared on {}", pattern.name, names.join(", ")));
+        let names = names(pattern.backends.iter().copied());
+        return Err(format!("{} is compared on {names}", pattern.name));
     }
 
     let source = Source::find(backend, masters)?;
     let mut cache = None;
-    if matches!(pattern.backend_flags, BackendFlags::CacheAndDatabase) && kind.is_database() {
+    if pattern.has_database && is_database(kind) {
         // A clustered database gets a clustered cache. `single_server` is `Some` only for a cluster.
-        let cache_kind = match kind.single_server() {
+        let cache_kind = match single_server(kind) {
             Some(_) => Kind::RedisCluster,
             None => Kind::Redis,
         };
@@ -493,7 +478,7 @@ fn cases_on(
 
     let cases: Vec<_> = variants
         .iter()
-        .filter(|variant| variant.backends.contains(&kind))
+        .filter(|variant| variant.runs_on(kind))
         .map(|variant| Case {
             variant,
             backend: backend.clone(),
@@ -541,21 +526,14 @@ fn sets_flag(variant: &Variant, name: &str) -> bool {
 /// Names the backends that `variant` needs, if none of them is among the `chosen` ones.
 fn missing_backend(pattern: &Pattern, variant: &Variant, chosen: &[Backend]) -> Option<LeftOut> {
     // A variant that runs on every backend needs no note: `cases_on` already reports unsupported backends.
-    let is_restricted = variant.backends != Kind::ALL;
-    let can_run = chosen
-        .iter()
-        .any(|backend| variant.backends.contains(&backend.kind));
-    if !is_restricted || can_run {
+    let needed = variant.backends?;
+    if chosen.iter().any(|backend| needed.contains(&backend.kind)) {
         return None;
     }
 
-    let kinds = pattern
-        .backends
-        .iter()
-        .filter(|kind| variant.backends.contains(kind));
-    let names: Vec<_> = kinds.map(|kind| kind.name()).collect();
+    let supported = pattern.backends.iter().copied();
     Some(LeftOut {
-        backend: names.join(", "),
+        backend: names(supported.filter(|kind| needed.contains(kind))),
         reason: format!("{} runs only there; see --backend", variant.name),
     })
 }
@@ -573,42 +551,24 @@ fn default_slo_duration(cases: usize) -> Duration {
     Duration::from_secs(SLO_MEASURING_TIME.as_secs() / runs).clamp(MIN_SLO_RUN_DURATION, MAX_SLO_RUN_DURATION)
 }
 
-/// The flags that point a command at the backend of `case`.
-fn backend_flags(style: BackendFlags, case: &Case, addresses: &Addresses) -> Vec<String> {
+/// The flags that point the command of `pattern` at the backend of `case`.
+fn backend_flags(pattern: &Pattern, case: &Case, addresses: &Addresses) -> Vec<String> {
     let kind = case.backend.kind;
-    if kind == Kind::Memory {
-        return Vec::new();
-    }
-
-    // Without a URL, a command uses the server of `scripts/backends`.
-    let url = addresses.url.as_deref();
     let mut flags = Vec::new();
-    let mut add = |flag: &str, value: Option<&str>| {
+    let mut add = |flag: &str, value: Option<String>| {
         if let Some(value) = value {
-            flags.extend([flag.to_owned(), value.to_owned()]);
+            flags.extend([flag.to_owned(), value]);
         }
     };
 
-    match style {
-        BackendFlags::KindAndUrl { directory_flag } | BackendFlags::UrlOnly { directory_flag }
-            if kind == Kind::Disk =>
-        {
-            add(directory_flag, Some(&addresses.directory));
-        }
-        BackendFlags::UrlOnly { .. } => add("--url", Some(url.unwrap_or(&script_url(kind)))),
-        BackendFlags::CacheAndDatabase if kind.is_database() => {
-            add(
-                "--backend",
-                case.cache.as_ref().map(|(cache_kind, _)| cache_kind.name()),
-            );
-            add("--url", addresses.cache_url.as_deref());
-            add("--db", Some(kind.name()));
-            add("--db-url", url);
-        }
-        BackendFlags::KindAndUrl { .. } | BackendFlags::CacheAndDatabase => {
-            add("--backend", Some(kind.name()));
-            add("--url", url);
-        }
+    if pattern.has_database && is_database(kind) {
+        add("--backend", case.cache.as_ref().map(|(kind, _)| kind.to_string()));
+        add("--url", addresses.cache_url.clone());
+        add("--db", Some(kind.to_string()));
+        add("--db-url", addresses.url.clone());
+    } else if !kind.is_memory() {
+        add("--backend", Some(kind.to_string()));
+        add("--url", addresses.url.clone());
     }
 
     flags
@@ -670,7 +630,6 @@ mod tests {
         let addresses = Addresses {
             url: None,
             cache_url: None,
-            directory: "data".to_owned(),
         };
 
         for pattern in PATTERNS {
@@ -693,18 +652,14 @@ mod tests {
 
             let mut command = crate::command();
             for variant in pattern.variants {
-                for kind in pattern
-                    .backends
-                    .iter()
-                    .filter(|kind| variant.backends.contains(kind))
-                {
-                    let has_cache = matches!(pattern.backend_flags, BackendFlags::CacheAndDatabase);
+                for kind in pattern.backends.iter().filter(|kind| variant.runs_on(**kind)) {
                     let case = Case {
                         variant,
                         backend: (*kind).into(),
                         source: Source::Script,
                         value: None,
-                        cache: (has_cache && kind.is_database()).then_some((Kind::Redis, Source::Script)),
+                        cache: (pattern.has_database && is_database(*kind))
+                            .then_some((Kind::Redis, Source::Script)),
                     };
 
                     let at_a_rate = pattern.can_be_paced().then(|| plan.load_at(100.0, 3.0));

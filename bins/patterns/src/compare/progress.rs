@@ -6,20 +6,16 @@ use std::{
     time::Duration,
 };
 
-use bench::format::{quantity, unwrapped};
+use bench::{
+    Progress as Style,
+    format::{quantity, unwrapped},
+};
 use clock::{Clock, PreciseClock, Time};
 
 use super::plan::Load;
 
 const BAR_WIDTH: usize = 16;
 const ERASE_LINE: &str = "\r\x1b[2K";
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Style {
-    Silent,
-    Bar,
-    Lines,
-}
 
 pub(super) struct Progress {
     style: Style,
@@ -38,11 +34,9 @@ pub(super) struct Progress {
 impl Progress {
     pub(super) fn new(total_runs: usize, is_quiet: bool) -> Self {
         let style = if is_quiet {
-            Style::Silent
-        } else if bench::Progress::for_stderr() == bench::Progress::Terminal {
-            Style::Bar
+            Style::Quiet
         } else {
-            Style::Lines
+            Style::for_stderr()
         };
 
         let clock = PreciseClock::new();
@@ -91,7 +85,7 @@ impl Progress {
 
     /// Redraws the bar if it has changed.
     pub(super) fn tick(&mut self) {
-        if self.style != Style::Bar {
+        if self.style != Style::Terminal {
             return;
         }
 

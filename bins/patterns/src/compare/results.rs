@@ -308,8 +308,8 @@ impl Figures {
             max_per_s: throughputs.iter().copied().reduce(f64::max)?,
             concurrency: first.summary.concurrency,
             batch: first.work.batch,
-            p50_ns: median_latency(reports, 0.5, |report| report.latency()),
-            p99_ns: median_latency(reports, 0.99, |report| report.latency()),
+            p50_ns: median_latency(reports, 0.5, Report::latency),
+            p99_ns: median_latency(reports, 0.99, Report::latency),
             error_rate: error_rates.reduce(f64::max)?,
             measures,
             completed: Work::from_reports(reports)?,
@@ -391,7 +391,7 @@ fn median_latency(
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn serialize_kind<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(kind.name())
+    serializer.collect_str(kind)
 }
 
 #[cfg(test)]

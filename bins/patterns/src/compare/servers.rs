@@ -4,12 +4,12 @@
 //! port. It uses a server whose URL the user has given, a private Redis that it starts itself, or a server
 //! that identifies itself as that of the Compose files or of `scripts/backends`, in this order.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::Context;
 use backends::Config;
 use bench::Survives;
-use launcher::{RedisCluster, RedisServer, Scratch, SharedServer};
+use launcher::{RedisCluster, RedisServer, SharedServer};
 
 use super::backend::{Backend, Kind};
 
@@ -30,11 +30,10 @@ pub(super) enum Source {
     PrivateCluster { program: PathBuf, masters: usize },
 }
 
-/// A started [`Source`]. Dropping it ends a private server, and removes a temporary directory.
+/// A started [`Source`]. Dropping it ends a private server.
 pub(super) enum Storage {
-    /// Memory, or a server at the address that the commands use by default.
+    /// Memory, a directory that the run creates, or a server at the address that the commands use by default.
     Default,
-    Directory(Scratch),
     Url(String),
     Redis(Box<RedisServer>),
     Cluster(RedisCluster),
@@ -44,7 +43,7 @@ impl Source {
     /// Finds the source for `backend`. The error tells the user how to get one.
     pub(super) fn find(backend: &Backend, masters: usize) -> Result<Self, String> {
         let kind = backend.kind;
-        if let Some(feature) = kind.backend().missing_feature() {
+        if let Some(feature) = kind.missing_feature() {
             return Err(format!("not built in; install with --features {feature}"));
         }
         if let Some(url) = &backend.url {
@@ -100,8 +99,7 @@ impl Source {
         }
     }
 
-    /// Starts a private server or creates a directory. `persistence` is what the writes of a private Redis
-    /// survive.
+    /// Starts a private server. `persistence` is what the writes of a private Redis survive.
     pub(super) fn start(&self, persistence: Survives) -> anyhow::Result<Storage> {
         let (option, value) = match persistence {
             Survives::PowerCut => ("--appendfsync", "always"),
@@ -110,8 +108,7 @@ impl Source {
         };
 
         Ok(match self {
-            Self::Memory | Self::Script => Storage::Default,
-            Self::Disk => Storage::Directory(Scratch::new().context("no temporary directory")?),
+            Self::Memory | Self::Disk | Self::Script => Storage::Default,
             Self::User(url) => Storage::Url(url.clone()),
             Self::PrivateRedis(program) => {
                 let builder = RedisServer::builder(program).arg(option).arg(value);
@@ -132,7 +129,7 @@ impl Storage {
     /// The URL to pass to a command; `None` if it needs none.
     pub(super) fn url(&self) -> Option<String> {
         match self {
-            Self::Default | Self::Directory(_) => None,
+            Self::Default => None,
             Self::Url(url) => Some(url.clone()),
             Self::Redis(server) => Some(server.url()),
             Self::Cluster(cluster) => Some(cluster.url()),
@@ -141,27 +138,8 @@ impl Storage {
 
     /// The address of the server, which is of this `kind`; `None` for memory and for a directory.
     pub(super) fn config(&self, kind: Kind) -> Option<Config> {
-        let url = self.url().unwrap_or_else(|| kind.backend().url().to_owned());
-        let has_server = !url.is_empty();
-        binkit::servers::config("--backend", &url)
-            .ok()
-            .filter(|_| has_server)
-    }
-
-    pub(super) fn directory(&self) -> Option<&Path> {
-        match self {
-            Self::Directory(directory) => Some(directory.path()),
-            _ => None,
-        }
-    }
-}
-
-/// The URL at which `scripts/backends` starts a server of this kind; for CQL with a keyspace.
-pub(super) fn script_url(kind: Kind) -> String {
-    let url = kind.backend().url();
-    match kind {
-        Kind::Scylla | Kind::ScyllaCluster => format!("{url}/compare"),
-        _ => url.to_owned(),
+        let url = self.url().unwrap_or_else(|| kind.url().to_owned());
+        Config::parse(&url).ok().filter(|_| kind.is_server())
     }
 }
 
@@ -172,6 +150,6 @@ fn redis_program() -> Option<PathBuf> {
 
 /// Succeeds if the server at the usual address identifies itself as that of this project.
 fn check_shared(kind: Kind) -> Result<(), String> {
-    let server = SharedServer::named(kind.name()).ok_or("none is known")?;
+    let server = SharedServer::named(&kind.to_string()).ok_or("none is known")?;
     server.check(SharedServer::TIMEOUT)
 }

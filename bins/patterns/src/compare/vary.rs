@@ -7,7 +7,10 @@ use bench::format::{parse_count, parse_duration, parse_share};
 use clap::{Arg, Command};
 use serde::Serialize;
 
-use super::pattern::{BackendFlags, Length, Pattern, Unit};
+use super::{
+    backend::Kind,
+    pattern::{Length, Pattern, Unit},
+};
 
 /// Each value multiplies the number of runs.
 const MAX_VALUES: usize = 20;
@@ -15,6 +18,7 @@ const MAX_VALUES: usize = 20;
 /// The flags that the comparison passes to its runs, or that would turn a run into something else.
 const RESERVED_FLAGS: &str = "requests duration warmup seed json report hgrm quiet trace example-trace";
 const BACKEND_FLAGS: [&str; 4] = ["backend", "url", "db", "db-url"];
+const DIRECTORY_FLAGS: [&str; 3] = ["folder", "state", "data"];
 
 /// The parsed value of `--vary`.
 #[derive(Clone, Serialize)]
@@ -88,11 +92,7 @@ impl Value {
 /// Fails unless the command of `pattern` has this flag, and the comparison leaves it to the user.
 fn find_flag(name: &str, pattern: &Pattern) -> Result<Arg, String> {
     let dashed = format!("--{name}");
-    let is_directory = matches!(
-        pattern.backend_flags,
-        BackendFlags::KindAndUrl { directory_flag } | BackendFlags::UrlOnly { directory_flag }
-            if directory_flag == dashed
-    );
+    let is_directory = pattern.backends.contains(&Kind::Disk) && DIRECTORY_FLAGS.contains(&name);
     if is_directory || BACKEND_FLAGS.contains(&name) {
         return Err(format!(
             "compare sets {dashed} itself; list backends in --backend"

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::json;
 use streams::__private::{ScheduledRecord, StreamSummary, list_scheduled, list_streams};
 
-use super::{JsonBytes, bytes_json, json_line, key_cell, note_limit, payload_cell, table};
+use super::{JsonBytes, Listing, bytes_json, json_line, key_cell, payload_cell, table};
 
 pub(super) async fn list(backend: &Backend, json: bool) -> anyhow::Result<String> {
     let streams = list_streams(backend).await?;
@@ -22,25 +22,21 @@ pub(super) async fn list(backend: &Backend, json: bool) -> anyhow::Result<String
     }
 }
 
-pub(super) async fn scheduled(
-    backend: &Backend,
-    stream: &str,
-    limit: usize,
-    json: bool,
-) -> anyhow::Result<String> {
+pub(super) async fn scheduled(backend: &Backend, stream: &str, listing: Listing) -> anyhow::Result<String> {
+    let limit = listing.limit;
     let scheduled = list_scheduled(backend, stream, limit)
         .await?
         .with_context(|| format!("there is no stream {stream}: `list` shows the names"))?;
     let has_more = scheduled.records.len() == limit && scheduled.total > limit as u64;
 
-    let records = scheduled.records.iter();
-    let text = if json {
-        records.map(scheduled_json).collect::<anyhow::Result<_>>()?
-    } else {
-        let header = ["DUE", "IN", "TYPE", "KEY", "PAYLOAD"];
-        table(header, records.map(scheduled_row))
-    };
-    Ok(note_limit(text, has_more, json))
+    let header = ["DUE", "IN", "TYPE", "KEY", "PAYLOAD"];
+    listing.format(
+        &scheduled.records,
+        has_more,
+        header,
+        scheduled_row,
+        scheduled_json,
+    )
 }
 
 /// Formats a time in UTC, to the second.

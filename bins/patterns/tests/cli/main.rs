@@ -167,8 +167,13 @@ fn the_summary_of_every_command_fits_one_screen_and_the_help_has_everything() {
             help.contains("  --db <"),
             "{summary}"
         );
-        let takes_url = help.contains("  --backend <") && help.contains("  --url <");
-        assert_eq!(summary.contains("  --backend <NAME|URL>"), takes_url, "{summary}");
+        // The summary leaves out `--url`, so it has to say that `--backend` takes one.
+        if help.contains("  --backend <") && help.contains("  --url <") {
+            assert!(
+                summary.contains("  --backend <") && summary.contains("URL"),
+                "{summary}"
+            );
+        }
 
         // Every load test has a flag for its length, and one that few people need.
         if help.contains("  --hgrm <") {
@@ -217,7 +222,7 @@ fn flags_exit_codes_and_reports_are_those_of_the_binaries() {
     );
 
     PATTERNS.refuses("rate-limiter --requests 0", 2, "at least 1");
-    PATTERNS.refuses("rate-limiter --keys 0", 2, "patterns rate-limiter: ");
+    PATTERNS.refuses("rate-limiter --lease 8", 2, "patterns rate-limiter: ");
     PATTERNS.refuses("rate-limter", 2, "rate-limiter");
 }
 

@@ -177,7 +177,10 @@ fn a_wrong_sweep_is_refused_before_any_run() {
         ("cache saga --vary rows=1,2", "patterns saga --help"),
         ("cache --vary no-cache=1,2", "takes no value"),
         ("cache --vary rows=1,many", "\"many\" is not a number"),
-        ("cache --vary rows=1,0", "rows=0: 0 rows"),
+        (
+            "cache --vary payload=100,8",
+            "payload=8: --payload: from 16 bytes",
+        ),
         (
             "notification --backend memory --vary people=1k,1",
             "people=1: --people",

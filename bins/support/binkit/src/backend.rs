@@ -41,6 +41,28 @@ impl Backend {
         Self::KafkaCluster,
     ];
 
+    /// The backends that can keep a queue.
+    pub const QUEUES: &[Self] = &[
+        Self::Memory,
+        Self::Disk,
+        Self::Redis,
+        Self::RedisCluster,
+        Self::Kafka,
+        Self::KafkaCluster,
+        Self::Postgres,
+    ];
+
+    /// The backends that can look up a record by its key.
+    pub const STORES: &[Self] = &[
+        Self::Memory,
+        Self::Disk,
+        Self::Redis,
+        Self::RedisCluster,
+        Self::Scylla,
+        Self::ScyllaCluster,
+        Self::Postgres,
+    ];
+
     /// Whether it is outside of this process, and no directory.
     #[must_use]
     pub const fn is_server(self) -> bool {

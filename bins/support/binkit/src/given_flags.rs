@@ -17,6 +17,19 @@ impl GivenFlags {
         self.0.iter().any(|id| id == field)
     }
 
+    /// Refuses those of `flags`, named without their dashes, that were given. `choice` is what they do not go
+    /// with, such as `--backend memory`.
+    ///
+    /// # Errors
+    ///
+    /// Returns one line for the user, which ends with `advice`.
+    pub fn refuse(&self, flags: &[&str], choice: &str, advice: &str) -> Result<(), String> {
+        match flags.iter().find(|flag| self.contains(&flag.replace('-', "_"))) {
+            Some(flag) => Err(format!("--{flag} does not go with {choice}: {advice}")),
+            None => Ok(()),
+        }
+    }
+
     /// Names those of the `ignored` flags that were given, in one line on standard error. `mode` is the flag
     /// that ignores them.
     pub fn note_ignored<'a>(&self, mode: &str, ignored: impl Iterator<Item = &'a Arg>) {

@@ -10,14 +10,13 @@ use bench::{
     Fact, Label, Report,
     format::{parse_count, parse_duration, parse_share, seconds},
 };
-use binkit::Backend;
+use binkit::{Backend, count_in};
 use cache::{Builder, Cache, Memory, MemoryStats, Policy};
 use clap::Args;
 
 /// Enough for the writes during a restart of a server.
 const MAX_PENDING_INVALIDATIONS: usize = 1 << 16;
 const MAX_PAYLOAD: usize = 1 << 20;
-const MAX_BATCH: usize = 10_000;
 
 /// How long entries last, and how many there can be in memory.
 #[derive(Args, Clone, Debug)]
@@ -40,7 +39,7 @@ pub struct EntryArgs {
 #[derive(Args, Clone, Debug)]
 pub struct SizeArgs {
     /// Read this many keys at once; --requests is rounded up to whole batches
-    #[arg(long, default_value_t = 1, value_name = "N")]
+    #[arg(long, default_value_t = 1, value_name = "N", value_parser = count_in::<usize>(1..=10_000))]
     pub batch: usize,
     /// Size of a row in bytes
     #[arg(long, default_value_t = 100, value_name = "BYTES")]
@@ -115,7 +114,7 @@ impl EntryArgs {
 }
 
 impl SizeArgs {
-    /// Checks the sizes; a row has at least `min_payload` bytes.
+    /// Checks that a row has at least `min_payload` bytes.
     ///
     /// # Errors
     ///
@@ -127,9 +126,6 @@ impl SizeArgs {
             ));
         }
 
-        if !(1..=MAX_BATCH).contains(&self.batch) {
-            return Err("--batch: from 1 to 10,000 keys".to_owned());
-        }
         Ok(())
     }
 
@@ -161,19 +157,6 @@ pub fn workers(store: Backend, db: Backend) -> usize {
         (Backend::Memory, Backend::Memory) => bench::cpus(),
         (_, Backend::Memory) => 1_024,
         _ => 256,
-    }
-}
-
-/// Refuses the first of `flags` that conflicts with the flag `chosen_flag`. Each has its name, whether it
-/// conflicts, and advice.
-///
-/// # Errors
-///
-/// Returns one line for the user.
-pub fn check_conflicts(chosen_flag: &str, flags: &[(&str, bool, &str)]) -> Result<(), String> {
-    match flags.iter().find(|(_, conflicts, _)| *conflicts) {
-        Some((flag, _, advice)) => Err(format!("{flag} does not go with {chosen_flag}: {advice}")),
-        None => Ok(()),
     }
 }
 
@@ -216,11 +199,7 @@ impl FromStr for Capacity {
 }
 
 /// Parses the eviction policy of a cache in memory.
-///
-/// # Errors
-///
-/// Returns an error if the text is not a policy.
-pub fn parse_policy(text: &str) -> Result<Policy, String> {
+fn parse_policy(text: &str) -> Result<Policy, String> {
     text.parse().map_err(|_| "use lru or s3-fifo".to_owned())
 }
 

@@ -10,12 +10,10 @@ mod source;
 mod store;
 
 pub use self::{
-    args::{
-        Capacity, EntryArgs, NEEDS_REAL_TIME, SizeArgs, check_conflicts, parse_policy, parse_positive,
-        workers,
-    },
+    args::{Capacity, EntryArgs, NEEDS_REAL_TIME, SizeArgs, parse_positive, workers},
     baseline::baseline,
     bits::Bits,
+    database::DatabaseArgs,
     measured::{MeasuredPhase, ReadMemoryStats, measures},
     replay::ReplayCache,
     source::{TimedSource, settled},

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Fact, Label, Stage};
+use bench::{Fact, Label, Stage};
 use cache::{Cache, Floor, Reads, Result, Row, Source, SourceError, Store};
 use clock::{Clock, PreciseClock};
 
@@ -28,21 +28,14 @@ pub struct TimedSource<S> {
 
 impl<S> TimedSource<S> {
     /// Times one in `sample_interval` calls.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if there is not enough memory for the histograms.
-    pub fn new(inner: S, sample_interval: u64) -> Result<Self, BoxError> {
-        let loads = Stage::new(sample_interval)?;
-        let writes = Stage::new(sample_interval)?;
-
-        Ok(Self {
+    pub fn new(inner: S, sample_interval: u64) -> Self {
+        Self {
             inner,
-            loads,
-            writes,
+            loads: Stage::new(sample_interval),
+            writes: Stage::new(sample_interval),
             earlier_writes: AtomicU64::new(0),
             failed_writes: AtomicU64::new(0),
-        })
+        }
     }
 
     /// Forgets the times so far. No write may be in progress.

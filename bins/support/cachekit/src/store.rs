@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use bench::{BoxError, Fact, Label, Rng, Stage};
+use bench::{Fact, Label, Rng, Stage};
 use cache::{
     Ack, Acks, Error, Floor, Result, Store,
     backend::{Capability, Entry, Fill, FillResponse, LeaseRequest, LeaseResponse, LeaseToken, Namespace},
@@ -45,23 +45,19 @@ struct Loss {
 impl<T> TimedStore<T> {
     /// Times one in `sample_interval` calls. Calls `on_hit` in the task that reads a single entry, if the
     /// store has it.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if there is not enough memory for the histograms.
-    pub fn new(inner: T, sample_interval: u64, on_hit: fn()) -> Result<Self, BoxError> {
+    pub fn new(inner: T, sample_interval: u64, on_hit: fn()) -> Self {
         let stage = || Stage::new(sample_interval);
         let loss = Loss::default();
 
-        Ok(Self {
+        Self {
             inner,
-            reads: stage()?,
-            fills: stage()?,
-            invalidations: stage()?,
+            reads: stage(),
+            fills: stage(),
+            invalidations: stage(),
             on_hit,
             loss,
             first_error: OnceLock::new(),
-        })
+        }
     }
 
     /// Loses this share of the invalidations until [`recover`](Self::recover).

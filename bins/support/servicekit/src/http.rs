@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use anyhow::Context;
 use axum::Router;
 use backends::BoxFuture;
+use binkit::Runtime;
 pub use service::server::shutdown_signal as asked_to_end;
 use service::server::{self, Limits};
 use tokio::net::TcpListener;
@@ -26,26 +27,26 @@ pub fn parse_address(text: &str) -> Result<SocketAddr, &'static str> {
 }
 
 /// Listens on the address of `flag`; port 0 selects a free port. Cancel safe.
+pub(crate) async fn listen(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
+    server::listen(address).await.context(flag.to_owned())
+}
+
+/// Serves `routes` at the address of `--serve` in a task of `runtime`, until `shutdown` completes. Returns the
+/// address with its port. The server has the default limits, and no paths for health and metrics.
 ///
 /// # Errors
 ///
 /// Returns an error with a remedy if the address is in use.
-pub async fn listen(flag: &str, address: SocketAddr) -> anyhow::Result<TcpListener> {
-    server::listen(address).await.context(flag.to_owned())
-}
-
-/// Serves `routes` until `shutdown` completes, with the default limits; see [`server::serve`]. It has no
-/// paths for health and metrics, and does not fail.
-#[must_use]
 pub fn serve(
-    listener: TcpListener,
+    runtime: &Runtime,
+    address: SocketAddr,
     routes: Router,
     shutdown: BoxFuture<'static, ()>,
-) -> BoxFuture<'static, anyhow::Result<()>> {
-    Box::pin(async {
-        server::serve(listener, routes, Limits::default(), shutdown).await;
-        Ok(())
-    })
+) -> anyhow::Result<SocketAddr> {
+    let listener = runtime.block_on(listen("--serve", address))?;
+    let address = listener.local_addr()?;
+    runtime.spawn(server::serve(listener, routes, Limits::default(), shutdown));
+    Ok(address)
 }
 
 #[test]

@@ -38,7 +38,7 @@ fn main() -> ExitCode {
 
 fn what_makes_no_sense_is_refused_with_a_reason() {
     for (args, why) in [
-        ("bench --owners 0", "from 1 to"),
+        ("bench --owners 0", "use 1 to"),
         ("bench --work fetch", "possible values"),
         ("bench --work create --clicks", "--work resolve"),
         ("bench --virtual-time", "leave it out"),

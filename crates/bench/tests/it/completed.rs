@@ -78,7 +78,7 @@ impl Workload for Outbox {
     }
 
     fn completed(&self) -> Option<Completion> {
-        let waits = Stage::new(1).unwrap();
+        let waits = Stage::new(1);
         waits.record(Duration::from_secs(60));
 
         let completion = Completion::new("sent letters", self.sent.load(Relaxed))

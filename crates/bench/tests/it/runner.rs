@@ -248,7 +248,7 @@ fn a_sample_sees_each_step_of_a_workload_that_repeats() {
         assert!((8..=12).contains(&timed), "{timed}");
     }
 
-    let stage = bench::Stage::new(10).unwrap();
+    let stage = bench::Stage::new(10);
     let mut timed_by_step = [0; 10];
     for call in 0..1_000 {
         timed_by_step[call % 10] += u32::from(stage.begin().is_some());

@@ -40,7 +40,7 @@ impl Workload for Deliveries {
     }
 
     fn completed(&self) -> Option<Completion> {
-        let times = Stage::new(1).unwrap();
+        let times = Stage::new(1);
         for (count, micros) in self.0 {
             (0..*count).for_each(|_| times.record(Duration::from_micros(*micros)));
         }
