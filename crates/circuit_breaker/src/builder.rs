@@ -261,7 +261,7 @@ impl Builder {
     ///
     /// Until a call that had to wait has completed, every dropped future except a probe is a failure. After an unusually
     /// long call that did not fail, shorter timeouts around other calls are ignored. That ends within about a hundred
-    /// successes or such timeouts. A timeout inside the call always counts.
+    /// successes, or as many timeouts while nothing succeeds. A timeout inside the call always counts.
     ///
     /// These times come from the circuit's [`clock`](Self::clock), so a test that pauses Tokio's time needs a
     /// `TokioClock`.

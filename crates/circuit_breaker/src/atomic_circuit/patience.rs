@@ -5,7 +5,8 @@
 //! took, its *patience*, and a call that is dropped sooner was dropped *early*.
 //!
 //! One long call raises the patience, as does a stall of this process, and a service that hangs completes no calls
-//! that would lower it. So a drop that is early, but later than the *usual* call ends, lowers it too.
+//! that would lower it. So a drop that is early, but later than the *usual* call ends, lowers it too, unless
+//! the service has answered another call meanwhile.
 //!
 //! The age of a call counts from its first `Pending`, so a call that is ready at once reads no clock.
 
@@ -32,6 +33,8 @@ pub(super) struct Patience {
     usual: AtomicU64,
     /// When the last call ended that took more than twice as long as usual, and was learned from.
     last_outlier_end: AtomicU64,
+    /// When the last call ended that did not fail, to within `MIN_PATIENCE`, so that few quick calls write it.
+    last_answer: AtomicU64,
 }
 
 impl Patience {
@@ -41,6 +44,10 @@ impl Patience {
         // A failure says nothing about healthy calls, however long it took.
         if outcome == Outcome::Failure {
             return update(&self.longest, |longest| longest.max(MIN_PATIENCE));
+        }
+
+        if end.as_micros().abs_diff(self.last_answer.load(Ordering::Relaxed)) >= MIN_PATIENCE {
+            self.last_answer.store(end.as_micros(), Ordering::Relaxed);
         }
 
         // A call can complete just as its timeout fires, and the next timeout must not look early.
@@ -62,17 +69,20 @@ impl Patience {
         });
     }
 
-    /// Returns whether a call that is dropped at this `age` is early, and learns from it.
-    fn judge_drop(&self, age: Duration, is_probe: bool) -> bool {
+    /// Returns whether a call that is dropped at `end` is early, and learns from it.
+    fn judge_drop(&self, start: Time, end: Time, is_probe: bool) -> bool {
         let patience = match self.longest.load(Ordering::Relaxed) {
             // Nothing speaks for the service yet. But `try_join!` drops a probe at once, and would do so forever.
             0 if is_probe => MIN_PATIENCE,
             patience => patience,
         };
+        let age = end.since(start);
         let is_early = age < Duration::from_micros(patience);
 
+        // Many clients can leave the slow calls of a healthy service at once, as when a proxy restarts.
+        let may_hang = self.last_answer.load(Ordering::Relaxed) <= start.as_micros();
         let usual = self.usual.load(Ordering::Relaxed);
-        if is_early && usual != 0 && micros(age) >= usual {
+        if is_early && may_hang && usual != 0 && micros(age) >= usual {
             update(&self.longest, |longest| fade(longest).max(usual));
         }
         is_early
@@ -106,8 +116,9 @@ impl<C: Clock> AtomicCircuit<C> {
     /// Records a future that was dropped.
     #[cold]
     pub(crate) fn abandon_future(&self, ticket: Ticket, pending_since: Option<Time>) {
-        let age = pending_since.map_or(Duration::ZERO, |since| self.now().since(since));
-        if !self.recent.patience.judge_drop(age, ticket.is_probe()) {
+        let now = self.now();
+        let since = pending_since.unwrap_or(now);
+        if !self.recent.patience.judge_drop(since, now, ticket.is_probe()) {
             return self.abandon(ticket, Dropped::Failure);
         }
 
@@ -128,6 +139,6 @@ impl<C: Clock> AtomicCircuit<C> {
     #[cfg(feature = "tower")]
     pub(crate) fn has_left_early(&self, since: Time) -> bool {
         self.settings.on_drop != Some(Dropped::Failure)
-            && self.recent.patience.judge_drop(self.now().since(since), false)
+            && self.recent.patience.judge_drop(since, self.now(), false)
     }
 }

@@ -141,6 +141,27 @@ fn clients_that_leave_open_no_circuit_after_its_calls_have_become_slower() {
 }
 
 #[test]
+fn many_clients_that_leave_slow_calls_at_once_open_no_circuit_while_quick_calls_succeed() {
+    let (breaker, clock) = build(opens_at_once());
+    complete_after(&breaker, &clock, LATENCY, Ok(()));
+    complete_after(&breaker, &clock, 10 * SECOND, Ok(()));
+
+    let mut context = Context::from_waker(Waker::noop());
+    let mut slow_calls = Vec::new();
+    for _ in 0..200 {
+        let mut call = Box::pin(breaker.call_async(pending::<Result<(), ()>>));
+        assert!(call.as_mut().poll(&mut context).is_pending());
+        slow_calls.push(call);
+    }
+    for _ in 0..5 {
+        complete_after(&breaker, &clock, LATENCY, Ok(()));
+    }
+
+    drop(slow_calls);
+    assert_eq!((breaker.state(), breaker.stats().ignored), (State::Closed, 200));
+}
+
+#[test]
 fn a_late_failure_excuses_no_timeout() {
     for successes in [0, 1] {
         let (breaker, clock) = build(CircuitBreaker::builder().consecutive_failures(2));
