@@ -132,8 +132,23 @@ async fn an_engine_in_memory_does_not_take_over_a_saga_that_it_still_runs() {
 #[tokio::test(start_paused = true)]
 async fn after_an_outage_of_the_log_an_engine_takes_over_only_the_sagas_that_it_has_given_up() {
     let server = Server::default();
-    server.refuses_claims.store(true, SeqCst);
     let engine = on_server(server.clone(), TokioClock::new()).build().unwrap();
+    survive_outage(&engine, &server).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_an_outage_of_the_log_watch_takes_over_only_the_sagas_that_its_engine_has_given_up() {
+    let server = Server::default();
+    let engine = on_server(server.clone(), TokioClock::new()).build().unwrap();
+    tokio::select! {
+        () = engine.watch(5 * SECOND) => panic!("the engine was not closed"),
+        () = survive_outage(&engine, &server) => {}
+    }
+}
+
+/// Takes the server down for longer than a lease, and checks that all sagas complete.
+async fn survive_outage(engine: &Engine<u64, (), Server>, server: &Server) {
+    server.refuses_claims.store(true, SeqCst);
 
     // These renew their leases at different times, so some are in a pause when the log is back.
     let mut running = Vec::new();
