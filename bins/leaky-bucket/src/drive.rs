@@ -55,7 +55,7 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => {
-            let permits = streams::redis::RedisPermits::new(redis.clone(), run.target.name())?;
+            let permits = crate::redis::permits(run.target, redis)?;
             measure_on_server(args, run, permits)
         }
         #[cfg(not(feature = "redis"))]

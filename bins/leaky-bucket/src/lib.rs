@@ -6,6 +6,8 @@ mod check;
 mod cpu_waits;
 mod drive;
 mod payload;
+#[cfg(feature = "redis")]
+mod redis;
 mod report;
 mod timeline;
 mod warm_up;
