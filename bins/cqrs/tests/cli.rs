@@ -25,7 +25,10 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--rebuild-every 5", "with a unit"),
         ("--read-back 0", "use at least 1"),
         ("--virtual-time", "leave it out"),
-        ("--url redis://127.0.0.1", "does not go with --backend memory"),
+        (
+            "--backend memory --url redis://127.0.0.1",
+            "does not go with --backend memory",
+        ),
         ("--backend redis --folder x", "does not go with --backend redis"),
         ("--backend redis --url mysql://127.0.0.1", "--url"),
         ("--backend kafka", "redis-cluster"),

@@ -14,7 +14,10 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--symbols A.B", "letters, digits"),
         ("--symbols A,A", "a unique name"),
         ("--concurrency 5", "use --traders"),
-        ("--url redis://127.0.0.1", "does not go with --backend memory"),
+        (
+            "--backend memory --url redis://127.0.0.1",
+            "does not go with --backend memory",
+        ),
         ("--backend redis --url mysql://127.0.0.1", "--url"),
         ("--virtual-time", "leave it out"),
     ] {

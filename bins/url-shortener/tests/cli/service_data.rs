@@ -26,19 +26,22 @@ fn links_in_a_directory_stay() {
     let scratch = Scratch::new().unwrap();
     let directory = scratch.path().to_str().unwrap();
 
-    assert_links_stay(directory, "");
-    BINARY.refuses(&format!("bench --data '{directory}'"), 2, "has links already");
+    assert_links_stay(directory, "", || {
+        for flag in ["--backend", "--data", "--url"] {
+            BINARY.refuses(&format!("bench {flag} '{directory}'"), 2, "has links already");
+        }
+    });
 }
 
 fn links_with_the_default_name_stay(url: &str) {
-    assert_links_stay(url, "");
+    assert_links_stay(url, "", || load_test(url));
 }
 
 fn links_in_the_same_tables_stay(url: &str) {
-    assert_links_stay(url, &format!("--name {}", unique("links")));
+    assert_links_stay(url, &format!("--name {}", unique("links")), || load_test(url));
 }
 
-fn assert_links_stay(backend: &str, name_flag: &str) {
+fn assert_links_stay(backend: &str, name_flag: &str, load_test: impl FnOnce()) {
     let scratch = Scratch::new().unwrap();
     let file = scratch.path().join("links.csv");
     fs::write(&file, "keyword,url\nsale,https://example.com/sale\n").unwrap();
@@ -48,10 +51,14 @@ fn assert_links_stay(backend: &str, name_flag: &str) {
     let before = run(&format!("export {service}"));
     assert!(before.contains("https://example.com/sale"), "{before}");
 
-    run(&format!(
-        "bench --url '{backend}' --work create --requests 20 --concurrency 2 --clean-up"
-    ));
+    load_test();
     assert_eq!(run(&format!("export {service}")), before);
+}
+
+fn load_test(url: &str) {
+    run(&format!(
+        "bench --backend '{url}' --work create --requests 20 --concurrency 2 --clean-up"
+    ));
 }
 
 fn run(flags: &str) -> String {
