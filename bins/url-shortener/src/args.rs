@@ -1,7 +1,7 @@
 //! The commands, and the flags of `bench`.
 
 use bench::{ExitStatus, KeyDistribution, RunArgs, Usage};
-use binkit::{Backend, Keyspace, LoadTest, Location, Setup, Target, TextArgs, count_in};
+use binkit::{Backend, Compare, Keyspace, LoadTest, Location, Setup, Target, TextArgs, count_in};
 use clap::{Parser, Subcommand, ValueEnum};
 
 use crate::{serve, storage::NO_LINKS_ON_KAFKA, transfer};
@@ -177,6 +177,8 @@ impl LoadTest for BenchArgs {
         let target = Target::builder("url-shortener", &self.location)
             .keyspace(Keyspace::Permanent("short"))
             .threads(bench::cpus());
-        Setup::new(target, &self.run, self.text).batch(self.batch)
+        Setup::new(target, &self.run, self.text)
+            .batch(self.batch)
+            .compare(Compare::WithSequence)
     }
 }

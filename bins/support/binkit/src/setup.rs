@@ -3,7 +3,7 @@
 //! A worker that waits for a server is idle most of the time, so a server needs many more workers than there
 //! are CPUs. `scripts/figures.d/defaults` measures each default against other settings.
 
-use bench::RunArgs;
+use bench::{Ceiling, RunArgs};
 
 use crate::{LoadRun, TargetBuilder, TextArgs};
 
@@ -32,6 +32,8 @@ pub struct Setup {
 pub enum Compare {
     /// As many bare requests for each operation as a batch has.
     WithBatch,
+    /// The same, but one after the other, for a workload that cannot send them together.
+    WithSequence,
     /// This many bare requests for each operation.
     WithRequests(usize),
     /// Nothing, because most operations do not reach the server.
@@ -102,6 +104,10 @@ impl Setup {
         self.target.run(|target| {
             let ceiling = match self.ceiling {
                 Compare::WithBatch => target.ceiling(&config, self.batch)?,
+                Compare::WithSequence => target.ceiling(&config, 1)?.map(|single| Ceiling {
+                    ops_per_s: single.ops_per_s / self.batch as f64,
+                    ..single
+                }),
                 Compare::WithRequests(requests) => target.ceiling(&config, requests)?,
                 Compare::WithNothing => None,
             };
