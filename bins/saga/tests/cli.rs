@@ -13,7 +13,7 @@ fn the_list_tells_completed_sagas_from_undone_ones_and_names_the_logs() {
         ("0%", " completed ", " undone "),
         ("100%", " undone ", " completed "),
     ] {
-        let scratch = testkit::Scratch::new().unwrap();
+        let scratch = Scratch::new().unwrap();
         let folder = format!("--folder {}", scratch.path().display());
         let shop = "--customers 10 --items 10 --lost 0 --cancelled 0";
         let ended = BINARY.run(&format!("{folder} {shop} --refused {refused} -n 5 -c 1"));
