@@ -20,7 +20,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--accounts 0", "use 1 to"),
         ("--distribution round", "uniform, zipf"),
         ("--shards 0", "1..=1024"),
-        ("--shards 4 --folder x", "cannot be used with"),
+        ("--shards 4 --folder x", "does not go with a directory"),
         ("--rebuild-every 0s", "above zero"),
         ("--rebuild-every 5", "with a unit"),
         ("--read-back 0", "use at least 1"),

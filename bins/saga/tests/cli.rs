@@ -57,7 +57,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--backend redsi://127.0.0.1", "does not begin with one of"),
         (
             "--backend redis://127.0.0.1 --url redis://127.0.0.1",
-            "cannot be used multiple times",
+            "--url goes only with the name of a server",
         ),
     ] {
         BINARY.refuses(args, 2, why);
