@@ -2,7 +2,7 @@
 
 use bench::{Ceiling, Config, ExitStatus, Highlight, Report, RunArgs, Usage, Workload};
 
-use crate::{Backend, Measured, Setup, Target, TextArgs};
+use crate::{Backend, Measured, Setup, Target, TextArgs, setup::runner_config};
 
 /// The flags of a load test.
 pub trait LoadTest {
@@ -82,7 +82,7 @@ impl LoadRun<'_> {
         change(&mut flags);
 
         Self {
-            config: flags.config(flags.virtual_clock()).in_batches(self.batch),
+            config: runner_config(&flags, self.batch),
             flags,
             ceiling: self.ceiling.clone(),
             ..*self

@@ -3,7 +3,7 @@
 //! A worker that waits for a server is idle most of the time, so a server needs many more workers than there
 //! are CPUs. `scripts/figures.d/defaults` measures each default against other settings.
 
-use bench::{Ceiling, RunArgs};
+use bench::{Ceiling, Config, RunArgs};
 
 use crate::{LoadRun, TargetBuilder, TextArgs};
 
@@ -99,7 +99,7 @@ impl Setup {
     /// Returns the first error of connecting, of `body`, and of cleaning up.
     pub fn run<T>(self, body: impl FnOnce(&LoadRun<'_>) -> anyhow::Result<T>) -> anyhow::Result<T> {
         let flags = self.flags();
-        let config = flags.config(flags.virtual_clock()).in_batches(self.batch);
+        let config = runner_config(&flags, self.batch);
 
         self.target.run(|target| {
             let ceiling = match self.ceiling {
@@ -138,6 +138,10 @@ impl Setup {
         let (run, size) = (&self.run, size as u64);
         run.duration.is_some() || run.requests.is_multiple_of(size) || run.requests >= 1_000 * size
     }
+}
+
+pub(crate) fn runner_config(flags: &RunArgs, batch: usize) -> Config {
+    flags.config(flags.virtual_clock()).in_batches(batch)
 }
 
 /// Returns `n` such that one operation in `n` is timed until its work takes effect, which reads the clock
