@@ -169,10 +169,10 @@ fn the_summary_of_every_command_fits_one_screen_and_the_help_has_everything() {
         );
         // The summary leaves out `--url`, so it has to say that `--backend` takes one.
         if help.contains("  --backend <") && help.contains("  --url <") {
-            assert!(
-                summary.contains("  --backend <") && summary.contains("URL"),
-                "{summary}"
-            );
+            let (_, rest) = summary.split_once("  --backend <").unwrap();
+            let until_next_flag = |line: &&str| !line.trim_start().starts_with('-');
+            let mut entry = rest.lines().take_while(until_next_flag);
+            assert!(entry.any(|line| line.contains("URL")), "{summary}");
         }
 
         // Every load test has a flag for its length, and one that few people need.

@@ -272,6 +272,8 @@ impl TypedValueParser for Names {
 
 #[cfg(test)]
 mod tests {
+    use std::{env, fs, process};
+
     use super::*;
 
     fn parse(flags: &[&str]) -> Result<Location, String> {
@@ -312,6 +314,26 @@ mod tests {
         ] {
             assert_eq!(parse(flags), Ok(expected), "{flags:?}");
         }
+    }
+
+    #[test]
+    fn an_address_is_read_from_a_file_or_a_variable() {
+        let path = env::temp_dir().join(format!("location-{}", process::id()));
+        let file = format!("@{}", path.display());
+
+        for (address, kind) in [
+            ("redis://:pw@h", Backend::Redis),
+            ("host=h user=ann password=a/b", Backend::Postgres),
+        ] {
+            fs::write(&path, format!("{address}\n")).unwrap();
+            for flag in ["--backend", "--url"] {
+                assert_eq!(parse(&[flag, &file]), Ok(server(kind, address)), "{flag}");
+            }
+        }
+        fs::remove_file(&path).unwrap();
+
+        let directory = Location::in_directory(env!("CARGO_MANIFEST_DIR").into());
+        assert_eq!(parse(&["--backend", "env:CARGO_MANIFEST_DIR"]), Ok(directory));
     }
 
     #[test]
