@@ -3,7 +3,7 @@
 #   docker run --read-only --publish 127.0.0.1:8090:8090 --volume short-urls:/data patterns \
 #     url-shortener serve --listen 0.0.0.0:8090 --data /data --tokens none
 
-FROM rust:1.95.0-trixie AS build
+FROM rust:1.100.1-trixie AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --profile dist --locked --package patterns --features kafka-tls,postgres-tls,redis-tls,scylla-tls \

@@ -10,7 +10,6 @@ install_missing() {
     command -v cc >/dev/null && command -v c++ >/dev/null && command -v make >/dev/null || packages+=(build-essential)
     command -v curl >/dev/null || packages+=(curl)
     command -v pkg-config >/dev/null && pkg-config --exists openssl || packages+=(pkg-config libssl-dev)
-    command -v python3 >/dev/null && python3 -m pip --version >/dev/null 2>&1 || packages+=(python3 python3-pip)
     install_packages "${packages[@]}"
 }
 

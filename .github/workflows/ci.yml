@@ -15,7 +15,7 @@ concurrency:
 env:
   CARGO_INCREMENTAL: "0"
   # A newer compiler has new lints.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
   CI_BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
 
 jobs:
@@ -27,6 +27,9 @@ jobs:
       BACKENDS_NATIVE: "1"
     steps:
       - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
       - uses: actions/cache@v5
         with:
@@ -50,6 +53,9 @@ jobs:
         with:
           # `documented` reads the last release, and the checks of benches read CI_BASE.
           fetch-depth: 0
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default
       # Ubuntu denies the user namespaces that the sandbox of Chromium needs.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
@@ -57,18 +63,6 @@ jobs:
       - if: matrix.step == 'platforms'
         run: sudo apt-get update && sudo apt-get install -y qemu-user gcc-aarch64-linux-gnu libc6-dev-arm64-cross
       - run: .ci/full ${{ matrix.step }}
-
-  scripts:
-    name: scripts with Python 3.9
-    runs-on: ubuntu-24.04
-    timeout-minutes: 10
-    steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-python@v6
-        with:
-          # The oldest that the scripts support: that of macOS, RHEL 9 and Amazon Linux 2023.
-          python-version: "3.9"
-      - run: scripts/check scripts
 
   # The two commands of the README, for each Compose file.
   compose:
@@ -102,6 +96,9 @@ jobs:
       - uses: actions/checkout@v5
       # Ubuntu denies the user namespaces that the sandbox of Chromium needs.
       - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: scripts/test --all --compose --down
 
   macos:
@@ -110,6 +107,9 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: scripts/check scripts
       - run: cargo test --locked --workspace
 

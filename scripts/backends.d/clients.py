@@ -3,7 +3,6 @@
 The tools of the servers would need an installation (redis-cli), or take seconds to start (those of Kafka, cqlsh).
 Unexpected replies are raised as OSError or ValueError.
 """
-from __future__ import annotations
 
 import io
 import socket

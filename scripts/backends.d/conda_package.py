@@ -2,7 +2,6 @@
 
 Runs in a process of its own, which has py-rattler on its path.
 """
-from __future__ import annotations
 
 import asyncio
 import os

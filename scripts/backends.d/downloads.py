@@ -3,7 +3,6 @@
 A copy of the pins is stored last in each directory. It marks the directory as complete, and shows whether the pins have changed since.
 Packages are installed directly into their final directory, because programs of conda-forge contain its path.
 """
-from __future__ import annotations
 
 import fcntl
 import hashlib
@@ -85,10 +84,9 @@ def _rattler(dist, wanted, say):
 
     def fetch(folder):
         if subprocess.run([sys.executable, "-m", "pip", "--version"], capture_output=True).returncode != 0:
-            raise BackendError(f"pip is missing for {sys.executable}: apt-get install python3-pip, or put a {wanted} on PATH")
-        # pip before 22.1 refuses the option --root-user-action, but ignores the variable.
+            raise BackendError(f"pip is missing: run {sys.executable} -m ensurepip, or put a {wanted} on PATH")
         run_tool(f"pip install of py-rattler (or put a {wanted} on PATH)", [
-            "env", "PIP_ROOT_USER_ACTION=ignore", sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check",
+            sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--root-user-action=ignore",
             "--no-deps", "--require-hashes", "--only-binary=:all:", "--target", folder, "-r", pins])
 
     return _fetched(dist, pins.read_text(), fetch, say)
@@ -156,7 +154,7 @@ def _maven(dists, scratch, say):
     """Returns the command that runs Maven: that on PATH if it finds a Java, or else that of conda-forge."""
     if shutil.which("mvn") and subprocess.run(["mvn", "--version"], capture_output=True, stdin=subprocess.DEVNULL).returncode == 0:
         return ["mvn"]
-    prefix = tool("java", dists, say)
+    prefix = tool("java-25", dists, say)
     command = ["env", f"JAVA_HOME={prefix / 'lib/jvm'}", prefix / "bin/mvn"]
 
     # This Java has its own list of authorities, which lacks those of a company's proxy.
@@ -169,7 +167,10 @@ def _maven(dists, scratch, say):
 
 
 def java(oldest, newest, dists, say):
-    """Returns the path of a Java with a version from `oldest` to `newest`, from JAVA_HOME, PATH, /usr/lib/jvm or conda-forge."""
+    """Returns the path of a Java with a version from `oldest` to `newest`, from JAVA_HOME, PATH, /usr/lib/jvm or conda-forge.
+
+    `tools.txt` must have the tool `java-OLDEST`.
+    """
     homes = [os.environ["JAVA_HOME"]] if os.environ.get("JAVA_HOME") else []
     candidates = [Path(home) / "bin/java" for home in homes]
     candidates += [Path(p) for p in [shutil.which("java")] if p] + sorted(Path("/usr/lib/jvm").glob("*/bin/java"))
@@ -181,4 +182,4 @@ def java(oldest, newest, dists, say):
         version = re.search(r'version "(\d+)', answer)
         if version and oldest <= int(version[1]) <= newest:
             return candidate
-    return tool("java", dists, say) / "lib/jvm/bin/java"
+    return tool(f"java-{oldest}", dists, say) / "lib/jvm/bin/java"

@@ -1,5 +1,4 @@
 """The kinds of backend. A kind defines its servers, their configuration and commands, and the check that they are ready."""
-from __future__ import annotations
 
 import os
 import re
@@ -239,12 +238,14 @@ class RedisCluster(Redis):
 
 
 class Java(Kind):
-    java_versions = (17, 99)
+    java_versions = (25, 99)
+    java_link = "java"  # the name by which tests find the Java for their private servers
     deadline = 300
     server = ""  # the directory of pom.xml, pins and templates
 
     def install(self, say):
         self.java = downloads.java(*self.java_versions, self.home / "dist", say)
+        self.link(self.java_link, self.java)
         self.jars = downloads.jars(self.server, self.home / "dist" / self.server, say)
 
     def jar_version(self, jar):
@@ -272,9 +273,13 @@ class Kafka(Java):
 
     def install(self, say):
         super().install(say)
-        self.link("java", self.java)
         # The brokers that tests start need half the CPU time with an archive of their classes. It is made once, and replaced with the jars.
         self.archive = self.jars / "classes.jsa"
+        # Only the Java that made an archive can use it.
+        maker, java = self.jars / "classes.maker", str(self.java.resolve())
+        if not maker.exists() or maker.read_text() != java:
+            self.archive.unlink(missing_ok=True)
+            maker.write_text(java)
         self.class_list = self.data / "classes.txt" if FOR_TESTS and len(self.nodes) == 1 and not self.archive.exists() else None
 
     def _java(self, *arguments):
@@ -324,7 +329,9 @@ class Kafka(Java):
 class Cassandra(Java):
     """The native replacement for ScyllaDB, which no package registry offers. Cassandra supports the same CQL."""
     server = "cassandra"
-    java_versions = (17, 17)  # the newest that Cassandra 5.0 supports
+    # The newest that Cassandra 5.0 supports. It installs a security manager, which Java refuses since version 24.
+    java_versions = (17, 17)
+    java_link = "cassandra-java"
 
     def __init__(self, name, home, profile):
         super().__init__(name, home)

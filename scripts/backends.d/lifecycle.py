@@ -3,7 +3,6 @@
 Each started process is recorded in `run/KIND.json` at once. Signals are sent only to recorded processes that still are the same ones.
 A server that has the mark of its kind but no record, as after `docker compose up`, counts as up, and is never stopped.
 """
-from __future__ import annotations
 
 import json
 import shutil

@@ -2,7 +2,6 @@
 
 Detached servers need /proc of Linux.
 """
-from __future__ import annotations
 
 import os
 import signal

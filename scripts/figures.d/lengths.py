@@ -1,5 +1,4 @@
 """Decides how long a cell runs, and how often, from the figures of a short probe."""
-from __future__ import annotations
 
 import math
 from typing import Any, NamedTuple

@@ -2,7 +2,6 @@
 
 If the output has several cases for a line, such as one thread and two, the ratio is their median.
 """
-from __future__ import annotations
 
 import csv
 import os

@@ -2,7 +2,6 @@
 
 A *series* is a line of a table: one workload on several backends. A *cell* is a series on one backend.
 """
-from __future__ import annotations
 
 from typing import Any, NamedTuple
 

@@ -1,5 +1,4 @@
 """The command line of scripts/test."""
-from __future__ import annotations
 
 import argparse
 
@@ -22,6 +21,22 @@ examples:
   scripts/test --only saga --backend redis,postgres  its tests on these two servers
   scripts/test --only cqrs --name reactor            the tests of cqrs with this word in their name
   scripts/test --changed main                        everything that your branch may have broken
+
+variables, which also apply to cargo test:
+  KIND_TEST_URL                    use this server although it is not marked as one for tests, and create keys, topics, keyspaces or
+                                   schemas on it; none skips the kind. KIND is REDIS, VALKEY, REDIS_CLUSTER, KAFKA, KAFKA_CLUSTER,
+                                   SCYLLA, SCYLLA_CLUSTER or POSTGRES. For CQL, list all nodes with their ports, and no keyspace
+  REQUIRE_SERVERS=kafka,postgres   fail instead of skipping if such a server is missing
+  REQUIRE_BACKENDS=kafka,postgres  also fail if a feature, a second server or a program is missing
+  REDIS_SERVER_BIN, VALKEY_SERVER_BIN, CHROMIUM_BIN
+                                   use the program at this path
+  SCHEDULES=1000000, LUA_STEPS=100000, SAGA_UNFINISHED=100000, MUTATIONS=1000000, HISTORIES=1000
+                                   the full run of a randomized test
+  HISTORY_SEED, CHURN_SEEDS        repeat the seed that a failed history or churn test has printed
+  LIMITER_CQL_FULL=1               the full run of the rate limiter's conformance cases on CQL
+
+In a count of finished test programs such as 12/150+, the plus sign means that the unit tests are still compiling. A program that hangs is
+killed after 20 minutes, and you have to stop any processes that it has started.
 
 Any other arguments go to cargo test, as in scripts/test -p saga --test it -- --nocapture. In that case, all servers are started and left
 running, and cargo also runs the slow tests that otherwise need --all.

@@ -1,5 +1,4 @@
 """Finds the packages whose tests a change may affect: scripts/test --changed"""
-from __future__ import annotations
 
 import os
 import re

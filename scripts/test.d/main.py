@@ -1,5 +1,4 @@
 """Builds the tests, provides their servers, and runs them: scripts/test --help"""
-from __future__ import annotations
 
 import argparse
 import difflib

@@ -3,7 +3,6 @@
 A trial is listed as `[postgres] module::case [+kafka] [extended]`. The last two labels come from `Setup::also_needs` and `Suite::extended`
 of testkit. A plain test function is in the second tier if it is in a module named `extended`.
 """
-from __future__ import annotations
 
 import re
 from collections.abc import Callable

@@ -1,5 +1,4 @@
 """Installs what the tests need, where it can, and records what is left out."""
-from __future__ import annotations
 
 import os
 import shutil

@@ -3,7 +3,6 @@
 The tests of a program share one process, and so one keyspace with its tables. cargo-nextest starts a process for each test, and takes more
 than twice as long on CQL.
 """
-from __future__ import annotations
 
 import json
 import os
@@ -19,7 +18,7 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 CARGO = os.environ.get("CARGO", "cargo")
-CPUS = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+CPUS = os.process_cpu_count() or 1
 # The scheduler reads the load from this file. Where it is missing, as on macOS, nothing holds tests back while the servers are busy, so
 # few tests run at once.
 CPU_TIMES = Path("/proc/stat")

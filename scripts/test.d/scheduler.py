@@ -2,7 +2,6 @@
 
 Another program starts only while the CPUs have time left. Otherwise servers answer so late that tests run out of time.
 """
-from __future__ import annotations
 
 from concurrent.futures import ALL_COMPLETED, FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 

@@ -1,5 +1,4 @@
 """Starts each kind of server when the first test needs it, and stops it after the last."""
-from __future__ import annotations
 
 import fcntl
 import os

@@ -1,5 +1,4 @@
 """The packages of the workspace, and the arguments that make cargo build some of them exactly as it builds all."""
-from __future__ import annotations
 
 import json
 import re

@@ -1,5 +1,4 @@
 """A simulated machine for the scripts: stand-ins for Docker, cargo and other commands, and one for a Redis server."""
-from __future__ import annotations
 
 import json
 import os

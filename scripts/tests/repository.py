@@ -1,5 +1,4 @@
 """A temporary git repository for tests."""
-from __future__ import annotations
 
 import shutil
 import subprocess

@@ -2,7 +2,6 @@
 
 The variable SIMULATED has the settings, which `machine.py` writes. Servers get other ports, so that no real server is contacted.
 """
-from __future__ import annotations
 
 import importlib
 import json

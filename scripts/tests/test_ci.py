@@ -1,5 +1,4 @@
 """What .ci/run keeps between runs, and which steps .ci/full skips: scripts/check scripts"""
-from __future__ import annotations
 
 import os
 import re
@@ -25,7 +24,7 @@ case $call in
     "test ") mkdir -p "$CARGO_TARGET_DIR" "$BACKENDS_HOME" && echo run | tee -a "$CARGO_TARGET_DIR/runs" "$BACKENDS_HOME/runs" ;;
 esac
 '''
-SCRIPTS = ["backends", "check", "checks/documented", "checks/lint", "package", "test", "tool"]
+SCRIPTS = ["backends", "check", "checks/lint", "package", "python", "test", "tool"]
 COMMANDS = ["apt-get", "cargo", "rustc"]
 
 
@@ -114,7 +113,8 @@ class Full(Case):
         self.assertEqual((status, len(calls)), (1, 1))
 
     def test_the_documented_programs_are_checked_by_their_own_script(self) -> None:
-        self.assertEqual(self.run_script(".ci/full", "documented", "docs", FAIL="documented"), (1, ["documented", "check docs"]))
+        status, calls = self.run_script(".ci/full", "documented", "docs", FAIL="documented")
+        self.assertEqual((status, calls), (1, ["python scripts/checks/documented", "check docs"]))
 
     def test_an_unknown_step_is_refused_before_any_runs(self) -> None:
         self.assertEqual(self.run_script(".ci/full", "docs", "doc"), (2, []))
@@ -133,7 +133,7 @@ class Laptop(Case):
 class Platforms(Case):
     def setUp(self) -> None:
         super().setUp()
-        self.repository.write("bin/python3", STAND_IN + "mkdir -p .backends/dist/zig\n").chmod(0o755)
+        self.repository.write("scripts/python", STAND_IN + "mkdir -p .backends/dist/zig\n").chmod(0o755)
         self.pins = self.repository.write("scripts/backends.d/zig.txt", "ziglang==1\n")
         self.repository.write("Cargo.lock")
         self.repository.write("README.md", "# Title\n```rust\nfn first() {}\n```\n```rust\nfn second() {}\n```\n")

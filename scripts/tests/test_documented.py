@@ -1,5 +1,4 @@
 """Which programs of the last release scripts/checks/documented compiles, and when it fails: scripts/check scripts"""
-from __future__ import annotations
 
 import runpy
 import shutil

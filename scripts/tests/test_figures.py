@@ -1,5 +1,4 @@
 """How scripts/figures sizes its runs, reads ratios, and resumes: scripts/check scripts"""
-from __future__ import annotations
 
 import csv
 import runpy

@@ -1,5 +1,4 @@
 """What a partial run of scripts/test builds, starts and runs: scripts/check scripts"""
-from __future__ import annotations
 
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """What scripts/test and scripts/backends decide on each system: scripts/check scripts"""
-from __future__ import annotations
 
-import ast
 import importlib
 import json
 import os
@@ -116,7 +114,7 @@ class Test(Case):
 
     def test_few_tests_run_at_once_on_servers_and_where_the_load_is_unknown(self) -> None:
         for has_cpu_times, expected in [(True, (4, 10, 4)), (False, (3, 3, 3))]:
-            with mock.patch.object(os, "sched_getaffinity", return_value=range(10), create=True), \
+            with mock.patch.object(os, "process_cpu_count", return_value=10), \
                     mock.patch.object(Path, "exists", return_value=has_cpu_times):
                 settings = runpy.run_path(str(ROOT / "scripts/test.d/programs.py"))
             self.assertEqual((settings["PROGRAMS"], settings["THREADS"], settings["THREADS_ON_SERVERS"]), expected)
@@ -256,24 +254,39 @@ class Backends(Case):
             self.assertRegex((ROOT / kind.compose[0]).read_text(), rf"(syslog-ident |CLUSTER_ID: |cluster.name.){kind.mark}\s")
 
 
-class OldPython(Case):
-    def test_the_scripts_have_the_syntax_of_python_3_9(self) -> None:
-        for path in [ROOT / "scripts/backends", ROOT / "scripts/tool", *ROOT.glob("scripts/**/*.d/*.py")]:
-            ast.parse(path.read_text(), str(path), feature_version=(3, 9))
+class Java(Case):
+    def setUp(self) -> None:
+        self.linux = self.machine("linux", has_docker=False)
+        self.home = self.linux.work / "home"
+        self.kinds = script_module("kinds").all_kinds(self.home)
+        self.downloads = script_module("downloads")
 
-    def test_the_installer_of_packages_has_a_pin_for_python_3_9(self) -> None:
-        markers = re.findall(r"(?m)^py-rattler==\S+; (.*) \\$", (ROOT / "scripts/backends.d/rattler.txt").read_text())
-        self.assertEqual(markers, ['python_version >= "3.10"', 'python_version < "3.10"'])
+        jars = self.home / "jars"
+        jars.mkdir(parents=True)
+        self.enterContext(mock.patch.object(self.downloads, "jars", return_value=jars))
 
-    def test_pip_gets_only_options_that_version_21_knows(self) -> None:
-        known = {"--quiet", "--disable-pip-version-check", "--no-deps", "--require-hashes", "--only-binary=:all:", "--target"}
-        downloads = script_module("downloads")
-        home = self.machine("linux", has_docker=False).work
+    def install(self, kind: str, java: Path) -> None:
+        with mock.patch.object(self.downloads, "java", return_value=java):
+            self.kinds[kind].install(print)
 
-        with mock.patch.object(downloads, "run_tool") as run_tool, mock.patch.object(downloads, "subprocess") as subprocess:
-            subprocess.run.return_value.returncode = 0
-            downloads._rattler(home / "rattler", "redis-server", lambda _: None)
+    def test_tests_find_the_java_of_each_server(self) -> None:
+        new, old = self.linux.install("java-25"), self.linux.install("java-17")
+        self.install("kafka", new)
+        self.install("scylla", old)
 
-        _, command = run_tool.call_args.args
-        self.assertIn("install", command)
-        self.assertLessEqual({word for word in map(str, command) if word.startswith("--")}, known)
+        self.assertEqual([(self.home / "bin" / link).readlink() for link in ("java", "cassandra-java")], [new, old])
+
+    def test_each_server_has_a_java_to_download(self) -> None:
+        for kind in ("kafka", "scylla"):
+            self.assertIn(f"java-{self.kinds[kind].java_versions[0]}", self.downloads.tools())
+
+    def test_the_archive_of_classes_is_kept_until_the_java_changes(self) -> None:
+        first, second = self.linux.install("java-25"), self.linux.install("java-26")
+        self.install("kafka", first)
+        archive = self.kinds["kafka"].archive
+        archive.touch()
+
+        self.install("kafka", first)
+        self.assertTrue(archive.exists())
+        self.install("kafka", second)
+        self.assertFalse(archive.exists())

@@ -1,5 +1,4 @@
 """Which tests scripts/test --no-twins leaves out: scripts/check scripts"""
-from __future__ import annotations
 
 import unittest
 from pathlib import Path

@@ -1,6 +1,4 @@
-import java.io.PrintStream;
-import java.nio.file.Files;
-import java.nio.file.Path;
+import module java.base;
 import org.HdrHistogram.Histogram;
 
 /** Writes, for each line of a case file, the percentile distribution that HdrHistogram prints. */
@@ -12,7 +10,7 @@ public final class Golden {
         this.histogram = histogram;
     }
 
-    public static void main(String[] args) throws Exception {
+    static void main(String[] args) throws Exception {
         Path out = Files.createDirectories(Path.of(args[1]));
         for (String line : Files.readAllLines(Path.of(args[0]))) {
             if (line.isBlank() || line.startsWith("#")) continue;
@@ -52,7 +50,7 @@ public final class Golden {
     private void record(long value, long count) {
         try {
             histogram.recordValueWithCount(value, count);
-        } catch (ArrayIndexOutOfBoundsException beyond) {
+        } catch (ArrayIndexOutOfBoundsException _) {
             histogram.recordValueWithCount(histogram.getHighestTrackableValue(), count);
         }
     }
