@@ -4,8 +4,11 @@
 //!
 //! A new pattern needs:
 //!
-//! - Its load test under `bins/NAME`, as ARCHITECTURE.md describes. Forward features: `kafka` must enable
-//!   `binkit/kafka`.
+//! - Its load test under `bins/NAME`, for which you copy `bins/cqrs`. The flags flatten `binkit::Location` and
+//!   `bench::RunArgs`, and implement `binkit::LoadTest`, which names the supported backends and the default load.
+//!   `binkit::drive` checks the flags, connects, measures the server's ceiling and cleans up. In between, you open the
+//!   pattern, and pass a `bench::Workload` with its checks to `LoadRun::measure`. Forward features: `kafka` must
+//!   enable `binkit/kafka`.
 //! - A line in the table below, and the dependency in this package.
 //! - The library in the root `Cargo.toml`, and both libraries in `crates/dev/workspace_hack/Cargo.toml`.
 //! - Its pure core in `crates/dev/testkit/tests/tidy/rules.txt`.

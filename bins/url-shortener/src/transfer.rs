@@ -37,7 +37,9 @@ pub(crate) struct ImportArgs {
     /// How to read dates like 03/04/2024 [default: as the other dates of the column show]
     #[arg(long, value_name = "ORDER")]
     dates: Option<Dates>,
-    /// Which columns hold what, by label or number, like code:Name,title:Note [default: as their labels say]
+    /// Which columns hold what, by label or number, like code:Name,title:Note. If no column is labelled as the
+    /// codes, but an unused one looks like codes, name it, or ask for new codes with code: [default: as their labels
+    /// say]
     #[arg(long, value_name = "CHOICE")]
     columns: Option<String>,
     #[command(flatten)]

@@ -139,6 +139,9 @@ impl Cql {
     /// Checks that the cluster replies, by reading a row that exists on every node. One node is enough, so this
     /// also passes while a keyspace lacks a majority of its replicas.
     ///
+    /// `Backend::health` and `CqlSource::health` also pass as long as one node replies. A pattern's `health` reads one
+    /// fixed key with a quorum, so in a larger cluster, other keys may fare differently.
+    ///
     /// Cancel safe.
     ///
     /// # Errors

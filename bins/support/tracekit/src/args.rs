@@ -46,7 +46,8 @@ pub struct TraceArgs {
     #[arg(long, value_name = "FIELD", requires = "trace")]
     pub(crate) trace_status: Option<String>,
     /// Format of the file. It is in UTF-8, or in UTF-16 with a byte order mark; other lines are counted and
-    /// left out. Joined CSV files need the same columns. If the file has HTTP methods, a cache sees only the
+    /// left out, and a file that has mostly such lines is refused. Convert it first, for example with iconv.
+    /// Joined CSV files need the same columns. If the file has HTTP methods, a cache sees only the
     /// GET and HEAD requests [default: found from the first lines]
     #[arg(long, value_name = "FORMAT", requires = "trace")]
     pub(crate) trace_format: Option<Format>,

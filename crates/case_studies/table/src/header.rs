@@ -1,6 +1,10 @@
 //! Finds the header of a CSV file from its first rows.
 //!
 //! The *header* is the row with the labels of the columns. Rows above it are *titles*, and are skipped.
+//!
+//! A column is found by its header, or by the user's flag. Its values decide only where no label is known, as in a bare
+//! list of URLs. If two columns fit, or the values contradict a label, the file is refused and the error offers each
+//! candidate. A reader never switches to another column silently.
 
 use crate::{
     LineError,

@@ -71,6 +71,9 @@ impl<'a> Push<'a> {
     }
 
     /// Runs the job no sooner than `delay` after the server has received it. This replaces [`at`](Self::at).
+    ///
+    /// On PostgreSQL, while an old snapshot is open, as during `pg_dump`, each delayed job that has run slows down the
+    /// search for due ones, which ordered pushes need too.
     pub fn after(mut self, delay: Duration) -> Self {
         self.due = Some((0, to_micros(delay)));
         self
