@@ -24,7 +24,7 @@ use axum::{
     http::{StatusCode, Uri},
     response::Response,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::{Serialize, Serializer, ser::SerializeMap};
 use url::form_urlencoded;
 
@@ -155,7 +155,7 @@ pub struct Frame<'a> {
 impl Frame<'_> {
     /// Renders the frame around a table.
     #[must_use]
-    pub fn around(&self, table: &Markup) -> Markup {
+    pub fn around(&self, table: &Html) -> Html {
         html! {
             div.list id=(self.id) {
                 form role="search" action={ "./" (self.path) } {

@@ -12,7 +12,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use url::{Position, Url};
 
 use crate::{
@@ -43,7 +43,7 @@ impl Access {
 
     /// For the header of a page: the button to log out, or the link to log in. Empty without tokens.
     #[must_use]
-    pub fn session_control(&self, headers: &HeaderMap) -> Markup {
+    pub fn session_control(&self, headers: &HeaderMap) -> Html {
         html! {
             @if self.is_logged_in(headers) {
                 form.session method="post" action="logout" data-login-cookie=(self.login_cookie_name()) {

@@ -5,7 +5,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use crate::PublicUrl;
 
@@ -40,18 +40,18 @@ pub const KEY_FIELD: &str = "idempotency_key";
 
 /// A whole document.
 #[must_use]
-pub fn document(title: &str, body: &Markup) -> String {
+pub fn document(title: &str, body: &Html) -> String {
     write_document(None, title, body)
 }
 
 /// A whole [`document`] of a service that may have a path in its public URL: relative links in `body` begin
 /// there, whatever the path of the page is.
 #[must_use]
-pub fn document_at(public: &PublicUrl, title: &str, body: &Markup) -> String {
+pub fn document_at(public: &PublicUrl, title: &str, body: &Html) -> String {
     write_document(Some(public.base()), title, body)
 }
 
-fn write_document(base: Option<String>, title: &str, body: &Markup) -> String {
+fn write_document(base: Option<String>, title: &str, body: &Html) -> String {
     let document = html! {
         (DOCTYPE)
         html lang="en" {
@@ -71,18 +71,18 @@ fn write_document(base: Option<String>, title: &str, body: &Markup) -> String {
 
 /// An inline style sheet. It is not escaped, so it has to be a constant.
 #[must_use]
-pub fn style(sheet: &'static str) -> Markup {
-    html! { style { (PreEscaped(sheet)) } }
+pub fn style(sheet: &'static str) -> Html {
+    html! { style { (Html::from_already_escaped_const(sheet)) } }
 }
 
 /// An inline script: [`SCRIPT`], and then the `parts` of the page. They are not escaped, so they have to be
 /// constants. Pass values to them in `data-` attributes.
 #[must_use]
-pub fn script(parts: &[&'static str]) -> Markup {
+pub fn script(parts: &[&'static str]) -> Html {
     html! {
         script {
-            (PreEscaped(SCRIPT))
-            @for part in parts { (PreEscaped(part)) }
+            (Html::from_already_escaped_const(SCRIPT))
+            @for part in parts { (Html::from_already_escaped_const(part)) }
         }
     }
 }
@@ -93,7 +93,7 @@ pub fn script(parts: &[&'static str]) -> Markup {
 /// handler has to redirect after a success. If it responds with a [`Problem`](crate::Problem) or an
 /// [error page](crate::Access::error_page), the form shows the reason and keeps its input.
 #[must_use]
-pub fn key_field() -> Markup {
+pub fn key_field() -> Html {
     html! { input type="hidden" name=(KEY_FIELD) value=(unique_id()); }
 }
 

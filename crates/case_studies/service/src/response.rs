@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use backends::{Error, ErrorKind};
-use maud::Markup;
+use maud::Html;
 use serde::Serialize;
 
 use super::{Problem, PublicUrl};
@@ -45,7 +45,7 @@ pub fn json(status: StatusCode, value: &impl Serialize) -> Response {
 }
 
 /// A [`typed`] response with a page, and its content security policy.
-pub fn html(public: &PublicUrl, policy: &'static str, title: &str, body: &Markup) -> Response {
+pub fn html(public: &PublicUrl, policy: &'static str, title: &str, body: &Html) -> Response {
     let page = typed(
         StatusCode::OK,
         "text/html; charset=utf-8",

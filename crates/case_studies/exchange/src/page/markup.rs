@@ -1,7 +1,7 @@
 //! The HTML of the page. Its scripts fill in whatever changes.
 
 use axum::http::HeaderMap;
-use maud::{Markup, html};
+use maud::{Html, html};
 use service::{
     Access, Role,
     list::Frame,
@@ -16,7 +16,7 @@ const ORDERS_SCRIPT: &str = include_str!("orders.js");
 const OPERATOR_SCRIPT: &str = include_str!("operator.js");
 
 /// The body of a page that has no users.
-pub(super) fn market_page() -> Markup {
+pub(super) fn market_page() -> Html {
     html! {
         (header(&html! {}))
         (market())
@@ -25,7 +25,7 @@ pub(super) fn market_page() -> Markup {
 }
 
 /// The body of the service's page, with the parts that the roles of its viewer allow. `max_price` is in ticks.
-pub(super) fn service_page(access: &Access, headers: &HeaderMap, max_price: u32) -> Markup {
+pub(super) fn service_page(access: &Access, headers: &HeaderMap, max_price: u32) -> Html {
     let may_trade = access.may(headers, Role::Write);
     let may_operate = access.may(headers, Role::Operate);
 
@@ -50,7 +50,7 @@ pub(super) fn service_page(access: &Access, headers: &HeaderMap, max_price: u32)
     }
 }
 
-fn header(user: &Markup) -> Markup {
+fn header(user: &Html) -> Html {
     html! {
         (style(STYLE))
         header {
@@ -61,7 +61,7 @@ fn header(user: &Markup) -> Markup {
     }
 }
 
-fn name_form() -> Markup {
+fn name_form() -> Html {
     html! {
         form {
             input name="trader" maxlength="64" required placeholder="Your name" aria-label="Your name";
@@ -70,7 +70,7 @@ fn name_form() -> Markup {
     }
 }
 
-fn market() -> Markup {
+fn market() -> Html {
     html! {
         dl #figures .figures {}
         div #symbols {}
@@ -103,7 +103,7 @@ fn market() -> Markup {
     }
 }
 
-fn order_form(max_price: u32) -> Markup {
+fn order_form(max_price: u32) -> Html {
     html! {
         section.card {
             h2 { "New order" }
@@ -128,7 +128,7 @@ fn order_form(max_price: u32) -> Markup {
     }
 }
 
-fn own_orders() -> Markup {
+fn own_orders() -> Html {
     let all_orders = Frame {
         id: "all-orders",
         hint: "Part of a symbol or an id",
@@ -149,7 +149,7 @@ fn own_orders() -> Markup {
     }
 }
 
-fn order_table(id: &str) -> Markup {
+fn order_table(id: &str) -> Html {
     html! {
         table.orders {
             thead { tr { th { "Order" } th.number { "Limit" } th.number { "Traded" } th { "Status" } } }
@@ -158,7 +158,7 @@ fn order_table(id: &str) -> Markup {
     }
 }
 
-fn accounts() -> Markup {
+fn accounts() -> Html {
     let frame = Frame {
         id: "accounts",
         hint: "Part of a name",

@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
-use axum::{Json, Router, extract::Path, http::StatusCode, response::Html, routing::get};
-use maud::{Markup, html};
+use axum::{Json, Router, extract::Path, http::StatusCode, response, routing::get};
+use maud::{Html, html};
 use parking_lot::Mutex;
 use serde::Serialize;
 use service::page::{Live, document, script, style};
@@ -120,7 +120,7 @@ impl Page {
         let html = document("Leaderboard", &body());
 
         Router::new()
-            .route("/", get(move || async { Html(html) }))
+            .route("/", get(move || async { response::Html(html) }))
             .route("/events", get(move || async move { live.events() }))
             .route(
                 "/participants/{number}",
@@ -146,7 +146,7 @@ impl Page {
 backends::impl_debug!(Page { live: 0.live });
 
 /// The script fills it.
-fn body() -> Markup {
+fn body() -> Html {
     html! {
         (style(include_str!("page/style.css")))
         header { h1 { "Leaderboard" } span #link .soft role="status" { "connecting" } }

@@ -1,7 +1,7 @@
 //! The page for operators. Its script fills in the live data of `feed`, and the lists of `lists`.
 
 use axum::{extract::State, http::HeaderMap, response::Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use service::{
     Role,
     list::Frame,
@@ -66,7 +66,7 @@ pub(super) async fn show(State(app): State<AppState>, headers: HeaderMap) -> Res
     app.html("Notifications", &body)
 }
 
-fn recording_note() -> Markup {
+fn recording_note() -> Html {
     html! {
         p #recording .note hidden {
             "Messages are recorded, and not sent. To send e-mails, start the service with a mail server:"
@@ -79,7 +79,7 @@ fn recording_note() -> Markup {
     }
 }
 
-fn channel_card(channel: Channel, may_operate: bool) -> Markup {
+fn channel_card(channel: Channel, may_operate: bool) -> Html {
     let example = match channel {
         Channel::Email => "ada@example.com",
         Channel::Sms => "+493012345678",
@@ -112,7 +112,7 @@ fn channel_card(channel: Channel, may_operate: bool) -> Markup {
     }
 }
 
-fn dead_letters() -> Markup {
+fn dead_letters() -> Html {
     html! {
         section #dead-letters .card.wide hidden {
             div.title { h2 { "Dead letters" } button #all .quiet hidden {} }
@@ -122,7 +122,7 @@ fn dead_letters() -> Markup {
     }
 }
 
-fn blocked_addresses() -> Markup {
+fn blocked_addresses() -> Html {
     html! {
         section #blocked-addresses .card.wide hidden {
             h2 { "Blocked addresses" }
@@ -132,7 +132,7 @@ fn blocked_addresses() -> Markup {
     }
 }
 
-fn recurring() -> Markup {
+fn recurring() -> Html {
     html! {
         section #repeated .card.wide hidden {
             h2 { "Recurring" }
@@ -142,7 +142,7 @@ fn recurring() -> Markup {
 }
 
 /// A list whose rows have a recipient, a cell with this `heading`, and a button.
-fn list(id: &str, hint: &str, heading: &str) -> Markup {
+fn list(id: &str, hint: &str, heading: &str) -> Html {
     let frame = Frame {
         id,
         hint,
@@ -153,7 +153,7 @@ fn list(id: &str, hint: &str, heading: &str) -> Markup {
     })
 }
 
-fn last_messages() -> Markup {
+fn last_messages() -> Html {
     html! {
         section.card.wide {
             h2 { "Last messages" }
@@ -165,7 +165,7 @@ fn last_messages() -> Markup {
     }
 }
 
-fn send_form() -> Markup {
+fn send_form() -> Html {
     const REPEATS: [&str; 4] = [
         "daily 09:00",
         "weekly mon,thu 09:00",
@@ -202,7 +202,7 @@ fn send_form() -> Markup {
     }
 }
 
-fn recipient_form() -> Markup {
+fn recipient_form() -> Html {
     html! {
         section.card {
             h2 { "Recipient" }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use backends::Result;
-use maud::Markup;
+use maud::Html;
 use service::{Access, page::Live, response::html};
 use tokio::sync::RwLock;
 
@@ -67,7 +67,7 @@ impl AppState {
             .await
     }
 
-    pub(super) fn html(&self, title: &str, body: &Markup) -> Response {
+    pub(super) fn html(&self, title: &str, body: &Html) -> Response {
         const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
                               img-src data:; connect-src 'self'; form-action 'self'; base-uri 'self'; \
                               frame-ancestors 'none'";

@@ -11,7 +11,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use service::{
     Problem,
     page::{self, KEY_FIELD},
@@ -89,7 +89,7 @@ pub(super) async fn show_problem(
 
 impl Service {
     /// A whole page, with the style and the script of this service.
-    fn page(&self, title: &str, body: &Markup) -> Response {
+    fn page(&self, title: &str, body: &Html) -> Response {
         let body = html! { (page::style(STYLE)) (body) script src="page.js" defer {} };
         response::html(self.public_url(), CONTENT_SECURITY_POLICY, title, &body)
     }
@@ -154,13 +154,13 @@ impl Form {
     }
 
     /// Renders a check box as it is in this form.
-    fn check_box(&self, name: &str, label: &str) -> Markup {
+    fn check_box(&self, name: &str, label: &str) -> Html {
         html! { p { label { input type="checkbox" name=(name) checked[self.is_checked(name)]; " " (label) } } }
     }
 }
 
 /// Why a form was refused, if it was. The script of the form finds this text by its id.
-fn refusal(problem: Option<&Problem>) -> Markup {
+fn refusal(problem: Option<&Problem>) -> Html {
     html! { @if let Some(problem) = problem { p.bad #problem role="alert" { (problem.detail()) } } }
 }
 

@@ -1,7 +1,7 @@
 //! A plot of clicks over time as SVG. It is as wide as the page: horizontal positions are percentages, so
 //! text has the same size on a phone.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::{Clicks, system::utc_minute};
 
@@ -67,7 +67,7 @@ impl Period {
     }
 
     /// Draws the bars of [`sum_by_bar`](Self::sum_by_bar), with grid lines and labels.
-    pub(super) fn plot(self, sums: &[u64], current_hour: u32) -> Markup {
+    pub(super) fn plot(self, sums: &[u64], current_hour: u32) -> Html {
         let peak = sums.iter().copied().max().unwrap_or(0);
         let step = grid_step(peak);
         let grid_lines = peak.max(1).div_ceil(step);
@@ -92,7 +92,7 @@ impl Period {
     }
 
     /// Draws a bar up to `y`, with a tooltip and, for four of the bars, a label.
-    fn bar(self, index: u32, first_hour: u32, clicks: u64, y: f64) -> Markup {
+    fn bar(self, index: u32, first_hour: u32, clicks: u64, y: f64) -> Html {
         let width = (100.0 - LEFT_MARGIN) / f64::from(self.bars);
         let x = LEFT_MARGIN + width * f64::from(index);
         let start = utc_minute(u64::from(first_hour) * 3_600);

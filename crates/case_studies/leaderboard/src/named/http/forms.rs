@@ -1,6 +1,6 @@
 //! The forms of the pages. They work without JavaScript too.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use service::page::key_field;
 
 use super::format::plain_points;
@@ -18,7 +18,7 @@ pub(super) const NEW_BOARD_FIELDS: [&str; 8] = [
     service::page::KEY_FIELD,
 ];
 
-pub(super) fn new_board() -> Markup {
+pub(super) fn new_board() -> Html {
     html! {
         form.card #create method="post" action="./" {
             h2 { "New board" }
@@ -58,7 +58,7 @@ pub(super) fn new_board() -> Markup {
     }
 }
 
-pub(super) fn report(board: &BoardInfo) -> Markup {
+pub(super) fn report(board: &BoardInfo) -> Html {
     // The smallest amount that the board stores, such as 0.01.
     let step = plain_points(1, board.options.decimals);
 
@@ -77,7 +77,7 @@ pub(super) fn report(board: &BoardInfo) -> Markup {
     }
 }
 
-pub(super) fn end_season(board: &BoardInfo) -> Markup {
+pub(super) fn end_season(board: &BoardInfo) -> Html {
     html! {
         form.card #end method="post" action={ "boards/" (board.name) "/seasons/" (board.season.number) "/end" } {
             h2 { "End the season" }

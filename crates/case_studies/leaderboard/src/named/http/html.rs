@@ -1,6 +1,6 @@
 //! The pieces of HTML of which the pages consist, apart from forms. Links are relative to the public URL of the service.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Serialize;
 use service::{PublicUrl, page::grouped};
 
@@ -42,7 +42,7 @@ pub(super) fn row_views(board: &BoardInfo, rows: &[Row]) -> Vec<RowView> {
 }
 
 /// The table of a season. The row of the participant `highlighted` is bold.
-pub(super) fn table(rows: &[RowView], highlighted: Option<&str>) -> Markup {
+pub(super) fn table(rows: &[RowView], highlighted: Option<&str>) -> Html {
     html! {
         table {
             thead { tr { th.number { "Rank" } th { "Name" } th.number { "Points" } } }
@@ -62,7 +62,7 @@ pub(super) fn table(rows: &[RowView], highlighted: Option<&str>) -> Markup {
     }
 }
 
-pub(super) fn board_table(boards: &[BoardInfo]) -> Markup {
+pub(super) fn board_table(boards: &[BoardInfo]) -> Html {
     html! {
         table {
             thead { tr { th { "Board" } th.number { "Participants" } th { "Season" } th { "Ends" } } }
@@ -81,7 +81,7 @@ pub(super) fn board_table(boards: &[BoardInfo]) -> Markup {
 }
 
 /// The first steps with the API.
-pub(super) fn api_card(url: &PublicUrl) -> Markup {
+pub(super) fn api_card(url: &PublicUrl) -> Html {
     html! {
         section.card {
             h2 { "From a program" }
@@ -96,7 +96,7 @@ pub(super) fn api_card(url: &PublicUrl) -> Markup {
 }
 
 /// What stands above the table of a season.
-pub(super) fn season_summary(board: &BoardInfo, season: u32) -> Markup {
+pub(super) fn season_summary(board: &BoardInfo, season: u32) -> Html {
     html! {
         @if season == board.season.number {
             dl.figures {
@@ -111,7 +111,7 @@ pub(super) fn season_summary(board: &BoardInfo, season: u32) -> Markup {
 }
 
 /// The link to the season before `season`. It is hidden in the first one, until the script shows it.
-pub(super) fn earlier_season_card(board: &BoardInfo, season: u32) -> Markup {
+pub(super) fn earlier_season_card(board: &BoardInfo, season: u32) -> Html {
     let earlier = season.saturating_sub(1);
 
     html! {

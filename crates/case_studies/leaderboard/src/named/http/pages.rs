@@ -11,7 +11,7 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Map, Value};
 use service::{
     Problem, Role,
@@ -367,7 +367,7 @@ pub(super) fn redirect_to_board(service: &Service, name: &str) -> Response {
     (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
 }
 
-fn document(service: &Service, title: &str, body: &Markup) -> Response {
+fn document(service: &Service, title: &str, body: &Html) -> Response {
     let body = html! { (page::style(STYLE)) (body) script src="boards.js" {} };
     let page = response::html(service.access.public_url(), CONTENT_SECURITY_POLICY, title, &body);
 

@@ -10,7 +10,7 @@ use axum::{
     http::{HeaderMap, Uri},
     response::Response,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use service::{
     Problem, Role,
     page::{KEY_FIELD, key_field},
@@ -41,7 +41,7 @@ struct Viewer {
     may_read: bool,
     may_write: bool,
     may_operate: bool,
-    session_control: Markup,
+    session_control: Html,
 }
 
 impl Viewer {
@@ -128,12 +128,7 @@ pub(super) async fn reassign(State(app): State<App>, request: Request) -> PageRe
 }
 
 /// Puts the page together, with the part of the list that `uri` asks for.
-async fn home_page(
-    service: &Service,
-    viewer: &Viewer,
-    form: &Markup,
-    uri: &Uri,
-) -> Result<Response, Problem> {
+async fn home_page(service: &Service, viewer: &Viewer, form: &Html, uri: &Uri) -> Result<Response, Problem> {
     let may_add_links = viewer.may_write && viewer.sees_own_links();
     let export = html! {
         p { a href=(path_with("api/export", viewer.scope.parameter())) { "These links as a table (CSV)" } }
@@ -165,7 +160,7 @@ async fn home_page(
     Ok(service.page("Short URLs", &body))
 }
 
-fn header(viewer: &Viewer) -> Markup {
+fn header(viewer: &Viewer) -> Html {
     html! {
         header {
             h1 { "Short URLs" }
@@ -181,7 +176,7 @@ fn header(viewer: &Viewer) -> Markup {
 }
 
 /// The form for a new link, filled with what was submitted. `problem` is why that was refused.
-fn new_link_form(submitted: &Form, problem: Option<&Problem>) -> Markup {
+fn new_link_form(submitted: &Form, problem: Option<&Problem>) -> Html {
     let has_options = OPTIONS.iter().any(|name| !submitted.text(name).is_empty());
 
     html! {
@@ -214,7 +209,7 @@ fn new_link_form(submitted: &Form, problem: Option<&Problem>) -> Markup {
 }
 
 /// The form by which an operator gives all links of one of these owners to another.
-fn reassign_form(owners: &[Box<str>]) -> Markup {
+fn reassign_form(owners: &[Box<str>]) -> Html {
     html! {
         details #reassign {
             summary { "Give links to another owner" }
@@ -234,7 +229,7 @@ fn reassign_form(owners: &[Box<str>]) -> Markup {
 }
 
 /// The form of an import, which `page.js` shows and sends, and the place of its report.
-fn import_form() -> Markup {
+fn import_form() -> Html {
     html! {
         form.card #import hidden {
             label for="file" { "A CSV file of YOURLS, shlink, kutt, Bitly, or with a column of URLs" }

@@ -3,7 +3,7 @@
 //! A [`Scope`] says whose links the viewer has asked for.
 
 use axum::http::Uri;
-use maud::{Markup, html};
+use maud::{Html, html};
 use service::{
     Problem,
     list::{Frame, Query},
@@ -21,7 +21,7 @@ use crate::{
 const PAGE_SIZE: usize = 20;
 
 /// The page of the links in `scope` that the parameters `q` and `after` of `uri` ask for.
-pub(super) async fn render(service: &Service, scope: &Scope, uri: &Uri) -> Result<Markup, Problem> {
+pub(super) async fn render(service: &Service, scope: &Scope, uri: &Uri) -> Result<Html, Problem> {
     let query = Query::parse(uri, PAGE_SIZE, PAGE_SIZE)?;
     let listing = service.list(scope, &query).await?;
     let codes: Vec<Code> = listing.items.iter().map(|found| found.link.code).collect();
@@ -62,7 +62,7 @@ pub(super) async fn render(service: &Service, scope: &Scope, uri: &Uri) -> Resul
 }
 
 /// A row of the table. The short URL links to `CODE+`, which shows where the link leads without redirecting.
-fn row(service: &Service, scope: &Scope, found: &DetailedLink, clicks: u64) -> Markup {
+fn row(service: &Service, scope: &Scope, found: &DetailedLink, clicks: u64) -> Html {
     let DetailedLink { link, details } = found;
     // A scope has a query parameter only if it is not the viewer's own links.
     let owner = scope.parameter().map(|_| ("owner", &*link.owner));

@@ -7,7 +7,7 @@ use axum::{
     http::{HeaderMap, StatusCode},
     response::Response,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use service::{
     Problem, Role,
     page::{KEY_FIELD, key_field},
@@ -101,13 +101,7 @@ pub(super) async fn remove(State(app): State<App>, request: Request) -> PageResu
 }
 
 /// The whole page. `notes` and `tools` are empty for a visitor.
-fn preview_page(
-    service: &Service,
-    headers: &HeaderMap,
-    link: &Link,
-    notes: &Markup,
-    tools: &Markup,
-) -> Response {
+fn preview_page(service: &Service, headers: &HeaderMap, link: &Link, notes: &Html, tools: &Html) -> Response {
     let display_url = service.display_url(&link.code);
     let host = host(&link.url);
     let verb = if link.is_live(service.shortener.now()) {
@@ -140,7 +134,7 @@ fn preview_page(
 }
 
 /// What a visitor does not learn about a link.
-fn owner_notes(service: &Service, scope: &Scope, DetailedLink { link, details }: &DetailedLink) -> Markup {
+fn owner_notes(service: &Service, scope: &Scope, DetailedLink { link, details }: &DetailedLink) -> Html {
     html! {
         @if !details.title.is_empty() { h2 { (details.title) } }
         @if scope.parameter().is_some() {
@@ -155,7 +149,7 @@ fn owner_notes(service: &Service, scope: &Scope, DetailedLink { link, details }:
 }
 
 /// What the owner can do with a link. Without a `change_form`, the viewer may only read.
-fn owner_tools(scope: &Scope, code: &Code, change_form: Option<&Markup>) -> Markup {
+fn owner_tools(scope: &Scope, code: &Code, change_form: Option<&Html>) -> Html {
     let in_scope = |path: &str| path_with(path, scope.parameter());
     let qr_code = |format: &str| in_scope(&format!("api/links/{code}/qr.{format}"));
 
@@ -187,7 +181,7 @@ fn stored_fields(DetailedLink { link, details }: &DetailedLink) -> Form {
 }
 
 /// The form that changes a link. `problem` is why these `fields` were refused.
-fn change_form(scope: &Scope, code: &Code, fields: &Form, problem: Option<&Problem>) -> Markup {
+fn change_form(scope: &Scope, code: &Code, fields: &Form, problem: Option<&Problem>) -> Html {
     html! {
         details #change open[problem.is_some()] {
             summary { "Change it" }
@@ -206,7 +200,7 @@ fn change_form(scope: &Scope, code: &Code, fields: &Form, problem: Option<&Probl
     }
 }
 
-fn remove_form(scope: &Scope, code: &Code) -> Markup {
+fn remove_form(scope: &Scope, code: &Code) -> Html {
     // Only an alias can be freed for another link. An alias of seven letters and digits looks like a
     // generated code, so the form offers this for both; for a generated code, the store ignores it.
     let looks_generated = Numbering::Sequential.number(code).is_some();
