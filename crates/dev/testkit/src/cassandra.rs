@@ -4,13 +4,11 @@
 use std::{
     fs, io,
     net::{Ipv4Addr, SocketAddr, TcpStream},
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
 use launcher::{Port, Server, backends_home, poll};
-
-use crate::kafka::java;
 
 /// The port for other nodes is this far below that for clients, which is reserved.
 const STORAGE_PORT_OFFSET: u16 = 10_000;
@@ -197,4 +195,9 @@ fn write_files(addr: SocketAddr, data: &Path, settings: &str) -> io::Result<()> 
     fs::write(data.join("cassandra.yaml"), yaml)?;
     fs::write(data.join("jvm.options"), JVM_OPTIONS)?;
     fs::write(data.join("logback.xml"), LOGBACK)
+}
+
+/// The Java that `scripts/backends` chose for Cassandra, which does not run on that of Kafka.
+fn java() -> PathBuf {
+    fs::canonicalize(backends_home().join("bin/cassandra-java")).unwrap_or_else(|_| "java".into())
 }

@@ -232,7 +232,7 @@ fn extra_addresses(port: u16) -> [SocketAddr; 2] {
 }
 
 /// The Java that `scripts/backends` chose for Kafka, which need not be in `PATH`.
-pub(crate) fn java() -> PathBuf {
+fn java() -> PathBuf {
     fs::canonicalize(backends_home().join("bin/java")).unwrap_or_else(|_| "java".into())
 }
 
