@@ -194,6 +194,7 @@ impl ArrivedIds {
     }
 
     /// Adds `id`, and returns whether it is new.
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     fn insert(&self, id: u64) -> bool {
         let position = id / IDS_PER_WORD;
         let bit = 1 << (id % IDS_PER_WORD);

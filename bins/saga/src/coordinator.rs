@@ -175,6 +175,7 @@ impl<L> LimitedLog<L> {
     }
 
     /// Counts a write, or refuses it if none is left.
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     fn count_write(&self) -> Result<()> {
         let Some(writes_left) = &self.writes_left else {
             return Ok(());

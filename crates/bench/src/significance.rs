@@ -268,16 +268,15 @@ fn t_test(log_ratio: f64, variance: f64, degrees_of_freedom: f64, alpha: f64) ->
     let standard_error = variance.sqrt();
 
     // `margin` is half the width of the confidence interval, on the logarithmic scale.
-    let p_value;
-    let margin;
-    if variance == 0.0 {
+    let (p_value, margin) = if variance == 0.0 {
         // Without any variance, every difference is certain.
-        p_value = if log_ratio == 0.0 { 1.0 } else { 0.0 };
-        margin = 0.0;
+        (if log_ratio == 0.0 { 1.0 } else { 0.0 }, 0.0)
     } else {
-        p_value = two_sided_p(log_ratio / standard_error, degrees_of_freedom);
-        margin = critical_value(alpha, degrees_of_freedom) * standard_error;
-    }
+        (
+            two_sided_p(log_ratio / standard_error, degrees_of_freedom),
+            critical_value(alpha, degrees_of_freedom) * standard_error,
+        )
+    };
 
     Estimate {
         ratio: log_ratio.exp(),

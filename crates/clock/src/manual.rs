@@ -41,6 +41,7 @@ impl ManualClock {
     }
 
     /// Moves the clock forward.
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     pub fn advance(&self, by: Duration) {
         let by = saturating_nanos(by);
         let step = |nanos: u64| Some(nanos.saturating_add(by));

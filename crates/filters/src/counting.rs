@@ -147,6 +147,7 @@ impl Counting {
 
     /// Changes the counter for `probe`, unless it is saturated or `update` returns `None`. Returns the
     /// previous value.
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     fn update_counter(&self, probe: u64, update: impl Fn(u64) -> Option<u64>) -> u64 {
         let shift = counter_shift(probe);
         let result = self
@@ -295,6 +296,7 @@ impl Insert for Counting {
 }
 
 impl Remove for Counting {
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     fn remove_hash(&self, hash: u64) -> bool {
         if !self.contains_hash(hash) {
             return false;
@@ -318,6 +320,7 @@ impl Remove for Counting {
 }
 
 impl Merge for Counting {
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     fn merge(&self, other: &Self) -> Result<()> {
         if (self.words.len(), self.positions) != (other.words.len(), other.positions) {
             return Err(invalid(

@@ -130,7 +130,7 @@ fn read_log(bytes: &mut &[u8]) -> Option<LogState> {
     let len = read_count(bytes)?.checked_mul(ENTRY_LEN)?;
 
     let mut entries = Vec::new();
-    for entry in bytes.split_off(..len)?.chunks_exact(ENTRY_LEN) {
+    for entry in bytes.split_off(..len)?.as_chunks::<ENTRY_LEN>().0 {
         let (at, cost) = entry.split_first_chunk()?;
         entries.push((u64::from_be_bytes(*at), u32::from_be_bytes(cost.try_into().ok()?)));
     }

@@ -69,7 +69,6 @@ pub(crate) async fn memory(config: &Config) -> Memory {
 
 /// The bytes in use on all Redis nodes, counted as the measurement `server_memory` of a report counts them.
 /// `None` if no node answers.
-#[must_use]
 pub fn used_memory(config: &Config) -> BoxFuture<'_, Option<f64>> {
     Box::pin(async { Some(memory(config).await.used_bytes? as f64) })
 }

@@ -104,6 +104,7 @@ impl Outage {
 
 impl Throttle {
     /// Returns whether to log the message now. Of concurrent callers, only one gets `true`.
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     pub fn is_due(&self, now: Duration) -> bool {
         let now = now.as_micros() as u64;
         let interval = THROTTLE_INTERVAL.as_micros() as u64;

@@ -328,7 +328,7 @@ async fn read_policy(node: &Arc<Node>) -> Result<Option<Policy>, Failure> {
 
 /// Finds a value in a reply to `CONFIG GET`, in which names and values alternate.
 fn find_setting<'a>(settings: &'a [Value], name: &str) -> Option<&'a [u8]> {
-    settings.chunks_exact(2).find_map(|pair| match pair {
+    settings.as_chunks::<2>().0.iter().find_map(|pair| match pair {
         [Value::BulkString(key), Value::BulkString(value)] if key == name.as_bytes() => {
             Some(value.as_slice())
         }

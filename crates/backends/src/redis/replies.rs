@@ -29,7 +29,7 @@ pub(super) fn expected_replies(mut replies: Vec<Value>, offset: usize) -> Result
 /// The text of `name` in a list of names and values.
 pub(super) fn field<'a>(reply: &'a Value, name: &str) -> Option<&'a str> {
     let Value::Array(items) = reply else { return None };
-    items.chunks_exact(2).find_map(|pair| match pair {
+    items.as_chunks::<2>().0.iter().find_map(|pair| match pair {
         [Value::BulkString(key), Value::BulkString(value)] if key == name.as_bytes() => {
             str::from_utf8(value).ok()
         }

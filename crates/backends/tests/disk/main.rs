@@ -127,7 +127,7 @@ async fn what_is_no_database_is_refused() {
 async fn writes_until_it_is_killed(folder: &str) {
     let disk = Disk::open(folder).await.unwrap();
     disk.migrate("test", STEPS).await.unwrap();
-    for n in 0.. {
+    for n in 0..i64::MAX {
         insert(&disk, n).await.unwrap();
         println!("\nwritten {n}");
     }

@@ -53,7 +53,8 @@ pub(crate) struct StoredPlan {
 
 pub(crate) fn encode_deliveries(deliveries: &[Delivery; 3]) -> [u8; DELIVERIES_LEN] {
     let mut encoded = [0; DELIVERIES_LEN];
-    for (bytes, delivery) in encoded.chunks_exact_mut(DELIVERY_LEN).zip(deliveries) {
+    let (chunks, _) = encoded.as_chunks_mut::<DELIVERY_LEN>();
+    for (bytes, delivery) in chunks.iter_mut().zip(deliveries) {
         let mut flags = match delivery.was_recorded {
             Some(true) => RECORDED,
             Some(false) => REALLY_SENT,

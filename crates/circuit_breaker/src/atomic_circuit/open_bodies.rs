@@ -27,6 +27,7 @@ impl OpenBodies {
 
     /// Removes a body of this round. Returns false if it was taken.
     #[cfg(feature = "tower")]
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     pub(super) fn remove(&self, round: u64) -> bool {
         let decrement = |word: u64| (word >> COUNT_BITS == round && word & COUNT_MASK > 0).then(|| word - 1);
         self.0
@@ -35,6 +36,7 @@ impl OpenBodies {
     }
 
     /// Removes all bodies, and returns their number.
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     pub(super) fn take(&self) -> u64 {
         let next_round = |word: u64| (word & COUNT_MASK > 0).then(|| (word | COUNT_MASK).wrapping_add(1));
         self.0

@@ -48,6 +48,7 @@ impl Budget {
     }
 
     /// Adds the contribution of a call.
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     pub(super) fn deposit(&self) {
         let Inner {
             balance,
@@ -65,6 +66,7 @@ impl Budget {
     }
 
     /// Takes a retry from the balance, if there is one.
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     pub(super) fn try_withdraw(&self) -> bool {
         let subtract = |current: u64| current.checked_sub(ONE_RETRY);
         self.shared

@@ -69,6 +69,7 @@ impl Service<u32> for Mock {
         }
     }
 
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     fn call(&mut self, request: u32) -> Self::Future {
         self.shared.calls.fetch_add(1, Ordering::SeqCst);
         let less = |left: u64| left.checked_sub(1);

@@ -1,6 +1,6 @@
 //! Counters with a read model, and events of any size.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
 use cqrs::{Aggregate, Event, EventError, Kind, Projection, Recorded};
 
@@ -15,9 +15,6 @@ pub(crate) struct Up;
 
 #[derive(Debug, PartialEq)]
 pub(crate) struct Counted(pub(crate) u64);
-
-#[derive(Debug)]
-pub(crate) enum Never {}
 
 /// The count of each counter. It rejects an event that does not follow the previous one.
 #[derive(Debug, Default)]
@@ -63,9 +60,9 @@ impl Aggregate for Counter {
     const CATEGORY: &'static str = "counter";
     type Command = Up;
     type Event = Counted;
-    type Error = Never;
+    type Error = Infallible;
 
-    fn handle(&self, Up: &Up) -> Result<Vec<Counted>, Never> {
+    fn handle(&self, Up: &Up) -> Result<Vec<Counted>, Infallible> {
         Ok(vec![Counted(self.0 + 1)])
     }
 

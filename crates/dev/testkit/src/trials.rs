@@ -329,7 +329,6 @@ impl<C: Send + Sync + 'static> Suite<C> {
     }
 
     /// Runs the trials that the arguments of the process select. Call this from `main`.
-    #[must_use]
     pub fn main(self) -> ExitCode {
         Trials::from(self).main()
     }
@@ -456,7 +455,6 @@ impl Trials {
     }
 
     /// Runs the trials that the arguments of the process select. Call this from `main`.
-    #[must_use]
     pub fn main(self) -> ExitCode {
         restart_without_postgres_variables();
 

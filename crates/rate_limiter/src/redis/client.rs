@@ -316,10 +316,10 @@ pub(super) fn parse_decision(
         Request::Peek(cost) if response.decision.is_allowed() => cost,
         _ => 0,
     };
-    let pairs = pairs.chunks_exact(2).take(limit.quota_count());
-    parts.extend(pairs.map(|pair| Remaining {
-        tokens: pair[0].unsigned_abs() + u64::from(peeked),
-        reset_after: Duration::from_micros(pair[1].unsigned_abs()),
+    let pairs = pairs.as_chunks().0.iter().take(limit.quota_count());
+    parts.extend(pairs.map(|[tokens, reset_after]| Remaining {
+        tokens: tokens.unsigned_abs() + u64::from(peeked),
+        reset_after: Duration::from_micros(reset_after.unsigned_abs()),
     }));
     Ok(response)
 }

@@ -246,8 +246,8 @@ fn name(fields: &[Value]) -> Option<String> {
 /// fields.
 fn field<'a>(fields: &'a [Value], wanted: &str) -> Option<&'a Value> {
     let is_wanted = |name: &Value| matches!(name, Value::BulkString(name) if name == wanted.as_bytes());
-    fields
-        .chunks_exact(2)
-        .find(|pair| is_wanted(&pair[0]))
-        .map(|pair| &pair[1])
+    let (pairs, _) = fields.as_chunks();
+    pairs
+        .iter()
+        .find_map(|[name, value]| is_wanted(name).then_some(value))
 }

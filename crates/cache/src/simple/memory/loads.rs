@@ -115,7 +115,8 @@ impl<K: Eq, V> Loads<K, V> {
 
         let row = found.get_mut();
         if has_value || row.holders == 1 {
-            return (flight, Some(found.remove().0.key).filter(|_| has_value));
+            let (row, _) = found.remove();
+            return (flight, has_value.then_some(row.key));
         }
 
         row.holders -= 1;

@@ -80,7 +80,7 @@ impl RedisStorage {
         loop {
             let (next_cursor, pairs) = self.scan(hash, &cursor).await?;
             // `HSCAN` returns fields and values in turn.
-            for pair in pairs.chunks_exact(2) {
+            for pair in pairs.as_chunks::<2>().0 {
                 let [Value::BulkString(field), Value::BulkString(value)] = pair else {
                     return Err(Error::unexpected_reply(self.backend(), "open"));
                 };

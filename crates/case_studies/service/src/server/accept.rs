@@ -62,7 +62,6 @@ pub async fn listen(address: SocketAddr) -> Result<TcpListener, ServerError> {
 /// `ConnectInfo<SocketAddr>`.
 ///
 /// If the future is dropped, open connections finish their responses in the background.
-#[must_use]
 pub fn serve(
     listener: TcpListener,
     routes: Router,
@@ -105,7 +104,7 @@ async fn accept_all(listener: TcpListener, shared: Arc<Shared>, closing: &watch:
     let connections = Arc::new(Connections::new(shared.limits.max_connections));
     let error_log = Throttle::default();
 
-    for id in 0.. {
+    for id in 0..u64::MAX {
         match listener.accept().await {
             Ok((stream, peer)) => {
                 // Without a slot, all connections are busy, and dropping `stream` closes the new

@@ -68,6 +68,7 @@ impl Owners {
     }
 
     #[cold]
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     fn insert(&self, name: &str) -> Option<u32> {
         let hash = self.hasher.hash_one(name);
         let mut ids = self.ids[hash as usize % Self::SHARDS].write();

@@ -105,6 +105,7 @@ impl Slot {
         self.owner_and_flags.load(Relaxed) & OWNER_MASK
     }
 
+    #[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
     pub(super) fn set_owner(&self, owner: u32) {
         // The closure always returns a value, so this cannot fail.
         let _ = self

@@ -98,6 +98,7 @@ pub(crate) async fn a_writer_that_dies_anywhere_has_done_all_or_nothing(url: &st
 
 /// Runs an append in a process that ends after `last` requests. Returns whether the append had succeeded by
 /// then.
+#[allow(deprecated, reason = "`try_update` needs Rust 1.95")]
 async fn die(
     url: &str,
     name: &str,

@@ -61,7 +61,7 @@ async fn a_writer_to_be_killed(directory: &str) {
     });
 
     let mut out = std::io::stdout().lock();
-    for key in from.. {
+    for key in from..u64::MAX {
         let announced = filter.announce(&[hash(key)]).await.expect("an announcement");
         last.store(key, Ordering::SeqCst);
         announced.settle();

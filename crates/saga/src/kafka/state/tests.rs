@@ -209,7 +209,7 @@ impl History {
                     parts: parts.into_iter(),
                 };
                 // One snapshot in five is abandoned after its mark.
-                self.in_progress[writer as usize] = Some(in_progress).filter(|_| self.random.below(5) > 0);
+                self.in_progress[writer as usize] = (self.random.below(5) > 0).then_some(in_progress);
             }
         }
     }
