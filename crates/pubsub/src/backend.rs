@@ -2,8 +2,8 @@
 //!
 //! A backend implements [`Bus`](crate::Bus) in three steps:
 //!
-//! 1. To publish, it gives the message a sequence number with a [`Publisher`], and sends it. [`frame`] encodes
-//!    a message for servers that transport only bytes.
+//! 1. To publish, it calls [`check_headers`], gives the message a sequence number with a [`Publisher`], and
+//!    sends it. [`frame`] encodes a message for servers that transport only bytes.
 //! 2. To subscribe, it asks its server for at least the topics that match the pattern, and calls
 //!    [`Hub::subscribe`].
 //! 3. It passes every message that it receives to the [`Hub`], which matches patterns and applies the
@@ -20,7 +20,7 @@ pub mod frame;
 #[doc(inline)]
 pub use crate::{
     hub::{Closed, DeliveryBatch, Full, Hub, Undelivered},
-    message::{Acknowledge, MessageBuilder, Publisher, Receipt},
+    message::{Acknowledge, MessageBuilder, Publisher, Receipt, check_headers},
     store::Capability,
     subscription::SubscriptionHook,
 };

@@ -46,11 +46,13 @@ impl Headers {
         self.0.is_empty()
     }
 
-    pub(crate) fn push(&mut self, name: &str, value: &[u8]) {
+    /// Adds a header, unless it is too long for the format. Returns whether it did.
+    pub(crate) fn push(&mut self, name: &str, value: &[u8]) -> bool {
         let mut bytes = BytesMut::with_capacity(self.0.len() + LENGTHS_SIZE + name.len() + value.len());
         bytes.extend_from_slice(&self.0);
-        write(&mut bytes, name.as_bytes(), value);
+        let is_added = write(&mut bytes, name.as_bytes(), value);
         self.0 = bytes.freeze();
+        is_added
     }
 
     /// Removes all headers with this name.
@@ -84,17 +86,18 @@ impl Headers {
     }
 }
 
-/// Appends one header.
-pub(crate) fn write(bytes: &mut BytesMut, name: &[u8], value: &[u8]) {
+/// Appends one header, unless it is too long for the format. Returns whether it did.
+pub(crate) fn write(bytes: &mut BytesMut, name: &[u8], value: &[u8]) -> bool {
     let lengths = (u16::try_from(name.len()), u32::try_from(value.len()));
     let (Ok(name_len), Ok(value_len)) = lengths else {
-        panic!("a header is too long")
+        return false;
     };
 
     bytes.put_u16(name_len);
     bytes.put_u32(value_len);
     bytes.extend_from_slice(name);
     bytes.extend_from_slice(value);
+    true
 }
 
 /// Returns the name and the value of the first header, and advances `bytes` past it. Returns `None` if there

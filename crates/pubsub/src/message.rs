@@ -10,6 +10,7 @@ use std::{
     },
 };
 
+use backends::{Error, ErrorKind, Result};
 use bytes::Bytes;
 
 use crate::{Headers, Topic};
@@ -43,6 +44,8 @@ struct Attributes {
     headers: Headers,
     key: Option<Bytes>,
     id: Option<Bytes>,
+    /// Whether a header was too long for `headers`. Such a message cannot be published.
+    has_oversized_header: bool,
 }
 
 /// The attributes of messages without any.
@@ -50,6 +53,7 @@ static NO_ATTRIBUTES: Attributes = Attributes {
     headers: Headers::NONE,
     key: None,
     id: None,
+    has_oversized_header: false,
 };
 
 /// Identifies a message by its publisher and sequence number.
@@ -124,12 +128,16 @@ impl Message {
     /// Adds a header. Several headers may have the same name, but [`header`](Self::header) returns only the first of
     /// them.
     ///
-    /// # Panics
-    ///
-    /// Panics if the name is longer than 65,535 bytes, or the value is longer than 4 GiB.
+    /// If the name is longer than 65,535 bytes, or the value has 4 GiB or more, the header is not added, and publishing
+    /// the message fails with [`Invalid`](ErrorKind::Invalid).
     #[must_use]
     pub fn with_header(self, name: &str, value: impl AsRef<[u8]>) -> Self {
-        self.modify(|body| body.attributes_mut().headers.push(name, value.as_ref()))
+        self.modify(|body| {
+            let attributes = body.attributes_mut();
+            if !attributes.headers.push(name, value.as_ref()) {
+                attributes.has_oversized_header = true;
+            }
+        })
     }
 
     /// Removes all headers with this name, which may come from another message.
@@ -241,6 +249,21 @@ impl Message {
         change(body);
         self
     }
+}
+
+/// Checks that `message` has all the headers that it was given. Call this before you [stamp](Publisher::stamp) it.
+/// `backend` is the name of your backend, for the error.
+///
+/// # Errors
+///
+/// [`Invalid`](ErrorKind::Invalid) if a header was too long for [`Message::with_header`].
+#[inline]
+pub fn check_headers(message: &Message, backend: &'static str) -> Result<()> {
+    if message.attributes().has_oversized_header {
+        let text = "a header is too long: its name may have 65,535 bytes, and its value less than 4 GiB";
+        return Err(Error::new(ErrorKind::Invalid, backend, "publish", text));
+    }
+    Ok(())
 }
 
 /// Copies a shared body. This is a separate function because it is much longer than the usual path.

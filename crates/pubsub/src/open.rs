@@ -55,8 +55,6 @@ pub type SharedBus = Arc<dyn DynBus>;
 ///
 /// [`Unsupported`](crate::ErrorKind::Unsupported) if `backend` has no storage that supports pub/sub, or this crate's
 /// feature for that storage is disabled. [`Invalid`](crate::ErrorKind::Invalid) if `name` is not a valid [`Name`].
-/// [`Config`](crate::ErrorKind::Config) for a Redis database above 30, because its messages cannot be kept apart from
-/// other databases.
 ///
 /// # Cancel safety
 ///
@@ -81,7 +79,6 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<SharedBus> {
         }
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => {
-            crate::redis::check_database(redis)?;
             // A brace could form a hash tag, which would put all channels of a cluster into one slot.
             let name = name.or_substitute(|name| !name.contains('{'));
             Arc::new(RedisBus::with_prefix(redis.clone(), &format!("{name}:"))?)

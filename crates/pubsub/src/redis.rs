@@ -17,8 +17,9 @@
 //!   the bus filters out the extra messages.
 //! - On a cluster, there is one sharded channel per slot, and the topic's first token selects the channel.
 //!   `orders.*` needs one channel. `>` and `*.x` need all of them, and connections to all masters.
-//! - Buses on databases 0 to 30 are isolated from each other. Higher databases are treated as database 30. A bus
-//!   from version 0.1.0 of this crate exchanges messages with all databases.
+//! - Buses on different databases are isolated from each other. Above database 30, the channel has the database's
+//!   number after the prefix, as in `pubsub:{31}orders.created`. A bus from version 0.1.0 of this crate exchanges
+//!   messages with all databases up to 30.
 //!
 //! # Failover
 //!
@@ -43,7 +44,7 @@ use tokio::runtime::Handle;
 
 use crate::{
     Bus, Message, Options, Outcomes, Pattern, Subscription,
-    backend::{Capability, Publisher, frame},
+    backend::{Capability, Publisher, check_headers, frame},
     telemetry,
 };
 
@@ -55,7 +56,6 @@ mod sink;
 
 use channel_hubs::ChannelHubs;
 use names::ChannelNames;
-pub(crate) use names::check_database;
 use role::RoleWatch;
 use sink::HubSink;
 
@@ -184,6 +184,8 @@ impl RedisBus {
     /// Adds the command that publishes the message. `epoch` counts the changes of the cluster's slot map;
     /// subscribers use it to detect losses after a failover.
     fn add_publish_command(&self, message: Message, epoch: u64, batch: &mut Batch) -> Result<()> {
+        check_headers(&message, self.shared.redis.backend())?;
+
         let len = frame::len(&message);
         if len > MAX_BYTES {
             let text = format!(

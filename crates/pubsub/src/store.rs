@@ -59,7 +59,7 @@ backends::contract! {
         /// # Errors
         ///
         /// [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), [`Invalid`](crate::ErrorKind::Invalid)
-        /// for a message that is too large, or a connection error. After an [`Ambiguous`](crate::Retry::Ambiguous)
+        /// for a message or header that is too large, or a connection error. After an [`Ambiguous`](crate::Retry::Ambiguous)
         /// error the message may have been published. In memory, [`Overloaded`](crate::ErrorKind::Overloaded) if
         /// the call would deadlock: see [`Overflow::Block`](crate::Overflow::Block).
         ///

@@ -18,6 +18,7 @@ pub(super) fn cases() -> Vec<Case> {
         a_large_message_arrives,
         headers_keep_their_order_and_may_repeat,
         a_header_may_have_any_name,
+        a_header_name_that_is_too_long_is_invalid,
         an_id_is_kept,
         without_an_id_each_message_has_its_own,
         topics_are_more_than_ascii,
@@ -120,6 +121,28 @@ async fn headers_keep_their_order_and_may_repeat(fixture: Fixture) {
         (sent.headers(), 3)
     );
     assert_eq!(received.header("b"), Some(&b"1"[..]));
+}
+
+async fn a_header_name_that_is_too_long_is_invalid(fixture: Fixture) {
+    let mut subscription = fixture.subscribe("a").await;
+    let longest = message("a", "").with_header(&"n".repeat(65_535), "1");
+    let too_long = message("a", "")
+        .with_header(&"n".repeat(65_536), "1")
+        .with_header("later", "2");
+
+    let refused = fixture.bus.publish(too_long.clone()).await;
+    assert_eq!(kind_of(refused), ErrorKind::Invalid);
+
+    let results = fixture.bus.publish_batch(vec![too_long, longest.clone()]).await;
+    assert_eq!(
+        results.iter().map(Result::is_ok).collect::<Vec<_>>(),
+        [false, true]
+    );
+
+    let received = next_message(&mut subscription).await;
+    // `assert_eq!` would print both names.
+    assert!(received.headers() == longest.headers());
+    assert_eq!(received.origin().sequence, 1, "a missing number means a loss");
 }
 
 /// Includes the names that a backend itself uses.

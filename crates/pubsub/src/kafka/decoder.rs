@@ -26,8 +26,6 @@ use crate::{
 /// The approximate size of the buffers that messages share. A message that is kept also keeps its whole
 /// buffer in memory.
 const BUFFER_SIZE: usize = 16 * 1024;
-/// [`Headers`] store the length of a name in two bytes.
-const MAX_HEADER_NAME_LEN: usize = u16::MAX as usize;
 
 // The names of the headers that a bus writes, as bytes for use in a `match`.
 const ID: &[u8] = record::ID.as_bytes();
@@ -172,8 +170,8 @@ fn split_headers<'a>(source: &mut SourceTopic, record: &'a Record, buffer: &mut 
                 has_version = true;
                 true
             }
-            // A header of the user. It is dropped only if its name is too long to store.
-            _ => name.len() > MAX_HEADER_NAME_LEN,
+            // A header of the user. `write_header` drops it if its name is too long to store.
+            _ => false,
         };
 
         if !is_skipped {

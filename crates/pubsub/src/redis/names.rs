@@ -1,7 +1,7 @@
 //! Maps topics and patterns to the server's channels.
 //!
 //! - On a single server, the channel is the prefix followed by the topic, and a pattern with wildcards
-//!   becomes a glob.
+//!   becomes a glob. Above database 30, the number of the database follows the prefix, in braces.
 //! - On a cluster, there is one sharded channel for each hash slot, and the first token of a topic chooses
 //!   the slot.
 //!
@@ -9,7 +9,7 @@
 //! whose databases share the channels, it is the number of the database plus one. On a cluster, it is the
 //! *epoch*, which counts the changes of the publisher's slot map.
 
-use backends::{Channel, ChannelKind, Error, ErrorKind, Redis, Result, hash_slot};
+use backends::{Channel, ChannelKind, Error, ErrorKind, Result, hash_slot};
 use bytes::Bytes;
 
 use crate::{Message, Pattern, Topic, backend::frame};
@@ -20,7 +20,7 @@ const SLOTS: usize = 16_384;
 const TAG_SHIFT: u32 = 3;
 /// Release 0.1.0 ignores the tag and writes this one, which every database accepts.
 const NO_TAG: u8 = 0;
-/// The highest database whose tag fits into five bits. Higher databases use the same tag.
+/// The highest database whose tag fits into five bits. Higher databases use the same tag, and other channels.
 const MAX_DATABASE: u64 = 30;
 /// The index of the flags in a frame.
 const FLAGS_INDEX: usize = 1;
@@ -36,24 +36,12 @@ pub(super) fn is_of_another_pattern(channel: &[u8]) -> bool {
         .any(|end| channel.ends_with(end))
 }
 
-/// Refuses a database that has no tag of its own, because its buses would receive the messages of others.
-pub(crate) fn check_database(redis: &Redis) -> Result<()> {
-    let database = redis.database();
-    if database <= MAX_DATABASE {
-        return Ok(());
-    }
-
-    let text = format!(
-        "cannot open a bus on Redis database {database}, because it would also receive other databases' messages: use a database from 0 to {MAX_DATABASE}, or \
-         RedisBus::with_prefix with a unique prefix"
-    );
-    Err(Error::new(ErrorKind::Config, redis.backend(), "open", text))
-}
-
 /// The names of the channels of one bus.
 #[derive(Debug)]
 pub(super) struct ChannelNames {
     prefix: Box<str>,
+    /// What precedes the topic in a channel of a single server: the prefix, and the database if it has no tag.
+    before_topic: Box<str>,
     /// On a cluster, the channel of each slot.
     by_slot: Option<Box<[Channel]>>,
     /// The number of the database plus one.
@@ -74,6 +62,7 @@ impl ChannelNames {
 
         Ok(Self {
             prefix: prefix.into(),
+            before_topic: prefix.into(),
             by_slot: is_cluster.then(|| channels_for_all_slots(prefix)),
             database_tag: 1,
         })
@@ -81,7 +70,15 @@ impl ChannelNames {
 
     /// Sets the database, which is 0 by default.
     pub(super) fn on_database(self, database: u64) -> Self {
+        let before_topic = if database <= MAX_DATABASE {
+            self.prefix.clone()
+        } else {
+            // No prefix contains a brace, so no other bus has the same channel for a topic.
+            format!("{}{{{database}}}", self.prefix).into()
+        };
+
         Self {
+            before_topic,
             database_tag: database.min(MAX_DATABASE) as u8 + 1,
             ..self
         }
@@ -121,7 +118,7 @@ impl ChannelNames {
     /// Returns the channel on which messages of the topic are published.
     pub(super) fn channel_of(&self, topic: &Topic) -> Bytes {
         match &self.by_slot {
-            None => [&*self.prefix, topic.as_str()].concat().into(),
+            None => [&*self.before_topic, topic.as_str()].concat().into(),
             Some(by_slot) => by_slot[slot(topic.first_token())].name.clone(),
         }
     }
@@ -129,7 +126,8 @@ impl ChannelNames {
     /// Returns whether messages of the topic are published on this channel. On a cluster, where topics share
     /// channels, this is not checked.
     pub(super) fn is_channel_of(&self, channel: &[u8], topic: &Topic) -> bool {
-        self.is_cluster() || channel.strip_prefix(self.prefix.as_bytes()) == Some(topic.as_str().as_bytes())
+        self.is_cluster()
+            || channel.strip_prefix(self.before_topic.as_bytes()) == Some(topic.as_str().as_bytes())
     }
 
     /// Returns the channels that cover the pattern, with as few other messages as possible.
@@ -138,7 +136,7 @@ impl ChannelNames {
             Some(by_slot) if is_wildcard(pattern.first_token()) => by_slot.to_vec(),
             Some(by_slot) => vec![by_slot[slot(pattern.first_token())].clone()],
             None if pattern.is_literal() => {
-                vec![Channel::named([&*self.prefix, pattern.as_str()].concat())]
+                vec![Channel::named([&*self.before_topic, pattern.as_str()].concat())]
             }
             None => vec![Channel::pattern(self.glob_of(pattern))],
         }
@@ -146,7 +144,7 @@ impl ChannelNames {
 
     /// Returns a glob that matches at least the channels of the pattern's topics.
     fn glob_of(&self, pattern: &Pattern) -> String {
-        let mut glob = escape_glob(&self.prefix);
+        let mut glob = escape_glob(&self.before_topic);
         for (index, token) in pattern.tokens().enumerate() {
             if index > 0 {
                 glob.push('.');
@@ -302,6 +300,17 @@ mod tests {
 
             assert!(on(database).is_same_database(&earlier));
             assert_eq!(frame::decode(sent.into()).unwrap().payload(), message.payload());
+        }
+    }
+
+    /// Other releases and other languages use these channels.
+    #[test]
+    fn only_databases_above_30_are_named_in_channels() {
+        for (database, channel) in [(0, "p:orders"), (30, "p:orders"), (31, "p:{31}orders")] {
+            let names = ChannelNames::new("p:", "redis", false)
+                .unwrap()
+                .on_database(database);
+            assert_eq!(names.channel_of(&"orders".parse().unwrap()), channel);
         }
     }
 

@@ -105,7 +105,7 @@ impl ChannelSink for HubSink {
             self.check_sequence(number, &message, tag);
         }
 
-        // All databases share the channels, and a glob may match those of a bus with a longer prefix.
+        // Databases share channels, and a glob may match those of another database or of a longer prefix.
         let is_for_this_bus = is_same_database && self.hubs.names.is_channel_of(channel, message.topic());
         if is_for_this_bus && let Some(hub) = self.find_hub(number) {
             // No subscription refuses a message, because this backend does not support `Overflow::Block`.

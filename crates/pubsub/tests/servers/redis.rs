@@ -24,6 +24,7 @@ pub(crate) fn trials() -> Trials {
         outages::what_is_no_message_leaves_a_gap,
         outages::streams_and_caches_of_the_same_name_leave_no_gap,
         outages::a_longer_prefix_is_another_bus,
+        outages::each_database_has_its_own_bus,
         outages::a_user_with_the_rights_of_the_bus_subscribes_to_any_pattern,
     ];
     let failovers = tests![

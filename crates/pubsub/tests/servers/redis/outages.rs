@@ -237,6 +237,48 @@ pub(crate) async fn a_longer_prefix_is_another_bus(program: &str) -> Result<(), 
     Ok(())
 }
 
+/// Includes databases whose number does not fit into a frame, and a user who may use only the bus's channels.
+pub(crate) async fn each_database_has_its_own_bus(program: &str) -> Result<(), Failed> {
+    let server = RedisServer::builder(program)
+        .arg("--databases")
+        .arg("400")
+        .start()?;
+    server.command(&["ACL", "SETUSER", "app", "on", ">secret", "&pubsub:*", "+@all"])?;
+    let topic: Topic = "orders.created".parse()?;
+
+    for login in ["", "app:secret@"] {
+        let mut buses = Vec::new();
+        let mut subscriptions = Vec::new();
+        for database in [0, 29, 30, 31, 32, 287, 310] {
+            let url = format!("redis://{login}{}/{database}", server.addr());
+            let bus = RedisBus::new(Redis::connect(&Config::parse(&url)?).await?)?;
+            for pattern in ["orders.created", "orders.*", ">"] {
+                let subscription = bus.subscribe(&pattern.parse()?, Options::new()).await?;
+                subscriptions.push((database, subscription));
+            }
+            buses.push((database, bus));
+        }
+
+        // A message of any other database would arrive before the second round has ended.
+        for round in 0..2 {
+            for (database, bus) in &buses {
+                let payload = format!("{database} {round}");
+                bus.publish(Message::new(&topic, payload)).await?;
+            }
+        }
+
+        for (database, mut subscription) in subscriptions {
+            for round in 0..2 {
+                let Some(Event::Message(message)) = subscription.next().await else {
+                    return Err(format!("database {database} has lost a message").into());
+                };
+                assert_eq!(message.payload(), &format!("{database} {round}"));
+            }
+        }
+    }
+    Ok(())
+}
+
 /// The ACL user has only the rights that the manual names.
 pub(crate) async fn a_user_with_the_rights_of_the_bus_subscribes_to_any_pattern(
     program: &str,
