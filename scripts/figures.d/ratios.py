@@ -94,8 +94,8 @@ BENCHMARKS = [
     ]),
     Benchmark("exchange", "scripts/figures.d/peers exchange", None, [Ratio("matching", "matchcore 0.4", case("[^|]* fills"))]),
     Benchmark("saga", "scripts/figures.d/peers saga", None, [Ratio("3 steps in memory", "steno 0.5", column(3, r"\d"))]),
-    # duroxide is slower with concurrent sagas, so its best case counts.
-    Benchmark("saga_disk", "scripts/figures.d/peers saga_disk --slot 3000", None, [Ratio("3 steps on disk", "duroxide 0.1", column(3, "1 "))]),
+    # duroxide comes closest with one saga at a time, so that case counts.
+    Benchmark("saga_disk", "scripts/figures.d/peers saga_disk --slot 3000", None, [Ratio("3 steps on disk", "duroxide 0.3", column(3, "1 "))]),
     Benchmark("cqrs", "scripts/figures.d/peers cqrs", None, [Ratio("command in memory", "cqrs-es 0.5", column(4, "up to 10", "", "cqrs-es"))]),
     Benchmark("rate_limiter_redis", "scripts/figures.d/peers rate_limiter_redis --algorithm token-bucket", "redis", [
         Ratio("decision on Redis", "bare redis-rs loop", column(3, "token")),

@@ -1,6 +1,6 @@
 //! Compares the number of sagas per second with steno in memory, and with duroxide on disk. Each saga has three empty steps.
 //!
-//! The published ratio to duroxide is for one saga at a time, because duroxide is slower with 16. Both sync
+//! The published ratio to duroxide is for one saga at a time, because duroxide comes closest there. Both sync
 //! each commit, and duroxide polls every 1 ms instead of every 100 ms.
 
 use std::{
