@@ -22,17 +22,25 @@ const MAX_ORDERED_DEPTH: u32 = 8;
 #[derive(Default)]
 struct Fields(HashMap<String, Self>);
 
+/// Reads JSON as the saga's value, and returns how this release writes that.
+///
+/// The comparison needs nothing else of the value's type, so it is compiled here and not in each user's crate.
+type Rewrite = fn(&[u8]) -> Option<Vec<u8>>;
+
 /// Returns whether `given`, which this release has written, is the same `T` as `stored`, which any release may
 /// have written. Both are JSON.
 pub(crate) fn is_same_value<T: Value>(stored: &[u8], given: &[u8]) -> bool {
-    stored == given || compare::<T>(stored, given).unwrap_or(true)
+    let rewrite: Rewrite = |json| json::to_vec(&json::from_slice::<T>(json).ok()?).ok();
+    stored == given || compare(stored, given, rewrite).unwrap_or(true)
 }
 
 /// Returns `None` if this release cannot tell.
-fn compare<T: Value>(stored: &[u8], given: &[u8]) -> Option<bool> {
+fn compare(stored: &[u8], given: &[u8], rewrite: Rewrite) -> Option<bool> {
+    let as_this_release = |json: &[u8]| json::from_slice::<Json>(&rewrite(json)?).ok();
+
     let as_written: Json = json::from_slice(stored).ok()?;
-    let mut stored = as_this_release::<T>(stored)?;
-    let mut given = as_this_release::<T>(given)?;
+    let mut stored = as_this_release(stored)?;
+    let mut given = as_this_release(given)?;
 
     // A field that the stored value gets only from its default is new. The first request could not set it.
     let written_fields = Fields::of(&as_written);
@@ -53,7 +61,7 @@ fn compare<T: Value>(stored: &[u8], given: &[u8]) -> Option<bool> {
     // not show which is which. So we repeat an element in each such array: only a set drops it again.
     let is_read_as_stored = |value: &Json| {
         let read = json::to_vec(value).ok();
-        read.and_then(|json| as_this_release::<T>(&json))
+        read.and_then(|json| as_this_release(&json))
             .is_some_and(|mut read| {
                 remove_new_fields(&mut read);
                 unordered_hash(&read) == expected
@@ -66,12 +74,6 @@ fn compare<T: Value>(stored: &[u8], given: &[u8]) -> Option<bool> {
 
     repeat_in_reordered_arrays(&mut given, &stored, 0);
     Some(is_read_as_stored(&given))
-}
-
-/// Reads `json` as a `T`, and returns how this release writes that.
-fn as_this_release<T: Value>(json: &[u8]) -> Option<Json> {
-    let value: T = json::from_slice(json).ok()?;
-    json::from_slice(&json::to_vec(&value).ok()?).ok()
 }
 
 /// Removes the fields that are in `fields`, but not in `except`.

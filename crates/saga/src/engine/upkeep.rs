@@ -31,6 +31,7 @@ use super::{
     parked::ParkedSagas,
     recover::{Scope, Sweep, log_failure, log_success, recover_in_background, sweep},
     skewed_leases::SkewedLeases,
+    tasks,
 };
 use crate::{
     SagaLog,
@@ -137,8 +138,8 @@ impl BackgroundTask {
         }
 
         engine.vitals.next_sweep.set(engine.now() + micros(INTERVAL));
-        let task = runtime.spawn(run_in_background(TaskGuard(Arc::downgrade(engine))));
-        *self.0.lock() = Some(task.abort_handle());
+        let task = run_in_background(TaskGuard(Arc::downgrade(engine)));
+        *self.0.lock() = Some(tasks::spawn(&runtime, task));
     }
 }
 
