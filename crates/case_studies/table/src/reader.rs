@@ -73,6 +73,8 @@ impl<'a> Table<'a> {
     /// If no row near the top has a label of `columns`, the table has no header, and no column has a name
     /// until the caller [assigns](Self::assign) one.
     ///
+    /// Tables are read from memory, and a file in UTF-16 is copied first.
+    ///
     /// # Errors
     ///
     /// Fails if the file is empty, is neither UTF-8 nor UTF-16 with a byte order mark, has more than `max_lines`

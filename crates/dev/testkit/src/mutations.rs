@@ -12,6 +12,10 @@ const SPECIAL_BYTES: &[u8] = b"\0\x01\x7f\x80\xff\r\n \"%,-./019:?@";
 /// Calls `check` with each sample, and with thousands of inputs that differ from a sample by a few edits. The
 /// inputs are the same in every run.
 ///
+/// Give each parser a property test: a function in its crate's `fuzz.rs` that must pass for any input (for CSV,
+/// in `tests/it/properties.rs` of `table`). Pass it as `check`, and add a fuzz target to `fuzz/Cargo.toml`, which
+/// says how to run it. If the fuzzer finds a failing input, commit it as a test, without the corpus.
+///
 /// # Panics
 ///
 /// If `check` panics. The message has the input.
