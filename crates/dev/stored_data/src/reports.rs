@@ -183,6 +183,8 @@ fn compare_lists(path: &str, old: &[Value], new: &[Value], losses: &mut Vec<Stri
             Some("invariants") => key == "id",
             // Not every run has each of these.
             Some("facts" | "ceilings") => false,
+            // These are prose too, and a warning depends on the run.
+            Some("highlights") => false,
             // This repeated a ceiling that 0.2 no longer measures.
             _ if entry[key] == "engine_per_s" => false,
             // A fast run ends before its replay begins.
@@ -241,6 +243,13 @@ mod tests {
     fn other_values_new_members_and_reworded_texts_are_not_losses() {
         let old = json!({"a": 1, "b": null, "facts": [{"id": "x"}], "invariants": [{"name": "old words"}]});
         let new = json!({"a": 2, "b": 1, "c": 1, "facts": [], "invariants": [{"name": "new words"}]});
+        assert_eq!(losses(&old, &new), [""; 0]);
+    }
+
+    #[test]
+    fn a_highlight_may_be_reworded_or_left_out() {
+        let old = json!({"highlights": [{"name": "old words"}, {"kind": "warning", "text": "a slow run"}]});
+        let new = json!({"highlights": [{"name": "new words"}]});
         assert_eq!(losses(&old, &new), [""; 0]);
     }
 
