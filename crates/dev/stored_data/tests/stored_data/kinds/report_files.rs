@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use bench::Report;
+use bench::{Highlight, Report};
+use serde_json::Value;
+use stored_data::NEXT;
 
 use crate::{
     Result,
@@ -11,7 +13,11 @@ use crate::{
 };
 
 pub(super) fn kinds() -> Vec<Kind> {
-    vec![Kind::new("reports", "760baa3", &[Medium::Files], check)]
+    vec![
+        Kind::new("reports", "760baa3", &[Medium::Files], check),
+        Kind::new("report_headlines", NEXT, &[Medium::Files], check_headlines),
+        Kind::new("report_example", NEXT, &[Medium::Files], check_example),
+    ]
 }
 
 async fn check(place: &Place) -> Result {
@@ -41,4 +47,56 @@ async fn check(place: &Place) -> Result {
         );
     }
     Ok(())
+}
+
+/// A report that lacks these members is read without an error, so they are compared with its JSON.
+async fn check_headlines(place: &Place) -> Result {
+    for name in ["cache", "rate-limiter", "saga"] {
+        let (report, json) = read(place, name)?;
+        let subject = serde_json::to_value(&report.subject)?;
+        for (member, stored) in json["subject"].as_object().ok_or("no subject")? {
+            assert_eq!(&subject[member], stored, "{member} of {name}");
+        }
+
+        let stored = json["highlights"].as_array().ok_or("no highlights")?;
+        let highlight = |stored: &Value| match text(stored, "kind") {
+            "warning" => Highlight::warning(text(stored, "text")),
+            _ => Highlight::new(text(stored, "name"), text(stored, "value"), text(stored, "note")),
+        };
+        assert_eq!(
+            report.highlights,
+            stored.iter().map(highlight).collect::<Vec<_>>()
+        );
+
+        let result = stored.iter().find(|stored| stored["kind"] == "result");
+        let value = text(result.ok_or("no result")?, "value");
+        assert!(bench::html::render(&report).contains(value), "{value} of {name}");
+    }
+    Ok(())
+}
+
+async fn check_example(place: &Place) -> Result {
+    let (report, json) = read(place, "saga")?;
+    let (example, stored) = (report.example.as_ref().ok_or("no example")?, &json["example"]);
+    assert_eq!(example.title, text(stored, "title"));
+    assert_eq!(example.introduction, text(stored, "introduction"));
+
+    let events = stored["events"].as_array().ok_or("no events")?;
+    assert!(events.len() > 1 && events.len() == example.events.len());
+    for (event, stored) in example.events.iter().zip(events) {
+        assert_eq!(event.text, text(stored, "text"));
+        assert_eq!(Some(event.at_ns), stored["at_ns"].as_u64());
+    }
+
+    assert!(bench::html::render(&report).contains(&example.title));
+    Ok(())
+}
+
+fn read(place: &Place, name: &str) -> Result<(Report, Value)> {
+    let bytes = place.read(&format!("reports/{name}.json"))?;
+    Ok((serde_json::from_slice(&bytes)?, serde_json::from_slice(&bytes)?))
+}
+
+fn text<'a>(object: &'a Value, member: &str) -> &'a str {
+    object[member].as_str().unwrap()
 }
