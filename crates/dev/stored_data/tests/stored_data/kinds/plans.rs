@@ -1,7 +1,8 @@
 //! What customers have used of their plans.
 //!
 //! Up to 0.1.12, a plan did not have to say what it counts, and then kept its usage under its own name, with a
-//! slot for each quota. Only `migrate_usage` reads that form, and nothing writes it.
+//! slot for each quota. Only `migrate_usage` reads that form, and nothing writes it. It leaves a *receipt* in the
+//! state of the new plan, so that another call does not add the same usage again.
 
 use std::{
     convert::Infallible,
@@ -15,6 +16,7 @@ use rate_limiter::{
     Limit, Plan, SharedLimiter,
     tower::{OverStore, RateLimitLayer},
 };
+use stored_data::NEXT;
 use tower_layer::Layer;
 use tower_service::Service;
 
@@ -52,6 +54,7 @@ pub(super) fn kinds() -> Vec<Kind> {
         )
         .last_written_by("a1853131"),
         Kind::new("counted_plans", "dc2530bf", servers, check_counted).written_by(write_counted),
+        Kind::new("plan_migration_receipts", NEXT, servers, check_receipts).written_by(write_receipts),
     ]
 }
 
@@ -168,6 +171,87 @@ async fn check_counted(place: &Place) -> Result {
             let tokens = limiter.under(&pro).acquire_up_to("cora", 400).await?.taken;
             assert_left(tokens, (400 - used).into(), yearly_refill);
         }
+    }
+    Ok(())
+}
+
+/// A customer whose usage was migrated to the plan that counts `calls`.
+struct Migrated {
+    /// Adds to the usage that a migration reads, in place of the plan of 0.1.12.
+    source: Plan,
+    former: Limit,
+    plan: Plan,
+}
+
+impl Migrated {
+    const CUSTOMER: &str = "dora";
+
+    /// The receipt of a bucket lasts until the usage has refilled.
+    fn with_bucket() -> Result<Self> {
+        Self::new("plan:pro", BUCKETS[0].parse()?, BUCKETS[0])
+    }
+
+    /// The receipt of a window ends with it. Only a named limit reads a window of the next century.
+    fn with_window() -> Result<Self> {
+        Self::new("former", WINDOWS[0].parse::<Limit>()?.named("former"), WINDOWS[0])
+    }
+
+    fn new(source: &str, former: Limit, limit: &str) -> Result<Self> {
+        Ok(Self {
+            source: Plan::counting(source, "pro", limit.parse()?)?,
+            former,
+            plan: Plan::counting("calls", "pro", limit.parse()?)?,
+        })
+    }
+
+    async fn take_formerly(&self, limiter: &SharedLimiter, tokens: u32) -> Result {
+        let decision = limiter
+            .under(&self.source)
+            .acquire(Self::CUSTOMER, tokens)
+            .await?;
+        assert!(decision.is_allowed());
+        Ok(())
+    }
+
+    async fn migrate(&self, limiter: &SharedLimiter) -> Result {
+        let under = limiter.under(&self.plan);
+        Ok(under.migrate_usage(Self::CUSTOMER, "pro", &self.former).await?)
+    }
+
+    async fn left(&self, limiter: &SharedLimiter) -> Result<u64> {
+        Ok(limiter.under(&self.plan).remaining(Self::CUSTOMER).await?.tokens)
+    }
+
+    async fn write(&self, limiter: &SharedLimiter) -> Result {
+        self.take_formerly(limiter, 90).await?;
+        self.migrate(limiter).await
+    }
+}
+
+async fn write_receipts(place: &Place) -> Result {
+    let limiter = limits::open(place, "receipts").await?;
+    Migrated::with_bucket()?.write(&limiter).await?;
+    write_in_next_century(place, async |limiter| {
+        Migrated::with_window()?.write(limiter).await
+    })
+    .await
+}
+
+/// Another migration adds only what the former plan has counted since.
+async fn check_receipts(place: &Place) -> Result {
+    for (store, customer, yearly_refill) in [
+        ("receipts", Migrated::with_bucket()?, 1),
+        (MONTHS, Migrated::with_window()?, 0),
+    ] {
+        let limiter = limits::open(place, store).await?;
+        assert_left(customer.left(&limiter).await?, 110, yearly_refill);
+        customer.migrate(&limiter).await?;
+        assert_left(customer.left(&limiter).await?, 110, yearly_refill);
+
+        // What has refilled counts twice: the plan has it back, and the former usage has grown by less.
+        customer.take_formerly(&limiter, 60).await?;
+        customer.migrate(&limiter).await?;
+        assert_left(customer.left(&limiter).await?, 50, 2 * yearly_refill);
     }
     Ok(())
 }
