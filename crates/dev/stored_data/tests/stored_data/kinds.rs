@@ -9,6 +9,7 @@ mod barriers;
 mod cache_entries;
 mod cache_tables;
 mod circuits;
+mod dead_letters;
 mod event_metadata;
 mod event_stores;
 mod exchange_journal;
@@ -55,6 +56,7 @@ pub(crate) fn all() -> Vec<Kind> {
         reactor_progress::kinds,
         stream_groups::kinds,
         stream_retries::kinds,
+        dead_letters::kinds,
         inboxes::kinds,
         jobs::kinds,
         links::kinds,

@@ -1,4 +1,4 @@
-//! Jobs that are not due yet, the next run of a schedule, and the time of a dead letter.
+//! Jobs that are not due yet, the next run of a schedule, and a dead job with the times at which it was due and died.
 
 use std::time::{Duration, SystemTime};
 
@@ -49,7 +49,7 @@ async fn counts(jobs: &Jobs) -> [u64; 3] {
 
 async fn write(place: &Place) -> Result {
     let jobs = Jobs::open(&place.backend, "agenda").await?;
-    jobs.push(&remind(0)).await?;
+    jobs.push(&remind(0)).after(Duration::ZERO).await?;
 
     let reject = async |_: Remind, _| Err(HandlerError::permanent("no such user"));
     let is_ready = until("the job is dead", async || counts(&jobs).await == [1, 0, 1]);
@@ -97,24 +97,32 @@ async fn check(place: &Place) -> Result {
 
     let stream = streams::open(&place.backend, "agenda.remind").await?;
     let dead = stream.dead_letters().await?;
-    let letters = DeadLetters::new(&dead, &stream).list(1, |_| true).await?;
-    assert!(letters[0].time > Some(SystemTime::UNIX_EPOCH + Duration::from_secs(START)));
+    let letters = DeadLetters::new(&dead, &stream);
+    let letter = letters.list(1, |_| true).await?.remove(0);
+    assert!(letter.time > Some(SystemTime::UNIX_EPOCH + Duration::from_secs(START)));
 
     assert!(jobs.cancel::<Remind>("cancelled").await?);
     jobs.push(&remind(6)).unique("replaced").after(CENTURY).await?;
     jobs.push(&remind(7)).ordered_by("ann").await?;
 
+    assert_eq!(run_due(&jobs).await?, [(1, true), (2, true), (7, true)]);
+    // The schedule has recognized its stored run.
+    assert_eq!(counts(&jobs).await, [3, 0, 1]);
+
+    assert_eq!(letters.redrive(|_| true).await?.back, 1);
+    assert_eq!(run_due(&jobs).await?, [(0, true)]);
+    Ok(())
+}
+
+/// Runs the jobs that are due. Returns the user of each, and whether it knows when it was due.
+async fn run_due(jobs: &Jobs) -> Result<Vec<(u64, bool)>> {
     let (sender, mut runs) = mpsc::channel(10);
     let worker = jobs.worker().on(move |job: Remind, delivery: Delivery| {
         sender.try_send((job.user, delivery.due().is_some())).unwrap();
         async { Ok(()) }
     });
-    let is_done = until("the due jobs are done", async || counts(&jobs).await[1] == 0);
+    let is_done = until("the due jobs are done", async || counts(jobs).await[1] == 0);
     worker.repeat(schedule(), remind(9)).run_until(is_done).await?;
 
-    let runs: Vec<_> = std::iter::from_fn(|| runs.try_recv().ok()).collect();
-    assert_eq!(runs, [(1, true), (2, true), (7, true)]);
-    // The schedule has recognized its stored run.
-    assert_eq!(counts(&jobs).await, [3, 0, 1]);
-    Ok(())
+    Ok(std::iter::from_fn(|| runs.try_recv().ok()).collect())
 }

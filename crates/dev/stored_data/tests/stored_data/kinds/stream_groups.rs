@@ -35,7 +35,7 @@ struct Streams {
 
 /// The target of the hints.
 #[derive(Clone, Debug, Default)]
-struct Mailer {
+pub(super) struct Mailer {
     is_up: bool,
     received: Arc<Mutex<Vec<Record>>>,
 }
@@ -181,21 +181,18 @@ async fn check_dead_letter(streams: &Streams) -> Result {
 }
 
 async fn check_hints(hints: &SharedStream) -> Result {
-    let mailer = Mailer {
-        is_up: true,
-        ..Mailer::default()
-    };
+    let mailer = Mailer::up();
     let builder = Handoff::builder().expiry(CENTURY).window(CENTURY);
     let handoff = builder.build(mailer.clone(), Arc::clone(hints)).await?;
     timeout(DEADLINE, handoff.drained()).await?;
     assert_eq!((handoff.stats().replayed, handoff.stats().expired), (3, 1));
 
-    let received = mailer.received.lock().unwrap();
+    let received = mailer.received();
     assert_eq!(
         received.iter().map(text).collect::<Vec<_>>(),
         ["mail 0", "mail 1", "mail 2"]
     );
-    for mail in received.iter() {
+    for mail in &received {
         assert!(mail.headers().all(|(name, _)| name == "to"), "{mail:?}");
     }
     Ok(())
@@ -300,6 +297,19 @@ impl Streams {
             ));
         }
         Ok(lines)
+    }
+}
+
+impl Mailer {
+    pub(super) fn up() -> Self {
+        Self {
+            is_up: true,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn received(&self) -> Vec<Record> {
+        self.received.lock().unwrap().clone()
     }
 }
 
