@@ -1,7 +1,10 @@
 //! Bloom filters on Redis: one with the defaults, and one with its own prefix, segments and seed.
+//!
+//! A table is stored with its *origin*, which has the replication id (the *history*) of the server that built it.
 
 use backends::Ack;
 use filters::{Answer, HostedBloom, KeyHasher, Membership, Plan, Xxh3, fingerprint};
+use stored_data::NEXT;
 
 use super::filter_files::{KEYS, hashes, keys, other_keys};
 use crate::{
@@ -13,8 +16,15 @@ use crate::{
 /// Announced to the default filter after its rebuild.
 const LATE_KEY: &[u8] = b"late";
 
+/// Has the history of the server on which the filters were built.
+const HISTORY_FILE: &str = "redis-history";
+
 pub(super) fn kinds() -> Vec<Kind> {
-    vec![Kind::new("hosted_filters", "760baa3", &[Medium::Redis], check).written_by(write)]
+    let redis = &[Medium::Redis];
+    vec![
+        Kind::new("hosted_filters", "760baa3", redis, check).written_by(write),
+        Kind::new("hosted_filter_origins", NEXT, redis, check_origins).written_by(write_history),
+    ]
 }
 
 fn open(place: &Place) -> Result<[(HostedBloom, Xxh3); 2]> {
@@ -96,4 +106,51 @@ async fn check(place: &Place) -> Result {
         assert_eq!((stats.undecodable, stats.missing), (0, 0));
     }
     Ok(())
+}
+
+async fn write_history(place: &Place) -> Result {
+    place.write(HISTORY_FILE, history(place).await?)
+}
+
+/// On a server that has run since they were built, the filters rule out keys without a rebuild.
+async fn check_origins(place: &Place) -> Result {
+    adopt_history(place).await?;
+
+    for (filter, hasher) in open(place)? {
+        let answers = filter.check(&hashes(hasher, &other_keys())).await?;
+        let absent = answers.iter().filter(|answer| **answer == Answer::Absent).count();
+        assert!(absent > 9_500, "only {absent} keys are ruled out");
+
+        let added = hasher.hash(b"added");
+        filter.announce(&[added]).await?.settle();
+        let present = [hashes(hasher, &keys()), vec![added]].concat();
+        assert!(!filter.check(&present).await?.contains(&Answer::Absent));
+    }
+    Ok(())
+}
+
+/// Makes this server look like the one that built the filters. Its history cannot be set, so the stored one is replaced.
+async fn adopt_history(place: &Place) -> Result {
+    let (stored, own) = (place.read(HISTORY_FILE)?, history(place).await?);
+    let mut connection = place.redis().connection()?;
+    let keys: Vec<Vec<u8>> = redis::cmd("KEYS").arg("*").query_async(&mut connection).await?;
+    let values: Vec<Option<Vec<u8>>> = redis::cmd("MGET").arg(&keys).query_async(&mut connection).await?;
+
+    for (key, value) in keys.iter().zip(values) {
+        if let Some(token) = value.unwrap_or_default().strip_suffix(&stored[..]) {
+            let origin = [token, own.as_bytes()].concat();
+            let mut set = redis::cmd("SET");
+            set.arg(key).arg(origin).exec_async(&mut connection).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn history(place: &Place) -> Result<String> {
+    let mut connection = place.redis().connection()?;
+    let mut info = redis::cmd("INFO");
+    let text: String = info.arg("replication").query_async(&mut connection).await?;
+
+    let id = text.lines().find_map(|line| line.strip_prefix("master_replid:"));
+    Ok(id.ok_or("Redis has no replication id")?.to_owned())
 }

@@ -1,9 +1,9 @@
-//! Entries of `SimpleCache` on Redis: values, composite keys, the lease of a load, and a stale value.
+//! Entries of `SimpleCache` on Redis: values, composite keys, the lease of a load, a stale value, and omitted fields.
 
 use std::{future::pending, time::Duration};
 
 use cache::{Json, JsonKey, SimpleCache};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use stored_data::NEXT;
 use tokio::time::timeout;
 
@@ -161,24 +161,62 @@ async fn check_stale(place: &Place) -> Result {
     Ok(())
 }
 
-/// Its entry says that the writer knew the field that it omits.
+/// Its entry has a mark for each field that it omits, which says that the writer knew it. A mark depends on the
+/// field's name, on the field or variant that holds its struct, and on the position in a tuple.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Account {
     #[serde(skip_serializing_if = "Option::is_none")]
     locked_until: Option<u64>,
+    cards: (Card, Card),
+    payments: Vec<Payment>,
 }
 
-async fn accounts(place: &Place) -> Result<SimpleCache<u64, Account>> {
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Card {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+enum Payment {
+    ByCard(Card),
+}
+
+/// A later form of [`Account`], with a field that the writer did not know.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct LaterAccount {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    closed_at: Option<u64>,
+}
+
+fn account() -> Account {
+    Account {
+        payments: vec![Payment::ByCard(Card::default())],
+        ..Account::default()
+    }
+}
+
+async fn accounts<V>(place: &Place) -> Result<SimpleCache<u64, V>>
+where
+    V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
+{
     let builder = SimpleCache::builder().time_to_live(MILLENNIUM);
     let codec = Json::named("account", 1);
     Ok(builder.open_with(&place.backend, "accounts", codec).await?)
 }
 
 async fn write_skipped(place: &Place) -> Result {
-    Ok(accounts(place).await?.insert(7, Account::default()).await?)
+    Ok(accounts(place).await?.insert(7, account()).await?)
 }
 
 async fn check_skipped(place: &Place) -> Result {
-    assert_eq!(accounts(place).await?.get(&7).await, Some(Account::default()));
+    assert_eq!(accounts(place).await?.get(&7).await, Some(account()));
+
+    let later = accounts(place).await?;
+    let closed = LaterAccount { closed_at: Some(1) };
+    assert_eq!(
+        later.get_or_insert_with(&7, async { closed.clone() }).await,
+        closed
+    );
     Ok(())
 }
