@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use clock::{Clock, Time};
+use stored_data::NEXT;
 use url_shortener::{
-    ClickTotals, Code, CreateError, CreateRequest, Created, DiskStore, IdempotencyKey, PostgresStore,
-    RedisStore, Referrer, Shortener,
+    ClickTotals, Code, CreateError, CreateRequest, Created, DiskStore, IdempotencyKey, Key, Numbering,
+    PostgresStore, RedisStore, Referrer, Shortener,
     backend::{Batch, Click, ClickStore, Store},
 };
 
@@ -23,6 +24,11 @@ const REMOVED_ALIAS: &str = "taken-back";
 const ENDED_WRITER: u64 = 7;
 const OPEN_WRITER: u64 = 8;
 
+/// A counter that no clock reaches. A lower one could be lost unnoticed, because new numbers follow the clock.
+const AHEAD: u64 = Numbering::CODES / 4 * 3;
+/// Turns the numbers of the store with that counter into codes.
+const KEY: [u8; 16] = [7; 16];
+
 type Links = Arc<dyn url_shortener::DynStore>;
 
 pub(super) fn kinds() -> Vec<Kind> {
@@ -31,13 +37,19 @@ pub(super) fn kinds() -> Vec<Kind> {
     vec![
         Kind::new("links", "fb60be5", Medium::BACKENDS, check).written_by(write),
         Kind::new("link_idempotency", "fb60be5", lasting, check_idempotency),
+        Kind::new("link_counter", NEXT, Medium::SERVERS, check_counter).written_by(write_counter),
     ]
 }
 
 async fn open(place: &Place) -> Result<Links> {
+    open_named(place, "short").await
+}
+
+/// A directory has only one store, whatever the name.
+async fn open_named(place: &Place, name: &str) -> Result<Links> {
     Ok(match place.medium {
-        Medium::Redis => Arc::new(RedisStore::open(place.redis(), "short").await?),
-        Medium::Postgres => Arc::new(PostgresStore::open(place.postgres(), "short").await?),
+        Medium::Redis => Arc::new(RedisStore::open(place.redis(), name).await?),
+        Medium::Postgres => Arc::new(PostgresStore::open(place.postgres(), name).await?),
         _ => Arc::new(DiskStore::open(place.disk()).await?),
     })
 }
@@ -193,6 +205,47 @@ async fn check_idempotency(place: &Place) -> Result {
         store.add(&first_batch(writer)).await?;
     }
     assert_eq!(store.totals().await?.counted, 18, "clicks were counted twice");
+    Ok(())
+}
+
+/// No call sets the counter or the key, so this does it on the server. The store then advances the counter.
+async fn write_counter(place: &Place) -> Result {
+    open_named(place, "ahead").await?;
+    if place.medium == Medium::Redis {
+        let mut set = redis::cmd("HSET");
+        set.arg("{ahead}:links1")
+            .arg(("key", &KEY[..]))
+            .arg(("next", AHEAD));
+        set.exec_async(&mut place.redis().connection()?).await?;
+    } else {
+        let update = "UPDATE patterns.short_stores1 SET key = $1, next = $2 WHERE name = 'ahead'";
+        let connection = place.postgres().connection().await?;
+        connection
+            .execute(update, &[&&KEY[..], &AHEAD.cast_signed()])
+            .await?;
+    }
+
+    let store = open_named(place, "ahead").await?;
+    assert!(matches!(
+        shortener(&store).create(unique()).await?,
+        Created::New(_)
+    ));
+    Ok(())
+}
+
+async fn check_counter(place: &Place) -> Result {
+    let store = open_named(place, "ahead").await?;
+    let [stored] = &store.list("ann", None, 100).await?[..] else {
+        panic!("expected one link");
+    };
+    let new = shortener(&store).create(unique()).await?.code().unwrap();
+
+    let numbering = Numbering::Scattered(Key::from_bytes(KEY));
+    let [stored, new] = [stored.code, new].map(|code| numbering.number(&code).unwrap());
+    assert!(
+        AHEAD <= stored && stored < new && new < AHEAD + 1_000_000,
+        "{stored}, then {new}"
+    );
     Ok(())
 }
 
