@@ -1,17 +1,32 @@
 //! The files that the command has written in earlier releases. The package `stored_data` has them.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    net::SocketAddr,
+    path::Path,
+    time::{Duration, SystemTime},
+};
 
-use stored_data::{Release, reports};
-use testkit::{Scratch, Trials, tests};
+use serde_json::{Value, json};
+use stored_data::{Gateway, NEXT, Release, copy_directory, reports};
+use testkit::{HttpClient, Scratch, Server, Trials, eventually, poll, tests};
 
 const PATTERNS: &str = env!("CARGO_BIN_EXE_patterns");
+
+/// How long a test waits for what has to happen.
+const DEADLINE: Duration = Duration::from_secs(60);
+/// How long a test watches for what must not happen.
+const QUIET_PERIOD: Duration = Duration::from_millis(500);
 
 pub(crate) fn trials() -> Trials {
     tests![
         reports_have_the_members_and_columns_of_every_release,
         the_reports_of_every_release_are_rendered_and_compared,
         load_tests_continue_in_the_directories_of_every_release,
+        the_notification_service_knows_which_channels_had_a_server,
+        the_notification_service_sends_only_the_rest_of_a_quota,
+        an_unsubscribe_link_opts_out_the_address_to_which_it_was_sent,
     ]
     .into()
 }
@@ -98,4 +113,107 @@ fn load_tests_continue_in_the_directories_of_every_release() {
         );
         run(&release, "cqrs --requests 30 --quiet --folder shop");
     }
+}
+
+/// Returns the releases whose archives have the directory of the notification service. `notification_service.rs` of
+/// `stored_data` says what it holds.
+fn releases_with_notifications(scratch: &Scratch) -> Vec<Release> {
+    let mut releases = Release::unpack_all(&stored_data::archives(), scratch.path()).unwrap();
+    releases.retain(|release| release.has_format_of(NEXT));
+    releases
+}
+
+fn the_notification_service_knows_which_channels_had_a_server() {
+    let scratch = Scratch::new().unwrap();
+    for release in releases_with_notifications(&scratch) {
+        let refusal = serve_notifications(&release, &[]).unwrap_err().to_string();
+        assert!(refusal.contains("--sms none"), "{}: {refusal}", release.commit);
+    }
+}
+
+fn the_notification_service_sends_only_the_rest_of_a_quota() {
+    const LEFT: u64 = 3;
+
+    let scratch = Scratch::new().unwrap();
+    for release in releases_with_notifications(&scratch) {
+        for (limit, refilled) in [
+            ("sms 1/365day burst 100", years_since_written(&release)),
+            ("sms 10/365day sliding-window-log", 0),
+        ] {
+            let gateway = Gateway::start().unwrap();
+            let mut service =
+                serve_notifications(&release, &["--sms", &gateway.url(), "--limit", limit]).unwrap();
+
+            let phones: Vec<_> = (0..100).map(|index| format!("+120255501{index:02}")).collect();
+            let body = json!({ "to": phones, "text": "Hi", "channels": ["sms"] });
+            request(&service, "POST /notifications", &body);
+            eventually(DEADLINE, "the messages arrive", || gateway.count() >= LEFT);
+
+            let is_exceeded = || (gateway.count() > LEFT + refilled).then_some(()).ok_or(());
+            assert!(
+                poll(QUIET_PERIOD, is_exceeded).is_err(),
+                "{}: {limit}",
+                release.commit
+            );
+            service.terminate().unwrap();
+        }
+    }
+}
+
+fn an_unsubscribe_link_opts_out_the_address_to_which_it_was_sent() {
+    let scratch = Scratch::new().unwrap();
+    for release in releases_with_notifications(&scratch) {
+        let service = serve_notifications(&release, &["--sms", "none"]).unwrap();
+        request(
+            &service,
+            "PUT /people/bob",
+            &json!({ "email": "old@example.com" }),
+        );
+        let opt_outs = |name: &str| {
+            let person = request(&service, &format!("GET /people/{name}"), &json!({}));
+            person["opt_outs"]["email"].clone()
+        };
+        assert_eq!(["ada", "bob"].map(opt_outs), [json!([]), json!([])]);
+
+        let link = fs::read_to_string(release.directory.join("unsubscribe-link")).unwrap();
+        request(&service, &format!("POST {link}"), &json!({}));
+        assert_eq!(["ada", "bob"].map(opt_outs), [json!(["news"]), json!(["news"])]);
+    }
+}
+
+/// Starts the service on a copy of its directory.
+fn serve_notifications(release: &Release, flags: &[&str]) -> io::Result<Server> {
+    let arguments = |port: u16, data: &Path| {
+        copy_directory(&release.directory.join("notification-service"), data).unwrap();
+        let (address, data) = (format!("127.0.0.1:{port}"), data.display().to_string());
+        let words = ["notification", "serve", "--listen", &address, "--data", &data];
+        words.iter().chain(flags).map(|word| (*word).to_owned()).collect()
+    };
+    Server::start(PATTERNS, arguments, is_ready)
+}
+
+fn is_ready(address: SocketAddr) -> io::Result<()> {
+    let response = HttpClient::connect(address)?.request("GET /readyz", "")?;
+    match response.status {
+        200 => Ok(()),
+        _ => Err(io::Error::other(response.body)),
+    }
+}
+
+/// Sends a request that has to succeed. Returns its JSON, or null for a page.
+#[track_caller]
+fn request(service: &Server, what: &str, body: &Value) -> Value {
+    let mut client = HttpClient::connect(service.addr()).unwrap();
+    let response = client.request(what, &body.to_string()).unwrap();
+    assert!(response.status < 300, "{what}: {response:?}");
+    serde_json::from_str(&response.body).unwrap_or_default()
+}
+
+/// Returns the whole years since a release wrote its data, or one more on the last day of a year.
+fn years_since_written(release: &Release) -> u64 {
+    const DAY_SECS: u64 = 86_400;
+
+    let text = fs::read_to_string(release.directory.join("written")).unwrap();
+    let written = SystemTime::UNIX_EPOCH + Duration::from_secs(text.trim().parse().unwrap());
+    (written.elapsed().unwrap_or_default().as_secs() + DAY_SECS) / (365 * DAY_SECS)
 }

@@ -12,7 +12,7 @@ use testkit::{Backend, PostgresServer, RedisServer, Scratch, block_on};
 use crate::{
     Result,
     kind::{Kind, Medium},
-    kinds,
+    kinds, notification_service,
     servers::{self, Databases},
     site::Site,
     time::{SECOND, let_pass, unix_seconds},
@@ -66,6 +66,7 @@ fn add(commit: &str, patterns: &Path) -> Result {
     for command in DIRECTORY_COMMANDS {
         reports::run(&patterns, scratch.path(), command)?;
     }
+    notification_service::write(&patterns, &release)?;
 
     println!("checking the data, and recording what they hold");
     check_and_record(&release, &kinds, &redis, &databases)?;

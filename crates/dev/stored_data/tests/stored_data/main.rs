@@ -26,6 +26,7 @@ mod expiry;
 mod kind;
 mod kinds;
 mod moved;
+mod notification_service;
 mod servers;
 mod site;
 mod time;

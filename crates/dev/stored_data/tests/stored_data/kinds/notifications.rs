@@ -39,8 +39,9 @@ struct Opened {
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![
+        // Written first, because opening the queue again would recover the message that is under way.
+        Kind::new("notification_values", NEXT, Medium::BACKENDS, check_values).written_by(write_values),
         Kind::new("notifications", "fb60be5", Medium::BACKENDS, check).written_by(write),
-        Kind::new("notification_values", NEXT, &[Medium::Disk], check_values).written_by(write_values),
         Kind::new("named_unsubscribe_link", NEXT, &[Medium::Files], check_named_link),
         Kind::new(
             "unsubscribe_link",
@@ -262,24 +263,36 @@ async fn check_unsubscribe_link(_: &Place) -> Result {
     Ok(())
 }
 
+/// The link is valid only while its number belongs to Ada.
 async fn check_named_link(_: &Place) -> Result {
-    let recipients = Recipients::new([Category::new("news")])?;
-    let ada = recipients.find_or_add("ada").await?;
-
+    let links = Links::new("https://example.com", SECRET);
     let link = "AQAAAAAAABEdVZnColhtLYh-Mz6KvxMvOANjHR2FkdUkUOAhHTxg?to=uBE3RfE_z9io";
-    let read = Links::new("https://example.com", SECRET).read(&recipients, link);
-    assert_eq!(read, Some((ada, 0, Channel::Email)));
+
+    for (name, expected) in [("ada", Some((RecipientId(0), 0, Channel::Email))), ("bob", None)] {
+        let recipients = Recipients::new([Category::new("news")])?;
+        recipients.find_or_add(name).await?;
+        assert_eq!(links.read(&recipients, link), expected, "{name}");
+    }
     Ok(())
 }
 
 async fn write_values(place: &Place) -> Result {
     let opened = Opened::open(place, SECRET).await?;
-    Ok(opened.queue.set("other", &[0, 255]).await?)
+    opened.queue.set("usage", &[1]).await?;
+    opened.queue.set("usage", &[0, 255]).await?;
+
+    if let Some(server) = opened.server {
+        server.hand_over().await;
+    }
+    Ok(())
 }
 
 async fn check_values(place: &Place) -> Result {
     let opened = Opened::open(place, SECRET).await?;
-    assert_eq!(&*opened.queue.get_or_insert("other", &[1]).await?, [0, 255]);
+    assert_eq!(&*opened.queue.get_or_insert("usage", &[1]).await?, [0, 255]);
+
+    opened.queue.set("usage", &[2]).await?;
+    assert_eq!(&*opened.queue.get_or_insert("usage", &[1]).await?, [2]);
     Ok(())
 }
 
