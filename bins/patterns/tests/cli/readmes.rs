@@ -1,6 +1,6 @@
 //! Runs the `curl` commands in the README of each service, and reads back what they write.
 
-use std::{fs, io, path::Path, time::Duration};
+use std::{fs, path::Path, time::Duration};
 
 use launcher::Server;
 use testkit::{Backend, HttpClient, Scratch, Test, Trials, eventually, manual, tests};
@@ -65,11 +65,7 @@ pub(crate) fn serve(command: &str) -> Server {
         let line = format!("{command} --backend memory: --listen 127.0.0.1:{port}");
         line.split(' ').map(str::to_owned).collect()
     };
-    let is_ready = |address| match HttpClient::connect(address)?.request("GET /readyz", "")?.status {
-        200 => Ok(()),
-        status => Err(io::Error::other(format!("status {status}"))),
-    };
-    Server::start(env!("CARGO_BIN_EXE_patterns"), arguments, is_ready).unwrap()
+    Server::start(env!("CARGO_BIN_EXE_patterns"), arguments, HttpClient::check_ready).unwrap()
 }
 
 /// Returns the response to each command.

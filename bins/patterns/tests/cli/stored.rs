@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeSet,
     fs, io,
-    net::SocketAddr,
     path::Path,
     time::{Duration, SystemTime},
 };
@@ -189,15 +188,7 @@ fn serve_notifications(release: &Release, flags: &[&str]) -> io::Result<Server> 
         let words = ["notification", "serve", "--listen", &address, "--data", &data];
         words.iter().chain(flags).map(|word| (*word).to_owned()).collect()
     };
-    Server::start(PATTERNS, arguments, is_ready)
-}
-
-fn is_ready(address: SocketAddr) -> io::Result<()> {
-    let response = HttpClient::connect(address)?.request("GET /readyz", "")?;
-    match response.status {
-        200 => Ok(()),
-        _ => Err(io::Error::other(response.body)),
-    }
+    Server::start(PATTERNS, arguments, HttpClient::check_ready)
 }
 
 /// Sends a request that has to succeed. Returns its JSON, or null for a page.

@@ -38,6 +38,19 @@ impl HttpClient {
         Ok(Self(BufReader::new(stream)))
     }
 
+    /// Asks the service at `address` whether it is ready, for [`Server::start`](crate::Server::start).
+    ///
+    /// # Errors
+    ///
+    /// Fails unless `/readyz` answers 200.
+    pub fn check_ready(address: SocketAddr) -> io::Result<()> {
+        let response = Self::connect(address)?.request("GET /readyz", "")?;
+        match response.status {
+            200 => Ok(()),
+            status => Err(io::Error::other(format!("status {status}: {}", response.body))),
+        }
+    }
+
     /// Sends a request such as `GET /symbols`. `body` is JSON, or empty.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 //! and the address in an unsubscribe link. The checks need the command, so they are in `tests/cli/stored.rs` of
 //! `patterns`.
 
-use std::{fs, io, net::SocketAddr, path::Path};
+use std::{fs, path::Path};
 
 use backends::Backend;
 use notification::{Category, Channel, Links, Profile, Queue, Recipients};
@@ -49,7 +49,7 @@ fn use_bucket(patterns: &Path, directory: &Path) -> Result {
         let words = flags.split(' ').chain(["--limit", BUCKET, "--data", &data]);
         words.map(str::to_owned).collect()
     };
-    let mut service = Server::start(patterns, arguments, is_ready)?;
+    let mut service = Server::start(patterns, arguments, HttpClient::check_ready)?;
 
     let phones: Vec<_> = (0..SENT).map(|index| format!("+120255501{index:02}")).collect();
     let body = json!({ "to": phones, "text": "Hi", "channels": ["sms"] });
@@ -58,14 +58,6 @@ fn use_bucket(patterns: &Path, directory: &Path) -> Result {
 
     eventually(DEADLINE, "the messages arrive", || gateway.count() == SENT);
     Ok(service.terminate()?)
-}
-
-fn is_ready(address: SocketAddr) -> io::Result<()> {
-    let response = HttpClient::connect(address)?.request("GET /readyz", "")?;
-    match response.status {
-        200 => Ok(()),
-        _ => Err(io::Error::other(response.body)),
-    }
 }
 
 /// Stores seven tokens as a service would whose clock is in the next century. Until then, they count as taken just
