@@ -295,7 +295,7 @@ mod tests {
         progress.set_attempts(0, failed(1_800_000_000_000));
         (1..100_000).for_each(|offset| _ = progress.mark_done(offset));
 
-        for bytes in [progress.encode(), progress.encode_within(1_024)] {
+        for bytes in [progress.encode(), progress.encode_within(1_024).0] {
             let stored = Progress::decode(&bytes).unwrap();
             assert_eq!(
                 (stored.count_pending(100_000), stored.attempts(0)),
@@ -308,7 +308,7 @@ mod tests {
     fn many_consecutive_retries_fit_the_size_limit_and_are_not_due_earlier() {
         let mut progress = Progress::new(0);
         (0..20_000).for_each(|offset| progress.set_attempts(offset, failed(1_800_000_000_000 + 7 * offset)));
-        let stored = Progress::decode(&progress.encode_within(2_040)).unwrap();
+        let stored = Progress::decode(&progress.encode_within(2_040).0).unwrap();
 
         for offset in 0..20_000 {
             let before = progress.attempts(offset).unwrap();
@@ -317,7 +317,7 @@ mod tests {
         }
     }
 
-    /// The limit on Kafka that the README states.
+    /// The limit that the docs of `KafkaStream` state.
     #[test]
     fn scattered_retries_fit_into_the_metadata_of_a_commit() {
         let mut progress = Progress::new(0);
@@ -330,7 +330,7 @@ mod tests {
             }
         }
 
-        let stored = Progress::decode(&progress.encode_within(2_040)).unwrap();
+        let stored = Progress::decode(&progress.encode_within(2_040).0).unwrap();
         assert_eq!((stored.count_pending(120_000), stored.attempts.len()), (120, 120));
     }
 
@@ -508,10 +508,11 @@ mod tests {
             let whole = stored(&progress);
             prop_assert_eq!((&whole.words, &whole.attempts), (&progress.words, &progress.attempts));
 
-            let bytes = progress.encode_within(2_040);
+            let (bytes, omits_done) = progress.encode_within(2_040);
             let short = Progress::decode(&bytes).unwrap();
             prop_assert!(bytes.len() <= 2_040 && short.low_watermark() == progress.low_watermark());
             prop_assert!(short.done().all(|offset| progress.is_done(offset)));
+            prop_assert_eq!(omits_done, progress.done().any(|offset| !short.is_done(offset)));
             prop_assert!(short.attempts.iter().all(|(offset, it)| it.due() >= progress.attempts[offset].due()));
         }
 

@@ -52,6 +52,8 @@ pub(super) struct Commit {
     pub(super) offset: i64,
     /// The encoded progress, in hexadecimal digits.
     pub(super) metadata: String,
+    /// Some handled records did not fit into `metadata`, so the next owner would repeat them.
+    pub(super) omits_done: bool,
     pub(super) leader_epoch: i32,
 }
 
@@ -206,8 +208,9 @@ impl AssignedPartition {
         self.is_dirty = false;
         self.is_unconfirmed = !is_sync;
 
+        let (bytes, omits_done) = progress.encode_within(MAX_PROGRESS_BYTES);
         let mut metadata = String::new();
-        for byte in progress.encode_within(MAX_PROGRESS_BYTES) {
+        for byte in bytes {
             // Writing to a `String` cannot fail.
             let _ = write!(metadata, "{byte:02x}");
         }
@@ -215,6 +218,7 @@ impl AssignedPartition {
         Some(Commit {
             offset: progress.low_watermark() as i64,
             metadata,
+            omits_done,
             leader_epoch: self.reader.leader_epoch(),
         })
     }

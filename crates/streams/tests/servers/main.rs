@@ -10,6 +10,8 @@ mod forward;
 
 #[cfg(feature = "redis")]
 mod claims;
+#[cfg(feature = "kafka")]
+mod commits;
 #[cfg(all(
     feature = "tokio-postgres-0_7",
     any(feature = "sqlx-0_8", feature = "sqlx-0_9")
@@ -96,6 +98,8 @@ fn main() -> ExitCode {
     trials.add("faults", faults::trials());
     #[cfg(feature = "redis")]
     trials.add("claims", claims::trials());
+    #[cfg(feature = "kafka")]
+    trials.add("commits", commits::trials());
     #[cfg(all(
         feature = "tokio-postgres-0_7",
         any(feature = "sqlx-0_8", feature = "sqlx-0_9")

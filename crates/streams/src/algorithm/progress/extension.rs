@@ -48,8 +48,8 @@ struct AttemptRun {
 
 impl Progress {
     /// Encodes the attempts, and the done entries from word `first_word` on, in at most `max_bytes`. What
-    /// does not fit is left out.
-    pub(super) fn encode_extension(&self, first_word: usize, max_bytes: usize) -> Vec<u8> {
+    /// does not fit is left out. Also returns whether that includes done entries.
+    pub(super) fn encode_extension(&self, first_word: usize, max_bytes: usize) -> (Vec<u8>, bool) {
         let capacity = max_bytes.saturating_sub(MAX_HEADER_BYTES);
         let max_words = ((MAX_SPAN / WORD_BITS) as usize).saturating_sub(first_word);
         let mut done = self.done_runs(first_word, max_words);
@@ -61,6 +61,7 @@ impl Progress {
         let attempt_bytes = self.encode_attempts(attempt_capacity);
 
         // Drop the last eighth of the done runs until both parts fit.
+        let all_runs = done.len();
         while !done.is_empty() && done_bytes.len() + attempt_bytes.len() > capacity {
             done.truncate(done.len() * 7 / 8);
             done_bytes = encode_done(self.base, &done);
@@ -72,7 +73,7 @@ impl Progress {
         write_varint(&mut bytes, self.delivered_end.saturating_sub(self.base));
         bytes.extend(done_bytes);
         bytes.extend(attempt_bytes);
-        bytes
+        (bytes, done.len() < all_runs)
     }
 
     /// Adds what [`encode_extension`](Self::encode_extension) returned, and returns whether a consumer was

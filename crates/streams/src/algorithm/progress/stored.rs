@@ -95,16 +95,17 @@ impl Progress {
 
     /// The stored form, from which the next owner of the partition continues.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        self.encode_parts(MAX_WORDS, MAX_RUNS, usize::MAX)
+        let (bytes, _) = self.encode_parts(MAX_WORDS, MAX_RUNS, usize::MAX);
+        bytes
     }
 
-    /// The stored form in at most `max_bytes`, which is 1,024 or more. Done entries that do not fit are
-    /// delivered again, and attempts that do not fit start anew.
+    /// The stored form in at most `max_bytes`, which is 1,024 or more, and whether it omits done entries.
+    /// Those are delivered again, and attempts that do not fit start anew.
     #[cfg(any(test, feature = "kafka"))]
-    pub(crate) fn encode_within(&self, max_bytes: usize) -> Vec<u8> {
+    pub(crate) fn encode_within(&self, max_bytes: usize) -> (Vec<u8>, bool) {
         let full_form = self.encode();
         if full_form.len() <= max_bytes {
-            return full_form;
+            return (full_form, false);
         }
 
         // Done entries can be stored as words of the bitmap, at 8 bytes each, or as ranges in the extension,
@@ -124,8 +125,8 @@ impl Progress {
     }
 
     /// Encodes up to `max_words` of the bitmap and `max_runs` runs, and then an extension within `max_bytes`
-    /// in total.
-    fn encode_parts(&self, max_words: usize, max_runs: usize, max_bytes: usize) -> Vec<u8> {
+    /// in total. Also returns whether done entries were omitted.
+    fn encode_parts(&self, max_words: usize, max_runs: usize, max_bytes: usize) -> (Vec<u8>, bool) {
         // Clean means that no consumer is active, and no open entry may have been delivered.
         let is_clean = !self.is_active && self.delivered_end <= self.low_watermark();
         let words = self.words.len().min(max_words);
@@ -145,12 +146,12 @@ impl Progress {
 
         // There is nothing for an extension to add.
         if is_clean && words == self.words.len() && self.attempts.is_empty() {
-            return bytes;
+            return (bytes, false);
         }
 
         // Of each 16 bytes that are left, the extension can use 12.
         let capacity = max_bytes.saturating_sub(bytes.len()) / RUN_BYTES * EXTENSION_BYTES_PER_RUN;
-        let extension = self.encode_extension(words, capacity);
+        let (extension, omits_done) = self.encode_extension(words, capacity);
         for part in extension.chunks(EXTENSION_BYTES_PER_RUN) {
             let mut padded = [0; EXTENSION_BYTES_PER_RUN];
             padded[..part.len()].copy_from_slice(part);
@@ -161,7 +162,7 @@ impl Progress {
             bytes.extend(&padded[8..]);
         }
 
-        bytes
+        (bytes, omits_done)
     }
 
     /// The first `max_runs` runs of entries that have attempts.
