@@ -129,8 +129,9 @@ impl Drop for Handle {
 impl KafkaLog {
     /// Opens the log `name`. Use a separate log for each kind of saga.
     ///
-    /// This creates the topic if needed, with the brokers' default replication factor, and then reads the whole
-    /// topic, however long that takes. Needs a Tokio runtime with timers.
+    /// This creates the topic if needed, and then reads the whole topic, however long that takes. A new topic has
+    /// three replicas if there are that many brokers, or more if that is their default. Needs a Tokio runtime with
+    /// timers.
     ///
     /// # Errors
     ///
