@@ -52,8 +52,6 @@ pub(super) struct Commit {
     pub(super) offset: i64,
     /// The encoded progress, in hexadecimal digits.
     pub(super) metadata: String,
-    /// Some handled records did not fit into `metadata`, so the next owner would repeat them.
-    pub(super) omits_done: bool,
     pub(super) leader_epoch: i32,
 }
 
@@ -189,12 +187,17 @@ impl AssignedPartition {
         true
     }
 
-    /// Marks the entries without attempts as never delivered, for the next owner.
-    pub(super) fn release(&mut self) {
-        if let Some(progress) = &mut self.progress {
-            progress.release();
-        }
+    /// Marks the entries without attempts as never delivered, for the next owner. Returns whether that owner will
+    /// repeat handled records, because they do not fit into a commit.
+    pub(super) fn release(&mut self) -> bool {
         self.is_dirty = true;
+        let Some(progress) = &mut self.progress else {
+            return false;
+        };
+
+        progress.release();
+        let (_, omits_done) = progress.encode_within(MAX_PROGRESS_BYTES);
+        omits_done
     }
 
     /// What has to be committed, if anything. A synchronous commit also repeats an unconfirmed one.
@@ -208,7 +211,7 @@ impl AssignedPartition {
         self.is_dirty = false;
         self.is_unconfirmed = !is_sync;
 
-        let (bytes, omits_done) = progress.encode_within(MAX_PROGRESS_BYTES);
+        let (bytes, _) = progress.encode_within(MAX_PROGRESS_BYTES);
         let mut metadata = String::new();
         for byte in bytes {
             // Writing to a `String` cannot fail.
@@ -218,7 +221,6 @@ impl AssignedPartition {
         Some(Commit {
             offset: progress.low_watermark() as i64,
             metadata,
-            omits_done,
             leader_epoch: self.reader.leader_epoch(),
         })
     }

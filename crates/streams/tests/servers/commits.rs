@@ -1,4 +1,4 @@
-//! What the next consumer on Kafka learns from a commit, while records wait for a retry.
+//! What the next consumer on Kafka learns from a commit, while records are unfinished.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ const WARNING: &str = "more unfinished records than a commit can list";
 pub(crate) fn trials() -> Trials {
     tests![|test, url| block_on(test(url))?;
         some_failing_records_cause_no_repeat_and_no_warning,
-        a_consumer_warns_once_if_the_next_would_repeat_handled_records,
+        a_consumer_warns_if_the_next_will_repeat_handled_records,
+        a_consumer_that_has_caught_up_again_does_not_warn,
     ]
     .on(Backend::Kafka, Test::setup())
     .deadline(3 * TIMEOUT)
@@ -30,13 +31,39 @@ async fn some_failing_records_cause_no_repeat_and_no_warning(url: &str) -> Resul
     Ok(())
 }
 
-async fn a_consumer_warns_once_if_the_next_would_repeat_handled_records(url: &str) -> Result<(), Failed> {
+async fn a_consumer_warns_if_the_next_will_repeat_handled_records(url: &str) -> Result<(), Failed> {
     let stream = stream_with_failures(url, 1_500, 10).await?;
     let log = Log::start();
 
     assert_eq!(handle_all(&stream).await?, 1_500 * 9);
     assert_eq!(log.levels(WARNING), ["WARN"]);
     assert!(handle_all(&stream).await? > 0, "the warning was a false alarm");
+    Ok(())
+}
+
+async fn a_consumer_that_has_caught_up_again_does_not_warn(url: &str) -> Result<(), Failed> {
+    let stream = stream_with_failures(url, 1_500, 10).await?;
+    let log = Log::start();
+    let consumer = Consumer::join(&stream, "billing", Options::new().ack_timeout(HOUR)).await?;
+
+    let (mut taken, mut held) = (0, Vec::new());
+    while taken < 1_500 * 10 {
+        for delivery in consumer.take(1_000).await? {
+            taken += 1;
+            if delivery.payload() == "bad" {
+                held.push(delivery);
+            } else {
+                assert!(consumer.ack(&delivery));
+            }
+        }
+    }
+    // This commit omits handled records.
+    consumer.flush().await?;
+
+    assert_eq!(consumer.ack_all(&held), 1_500);
+    consumer.close().await?;
+    assert_eq!(handle_all(&stream).await?, 0);
+    assert_eq!(log.levels(WARNING), [""; 0]);
     Ok(())
 }
 
