@@ -8,7 +8,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use stored_data::{Gateway, NEXT, Release, copy_directory, reports};
+use stored_data::{Gateway, Release, copy_directory, reports};
 use testkit::{HttpClient, Scratch, Server, Trials, eventually, poll, tests};
 
 const PATTERNS: &str = env!("CARGO_BIN_EXE_patterns");
@@ -118,7 +118,7 @@ fn load_tests_continue_in_the_directories_of_every_release() {
 /// `stored_data` says what it holds.
 fn releases_with_notifications(scratch: &Scratch) -> Vec<Release> {
     let mut releases = Release::unpack_all(&stored_data::archives(), scratch.path()).unwrap();
-    releases.retain(|release| release.has_format_of(NEXT));
+    releases.retain(|release| release.has_format_of("de6869ea"));
     releases
 }
 

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::SystemTime};
 
 use clock::{ManualClock, Time};
-use stored_data::NEXT;
 use streams::{Consumer, DeadLetters, Handoff, Options, Record, Stream, handoff::Sent};
 
 use super::stream_groups::{Mailer, take_one, text};
@@ -17,8 +16,8 @@ use crate::{
 pub(super) fn kinds() -> Vec<Kind> {
     let media = Medium::BACKENDS;
     vec![
-        Kind::new("default_dead_letters", NEXT, media, check_default).written_by(write_default),
-        Kind::new("dead_hints", NEXT, media, check_hint).written_by(write_hint),
+        Kind::new("default_dead_letters", "de6869ea", media, check_default).written_by(write_default),
+        Kind::new("dead_hints", "de6869ea", media, check_hint).written_by(write_hint),
     ]
 }
 

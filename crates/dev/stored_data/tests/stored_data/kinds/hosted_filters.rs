@@ -4,7 +4,6 @@
 
 use backends::Ack;
 use filters::{Answer, HostedBloom, KeyHasher, Membership, Plan, Xxh3, fingerprint};
-use stored_data::NEXT;
 
 use super::filter_files::{KEYS, hashes, keys, other_keys};
 use crate::{
@@ -23,7 +22,7 @@ pub(super) fn kinds() -> Vec<Kind> {
     let redis = &[Medium::Redis];
     vec![
         Kind::new("hosted_filters", "760baa3", redis, check).written_by(write),
-        Kind::new("hosted_filter_origins", NEXT, redis, check_origins).written_by(write_history),
+        Kind::new("hosted_filter_origins", "de6869ea", redis, check_origins).written_by(write_history),
     ]
 }
 

@@ -1,7 +1,6 @@
 //! The ids of the messages that an inbox has handled or claimed.
 
 use filters::Plan;
-use stored_data::NEXT;
 use streams::{
     DiskLedger, Inbox,
     inbox::{Claim, Id, InboxStore, SharedInboxStore},
@@ -30,7 +29,7 @@ pub(super) fn kinds() -> Vec<Kind> {
     vec![
         Kind::new("inbox_ledger", "fb60be5", &[Medium::Disk], check_ledger).written_by(write_ledger),
         Kind::new("shared_inbox", "fb6b33f9", Medium::BACKENDS, check_shared).written_by(write_shared),
-        Kind::new("inbox_leases", NEXT, Medium::BACKENDS, check_leases).written_by(write_leases),
+        Kind::new("inbox_leases", "de6869ea", Medium::BACKENDS, check_leases).written_by(write_leases),
         // The values are those of the C library of XXH3 (0.8.1), and no release has computed them.
         Kind::new(
             "inbox_ids_from_text",

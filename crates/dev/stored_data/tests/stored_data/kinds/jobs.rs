@@ -3,7 +3,6 @@
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
-use stored_data::NEXT;
 use streams::{
     __private::list_scheduled,
     DeadLetters, Delivery, HandlerError, Stream,
@@ -29,7 +28,7 @@ impl Job for Remind {
 }
 
 pub(super) fn kinds() -> Vec<Kind> {
-    vec![Kind::new("jobs", NEXT, Medium::BACKENDS, check).written_by(write)]
+    vec![Kind::new("jobs", "de6869ea", Medium::BACKENDS, check).written_by(write)]
 }
 
 fn remind(user: u64) -> Remind {

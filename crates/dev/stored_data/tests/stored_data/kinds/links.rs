@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use clock::{Clock, Time};
-use stored_data::NEXT;
 use url_shortener::{
     ClickTotals, Code, CreateError, CreateRequest, Created, DiskStore, IdempotencyKey, Key, Numbering,
     PostgresStore, RedisStore, Referrer, Shortener,
@@ -37,7 +36,7 @@ pub(super) fn kinds() -> Vec<Kind> {
     vec![
         Kind::new("links", "fb60be5", Medium::BACKENDS, check).written_by(write),
         Kind::new("link_idempotency", "fb60be5", lasting, check_idempotency),
-        Kind::new("link_counter", NEXT, Medium::SERVERS, check_counter).written_by(write_counter),
+        Kind::new("link_counter", "de6869ea", Medium::SERVERS, check_counter).written_by(write_counter),
     ]
 }
 

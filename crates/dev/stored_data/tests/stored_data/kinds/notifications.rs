@@ -10,7 +10,6 @@ use notification::{
     Queue, Quiet, RecipientId, Recipients, Route, Schedule, ServerQueue, State, Subscription, Verdict, Zone,
     backend::{ProviderKind, RecipientRecord, RecipientStore, Settled},
 };
-use stored_data::NEXT;
 
 use crate::{
     Result,
@@ -40,9 +39,14 @@ struct Opened {
 pub(super) fn kinds() -> Vec<Kind> {
     vec![
         // Written first, because opening the queue again would recover the message that is under way.
-        Kind::new("notification_values", NEXT, Medium::BACKENDS, check_values).written_by(write_values),
+        Kind::new("notification_values", "de6869ea", Medium::BACKENDS, check_values).written_by(write_values),
         Kind::new("notifications", "fb60be5", Medium::BACKENDS, check).written_by(write),
-        Kind::new("named_unsubscribe_link", NEXT, &[Medium::Files], check_named_link),
+        Kind::new(
+            "named_unsubscribe_link",
+            "de6869ea",
+            &[Medium::Files],
+            check_named_link,
+        ),
         Kind::new(
             "unsubscribe_link",
             "fb60be5",

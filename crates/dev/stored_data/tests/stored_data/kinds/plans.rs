@@ -16,7 +16,6 @@ use rate_limiter::{
     Limit, Plan, SharedLimiter,
     tower::{OverStore, RateLimitLayer},
 };
-use stored_data::NEXT;
 use tower_layer::Layer;
 use tower_service::Service;
 
@@ -54,7 +53,7 @@ pub(super) fn kinds() -> Vec<Kind> {
         )
         .last_written_by("a1853131"),
         Kind::new("counted_plans", "dc2530bf", servers, check_counted).written_by(write_counted),
-        Kind::new("plan_migration_receipts", NEXT, servers, check_receipts).written_by(write_receipts),
+        Kind::new("plan_migration_receipts", "de6869ea", servers, check_receipts).written_by(write_receipts),
     ]
 }
 

@@ -4,7 +4,6 @@ use std::fs;
 
 use bench::{Highlight, Report};
 use serde_json::Value;
-use stored_data::NEXT;
 
 use crate::{
     Result,
@@ -15,8 +14,8 @@ use crate::{
 pub(super) fn kinds() -> Vec<Kind> {
     vec![
         Kind::new("reports", "760baa3", &[Medium::Files], check),
-        Kind::new("report_headlines", NEXT, &[Medium::Files], check_headlines),
-        Kind::new("report_example", NEXT, &[Medium::Files], check_example),
+        Kind::new("report_headlines", "de6869ea", &[Medium::Files], check_headlines),
+        Kind::new("report_example", "de6869ea", &[Medium::Files], check_example),
     ]
 }
 

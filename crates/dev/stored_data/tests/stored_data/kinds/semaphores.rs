@@ -3,7 +3,6 @@
 use std::{mem, time::Duration};
 
 use rate_limiter::{Refusal, Semaphore};
-use stored_data::NEXT;
 use tokio::time::timeout;
 
 use crate::{
@@ -16,7 +15,7 @@ use crate::{
 const KEY: &str = "tenant-7";
 
 pub(super) fn kinds() -> Vec<Kind> {
-    vec![Kind::new("semaphores", NEXT, Medium::SERVERS, check).written_by(write)]
+    vec![Kind::new("semaphores", "de6869ea", Medium::SERVERS, check).written_by(write)]
 }
 
 #[expect(clippy::mem_forget, reason = "the tickets have to stay, as after a crash")]

@@ -4,7 +4,6 @@ use std::{future::pending, time::Duration};
 
 use cache::{Json, JsonKey, SimpleCache};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use stored_data::NEXT;
 use tokio::time::timeout;
 
 use super::cache_entries::Profile;
@@ -34,7 +33,7 @@ pub(super) fn kinds() -> Vec<Kind> {
         Kind::new("simple_cache_stale_value", "fb6b33f9", redis, check_stale)
             .written_by(write_stale)
             .expires(|written| written + YEAR.as_secs()),
-        Kind::new("simple_cache_skipped_field", NEXT, redis, check_skipped).written_by(write_skipped),
+        Kind::new("simple_cache_skipped_field", "de6869ea", redis, check_skipped).written_by(write_skipped),
     ]
 }
 
