@@ -2,8 +2,9 @@
 
 use std::{
     env,
-    fs::{self, File},
+    fs::{self, File, Permissions},
     io::{self, Write},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
@@ -65,6 +66,7 @@ impl Release {
             tar::Archive::new(GzDecoder::new(File::open(entry.path())?))
                 .unpack(&directory)
                 .map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
+            make_writable(&directory)?;
             releases.push(Self {
                 commit: commit.to_owned(),
                 directory,
@@ -146,6 +148,22 @@ pub fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// The archives up to 0.1.12 have read-only files and directories, which only root could change or remove.
+fn make_writable(path: &Path) -> io::Result<()> {
+    const OWNER_MAY_WRITE: u32 = 0o200;
+
+    let metadata = fs::metadata(path)?;
+    let mode = metadata.permissions().mode() | OWNER_MAY_WRITE;
+    fs::set_permissions(path, Permissions::from_mode(mode))?;
+
+    if metadata.is_dir() {
+        for entry in fs::read_dir(path)? {
+            make_writable(&entry?.path())?;
+        }
+    }
+    Ok(())
+}
+
 fn rank(commit: &str) -> usize {
     let position = COMMITS.iter().position(|listed| *listed == commit);
     position.unwrap_or(COMMITS.len())
@@ -164,6 +182,18 @@ mod tests {
                 Release::archive(Path::new(ARCHIVES), commit).is_file(),
                 "{commit}"
             );
+        }
+    }
+
+    /// This also fails for root, who could write anyway.
+    #[test]
+    fn unpacked_data_are_writable() {
+        let scratch = Scratch::new().unwrap();
+        Release::unpack_all(Path::new(ARCHIVES), scratch.path()).unwrap();
+
+        for path in ["760baa3/cache-filter", "760baa3/frames/position"] {
+            let metadata = fs::metadata(scratch.path().join(path)).unwrap();
+            assert!(!metadata.permissions().readonly(), "{path}");
         }
     }
 
