@@ -4,7 +4,7 @@
 //! only within its own windows. The windows are in the server's time. Each lease also measures the offset of
 //! the two clocks, as NTP does, by which a window is converted to local time.
 
-use std::{cmp::Ordering, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use backends::{__private::redis::numbers, Error, Redis, Result, redis_1::Script};
 use clock::{Clock as _, PreciseClock, Time};
@@ -39,17 +39,32 @@ struct Measurement {
     taken_at: Time,
 }
 
-/// Converts windows from the server's time to local time.
+/// Converts windows from the server's time to local time, so that they do not overlap there either.
 #[derive(Clone, Copy, Debug)]
 struct WindowConverter {
     /// The recent measurement with the fastest round trip.
     best: Measurement,
-    /// The start of the first window to which `best` applies, in microseconds of the server's time.
-    best_since: u64,
-    /// The offset for earlier windows, whose replies may still be on their way.
-    previous_offset: i128,
-    /// The end of the latest window, in microseconds of the server's time and in local time.
-    latest_end: Option<(u64, Time)>,
+    /// Has the offset of `best`.
+    current: Conversion,
+    /// For earlier windows, whose replies may still be on their way.
+    previous: Conversion,
+    /// Where the windows end that were converted so far.
+    latest_end: WindowEnd,
+}
+
+/// An offset, and the windows to which it applies.
+#[derive(Clone, Copy, Debug)]
+struct Conversion {
+    offset: i128,
+    /// Where the converted windows ended when the offset was adopted. It applies to the windows after them.
+    since: WindowEnd,
+}
+
+/// The end of a window, on both clocks.
+#[derive(Clone, Copy, Debug)]
+struct WindowEnd {
+    server_micros: u64,
+    local: Time,
 }
 
 /// Clocks drift, so the best measurement is replaced after this time.
@@ -90,6 +105,11 @@ impl Permits for RedisPermits {
         // Rounded up, so that the next window never starts too early.
         let length_micros = u64::try_from(length.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX);
 
+        let leased_until = self
+            .converter
+            .lock()
+            .map_or(0, |converter| converter.latest_end.server_micros);
+
         let sent_at = clock.now();
         let reply = self
             .script
@@ -107,7 +127,12 @@ impl Permits for RedisPermits {
 
         let mut converter = self.converter.lock();
         let converter = converter.get_or_insert(WindowConverter::new(measurement));
-        converter.update(measurement, start_micros);
+        if start_micros < leased_until {
+            // The server has lost its leases in a failover, or its clock was set back.
+            converter.restart(measurement);
+        } else {
+            converter.update(measurement);
+        }
         Ok(converter.next_window(start_micros, length_micros))
     }
 }
@@ -129,63 +154,90 @@ impl Measurement {
 
 impl WindowConverter {
     const fn new(measurement: Measurement) -> Self {
+        Self::starting_at(measurement, Time::ZERO)
+    }
+
+    /// No window will begin before the local time `earliest`.
+    const fn starting_at(measurement: Measurement, earliest: Time) -> Self {
+        let no_window = WindowEnd {
+            server_micros: 0,
+            local: earliest,
+        };
+        let conversion = Conversion {
+            offset: measurement.offset,
+            since: no_window,
+        };
+
         Self {
             best: measurement,
-            best_since: 0,
-            previous_offset: measurement.offset,
-            latest_end: None,
+            current: conversion,
+            previous: conversion,
+            latest_end: no_window,
         }
     }
 
-    /// Adopts a measurement if it is better, for the window that begins at `start_micros` and all later ones.
-    fn update(&mut self, measurement: Measurement, start_micros: u64) {
+    /// Forgets all times of the server. Shapers still have their windows, so new ones begin after those.
+    const fn restart(&mut self, measurement: Measurement) {
+        *self = Self::starting_at(measurement, self.latest_end.local);
+    }
+
+    /// Adopts a measurement if it is better.
+    fn update(&mut self, measurement: Measurement) {
         let uncertainty = u128::from(measurement.round_trip) + u128::from(self.best.round_trip);
         let was_clock_set = measurement.offset.abs_diff(self.best.offset) > uncertainty + MAX_DRIFT_NANOS;
         if was_clock_set {
-            *self = Self::new(measurement);
+            self.restart(measurement);
             return;
         }
 
         let is_more_exact = measurement.round_trip < self.best.round_trip;
         let is_best_outdated = measurement.taken_at.since(self.best.taken_at) > MAX_MEASUREMENT_AGE;
         if is_more_exact || is_best_outdated {
-            self.previous_offset = self.best.offset;
             self.best = measurement;
-            self.best_since = start_micros;
+            self.previous = self.current;
+            self.current = Conversion {
+                offset: measurement.offset,
+                since: self.latest_end,
+            };
         }
     }
 
     /// Converts a new window. One that continues the latest window does so in local time too, even with a new
     /// offset, because any gap costs a shaper up to a whole interval.
     fn next_window(&mut self, start_micros: u64, length_micros: u64) -> (Time, Time) {
-        let (start, end) = self.local_window(start_micros, length_micros);
-        let end_micros = start_micros.saturating_add(length_micros);
-
-        match self.latest_end.replace((end_micros, end)) {
-            Some((on_server, local)) if on_server == start_micros => (start.min(local), end),
-            _ => (start, end),
-        }
-    }
-
-    /// The start and the end of a window in local time.
-    fn local_window(&self, start_micros: u64, length_micros: u64) -> (Time, Time) {
-        let (start_offset, end_offset) = match start_micros.cmp(&self.best_since) {
-            Ordering::Less => (self.previous_offset, self.previous_offset),
-            // The first window with a new offset must not start before the previous one has ended.
-            Ordering::Equal => (self.best.offset.max(self.previous_offset), self.best.offset),
-            Ordering::Greater => (self.best.offset, self.best.offset),
+        let applies = |conversion: &Conversion| conversion.since.server_micros <= start_micros;
+        let Some(conversion) = [self.current, self.previous].into_iter().find(applies) else {
+            // The reply is so late that the offset of the adjacent windows is gone. The window might overlap them, so it
+            // becomes empty, and its shaper leases another one.
+            return (self.latest_end.local, self.latest_end.local);
         };
 
-        let start = local_time(start_micros, start_offset);
-        let end = local_time(start_micros.saturating_add(length_micros), end_offset);
-        (start, end.max(start))
+        let end_micros = start_micros.saturating_add(length_micros);
+        let end = conversion.local_time(end_micros);
+        let start = if start_micros == self.latest_end.server_micros {
+            self.latest_end.local.min(end)
+        } else {
+            conversion.local_time(start_micros)
+        };
+
+        if end_micros > self.latest_end.server_micros {
+            self.latest_end = WindowEnd {
+                server_micros: end_micros,
+                local: end,
+            };
+        }
+        (start, end)
     }
 }
 
-/// Converts a time of the server. One that the local clock cannot represent becomes zero.
-fn local_time(server_micros: u64, offset: i128) -> Time {
-    let nanos = i128::from(server_micros) * 1_000 + offset;
-    Time::from_nanos(u64::try_from(nanos).unwrap_or(0))
+impl Conversion {
+    /// Converts a time of the server. The result is never before `since`.
+    fn local_time(self, server_micros: u64) -> Time {
+        let nanos = i128::from(server_micros) * 1_000 + self.offset;
+        let local = Time::from_nanos(u64::try_from(nanos).unwrap_or(0));
+        // A smaller offset moves windows back, onto ones that shapers already have. The new ones are cut short.
+        local.max(self.since.local)
+    }
 }
 
 backends::impl_debug!(RedisPermits { key, redis });
@@ -202,31 +254,85 @@ mod tests {
         }
     }
 
+    fn micros(start: u64, end: u64) -> (Time, Time) {
+        (Time::from_nanos(start * 1_000), Time::from_nanos(end * 1_000))
+    }
+
     #[test]
-    fn windows_do_not_overlap_where_clocks_are_compared_anew() {
-        // The offset shrinks or grows between the first two of three adjacent windows. The second measurement
-        // is adopted, because its round trip is faster.
-        for (first, second) in [(5_000, 2_000), (2_000, 5_000)] {
-            let mut converter = WindowConverter::new(measurement(9_000, first));
-            let early = converter.local_window(100, 20);
-            converter.update(measurement(4_000, second), 120);
+    fn no_window_overlaps_one_that_a_slow_reply_has_placed_too_late() {
+        let mut converter = WindowConverter::new(measurement(100_000, 50_000));
+        assert_eq!(converter.next_window(100, 20), micros(150, 170));
+        converter.update(measurement(1_000, 0));
 
-            let middle = converter.local_window(120, 20);
-            let late = converter.local_window(140, 20);
+        let windows = [120, 140, 160, 180].map(|start| converter.next_window(start, 20));
+        assert_eq!(
+            windows,
+            [
+                micros(170, 170),
+                micros(170, 170),
+                micros(170, 180),
+                micros(180, 200)
+            ]
+        );
+    }
 
-            assert_eq!(
-                (converter.local_window(100, 20), converter.best.offset),
-                (early, second),
-                "a reply that came late"
-            );
+    #[test]
+    fn windows_do_not_overlap_in_whichever_order_their_replies_arrive() {
+        const STARTS: [u64; 3] = [100, 120, 140];
 
-            assert!(
-                early.1 <= middle.0 && middle.0 < middle.1 && middle.1 <= late.0,
-                "{early:?} {middle:?}"
-            );
-            converter.update(measurement(5_000, 0), 160);
-            assert_eq!(converter.best.offset, second, "a slower round trip tells less");
+        for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+            for offsets in [
+                [50, 25, 0],
+                [0, 25, 50],
+                [50, 0, 25],
+                [0, 50, 25],
+                [25, 0, 50],
+                [25, 50, 0],
+            ] {
+                let mut converter = WindowConverter::new(measurement(200_000, 0));
+                let mut windows = Vec::new();
+                // Each reply is faster than the one before, so each offset is adopted.
+                for (reply, round_trip) in [150_000, 100_000, 50_000].into_iter().enumerate() {
+                    converter.update(measurement(round_trip, offsets[reply] * 1_000));
+                    windows.push(converter.next_window(STARTS[order[reply]], 20));
+                }
+                windows.push(converter.next_window(160, 20));
+
+                windows.retain(|(start, end)| start < end);
+                windows.sort_unstable();
+                assert!(
+                    windows.is_sorted_by(|earlier, later| earlier.1 <= later.0),
+                    "{order:?} {offsets:?}: {windows:?}"
+                );
+            }
         }
+    }
+
+    #[test]
+    fn a_late_reply_keeps_its_window_when_the_offset_changes() {
+        let mut converter = WindowConverter::new(measurement(9_000, 5_000));
+        assert_eq!(converter.next_window(120, 20), micros(125, 145));
+        converter.update(measurement(4_000, 2_000));
+        assert_eq!(converter.next_window(140, 20), micros(145, 162));
+
+        assert_eq!(converter.next_window(100, 20), micros(105, 125));
+    }
+
+    #[test]
+    fn a_wrong_offset_does_not_delay_windows_after_a_pause() {
+        let mut converter = WindowConverter::new(measurement(100_000, 50_000));
+        assert_eq!(converter.next_window(100, 20), micros(150, 170));
+        converter.update(measurement(1_000, 0));
+
+        assert_eq!(converter.next_window(200, 20), micros(200, 220));
+    }
+
+    #[test]
+    fn a_slower_round_trip_does_not_change_the_offset() {
+        let mut converter = WindowConverter::new(measurement(4_000, 2_000));
+        converter.update(measurement(5_000, 0));
+
+        assert_eq!(converter.next_window(100, 20), micros(102, 122));
     }
 
     #[test]
@@ -234,11 +340,28 @@ mod tests {
         for (start, gap) in [(120, 0), (130, 13)] {
             let mut converter = WindowConverter::new(measurement(9_000, 2_000));
             let (_, first_end) = converter.next_window(100, 20);
-            converter.update(measurement(4_000, 5_000), start);
+            converter.update(measurement(4_000, 5_000));
 
             let (second_start, _) = converter.next_window(start, 20);
             assert_eq!(second_start, first_end + Duration::from_micros(gap));
         }
+    }
+
+    #[test]
+    fn no_window_overlaps_an_earlier_one_when_the_clock_of_the_server_is_set_forward() {
+        const SECOND: u64 = 1_000_000;
+
+        let mut converter = WindowConverter::new(measurement(1_000, 0));
+        assert_eq!(
+            converter.next_window(SECOND, 59 * SECOND),
+            micros(SECOND, 60 * SECOND)
+        );
+        converter.update(measurement(1_000, -30_000_000_000));
+
+        assert_eq!(
+            converter.next_window(60 * SECOND, 60 * SECOND),
+            micros(60 * SECOND, 90 * SECOND)
+        );
     }
 
     #[test]
@@ -252,11 +375,8 @@ mod tests {
         for hours in [4, 6] {
             let mut converter = WindowConverter::new(measurement(1_000, offset(5)));
             let start = hours * HOUR + 20;
-            converter.update(measurement(9_000, offset(hours)), start);
-            assert_eq!(
-                converter.local_window(start, 20),
-                (Time::from_nanos(20_000), Time::from_nanos(40_000))
-            );
+            converter.update(measurement(9_000, offset(hours)));
+            assert_eq!(converter.next_window(start, 20), micros(20, 40));
         }
     }
 }

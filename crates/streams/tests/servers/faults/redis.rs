@@ -20,7 +20,7 @@ const RIGHTS: &str = "on >secret resetchannels ~{orders* &orders* +ping +hello +
                       +get +set +pexpire +hget +hset +hsetnx +hdel +hgetall +xadd +xlen +xrange +xtrim +xgroup +xinfo \
                       +xdel +xsetid +xreadgroup +xack +xclaim +xpending +unlink";
 
-pub(crate) const CASES: [Case; 12] = [
+pub(crate) const CASES: [Case; 13] = [
     (
         "the_documented_selector_avoids_the_denial_of_the_bare_key",
         |program| Box::pin(bare_key(program)),
@@ -61,6 +61,10 @@ pub(crate) const CASES: [Case; 12] = [
     (
         "permits_go_on_after_the_clock_of_the_server_was_set_back",
         |program| Box::pin(set_back(program)),
+    ),
+    (
+        "permits_do_not_overlap_after_the_server_has_lost_its_leases",
+        |program| Box::pin(lost_leases(program)),
     ),
 ];
 
@@ -408,6 +412,29 @@ async fn set_back(program: String) -> Result<(), Failed> {
     assert!(
         apart.abs_diff(LENGTH) < TIMEOUT,
         "the second stretch begins {apart:?} after the first"
+    );
+    Ok(())
+}
+
+async fn lost_leases(program: String) -> Result<(), Failed> {
+    const LENGTH: Duration = Duration::from_secs(600);
+
+    let server = RedisServer::builder(program).start()?;
+    let permits = RedisPermits::new(Redis::connect(&Config::parse(&server.url())?).await?, "mails")?;
+    let (_, first_end) = permits.lease(LENGTH).await?;
+    server.command(&["FLUSHALL"])?;
+
+    let (second_start, second_end) = permits.lease(LENGTH).await?;
+    assert!(
+        second_start >= first_end,
+        "{second_start:?} is before {first_end:?}"
+    );
+
+    let (third_start, third_end) = permits.lease(LENGTH).await?;
+    assert_eq!(third_start, second_end);
+    assert!(
+        third_end.since(third_start).abs_diff(LENGTH) < TIMEOUT,
+        "{third_start:?} to {third_end:?}"
     );
     Ok(())
 }
