@@ -19,6 +19,10 @@ use tokio::sync::oneshot;
 
 use crate::{Args, CONNECTIONS, Handled, Queue, SCHEMA, Task};
 
+/// How long fetched jobs may wait in the worker's local queue. If version 0.14.1 handles a small batch before it has
+/// recorded the fetch, it fetches nothing more until this time is over. The default is five minutes.
+const LOCAL_QUEUE_TTL: Duration = Duration::from_secs(1);
+
 impl TaskHandler for Task {
     const IDENTIFIER: &str = "task";
 
@@ -37,12 +41,15 @@ pub(crate) struct Graphile {
 
 impl Queue for Graphile {
     async fn open(args: &Args, handled: Handled) -> Result<Self, Error> {
+        let local_queue = LocalQueueConfig::default()
+            .with_size(args.peer_batch)
+            .with_ttl(LOCAL_QUEUE_TTL);
         let worker = WorkerOptions::default()
             .database_url(&args.url)
             .schema(SCHEMA)
             .max_pg_conn(CONNECTIONS)
             .concurrency(args.parallel)
-            .local_queue(LocalQueueConfig::default().with_size(args.peer_batch))
+            .local_queue(local_queue)
             .complete_job_batch_delay(Duration::from_millis(5))
             .poll_interval(Duration::from_millis(args.peer_poll))
             .listen_os_shutdown_signals(false)
