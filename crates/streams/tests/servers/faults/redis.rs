@@ -422,7 +422,7 @@ async fn lost_leases(program: String) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let permits = RedisPermits::new(Redis::connect(&Config::parse(&server.url())?).await?, "mails")?;
     let (_, first_end) = permits.lease(LENGTH).await?;
-    server.command(&["FLUSHALL"])?;
+    server.command(&["DEL", "{mails}:permits1", "{mails}:permits1:time"])?;
 
     let (second_start, second_end) = permits.lease(LENGTH).await?;
     assert!(
