@@ -39,13 +39,22 @@ struct Measurement {
     taken_at: Time,
 }
 
+/// A leased window, in the server's time.
+#[derive(Clone, Copy, Debug)]
+struct Lease {
+    start_micros: u64,
+    length_micros: u64,
+    /// Where our earlier windows ended when the request was sent.
+    leased_until_micros: u64,
+}
+
 /// Converts windows from the server's time to local time, so that they do not overlap there either.
 #[derive(Clone, Copy, Debug)]
 struct WindowConverter {
     /// The recent measurement with the fastest round trip.
     best: Measurement,
-    /// Has the offset of `best`.
-    current: Conversion,
+    /// Where the converted windows ended when `best` was adopted.
+    best_since: WindowEnd,
     /// For earlier windows, whose replies may still be on their way.
     previous: Conversion,
     /// Where the windows end that were converted so far.
@@ -105,7 +114,7 @@ impl Permits for RedisPermits {
         // Rounded up, so that the next window never starts too early.
         let length_micros = u64::try_from(length.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX);
 
-        let leased_until = self
+        let leased_until_micros = self
             .converter
             .lock()
             .map_or(0, |converter| converter.latest_end.server_micros);
@@ -124,16 +133,15 @@ impl Permits for RedisPermits {
             return Err(Error::unexpected_reply(self.redis.backend(), "lease"));
         };
         let measurement = Measurement::new(sent_at, server_micros, received_at);
+        let lease = Lease {
+            start_micros,
+            length_micros,
+            leased_until_micros,
+        };
 
         let mut converter = self.converter.lock();
         let converter = converter.get_or_insert(WindowConverter::new(measurement));
-        if start_micros < leased_until {
-            // The server has lost its leases in a failover, or its clock was set back.
-            converter.restart(measurement);
-        } else {
-            converter.update(measurement);
-        }
-        Ok(converter.next_window(start_micros, length_micros))
+        Ok(converter.convert(lease, measurement))
     }
 }
 
@@ -163,16 +171,33 @@ impl WindowConverter {
             server_micros: 0,
             local: earliest,
         };
-        let conversion = Conversion {
-            offset: measurement.offset,
-            since: no_window,
-        };
 
         Self {
             best: measurement,
-            current: conversion,
-            previous: conversion,
+            best_since: no_window,
+            previous: Conversion {
+                offset: measurement.offset,
+                since: no_window,
+            },
             latest_end: no_window,
+        }
+    }
+
+    /// Returns the window of a lease in local time. `measurement` was taken by the same request.
+    fn convert(&mut self, lease: Lease, measurement: Measurement) -> (Time, Time) {
+        if lease.start_micros < lease.leased_until_micros {
+            // The server has lost its leases in a failover, or its clock was set back.
+            self.restart(measurement);
+        } else {
+            self.update(measurement);
+        }
+        self.next_window(lease.start_micros, lease.length_micros)
+    }
+
+    const fn current(&self) -> Conversion {
+        Conversion {
+            offset: self.best.offset,
+            since: self.best_since,
         }
     }
 
@@ -193,12 +218,9 @@ impl WindowConverter {
         let is_more_exact = measurement.round_trip < self.best.round_trip;
         let is_best_outdated = measurement.taken_at.since(self.best.taken_at) > MAX_MEASUREMENT_AGE;
         if is_more_exact || is_best_outdated {
+            self.previous = self.current();
             self.best = measurement;
-            self.previous = self.current;
-            self.current = Conversion {
-                offset: measurement.offset,
-                since: self.latest_end,
-            };
+            self.best_since = self.latest_end;
         }
     }
 
@@ -206,7 +228,7 @@ impl WindowConverter {
     /// offset, because any gap costs a shaper up to a whole interval.
     fn next_window(&mut self, start_micros: u64, length_micros: u64) -> (Time, Time) {
         let applies = |conversion: &Conversion| conversion.since.server_micros <= start_micros;
-        let Some(conversion) = [self.current, self.previous].into_iter().find(applies) else {
+        let Some(conversion) = [self.current(), self.previous].into_iter().find(applies) else {
             // The reply is so late that the offset of the adjacent windows is gone. The window might overlap them, so it
             // becomes empty, and its shaper leases another one.
             return (self.latest_end.local, self.latest_end.local);
@@ -310,12 +332,46 @@ mod tests {
 
     #[test]
     fn a_late_reply_keeps_its_window_when_the_offset_changes() {
-        let mut converter = WindowConverter::new(measurement(9_000, 5_000));
-        assert_eq!(converter.next_window(120, 20), micros(125, 145));
-        converter.update(measurement(4_000, 2_000));
-        assert_eq!(converter.next_window(140, 20), micros(145, 162));
+        for (new_offset, end) in [(2_000, 162), (8_000, 168)] {
+            let mut converter = WindowConverter::new(measurement(9_000, 5_000));
+            assert_eq!(converter.next_window(120, 20), micros(125, 145));
+            converter.update(measurement(4_000, new_offset));
+            assert_eq!(converter.next_window(140, 20), micros(145, end));
 
-        assert_eq!(converter.next_window(100, 20), micros(105, 125));
+            assert_eq!(converter.next_window(100, 20), micros(105, 125));
+        }
+    }
+
+    #[test]
+    fn a_time_that_the_server_leases_twice_is_used_once() {
+        let mut converter = WindowConverter::new(measurement(1_000, 0));
+        assert_eq!(converter.next_window(100, 40), micros(100, 140));
+
+        let after_failover = Lease {
+            start_micros: 110,
+            length_micros: 40,
+            leased_until_micros: 140,
+        };
+        assert_eq!(
+            converter.convert(after_failover, measurement(1_000, 0)),
+            micros(140, 150)
+        );
+    }
+
+    #[test]
+    fn a_reply_that_was_overtaken_is_not_mistaken_for_a_failover() {
+        let mut converter = WindowConverter::new(measurement(1_000, 0));
+        assert_eq!(converter.next_window(140, 40), micros(140, 180));
+
+        let overtaken = Lease {
+            start_micros: 100,
+            length_micros: 40,
+            leased_until_micros: 100,
+        };
+        assert_eq!(
+            converter.convert(overtaken, measurement(1_000, 0)),
+            micros(100, 140)
+        );
     }
 
     #[test]
