@@ -15,9 +15,10 @@ use crate::{dead::check_name, shaper::Permits};
 /// Lets [`Shaper`](crate::Shaper)s in different processes share one rate through Redis. Shapers share the rate if
 /// their `RedisPermits` have the same name.
 ///
-/// Release times are based on the Redis server's clock. Each process estimates that clock, with an error of up to
-/// half its fastest round trip to the server. Two processes may therefore release records closer together than the
-/// shaper's interval, by up to that error.
+/// Release times are based on the Redis server's clock. Each process estimates that clock, with an error of about
+/// half a round trip, plus the drift of the two clocks in ten seconds. Two processes may therefore release records
+/// closer together than the shaper's interval, by up to the sum of their errors. If the server loses its data, as in a
+/// failover, it leases the next moments a second time, and the processes can exceed the rate during those.
 pub struct RedisPermits {
     redis: Arc<Redis>,
     /// Has the end of the last leased window.
@@ -51,7 +52,7 @@ struct Lease {
 /// Converts windows from the server's time to local time, so that they do not overlap there either.
 #[derive(Clone, Copy, Debug)]
 struct WindowConverter {
-    /// The recent measurement with the fastest round trip.
+    /// The measurement that is probably the most exact.
     best: Measurement,
     /// Where the converted windows ended when `best` was adopted.
     best_since: WindowEnd,
@@ -76,8 +77,11 @@ struct WindowEnd {
     local: Time,
 }
 
-/// Clocks drift, so the best measurement is replaced after this time.
+/// Clocks drift, so after this time a slower measurement can replace the best one.
 const MAX_MEASUREMENT_AGE: Duration = Duration::from_secs(10);
+
+/// Two clocks are assumed to drift apart by one part in this many.
+const DRIFT_DIVISOR: u128 = 10_000;
 
 /// If two offsets differ by more than this plus their round trips, a clock was set.
 const MAX_DRIFT_NANOS: u128 = 100_000_000;
@@ -158,6 +162,26 @@ impl Measurement {
             taken_at: received_at,
         }
     }
+
+    /// Returns what should replace this measurement in view of a new one, if anything.
+    fn revised_by(self, new: Self) -> Option<Self> {
+        let age = new.taken_at.since(self.taken_at);
+        if age <= MAX_MEASUREMENT_AGE {
+            return (new.round_trip < self.round_trip).then_some(new);
+        }
+
+        let new_error = new.round_trip / 2;
+        let own_error = u128::from(self.round_trip / 2) + age.as_nanos() / DRIFT_DIVISOR;
+        if u128::from(new_error) < own_error {
+            return Some(new);
+        }
+
+        // A slow reply, as from a stalled server, is less exact than this measurement with all of its drift. It still
+        // shows which offsets are possible.
+        let margin = i128::from(new_error);
+        let offset = self.offset.clamp(new.offset - margin, new.offset + margin);
+        (offset != self.offset).then_some(Self { offset, ..self })
+    }
 }
 
 impl WindowConverter {
@@ -206,7 +230,7 @@ impl WindowConverter {
         *self = Self::starting_at(measurement, self.latest_end.local);
     }
 
-    /// Adopts a measurement if it is better.
+    /// Corrects the offset, if a measurement allows that.
     fn update(&mut self, measurement: Measurement) {
         let uncertainty = u128::from(measurement.round_trip) + u128::from(self.best.round_trip);
         let was_clock_set = measurement.offset.abs_diff(self.best.offset) > uncertainty + MAX_DRIFT_NANOS;
@@ -215,11 +239,9 @@ impl WindowConverter {
             return;
         }
 
-        let is_more_exact = measurement.round_trip < self.best.round_trip;
-        let is_best_outdated = measurement.taken_at.since(self.best.taken_at) > MAX_MEASUREMENT_AGE;
-        if is_more_exact || is_best_outdated {
+        if let Some(best) = self.best.revised_by(measurement) {
             self.previous = self.current();
-            self.best = measurement;
+            self.best = best;
             self.best_since = self.latest_end;
         }
     }
@@ -389,6 +411,40 @@ mod tests {
         converter.update(measurement(5_000, 0));
 
         assert_eq!(converter.next_window(100, 20), micros(102, 122));
+    }
+
+    /// Returns a converter that has seen a fast reply with an offset of zero, and after 11 s this one.
+    fn converter_after_a_pause(round_trip: u64, offset: i128) -> WindowConverter {
+        let mut converter = WindowConverter::new(measurement(100_000, 0));
+        converter.update(Measurement {
+            offset,
+            round_trip,
+            taken_at: Time::ZERO + Duration::from_secs(11),
+        });
+        converter
+    }
+
+    #[test]
+    fn the_reply_of_a_stalled_server_does_not_replace_an_old_offset() {
+        let mut converter = converter_after_a_pause(400_000_000, -200_000_000);
+
+        assert_eq!(converter.next_window(500_000, 20), micros(500_000, 500_020));
+    }
+
+    #[test]
+    fn a_slow_reply_corrects_an_old_offset_that_is_impossible() {
+        for (offset, start) in [(90_000_000, 580_000), (-90_000_000, 420_000)] {
+            let mut converter = converter_after_a_pause(20_000_000, offset);
+
+            assert_eq!(converter.next_window(500_000, 20), micros(start, start + 20));
+        }
+    }
+
+    #[test]
+    fn an_ordinary_reply_replaces_an_old_offset() {
+        let mut converter = converter_after_a_pause(900_000, 700_000);
+
+        assert_eq!(converter.next_window(100, 20), micros(800, 820));
     }
 
     #[test]
