@@ -97,6 +97,9 @@ pub(crate) fn new_key() -> u64 {
     LAST.with(|last| last.replace(last.get() + 1))
 }
 
+/// Always inlined, so that every subject is called in the same way. A call that copies the future can double the time
+/// of a hit.
+#[inline(always)]
 fn poll_once<F: Future>(future: F) -> Poll<F::Output> {
     pin!(future).poll(&mut Context::from_waker(Waker::noop()))
 }
