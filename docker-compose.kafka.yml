@@ -13,7 +13,7 @@
 name: patterns-kafka
 
 x-kafka: &kafka
-  image: apache/kafka:4.3.1
+  image: apache/kafka:4.4.0
 
 x-environment: &environment
   KAFKA_CONTROLLER_LISTENER_NAMES: CONTROLLER

@@ -10,7 +10,7 @@
 name: patterns-redis
 
 x-redis: &redis
-  image: redis:8.6.2
+  image: redis:8.8.0
 
 x-health: &health
   interval: 1s
@@ -29,7 +29,7 @@ services:
       test: [CMD-SHELL, "redis-cli ping | grep -q PONG"]
 
   valkey:
-    image: valkey/valkey:9.0.3
+    image: valkey/valkey:9.1.0
     profiles: [valkey]
     ports: ["127.0.0.1:6380:6380"]
     command: valkey-server --syslog-ident patterns-valkey --port 6380 --protected-mode no --appendonly yes --save ""

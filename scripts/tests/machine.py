@@ -63,7 +63,7 @@ class RedisConnection(socketserver.StreamRequestHandler):
             lines = [self.rfile.readline().decode().strip() for _ in range(2 * int(count[1:]))]
             command = lines[1]
             self.server.commands.append(command)
-            replies = {"CONFIG": f"*2\r\n+syslog-ident\r\n+{self.server.mark}", "GET": "+yes", "INFO": "+redis_version:8.6.2"}
+            replies = {"CONFIG": f"*2\r\n+syslog-ident\r\n+{self.server.mark}", "GET": "+yes", "INFO": "+redis_version:8.8.0"}
             self.wfile.write(f"{replies.get(command, '+OK')}\r\n".encode())
 
 

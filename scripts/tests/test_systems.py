@@ -210,7 +210,7 @@ class Backends(Case):
                 self.assertEqual(machine.backends("fetch", "redis")[0], 1)
                 self.assertEqual(machine.backends("up", "--native", "redis")[0], 1)
                 self.succeeds(machine.backends("up", "redis"))
-                self.assertIn("redis:8.6.2 (Docker)", self.succeeds(machine.backends("status", "redis")))
+                self.assertIn("redis:8.8.0 (Docker)", self.succeeds(machine.backends("status", "redis")))
 
     def test_containers_that_the_user_has_started_are_used_and_left_running(self) -> None:
         machine = self.machine(SYSTEMS[-1], has_docker=True)
