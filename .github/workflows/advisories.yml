@@ -9,6 +9,10 @@ on:
 permissions:
   contents: read
 
+env:
+  # cargo-deny calls cargo, and a runner's own may be older than the workspace requires.
+  RUSTUP_TOOLCHAIN: 1.100.1
+
 jobs:
   advisories:
     runs-on: ubuntu-24.04
@@ -18,4 +22,5 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version-file: .python-version
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: scripts/check advisories

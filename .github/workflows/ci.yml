@@ -45,7 +45,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [packages, docs, archive, caller-size, documented, examples, laptop, models, windows, fuzz, benches, allocations, distance, churn, sqlx, oldest-rust, oldest-dependencies, install, peer-benches, features, platforms, fresh, tests]
+        step: [packages, docs, archive, caller-size, documented, examples, laptop, models, windows, fuzz, benches, allocations, distance, churn, sqlx, oldest-dependencies, install, peer-benches, features, platforms, fresh, tests]
     env:
       BACKENDS_NATIVE: "1"
     steps:
@@ -62,6 +62,11 @@ jobs:
       # The step would install these itself, but only as root.
       - if: matrix.step == 'platforms'
         run: sudo apt-get update && sudo apt-get install -y qemu-user gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+      # Without these targets, the steps would use an older compiler from conda-forge.
+      - if: matrix.step == 'platforms'
+        run: rustup target add aarch64-apple-darwin aarch64-unknown-linux-gnu x86_64-unknown-linux-musl
+      - if: matrix.step == 'windows'
+        run: rustup target add x86_64-pc-windows-msvc
       - run: .ci/full ${{ matrix.step }}
 
   # The two commands of the README, for each Compose file.

@@ -7,6 +7,10 @@ on:
 permissions:
   contents: read
 
+env:
+  # A runner's own compiler may be older than the workspace requires.
+  RUSTUP_TOOLCHAIN: 1.100.1
+
 jobs:
   archive:
     strategy:
@@ -21,13 +25,14 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
-      - name: Install Rust in the container
+      - name: Install rustup in the container
         if: matrix.container
         run: |
-          curl --proto =https --fail --silent --show-error https://sh.rustup.rs | sh -s -- -y --profile minimal
+          curl --proto =https --fail --silent --show-error https://sh.rustup.rs | sh -s -- -y --default-toolchain none
           echo "$HOME/.cargo/bin" >>"$GITHUB_PATH"
           # The checkout belongs to another user, and the build asks git for the commit.
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: scripts/package --output out
       - name: Check that the archive has the version of the tag
         run: ls out/patterns-"${GITHUB_REF_NAME#v}"-*.tar.gz

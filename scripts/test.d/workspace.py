@@ -36,9 +36,8 @@ def read_packages() -> dict[str, Package]:
 
 
 def build_directory() -> Path:
-    """Returns where build scripts run. Before Rust 1.91, that is always the target directory."""
-    metadata = read_metadata()
-    return Path(metadata.get("build_directory", metadata["target_directory"]))
+    """Returns where build scripts run."""
+    return Path(read_metadata()["build_directory"])
 
 
 def parse_package(package: dict[str, Any]) -> Package:

@@ -113,7 +113,7 @@ class Machine:
         unit_tests = {**artifact, "executable": str(self.install("unit-tests", PROGRAM)), "target": {"name": "saga"}}
         self.install("cargo", f'''
             case "$*" in
-                metadata*) echo '{json.dumps({"packages": PACKAGES, "target_directory": str(self.work / target)})}' ;;
+                metadata*) echo '{json.dumps({"packages": PACKAGES, "build_directory": str(self.work / target)})}' ;;
                 *--no-run*) echo BUILDING >&2; echo '{json.dumps(artifact)}' ;;
             esac
             case "$UNIT_TESTS $*" in

@@ -18,7 +18,8 @@ echo "$call" >>"$LOG"
 [[ ! $call =~ ${FAIL:-^$} ]] || exit 1
 case $call in
     "cargo tree"*) printf 'saga v0.1.0\\n\\nclock v0.1.0\\n' ;;
-    "rustc -vV") echo "${COMPILER:-1.95}" ;;
+    "rustc -vV") echo "${COMPILER:-1.100}" ;;
+    "rustc --print target-libdir"*) echo "${TARGET_LIBRARIES:-/missing}" ;;
     "cargo generate-lockfile") [[ ! -e Cargo.lock ]] && echo newest >Cargo.lock ;;
     "cargo test"*) echo "with $(cat Cargo.lock) ${REQUIRE_SERVERS-} ${POSTGRES_TEST_URL-}" >>"$LOG" ;;
     "test ") mkdir -p "$CARGO_TARGET_DIR" "$BACKENDS_HOME" && echo run | tee -a "$CARGO_TARGET_DIR/runs" "$BACKENDS_HOME/runs" ;;
@@ -33,6 +34,7 @@ class Case(unittest.TestCase):
     def setUp(self) -> None:
         self.repository = Repository(self)
         shutil.copytree(ROOT / ".ci", self.repository.root / ".ci", ignore=shutil.ignore_patterns("smoke.d"))
+        self.repository.write("scripts/with-target", (ROOT / "scripts/with-target").read_text()).chmod(0o755)
         self.repository.write(".ci/smoke.d/one.sh", "scripts/check smoke")
         self.repository.write(".cargo/config.toml")
         self.repository.write(".gitignore", "target/\n")
@@ -78,11 +80,11 @@ class Gate(Case):
         self.run_script(".ci/run")
         self.assertEqual((self.runs_in("compiled"), self.runs_in("servers")), (1, 2))
 
-        self.run_script(".ci/run", COMPILER="1.96")
+        self.run_script(".ci/run", COMPILER="1.101")
         self.assertEqual((self.runs_in("compiled"), self.runs_in("servers")), (1, 3))
 
         self.repository.write(".cargo/config.toml", "[env]\n")
-        self.run_script(".ci/run", COMPILER="1.96")
+        self.run_script(".ci/run", COMPILER="1.101")
         self.assertEqual((self.runs_in("compiled"), self.runs_in("servers")), (1, 4))
 
 
@@ -128,6 +130,24 @@ class Laptop(Case):
     def test_a_command_sees_16_cpus_and_its_status_is_passed_on(self) -> None:
         status, _ = self.run_script(".ci/laptop", sys.executable, "-c", "import os; raise SystemExit(len(os.sched_getaffinity(0)))")
         self.assertEqual(status, 16)
+
+
+class WithTarget(Case):
+    def last_call(self, target: str, **variables: str) -> str:
+        status, calls = self.run_script("scripts/with-target", target, "cargo", "clippy", "--", "-Dwarnings", **variables)
+        self.assertEqual(status, 0)
+        return calls[-1]
+
+    def test_the_active_toolchain_is_used_if_it_has_the_target(self) -> None:
+        for target in ["a-msvc", "a-musl"]:
+            call = self.last_call(target, TARGET_LIBRARIES=str(self.repository.outside))
+            self.assertEqual(call, f"cargo clippy --target {target} -- -Dwarnings")
+
+    def test_otherwise_a_downloaded_compiler_ignores_the_required_version(self) -> None:
+        self.assertEqual(self.last_call("a-msvc"), "tool rust-a-msvc cargo clippy --target a-msvc --ignore-rust-version -- -Dwarnings")
+
+    def test_a_downloaded_compiler_builds_the_standard_library_for_musl(self) -> None:
+        self.assertIn("-Zbuild-std --", self.last_call("a-musl"))
 
 
 class Platforms(Case):
