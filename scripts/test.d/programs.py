@@ -128,7 +128,7 @@ def run_tests(program: Program, tests: list[str], threads: int) -> Outcome:
 def run_doctests(selection: list[str]) -> Outcome:
     """Most of the time goes to compiling, so this runs at the lowest priority, beside tests that wait for servers."""
     command = [*NICE, CARGO, "test", *selection, "--doc", "--no-fail-fast"]
-    # Cargo needs the variables of the build. With those of a test program, it would compile ring and all its dependents again.
+    # Cargo needs the variables of the build. With those of a test program, it would compile C libraries and all their dependents again.
     status, lines = execute(command, ROOT, dict(os.environ), SPARE_TIME_TIMEOUT_S)
 
     output = "".join(line for _, line in lines)
