@@ -20,11 +20,12 @@ fn main() {
     println!("cargo::rustc-env=BENCH_COMMIT={commit}");
 }
 
-/// The name of the profile, taken from a path like `target/dist/build/bench-0123/out`: `PROFILE` is only
-/// `release` or `debug`.
+/// The name of the profile, taken from a path like `target/dist/build/bench/0123/out`: `PROFILE` is only
+/// `release` or `debug`. Cargo does not promise how many levels lie below `build`.
 fn profile() -> Option<String> {
     let out = PathBuf::from(env::var_os("OUT_DIR")?);
-    Some(out.ancestors().nth(3)?.file_name()?.to_str()?.to_owned())
+    let build = out.ancestors().find(|path| path.ends_with("build"))?;
+    Some(build.parent()?.file_name()?.to_str()?.to_owned())
 }
 
 /// The commit that `cargo package` recorded next to the manifest.

@@ -146,8 +146,9 @@ class WithTarget(Case):
     def test_otherwise_a_downloaded_compiler_ignores_the_required_version(self) -> None:
         self.assertEqual(self.last_call("a-msvc"), "tool rust-a-msvc cargo clippy --target a-msvc --ignore-rust-version -- -Dwarnings")
 
-    def test_a_downloaded_compiler_builds_the_standard_library_for_musl(self) -> None:
-        self.assertIn("-Zbuild-std --", self.last_call("a-musl"))
+    def test_a_downloaded_compiler_builds_the_standard_library_for_linux(self) -> None:
+        for target in ["a-linux-musl", "a-linux-gnu"]:
+            self.assertIn("-Zbuild-std --", self.last_call(target))
 
 
 class Platforms(Case):

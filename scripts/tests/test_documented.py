@@ -137,7 +137,7 @@ class Libraries(unittest.TestCase):
             messages = [*builds, self.artifact("ours", "libours-cccc.rmeta", f"serde -{used}")]
             self.assertEqual(self.crates({"ours": {"serde": "serde"}}, messages), {"serde": f"libserde-{used}.rmeta"})
 
-    def test_a_name_means_the_version_that_the_workspace_or_the_tutorial_uses(self) -> None:
-        dependencies = {"ours": {"rand": "rand9", "sqlx_0_8": "sqlx8"}, "other": {"rand": "rand8", "sqlx": "sqlx9", "unbuilt": "unbuilt"}}
-        messages = [self.artifact(package, f"{package}.rmeta") for package in ["rand8", "rand9", "sqlx8", "sqlx9"]]
-        self.assertEqual(self.crates(dependencies, messages), {"rand": "rand9.rmeta", "sqlx": "sqlx8.rmeta", "sqlx_0_8": "sqlx8.rmeta"})
+    def test_a_name_means_the_version_that_the_workspace_uses(self) -> None:
+        dependencies = {"ours": {"rand": "rand9"}, "other": {"rand": "rand8", "unbuilt": "unbuilt"}}
+        messages = [self.artifact(package, f"{package}.rmeta") for package in ["rand8", "rand9"]]
+        self.assertEqual(self.crates(dependencies, messages), {"rand": "rand9.rmeta"})

@@ -163,7 +163,7 @@ fn interrupt_parks_a_saga_that_another_process_is_running() {
     let start = async {
         let log = saga::open(&Backend::open(&folder).await?, "orders").await?;
         let builder = Engine::builder(Saga::new([Step::new("ship", hang)]), (), log);
-        let engine = builder.lease(Duration::from_secs(3_600)).build()?;
+        let engine = builder.lease(Duration::from_hours(1)).build()?;
         engine.start("a", 0).await
     };
     assert!(service.block_on(start).unwrap());

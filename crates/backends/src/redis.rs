@@ -12,17 +12,14 @@ use crate::{BoxFuture, Config, Error, ErrorKind, Result, Scheme};
 
 mod batch;
 mod cluster;
-#[cfg(feature = "redis-1")]
 mod coalesce;
 mod connection;
 mod durable;
 mod endpoint;
 mod error;
-#[cfg(feature = "redis-1")]
 mod eval;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
-#[cfg(feature = "redis-1")]
 pub mod kit;
 mod listen;
 mod memory;
@@ -35,7 +32,6 @@ mod resp;
 mod risks;
 mod route;
 mod scan;
-#[cfg(feature = "redis-1")]
 mod script;
 mod sentinel;
 mod subscribe;
@@ -45,33 +41,15 @@ mod topology;
 mod writes;
 
 pub use connection::RedisConnection;
-#[cfg_attr(
-    not(feature = "redis-1"),
-    expect(unused_imports, reason = "public with `redis-1`")
-)]
 pub use durable::{Acknowledged, Wait};
-pub use error::redis_error;
-#[cfg_attr(
-    not(feature = "redis-1"),
-    expect(unused_imports, reason = "public with `redis-1`")
-)]
-pub use error::{is_slot_moving, is_unknown_script};
+pub use error::{is_slot_moving, is_unknown_script, redis_error};
 pub use listen::{Channel, ChannelKind, ChannelSink, Channels};
 pub use memory::NodeMemory;
-#[cfg_attr(
-    not(feature = "redis-1"),
-    expect(unused_imports, reason = "public with `redis-1`")
-)]
 pub use packed::{Batch, KeyedCommand};
 pub use probe::FsyncSupport;
-#[cfg_attr(
-    not(feature = "redis-1"),
-    expect(unused_imports, reason = "public with `redis-1`")
-)]
 pub use resp::{Integers, Reply};
 pub use route::hash_slot;
 pub use scan::Scan;
-#[cfg(feature = "redis-1")]
 pub use script::Script;
 pub use subscribe::{Subscription, SubscriptionEvent};
 
@@ -300,7 +278,7 @@ impl Redis {
     /// With [`Wait::fsync`], you also get [`Config`](crate::ErrorKind::Config) if the server has no append-only
     /// file, and [`Unsupported`](crate::ErrorKind::Unsupported) if it is older than 7.2. Both errors are
     /// `Retry::Ambiguous`.
-    #[cfg(feature = "redis-1")]
+    #[cfg_attr(not(feature = "redis-1"), doc(hidden))]
     pub async fn durable(&self, op: &'static str, command: &redis::Cmd, wait: Wait) -> Result<Acknowledged> {
         let connection = self.open(op)?;
         durable::durable(connection.server(), self.backend(), op, command, wait).await
@@ -389,7 +367,7 @@ impl Redis {
     /// # Errors
     ///
     /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close).
-    #[cfg(feature = "redis-1")]
+    #[cfg_attr(not(feature = "redis-1"), doc(hidden))]
     pub fn connection(&self) -> Result<RedisConnection> {
         self.open("connection")
     }

@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-#[cfg(feature = "scylla-1")]
 use scylla::client::session::Session;
 
 use crate::{__private::compile_once, Config, Error, ErrorKind, Result, Scheme};
@@ -10,18 +9,12 @@ use crate::{__private::compile_once, Config, Error, ErrorKind, Result, Scheme};
 mod commit_log;
 mod connect;
 mod error;
-#[cfg(feature = "scylla-1")]
 mod index_sync;
-#[cfg(feature = "scylla-1")]
 mod keyspace;
-#[cfg(feature = "scylla-1")]
 pub mod kit;
-#[cfg(feature = "scylla-1")]
 mod retry;
 mod session;
-#[cfg(feature = "scylla-1")]
 mod statement;
-#[cfg(feature = "scylla-1")]
 mod table;
 #[cfg(feature = "scylla-tls")]
 mod tls;
@@ -29,10 +22,8 @@ mod translate;
 
 use connect::Connector;
 pub use error::cql_error;
-#[cfg(feature = "scylla-1")]
 pub use retry::TransactionRetryPolicy;
 use session::LazySession;
-#[cfg(feature = "scylla-1")]
 pub use statement::{prepare, rows, was_applied};
 
 const BACKEND: &str = Scheme::Scylla.as_str();
@@ -185,7 +176,7 @@ impl Cql {
     /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), and
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if the handle was created with
     /// [`connect_later`](Self::connect_later) and has not connected yet.
-    #[cfg(feature = "scylla-1")]
+    #[cfg_attr(not(feature = "scylla-1"), doc(hidden))]
     pub fn session(&self) -> Result<Arc<Session>> {
         self.lazy_session("session")?.session_now("session")
     }
@@ -199,7 +190,7 @@ impl Cql {
     ///
     /// Returns [`Closed`](crate::ErrorKind::Closed) after [`close`](Self::close), and
     /// [`Unavailable`](crate::ErrorKind::Unavailable) if no node could be reached.
-    #[cfg(feature = "scylla-1")]
+    #[cfg_attr(not(feature = "scylla-1"), doc(hidden))]
     pub async fn connected(&self, op: &'static str) -> Result<Arc<Session>> {
         self.lazy_session(op)?.session(op).await
     }
@@ -222,12 +213,10 @@ impl Cql {
     /// # Cancel safety
     ///
     /// A dropped call may have created the table.
-    #[cfg(feature = "scylla-1")]
     pub async fn table(&self, op: &'static str, table: &str, definition: &str) -> Result<String> {
         self.table_boxed(op, table, definition).await
     }
 
-    #[cfg(feature = "scylla-1")]
     fn table_boxed(
         &self,
         op: &'static str,
@@ -237,7 +226,6 @@ impl Cql {
         compile_once(self.create_table(op, table, definition))
     }
 
-    #[cfg(feature = "scylla-1")]
     async fn create_table(&self, op: &'static str, table: &str, definition: &str) -> Result<String> {
         if !table::is_valid_name(table) {
             let message = "a table name must be up to 48 lower-case letters, digits and underscores";

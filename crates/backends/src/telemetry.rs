@@ -1,8 +1,8 @@
 //! Names of metrics, spans and labels, which are the same in every crate.
 //!
 //! The name of a metric or span is `patterns.<crate>.<what>`, for example `patterns.rate_limiter.decisions`. To
-//! export them, enable a crate's `metrics` and `tracing` features. The counters are also available as plain
-//! values without either feature. `docs/observability.md` lists all of them.
+//! export them, enable a crate's `metrics-0_25` and `tracing` features. The counters are also available as
+//! plain values without either feature, and log events need none. `docs/observability.md` lists all of them.
 //!
 //! # Cost
 //!
@@ -24,22 +24,17 @@
 //! 4. Pass its `span().span_context().clone()` to `OpenTelemetrySpanExt::add_link` on
 //!    `tracing::Span::current()`.
 #![cfg_attr(
-    feature = "metrics",
+    feature = "metrics-0_25",
     doc = r#"
 # Exporters
 
-An exporter receives these metrics only if you enable the feature for its version of the `metrics` crate. Otherwise it compiles, but counts
-nothing.
-
-| feature | records to | `metrics-exporter-prometheus` | re-export |
-|---|---|---|---|
-| `metrics` | `metrics` 0.24 | 0.17 or 0.18 | `metrics` |
-| `metrics-0_25` | `metrics` 0.25, and 0.24 as well | 0.19 | `metrics_0_25` |
+An exporter receives these metrics only if it uses version 0.25 of the `metrics` crate, as `metrics-exporter-prometheus` 0.19 does.
+Any other compiles, but counts nothing.
 
 If you install your recorder through the re-export, the compiler rejects an exporter that does not match:
 
 ```
-use backends::telemetry::metrics;
+use backends::telemetry::metrics_0_25 as metrics;
 
 # fn recorder() -> metrics::NoopRecorder { metrics::NoopRecorder }
 metrics::set_global_recorder(recorder()).expect("no other recorder is installed");
@@ -47,12 +42,9 @@ metrics::set_global_recorder(recorder()).expect("no other recorder is installed"
 "#
 )]
 
-/// Version 0.24 of the `metrics` crate. Requires the `metrics` feature.
-#[cfg(feature = "metrics")]
-pub use metrics;
 /// Version 0.25 of the `metrics` crate. Requires the `metrics-0_25` feature.
 #[cfg(feature = "metrics-0_25")]
-pub use metrics_0_25;
+pub use metrics as metrics_0_25;
 
 /// The metric label for the backend, for example `redis-cluster`.
 pub const BACKEND: &str = "backend";

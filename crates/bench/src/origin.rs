@@ -107,6 +107,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_profile_is_that_of_the_build() {
+        let profiles: &[&str] = if cfg!(debug_assertions) {
+            &["debug"]
+        } else {
+            &["release", "dist"]
+        };
+        let profile = Origin::this().profile;
+        assert!(profiles.contains(&profile.as_str()), "{profile}");
+    }
+
+    #[test]
     fn times_are_those_of_the_calendar() {
         for (seconds, text) in [
             (0, "1970-01-01T00:00:00Z"),

@@ -96,7 +96,6 @@ pub(crate) struct Inner<K: Key, V, S, T> {
     pub(crate) filter: OptionalFilter,
     /// Failed invalidations that are queued for a retry. The entries of their keys must not be served.
     pub(crate) retry_queue: InvalidationQueue<K>,
-    #[cfg(feature = "tracing")]
     pub(crate) log: crate::write::InvalidationLog,
     /// Limits the number of refreshes in the background.
     pub(crate) refresh_permits: Arc<Semaphore>,

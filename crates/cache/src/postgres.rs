@@ -12,11 +12,12 @@ use std::{
 use backends::{
     __private::{
         excerpt, json,
-        postgres::{catch_up_sequence, query_prepared},
+        postgres::{
+            Value, catch_up_sequence, column, migration, query_prepared, tokio_postgres::types::Type,
+        },
         quote,
     },
     Error, ErrorKind, Postgres, Result, Retry,
-    tokio_postgres_0_7::{Value, column, migration, tokio_postgres::types::Type},
 };
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value as Json};

@@ -8,9 +8,7 @@ use std::{
     time::Duration,
 };
 
-#[cfg(feature = "tracing")]
-use backends::__private::outage::Throttle;
-use backends::{Error, ErrorKind, Result};
+use backends::{__private::outage::Throttle, Error, ErrorKind, Result};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -29,11 +27,8 @@ const UNREADABLE: &str = "replacing an entry that was written for another type o
 
 #[derive(Debug)]
 pub(crate) struct Rejections {
-    #[cfg(feature = "tracing")]
     cache_name: String,
-    #[cfg(feature = "tracing")]
     warnings: Throttle,
-    #[cfg(feature = "tracing")]
     started: Instant,
     /// The store's count of unreadable entries at the last fill.
     unreadable: AtomicU64,
@@ -51,17 +46,10 @@ struct Rejection {
 }
 
 impl Rejections {
-    #[cfg_attr(
-        not(feature = "tracing"),
-        expect(unused_variables, reason = "only for the log")
-    )]
     pub(crate) fn new(cache_name: &str) -> Self {
         Self {
-            #[cfg(feature = "tracing")]
             cache_name: cache_name.to_owned(),
-            #[cfg(feature = "tracing")]
             warnings: Throttle::default(),
-            #[cfg(feature = "tracing")]
             started: Instant::now(),
             unreadable: AtomicU64::new(0),
             last: Mutex::new(None),
@@ -97,7 +85,6 @@ impl Rejections {
         });
         drop(last);
 
-        #[cfg(feature = "tracing")]
         if self.warnings.is_due(self.started.elapsed()) {
             tracing::warn!(cache = &*self.cache_name, %error, "a row cannot be cached, so each read loads it from the database");
         }

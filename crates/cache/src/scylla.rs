@@ -40,7 +40,10 @@
 use std::{fmt, marker::PhantomData, sync::Arc};
 
 use ::scylla::{errors::ExecutionError, statement::prepared::PreparedStatement};
-use backends::{__private::cql, Cql, Error, ErrorKind, Result, Retry, scylla_1::cql_error};
+use backends::{
+    __private::{cql, cql::cql_error},
+    Cql, Error, ErrorKind, Result, Retry,
+};
 use bytes::Bytes;
 
 mod builder;

@@ -11,7 +11,7 @@ use std::{
     },
 };
 
-use crate::{backend::Refusal, rng::SeededRng};
+use crate::{backend::Refusal, rng::SeededRng, telemetry};
 
 /// Declares the public snapshot [`Stats`] and the live `Counters`, with the same fields.
 macro_rules! counters {
@@ -30,13 +30,14 @@ macro_rules! counters {
 
         impl Counters {
             pub(crate) fn new(backend: &'static str, cache: &str) -> Self {
-                #[cfg(feature = "metrics")]
-                backends::__private::telemetry::describe_counter(METRIC, "Reads, loads and invalidations of a cache, by outcome.");
+                telemetry::describe_events();
 
                 let stripes = Arc::new(Stripes([const { AtomicU64::new(0) }; CELLS]));
                 let mut columns = 0..;
-                let mut counter = |event| {
-                    StripedCounter::new(Arc::clone(&stripes), columns.next().unwrap_or_default(), [backend, cache, event])
+                let mut counter = |event| StripedCounter {
+                    stripes: Arc::clone(&stripes),
+                    column: columns.next().unwrap_or_default(),
+                    metric: telemetry::event_counter(backend, cache, event),
                 };
                 Self { $($name: counter(stringify!($name)),)* }
             }
@@ -100,9 +101,6 @@ counters! {
     store_errors,
 }
 
-#[cfg(feature = "metrics")]
-const METRIC: &str = "patterns.cache.events";
-
 const STRIPES: usize = 64;
 /// The stripes below this one each belong to one thread. Further threads share the others.
 const FIRST_SHARED: usize = 56;
@@ -112,15 +110,13 @@ const CELLS: usize = STRIPES * COLUMNS;
 const _: () = assert!(size_of::<Stats>() <= size_of::<[u64; COLUMNS]>());
 
 /// A counter for many threads. It is the sum of several *stripes*, each in cache lines of its own, and a
-/// thread always increments the same one. With the feature `metrics`, it also increments the metric
-/// `patterns.cache.events`, with the labels of [`backends::telemetry`] and its own name as the outcome.
+/// thread always increments the same one. It also increments its metric.
 #[derive(Debug)]
 pub(crate) struct StripedCounter {
     stripes: Arc<Stripes>,
     /// The place of this counter in each stripe.
     column: usize,
-    #[cfg(feature = "metrics")]
-    metric: backends::__private::telemetry::Counter,
+    metric: telemetry::Counter,
 }
 
 /// The stripes of all counters of a cache, one after the other.
@@ -158,22 +154,6 @@ impl Drop for Claim {
 }
 
 impl StripedCounter {
-    #[allow(unused_variables, reason = "the labels are only for the metric")]
-    fn new(stripes: Arc<Stripes>, column: usize, [backend, cache, event]: [&str; 3]) -> Self {
-        Self {
-            stripes,
-            column,
-            #[cfg(feature = "metrics")]
-            metric: {
-                use backends::{
-                    __private::telemetry::Counter,
-                    telemetry::{BACKEND, NAME, OUTCOME},
-                };
-                Counter::new(METRIC, &[(BACKEND, backend), (OUTCOME, event), (NAME, cache)])
-            },
-        }
-    }
-
     #[inline]
     pub(crate) fn increment(&self) {
         let stripe = STRIPE.get();
@@ -185,7 +165,6 @@ impl StripedCounter {
             self.increment_atomically();
         }
 
-        #[cfg(feature = "metrics")]
         self.metric.add(1);
     }
 

@@ -6,9 +6,13 @@
 
 use std::{slice, sync::Arc, time::Duration};
 
-#[cfg(feature = "tracing")]
-use backends::__private::outage::{Outage, Report, Throttle};
-use backends::{__private::Pauses, Error, HandlerError, Retry};
+use backends::{
+    __private::{
+        Pauses,
+        outage::{Outage, Report, Throttle},
+    },
+    Error, HandlerError, Retry,
+};
 use tokio::runtime::Handle;
 
 use crate::{
@@ -210,13 +214,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
 
 impl<K: Key, V, S, T> Inner<K, V, S, T> {
     /// Counts and logs an invalidation that waits for a retry.
-    #[cfg_attr(
-        not(feature = "tracing"),
-        expect(unused_variables, reason = "only for the log")
-    )]
     fn record_queued(&self, reason: &dyn std::fmt::Display) {
         self.counters.invalidations_queued.increment();
-        #[cfg(feature = "tracing")]
         if let Some(Report { seconds, failures }) = self.log.retries.failed(self.log.now(), reason) {
             tracing::warn!(cache = &*self.name, %reason, seconds, failures, "an invalidation failed and will be retried");
         }
@@ -225,14 +224,11 @@ impl<K: Key, V, S, T> Inner<K, V, S, T> {
     /// Counts and logs an invalidation that is given up.
     fn record_dropped(&self, reason: &dyn std::fmt::Display) {
         self.counters.invalidations_dropped.increment();
-        #[cfg(feature = "tracing")]
         if self.log.losses.is_due(self.log.now()) {
             tracing::error!(
                 cache = &*self.name, %reason, "an invalidation is lost and will not be retried: other processes may read the old entry until it expires"
             );
         }
-        #[cfg(not(feature = "tracing"))]
-        let _ = (&self.name, reason);
     }
 }
 
@@ -286,7 +282,6 @@ where
 
     guard.has_finished = true;
 
-    #[cfg(feature = "tracing")]
     if let Some(Report { seconds, failures }) = inner.log.retries.succeeded(inner.log.now()) {
         tracing::info!(
             cache = &*inner.name,
@@ -298,7 +293,6 @@ where
 }
 
 /// Decides which failed invalidations are logged, because every write has one during an outage.
-#[cfg(feature = "tracing")]
 #[derive(Default)]
 pub(crate) struct InvalidationLog {
     first_failure: std::sync::OnceLock<tokio::time::Instant>,
@@ -306,7 +300,6 @@ pub(crate) struct InvalidationLog {
     losses: Throttle,
 }
 
-#[cfg(feature = "tracing")]
 impl InvalidationLog {
     fn now(&self) -> Duration {
         self.first_failure

@@ -1,24 +1,15 @@
 //! A service with a limit, a circuit and a cache, whose metrics Prometheus reads.
 //!
-//! `cargo run -p case_studies --features metrics --example metrics -- 8090`, then `curl
+//! `cargo run -p case_studies --features metrics-0_25 --example metrics -- 8090`, then `curl
 //! http://127.0.0.1:8090/price/7` and `curl http://127.0.0.1:8090/metrics`.
-//!
-//! That uses version 0.18 of the exporter. With `--features metrics-0_25`, it uses 0.19.
 
 use std::{error::Error, sync::Arc};
 
 use axum::{Router, extract::Path, http::StatusCode, routing::get};
-use backends::ErrorKind;
-#[cfg(not(feature = "metrics-0_25"))]
-use backends::telemetry::metrics;
-#[cfg(feature = "metrics-0_25")]
-use backends::telemetry::metrics_0_25 as metrics;
+use backends::{ErrorKind, telemetry::metrics_0_25 as metrics};
 use cache::{Cache, ReadOnly, Reads, Row, Version};
 use circuit_breaker::{CallError, CircuitBreaker};
-#[cfg(not(feature = "metrics-0_25"))]
 use metrics_exporter_prometheus::PrometheusBuilder;
-#[cfg(feature = "metrics-0_25")]
-use metrics_exporter_prometheus_0_19::PrometheusBuilder;
 use rate_limiter::{Limit, RateLimiter};
 
 /// Asks another service for a price, which stands for any call that may fail.

@@ -1,6 +1,6 @@
 //! The example whose metrics Prometheus reads.
 
-#![cfg(feature = "metrics")]
+#![cfg(feature = "metrics-0_25")]
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 #[path = "../examples/metrics.rs"]
@@ -8,6 +8,7 @@
 mod example;
 
 use axum::{body::Body, http::Request, response::Response};
+use backends::__private::metrics::enabled::count_static;
 use http_body_util::BodyExt as _;
 use tower_service::Service as _;
 
@@ -21,12 +22,6 @@ async fn get(service: &mut axum::Router, path: &str) -> (u16, String) {
 
 #[tokio::test]
 async fn metrics_show_what_a_service_did() {
-    // With this feature, the example installs the newer exporter, which leaves room for the older one.
-    #[cfg(feature = "metrics-0_25")]
-    let older = metrics_exporter_prometheus::PrometheusBuilder::new()
-        .install_recorder()
-        .unwrap();
-
     let mut service = example::router().unwrap();
     let (_, metrics) = get(&mut service, "/metrics").await;
     assert!(
@@ -57,23 +52,11 @@ async fn metrics_show_what_a_service_did() {
         assert!(metrics.lines().any(|other| other == line), "{line}\n{metrics}");
     }
 
-    #[cfg(feature = "metrics-0_25")]
-    {
-        use backends::__private::telemetry::count_static;
-
-        // The example has no counter of this kind, which pub/sub and CQRS use.
-        count_static("requests", &[("outcome", "ok"), ("name", "")], 2);
-        let (_, metrics) = get(&mut service, "/metrics").await;
-        assert!(
-            metrics.contains("requests{outcome=\"ok\"} 2") && metrics.contains("# HELP"),
-            "{metrics}"
-        );
-
-        let lines = |text: &str| {
-            text.lines()
-                .map(str::to_owned)
-                .collect::<std::collections::BTreeSet<_>>()
-        };
-        assert_eq!(lines(&older.render()), lines(&metrics));
-    }
+    // The example has no counter of this kind, which pub/sub and CQRS use.
+    count_static("requests", &[("outcome", "ok"), ("name", "")], 2);
+    let (_, metrics) = get(&mut service, "/metrics").await;
+    assert!(
+        metrics.contains("requests{outcome=\"ok\"} 2") && metrics.contains("# HELP"),
+        "{metrics}"
+    );
 }

@@ -729,7 +729,6 @@ const fn state_of(word: u64) -> State {
     }
 }
 
-#[cfg(feature = "metrics")]
 impl<C> Drop for AtomicCircuit<C> {
     fn drop(&mut self) {
         self.telemetry

@@ -13,7 +13,10 @@ use std::sync::{
 };
 
 use ::redis::Value;
-use backends::{__private::quote, Error, ErrorKind, Redis, Result, redis_1::Script};
+use backends::{
+    __private::{quote, redis::Script},
+    Error, ErrorKind, Redis, Result,
+};
 use clock::Clock;
 
 use crate::{

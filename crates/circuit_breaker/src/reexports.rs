@@ -1,10 +1,7 @@
 //! What users need of the crates below, so that one dependency is enough.
 
 /// The version of the `metrics` crate that this crate reports to. See [`backends::telemetry`]. Requires the
-/// `metrics` feature.
-#[cfg(feature = "metrics")]
-pub use backends::telemetry::metrics;
-/// Version 0.25 of the `metrics` crate. Requires the `metrics-0_25` feature.
+/// `metrics-0_25` feature.
 #[cfg(feature = "metrics-0_25")]
 pub use backends::telemetry::metrics_0_25;
 pub use backends::{Backend, Error, ErrorKind, Result, Retry};

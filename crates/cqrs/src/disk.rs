@@ -15,8 +15,8 @@ use std::{
 };
 
 use backends::{
+    __private::disk::rusqlite::{self, Connection},
     Disk, Result,
-    rusqlite_0_39::rusqlite::{self, Connection},
 };
 use parking_lot::Mutex;
 use tokio::time::timeout;

@@ -28,9 +28,11 @@ use std::{
 
 use ::redis::{Cmd, RedisWrite, ToRedisArgs, Value, cmd};
 use backends::{
-    __private::{excerpt, redis::number},
+    __private::{
+        excerpt,
+        redis::{Batch as Commands, Script, number, redis_error},
+    },
     Error, ErrorKind, Redis, Result, Retry,
-    redis_1::{Batch as Commands, Script, redis_error},
 };
 
 use crate::{

@@ -108,7 +108,7 @@ struct Inner {
 ///
 /// use filters::{Kind, Local};
 ///
-/// let filter = Local::builder().kind(Kind::Split).in_doubt(Duration::from_secs(60)).build()?;
+/// let filter = Local::builder().kind(Kind::Split).in_doubt(Duration::from_mins(1)).build()?;
 /// # Ok::<(), filters::Error>(())
 /// ```
 #[derive(Debug)]
@@ -130,7 +130,7 @@ impl Default for LocalBuilder {
             kind: Kind::Bloom,
             late_keys: None,
             hasher: None,
-            in_doubt: Duration::from_secs(600),
+            in_doubt: Duration::from_mins(10),
             max_unsettled: 1 << 20,
             directory: None,
             synced: false,

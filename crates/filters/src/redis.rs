@@ -68,9 +68,8 @@ use std::{
 use ::redis::{Cmd, Value};
 use arc_swap::ArcSwap;
 use backends::{
-    __private::redis::Routing,
+    __private::redis::{Batch, KeyedCommand, Routing},
     Error, ErrorKind, Redis, Result,
-    redis_1::{Batch, KeyedCommand},
 };
 use tokio::time::Instant;
 

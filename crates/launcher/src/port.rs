@@ -12,10 +12,7 @@ use std::{
     sync::atomic::{AtomicU16, Ordering},
 };
 
-use rustix::{
-    fs::{FlockOperation, flock},
-    process::getuid,
-};
+use rustix::process::getuid;
 
 /// Below the range that the system uses for outgoing connections.
 const FIRST_PORT: u16 = 20_000;
@@ -63,7 +60,7 @@ impl Port {
             .create(true)
             .append(true)
             .open(directory.join(number.to_string()))?;
-        let is_locked = flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok();
+        let is_locked = lock.try_lock().is_ok();
         let is_free = is_locked && TcpListener::bind((Ipv4Addr::LOCALHOST, number)).is_ok();
 
         Ok(is_free.then_some(Self { number, _lock: lock }))

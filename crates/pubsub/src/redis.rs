@@ -38,7 +38,10 @@
 
 use std::sync::Arc;
 
-use backends::{__private::redis::slot_map_epoch, Channels, Error, ErrorKind, Redis, Result, redis_1::Batch};
+use backends::{
+    __private::redis::{Batch, slot_map_epoch},
+    Channels, Error, ErrorKind, Redis, Result,
+};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 

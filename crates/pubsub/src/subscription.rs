@@ -55,7 +55,6 @@ pub struct Subscription {
     acks: Acks,
     /// The counters, including the events in `events`.
     totals: Stats,
-    #[cfg(feature = "tracing")]
     loss_log: telemetry::LossLog,
     has_ended: bool,
     /// Whether a poll has more to do than to return an event, because there is a hook or publishers wait.
@@ -102,7 +101,6 @@ impl Subscription {
             last_receipt: None,
             acks: options.acks,
             totals: Stats::default(),
-            #[cfg(feature = "tracing")]
             loss_log: telemetry::LossLog::new(options),
             has_ended: false,
             is_tracked,
@@ -237,7 +235,6 @@ impl Subscription {
             Read::Events(stats) => {
                 self.totals = self.totals.plus(stats);
                 telemetry::count_received(self.reader.backend(), stats);
-                #[cfg(feature = "tracing")]
                 self.loss_log.note(self.reader.backend(), stats, self.totals);
                 Continue(())
             }

@@ -1,59 +1,57 @@
-//! Metrics and traces of a bus, behind the features `metrics` and `tracing`.
+//! The log events of a bus, and its metrics and spans, which need the features `metrics-0_25` and `tracing`.
 //!
 //! The counter `patterns.pubsub.published` counts published messages by outcome. The counter
 //! `patterns.pubsub.received` counts what the subscriptions of this process received: `delivered` messages,
 //! `lost` messages and `gaps`. The spans `patterns.pubsub.publish` and `patterns.pubsub.subscribe` cover the
 //! calls of the same names. All carry the labels of [`backends::telemetry`]. Losses are also logged as
-//! errors. Without the features, this module compiles to nothing.
+//! errors.
 
-#[cfg(feature = "tracing")]
-use backends::__private::outage::Throttle;
-use backends::Result;
-#[cfg(feature = "tracing")]
+use backends::{
+    __private::outage::Throttle,
+    ErrorKind, Result,
+    telemetry::{BACKEND, OP, OUTCOME},
+};
 use tokio::time::Instant;
 
-use crate::Stats;
-#[cfg(feature = "tracing")]
-use crate::{Options, Overflow};
+use crate::{Options, Overflow, Stats};
 
-#[cfg(feature = "metrics")]
+cfg_select! {
+    feature = "metrics-0_25" => { use backends::__private::metrics::enabled as metrics; }
+    _ => { use backends::__private::metrics::disabled as metrics; }
+}
+
 const PUBLISHED: &str = "patterns.pubsub.published";
-#[cfg(feature = "metrics")]
 const RECEIVED: &str = "patterns.pubsub.received";
 
 /// Registers the counters of a new bus at zero, so that their first event shows as an increase.
 pub(crate) fn register(backend: &'static str) {
-    #[cfg(feature = "metrics")]
+    metrics::describe_counter(PUBLISHED, "Messages that were published, by outcome");
+    metrics::describe_counter(
+        RECEIVED,
+        "Messages that subscriptions have received or lost, and gaps",
+    );
+
+    let errors = [
+        ErrorKind::Invalid,
+        ErrorKind::Unavailable,
+        ErrorKind::Timeout,
+        ErrorKind::Conflict,
+        ErrorKind::Overloaded,
+        ErrorKind::Closed,
+        ErrorKind::Corrupt,
+        ErrorKind::Unsupported,
+        ErrorKind::Config,
+    ];
+    for outcome in errors
+        .map(ErrorKind::as_str)
+        .into_iter()
+        .chain(["ok", "cancelled"])
     {
-        use backends::{__private::telemetry::describe_counter, ErrorKind as Kind};
-
-        describe_counter(PUBLISHED, "Messages that were published, by outcome");
-        describe_counter(
-            RECEIVED,
-            "Messages that subscriptions have received or lost, and gaps",
-        );
-
-        let errors = [
-            Kind::Invalid,
-            Kind::Unavailable,
-            Kind::Timeout,
-            Kind::Conflict,
-            Kind::Overloaded,
-            Kind::Closed,
-            Kind::Corrupt,
-            Kind::Unsupported,
-            Kind::Config,
-        ];
-        for outcome in errors.map(Kind::as_str).into_iter().chain(["ok", "cancelled"]) {
-            count(PUBLISHED, backend, "publish", outcome, 0);
-        }
-        for outcome in ["delivered", "lost", "gaps"] {
-            count(RECEIVED, backend, "next", outcome, 0);
-        }
+        count(PUBLISHED, backend, "publish", outcome, 0);
     }
-
-    // Unused without the feature.
-    let _ = backend;
+    for outcome in ["delivered", "lost", "gaps"] {
+        count(RECEIVED, backend, "next", outcome, 0);
+    }
 }
 
 /// Observes a call that publishes this many messages.
@@ -90,7 +88,6 @@ impl Unfinished {
 impl Drop for Unfinished {
     fn drop(&mut self) {
         if self.messages > 0 {
-            #[cfg(feature = "metrics")]
             count(
                 PUBLISHED,
                 self.backend,
@@ -134,7 +131,6 @@ pub(crate) async fn subscribe<T>(backend: &'static str, call: impl Future<Output
 
 /// Counts messages by the outcome of publishing them.
 pub(crate) fn count_published(backend: &'static str, results: &[Result<()>]) {
-    #[cfg(feature = "metrics")]
     for result in results {
         let outcome = match result {
             Ok(()) => "ok",
@@ -142,14 +138,10 @@ pub(crate) fn count_published(backend: &'static str, results: &[Result<()>]) {
         };
         count(PUBLISHED, backend, "publish", outcome, 1);
     }
-
-    // Unused without the feature.
-    let _ = (backend, results);
 }
 
 /// Counts the events that a subscription received.
 pub(crate) fn count_received(backend: &'static str, stats: Stats) {
-    #[cfg(feature = "metrics")]
     for (outcome, events) in [
         ("delivered", stats.delivered),
         ("lost", stats.lost),
@@ -159,13 +151,9 @@ pub(crate) fn count_received(backend: &'static str, stats: Stats) {
             count(RECEIVED, backend, "next", outcome, events);
         }
     }
-
-    // Unused without the feature.
-    let _ = (backend, stats);
 }
 
 /// Logs the losses of a subscription, at most once in 10 s, because a slow subscriber has one with each read.
-#[cfg(feature = "tracing")]
 pub(crate) struct LossLog {
     /// A subscription that conflates asks for outdated messages to be dropped, so only its gaps are losses.
     is_conflating: bool,
@@ -173,7 +161,6 @@ pub(crate) struct LossLog {
     throttle: Throttle,
 }
 
-#[cfg(feature = "tracing")]
 impl LossLog {
     pub(crate) fn new(options: &Options) -> Self {
         Self {
@@ -195,13 +182,7 @@ impl LossLog {
     }
 }
 
-#[cfg(feature = "metrics")]
 fn count(metric: &'static str, backend: &'static str, op: &'static str, outcome: &'static str, count: u64) {
-    use backends::{
-        __private::telemetry::count_static,
-        telemetry::{BACKEND, OP, OUTCOME},
-    };
-
     let labels = [(BACKEND, backend), (OP, op), (OUTCOME, outcome)];
-    count_static(metric, &labels, count);
+    metrics::count_static(metric, &labels, count);
 }

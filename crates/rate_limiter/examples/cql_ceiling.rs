@@ -9,7 +9,7 @@
 
 use std::{env, error::Error, time::Duration};
 
-use backends::{Config, Cql, scylla_1::prepare};
+use backends::{__private::cql::prepare, Config, Cql};
 use scylla::statement::prepared::PreparedStatement;
 use tokio::{task::JoinSet, time::Instant};
 

@@ -21,7 +21,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{__private::redis::Coalescer, Error, ErrorKind, Redis, Result, Retry, redis_1::Wait};
+use backends::{
+    __private::redis::{Coalescer, Wait},
+    Error, ErrorKind, Redis, Result, Retry,
+};
 
 use self::{
     client::{Client, TimeSource},

@@ -28,7 +28,7 @@ mod tickets;
 
 const DEFAULT_LEASE: Duration = Duration::from_secs(10);
 /// Servers count whole milliseconds, and the end of the longest lease has to fit into an `Instant`.
-const LEASES: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(100 * 365 * 86_400);
+const LEASES: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_hours(36_500 * 24);
 /// Nobody knows when a holder will finish, so the delay is a guess.
 const ALL_TAKEN: Refusal = Refusal::denied(Duration::from_secs(1));
 
@@ -222,7 +222,7 @@ impl Semaphore {
     #[cfg(feature = "postgres")]
     #[must_use]
     pub fn postgres_migration(schema: &str) -> String {
-        backends::tokio_postgres_0_7::migration(schema, postgres::PATTERN, postgres::MIGRATIONS)
+        backends::__private::postgres::migration(schema, postgres::PATTERN, postgres::MIGRATIONS)
     }
 }
 

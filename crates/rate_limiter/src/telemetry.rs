@@ -1,19 +1,29 @@
-//! Metrics and spans, behind the features `metrics` and `tracing`.
+//! Metrics and spans, behind the features `metrics-0_25` and `tracing`.
 //!
 //! The counter `patterns.rate_limiter.decisions` and the span `patterns.rate_limiter.acquire` have the labels
 //! of [`backends::telemetry`]. A fallback counts `patterns.rate_limiter.store_errors`, and
 //! `patterns.rate_limiter.decided_here` with its policy as an additional label; the tower layer counts the
-//! latter, too. Without the features, this module compiles to nothing.
+//! latter, too.
 
-use backends::Result;
+use std::sync::OnceLock;
+
+use backends::{
+    ErrorKind::{Config, Overloaded, Timeout, Unavailable},
+    Result,
+    telemetry::{BACKEND, NAME, OP, OUTCOME},
+};
 
 use crate::{Decision, Limit, Response};
+
+cfg_select! {
+    feature = "metrics-0_25" => { use backends::__private::metrics::enabled as metrics; }
+    _ => { use backends::__private::metrics::disabled as metrics; }
+}
 
 /// Counts the decisions of a limiter. Its labels are prepared by the first one.
 #[derive(Debug, Default)]
 pub(crate) struct Decisions {
-    #[cfg(feature = "metrics")]
-    counters: std::sync::OnceLock<[backends::__private::telemetry::Counter; 3]>,
+    counters: OnceLock<[metrics::Counter; 3]>,
 }
 
 /// A clone prepares its own labels, since it may get another limit.
@@ -26,53 +36,38 @@ impl Clone for Decisions {
 impl Decisions {
     #[inline]
     pub(crate) fn count(&self, backend: &'static str, limit: &Limit, decision: Decision) {
-        #[cfg(feature = "metrics")]
-        {
-            use backends::__private::telemetry::Counter;
-
-            let new_counter = |outcome| Counter::new(DECISIONS, &labels(backend, limit, outcome));
-            let [allowed, denied, never_fits] = self.counters.get_or_init(|| {
-                register_failures(backend, limit);
-                ["allowed", "denied", "never_fits"].map(new_counter)
-            });
-
-            let counter = match decision {
-                Decision::Allowed { .. } => allowed,
-                Decision::Denied { .. } => denied,
-                Decision::NeverFits { .. } => never_fits,
-            };
-            counter.add(1);
+        if !metrics::IS_ENABLED {
+            return;
         }
 
-        // Unused without the feature.
-        let _ = (backend, limit, decision);
+        let new_counter = |outcome| metrics::Counter::new(DECISIONS, &labels(backend, limit, outcome));
+        let [allowed, denied, never_fits] = self.counters.get_or_init(|| {
+            register_failures(backend, limit);
+            ["allowed", "denied", "never_fits"].map(new_counter)
+        });
+
+        let counter = match decision {
+            Decision::Allowed { .. } => allowed,
+            Decision::Denied { .. } => denied,
+            Decision::NeverFits { .. } => never_fits,
+        };
+        counter.add(1);
     }
 
     /// Counts the decision or the error of an asynchronous call.
     pub(crate) fn count_result(&self, backend: &'static str, limit: &Limit, result: &Result<Response>) {
         match result {
             Ok(response) => self.count(backend, limit, response.decision),
-            #[cfg(feature = "metrics")]
             Err(error) => {
-                backends::__private::telemetry::count(
-                    DECISIONS,
-                    &labels(backend, limit, error.kind().as_str()),
-                    1,
-                );
+                metrics::count(DECISIONS, &labels(backend, limit, error.kind().as_str()), 1);
             }
-            #[cfg(not(feature = "metrics"))]
-            Err(_) => {}
         }
     }
 }
 
-#[cfg(feature = "metrics")]
 const DECISIONS: &str = "patterns.rate_limiter.decisions";
 
-#[cfg(feature = "metrics")]
 fn labels<'a>(backend: &'a str, limit: &'a Limit, outcome: &'a str) -> [(&'static str, &'a str); 4] {
-    use backends::telemetry::{BACKEND, NAME, OP, OUTCOME};
-
     [
         (BACKEND, backend),
         (OP, "acquire"),
@@ -83,88 +78,55 @@ fn labels<'a>(backend: &'a str, limit: &'a Limit, outcome: &'a str) -> [(&'stati
 
 /// Describes the counter of decisions, and starts its usual errors at zero so that an alert sees the first one.
 pub(crate) fn register_failures(backend: &'static str, limit: &Limit) {
-    #[cfg(feature = "metrics")]
-    {
-        use backends::{
-            __private::telemetry::{count, describe_counter},
-            ErrorKind::{Config, Overloaded, Timeout, Unavailable},
-        };
-
-        describe_counter(
-            DECISIONS,
-            "Requests to a rate limiter, by their decision or error",
-        );
-        if backend != crate::memory::BACKEND {
-            for kind in [Unavailable, Timeout, Overloaded, Config] {
-                count(DECISIONS, &labels(backend, limit, kind.as_str()), 0);
-            }
+    metrics::describe_counter(
+        DECISIONS,
+        "Requests to a rate limiter, by their decision or error",
+    );
+    if backend != crate::memory::BACKEND {
+        for kind in [Unavailable, Timeout, Overloaded, Config] {
+            metrics::count(DECISIONS, &labels(backend, limit, kind.as_str()), 0);
         }
     }
-
-    // Unused without the feature.
-    let _ = (backend, limit);
 }
 
 /// Counts requests that were decided by `policy`, because the store on `backend` has failed. A count of zero
 /// registers the counter.
 #[cfg(any(feature = "fallback", feature = "tower"))]
 pub(crate) fn count_local_decisions(backend: &'static str, policy: &'static str, amount: u64) {
-    #[cfg(feature = "metrics")]
-    {
-        use backends::{
-            __private::telemetry::{count, describe_counter},
-            telemetry::{BACKEND, OP},
-        };
-        const METRIC: &str = "patterns.rate_limiter.decided_here";
+    const METRIC: &str = "patterns.rate_limiter.decided_here";
 
-        if amount == 0 {
-            describe_counter(
-                METRIC,
-                "Requests that were decided without the store, because it failed",
-            );
-        }
-        count(
+    if amount == 0 {
+        metrics::describe_counter(
             METRIC,
-            &[(BACKEND, backend), (OP, "acquire"), ("policy", policy)],
-            amount,
+            "Requests that were decided without the store, because it failed",
         );
     }
-
-    // Unused without the feature.
-    let _ = (backend, policy, amount);
+    metrics::count(
+        METRIC,
+        &[(BACKEND, backend), (OP, "acquire"), ("policy", policy)],
+        amount,
+    );
 }
 
 /// Counts failed calls of the store behind a fallback. A count of zero registers the counter.
 #[cfg(feature = "fallback")]
 pub(crate) fn count_store_errors(backend: &'static str, amount: u64) {
-    #[cfg(feature = "metrics")]
-    {
-        use backends::{
-            __private::telemetry::{count, describe_counter},
-            telemetry::BACKEND,
-        };
-        const METRIC: &str = "patterns.rate_limiter.store_errors";
+    const METRIC: &str = "patterns.rate_limiter.store_errors";
 
-        if amount == 0 {
-            describe_counter(
-                METRIC,
-                "Calls of the store behind a fallback that failed or timed out",
-            );
-        }
-        count(METRIC, &[(BACKEND, backend)], amount);
+    if amount == 0 {
+        metrics::describe_counter(
+            METRIC,
+            "Calls of the store behind a fallback that failed or timed out",
+        );
     }
-
-    // Unused without the feature.
-    let _ = (backend, amount);
+    metrics::count(METRIC, &[(BACKEND, backend)], amount);
 }
 
 /// Logs the failure of a settlement whose result no caller gets.
 pub(crate) fn log_unsettled(settled: Result<()>) {
-    #[cfg(feature = "tracing")]
-    if let Err(error) = &settled {
+    if let Err(error) = settled {
         tracing::warn!(%error, "failed to settle the tokens of a reservation");
     }
-    drop(settled);
 }
 
 /// Covers a call of `acquire` on `backend` by a span.

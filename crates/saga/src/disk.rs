@@ -15,8 +15,8 @@ use std::sync::{
 };
 
 use backends::{
+    __private::disk::rusqlite::{self, Connection, OptionalExtension, Row, params},
     Disk, Result,
-    rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension, Row, params},
 };
 
 use crate::{

@@ -22,9 +22,11 @@ use std::sync::{
 
 use ::redis::Value;
 use backends::{
-    __private::{excerpt, redis::run_each},
+    __private::{
+        excerpt,
+        redis::{Script, run_each},
+    },
     Error, ErrorKind, Redis, Result,
-    redis_1::Script,
     text::check_name,
 };
 use xxhash_rust::xxh3::xxh3_64;

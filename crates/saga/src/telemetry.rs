@@ -1,5 +1,4 @@
-//! Metrics and traces of an engine, behind the features `metrics` and `tracing`. Without them, this compiles
-//! to nothing. The `let _ = ..` at the end of a function keeps its arguments used in that case.
+//! The log events of an engine, and its metrics and spans, which need the features `metrics-0_25` and `tracing`.
 //!
 //! The counter `patterns.saga.ended` counts sagas by their outcome: `completed`, `undone`, `parked`, `taken`
 //! (another engine recovered it first), or the kind of the error that left them to recovery. The span
@@ -11,9 +10,18 @@
 
 use std::time::Duration;
 
-use backends::{__private::outage::Outage, Error, ErrorKind, Result};
+use backends::{
+    __private::outage::Outage,
+    Error, ErrorKind, Result,
+    telemetry::{BACKEND, NAME, OP, OUTCOME},
+};
 
 use crate::{Call, SagaId, SagaOutcome};
+
+cfg_select! {
+    feature = "metrics-0_25" => { use backends::__private::metrics::enabled as metrics; }
+    _ => { use backends::__private::metrics::disabled as metrics; }
+}
 
 // The outcomes of `patterns.saga.troubles`.
 const CLEANUP_FAILED: &str = "cleanup_failed";
@@ -37,7 +45,6 @@ impl Outages {
     pub(crate) fn failed(&self, request: Request, name: &str, now: u64, error: &Error) {
         let report = self.0[request as usize].failed(Duration::from_micros(now), error);
 
-        #[cfg(feature = "tracing")]
         if let Some(report) = report {
             let problem = match request {
                 Request::Append => "the saga log is not responding, so sagas are waiting for it",
@@ -46,13 +53,11 @@ impl Outages {
             };
             tracing::warn!(name, %error, seconds = report.seconds, failures = report.failures, "{problem}");
         }
-        let _ = (name, report);
     }
 
     pub(crate) fn succeeded(&self, request: Request, name: &str, now: u64) {
         let report = self.0[request as usize].succeeded(Duration::from_micros(now));
 
-        #[cfg(feature = "tracing")]
         if let Some(report) = report {
             let recovery = match request {
                 Request::Append => "the saga log is responding again",
@@ -66,40 +71,33 @@ impl Outages {
                 "{recovery}"
             );
         }
-        let _ = (name, report);
     }
 }
 
 /// Describes the metrics of an engine, and makes its counters visible before the first saga ends. An engine
 /// that runs a single saga is built often, so it skips the errors that its log cannot have.
 pub(crate) fn register_metrics(backend: &'static str, name: &str, is_long_lived: bool) {
-    #[cfg(feature = "metrics")]
-    {
-        use ErrorKind::{Conflict, Corrupt, Overloaded, Timeout, Unavailable, Unsupported};
-        use backends::__private::telemetry::{describe_counter, describe_gauge};
+    use ErrorKind::{Conflict, Corrupt, Overloaded, Timeout, Unavailable, Unsupported};
+    metrics::describe_counter(
+        "patterns.saga.ended",
+        "Sagas that ended, were parked, or could not be run, by outcome",
+    );
+    metrics::describe_counter(
+        "patterns.saga.troubles",
+        "Failed clean-ups, and sagas that lost records or could not start after their caller had left",
+    );
+    metrics::describe_gauge("patterns.saga.parked_now", "Sagas that are parked in the log now");
 
-        describe_counter(
-            "patterns.saga.ended",
-            "Sagas that ended, were parked, or could not be run, by outcome",
-        );
-        describe_counter(
-            "patterns.saga.troubles",
-            "Failed clean-ups, and sagas that lost records or could not start after their caller had left",
-        );
-        describe_gauge("patterns.saga.parked_now", "Sagas that are parked in the log now");
-
-        let errors = [Conflict, Corrupt, Overloaded, Timeout, Unavailable, Unsupported];
-        let errors = errors.iter().filter(|_| is_long_lived).map(|kind| kind.as_str());
-        for outcome in ["completed", "undone", "parked"].into_iter().chain(errors) {
-            add_to_counter(backend, name, "execute", outcome, 0);
-            add_to_counter(backend, name, "recover", outcome, 0);
-        }
+    let errors = [Conflict, Corrupt, Overloaded, Timeout, Unavailable, Unsupported];
+    let errors = errors.iter().filter(|_| is_long_lived).map(|kind| kind.as_str());
+    for outcome in ["completed", "undone", "parked"].into_iter().chain(errors) {
+        add_to_counter(backend, name, "execute", outcome, 0);
+        add_to_counter(backend, name, "recover", outcome, 0);
     }
 
     for outcome in [CLEANUP_FAILED, LOST] {
         count_trouble(backend, name, outcome, 0);
     }
-    let _ = is_long_lived;
 }
 
 /// Runs a saga in its span, or in that of its caller if the level of the span is disabled. `name` is that of
@@ -115,6 +113,7 @@ pub(crate) fn in_span<F: Future>(
         saga.instrument(tracing::debug_span!("patterns.saga.execute", backend, name).or_current())
     };
 
+    // Unused without the feature.
     let _ = (backend, name);
     saga
 }
@@ -126,20 +125,11 @@ pub(crate) fn executed<T>(backend: &'static str, name: &str, result: Result<&Sag
 
 /// Reports how many sagas are parked in the log.
 pub(crate) fn parked_now(backend: &'static str, name: &str, sagas: usize) {
-    #[cfg(feature = "metrics")]
-    {
-        use backends::{
-            __private::telemetry::gauge,
-            telemetry::{BACKEND, NAME},
-        };
-        gauge(
-            "patterns.saga.parked_now",
-            &[(BACKEND, backend), (NAME, name)],
-            sagas as f64,
-        );
-    }
-
-    let _ = (backend, name, sagas);
+    metrics::gauge(
+        "patterns.saga.parked_now",
+        &[(BACKEND, backend), (NAME, name)],
+        sagas as f64,
+    );
 }
 
 /// Counts a recovered saga. `Ok(None)` means that another engine had claimed it.
@@ -150,22 +140,16 @@ pub(crate) fn recovered(backend: &'static str, name: &str, result: &Result<Optio
 /// Reports a failed attempt at a step or compensation.
 #[cold]
 pub(crate) fn attempt_failed<S>(call: &Call<S>, why: &str) {
-    #[cfg(feature = "tracing")]
-    {
-        let saga = call.saga();
-        let step = call.key().step;
-        let undo = call.key().is_undo;
-        let attempt = call.attempt();
-        tracing::warn!(%saga, step, undo, attempt, why, "an attempt failed in a saga step or compensation");
-    }
-
-    let _ = (call, why);
+    let saga = call.saga();
+    let step = call.key().step;
+    let undo = call.key().is_undo;
+    let attempt = call.attempt();
+    tracing::warn!(%saga, step, undo, attempt, why, "an attempt failed in a saga step or compensation");
 }
 
 /// Reports a step or compensation that is given up. Then either the step is undone, or the saga is parked.
 #[cold]
 pub(crate) fn given_up(saga: &SagaId, step: &str, undo: bool, attempt: u32, is_parked: bool, why: &str) {
-    #[cfg(feature = "tracing")]
     if is_parked {
         tracing::error!(%saga, step, undo, attempt, why, "a saga was parked and needs an operator");
     } else {
@@ -173,32 +157,25 @@ pub(crate) fn given_up(saga: &SagaId, step: &str, undo: bool, attempt: u32, is_p
             %saga, step, undo, attempt, why, "a step failed and will not be retried, so its saga will be undone"
         );
     }
-
-    let _ = (saga, step, undo, attempt, is_parked, why);
 }
 
 /// Reports a saga that this process cannot continue.
 #[cold]
 pub(crate) fn left_to_recovery(saga: &SagaId, error: &Error) {
-    #[cfg(feature = "tracing")]
     if error.kind() == ErrorKind::Conflict {
         tracing::warn!(%saga, %error, "a saga was taken over by another process");
     } else {
         tracing::error!(%saga, %error, "a saga was interrupted and will resume when it is recovered");
     }
-
-    let _ = (saga, error, ErrorKind::Conflict);
 }
 
 /// Reports a saga whose lease has ended, and that this process cannot take over.
 /// A conflict is not reported: it means that another process has the saga.
 #[cold]
 pub(crate) fn recovery_failed(saga: &SagaId, error: &Error) {
-    #[cfg(feature = "tracing")]
     if error.kind() != ErrorKind::Conflict {
         tracing::warn!(%saga, %error, "this process cannot recover a saga, so the saga stays unfinished for now");
     }
-    let _ = (saga, error, ErrorKind::Conflict);
 }
 
 /// Counts a failure to remove old sagas.
@@ -210,34 +187,21 @@ pub(crate) fn count_failed_cleanup(backend: &'static str, name: &str) {
 /// Reports that the log has lost acknowledged records of a saga that this process runs.
 #[cold]
 pub(crate) fn records_lost(backend: &'static str, name: &str, saga: &SagaId, records: usize) {
-    #[cfg(feature = "tracing")]
     tracing::error!(%saga, records, "the log has lost records of a saga: this process is writing them again");
     count_trouble(backend, name, LOST, 1);
-    let _ = (saga, records);
 }
 
 /// Reports a saga whose first record the log did not acknowledge, and whose caller is no longer waiting. After a
 /// timeout, the log may have the record anyway.
 #[cold]
 pub(crate) fn not_started(backend: &'static str, name: &str, saga: &SagaId, error: &Error) {
-    #[cfg(feature = "tracing")]
     tracing::error!(%saga, name, %error, "a saga may not have started, and no caller is waiting to receive the error");
     count_trouble(backend, name, LOST, 1);
-    let _ = (saga, error);
 }
 
 fn count_trouble(backend: &str, name: &str, outcome: &str, troubles: u64) {
-    #[cfg(feature = "metrics")]
-    {
-        use backends::{
-            __private::telemetry::count,
-            telemetry::{BACKEND, NAME, OUTCOME},
-        };
-        let labels = [(BACKEND, backend), (OUTCOME, outcome), (NAME, name)];
-        count("patterns.saga.troubles", &labels, troubles);
-    }
-
-    let _ = (backend, name, outcome, troubles);
+    let labels = [(BACKEND, backend), (OUTCOME, outcome), (NAME, name)];
+    metrics::count("patterns.saga.troubles", &labels, troubles);
 }
 
 fn count_outcome<T>(
@@ -246,28 +210,18 @@ fn count_outcome<T>(
     op: &'static str,
     result: Result<Option<&SagaOutcome<T>>, &Error>,
 ) {
-    #[cfg(feature = "metrics")]
-    {
-        let outcome = match result {
-            Ok(Some(SagaOutcome::Completed(_))) => "completed",
-            Ok(Some(SagaOutcome::Undone { .. })) => "undone",
-            Ok(Some(SagaOutcome::Parked { .. })) => "parked",
-            Ok(None) => "taken",
-            Err(error) => error.kind().as_str(),
-        };
+    let outcome = match result {
+        Ok(Some(SagaOutcome::Completed(_))) => "completed",
+        Ok(Some(SagaOutcome::Undone { .. })) => "undone",
+        Ok(Some(SagaOutcome::Parked { .. })) => "parked",
+        Ok(None) => "taken",
+        Err(error) => error.kind().as_str(),
+    };
 
-        add_to_counter(backend, name, op, outcome, 1);
-    }
-
-    let _ = (backend, name, op, result);
+    add_to_counter(backend, name, op, outcome, 1);
 }
 
-#[cfg(feature = "metrics")]
 fn add_to_counter(backend: &str, name: &str, op: &str, outcome: &str, sagas: u64) {
-    use backends::{
-        __private::telemetry::count,
-        telemetry::{BACKEND, NAME, OP, OUTCOME},
-    };
     let labels = [(BACKEND, backend), (OP, op), (OUTCOME, outcome), (NAME, name)];
-    count("patterns.saga.ended", &labels, sagas);
+    metrics::count("patterns.saga.ended", &labels, sagas);
 }

@@ -1,9 +1,6 @@
 //! Lets the calls that end in `_tx` take a transaction of sea-orm. Copy this file into your service.
 //!
-//! It is written for sea-orm 1.1, from 1.1.6 on. For 2.0, replace `query_all` with `query_all_raw`. Versions before
-//! 1.1.6 do not work, because they lack `try_as_pg_row`.
-//!
-//! It needs `backends` with the feature `postgres`, and `sea-orm` with `sqlx-postgres`.
+//! It needs `backends` with the feature `postgres`, and `sea-orm` 2.0 with `sqlx-postgres`.
 
 use backends::transaction::{DriverError, Row, Statement, Transaction};
 use sea_orm::{
@@ -23,7 +20,7 @@ impl Transaction for SeaOrm<'_> {
         let values = statement.parameters().map(Value::from);
         let query = sea_orm::Statement::from_sql_and_values(DbBackend::Postgres, statement.sql(), values);
 
-        let rows = self.0.query_all(query).await.map_err(driver_error)?;
+        let rows = self.0.query_all_raw(query).await.map_err(driver_error)?;
         rows.iter().map(columns).collect()
     }
 }

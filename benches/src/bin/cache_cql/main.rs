@@ -185,7 +185,7 @@ impl Subjects {
     async fn new(source: CqlSource<u64, Bytes>, url: &str) -> Result<Self, BoxError> {
         let session = connect(url).await?.session()?;
         let prepare = async |statement: &str| {
-            let mut prepared = cql::prepare(&session, statement.into()).await?;
+            let mut prepared = cql::prepare_with_defaults(&session, statement.into()).await?;
             prepared.set_consistency(Consistency::Quorum);
             prepared.set_is_idempotent(true);
             Ok::<PreparedStatement, BoxError>(prepared)

@@ -491,7 +491,14 @@ fn the_health_check_of_a_container_passes_only_if_the_service_says_ok() {
         })
     });
 
-    assert_eq!(PATTERNS.run(&format!("health {url}")).code, Some(0));
+    // An image may have no certificates, and the check needs none.
+    let mut without_certificates = PATTERNS.command(&format!("health {url}"));
+    without_certificates
+        .env("SSL_CERT_FILE", "/dev/null")
+        .env_remove("SSL_CERT_DIR");
+    let output = without_certificates.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
     PATTERNS.refuses(&format!("health {url}/readyz"), 1, "waiting for the directory");
     PATTERNS.refuses(&format!("health {url}"), 1, &url);
 
@@ -605,7 +612,7 @@ fn an_operator_lists_and_drops_a_blocked_key() {
 
             let mails = Consumer::join(&orders, "mails", Options::new()).await?;
             let delivery = mails.take(1).await?.remove(0);
-            mails.retry_after(&delivery, std::time::Duration::from_secs(3_600));
+            mails.retry_after(&delivery, std::time::Duration::from_hours(1));
             mails.close().await?;
             anyhow::Ok(delivery.payload().clone())
         })

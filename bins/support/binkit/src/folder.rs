@@ -1,17 +1,13 @@
 //! Directories for the data of runs.
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, TryLockError},
     io::{self, Write as _},
     path::Path,
 };
 
 use anyhow::Context;
 use bench::{Durability, Survives};
-use rustix::{
-    fs::{FlockOperation, flock},
-    io::{Errno, retry_on_intr},
-};
 
 /// Locks a directory until the result is dropped, and creates it if it is missing. Waits while another run
 /// uses the directory.
@@ -45,10 +41,15 @@ fn is_in_memory(_directory: &Path) -> bool {
 
 fn lock(directory: &Path) -> io::Result<File> {
     let file = File::create(directory.join("run.lock"))?;
-    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Err(Errno::WOULDBLOCK) => {
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => {
             let _ = writeln!(io::stderr(), "waiting for another run in {}", directory.display());
-            retry_on_intr(|| flock(&file, FlockOperation::LockExclusive))?;
+            // A signal with a handler interrupts the wait.
+            while let Err(error) = file.lock() {
+                if error.kind() != io::ErrorKind::Interrupted {
+                    return Err(error);
+                }
+            }
         }
         result => result?,
     }

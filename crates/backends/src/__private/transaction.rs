@@ -1,10 +1,8 @@
 //! What lets a pattern have one implementation for all drivers.
 
-// For the tests of the patterns. As their dev-dependency, `sqlx` would be compiled without these features too.
-#[cfg(feature = "sqlx-0_8")]
-pub use sqlx_0_8 as sqlx;
-#[cfg(all(feature = "sqlx-0_9", not(feature = "sqlx-0_8")))]
-pub use sqlx_0_9 as sqlx;
+// For the tests of the patterns. As their dev-dependency, `sqlx` would be compiled without this feature too.
+#[cfg(feature = "sqlx-0_9")]
+pub use sqlx;
 use tokio_postgres::{
     GenericClient,
     types::{FromSql, Type},

@@ -74,7 +74,6 @@ fn run_and_commit(connection: &mut Connection, batch: &mut [PendingWrite]) -> ru
 
 impl PendingWrite {
     /// Returns the write, and the receiver of its result.
-    #[cfg(feature = "rusqlite-0_39")]
     pub(super) fn new(op: &'static str, job: Job) -> (Self, oneshot::Receiver<Outcome>) {
         let (sender, receiver) = oneshot::channel();
         let write = Self {

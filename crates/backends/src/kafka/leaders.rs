@@ -1,7 +1,7 @@
 //! Works around records that a broker loses although the driver reports them as stored.
 //!
 //! An idempotent producer gives its requests to a partition sequence numbers, and has several in flight. Up
-//! to Kafka 4.3, brokers accept any number from a producer that is new to a partition. That allows this:
+//! to Kafka 4.4, brokers accept any number from a producer that is new to a partition. That allows this:
 //!
 //! 1. Request 1 arrives before the leader of the partition is ready, and is refused.
 //! 2. Request 2 arrives after that, and is stored.

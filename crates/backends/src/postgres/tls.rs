@@ -77,7 +77,7 @@ mod with_rustls {
         task::{Context, Poll},
     };
 
-    use ring::digest::{Algorithm, SHA256, SHA384, SHA512, digest};
+    use sha2::{Digest as _, Sha256, Sha384, Sha512};
     use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
     use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
     use tokio_rustls::{TlsConnector, client, rustls::pki_types::ServerName};
@@ -144,16 +144,14 @@ mod with_rustls {
     /// (RFC 5929, section 4.1).
     fn certificate_digest(certificate: &[u8]) -> Option<Vec<u8>> {
         let oid = Certificate::parse(certificate).ok()?.signature_oid()?;
-        let algorithm: &Algorithm = match oid.as_bytes() {
+        match oid.as_bytes() {
             // The last bytes of the object identifier: `1.1.n` is RSA, `4.1` and `4.3.n` are ECDSA. `1.1.5`
             // and `4.1` use SHA-1, for which the RFC prescribes SHA-256.
-            [.., 1, 1, 5 | 11] | [.., 4, 1] | [.., 4, 3, 2] => &SHA256,
-            [.., 1, 1, 12] | [.., 4, 3, 3] => &SHA384,
-            [.., 1, 1, 13] | [.., 4, 3, 4] => &SHA512,
-            _ => return None,
-        };
-
-        Some(digest(algorithm, certificate).as_ref().to_vec())
+            [.., 1, 1, 5 | 11] | [.., 4, 1] | [.., 4, 3, 2] => Some(Sha256::digest(certificate).to_vec()),
+            [.., 1, 1, 12] | [.., 4, 3, 3] => Some(Sha384::digest(certificate).to_vec()),
+            [.., 1, 1, 13] | [.., 4, 3, 4] => Some(Sha512::digest(certificate).to_vec()),
+            _ => None,
+        }
     }
 
     impl<S: Transport> AsyncRead for EncryptedStream<S> {

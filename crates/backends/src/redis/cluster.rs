@@ -294,7 +294,6 @@ impl Cluster {
     }
 
     /// How many times slots have changed their master.
-    #[cfg(feature = "redis-1")]
     pub(super) fn epoch(&self) -> u64 {
         self.slot_map().epoch
     }

@@ -79,7 +79,6 @@ impl Redis {
 /// you about a failover.
 ///
 /// Cancel safe.
-#[cfg_attr(not(feature = "redis-1"), expect(dead_code, reason = "public with `redis-1`"))]
 pub async fn leave_replica(connection: &RedisConnection) -> bool {
     let Server::Single(node) = connection.server() else {
         return false;

@@ -16,14 +16,18 @@ use scylla::{
 };
 
 use super::Cql;
-pub use super::index_sync::{prepare_synced, warn_of_commit_log};
+pub use super::{
+    TransactionRetryPolicy, cql_error,
+    index_sync::{prepare_synced, warn_of_commit_log},
+    prepare, rows, was_applied,
+};
 use crate::{__private::compile_once, Error};
 
 type Reply = Result<QueryResult, ExecutionError>;
 type Page = Result<(QueryResult, PagingStateResponse), ExecutionError>;
 
 /// Prepares a statement with the session's defaults, and appends a comment that names the session's keyspace.
-pub fn prepare(
+pub fn prepare_with_defaults(
     session: &Session,
     mut statement: Statement,
 ) -> impl Future<Output = Result<PreparedStatement, PrepareError>> {

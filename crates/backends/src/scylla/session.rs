@@ -3,11 +3,9 @@
 //! The driver cannot create one while all nodes are down. [`LazySession`] retries in the background until it
 //! succeeds; from then on, the driver reconnects by itself.
 
-#[cfg(feature = "scylla-1")]
-use std::sync::atomic::AtomicBool;
 use std::{
     mem,
-    sync::{Arc, OnceLock, Weak},
+    sync::{Arc, OnceLock, Weak, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -32,12 +30,9 @@ pub(super) struct LazySession {
     /// The state of the task that connects. Callers watch it to wait for the first attempt.
     connect_state: watch::Sender<ConnectState>,
     /// Whether an earlier wait for schema agreement between the nodes timed out.
-    #[cfg(feature = "scylla-1")]
     pub(super) schemas_disagree: AtomicBool,
     /// How sagas and events write their indexes, once that is known.
-    #[cfg(feature = "scylla-1")]
     pub(super) index_sync: OnceLock<super::index_sync::IndexSync>,
-    #[cfg(feature = "scylla-1")]
     pub(super) commit_log_warning: std::sync::Once,
 }
 
@@ -55,11 +50,8 @@ impl LazySession {
             connector,
             session: OnceLock::new(),
             connect_state: watch::Sender::default(),
-            #[cfg(feature = "scylla-1")]
             schemas_disagree: AtomicBool::new(false),
-            #[cfg(feature = "scylla-1")]
             index_sync: OnceLock::new(),
-            #[cfg(feature = "scylla-1")]
             commit_log_warning: std::sync::Once::new(),
         }
     }

@@ -36,7 +36,7 @@ pub async fn prepare(
     op: &'static str,
     statement: impl Into<Statement>,
 ) -> Result<PreparedStatement> {
-    let mut prepared = kit::prepare(session, statement.into())
+    let mut prepared = kit::prepare_with_defaults(session, statement.into())
         .await
         .map_err(|error| cql_error(op, error))?;
     prepared.set_consistency(Consistency::Quorum);

@@ -78,7 +78,7 @@ pub(super) async fn wait_until_ready(
     loop {
         // Read before the attempt, so that one more attempt is made after the deadline.
         let is_expired = Instant::now() >= deadline;
-        match kit::prepare(session, Statement::new(&select)).await {
+        match kit::prepare_with_defaults(session, Statement::new(&select)).await {
             Ok(_) => {
                 if schemas_disagree.load(Ordering::Relaxed) || !reports_disagreement(session).await {
                     return Ok(());

@@ -22,7 +22,7 @@ impl Postgres {
     /// in a savepoint and roll back to it, or avoid the error with `ON CONFLICT`.
     ///
     /// ```no_run
-    /// # #[cfg(feature = "sqlx-0_8")] mod example {
+    /// # #[cfg(feature = "sqlx-0_9")] mod example {
     /// # use backends::__private::transaction::sqlx;
     /// use backends::{HandlerResult, Postgres};
     ///

@@ -8,12 +8,15 @@
 use std::{collections::BTreeMap, ops::Range, str::FromStr, time::Duration};
 
 use backends::{
-    __private::{Pauses, quote},
-    Error, ErrorKind, Result,
-    tokio_postgres_0_7::{
-        Value, column,
-        tokio_postgres::{Error as DriverError, types::Type},
+    __private::{
+        Pauses,
+        postgres::{
+            Value, column,
+            tokio_postgres::{Error as DriverError, types::Type},
+        },
+        quote,
     },
+    Error, ErrorKind, Result,
 };
 use tokio::{
     task::JoinSet,
@@ -27,7 +30,7 @@ const OP: &str = "follow";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BACKOFF: Pauses = Pauses::new(POLL_INTERVAL, Duration::from_secs(5));
 /// How often the triggers are checked, and old changes deleted.
-const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(60);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_mins(1);
 /// The changes that one statement reads.
 const PAGE_SIZE: u16 = 2_000;
 /// The changes that one statement deletes.
@@ -342,10 +345,7 @@ where
     }
 
     fn warn(&self, consequence: &str, error: &Error) {
-        #[cfg(feature = "tracing")]
         tracing::warn!(cache = &*self.inner.name, %error, "{consequence}");
-        #[cfg(not(feature = "tracing"))]
-        let _ = (self, consequence, error);
     }
 }
 

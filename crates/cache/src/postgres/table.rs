@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 
 use backends::{
-    __private::excerpt,
-    Error, ErrorKind, Postgres, Result,
-    tokio_postgres_0_7::{
-        column,
-        tokio_postgres::{Row, types::Type},
+    __private::{
+        excerpt,
+        postgres::{
+            column,
+            tokio_postgres::{Row, types::Type},
+        },
     },
+    Error, ErrorKind, Postgres, Result,
 };
 
 use super::{BACKEND, key::KeyType};

@@ -3,9 +3,11 @@
 
 use ::redis::{Cmd, RedisError, Value};
 use backends::{
-    __private::redis::{Eval, by_hash_then_text, with_few_redirects},
+    __private::redis::{
+        Batch, Eval, RedisConnection, Wait, by_hash_then_text, is_unknown_script, redis_error,
+        with_few_redirects,
+    },
     Error, ErrorKind, Result,
-    redis_1::{Batch, RedisConnection, Wait, is_unknown_script, redis_error},
 };
 
 use super::{

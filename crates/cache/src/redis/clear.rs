@@ -4,8 +4,8 @@ use std::collections::HashSet;
 
 use ::redis::{Value, cmd};
 use backends::{
+    __private::redis::{Batch, Reply, redis_error},
     Result,
-    redis_1::{Batch, Reply, redis_error},
 };
 use xxhash_rust::xxh3::xxh3_128;
 

@@ -11,9 +11,8 @@ use std::sync::{
 
 use ::redis::{RedisError, Value};
 use backends::{
-    __private::redis::{RequestGuard, SharedCall},
+    __private::redis::{Batch, KeyedCommand, RedisConnection, Reply, RequestGuard, SharedCall},
     Error, Result,
-    redis_1::{Batch, KeyedCommand, RedisConnection, Reply},
 };
 use tokio::sync::oneshot;
 

@@ -14,8 +14,8 @@ use std::{
 
 use ::redis::{Cmd, Value};
 use backends::{
+    __private::redis::{RedisConnection, redis_error},
     Result,
-    redis_1::{RedisConnection, redis_error},
 };
 
 use super::{RedisStore, millis_rounded_up, script::is_wrong_type};

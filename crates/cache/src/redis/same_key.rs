@@ -16,9 +16,11 @@ use std::{
 
 use ::redis::{Cmd, Value};
 use backends::{
-    __private::compile_once,
+    __private::{
+        compile_once,
+        redis::{RedisConnection, redis_error},
+    },
     Error, Result,
-    redis_1::{RedisConnection, redis_error},
 };
 use bytes::Bytes;
 use tokio::{

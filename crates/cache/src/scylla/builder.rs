@@ -6,7 +6,10 @@
 use std::{marker::PhantomData, sync::Arc};
 
 use ::scylla::{client::session::Session, statement::prepared::PreparedStatement};
-use backends::{__private::cql, Cql, Error, ErrorKind, Result, scylla_1::cql_error};
+use backends::{
+    __private::{cql, cql::cql_error},
+    Cql, Error, ErrorKind, Result,
+};
 use bytes::Bytes;
 
 use super::{
@@ -169,7 +172,7 @@ async fn prepare(
     statement: String,
     consistency: Consistency,
 ) -> Result<PreparedStatement> {
-    let mut prepared = cql::prepare(session, statement.into())
+    let mut prepared = cql::prepare_with_defaults(session, statement.into())
         .await
         .map_err(|error| cql_error("create", error))?;
     prepared.set_consistency(consistency.to_driver());

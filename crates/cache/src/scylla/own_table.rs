@@ -1,6 +1,6 @@
 use backends::{
+    __private::cql::{cql_error, prepare},
     Cql,
-    scylla_1::{cql_error, prepare},
 };
 use cache::{Floor, Reads, Result, Row, Source, SourceError, Version, scylla::Timestamps};
 use scylla::statement::prepared::PreparedStatement;

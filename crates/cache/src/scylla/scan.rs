@@ -3,7 +3,10 @@
 use std::{ops::ControlFlow, sync::Arc};
 
 use ::scylla::{client::session::Session, response::PagingState, statement::prepared::PreparedStatement};
-use backends::{__private::cql, Result, scylla_1::cql_error};
+use backends::{
+    __private::{cql, cql::cql_error},
+    Result,
+};
 use bytes::Bytes;
 use filters::{KeyHasher, Scan, backend::BoxFuture};
 
@@ -39,7 +42,7 @@ impl<K, V> CqlSource<K, V> {
     pub async fn scan<H: KeyHasher>(&self, hasher: H) -> Result<KeyScan<H>> {
         let session = self.cql.session()?;
         let select = format!("SELECT key FROM \"{}\"", self.table);
-        let mut select = cql::prepare(&session, select.into())
+        let mut select = cql::prepare_with_defaults(&session, select.into())
             .await
             .map_err(|error| cql_error("scan", error))?;
 

@@ -18,7 +18,6 @@ use crate::{
 };
 
 mod failures;
-#[cfg(feature = "tracing")]
 mod logs;
 
 type Local = Memory<u64, String, ManualClock>;
@@ -587,7 +586,10 @@ async fn what_was_filled_together_does_not_expire_together() {
     }
 
     assert_eq!(left[..5], [500; 5], "not before half of the time");
-    assert!(left.windows(2).all(|pair| pair[0] - pair[1] < 150), "{left:?}");
+    assert!(
+        left.array_windows().all(|[before, after]| before - after < 150),
+        "{left:?}"
+    );
     assert!(
         keys.iter().all(|key| store.get_now(key).is_none()),
         "none later than the whole"
@@ -613,7 +615,7 @@ async fn a_batch_asks_the_store_once_and_loads_only_what_is_missing() {
     assert_eq!((rows.loads(), cache.stats().hits), (201, 1));
 }
 
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0_25")]
 #[test]
 fn what_happens_is_counted_for_others_to_see() {
     let recorder = testkit::Recorder::start();

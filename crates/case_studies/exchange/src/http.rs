@@ -60,6 +60,7 @@ mod publisher;
 mod request;
 mod sequencer;
 mod socket;
+mod telemetry;
 mod view;
 mod worker;
 

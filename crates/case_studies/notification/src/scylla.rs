@@ -20,7 +20,11 @@
 use std::ops::RangeInclusive;
 
 use ::scylla::statement::{Consistency, prepared::PreparedStatement};
-use backends::{__private::compile_once, Cql, Error, ErrorKind, Result, scylla_1::prepare, text::check_name};
+use backends::{
+    __private::{compile_once, cql::prepare},
+    Cql, Error, ErrorKind, Result,
+    text::check_name,
+};
 use hashbrown::HashMap;
 use parking_lot::Mutex;
 

@@ -1,81 +1,65 @@
-//! Events of `tracing` for operators, and the counters `patterns.notification.*`. Without the features
-//! `tracing` and `metrics`, this compiles to nothing.
+//! Log events for operators, and the counters `patterns.notification.*`, which need the feature `metrics-0_25`.
 //!
 //! An event identifies a message by the id of the notification and the channel. It has no address and no
 //! text: if a provider repeats them in its reply, they are left out.
-//!
-//! Each function ends with `let _ = ..`, which marks its arguments as used when the features are off.
 
-use backends::Error;
+use backends::{
+    Error,
+    telemetry::{OP, OUTCOME},
+};
 
 use crate::{
     notification::Channel,
     provider::{Outcome, OutgoingMessage},
-    queue::Settled,
+    queue::{DropReason, Settled, Verdict},
     recipients::Recipients,
 };
 
-#[cfg(feature = "tracing")]
 mod redact;
 
-#[cfg(feature = "tracing")]
+cfg_select! {
+    feature = "metrics-0_25" => { use backends::__private::metrics::enabled as metrics; }
+    _ => { use backends::__private::metrics::disabled as metrics; }
+}
+
 const TARGET: &str = "patterns.notification";
 
-#[cfg(feature = "metrics")]
 const MESSAGES: &str = "patterns.notification.messages";
-#[cfg(feature = "metrics")]
 const EVICTED: &str = "patterns.notification.evicted";
 
 /// Makes the counters of a channel visible before its first message.
 pub(super) fn register_counters(channel: Channel) {
-    #[cfg(feature = "metrics")]
-    {
-        use backends::__private::telemetry::{count, describe_counter};
-
-        describe_counter(
-            MESSAGES,
-            "Messages by how they ended, and failed attempts that will be repeated",
-        );
-        for outcome in ["sent", "failed", "dead", "opted_out", "unreachable", "expired"] {
-            count_messages(channel, outcome, 0);
-        }
-
-        describe_counter(
-            EVICTED,
-            "Dead letters that were dropped to make room for newer ones",
-        );
-        count(EVICTED, &[("channel", channel.as_str())], 0);
+    metrics::describe_counter(
+        MESSAGES,
+        "Messages by how they ended, and failed attempts that will be repeated",
+    );
+    for outcome in ["sent", "failed", "dead", "opted_out", "unreachable", "expired"] {
+        count_messages(channel, outcome, 0);
     }
-    let _ = channel;
+
+    metrics::describe_counter(
+        EVICTED,
+        "Dead letters that were dropped to make room for newer ones",
+    );
+    metrics::count(EVICTED, &[("channel", channel.as_str())], 0);
 }
 
-#[cfg(feature = "metrics")]
 fn count_messages(channel: Channel, outcome: &str, messages: u64) {
-    use backends::{
-        __private::telemetry::count,
-        telemetry::{OP, OUTCOME},
-    };
     let labels = [(OP, "send"), (OUTCOME, outcome), ("channel", channel.as_str())];
-    count(MESSAGES, &labels, messages);
+    metrics::count(MESSAGES, &labels, messages);
 }
 
 /// Counts the messages of one channel by outcome. Those that wait for quiet hours or a guard are not counted.
 pub(super) fn count_settled(settled: &[Settled]) {
-    #[cfg(feature = "metrics")]
     // Neighbours mostly have the same outcome, and are counted together.
     for run in settled.chunk_by(|one, other| outcome_label(one) == outcome_label(other)) {
         if let Some(outcome) = outcome_label(&run[0]) {
             count_messages(run[0].channel, outcome, run.len() as u64);
         }
     }
-
-    let _ = settled;
 }
 
-#[cfg(feature = "metrics")]
 fn outcome_label(settled: &Settled) -> Option<&'static str> {
-    use crate::queue::{DropReason, Verdict};
-
     match settled.verdict {
         Verdict::Sent => Some("sent"),
         Verdict::Again { failed: true, .. } => Some("failed"),
@@ -94,7 +78,6 @@ pub(super) fn attempt_failed(
     message: &OutgoingMessage,
     outcome: &Outcome,
 ) {
-    #[cfg(feature = "tracing")]
     if let Outcome::Later { why: reason, .. }
     | Outcome::RecipientDeferred { why: reason, .. }
     | Outcome::Unknown { why: reason, .. } = outcome
@@ -105,97 +88,68 @@ pub(super) fn attempt_failed(
         let redacted = || redact::reason(recipients, message, reason);
         tracing::warn!(target: TARGET, id, %channel, attempt, provider, reason = redacted(), "an attempt to send has failed");
     }
-
-    let _ = (provider, recipients, message, outcome);
 }
 
 /// A message has become a dead letter.
 pub(super) fn message_dead(recipients: &Recipients, message: &OutgoingMessage, reason: &str) {
-    #[cfg(feature = "tracing")]
-    {
-        let &OutgoingMessage {
-            id, channel, attempt, ..
-        } = message;
-        let redacted = || redact::reason(recipients, message, reason);
-        tracing::error!(target: TARGET, id, %channel, attempt, reason = redacted(), "gave up on a message and kept it as a dead letter");
-    }
-
-    let _ = (recipients, message, reason);
+    let &OutgoingMessage {
+        id, channel, attempt, ..
+    } = message;
+    let redacted = || redact::reason(recipients, message, reason);
+    tracing::error!(target: TARGET, id, %channel, attempt, reason = redacted(), "gave up on a message and kept it as a dead letter");
 }
 
 /// A message was not sent, and cannot be sent again.
 pub(super) fn message_lost(recipients: &Recipients, message: &OutgoingMessage, reason: &str) {
-    #[cfg(feature = "tracing")]
-    {
-        let &OutgoingMessage {
-            id, channel, attempt, ..
-        } = message;
-        let redacted = || redact::reason(recipients, message, reason);
-        tracing::error!(target: TARGET, id, %channel, attempt, reason = redacted(), "a message is lost");
-    }
-
-    let _ = (recipients, message, reason);
+    let &OutgoingMessage {
+        id, channel, attempt, ..
+    } = message;
+    let redacted = || redact::reason(recipients, message, reason);
+    tracing::error!(target: TARGET, id, %channel, attempt, reason = redacted(), "a message is lost");
 }
 
 /// A message has no provider. That is routine if its notification has another channel that reaches the recipient.
 pub(super) fn provider_missing(id: u64, channel: Channel, has_other_channel: bool) {
-    #[cfg(feature = "tracing")]
     if has_other_channel {
         tracing::debug!(target: TARGET, id, %channel, "skipped a channel that has no provider");
     } else {
         tracing::error!(target: TARGET, id, %channel, "a notification was not sent because its channel has no provider");
     }
-    let _ = (id, channel, has_other_channel);
 }
 
 /// A dead letter was dropped for newer ones.
 pub(super) fn dead_letter_evicted(id: u64, channel: Channel, attempt: u8) {
-    #[cfg(feature = "metrics")]
-    backends::__private::telemetry::count(EVICTED, &[("channel", channel.as_str())], 1);
-    #[cfg(feature = "tracing")]
+    metrics::count(EVICTED, &[("channel", channel.as_str())], 1);
     tracing::error!(target: TARGET, id, %channel, attempt, reason = "this dead letter was dropped because there are too many dead letters", "a message is lost");
-    let _ = (id, channel, attempt);
 }
 
 /// The default category is not the first of the configuration.
 pub(super) fn default_category_kept(category: &str) {
-    #[cfg(feature = "tracing")]
     tracing::warn!(target: TARGET, category, "the first configured category is not the default; notifications that name no category still use the previously stored default, with its opt-outs");
-    let _ = category;
 }
 
 /// The queue or the store has failed.
 pub(super) fn storage_failed(consequence: &'static str, channel: Channel, error: &Error) {
-    #[cfg(feature = "tracing")]
     tracing::warn!(target: TARGET, %channel, %error, "notification storage failed: {consequence}");
-    let _ = (consequence, channel, error);
 }
 
 /// Another process owns the queue for which this one waits.
 #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
 pub(super) fn standing_by(queue: &str, holder: Option<&str>) {
-    #[cfg(feature = "tracing")]
-    {
-        let holder = holder.unwrap_or("unknown");
-        tracing::info!(target: TARGET, queue, holder, "standing by: the notification queue already has an owner, and cannot be shared with another process");
-    }
-    let _ = (queue, holder);
+    let holder = holder.unwrap_or("unknown");
+    tracing::info!(target: TARGET, queue, holder, "standing by: the notification queue already has an owner, and cannot be shared with another process");
 }
 
 /// The server cannot be reached, so it is unknown which process owns the queue.
 #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
 pub(super) fn server_unreachable(queue: &str, error: &Error) {
-    #[cfg(feature = "tracing")]
     tracing::warn!(target: TARGET, queue, %error, "standing by: the server that stores the notifications does not answer");
-    let _ = (queue, error);
 }
 
 /// Another process has taken over the queue.
 #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
 pub(super) fn taken_over(queue: &str) {
-    #[cfg(feature = "tracing")]
     tracing::error!(target: TARGET, queue,
         "another process has taken over the notifications because this process's lease expired"
     );
-    let _ = queue;
 }

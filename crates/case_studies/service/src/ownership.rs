@@ -6,8 +6,6 @@ use std::{error::Error as StdError, fs, io, iter, process, sync::Arc};
 use std::{fs::File, io::Write, path::Path};
 
 use backends::{__private::in_memory, Backend, Error, ErrorKind, Result};
-#[cfg(feature = "lock")]
-use rustix::fs::{FlockOperation, flock};
 
 /// The time between two attempts to get data that another process has locked.
 #[cfg(any(feature = "lock", feature = "server"))]
@@ -88,7 +86,7 @@ fn try_lock(path: &Path) -> io::Result<File> {
         .create(true)
         .truncate(false)
         .open(path)?;
-    flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+    file.try_lock()?;
 
     file.set_len(0)?;
     file.write_all(this_process().as_bytes())?;

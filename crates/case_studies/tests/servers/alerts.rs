@@ -2,7 +2,7 @@
 
 use std::{env, fs};
 
-use backends::telemetry::metrics;
+use backends::telemetry::metrics_0_25 as metrics;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use testkit::{Backend, Setup, Suite, Trials, block_on};
 use tokio::time;

@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use backends::{Disk, Result, rusqlite_0_39::rusqlite::params};
+use backends::{__private::disk::rusqlite::params, Disk, Result};
 use clock::Time;
 
 use self::{

@@ -12,13 +12,12 @@
 use std::{ops::Range, sync::Arc};
 
 use backends::{
-    __private::postgres::{catch_up_sequence, query_prepared},
-    Error, ErrorKind, Postgres, Result,
-    text::check_name,
-    tokio_postgres_0_7::{
-        Value, column, migration,
+    __private::postgres::{
+        Value, catch_up_sequence, column, migration, query_prepared,
         tokio_postgres::{Row, types::Type},
     },
+    Error, ErrorKind, Postgres, Result,
+    text::check_name,
 };
 use clock::Time;
 use tokio::sync::Mutex;

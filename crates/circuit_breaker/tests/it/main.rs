@@ -17,7 +17,7 @@ mod rules;
 mod simple;
 mod stale;
 mod states;
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0_25")]
 mod telemetry;
 mod textbook;
 mod threads;

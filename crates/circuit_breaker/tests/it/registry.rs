@@ -145,7 +145,6 @@ async fn a_registry_of_the_default_type_can_follow_paused_time() {
     assert!(real.get("shop").try_acquire().is_err());
 }
 
-#[cfg(feature = "tracing")]
 #[test]
 fn keys_are_logged_on_request() {
     let log = testkit::Log::start();

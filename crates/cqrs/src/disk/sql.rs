@@ -7,7 +7,7 @@
 //!
 //! A log is the only shard of its store, so every position and every batch here has the shard 0.
 
-use backends::rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension as _, Row, params};
+use backends::__private::disk::rusqlite::{self, Connection, OptionalExtension as _, Row, params};
 
 use crate::{
     AppendError, Appended, CommandId, NewEvents, Position,

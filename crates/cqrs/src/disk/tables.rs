@@ -16,8 +16,8 @@ use std::{
 };
 
 use backends::{
+    __private::disk::rusqlite::{self, Connection, ErrorCode},
     Error, ErrorKind, Result,
-    rusqlite_0_39::rusqlite::{self, Connection, ErrorCode},
 };
 use parking_lot::Mutex;
 

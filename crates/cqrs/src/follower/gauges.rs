@@ -1,4 +1,4 @@
-//! Keeps the gauges of a reader up to date. Feature `metrics`.
+//! Keeps the gauges of a reader up to date. Feature `metrics-0_25`.
 //!
 //! This runs next to the work of the reader, and asks the feed itself where the logs end. The lag therefore
 //! rises while the reader is stuck.

@@ -9,9 +9,11 @@
 use std::{num::NonZeroU64, sync::atomic::Ordering};
 
 use backends::{
-    __private::{excerpt, postgres::query_prepared},
+    __private::{
+        excerpt,
+        postgres::{Value, column, query_prepared, tokio_postgres::types::Type},
+    },
     Error, ErrorKind, Result,
-    tokio_postgres_0_7::{Value, column, tokio_postgres::types::Type},
 };
 
 use super::{

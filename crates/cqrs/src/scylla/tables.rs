@@ -12,7 +12,7 @@
 //! The registers of a reserved store form the *catalogue*, which maps the name of each store to its number.
 
 use ::scylla::statement::{Consistency, prepared::PreparedStatement};
-use backends::{__private::cql, Cql, Error, ErrorKind, Result, scylla_1};
+use backends::{__private::cql, Cql, Error, ErrorKind, Result};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{BACKEND, registers};
@@ -141,10 +141,9 @@ impl Statements {
 
         // The driver may repeat idempotent statements on another node. A transaction is not idempotent: its
         // repetition would report a conflict with the first attempt.
-        let prepare_transaction =
-            async |statement: String| scylla_1::prepare(session, "open", &*statement).await;
+        let prepare_transaction = async |statement: String| cql::prepare(session, "open", &*statement).await;
         let prepare = async |statement: String| {
-            let mut prepared = scylla_1::prepare(session, "open", &*statement).await?;
+            let mut prepared = cql::prepare(session, "open", &*statement).await?;
             prepared.set_is_idempotent(true);
             Ok::<_, Error>(prepared)
         };

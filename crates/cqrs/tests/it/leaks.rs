@@ -3,7 +3,10 @@
 #[path = "../../../backends/tests/shared/heap.rs"]
 mod heap;
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::{
+    assert_matches,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use cqrs::{
     Aggregates, CommandError, CommandIds, EventHandler, HandlerError, HandlerResult, Memory, Reactor,
@@ -44,7 +47,7 @@ async fn aggregates_that_were_evicted() {
             let result = accounts
                 .execute(&account.to_string(), BankCommand::Withdraw(1))
                 .await;
-            assert!(matches!(result, Err(CommandError::Refused(_))));
+            assert_matches!(result, Err(CommandError::Refused(_)));
         })
         .await;
     }

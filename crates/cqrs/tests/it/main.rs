@@ -15,10 +15,9 @@ mod json;
 mod kafka;
 mod leaks;
 mod link;
-#[cfg(feature = "tracing")]
 mod logs;
 mod metadata;
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0_25")]
 mod metrics;
 mod operations;
 mod reactors;

@@ -1,13 +1,15 @@
 //! Read models in SQL tables.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-    mpsc::sync_channel,
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc::sync_channel,
+    },
+    time::Duration,
 };
-use std::time::Duration;
 
-use backends::{Disk, rusqlite_0_39::rusqlite};
+use backends::{__private::disk::rusqlite, Disk};
 use cqrs::{
     Aggregates, Checkpoint, DiskStore, ErrorKind, NewEvents, Recorded, StreamId, TableError, TableProjection,
     Tables, View,

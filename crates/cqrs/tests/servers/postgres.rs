@@ -4,11 +4,11 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 use backends::{
-    Config, Postgres,
-    tokio_postgres_0_7::{
+    __private::postgres::{
         Phase, Value, column, postgres_error,
         tokio_postgres::{IsolationLevel, error::SqlState, types::Type},
     },
+    Config, Postgres,
 };
 use cqrs::{
     AppendError, Checkpoint, CommandId, Event, EventError, EventStore, Feed, Kind, NewEvents, Polling,
@@ -20,7 +20,7 @@ use tokio::{sync::watch, task::JoinSet};
 mod batches;
 mod operations;
 mod reads;
-#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+#[cfg(feature = "sqlx-0_9")]
 mod sqlx;
 
 pub(crate) fn trials() -> Trials {
@@ -65,7 +65,7 @@ pub(crate) fn trials() -> Trials {
         .and(own_on_one_thread.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .into();
 
-    #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+    #[cfg(feature = "sqlx-0_9")]
     let trials = sqlx::add_trials(trials);
     trials
 }

@@ -7,56 +7,29 @@ use std::{
 };
 
 use backends::{Error, ErrorKind, Result};
-#[cfg(unix)]
-use rustix::fs::{FlockOperation, flock};
 
 use super::files::io_error;
 
 /// The exclusive lock on a directory. Dropping it releases the lock.
 #[derive(Debug)]
-pub(super) struct Lock(#[cfg_attr(windows, expect(dead_code, reason = "closing it releases the lock"))] File);
+pub(super) struct Lock(File);
 
 impl Lock {
-    #[cfg(unix)]
     pub(super) fn acquire(directory: &Path) -> Result<Self> {
         let path = directory.join("lock");
         let file = File::create(&path).map_err(|error| io_error("open", &path, error))?;
 
-        flock(&file, FlockOperation::NonBlockingLockExclusive)
-            .map_err(|error| in_use(directory).with_source(error))?;
+        file.try_lock()
+            .map_err(|error| in_use(directory).with_source(io::Error::from(error)))?;
         Ok(Self(file))
-    }
-
-    #[cfg(windows)]
-    pub(super) fn acquire(directory: &Path) -> Result<Self> {
-        use std::os::windows::fs::OpenOptionsExt as _;
-
-        const ERROR_SHARING_VIOLATION: i32 = 32;
-
-        // A file that is opened without sharing cannot be opened a second time.
-        let path = directory.join("lock");
-        match File::options()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .share_mode(0)
-            .open(&path)
-        {
-            Ok(file) => Ok(Self(file)),
-            Err(error) if error.raw_os_error() == Some(ERROR_SHARING_VIOLATION) => {
-                Err(in_use(directory).with_source(error))
-            }
-            Err(error) => Err(io_error("open", &path, error)),
-        }
     }
 }
 
-#[cfg(unix)]
 impl Drop for Lock {
     fn drop(&mut self) {
         // Closing the file is not enough: a child process that was just started also has it open until it
         // runs another program.
-        let _ = flock(&self.0, FlockOperation::Unlock);
+        let _ = self.0.unlock();
     }
 }
 

@@ -11,8 +11,8 @@ use std::{future::poll_fn, ops::Range, pin::Pin, task::Poll};
 
 use ::redis::{Cmd, Value};
 use backends::{
+    __private::redis::{Acknowledged, Batch, KeyedCommand, Wait},
     Ack, Error, ErrorKind, Result, Retry,
-    redis_1::{Acknowledged, Batch, KeyedCommand, Wait},
 };
 
 use super::{

@@ -25,8 +25,8 @@ use std::{
 
 use ::redis::{Cmd, Value};
 use backends::{
+    __private::redis::{Batch, is_slot_moving},
     Error, ErrorKind, Result, Retry,
-    redis_1::{Batch, is_slot_moving},
 };
 use tokio::{
     runtime::Handle,
@@ -49,7 +49,7 @@ const PIECES_PER_BATCH: usize = 64;
 const MAX_ATTEMPTS: usize = 8;
 
 /// How long a slot of a cluster may take to move.
-const SLOT_MOVE_TIMEOUT: Duration = Duration::from_secs(60);
+const SLOT_MOVE_TIMEOUT: Duration = Duration::from_mins(1);
 /// The pause between attempts while a slot moves.
 const SLOT_MOVE_PAUSE: Duration = Duration::from_millis(50);
 

@@ -3,9 +3,10 @@
 
 use ::redis::{Cmd, Value};
 use backends::{
-    __private::redis::{Eval, by_hash_then_text, resend, unknown_script_indices},
+    __private::redis::{
+        Acknowledged, Batch, Eval, Reply, Wait, by_hash_then_text, resend, unknown_script_indices,
+    },
     Redis, Result,
-    redis_1::{Acknowledged, Batch, Reply, Wait},
 };
 
 /// A Lua script.

@@ -6,8 +6,8 @@
 
 use ::redis::{Cmd, Value};
 use backends::{
+    __private::redis::{Batch, Reply},
     Result,
-    redis_1::{Batch, Reply},
 };
 
 use super::{

@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use backends::{__private::redis::leave_replica, Error, ErrorKind, Result, redis_1::RedisConnection};
+use backends::{
+    __private::redis::{RedisConnection, leave_replica},
+    Error, ErrorKind, Result,
+};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

@@ -11,10 +11,9 @@ mod json;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod leaks;
-#[cfg(feature = "tracing")]
 mod logs;
 mod matches;
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0_25")]
 mod metrics;
 mod overflow;
 mod requests;

@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use ::redis::Value;
 use backends::{
-    __private::redis::{Eval, by_hash_then_text, resend, unknown_script_indices},
+    __private::redis::{
+        Batch, Eval, KeyedCommand, RedisConnection, Reply, Wait, by_hash_then_text, resend,
+        unknown_script_indices,
+    },
     Error, ErrorKind, Redis, Result,
-    redis_1::{Batch, KeyedCommand, RedisConnection, Reply, Wait},
 };
 
 use super::script::{self, Operation, Source, Sources};

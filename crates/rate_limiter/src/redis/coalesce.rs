@@ -6,9 +6,8 @@
 use std::sync::Arc;
 
 use backends::{
-    __private::redis::{RequestGuard, SharedCall},
+    __private::redis::{RedisConnection, RequestGuard, SharedCall},
     Error, ErrorKind, Result, Retry,
-    redis_1::RedisConnection,
 };
 
 use super::{client::Client, many};

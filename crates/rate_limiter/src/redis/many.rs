@@ -4,9 +4,10 @@
 //! This needs a single server. On a cluster, the keys of a call would have to be in one slot.
 
 use backends::{
-    __private::redis::{resend, unknown_script_indices},
+    __private::redis::{
+        Batch, KeyedCommand, RedisConnection, Reply, is_unknown_script, resend, unknown_script_indices,
+    },
     Result, Retry,
-    redis_1::{Batch, KeyedCommand, RedisConnection, Reply, is_unknown_script},
 };
 
 use super::{

@@ -11,7 +11,7 @@ use std::{
     sync::Arc,
 };
 
-use backends::redis_1::{Batch, KeyedCommand, RedisConnection, Reply};
+use backends::__private::redis::{Batch, KeyedCommand, RedisConnection, Reply};
 use clock::{Clock as _, WallClock};
 use parking_lot::Mutex;
 

@@ -5,9 +5,8 @@
 use std::time::Duration;
 
 use backends::{
-    __private::postgres::query_prepared,
+    __private::postgres::{Value, column, query_prepared, tokio_postgres::types::Type},
     BoxFuture, Name, Postgres, Result,
-    tokio_postgres_0_7::{Value, column, tokio_postgres::types::Type},
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -21,7 +20,7 @@ pub(super) const MIGRATIONS: &[&str] = &[include_str!("semaphores1.sql")];
 
 const OP: &str = "semaphore";
 /// How often the rows that crashed processes have left behind are deleted.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 
 pub(super) struct PostgresServer {
     postgres: Postgres,

@@ -1,9 +1,8 @@
 //! The queues of a semaphore on Redis: one string for each key, which `exchange.lua` changes.
 
 use backends::{
-    __private::redis::{Eval, numbers, resend, unknown_script_indices},
+    __private::redis::{Batch, Eval, Reply, numbers, resend, unknown_script_indices},
     BoxFuture, Error, Name, Redis, Result,
-    redis_1::{Batch, Reply},
 };
 
 use super::server::{Batching, Request, Server};

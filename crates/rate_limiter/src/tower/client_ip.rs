@@ -165,20 +165,17 @@ impl ClientIp {
 
     /// The key of a request, for a layer. Warns of the first [unlisted](Self::unlisted) proxy.
     fn key_of<B>(&self, request: &Request<B>) -> Option<IpAddr> {
-        #[cfg(feature = "tracing")]
-        {
-            static WARNED: std::sync::Once = std::sync::Once::new();
+        static WARNED: std::sync::Once = std::sync::Once::new();
 
-            if !WARNED.is_completed()
-                && let Some(peer) = self.unlisted(request)
-            {
-                WARNED.call_once(|| {
-                    tracing::warn!(
-                        "{peer} sent a forwarding header but is not trusted, so all its clients share one limit; \
+        if !WARNED.is_completed()
+            && let Some(peer) = self.unlisted(request)
+        {
+            WARNED.call_once(|| {
+                tracing::warn!(
+                    "{peer} sent a forwarding header but is not trusted, so all its clients share one limit; \
                          if {peer} is your proxy, add it to ClientIp::trusting"
-                    );
-                });
-            }
+                );
+            });
         }
 
         self.of(request)

@@ -331,13 +331,9 @@ impl<L: Limited, F, R> Inner<L, F, R> {
 
         // Only the first such refusal is logged, since a mistake in the setup affects every request.
         let earlier_refusals = self.counts.count_refusal(&Denial::NoKey);
-        #[cfg(feature = "tracing")]
         if earlier_refusals == 0 {
             tracing::warn!("rejected a request without a key: {reason}");
         }
-
-        #[cfg(not(feature = "tracing"))]
-        let _ = earlier_refusals;
 
         protocol.respond_without_key(&self.on_denied, Some(reason))
     }

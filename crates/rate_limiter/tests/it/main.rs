@@ -26,7 +26,7 @@ mod shadow;
 #[cfg(all(feature = "fallback", feature = "lease", feature = "tower"))]
 mod stacks;
 mod tasks;
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0_25")]
 mod telemetry;
 mod textbook;
 #[cfg(feature = "tower")]

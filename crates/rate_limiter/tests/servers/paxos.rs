@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use backends::scylla_1::{prepare, rows};
+use backends::__private::cql::{prepare, rows};
 use parking_lot::Mutex;
 use rate_limiter::{
     CqlStore, ErrorKind, Limit, RateLimiter, Store,

@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, sync::Arc, time::Duration};
 
-use backends::{Config, Postgres, tokio_postgres_0_7::tokio_postgres::types::Type};
+use backends::{__private::postgres::tokio_postgres::types::Type, Config, Postgres};
 use rate_limiter::{Limit, PostgresStore, RateLimiter};
 use testkit::{
     Backend, Direction, Failed, FaultProxy, PostgresServer, SplitMix64, Test, Trials, tests, unique,

@@ -8,8 +8,8 @@
 use std::sync::Arc;
 
 use backends::{
+    __private::disk::rusqlite::{self, Connection, OptionalExtension, params},
     Disk, HandlerError, HandlerResult, Result,
-    rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension, params},
 };
 use clock::{Clock, WallClock};
 use serde::{Serialize, de::DeserializeOwned};

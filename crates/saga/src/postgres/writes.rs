@@ -8,13 +8,14 @@ use std::{hash::Hash, sync::Arc};
 use backends::{
     __private::{
         postgres::{
+            Value,
             batches::{BatchQueue, Executor, may_be_caused_by_one_job},
-            query_prepared,
+            column, query_prepared,
+            tokio_postgres::types::Type,
         },
         queue::abandoned,
     },
     Error, ErrorKind, Postgres, Result, Retry,
-    tokio_postgres_0_7::{Value, column, tokio_postgres::types::Type},
 };
 use tokio::{sync::oneshot, time::Instant};
 

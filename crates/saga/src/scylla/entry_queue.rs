@@ -4,7 +4,10 @@
 use std::{mem, sync::Arc};
 
 use ::scylla::{client::session::Session, statement::prepared::PreparedStatement};
-use backends::{__private::cql, Cql, Error, ErrorKind, Result, scylla_1::cql_error};
+use backends::{
+    __private::{cql, cql::cql_error},
+    Cql, Error, ErrorKind, Result,
+};
 use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::timeout};
 

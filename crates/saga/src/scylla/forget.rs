@@ -10,9 +10,8 @@
 use std::sync::Arc;
 
 use backends::{
-    __private::{compile_once, cql},
+    __private::{compile_once, cql, cql::was_applied},
     Result,
-    scylla_1::was_applied,
 };
 
 use super::{

@@ -10,9 +10,8 @@ use ::scylla::{
     response::query_result::QueryRowsResult, statement::prepared::PreparedStatement, value::CqlTimestamp,
 };
 use backends::{
-    __private::{cql, excerpt},
+    __private::{cql, cql::cql_error, excerpt},
     Error, ErrorKind, Result,
-    scylla_1::cql_error,
 };
 
 use super::{BACKEND, CallContext, Inner};

@@ -15,9 +15,11 @@ use ::scylla::statement::{
     prepared::PreparedStatement,
 };
 use backends::{
-    __private::cql,
+    __private::{
+        cql,
+        cql::{TransactionRetryPolicy, prepare},
+    },
     Cql, Result,
-    scylla_1::{TransactionRetryPolicy, prepare},
 };
 
 const SAGAS_SCHEMA: &str = "(log text, saga text, place bigint, phase tinyint static, epoch bigint static, \

@@ -1,6 +1,6 @@
 //! The log messages that explain why an order is not done.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{assert_matches, sync::atomic::Ordering, time::Duration};
 
 use saga::{
     Backoff, Call, Engine, HandlerError, HandlerResult, Memory, Saga, SagaLog as _, Step, TokioClock,
@@ -32,7 +32,7 @@ async fn failures_are_logged_with_the_saga_the_step_and_the_reason() {
     let logged = Log::of("saga");
     let ended = engine.execute("order-17", "secret".to_owned()).await;
 
-    assert!(matches!(ended, Ok(saga::SagaOutcome::Parked { .. })), "{ended:?}");
+    assert_matches!(ended, Ok(saga::SagaOutcome::Parked { .. }));
     let lines = logged.events();
     assert_eq!(
         logged.levels(""),
@@ -125,7 +125,7 @@ async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
     assert_eq!(logged.levels("responding again"), ["INFO"]);
 }
 
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0_25")]
 #[test]
 fn sagas_are_counted_by_outcome_and_name() {
     use saga::SagaOutcome;
@@ -142,7 +142,7 @@ fn sagas_are_counted_by_outcome_and_name() {
     testkit::block_on(async {
         for order in ["a", "b"] {
             let ended = engine.execute(order, String::new()).await;
-            assert!(matches!(ended, Ok(SagaOutcome::Undone { .. })), "{ended:?}");
+            assert_matches!(ended, Ok(SagaOutcome::Undone { .. }));
         }
     });
 
@@ -165,7 +165,7 @@ fn sagas_are_counted_by_outcome_and_name() {
     assert_eq!((ended.2, counted.len()), (DebugValue::Counter(2), 0));
 }
 
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0_25")]
 #[tokio::test(start_paused = true)]
 async fn a_saga_is_counted_once_whatever_its_callers_do() {
     use saga::Operator;
@@ -231,7 +231,7 @@ async fn a_saga_is_counted_once_whatever_its_callers_do() {
     assert_has(&metrics(), "parked_now memory orders 1201");
 }
 
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0_25")]
 #[tokio::test(start_paused = true)]
 async fn one_watch_loads_each_parked_saga_once_and_lowers_the_gauge_when_one_is_resolved() {
     use saga::{Forward, Operator};
@@ -265,7 +265,7 @@ async fn one_watch_loads_each_parked_saga_once_and_lowers_the_gauge_when_one_is_
     assert_eq!(parked_now(), [DebugValue::Gauge(1.0.into())]);
 }
 
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0_25")]
 #[tokio::test(start_paused = true)]
 async fn a_saga_that_cannot_start_is_a_loss_only_if_its_caller_has_left() {
     use testkit::{DebugValue, Recorder};
@@ -303,7 +303,7 @@ async fn a_saga_that_cannot_start_is_a_loss_only_if_its_caller_has_left() {
 }
 
 /// The values of the series of this metric that have a label with the value `label`.
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0_25")]
 fn values_of(recorder: &testkit::Recorder, name: &str, label: &str) -> Vec<testkit::DebugValue> {
     (recorder.take().0.into_iter())
         .filter(|series| series.name() == name && series.has(label))

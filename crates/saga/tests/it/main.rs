@@ -20,7 +20,6 @@ mod health;
 mod interrupts;
 mod leaks;
 mod left;
-#[cfg(feature = "tracing")]
 mod logs;
 mod not_sent;
 mod operations;

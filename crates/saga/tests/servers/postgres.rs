@@ -10,11 +10,11 @@ use std::{
 };
 
 use backends::{
-    Config, ErrorKind, Postgres,
-    tokio_postgres_0_7::{
+    __private::postgres::{
         Value, column,
         tokio_postgres::{IsolationLevel, types::Type},
     },
+    Config, ErrorKind, Postgres,
 };
 use saga::{
     Backoff, Call, Engine, HandlerError, HandlerResult, Key, PostgresBarrier, PostgresLog, RetryClass, Saga,
@@ -24,7 +24,7 @@ use testkit::{Backend, Direction, Failed, FaultProxy, PostgresServer, Test, Tria
 use tokio::task::JoinSet;
 
 mod batches;
-#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+#[cfg(feature = "sqlx-0_9")]
 mod sqlx;
 
 /// Passes the URL to a service that is killed.
@@ -63,7 +63,7 @@ pub(crate) fn trials() -> Trials {
         .and(own.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .into();
 
-    #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+    #[cfg(feature = "sqlx-0_9")]
     let trials = sqlx::add_trials(trials);
     trials
 }
@@ -73,7 +73,7 @@ struct Bank {
     postgres: Postgres,
     barrier: PostgresBarrier,
     /// Charges and refunds instead of `postgres` if the URL asks for it.
-    #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+    #[cfg(feature = "sqlx-0_9")]
     sqlx: Option<sqlx::Payments>,
 }
 
@@ -95,13 +95,13 @@ impl Bank {
         Ok(Self {
             barrier: PostgresBarrier::open(postgres.clone(), "bank").await?,
             postgres,
-            #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+            #[cfg(feature = "sqlx-0_9")]
             sqlx: sqlx::Payments::open(&url, schema)?,
         })
     }
 
     async fn charge(&self, key: Key<'_>) -> HandlerResult<i64> {
-        #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+        #[cfg(feature = "sqlx-0_9")]
         if let Some(payments) = &self.sqlx {
             return payments.charge(&self.barrier, key).await;
         }
@@ -128,7 +128,7 @@ impl Bank {
     }
 
     async fn refund(&self, key: Key<'_>) -> HandlerResult {
-        #[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+        #[cfg(feature = "sqlx-0_9")]
         if let Some(payments) = &self.sqlx {
             return payments.refund(&self.barrier, key).await;
         }
@@ -271,7 +271,7 @@ const CHARGE: Key<'static> = Key {
 };
 
 async fn a_barrier_returns_the_error_of_an_effect_unchanged(url: &str) -> Result<(), Failed> {
-    const DELAY: Duration = Duration::from_secs(60);
+    const DELAY: Duration = Duration::from_mins(1);
     let errors: [fn() -> HandlerError; 4] = [
         || HandlerError::transient("429").with_retry_after(DELAY),
         || HandlerError::not_sent("the circuit is open", DELAY),

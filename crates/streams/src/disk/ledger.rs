@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use backends::{
+    __private::disk::rusqlite::{self, Connection, params},
     Disk, Result,
-    rusqlite_0_39::rusqlite::{self, Connection, params},
 };
 use clock::{Clock as _, WallClock};
 
@@ -32,7 +32,7 @@ use crate::{
 /// use streams::{DiskLedger, Inbox};
 ///
 /// let disk = backends::Disk::open("/var/lib/shop").await?;
-/// let store = DiskLedger::open(disk, "billing").await?.retention(Duration::from_secs(86_400))?;
+/// let store = DiskLedger::open(disk, "billing").await?.retention(Duration::from_hours(24))?;
 /// let inbox = Inbox::new(store);
 /// # Ok(())
 /// # }

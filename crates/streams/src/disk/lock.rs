@@ -12,7 +12,7 @@
 
 use std::{
     collections::HashMap,
-    fs::{self, File, OpenOptions},
+    fs::{self, File, OpenOptions, TryLockError},
     io::Write as _,
     path::{Path, PathBuf},
     sync::{Arc, Weak},
@@ -21,10 +21,6 @@ use std::{
 
 use backends::{__private::excerpt, Error, ErrorKind, Result};
 use parking_lot::Mutex;
-use rustix::{
-    fs::{FlockOperation, flock},
-    io::Errno,
-};
 use tokio::time::{Instant, sleep};
 
 use super::{BACKEND, Inner};
@@ -127,9 +123,9 @@ impl Lock {
             .truncate(false)
             .open(path)?;
 
-        // Only `WOULDBLOCK` means that another process has the lock. Other errors come from file systems
+        // Only `WouldBlock` means that another process has the lock. Other errors come from file systems
         // without locks, where the stream is used unlocked.
-        if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
+        if let Err(TryLockError::WouldBlock) = file.try_lock() {
             let process_id = fs::read_to_string(path)?;
             return Ok(LockAttempt::Held { process_id });
         }
@@ -187,6 +183,6 @@ fn is_disk_closed(health: &Result<()>) -> bool {
 impl Drop for Lock {
     fn drop(&mut self) {
         // Closing the file is not enough: a child process inherits it until it executes another program.
-        let _ = flock(&self.file, FlockOperation::Unlock);
+        let _ = self.file.unlock();
     }
 }

@@ -13,8 +13,8 @@ use std::{
 };
 
 use backends::{
+    __private::disk::rusqlite::{self, Connection, Row, params},
     Error, Result,
-    rusqlite_0_39::rusqlite::{self, Connection, Row, params},
 };
 use bytes::Bytes;
 use clock::{Clock as _, Time, WallClock};

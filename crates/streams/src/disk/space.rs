@@ -10,8 +10,8 @@ use std::{
 };
 
 use backends::{
+    __private::disk::rusqlite::{self, Connection, ErrorCode, ffi},
     Error, Retry,
-    rusqlite_0_39::rusqlite::{self, Connection, ErrorCode, ffi},
 };
 use rustix::fs::statvfs;
 

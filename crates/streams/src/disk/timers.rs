@@ -5,8 +5,8 @@
 use std::{slice, sync::Arc, time::Duration};
 
 use backends::{
+    __private::disk::rusqlite::{self, Connection, OptionalExtension as _, Row, params},
     Disk, Result,
-    rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension as _, Row, params},
 };
 
 use super::{DiskStream, Inner, from_sql_int, to_sql_int};

@@ -8,9 +8,8 @@ use std::{sync::Arc, time::Duration};
 
 use ::redis::cmd;
 use backends::{
-    __private::redis::{check_expiring_keys, text},
+    __private::redis::{Script, check_expiring_keys, redis_error, text},
     Error, ErrorKind, Redis, Result,
-    redis_1::{Script, redis_error},
 };
 
 use super::{

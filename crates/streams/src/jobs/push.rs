@@ -24,7 +24,7 @@ type InTransaction<'a> = Box<dyn FnOnce(Record, Option<Request>) -> BoxFuture<'a
 /// ```
 /// # use std::time::Duration;
 /// # use streams::jobs::{Job, Jobs};
-/// # const WEEK: Duration = Duration::from_secs(7 * 86_400);
+/// # const WEEK: Duration = Duration::from_hours(7 * 24);
 /// # async fn f(jobs: Jobs, job: impl Job) -> streams::Result<()> {
 /// jobs.push(&job).await?;
 /// jobs.push(&job).ordered_by("customer-7").await?;
@@ -116,7 +116,7 @@ impl<'a> Push<'a> {
     /// [`verify_tx`](backends::Postgres::verify_tx) before you commit.
     ///
     /// ```no_run
-    /// # #[cfg(feature = "sqlx-0_8")] mod example {
+    /// # #[cfg(feature = "sqlx-0_9")] mod example {
     /// # use backends::__private::transaction::sqlx;
     /// # use streams::{HandlerResult, jobs::{Job, Jobs}};
     /// async fn order(pool: &sqlx::PgPool, jobs: &Jobs, receipt: impl Job) -> HandlerResult {

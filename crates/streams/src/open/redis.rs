@@ -13,9 +13,11 @@
 
 use ::redis::{Value, cmd};
 use backends::{
-    __private::excerpt,
+    __private::{
+        excerpt,
+        redis::{Batch, Reply},
+    },
     Error, ErrorKind, Redis, Result, Retry,
-    redis_1::{Batch, Reply},
 };
 
 /// The number of partitions of a stream that `streams::open` creates.

@@ -7,7 +7,10 @@
 //! A group's progress is stored after the records that it refers to, and a trim keeps the last row. So in one snapshot,
 //! a group is never ahead of its partition after a failover, a trim or an append.
 
-use backends::{__private::excerpt, Error, ErrorKind, Result, tokio_postgres_0_7::column};
+use backends::{
+    __private::{excerpt, postgres::column},
+    Error, ErrorKind, Result,
+};
 
 use super::{BACKEND, Inner, from_sql_int, parse_progress};
 use crate::algorithm::progress::Progress;

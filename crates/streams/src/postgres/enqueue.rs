@@ -3,11 +3,14 @@
 //! The records are *pending*: they get their positions after the commit, from the next fetch or append.
 
 #[cfg(feature = "tokio-postgres-0_7")]
-use backends::{__private::transaction::Native, tokio_postgres_0_7::tokio_postgres::GenericClient};
+use backends::{__private::postgres::tokio_postgres::GenericClient, __private::transaction::Native};
 use backends::{
-    __private::{excerpt, transaction::Session},
+    __private::{
+        excerpt,
+        postgres::{shard_of, tokio_postgres::types::Type},
+        transaction::Session,
+    },
     Error, ErrorKind, Result,
-    tokio_postgres_0_7::{shard_of, tokio_postgres::types::Type},
     transaction::Transaction,
 };
 
@@ -38,7 +41,7 @@ impl PostgresStream {
     /// and at any isolation level.
     ///
     /// ```no_run
-    /// # #[cfg(feature = "sqlx-0_8")] mod example {
+    /// # #[cfg(feature = "sqlx-0_9")] mod example {
     /// # use backends::__private::transaction::sqlx;
     /// use streams::{HandlerResult, PostgresStream, Record};
     ///

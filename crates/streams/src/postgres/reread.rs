@@ -1,8 +1,8 @@
 //! Reads records by their ids: for the backlog of a consumer, and to list blocked keys.
 
 use backends::{
+    __private::postgres::{Value, column, tokio_postgres::types::Type},
     Error, ErrorKind, Result,
-    tokio_postgres_0_7::{Value, column, tokio_postgres::types::Type},
 };
 use clock::{Clock as _, WallClock};
 

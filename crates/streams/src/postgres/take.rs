@@ -4,11 +4,11 @@
 //! finds by a [`Cursor`], and then reads. One statement calls both.
 
 use backends::{
-    Error, Result,
-    tokio_postgres_0_7::{
+    __private::postgres::{
         Value, column,
         tokio_postgres::{Row, types::Type},
     },
+    Error, Result,
 };
 use tokio::time::Instant;
 

@@ -6,12 +6,11 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::{
-    __private::postgres::{catch_up_sequence, query_prepared},
-    Error, Postgres, Result,
-    tokio_postgres_0_7::{
-        Value, column, migration,
+    __private::postgres::{
+        Value, catch_up_sequence, column, migration, query_prepared,
         tokio_postgres::{Row, types::Type},
     },
+    Error, Postgres, Result,
 };
 use bytes::Bytes;
 use tokio::time::sleep;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use backends::{
+    __private::postgres::{Value, column, tokio_postgres::types::Type},
     Error, Result,
-    tokio_postgres_0_7::{Value, column, tokio_postgres::types::Type},
 };
 use clock::{Clock as _, WallClock};
 use parking_lot::Mutex;

@@ -7,9 +7,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use ::redis::{Value, cmd};
 use backends::{
-    __private::redis::run_each,
+    __private::redis::{Batch, Script, run_each},
     Error, ErrorKind, Result,
-    redis_1::{Batch, Script},
 };
 use tokio::time::Instant;
 
@@ -56,7 +55,7 @@ impl Inner {
             }
         }
 
-        if cfg!(feature = "metrics") && !last_reads.is_empty() {
+        if crate::telemetry::metrics::IS_ENABLED && !last_reads.is_empty() {
             self.add_spans(&mut backlog, group, &last_reads).await?;
         }
         Ok(backlog)

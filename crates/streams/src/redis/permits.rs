@@ -6,7 +6,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{__private::redis::numbers, Error, Redis, Result, redis_1::Script};
+use backends::{
+    __private::redis::{Script, numbers},
+    Error, Redis, Result,
+};
 use clock::{Clock as _, PreciseClock, Time};
 use parking_lot::Mutex;
 

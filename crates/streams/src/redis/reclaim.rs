@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use ::redis::{Value, cmd};
-use backends::{Error, Result, redis_1::Batch};
+use backends::{__private::redis::Batch, Error, Result};
 use tokio::time::Instant;
 
 use super::{

@@ -1,7 +1,7 @@
 //! Reads records by their ids: for the backlog of a consumer, and to list blocked keys.
 
 use ::redis::cmd;
-use backends::{Error, Result, redis_1::Batch};
+use backends::{__private::redis::Batch, Error, Result};
 use clock::{Clock as _, WallClock};
 
 use super::{Inner, attempts::StoredHash, reply};

@@ -10,7 +10,7 @@ use std::{
 };
 
 use ::redis::{FromRedisValue, ToRedisArgs};
-use backends::{Error, Result, redis_1::Script};
+use backends::{__private::redis::Script, Error, Result};
 use futures_util::future::join_all;
 use tokio::task::AbortHandle;
 

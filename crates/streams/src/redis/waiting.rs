@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use ::redis::{Cmd, Value, cmd};
-use backends::{Error, Result, redis_1::Batch};
+use backends::{__private::redis::Batch, Error, Result};
 use clock::{Clock as _, WallClock};
 
 use super::{Inner, RedisStream, error_code, reply};

@@ -1,4 +1,4 @@
-//! [`report_backlog`]: the task that keeps the gauges of a group current. Feature `metrics`.
+//! [`report_backlog`]: the task that keeps the gauges of a group current. Feature `metrics-0_25`.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use crate::{Options, SharedStream, Stream, dead};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Reports a consumer group's backlog as metrics every 10 s, until the stream is closed. Requires the `metrics`
-/// feature.
+/// Reports a consumer group's backlog as metrics every 10 s, until the stream is closed. Requires the
+/// `metrics-0_25` feature.
 ///
 /// You can spawn this in any process, even one without a consumer. Pass the same `options` as you give the group's
 /// consumers, so that it can find their dead-letter stream, which it creates if necessary. While a backend is failing,
@@ -56,14 +56,12 @@ pub async fn report_backlog(stream: impl Stream, group: impl Into<String>, optio
 
         match waiting.and(dead) {
             Err(error) if outage.failed(start.elapsed(), &error).is_some() => {
-                #[cfg(feature = "tracing")]
                 tracing::warn!(
                     target: "patterns.streams", stream = stream.name(), group, %error,
                     "failed to measure the backlog of a group"
                 );
             }
             Ok(()) if outage.succeeded(start.elapsed()).is_some() => {
-                #[cfg(feature = "tracing")]
                 tracing::info!(
                     target: "patterns.streams", stream = stream.name(), group,
                     "the backlog of a group can be measured again"

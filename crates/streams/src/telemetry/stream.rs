@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use backends::{Outcomes, Result};
+use backends::{
+    Outcomes, Result,
+    telemetry::{BACKEND, NAME, OP, OUTCOME},
+};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{OLDEST_WAITING, WAITING, describe, set_gauge};
+use super::{ENTRIES, OLDEST_WAITING, WAITING, describe, metrics, set_gauge};
 use crate::{
     EntryId,
     backlog::{Backlog, Sightings},
@@ -17,14 +20,12 @@ pub(crate) struct StreamTelemetry {
     backend: &'static str,
     name: Box<str>,
     /// In the order of the counts of [`Append`].
-    #[cfg(feature = "metrics")]
-    appends: [backends::__private::telemetry::Counter; 3],
+    appends: [metrics::Counter; 3],
     /// By the name of the group.
     sightings: Mutex<BTreeMap<String, Sightings>>,
 }
 
 /// A call of `append`. It counts its records when it is dropped, so each is counted once, however the call ends.
-#[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "only counted"))]
 pub(crate) struct Append<'a> {
     telemetry: &'a StreamTelemetry,
     /// The records that were appended, have failed, and have no result because the caller has not waited for it.
@@ -37,20 +38,14 @@ impl StreamTelemetry {
         Self {
             backend,
             name: name.into(),
-            #[cfg(feature = "metrics")]
             appends: ["appended", "append_failed", "append_cancelled"].map(|outcome| {
-                use backends::{
-                    __private::telemetry::Counter,
-                    telemetry::{BACKEND, NAME, OP, OUTCOME},
-                };
-
                 let labels = [
                     (BACKEND, backend),
                     (OP, "append"),
                     (OUTCOME, outcome),
                     (NAME, name),
                 ];
-                Counter::new(super::ENTRIES, &labels)
+                metrics::Counter::new(ENTRIES, &labels)
             }),
             sightings: Mutex::default(),
         }
@@ -77,7 +72,7 @@ impl StreamTelemetry {
 
     /// Sets the gauges of a group's backlog, and returns the number of its records.
     pub(crate) fn waiting(&self, group: &str, backlog: &Backlog) -> u64 {
-        if cfg!(feature = "metrics") {
+        if metrics::IS_ENABLED {
             let mut groups = self.sightings.lock();
             let age = groups
                 .entry(group.to_owned())
@@ -109,7 +104,6 @@ impl Append<'_> {
 
 impl Drop for Append<'_> {
     fn drop(&mut self) {
-        #[cfg(feature = "metrics")]
         for (counter, count) in self.telemetry.appends.iter().zip(self.counts) {
             if count > 0 {
                 counter.add(count as u64);

@@ -17,9 +17,9 @@ use tokio::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3_600);
-const WEEK: Duration = Duration::from_secs(7 * 86_400);
+const MINUTE: Duration = Duration::from_mins(1);
+const HOUR: Duration = Duration::from_hours(1);
+const WEEK: Duration = Duration::from_hours(7 * 24);
 
 /// A job that takes this many seconds.
 #[derive(Serialize, Deserialize)]
@@ -74,8 +74,8 @@ async fn a_week_passes_in_time() {
 
     // The first run is at the next full hour, which may be at any moment.
     assert!((168..=169).contains(&runs.len()), "{}", runs.len());
-    for pair in runs.windows(2) {
-        assert_eq!(pair[0].1.due().unwrap() + HOUR, pair[1].1.due().unwrap());
+    for [(_, run), (_, next)] in runs.array_windows() {
+        assert_eq!(run.due().unwrap() + HOUR, next.due().unwrap());
     }
     assert!(clock::Clock::now(&clock::WallClock).since(real_start) < SECOND);
 }
@@ -227,10 +227,10 @@ async fn a_repeated_job_is_recognized_whatever_the_order_of_its_map() {
 
 #[tokio::test(start_paused = true)]
 async fn only_a_job_that_is_a_minute_overdue_fails_the_health_check() {
-    #[cfg(feature = "metrics")]
+    #[cfg(feature = "metrics-0_25")]
     let recorder = testkit::Recorder::start();
     let check_gauge = |seconds: f64| {
-        #[cfg(feature = "metrics")]
+        #[cfg(feature = "metrics-0_25")]
         {
             let snapshot = recorder.take();
             let gauge = snapshot.find("patterns.streams.overdue_seconds", &["shop.work"]);

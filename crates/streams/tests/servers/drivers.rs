@@ -5,9 +5,11 @@
 use std::time::Duration;
 
 use backends::{
-    __private::transaction::sqlx,
+    __private::{
+        postgres::{Connection, column},
+        transaction::sqlx,
+    },
     Config, Postgres,
-    tokio_postgres_0_7::{Connection, column},
 };
 use sqlx::PgPool;
 use streams::{Consumer, Options, PostgresStream, Record, Result};
@@ -175,8 +177,7 @@ impl Tx<'_> {
         let sql = sql.replace("patterns.", &format!("{}.", self.shop.schema));
         match &mut self.driver {
             Driver::Native(connection) => connection.batch_execute(&sql).await?,
-            // sqlx 0.9 takes only static SQL.
-            Driver::Sqlx(tx) => _ = sqlx::raw_sql(&*sql.leak()).execute(&mut **tx).await?,
+            Driver::Sqlx(tx) => _ = sqlx::raw_sql(sqlx::AssertSqlSafe(sql)).execute(&mut **tx).await?,
         }
         Ok(())
     }

@@ -12,10 +12,7 @@ mod forward;
 mod claims;
 #[cfg(feature = "kafka")]
 mod commits;
-#[cfg(all(
-    feature = "tokio-postgres-0_7",
-    any(feature = "sqlx-0_8", feature = "sqlx-0_9")
-))]
+#[cfg(all(feature = "tokio-postgres-0_7", feature = "sqlx-0_9"))]
 mod drivers;
 #[cfg(feature = "redis")]
 mod eviction;
@@ -23,12 +20,7 @@ mod eviction;
 mod faults;
 #[cfg(all(feature = "disk", feature = "kafka", feature = "postgres", feature = "redis"))]
 mod flushes;
-#[cfg(all(
-    feature = "kafka",
-    feature = "postgres",
-    feature = "redis",
-    feature = "tracing"
-))]
+#[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
 mod foreign;
 #[cfg(all(feature = "disk", target_os = "linux"))]
 mod full_disk;
@@ -42,7 +34,7 @@ mod inbox;
     feature = "kafka",
     feature = "redis",
     feature = "tokio-postgres-0_7",
-    any(feature = "sqlx-0_8", feature = "sqlx-0_9")
+    feature = "sqlx-0_9"
 ))]
 mod jobs;
 mod kills;
@@ -51,7 +43,7 @@ mod late_reads;
 #[cfg(all(
     feature = "disk",
     feature = "kafka",
-    feature = "metrics",
+    feature = "metrics-0_25",
     feature = "postgres",
     feature = "redis"
 ))]
@@ -65,10 +57,7 @@ mod peek;
 mod pending;
 #[cfg(feature = "tokio-postgres-0_7")]
 mod postgres;
-#[cfg(all(
-    feature = "tokio-postgres-0_7",
-    any(feature = "sqlx-0_8", feature = "sqlx-0_9")
-))]
+#[cfg(all(feature = "tokio-postgres-0_7", feature = "sqlx-0_9"))]
 mod sqlx;
 
 fn main() -> ExitCode {
@@ -87,7 +76,7 @@ fn main() -> ExitCode {
         feature = "kafka",
         feature = "redis",
         feature = "tokio-postgres-0_7",
-        any(feature = "sqlx-0_8", feature = "sqlx-0_9")
+        feature = "sqlx-0_9"
     ))]
     if let Some(code) = jobs::child() {
         return code;
@@ -100,21 +89,13 @@ fn main() -> ExitCode {
     trials.add("claims", claims::trials());
     #[cfg(feature = "kafka")]
     trials.add("commits", commits::trials());
-    #[cfg(all(
-        feature = "tokio-postgres-0_7",
-        any(feature = "sqlx-0_8", feature = "sqlx-0_9")
-    ))]
+    #[cfg(all(feature = "tokio-postgres-0_7", feature = "sqlx-0_9"))]
     trials.add("drivers", drivers::trials());
     #[cfg(feature = "redis")]
     trials.add("eviction", eviction::trials());
     #[cfg(all(feature = "disk", feature = "kafka", feature = "postgres", feature = "redis"))]
     trials.add("flushes", flushes::trials());
-    #[cfg(all(
-        feature = "kafka",
-        feature = "postgres",
-        feature = "redis",
-        feature = "tracing"
-    ))]
+    #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
     trials.add("foreign", foreign::trials());
     #[cfg(all(feature = "disk", target_os = "linux"))]
     trials.add("full_disk", full_disk::trials());
@@ -128,7 +109,7 @@ fn main() -> ExitCode {
         feature = "kafka",
         feature = "redis",
         feature = "tokio-postgres-0_7",
-        any(feature = "sqlx-0_8", feature = "sqlx-0_9")
+        feature = "sqlx-0_9"
     ))]
     trials.add("jobs", jobs::trials());
     trials.add("operations", operations::trials());
@@ -142,7 +123,7 @@ fn main() -> ExitCode {
     #[cfg(all(
         feature = "disk",
         feature = "kafka",
-        feature = "metrics",
+        feature = "metrics-0_25",
         feature = "postgres",
         feature = "redis"
     ))]
@@ -151,10 +132,7 @@ fn main() -> ExitCode {
     trials.add("postgres", postgres::trials());
     #[cfg(all(feature = "disk", feature = "redis"))]
     trials.add("open", open::trials());
-    #[cfg(all(
-        feature = "tokio-postgres-0_7",
-        any(feature = "sqlx-0_8", feature = "sqlx-0_9")
-    ))]
+    #[cfg(all(feature = "tokio-postgres-0_7", feature = "sqlx-0_9"))]
     trials.add("sqlx", sqlx::trials());
     trials.main()
 }

@@ -8,7 +8,7 @@ use tokio_rustls::{
     TlsAcceptor,
     rustls::{
         RootCertStore, ServerConfig,
-        crypto::ring,
+        crypto::aws_lc_rs,
         pki_types::{PrivateKeyDer, pem::PemObject},
         server::WebPkiClientVerifier,
     },
@@ -57,8 +57,7 @@ impl Authority {
     /// Starts a TLS proxy in front of `upstream`, with a certificate for `host`.
     async fn guard_as(&self, host: &str, upstream: SocketAddr, clients: bool) -> Result<SocketAddr, Failed> {
         let (certificate, key) = self.sign("server", host)?;
-        #[allow(deprecated, reason = "the same provider as in `backends`")]
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(aws_lc_rs::default_provider());
 
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()?;

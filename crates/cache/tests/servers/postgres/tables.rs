@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Display, time::Duration};
 
-use backends::{Config, Postgres, tokio_postgres_0_7::column};
+use backends::{__private::postgres::column, Config, Postgres};
 use cache::{Cache, ErrorKind, Key, Memory, PostgresSource, Source as _, WriteError};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use testkit::{Backend, Failed, PostgresServer, Setup, Suite, Trials, unique};
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 type Rows<K, V> = Cache<K, V, PostgresSource<K, V>, Memory<K, V>>;
 type Sql = PostgresSource<i64, Named>;
 
-const DEADLINE: Duration = Duration::from_secs(60);
+const DEADLINE: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Named {

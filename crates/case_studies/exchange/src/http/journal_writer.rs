@@ -75,10 +75,7 @@ impl JournalWriter {
 
         if let Err(error) = written.and_then(|snapshot| self.journal.replace(snapshot)) {
             // The journal stays as it is. The next attempt follows when it has grown further.
-            #[cfg(feature = "tracing")]
             tracing::warn!(target: "patterns.exchange", %error, "cannot compact the exchange's journal");
-            // Without the feature `tracing`, `error` would be unused.
-            let _ = error;
         }
     }
 }

@@ -23,6 +23,7 @@ use super::{
     outbox::Outbox,
     publisher::Publisher,
     request::{Accepted, Outcome, Refused, Request},
+    telemetry,
 };
 use crate::{
     journal::JournalFile,
@@ -120,11 +121,7 @@ impl Worker {
         publisher: Publisher,
         max_open_orders: Arc<AtomicUsize>,
     ) -> Self {
-        #[cfg(feature = "metrics")]
-        backends::__private::telemetry::describe_counter(
-            "patterns.exchange.requests",
-            "Orders, changes and cancellations, by outcome.",
-        );
+        telemetry::describe_requests();
 
         Self {
             market,
@@ -369,7 +366,6 @@ impl Worker {
 
     /// Sends the notifications of the batch, whose entries are on disk now.
     fn notify(&mut self) {
-        #[cfg(feature = "metrics")]
         count_outcomes(&self.notifications);
 
         for notification in self.notifications.drain(..) {
@@ -426,7 +422,6 @@ fn open_orders(market: &Market, name: &str) -> Vec<ClientOrder> {
 }
 
 /// Adds the outcomes among the notifications to the metric of requests.
-#[cfg(feature = "metrics")]
 fn count_outcomes(notifications: &[Notification]) {
     let mut accepted = 0;
     let mut refused = 0;
@@ -438,8 +433,5 @@ fn count_outcomes(notifications: &[Notification]) {
         }
     }
 
-    for (outcome, requests) in [("accepted", accepted), ("refused", refused)] {
-        let labels = [(backends::telemetry::OUTCOME, outcome)];
-        backends::__private::telemetry::count("patterns.exchange.requests", &labels, requests);
-    }
+    telemetry::count_requests(accepted, refused);
 }

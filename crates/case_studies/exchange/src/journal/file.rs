@@ -16,7 +16,6 @@ use std::{
 };
 
 use backends::{Error, ErrorKind, Result};
-use rustix::fs::{FlockOperation, flock};
 
 use super::{
     Event, Part, Replay,
@@ -400,7 +399,7 @@ fn remove_if_exists(path: &Path) -> io::Result<()> {
 
 /// Takes the lock, unless another process has it.
 fn lock(file: &File) -> io::Result<()> {
-    Ok(flock(file, FlockOperation::NonBlockingLockExclusive)?)
+    Ok(file.try_lock()?)
 }
 
 /// Syncs the directory of `path`, which makes the creation, removal or renaming of that file durable.

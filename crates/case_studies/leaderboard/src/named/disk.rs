@@ -16,7 +16,7 @@ use std::{
     },
 };
 
-use backends::{Disk, Error, ErrorKind, Result, rusqlite_0_39::rusqlite};
+use backends::{__private::disk::rusqlite, Disk, Error, ErrorKind, Result};
 use parking_lot::Mutex;
 use rusqlite::{Connection, params};
 use service::ownership;
@@ -155,11 +155,7 @@ impl Inner {
     }
 
     fn pop_pending_up_to(&self, last: u64) -> Option<PendingCommand> {
-        let mut pending = self.pending.lock();
-        if pending.front()?.number > last {
-            return None;
-        }
-        pending.pop_front()
+        self.pending.lock().pop_front_if(|first| first.number <= last)
     }
 
     /// Saves the parts that have changed, and truncates the journal.

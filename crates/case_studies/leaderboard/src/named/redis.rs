@@ -20,8 +20,8 @@ use std::{
 
 use ::redis::{Cmd, FromRedisValue, Value, cmd};
 use backends::{
+    __private::redis::{Batch as Pipeline, Reply, Script},
     Error, ErrorKind, Redis, Result,
-    redis_1::{Batch as Pipeline, Reply, Script},
     text::check_name,
 };
 use clock::Time;

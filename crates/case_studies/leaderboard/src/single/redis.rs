@@ -4,8 +4,8 @@
 //! *parts*: several sorted sets, whose hash tags spread them over the nodes.
 
 use backends::{
+    __private::redis::{Batch, KeyedCommand, Reply},
     Error, ErrorKind, Redis, Result, hash_slot,
-    redis_1::{Batch, KeyedCommand, Reply},
 };
 use redis::Value;
 

@@ -16,7 +16,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::rusqlite_0_39::rusqlite::{
+use backends::__private::disk::rusqlite::{
     Connection, Error, OptionalExtension, Params, Result, Row, Statement, params, types::Type,
 };
 use clock::Time;

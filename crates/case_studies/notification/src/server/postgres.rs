@@ -10,12 +10,11 @@ use std::{
 };
 
 use backends::{
-    __private::postgres::{catch_up_sequence, query_prepared},
-    Error, ErrorKind, Postgres, Result,
-    tokio_postgres_0_7::{
-        Value, column, migration,
+    __private::postgres::{
+        Value, catch_up_sequence, column, migration, query_prepared,
         tokio_postgres::{Row, types::Type},
     },
+    Error, ErrorKind, Postgres, Result,
 };
 
 use super::{

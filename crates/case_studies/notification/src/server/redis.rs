@@ -12,8 +12,8 @@ use std::{sync::Arc, time::Duration};
 
 use ::redis::{Cmd, FromRedisValue, Value, cmd};
 use backends::{
+    __private::redis::{Script, redis_error},
     Error, ErrorKind, Redis, Result,
-    redis_1::{Script, redis_error},
 };
 
 use super::{

@@ -21,7 +21,6 @@ use rate_limiter::{Direct, Limit};
 use crate::world::{ADA, LONG, SECOND, Scripted, later, look, noon, recipients, until};
 
 mod expiry;
-#[cfg(feature = "tracing")]
 mod log;
 mod outcomes;
 mod skipped;
@@ -418,10 +417,10 @@ async fn a_dead_address_gets_nothing_until_there_is_another() {
     assert_eq!(end(&center, id).await, State::Sent);
 }
 
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0_25")]
 #[tokio::test]
 async fn messages_are_counted_by_outcome() {
-    use backends::telemetry::metrics::set_default_local_recorder;
+    use backends::telemetry::metrics_0_25::set_default_local_recorder;
 
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
     // All workers run on this thread.
@@ -468,11 +467,11 @@ async fn messages_are_counted_by_outcome() {
     }
 }
 
-#[cfg(feature = "metrics")]
+#[cfg(feature = "metrics-0_25")]
 #[tokio::test]
 async fn a_worker_that_is_aborted_within_a_batch_counts_what_it_has_sent() {
     let recorder = metrics_exporter_prometheus::PrometheusBuilder::new().build_recorder();
-    let _counting = backends::telemetry::metrics::set_default_local_recorder(&recorder);
+    let _counting = backends::telemetry::metrics_0_25::set_default_local_recorder(&recorder);
 
     // The third call never ends.
     let calls = Arc::new(AtomicU64::new(0));

@@ -6,7 +6,7 @@ use axum::{
     http::{StatusCode, header},
     response::{IntoResponse, Response},
 };
-use backends::telemetry::metrics::{
+use backends::telemetry::metrics_0_25::{
     counter, describe_counter, describe_histogram, histogram, set_global_recorder,
 };
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};

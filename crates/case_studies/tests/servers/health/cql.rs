@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use backends::{Backend, Config, Cql, scylla_1::prepare};
+use backends::{__private::cql::prepare, Backend, Config, Cql};
 use rate_limiter::RateLimiter;
 use testkit::{CassandraCluster, CassandraServer, Failed, Suite, Test, poll, tests};
 use tokio::runtime::Runtime;
@@ -12,7 +12,7 @@ use super::Patterns;
 use crate::examples::Outcome;
 
 /// How long the nodes and the clients may take to notice that a node has come or gone.
-const DEADLINE: Duration = Duration::from_secs(180);
+const DEADLINE: Duration = Duration::from_mins(3);
 const KEYSPACES: [&str; 2] = ["shop", "staging"];
 
 pub(super) fn suite() -> Suite<Test> {

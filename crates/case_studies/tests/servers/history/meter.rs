@@ -12,7 +12,7 @@ use std::{
     sync::atomic::{AtomicI64, Ordering::Relaxed},
 };
 
-use backends::{Backend, Postgres, Storage, rusqlite_0_39::rusqlite::ffi};
+use backends::{__private::disk::rusqlite::ffi, Backend, Postgres, Storage};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use testkit::Failed;
 

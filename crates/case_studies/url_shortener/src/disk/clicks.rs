@@ -1,7 +1,7 @@
 //! Clicks in SQLite. Each process is a *writer* that sends numbered batches, and may repeat one. The table
 //! `short_click_batches` remembers the latest batches of each writer, so that every batch counts once.
 
-use backends::rusqlite_0_39::rusqlite::{self, Connection, params};
+use backends::__private::disk::rusqlite::{self, Connection, params};
 
 use super::rows::unsigned;
 use crate::{

@@ -3,7 +3,7 @@
 //! Every link gets the next number, which is its code unless it has an alias. A link is *shared* if it has
 //! neither an alias nor an expiry: its owner gets it again for the same URL.
 
-use backends::rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension, params};
+use backends::__private::disk::rusqlite::{self, Connection, OptionalExtension, params};
 use clock::Time;
 
 use super::rows::{invalid_code, number_of_generated, unsigned};

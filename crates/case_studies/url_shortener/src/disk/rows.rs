@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use backends::rusqlite_0_39::rusqlite::{self, Connection, OptionalExtension, Row};
+use backends::__private::disk::rusqlite::{self, Connection, OptionalExtension, Row};
 
 use crate::{Code, DetailedLink, Details, Link, Numbering, system::from_seconds};
 

@@ -14,16 +14,14 @@ use std::{
 use backends::{
     __private::{
         postgres::{
+            Value,
             batches::{BatchQueue, Executor, may_be_caused_by_one_job},
             is_forbidden, query_prepared,
+            tokio_postgres::{Row, types::Type},
         },
         queue::abandoned,
     },
     Error, ErrorKind, Postgres, Result, Retry,
-    tokio_postgres_0_7::{
-        Value,
-        tokio_postgres::{Row, types::Type},
-    },
 };
 use clock::Time;
 use parking_lot::Mutex;

@@ -6,11 +6,11 @@
 use std::{collections::HashSet, sync::Arc};
 
 use backends::{
-    Error, Result,
-    tokio_postgres_0_7::{
+    __private::postgres::{
         Value, column,
         tokio_postgres::{Row, types::Type},
     },
+    Error, Result,
 };
 
 use super::{BACKEND, PostgresStore, SELECT_LINK, WAIT_FOR_STANDBYS, first_row, parse_link};

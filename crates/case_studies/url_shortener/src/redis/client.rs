@@ -8,8 +8,8 @@ use std::sync::{
 
 use ::redis::{Cmd, FromRedisValue, Value, cmd};
 use backends::{
+    __private::redis::{Batch, Reply, Script},
     Error, ErrorKind, Redis, Result,
-    redis_1::{Batch, Reply, Script},
 };
 
 use super::keys::Keys;

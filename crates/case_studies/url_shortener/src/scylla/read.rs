@@ -15,9 +15,8 @@ use std::{
 
 use ::scylla::{response::PagingState, value::CqlTimestamp};
 use backends::{
-    __private::cql,
+    __private::cql::{self, cql_error},
     Error, Result,
-    scylla_1::{self, cql_error},
 };
 
 use super::client::{BACKEND, Client, from_timestamp};
@@ -215,7 +214,7 @@ impl Client {
                 cql::execute_single_page(&session, &self.statements.select_part_keys, key, position).await;
             let (page, paging) = reply.map_err(|error| cql_error("owners", error).mark_idempotent())?;
 
-            let rows = scylla_1::rows::<(String,)>("owners", Ok(page))?;
+            let rows = cql::rows::<(String,)>("owners", Ok(page))?;
             owners.extend(rows.into_iter().map(|(owner,)| Box::<str>::from(owner)));
             next_page = paging.into_paging_control_flow();
         }

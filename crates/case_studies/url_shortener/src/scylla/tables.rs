@@ -31,7 +31,10 @@ use ::scylla::{
         prepared::PreparedStatement,
     },
 };
-use backends::{__private::cql::is_forbidden, Cql, Result, scylla_1};
+use backends::{
+    __private::{cql, cql::is_forbidden},
+    Cql, Result,
+};
 
 /// Format version 1. Later releases must be able to open these tables.
 ///
@@ -311,7 +314,7 @@ enum Kind {
 }
 
 async fn prepare(session: &Arc<Session>, statement: &'static str, kind: Kind) -> Result<PreparedStatement> {
-    let mut prepared = scylla_1::prepare(session, "open", statement).await?;
+    let mut prepared = cql::prepare(session, "open", statement).await?;
     // The driver may repeat all statements except transactions.
     prepared.set_is_idempotent(kind == Kind::Plain);
     Ok(prepared)

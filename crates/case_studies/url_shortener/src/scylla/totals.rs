@@ -7,7 +7,10 @@
 
 use std::ops::Add;
 
-use backends::{__private::cql, Result, scylla_1::was_applied};
+use backends::{
+    __private::{cql, cql::was_applied},
+    Result,
+};
 
 use super::client::Client;
 use crate::{ClickTotals, backend::Batch};

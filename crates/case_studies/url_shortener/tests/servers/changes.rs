@@ -308,7 +308,7 @@ async fn links_are_found_by_any_part_page_by_page(store: Arc<dyn DynStore>) {
 /// A directory of the first release, whose links have no details.
 #[cfg(feature = "disk")]
 async fn links_of_the_first_release_are_found_and_changed() {
-    use backends::rusqlite_0_39::rusqlite::params;
+    use backends::__private::disk::rusqlite::params;
     use url_shortener::DiskStore;
 
     const FORMAT: &str = include_str!("changes/format1.sql");

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Config, Cql, scylla_1::prepare};
+use backends::{__private::cql::prepare, Config, Cql};
 use cqrs::{CommandId, CqlStore, ErrorKind, EventStore as _, NewEvents, StreamId};
 use testkit::{
     Failed, Log,

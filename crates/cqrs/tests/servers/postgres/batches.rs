@@ -2,8 +2,8 @@
 //! their batch starts.
 
 use backends::{
+    __private::postgres::{column, shard_of, tokio_postgres::types::Type},
     Postgres,
-    tokio_postgres_0_7::{column, shard_of, tokio_postgres::types::Type},
 };
 use cqrs::{AppendError, Appended, CommandId, EventStore, NewEvents, PostgresStore};
 use futures_util::future::join_all;

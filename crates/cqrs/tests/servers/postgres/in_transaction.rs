@@ -2,11 +2,11 @@
 
 use std::{fmt::Debug, sync::Arc};
 
-#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+#[cfg(feature = "sqlx-0_9")]
 use backends::__private::transaction::sqlx;
 use backends::{
+    __private::postgres::{Phase, postgres_error},
     ErrorKind, Postgres,
-    tokio_postgres_0_7::{Phase, postgres_error},
 };
 use cqrs::{
     AppendError, Appended, Checkpoint, CommandId, EventStore, Feed, NewEvents, Polling, PostgresStore,
@@ -53,7 +53,7 @@ impl Pool for Postgres {
     }
 }
 
-#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+#[cfg(feature = "sqlx-0_9")]
 impl Pool for sqlx::PgPool {
     async fn try_append(
         &self,

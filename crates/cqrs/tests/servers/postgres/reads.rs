@@ -1,6 +1,6 @@
 //! Reads that share a statement. On one thread, concurrent reads are all queued before their statement starts.
 
-use backends::{Config, Postgres, tokio_postgres_0_7::tokio_postgres::types::Type};
+use backends::{__private::postgres::tokio_postgres::types::Type, Config, Postgres};
 use cqrs::{Event, EventError, EventStore, Feed, Kind, NewEvents, PostgresStore, StreamId, backend::Batch};
 use futures_util::future::{join_all, try_join_all};
 use testkit::{Failed, FaultProxy, PostgresServer, unique};

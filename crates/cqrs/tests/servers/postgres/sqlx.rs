@@ -125,11 +125,10 @@ struct TextDriver(sqlx::Transaction<'static, sqlx::Postgres>);
 
 impl Transaction for TextDriver {
     async fn run(&mut self, statement: &Statement) -> Result<Vec<Row>, DriverError> {
-        let query = statement
-            .parameters()
-            .fold(sqlx::query(&*statement.sql().to_owned().leak()), |query, text| {
-                query.bind(text)
-            });
+        let query = statement.parameters().fold(
+            sqlx::query(sqlx::AssertSqlSafe(statement.sql())),
+            sqlx::query::Query::bind,
+        );
         let rows = query.fetch_all(&mut *self.0).await.map_err(DriverError::new)?;
 
         let columns =

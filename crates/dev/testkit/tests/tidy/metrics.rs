@@ -6,7 +6,6 @@ use std::{collections::BTreeSet, fs};
 use serde_json::Value;
 
 use crate::{
-    layers::{directory, metadata},
     report,
     source::{Source, root, sources},
 };
@@ -138,17 +137,8 @@ fn every_metric_on_the_page_is_counted() {
 }
 
 #[test]
-fn every_metric_reaches_both_versions_of_the_facade() {
+fn metrics_are_recorded_through_the_switch_of_their_crate() {
     let mut findings = Vec::new();
-    for package in &metadata().packages {
-        if package.features.contains_key("metrics") && !package.features.contains_key("metrics-0_25") {
-            findings.push(format!(
-                "{}/Cargo.toml:1: add the feature `metrics-0_25`",
-                directory(package)
-            ));
-        }
-    }
-
     for source in sources() {
         // The HTTP server of the services records to an exporter that it installs itself.
         let is_exempt = ["crates/backends/", "crates/case_studies/service/"]
@@ -160,7 +150,7 @@ fn every_metric_reaches_both_versions_of_the_facade() {
         if source.path.contains("/src/") && uses_macro && !is_exempt {
             findings.push(source.at(
                 1,
-                "a macro of `metrics` reaches one version only: use `backends::__private::telemetry`",
+                "a macro of `metrics` needs a condition at each call: use the `metrics` of the crate's `telemetry.rs`",
             ));
         }
     }

@@ -1,6 +1,6 @@
 //! Reads and changes what a server has stored for [`KEY`], to simulate what a test cannot do to a shared server.
 
-use backends::{Storage, tokio_postgres_0_7::tokio_postgres::types::Type};
+use backends::{__private::postgres::tokio_postgres::types::Type, Storage};
 
 use super::{Fixture, KEY, Outcome};
 

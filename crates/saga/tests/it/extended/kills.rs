@@ -9,8 +9,8 @@ use std::{
 };
 
 use backends::{
+    __private::disk::rusqlite::{self, params},
     Disk,
-    rusqlite_0_39::rusqlite::{self, params},
 };
 use clock::{Clock, Time, WallClock};
 use saga::{

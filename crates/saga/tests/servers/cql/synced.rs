@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Config, Cql, scylla_1::prepare};
+use backends::{__private::cql::prepare, Config, Cql};
 use saga::{CqlLog, ErrorKind, ListFilter, Retry, SagaId, SagaLog, backend::Lease};
 use testkit::{
     Backend, Failed, Log, Suite, Test, block_on,

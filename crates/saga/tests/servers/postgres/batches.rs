@@ -1,6 +1,6 @@
 //! Writes that share a transaction. On one thread, the calls of a `join!` are all queued before their batch starts.
 
-use backends::{ErrorKind, tokio_postgres_0_7::column};
+use backends::{__private::postgres::column, ErrorKind};
 use saga::{
     Phase, PostgresLog, SagaId, SagaLog as _,
     backend::{Append, Lease},

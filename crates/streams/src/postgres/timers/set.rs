@@ -7,11 +7,15 @@ use std::{hash::Hash, sync::Arc, time::Duration};
 
 use backends::{
     __private::{
-        postgres::batches::{BatchQueue, Executor, may_be_caused_by_one_job},
+        postgres::{
+            Value,
+            batches::{BatchQueue, Executor, may_be_caused_by_one_job},
+            column,
+            tokio_postgres::types::Type,
+        },
         queue::abandoned,
     },
     Error, ErrorKind, Result,
-    tokio_postgres_0_7::{Value, column, tokio_postgres::types::Type},
 };
 use tokio::{sync::oneshot, time::Instant};
 

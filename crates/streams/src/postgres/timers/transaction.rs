@@ -3,11 +3,14 @@
 use std::sync::Arc;
 
 #[cfg(feature = "tokio-postgres-0_7")]
-use backends::{__private::transaction::Native, tokio_postgres_0_7::tokio_postgres::GenericClient};
+use backends::{__private::postgres::tokio_postgres::GenericClient, __private::transaction::Native};
 use backends::{
-    __private::{excerpt, transaction::Session},
+    __private::{
+        excerpt,
+        postgres::{Value, column, shard_of, tokio_postgres::types::Type},
+        transaction::Session,
+    },
     BoxFuture, Error, ErrorKind, Postgres, Result,
-    tokio_postgres_0_7::{Value, column, shard_of, tokio_postgres::types::Type},
 };
 
 use crate::{

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ::redis::Value;
 use backends::{
+    __private::redis::{Batch, is_unknown_script},
     Result, Retry,
-    redis_1::{Batch, is_unknown_script},
 };
 use futures_util::future::join_all;
 use tokio::time::Instant;
@@ -22,7 +22,7 @@ pub(super) const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 /// A clean-up takes seven times as many commands as a poll, so an idle member polls at least this often between two.
 const POLLS_PER_CLEANUP: u32 = 15;
 /// The pause after an error that will come again, such as a missing right.
-const REFUSED_SWEEP_PAUSE: Duration = Duration::from_secs(60);
+const REFUSED_SWEEP_PAUSE: Duration = Duration::from_mins(1);
 /// Sweeps end after an eighth of the lease, or after this time.
 const MAX_SWEEP_TIME: Duration = Duration::from_secs(1);
 

@@ -3,7 +3,7 @@
 use std::{error::Error, time::Duration};
 
 use backends::{
-    tokio_postgres_0_7::{
+    __private::postgres::{
         Value,
         tokio_postgres::{
             self,
@@ -51,7 +51,7 @@ impl FromSql<'_> for Raw {
 
 /// The inbox passes `NULL` as a parameter, and a record without a key or headers has it in an array.
 pub(super) async fn null_reaches_the_server_as_null(shop: &Shop) -> Result<(), Failed> {
-    let inbox = PostgresInbox::open(shop.postgres.clone(), "orders", Duration::from_secs(3_600)).await?;
+    let inbox = PostgresInbox::open(shop.postgres.clone(), "orders", Duration::from_hours(1)).await?;
     let records = &[Record::new("job")];
     let mut connection = shop.postgres.connection().await?;
 

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{Config, Redis, redis_1::Script};
+use backends::{__private::redis::Script, Config, Redis};
 use redis::{FromRedisValue as _, Value};
 use streams::{
     Consumer, Delivery, ErrorKind, Options, Record, RedisStream, Stream as _,
@@ -97,10 +97,7 @@ async fn bare_key(program: String) -> Result<(), Failed> {
     let mut words = vec!["ACL", "SETUSER", "app", "+info"];
     words.extend(RIGHTS.split_whitespace());
 
-    for (selector, denials) in [
-        (None, cfg!(feature = "tracing")),
-        (Some("(+xlen %R~orders*)"), false),
-    ] {
+    for (selector, denials) in [(None, true), (Some("(+xlen %R~orders*)"), false)] {
         words.extend(selector);
         server.command(&words)?;
         server.command(&["ACL", "LOG", "RESET"])?;
@@ -397,7 +394,7 @@ const FORGET: &str = "redis.call('HDEL', KEYS[1], 'm:' .. ARGV[1])
                       end";
 
 async fn set_back(program: String) -> Result<(), Failed> {
-    const LENGTH: Duration = Duration::from_secs(600);
+    const LENGTH: Duration = Duration::from_mins(10);
 
     let server = RedisServer::builder(program).start()?;
     let permits = RedisPermits::new(Redis::connect(&Config::parse(&server.url())?).await?, "mails")?;
@@ -417,7 +414,7 @@ async fn set_back(program: String) -> Result<(), Failed> {
 }
 
 async fn lost_leases(program: String) -> Result<(), Failed> {
-    const LENGTH: Duration = Duration::from_secs(600);
+    const LENGTH: Duration = Duration::from_mins(10);
 
     let server = RedisServer::builder(program).start()?;
     let permits = RedisPermits::new(Redis::connect(&Config::parse(&server.url())?).await?, "mails")?;

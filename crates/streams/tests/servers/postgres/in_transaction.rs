@@ -3,11 +3,11 @@
 
 use std::{fmt::Debug, sync::Arc};
 
-#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+#[cfg(feature = "sqlx-0_9")]
 use backends::__private::transaction::sqlx;
 use backends::{
+    __private::postgres::{Phase, postgres_error},
     Config, ErrorKind, Postgres,
-    tokio_postgres_0_7::{Phase, postgres_error},
 };
 use streams::{
     EntryId, Outcomes, PostgresStream, Record, Result, Stream,
@@ -19,16 +19,16 @@ pub(crate) fn setup() -> Setup<Case> {
     setup_with(|postgres, _| postgres.clone())
 }
 
-#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+#[cfg(feature = "sqlx-0_9")]
 pub(crate) fn sqlx_setup() -> Setup<Case> {
     setup_with(|_, url| {
         sqlx::PgPool::connect_lazy(&testkit::with_postgres_user(url)).expect("sqlx accepts the URL")
     })
 }
 
-#[cfg(not(any(feature = "sqlx-0_8", feature = "sqlx-0_9")))]
+#[cfg(not(feature = "sqlx-0_9"))]
 pub(crate) fn sqlx_setup() -> Setup<Case> {
-    Setup::not_compiled("sqlx-0_8")
+    Setup::not_compiled("sqlx-0_9")
 }
 
 fn setup_with<P: Pool>(pool: fn(&Postgres, &str) -> P) -> Setup<Case> {
@@ -93,7 +93,7 @@ impl Pool for Postgres {
     }
 }
 
-#[cfg(any(feature = "sqlx-0_8", feature = "sqlx-0_9"))]
+#[cfg(feature = "sqlx-0_9")]
 impl Pool for sqlx::PgPool {
     async fn try_append(&self, stream: &PostgresStream, records: &[Record]) -> Result<Option<Vec<EntryId>>> {
         let mut tx = self.begin().await.expect("the server is up");

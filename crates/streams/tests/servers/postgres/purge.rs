@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use backends::{Config, Postgres, tokio_postgres_0_7::column};
+use backends::{__private::postgres::column, Config, Postgres};
 use streams::{PostgresStream, Stream, backend::FetchRequest, purge};
 use testkit::{Failed, PostgresServer, unique};
 

@@ -1,11 +1,11 @@
 //! Appends in transactions that overlap.
 
 use backends::{
-    Config, ErrorKind, Postgres,
-    tokio_postgres_0_7::{
+    __private::postgres::{
         shard_of,
         tokio_postgres::{IsolationLevel, Transaction},
     },
+    Config, ErrorKind, Postgres,
 };
 use futures_util::future::join_all;
 use streams::{Delivery, PostgresStream, Record, Stream};
@@ -116,7 +116,7 @@ pub(super) async fn an_old_snapshot_appends_nothing_between_deleted_records(
         .ok_or("no such key")?;
     let consumer = join(stream).await?;
     stream.append_one(record(0, 0)).await?;
-    consumer.retry_after(&consumer.take(1).await?[0], std::time::Duration::from_secs(3_600));
+    consumer.retry_after(&consumer.take(1).await?[0], std::time::Duration::from_hours(1));
 
     let mut connection = postgres.connection().await?;
     let builder = connection.build_transaction();

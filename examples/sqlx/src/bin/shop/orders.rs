@@ -29,15 +29,9 @@ async fn create(
     State((pool, jobs)): State<(PgPool, Jobs)>,
     Path(product): Path<i64>,
 ) -> Result<Json<i64>, StatusCode> {
-    // Use a task here too. Before sqlx 0.9.1, a cancelled `begin` can leave an open transaction in the pool.
-    let task = tokio::spawn(async move {
-        let mut tx = pool.begin().await?;
-        let order = place(&mut tx, &jobs, product).await?;
-        tx.commit().await?;
-        anyhow::Ok(order)
-    });
-
-    let order = task.await.map_err(internal)?.map_err(internal)?;
+    let mut tx = pool.begin().await.map_err(internal)?;
+    let order = place(&mut tx, &jobs, product).await.map_err(internal)?;
+    tx.commit().await.map_err(internal)?;
     order.map(Json).ok_or(StatusCode::NOT_FOUND)
 }
 

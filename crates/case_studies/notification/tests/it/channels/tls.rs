@@ -1,6 +1,6 @@
 //! Encrypted connections to mail servers and gateways.
 
-use std::{env, fs, path::Path, process::Command, sync::Arc};
+use std::{assert_matches, env, fs, path::Path, process::Command, sync::Arc};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use notification::{
@@ -16,7 +16,7 @@ use tokio_rustls::{
     TlsAcceptor,
     rustls::{
         ServerConfig,
-        crypto::ring,
+        crypto::aws_lc_rs,
         pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     },
 };
@@ -45,8 +45,7 @@ impl Identity {
         let certificate = CertificateDer::from_pem_slice(self.0.as_bytes()).unwrap();
         let key = PrivateKeyDer::from_pem_slice(self.0.as_bytes()).unwrap();
 
-        #[allow(deprecated, reason = "the same provider as in `backends`")]
-        let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_no_client_auth()
@@ -80,10 +79,7 @@ async fn a_mail_waits_if_the_offered_encryption_fails_and_the_reason_names_the_w
     let (center, ada) = mail_center(&sink.url()).await;
 
     let outcome = attempt(&center, Email, ada).await;
-    assert!(
-        matches!(&outcome, Outcome::Later { why, .. } if why.contains("?tls=none")),
-        "{outcome:?}"
-    );
+    assert_matches!(&outcome, Outcome::Later { why, .. } if why.contains("?tls=none"));
     assert!(sink.mails().is_empty());
 }
 
@@ -99,7 +95,7 @@ async fn servers_with_a_trusted_certificate_are_reached_directly() {
 
         assert_eq!(post_over_https(&trusted).await, Outcome::Sent);
         let outcome = post_over_https(&Identity::new("127.0.0.1")).await;
-        assert!(matches!(outcome, Outcome::Later { .. }), "{outcome:?}");
+        assert_matches!(outcome, Outcome::Later { .. });
         return;
     }
 

@@ -1,9 +1,12 @@
 //! An event store with accounts: events, the ids of commands, snapshots, a register, and the progress of a
 //! reactor that has parked a stream. On disk, there is also a read model in tables.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+use std::{
+    assert_matches,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use backends::HandlerError;
@@ -202,10 +205,7 @@ async fn check_aggregate(store: &Store) -> Result<Position> {
     assert_eq!((again.repeated, again.version), (true, 3));
 
     let too_much = accounts.execute("alice", Command::Withdraw(2_101)).await;
-    assert!(
-        matches!(too_much, Err(CommandError::Refused(Overdrawn))),
-        "{too_much:?}"
-    );
+    assert_matches!(too_much, Err(CommandError::Refused(Overdrawn)));
     let next = accounts.execute("alice", Command::Withdraw(2_100)).await.unwrap();
     assert_eq!((next.repeated, next.version), (false, 7));
     assert_eq!(next.events, [Booking::Withdrawn { cents: 2_100 }]);
