@@ -12,7 +12,7 @@ use allocation_counter::measure;
 use cache::{Memory, Policy, SimpleCache, SyncCache, Version, backend::Fill};
 
 const KEYS: u64 = 1_000;
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 #[test]
 fn nothing_is_allocated_by_a_read() {

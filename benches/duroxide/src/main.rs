@@ -92,7 +92,7 @@ async fn rate(store: Arc<SqliteProvider>, clients: u64, slot: Duration) -> Resul
 
 async fn run(client: &Client, id: &str) -> Result<(), Error> {
     client.start_orchestration(id, "three", "1").await?;
-    match client.wait_for_orchestration(id, Duration::from_secs(60)).await? {
+    match client.wait_for_orchestration(id, Duration::from_mins(1)).await? {
         OrchestrationStatus::Completed { .. } => Ok(()),
         _ => Err(format!("{id} did not complete").into()),
     }

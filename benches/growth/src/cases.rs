@@ -88,7 +88,7 @@ fn limited_keys(items: u64) -> Result<Cost, Error> {
 }
 
 fn cached_entries(items: u64) -> Result<Cost, Error> {
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let version = Version::new(1).ok_or("no version")?;
     let meter = Meter::start()?;
     // The shards are not equally full.

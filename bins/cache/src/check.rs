@@ -20,7 +20,7 @@ const SAMPLE_ROWS: u64 = 100_000;
 /// The number of keys that are read from a server at once.
 const BATCH_SIZE: usize = 256;
 /// How long to wait for the store to respond.
-const STORE_TIMEOUT: Duration = Duration::from_secs(60);
+const STORE_TIMEOUT: Duration = Duration::from_mins(1);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// The number of stale keys that are kept, and the number that are named in a message.
 const MAX_EXAMPLES: usize = 100;

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Creating a million rows takes some seconds.
-const POSTGRES_TIMEOUT: Duration = Duration::from_secs(300);
+const POSTGRES_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// The parts of a run that do not depend on the type of the store.
 struct Parts<'a> {

@@ -268,7 +268,7 @@ mod tests {
     #[test]
     fn a_replica_is_behind_by_the_writes_of_its_delay() {
         // The replica serves all loads, and lags by an hour.
-        let hour = Table::new(10, 100, Duration::ZERO, 1).with_lag(1.0, Duration::from_secs(3600));
+        let hour = Table::new(10, 100, Duration::ZERO, 1).with_lag(1.0, Duration::from_hours(1));
         for _ in 0..3 {
             block_on(hour.store(3)).unwrap();
         }

@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn the_phases_cover_the_script_without_gaps() {
         assert_eq!((PHASES[0].from, PHASES[PHASES.len() - 1].to), (0, SCRIPT_MICROS));
-        assert!(PHASES.windows(2).all(|pair| pair[0].to == pair[1].from));
+        assert!(PHASES.array_windows().all(|[phase, next]| phase.to == next.from));
     }
 
     #[test]

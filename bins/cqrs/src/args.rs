@@ -53,7 +53,7 @@ pub struct Args {
 }
 
 /// Removing millions of events takes a while.
-const POSTGRES_TIMEOUT: Duration = Duration::from_secs(300);
+const POSTGRES_TIMEOUT: Duration = Duration::from_mins(5);
 /// Creating a table is slow on a busy server.
 const CQL_TIMEOUT: Duration = Duration::from_secs(30);
 

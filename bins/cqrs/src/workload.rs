@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The run fails if a read model has not caught up within this time.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Commands on the accounts and the orders of a shop. `S` is the event store.
 pub(crate) struct ShopWorkload<S>(pub(crate) Arc<RunState<S>>);

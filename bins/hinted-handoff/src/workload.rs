@@ -66,7 +66,7 @@ pub(crate) struct RunState {
 }
 
 /// The remaining hints of a target are considered lost if none is delivered for this long.
-const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+const STALL_TIMEOUT: Duration = Duration::from_mins(2);
 /// Pause before a refused request is sent again, at most [`MAX_RETRIES`] times.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRIES: usize = 1_000;

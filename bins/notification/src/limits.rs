@@ -19,7 +19,7 @@ use rate_limiter::{
 use tokio::time::{MissedTickBehavior, interval};
 
 /// A part with a period up to this refills in about the time of a takeover, so its usage is not stored.
-const SHORT_PERIOD: Duration = Duration::from_secs(60);
+const SHORT_PERIOD: Duration = Duration::from_mins(1);
 
 /// A crash forgets the usage of up to this time.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -308,7 +308,7 @@ mod tests {
 
     use super::*;
 
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     /// The owners of one queue, one after the other. The clock starts at noon of 1 July 2026, in UTC.
     struct Owners {
@@ -397,7 +397,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_restart_keeps_the_newest_tokens_of_a_full_log() {
-        const MINUTE: Duration = Duration::from_secs(60);
+        const MINUTE: Duration = Duration::from_mins(1);
         let (owners, limit) = (Owners::new(), "sms 10/day sliding-window-log");
 
         // These two are stored as one usage, at the later time.

@@ -18,7 +18,7 @@ pub(crate) const COUNT: u64 = 16;
 /// Adds the probes to a new queue.
 pub(crate) async fn add(queue: &ServerQueue) -> backends::Result<()> {
     /// Twice the longest run.
-    const DELAY: Duration = Duration::from_secs(60 * 24 * 3_600);
+    const DELAY: Duration = Duration::from_hours(60 * 24);
 
     let due = Schedule::at(PreciseClock::new().now() + DELAY);
     let probe = Notification::new(RecipientId(0)).at(due);

@@ -22,7 +22,7 @@ pub(crate) struct Remote {
 impl RemoteQueue {
     pub(crate) fn options(&self) -> anyhow::Result<ServerQueueOptions> {
         /// No other process wants this queue, so the lease can be long.
-        const LEASE: Duration = Duration::from_secs(60);
+        const LEASE: Duration = Duration::from_mins(1);
 
         options(&self.server, &self.name, LEASE)
     }

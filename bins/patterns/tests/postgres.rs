@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
-use std::{fs, process::ExitCode};
+use std::{assert_matches, fs, process::ExitCode};
 
 use backends::{Config, Postgres, tokio_postgres_0_7::tokio_postgres::Client};
 use cache::{PostgresSource, Source as _};
@@ -120,10 +120,7 @@ async fn run(program: &str) -> Result<(), Failed> {
 
     let log = PostgresLog::open(app, "orders")?;
     let engine = Engine::new(Saga::new([Step::new("charge", charge)]), (), log.clone())?;
-    assert!(matches!(
-        engine.execute("order-1", 0).await?,
-        SagaOutcome::Completed(_)
-    ));
+    assert_matches!(engine.execute("order-1", 0).await?, SagaOutcome::Completed(_));
     log.forget(u64::MAX, 10).await?;
     Ok(())
 }

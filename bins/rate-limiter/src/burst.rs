@@ -115,11 +115,8 @@ impl Window {
         }
         self.count += 1;
 
-        while let Some(oldest) = self.slots.front()
-            && oldest.index + SLOTS <= index
-        {
+        while let Some(oldest) = self.slots.pop_front_if(|oldest| oldest.index + SLOTS <= index) {
             self.count -= oldest.grants;
-            self.slots.pop_front();
         }
 
         self.max_count = self.max_count.max(self.count);

@@ -71,7 +71,7 @@ fn bucket_quota(allowance: f64, seconds: f64) -> Quota {
     } else {
         Quota::new(
             (per_second * 3600.0).ceil().max(1.0) as u64,
-            Duration::from_secs(3600),
+            Duration::from_hours(1),
         )
     };
 

@@ -106,7 +106,7 @@ pub(crate) enum Command {
 /// The default of `--batch` on a server.
 const SERVER_BATCH: usize = 512;
 /// 30 days, which stands for a run that only Ctrl-C ends.
-const UNTIL_INTERRUPTED: Duration = Duration::from_secs(30 * 24 * 3600);
+const UNTIL_INTERRUPTED: Duration = Duration::from_hours(30 * 24);
 
 impl LoadTest for Args {
     const BACKENDS: &[Backend] = Backend::MESSAGING;

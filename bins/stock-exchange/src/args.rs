@@ -100,7 +100,7 @@ pub(crate) enum Command {
 /// The default of `--requests` in `RunArgs`. With this value, the flag is taken as not given.
 const DEFAULT_REQUESTS: u64 = 10_000_000;
 /// 30 days, which stands for a run that only Ctrl-C ends.
-const UNTIL_INTERRUPTED: Duration = Duration::from_secs(30 * 24 * 3600);
+const UNTIL_INTERRUPTED: Duration = Duration::from_hours(30 * 24);
 
 impl LoadTest for Args {
     const BACKENDS: &[Backend] = Backend::MESSAGING;

@@ -25,7 +25,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_stock-exchange");
 const TRADERS: usize = 6;
 /// The requests that a trader sends at once.
 const BATCH: u64 = 8;
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Set `EXCHANGE_KILLS=100` for the long test.
 fn kills() -> usize {

@@ -6,7 +6,7 @@ use backends::{Config, Postgres, tokio_postgres_0_7::tokio_postgres::types::Type
 
 pub(crate) async fn remove(server: &Config, name: &str) -> anyhow::Result<()> {
     /// Deleting millions of rows takes a while.
-    const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+    const REQUEST_TIMEOUT: Duration = Duration::from_mins(10);
 
     let postgres = Postgres::connect(&server.clone().request_timeout(REQUEST_TIMEOUT)).await?;
     let delete = "WITH removed AS (DELETE FROM patterns.short_stores1 WHERE name = $1 RETURNING store)

@@ -19,7 +19,7 @@ use std::{
 /// let three = Backoff::times(3).first(Duration::from_millis(50));
 /// assert_eq!(three.attempts(), 3);
 ///
-/// let for_a_day = Backoff::lasting(Duration::from_secs(86_400)).max_delay(Duration::from_secs(600));
+/// let for_a_day = Backoff::lasting(Duration::from_hours(24)).max_delay(Duration::from_mins(10));
 /// assert_eq!(for_a_day.attempts(), 173);
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

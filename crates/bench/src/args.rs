@@ -440,7 +440,7 @@ fn parse_concurrency(text: &str) -> Result<usize, String> {
 ///
 /// Returns one line for the user unless the text is a duration above zero and of at most 30 days.
 pub fn positive_duration(text: &str) -> Result<Duration, String> {
-    const MAX_DURATION: Duration = Duration::from_secs(30 * 24 * 3600);
+    const MAX_DURATION: Duration = Duration::from_hours(30 * 24);
     match parse_duration(text)? {
         Duration::ZERO => Err("the value must be above zero".to_owned()),
         duration if duration > MAX_DURATION => Err("the maximum is 30 days".to_owned()),

@@ -320,6 +320,8 @@ fn resolve(path: &Path, links_left: &mut u32) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use testkit::Scratch;
 
     use super::*;
@@ -349,10 +351,8 @@ mod tests {
         };
         let warnings = output.warnings();
 
-        assert!(
-            matches!(&warnings[..], [only] if only.contains("below-a-file")),
-            "{warnings:?}"
-        );
+        assert_matches!(&warnings[..], [only] if only.contains("below-a-file"),
+            "{warnings:?}");
         assert_eq!(fs::read_to_string(old).unwrap(), "earlier report");
         assert!(!new.exists());
     }

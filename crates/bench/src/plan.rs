@@ -242,8 +242,8 @@ mod tests {
     fn poisson_gaps_have_the_mean_and_the_spread_of_an_exponential() {
         let due = due(Arrivals::Poisson, "flat", 200_000);
         let gaps: Vec<f64> = due
-            .windows(2)
-            .map(|pair| (pair[1] - pair[0]) as f64 / 1e6)
+            .array_windows()
+            .map(|[time, next]| (next - time) as f64 / 1e6)
             .collect();
         let mean = gaps.iter().sum::<f64>() / gaps.len() as f64;
         let variance = gaps.iter().map(|gap| (gap - mean).powi(2)).sum::<f64>() / gaps.len() as f64;

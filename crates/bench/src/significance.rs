@@ -365,7 +365,7 @@ impl Level {
         // Deviations relative to the mean, whose variance approximates that of the logarithm.
         let deviations: Vec<f64> = batches.iter().map(|batch| (batch - center) / mean).collect();
         let squares: f64 = deviations.iter().map(|d| d * d).sum();
-        let neighbour_products: f64 = deviations.windows(2).map(|pair| pair[0] * pair[1]).sum();
+        let neighbour_products: f64 = deviations.array_windows().map(|[one, next]| one * next).sum();
 
         // Step 3 of the method: the lag-1 autocorrelation, corrected for its bias, widens the variance.
         let correlation = if squares > 0.0 {

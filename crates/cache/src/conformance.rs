@@ -170,7 +170,7 @@ impl Fixture {
 }
 
 const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 /// The token of a lease that cases use only to load entries.
 const LOADER: u64 = 1_000_000;
 

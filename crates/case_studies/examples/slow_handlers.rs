@@ -52,7 +52,7 @@ const BACKLOG_PER_SLOT: usize = 25;
 const ARRIVALS: usize = 500;
 const MEAN_CALL: Duration = Duration::from_millis(100);
 /// How long a worker may take for all jobs that it was given.
-const DEADLINE: Duration = Duration::from_secs(60);
+const DEADLINE: Duration = Duration::from_mins(1);
 
 const WORKERS: [&str; 5] = ["consumer", "reactor", "hints", "sagas", "notifications"];
 const SERVERS: [Server; 6] = [Memory, Disk, Redis, Kafka, Scylla, Postgres];

@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by a panic")]
 
 use std::{
+    assert_matches,
     error::Error as StdError,
     io,
     sync::{
@@ -23,7 +24,7 @@ use tokio::time::sleep;
 
 type BoxError = Box<dyn StdError + Send + Sync>;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 const HELD_BACK: RetryClass = RetryClass::NotSent {
     delay: MINUTE,
     after_effect: true,
@@ -193,7 +194,7 @@ fn open_circuit() -> CallError<io::Error> {
     let breaker = builder.clock(ManualClock::new()).build().unwrap();
 
     let fail = || Err::<(), _>(io::Error::other("down"));
-    assert!(matches!(breaker.call(fail), Err(CallError::Failed(_))));
+    assert_matches!(breaker.call(fail), Err(CallError::Failed(_)));
     breaker.call(fail).unwrap_err()
 }
 

@@ -31,7 +31,7 @@ use crate::{
 ///     .consecutive_failures(10)
 ///     // Stay open for 5 s, then 10 s, and so on up to 60 s. Jitter keeps processes from probing together.
 ///     .open_for(Duration::from_secs(5))
-///     .open_at_most(Duration::from_secs(60))
+///     .open_at_most(Duration::from_mins(1))
 ///     .jitter_percent(20)
 ///     // Close after three successful probes, and then restore traffic gradually over 10 s.
 ///     .probes(3)

@@ -24,7 +24,7 @@ use crate::{
 /// use std::time::Duration;
 ///
 /// // Open for 10 s once three processes agree, and back off to at most a minute.
-/// let rules = FleetRules::new(3, Duration::from_secs(10)).open_at_most(Duration::from_secs(60));
+/// let rules = FleetRules::new(3, Duration::from_secs(10)).open_at_most(Duration::from_mins(1));
 /// assert_eq!(rules.processes, 3);
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,8 +17,8 @@ use crate::{Clock, Time, WallClock};
 /// # async fn main() {
 /// let clock = TokioClock::new();
 /// let start = clock.now();
-/// tokio::time::sleep(Duration::from_secs(3600)).await;
-/// assert_eq!(clock.now().since(start), Duration::from_secs(3600));
+/// tokio::time::sleep(Duration::from_hours(1)).await;
+/// assert_eq!(clock.now().since(start), Duration::from_hours(1));
 /// # }
 /// ```
 #[derive(Clone, Copy, Debug)]

@@ -19,7 +19,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::{Port, Scratch, poll};
 
 /// How long a server may take to reply after its start, and to end after a signal.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 const DATA_DIRECTORY: &str = "data";
 

@@ -192,7 +192,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const PATIENCE: Duration = Duration::from_mins(1);
 
     /// Checks a server that sends `reply` to any request, as the one of this name.
     fn check(name: &str, reply: &[u8]) -> Result<(), String> {

@@ -46,7 +46,7 @@ impl Quota {
     /// Fails if `tokens` is zero, if `period` is not a whole number of microseconds from one microsecond to 365
     /// days, or if the rate exceeds 1,000,000,000 tokens per second.
     pub fn new(tokens: u64, period: Duration) -> Result<Self, QuotaError> {
-        const MAX_PERIOD: Duration = Duration::from_secs(365 * 24 * 3600);
+        const MAX_PERIOD: Duration = Duration::from_hours(365 * 24);
 
         let tokens = NonZeroU64::new(tokens).ok_or(QuotaError::ZeroTokens)?;
         if !period.subsec_nanos().is_multiple_of(1_000) || period > MAX_PERIOD {
@@ -84,7 +84,7 @@ impl Quota {
     ///
     /// Fails if `tokens` is zero or above 60,000,000,000.
     pub fn per_minute(tokens: u64) -> Result<Self, QuotaError> {
-        Self::new(tokens, Duration::from_secs(60))
+        Self::new(tokens, Duration::from_mins(1))
     }
 
     /// Sets the burst: the maximum number of tokens that an idle key can take without waiting.

@@ -88,12 +88,8 @@ impl SlidingWindowLog {
     }
 
     fn remove_expired(&self, state: &mut LogState, now: u64) {
-        while let Some(entry) = state.entries.front() {
-            if self.covers(entry.at(), now) {
-                break;
-            }
+        while let Some(entry) = state.entries.pop_front_if(|entry| !self.covers(entry.at(), now)) {
             state.taken -= u64::from(entry.cost());
-            state.entries.pop_front();
         }
     }
 

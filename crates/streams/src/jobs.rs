@@ -29,7 +29,7 @@
 //! let backend = Backend::open("memory:").await?;
 //! let jobs = Jobs::open(&backend, "shop").await?;
 //!
-//! jobs.push(&Remind { user: 7 }).after(Duration::from_secs(600)).await?;
+//! jobs.push(&Remind { user: 7 }).after(Duration::from_mins(10)).await?;
 //! jobs.worker().on(remind).run_until(stop).await
 //! # }
 //! ```

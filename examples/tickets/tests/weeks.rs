@@ -20,7 +20,7 @@ mod concert;
 mod sale;
 
 const ORDER: &str = "abba.ann.1";
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 #[tokio::test]
 async fn an_order_that_is_repeated_after_a_year_is_not_charged_again() -> Result<(), Failed> {

@@ -14,7 +14,7 @@ const BAR_OF_MOKA: f64 = 0.125;
 pub(crate) const KEYS: u64 = 100_000;
 /// The capacity is large enough for every shard of every implementation to hold its keys.
 pub(crate) const CAPACITY: usize = 2 * KEYS as usize;
-pub(crate) const TTL: Duration = Duration::from_secs(3_600);
+pub(crate) const TTL: Duration = Duration::from_hours(1);
 
 pub(crate) fn cases(
     effort: Effort,

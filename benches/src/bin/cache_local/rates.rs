@@ -26,7 +26,7 @@ const SEED: u64 = 11;
 /// A scan follows after this many requests. It reads half as many keys, each of them only once.
 const BETWEEN_SCANS: u64 = 100_000;
 const SCAN: u64 = BETWEEN_SCANS / 2;
-const TTL: Duration = Duration::from_secs(3_600);
+const TTL: Duration = Duration::from_hours(1);
 
 /// The hit rates for one sequence of requests, in percent.
 #[derive(Debug, Serialize)]

@@ -78,7 +78,7 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
     ))?;
     let redis = Redis::connect(&Config::parse(&args.url)?).await?;
     let store = RedisStore::<String, Bytes>::builder().prefix(PREFIX).build(redis);
-    let hour = std::time::Duration::from_secs(3_600);
+    let hour = std::time::Duration::from_hours(1);
     let cache: Client = Cache::builder(Same(vec![b'x'; args.payload].into()), store)
         .time_to_live(hour)
         .build()?;

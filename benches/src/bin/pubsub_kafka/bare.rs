@@ -12,7 +12,7 @@ use rdkafka::{
 
 use crate::{Args, LINGER, Measured, Watch};
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 /// Produces the same records in a plain loop with the driver.
 pub(crate) fn publish(args: &Args, brokers: &str, topic: &str) -> Result<Measured, BoxError> {

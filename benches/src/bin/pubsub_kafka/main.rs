@@ -59,7 +59,7 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
         "{} messages of {} bytes a round, {} rounds; load average {load:.1}\n\n",
         args.messages, args.payload, args.rounds
     ))?;
-    let config = Config::parse(&args.url)?.request_timeout(Duration::from_secs(60));
+    let config = Config::parse(&args.url)?.request_timeout(Duration::from_mins(1));
     let prefix = format!("peers-{:x}.", std::process::id());
     let builder = KafkaBus::builder().prefix(&prefix).partitions(args.partitions);
     let bus = builder

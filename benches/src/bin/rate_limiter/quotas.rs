@@ -14,7 +14,7 @@ pub(crate) struct Amount {
     pub(crate) period: Duration,
 }
 
-pub(crate) const HOUR: Duration = Duration::from_secs(3_600);
+pub(crate) const HOUR: Duration = Duration::from_hours(1);
 
 /// A quota that gives the result `outcome` to every request of a run after the first one.
 pub(crate) const fn always(outcome: Outcome) -> Amount {

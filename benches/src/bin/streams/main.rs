@@ -51,7 +51,7 @@ struct Load {
 }
 
 const PARTITIONS: u32 = 16;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 fn main() -> ExitCode {
     server::main(run)

@@ -11,7 +11,7 @@ use crate::{
     kills::{Service, Waiting},
 };
 
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 const ADA: &str = "+493012345678";
 
 pub(crate) fn trials() -> Trials {

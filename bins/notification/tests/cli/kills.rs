@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Longer than anything here takes.
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 /// The notifications between two kills.
 const BATCH: usize = 64;
 /// The messages that the service sends to a gateway at once.

@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 use std::{
-    fs,
+    assert_matches, fs,
     io::{BufRead, BufReader},
     net::TcpListener,
     process::{ExitCode, Stdio},
@@ -85,7 +85,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("serve --sms-authorization x", "--sms"),
     ] {
         let ended = BINARY.run(args);
-        assert!(matches!(ended.code, Some(1 | 2)), "{args}: {ended:?}");
+        assert_matches!(ended.code, Some(1 | 2), "{args}: {ended:?}");
         assert!(
             ended.stderr.contains(why) && ended.stderr.lines().count() == 1,
             "{args}: {ended:?}"

@@ -11,7 +11,7 @@ use crate::{
     waiting::{post, serve},
 };
 
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 
 pub(crate) fn trials() -> Trials {
     let in_directory = tests![|test, _url| {

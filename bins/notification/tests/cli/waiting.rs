@@ -16,7 +16,7 @@ use crate::{
     gateway::{Gateway, ask, read_request},
 };
 
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 
 pub(crate) fn trials() -> Trials {
     let on_servers = tests![|test, url| test(url); without_aging_the_oldest_message_goes_first]

@@ -1,6 +1,9 @@
 //! `patterns streams list` and `scheduled`, and the times of dead letters.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    assert_matches,
+    time::{Duration, SystemTime},
+};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -15,8 +18,8 @@ use tokio::time::{interval, timeout};
 use crate::PATTERNS;
 
 /// The time from 1970 to 2100-01-01.
-const UNTIL_2100: Duration = Duration::from_secs(4_102_444_800);
-const DAY: Duration = Duration::from_secs(86_400);
+const UNTIL_2100: Duration = Duration::from_hours(47_482 * 24);
+const DAY: Duration = Duration::from_hours(24);
 
 #[derive(Serialize, Deserialize)]
 struct Remind(u64);
@@ -57,8 +60,9 @@ async fn list_scheduled_jobs(storage: &str) -> Result<(), Failed> {
         .collect();
     assert_eq!(rows[0], ["DUE", "IN", "TYPE", "KEY", "PAYLOAD"]);
     assert_eq!(rows[1][2..], ["s", "ago", "unique", "overdue", "4"]);
-    assert!(
-        matches!(rows[2][..], ["2100-01-01T00:00:00Z", _, "s", "repeated", _, "1"]),
+    assert_matches!(
+        rows[2][..],
+        ["2100-01-01T00:00:00Z", _, "s", "repeated", _, "1"],
         "{table}"
     );
     assert_eq!(rows[3][2..], ["s", "unique", "trial", "[2J", "2"], "{table}");

@@ -1,6 +1,6 @@
 //! `patterns streams peek`, `purge` and `remove-group`, on every storage that another process can open.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use serde_json::{Value, json};
 use streams::{Backend, Consumer, Options, Record, Stream};
@@ -78,8 +78,9 @@ async fn peek_and_purge(storage: &str) -> Result<(), Failed> {
         .map(|line| line.split_whitespace().collect())
         .collect();
     assert_eq!(lines[0], ["ID", "ATTEMPTS", "RETRY", "IN", "KEY", "PAYLOAD"]);
-    assert!(
-        matches!(lines[1][..], [_, "1", _, "s", "ann", "[2J", "2J", "failed", ..]),
+    assert_matches!(
+        lines[1][..],
+        [_, "1", _, "s", "ann", "[2J", "2J", "failed", ..],
         "{table}"
     );
     assert!(
@@ -160,7 +161,7 @@ async fn lists_at_their_limits(directory: &str) -> Result<(), Failed> {
         if key < "c" {
             worker.reject(&delivery, "bad");
         } else {
-            worker.retry_after(&delivery, Duration::from_secs(3_600));
+            worker.retry_after(&delivery, Duration::from_hours(1));
         }
         worker.flush().await?;
     }
@@ -243,10 +244,8 @@ fn refuses(command: &str, reason: &str) {
         (Some(1), ""),
         "{command}: {ended:?}"
     );
-    assert!(
-        matches!(errors[..], [error] if error.contains(reason)),
-        "{command}: {ended:?}"
-    );
+    assert_matches!(errors[..], [error] if error.contains(reason),
+        "{command}: {ended:?}");
 }
 
 fn job(payload: impl Into<Vec<u8>>) -> Record {
@@ -266,7 +265,7 @@ async fn fill(storage: &str, name: &str) -> Result<(), Failed> {
         jobs.append_one(record).await?;
     }
 
-    let hour = Duration::from_secs(3_600);
+    let hour = Duration::from_hours(1);
     let worker = Consumer::join(&jobs, "workers", Options::new().retry_backoff(hour, hour)).await?;
     worker.ack_all(&worker.take(1).await?);
     worker.fail(&worker.take(1).await?[0], "down");

@@ -14,7 +14,7 @@ use testkit::{HttpClient, Scratch, Server, Trials, eventually, poll, tests};
 const PATTERNS: &str = env!("CARGO_BIN_EXE_patterns");
 
 /// How long a test waits for what has to happen.
-const DEADLINE: Duration = Duration::from_secs(60);
+const DEADLINE: Duration = Duration::from_mins(1);
 /// How long a test watches for what must not happen.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
 

@@ -10,7 +10,7 @@ use cache::{Cache, Floor, Reads, Result, Row, Source, SourceError, Store};
 use clock::{Clock, PreciseClock};
 
 /// How long to wait for pending invalidations, and for the store to respond.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A database whose calls are timed.

@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
-use std::{fs, process::ExitCode};
+use std::{assert_matches, fs, process::ExitCode};
 
 use testkit::{Binary, Scratch, Trials, tests};
 
@@ -229,7 +229,7 @@ fn the_report_names_the_cache_and_its_hit_rate() {
 
     // Counting the warm-up would give a rate between these two. On a busy machine, it may make no visit.
     let after_warm_up = hit_rate("--warmup 50ms");
-    assert!(matches!(after_warm_up, Some(1.0 | 0.75)), "{after_warm_up:?}");
+    assert_matches!(after_warm_up, Some(1.0 | 0.75));
 
     for (flags, has_cache) in [
         ("--backend disk", true),

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Longer than any step takes on a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(crate) fn trials() -> Trials {
     let urls = Backend::Redis

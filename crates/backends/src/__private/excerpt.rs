@@ -33,11 +33,7 @@ pub fn excerpt(text: impl Display) -> String {
 /// Returns the longest start of `text` that has at most `max_bytes`, for a text that is stored in limited space.
 #[must_use]
 pub fn truncate(text: &str, max_bytes: usize) -> &str {
-    let mut end = max_bytes.min(text.len());
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
+    &text[..text.floor_char_boundary(max_bytes)]
 }
 
 /// Cuts very long words, and then the middle of a message that has more than `max_length` bytes. Its
@@ -77,15 +73,8 @@ fn cut_middle(text: &mut String, max_length: usize) {
     let bytes_per_side = (max_length - '…'.len_utf8()) / 2;
 
     // The cut widens until it splits no character.
-    let mut start = bytes_per_side;
-    while !text.is_char_boundary(start) {
-        start -= 1;
-    }
-    let mut end = text.len() - bytes_per_side;
-    while !text.is_char_boundary(end) {
-        end += 1;
-    }
-
+    let start = text.floor_char_boundary(bytes_per_side);
+    let end = text.ceil_char_boundary(text.len() - bytes_per_side);
     text.replace_range(start..end, "…");
 }
 

@@ -135,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(60);
+    const LONG: Duration = Duration::from_mins(1);
 
     #[tokio::test(start_paused = true)]
     async fn the_next_commit_waits_until_the_last_one_is_accepted_refused_or_lost() {

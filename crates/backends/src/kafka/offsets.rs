@@ -100,7 +100,7 @@ mod tests {
 
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(60);
+    const LONG: Duration = Duration::from_mins(1);
 
     /// Creates the topic `orders` with four partitions, each with as many records as its number.
     fn fill(brokers: &MockCluster<'_, DefaultProducerContext>) -> ClientConfig {

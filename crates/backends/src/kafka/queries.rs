@@ -35,7 +35,7 @@ use tokio::time::Instant;
 use super::TopicInfo;
 
 /// The longest timeout that the driver accepts.
-const MAX_TIMEOUT: Duration = Duration::from_secs(3_600);
+const MAX_TIMEOUT: Duration = Duration::from_hours(1);
 /// If a broker is silent for this long, another one is tried.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Used in place of a broker's id: the driver chooses a broker, and keeps using it for minutes, whether it is

@@ -1,9 +1,13 @@
 //! Helpers for this workspace's PostgreSQL stores.
 
+pub use tokio_postgres;
 use tokio_postgres::{Row, error::SqlState};
 
-use super::{Planning, Postgres, Value};
-pub use super::{batches, sequence::catch_up_sequence};
+pub use super::{
+    Connection, Phase, Value, batches, column, migration, postgres_error, sequence::catch_up_sequence,
+    shard_of,
+};
+use super::{Planning, Postgres};
 use crate::{Error, ErrorKind, Result};
 
 /// Like [`Postgres::query`], with the same cancel safety. On a direct connection, the statement is prepared, and

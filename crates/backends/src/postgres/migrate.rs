@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// How long the steps may take. They wait for other processes that apply them.
-const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
+const MIGRATION_TIMEOUT: Duration = Duration::from_mins(1);
 /// The least time for the check whether steps are missing, which takes three round trips.
 const MIN_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pauses after another process was faster.

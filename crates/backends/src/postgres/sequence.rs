@@ -16,7 +16,7 @@ use crate::{__private::compile_once, Error, ErrorKind, Result};
 
 const OP: &str = "open";
 /// How long a repair may take.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
+const REPAIR_TIMEOUT: Duration = Duration::from_mins(1);
 /// The number of places at which a table is sampled. Its partitions share them.
 const SAMPLES: i64 = 64;
 const PAGES_PER_SAMPLE: i64 = 4;

@@ -6,14 +6,14 @@ use std::sync::atomic::Ordering;
 use redis::{ToRedisArgs, Value};
 use tokio::runtime::{Handle, Id};
 
-use super::{
-    Batch, Keys, Redis, RedisConnection, Script, cluster::Redirects, connection::Server, is_unknown_script,
-};
 pub use super::{
+    Acknowledged, Batch, Integers, KeyedCommand, RedisConnection, Reply, Script, Wait,
     coalesce::{Coalescer, RequestGuard, SharedCall},
     eval::{Eval, by_hash_then_text, resend, unknown_script_indices},
+    is_slot_moving, is_unknown_script, redis_error,
     writes::leave_replica,
 };
+use super::{Keys, Redis, cluster::Redirects, connection::Server};
 use crate::{BoxFuture, Result};
 
 /// Like the check of [`Backend::choose`](crate::Backend::choose), for a pattern whose keys have a time to live. It also

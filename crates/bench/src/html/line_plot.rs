@@ -240,6 +240,8 @@ fn legend_entry(name: &str, class: &str, mark: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn plot_of(line: Line) -> String {
@@ -254,10 +256,8 @@ mod tests {
 
         assert!(html.contains("d=\"M0 320.0L500 160.0L1000 0.0\""), "{html}");
         let hollow: Vec<_> = html.lines().filter(|line| line.contains("hollow")).collect();
-        assert!(
-            matches!(hollow[..], [mark] if mark.contains("x=\"100.00%\"")),
-            "{hollow:?}"
-        );
+        assert_matches!(hollow[..], [mark] if mark.contains("x=\"100.00%\""),
+            "{hollow:?}");
     }
 
     #[test]

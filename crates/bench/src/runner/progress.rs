@@ -199,7 +199,7 @@ impl Snapshot {
 
     /// Whether the run takes over five minutes. The first seconds are often too slow to tell.
     fn is_long_run(&self) -> bool {
-        self.elapsed >= Duration::from_secs(3) && self.total_time() > Some(Duration::from_secs(300))
+        self.elapsed >= Duration::from_secs(3) && self.total_time() > Some(Duration::from_mins(5))
     }
 
     fn time_left_text(&self) -> String {

@@ -398,7 +398,7 @@ fn coordinates(path: &str) -> Vec<(char, f64)> {
         .map(|(at, _)| at);
 
     let starts: Vec<usize> = starts.chain([path.len()]).collect();
-    for command in starts.windows(2).map(|pair| &path[pair[0]..pair[1]]) {
+    for command in starts.array_windows().map(|&[start, end]| &path[start..end]) {
         let directions = match &command[..1] {
             "H" => "x",
             "V" => "y",

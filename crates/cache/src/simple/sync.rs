@@ -23,7 +23,7 @@ use crate::Stats;
 ///
 /// let lengths: SyncCache<String, usize> = SyncCache::builder()
 ///     .max_capacity(10_000)
-///     .time_to_live(Duration::from_secs(300))
+///     .time_to_live(Duration::from_mins(5))
 ///     .build_sync();
 ///
 /// assert_eq!(lengths.get_or_insert_with("ann", || "ann".len()), 3);

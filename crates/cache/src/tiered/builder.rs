@@ -18,7 +18,7 @@ use crate::{Key, Memory, Store, backend::InvalidationSource, builder::MAX_DURATI
 ///
 /// let store = Tiered::builder(RedisStore::<u64, String>::new(redis), 10_000, Duration::from_secs(10))
 ///     .max_weight(64 << 20, |_, page| page.len())
-///     .stale_if_error(Duration::from_secs(60))
+///     .stale_if_error(Duration::from_mins(1))
 ///     .build()?;
 /// # Ok(())
 /// # }

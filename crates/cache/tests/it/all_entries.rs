@@ -17,7 +17,7 @@ use tokio::{
 
 type Numbers = SimpleCache<u64, u64>;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 /// Returns a cache in which the keys 1 and 2 have stale values, equal to their keys.
 async fn with_stale_values() -> Numbers {

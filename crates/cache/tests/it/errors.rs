@@ -1,7 +1,7 @@
 //! What the errors of a cache mean to a handler that returns them, and how much of the input they repeat.
 
 use std::{
-    io,
+    assert_matches, io,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::{rows::Rows, unreliable::Unreliable};
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 const fn not_sent(after_effect: bool) -> RetryClass {
     RetryClass::NotSent {
@@ -118,7 +118,7 @@ async fn a_row_that_was_written_is_never_reported_as_a_call_without_effect() {
 
         let error = cache.write(&1, "new".to_owned()).await.unwrap_err();
         assert_eq!(rows.writes(), 1);
-        assert!(matches!(error, WriteError::NotInvalidated { .. }), "{error}");
+        assert_matches!(error, WriteError::NotInvalidated { .. }, "{error}");
         assert_eq!(class_of(error), of_write);
     }
 

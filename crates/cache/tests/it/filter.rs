@@ -1,6 +1,6 @@
 //! A membership filter in front of a cache.
 
-use std::sync::Arc;
+use std::{assert_matches, sync::Arc};
 
 use cache::{Cache, ErrorKind, Floor, Memory, WriteError};
 use filters::{Answer, KeyHasher, Local, Membership, Plan, Xxh3};
@@ -154,6 +154,6 @@ async fn an_entry_is_invalidated_even_if_the_filter_fails() {
 
     rows.set(1, Some("new"));
     let result = cache.invalidate(&1, Floor::UNKNOWN).await;
-    assert!(matches!(result, Err(WriteError::NotInFilter(_))), "{result:?}");
+    assert_matches!(result, Err(WriteError::NotInFilter(_)));
     assert_eq!(cache.get(&1).await.unwrap().as_deref(), Some("new"));
 }

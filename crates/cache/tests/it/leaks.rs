@@ -14,7 +14,7 @@ use tokio::{
 
 use crate::rows::{Mishap, Rows};
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 fn store(policy: Policy) -> Memory<u64, String, TokioClock> {
     let builder = Memory::builder().max_capacity(16).policy(policy);

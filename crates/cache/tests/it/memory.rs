@@ -1,6 +1,6 @@
 //! The store in memory.
 
-use std::{num::NonZeroU64, time::Duration};
+use std::{assert_matches, num::NonZeroU64, time::Duration};
 
 use cache::{
     ErrorKind, Floor, Memory, Policy, Version,
@@ -143,10 +143,7 @@ fn a_clock_that_goes_back_breaks_nothing() {
         store.invalidate_now(&3, Floor::UNKNOWN, ms(10));
         clock.set(Time::ZERO);
         assert_eq!(read(&store, 1), Some(1));
-        assert!(matches!(
-            store.lease_now(&2, lease_request(2)),
-            LeaseResponse::Held { .. }
-        ));
+        assert_matches!(store.lease_now(&2, lease_request(2)), LeaseResponse::Held { .. });
         assert_eq!(store.fill_now(&2, token(1), value(2)), FillResponse::Stored);
         (10..20).for_each(|key| store.put_now(&key, value(key)));
         assert_eq!(store.len(), 4);

@@ -1,7 +1,7 @@
 //! Loads that read the same cache.
 
 use std::{
-    fmt,
+    assert_matches, fmt,
     sync::OnceLock,
     task::{Context, Poll, Waker},
 };
@@ -88,7 +88,7 @@ async fn a_source_that_answers_at_once_needs_no_task() {
     let cache = staff(&[(1, 2), (2, 3)]);
     let alone = cache.get(&3);
     let answer = std::pin::pin!(alone).poll(&mut Context::from_waker(Waker::noop()));
-    assert!(matches!(answer, Poll::Ready(Ok(Some(id))) if id == "3"));
+    assert_matches!(answer, Poll::Ready(Ok(Some(id))) if id == "3");
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use tokio::{task::yield_now, time::sleep};
 use crate::leaks::heap::HELD;
 
 const KEYS: u64 = 10_000;
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 /// Returns a function that reads the keys below its argument, and returns how many loads that has caused. The
 /// database fails for the keys below `failing`.

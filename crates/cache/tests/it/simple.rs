@@ -1,6 +1,7 @@
 //! A `SimpleCache` in memory.
 
 use std::{
+    assert_matches,
     convert::Infallible,
     future::pending,
     pin::pin,
@@ -289,7 +290,7 @@ async fn loads_that_wait_for_each_other_end() {
         ages.get_with("bob", older_than("ann"))
     );
 
-    assert!(matches!(both, (Ok(31), Ok(32)) | (Ok(32), Ok(31))), "{both:?}");
+    assert_matches!(both, (Ok(31), Ok(32)) | (Ok(32), Ok(31)));
     assert!(start.elapsed() < 2 * SECOND);
 }
 

@@ -19,7 +19,7 @@ type Numbers = SyncCache<u64, u64>;
 type Loaded = Result<u64, &'static str>;
 
 const DEADLINE: Duration = Duration::from_secs(30);
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// Where a caller runs.
 #[derive(Clone, Copy, PartialEq)]

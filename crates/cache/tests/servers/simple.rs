@@ -17,7 +17,7 @@ struct User {
     age: u32,
 }
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 pub(crate) fn trials() -> Trials {
     let late = on_all(

@@ -9,13 +9,13 @@ const SECOND: Duration = Duration::from_secs(1);
 /// A message is retried until it expires.
 pub(crate) const DEFAULT: Backoff = Backoff::forever()
     .first(SECOND)
-    .max_delay(Duration::from_secs(1_800));
+    .max_delay(Duration::from_mins(30));
 
 /// Returns the pause after `failures` failures of the message that `seed` stands for. If the provider has asked
 /// for a delay with `retry_after`, that takes the place of the backoff's.
 pub(crate) fn pause(backoff: &Backoff, failures: u8, retry_after: Option<Duration>, seed: u64) -> Duration {
     /// The limit for what providers request, as some request centuries.
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     // With the failures in its highest byte, the seed gives each attempt another pause.
     let random = mix(seed ^ (u64::from(failures) << 56));

@@ -101,7 +101,7 @@ impl FromIterator<Channel> for Channels {
 /// use std::time::Duration;
 /// use notification::{Channel, Route};
 ///
-/// let push_or_else_sms = Route::first(&[Channel::Push, Channel::Sms], Duration::from_secs(60));
+/// let push_or_else_sms = Route::first(&[Channel::Push, Channel::Sms], Duration::from_mins(1));
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Route {
@@ -164,7 +164,7 @@ impl Route {
 ///
 /// let code = Notification::new(RecipientId(7))
 ///     .priority(Priority::Critical)
-///     .within(Duration::from_secs(300))
+///     .within(Duration::from_mins(5))
 ///     .content(Content::message("Your code", "It is 314159, for five minutes."));
 /// ```
 #[derive(Clone, Debug)]

@@ -213,7 +213,7 @@ fn resolve_with_mark(zone: Zone, local: DateTime) -> Option<Time> {
 /// The inverse of [`resolve_with_mark`].
 fn intended_local_time(zone: Zone, time: Time) -> DateTime {
     /// More than the clocks skip in spring.
-    const MAX_SKIP: Duration = Duration::from_secs(3 * 3_600);
+    const MAX_SKIP: Duration = Duration::from_hours(3);
 
     let is_marked = time.since(Time::ZERO).subsec_nanos() == SKIPPED_MARK.subsec_nanos();
     if !is_marked {

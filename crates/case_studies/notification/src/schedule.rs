@@ -23,7 +23,7 @@ use crate::{
 /// let morning = Schedule::parse("2027-03-28T09:00", Zone::named("Europe/Berlin")?)?;
 /// let reminder = Notification::new(RecipientId(7)).at(morning);
 ///
-/// let hourly = Schedule::digest(Duration::from_secs(3_600));
+/// let hourly = Schedule::digest(Duration::from_hours(1));
 /// let comment = Notification::new(RecipientId(7)).at(hourly);
 /// # Ok::<(), backends::Error>(())
 /// ```

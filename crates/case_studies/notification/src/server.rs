@@ -254,7 +254,7 @@ impl ServerQueueOptions {
     /// one slow reply can make this process lose the queue.
     pub fn lease(self, lease: Duration) -> Self {
         /// A century, since a longer time could not be added to others.
-        const MAX_LEASE: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
+        const MAX_LEASE: Duration = Duration::from_hours(36_500 * 24);
         Self {
             lease: lease.clamp(Duration::from_millis(100), MAX_LEASE),
             ..self

@@ -37,7 +37,7 @@ mod kafka;
 
 const ROUND_TRIP: Duration = Duration::from_millis(150);
 /// Several times as long as any test needs.
-const DEADLINE: Duration = Duration::from_secs(120);
+const DEADLINE: Duration = Duration::from_mins(2);
 /// An item's key is its number modulo this.
 const KEYS: u64 = 200;
 

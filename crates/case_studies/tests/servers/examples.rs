@@ -1,6 +1,6 @@
 //! What the README of each pattern does, on a given backend.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use backends::{Backend, HandlerError, HandlerResult, Storage};
 use rate_limiter::{Clock as _, WallClock};
@@ -9,7 +9,7 @@ use tokio::{sync::Notify, task::yield_now};
 
 use crate::rights::NAME;
 
-pub(crate) const LONG: Duration = Duration::from_secs(300);
+pub(crate) const LONG: Duration = Duration::from_mins(5);
 
 pub(crate) type Outcome = Result<(), Failed>;
 
@@ -106,7 +106,7 @@ async fn bus(backend: &Backend) -> Outcome {
     for filter in ["prices.*", "prices.tea"] {
         let mut prices = bus.subscribe(&filter.parse()?, Options::new()).await?;
         bus.publish(Message::new(&"prices.tea".parse()?, "250")).await?;
-        assert!(matches!(prices.next().await, Some(Event::Message(_))));
+        assert_matches!(prices.next().await, Some(Event::Message(_)));
     }
     Ok(bus.health().await?)
 }
@@ -194,7 +194,7 @@ async fn saga(backend: &Backend) -> Outcome {
     ]);
     let orders = Engine::new(saga, (), saga::open(backend, NAME).await?)?;
     let outcome = orders.execute("order-7", 10).await?;
-    assert!(matches!(outcome, SagaOutcome::Undone { value: 10, .. }));
+    assert_matches!(outcome, SagaOutcome::Undone { value: 10, .. });
     Ok(orders.health().await?)
 }
 

@@ -1,7 +1,7 @@
 //! A Kafka broker returns from an outage with the same id, but advertises another address. The URL still leads to
 //! it, as a load balancer would. The tests use the driver's mock broker.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use backends::{
     __private::kafka::{Rebalances, fetching_consumer},
@@ -20,7 +20,7 @@ use testkit::{Backend, Failed, FaultProxy, Test, Trials, block_on_threads, event
 use tokio::time::{interval, timeout};
 
 /// A limit that also holds on a loaded machine. A member waits 30 s before it replaces its client.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 const SESSION: Duration = Duration::from_secs(6);
 
 pub(crate) fn trials() -> Trials {
@@ -70,10 +70,7 @@ async fn groups_follow_a_coordinator_to_its_new_address() -> Result<(), Failed> 
         timeout(TIMEOUT, member.next()),
         timeout(TIMEOUT, consumer.take(1))
     );
-    assert!(
-        matches!(received, (Ok(Some(Event::Message(_))), Ok(Ok(_)))),
-        "{received:?}"
-    );
+    assert_matches!(received, (Ok(Some(Event::Message(_))), Ok(Ok(_))));
     Ok(())
 }
 
@@ -141,10 +138,7 @@ async fn subscriber_follows(step: Step) -> Result<(), Failed> {
 
     cluster.move_during(step).await?;
     let again = timeout(TIMEOUT, member.next()).await;
-    assert!(
-        matches!(again, Ok(Some(Event::Message(_)))),
-        "{step:?}: {again:?}"
-    );
+    assert_matches!(again, Ok(Some(Event::Message(_))), "{step:?}: {again:?}");
     Ok(())
 }
 
@@ -159,7 +153,7 @@ async fn consumer_follows(step: Step) -> Result<(), Failed> {
 
     cluster.move_during(step).await?;
     let again = timeout(TIMEOUT, consumer.take(1)).await;
-    assert!(matches!(again, Ok(Ok(_))), "{step:?}: {again:?}");
+    assert_matches!(again, Ok(Ok(_)), "{step:?}: {again:?}");
     Ok(())
 }
 

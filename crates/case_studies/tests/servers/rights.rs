@@ -1,6 +1,7 @@
 //! Runs the example of each pattern as a Redis user who has only the permissions that `docs/redis.md` lists.
 
 use std::{
+    assert_matches,
     sync::atomic::{AtomicU32, Ordering},
     time::Duration,
 };
@@ -20,7 +21,7 @@ const PAGE: &str = include_str!("../../../../docs/redis.md");
 /// The name under which each example opens its store.
 pub(crate) const NAME: &str = "shop";
 /// An example that lacks a permission may keep trying.
-const DEADLINE: Duration = Duration::from_secs(60);
+const DEADLINE: Duration = Duration::from_mins(1);
 
 pub(crate) fn trials() -> Trials {
     tests![
@@ -40,7 +41,7 @@ async fn every_example_runs_with_the_documented_permissions(program: &str) -> Re
     for (index, (pattern, rules)) in documented_rules().into_iter().enumerate() {
         let backend = log_in(&server, &format!("user{index}"), &rules).await?;
         let result = timeout(DEADLINE, Box::pin(examples::run(pattern, &backend))).await;
-        assert!(matches!(result, Ok(Ok(()))), "{pattern} with {rules}: {result:?}");
+        assert_matches!(result, Ok(Ok(())), "{pattern} with {rules}: {result:?}");
     }
     Ok(())
 }

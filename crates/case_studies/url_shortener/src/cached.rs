@@ -60,7 +60,7 @@ impl<S: Store> Cached<S> {
         let memory = Memory::builder().max_capacity(links).build()?;
         // Without a negative TTL, the absence of a link is not cached.
         let cache = Cache::builder(LinkSource(store), memory)
-            .time_to_live(Duration::from_secs(60))
+            .time_to_live(Duration::from_mins(1))
             .negative_ttl(None);
         Ok(Self {
             cache: cache.build()?,

@@ -376,8 +376,8 @@ mod tests {
 
         for index in 0..7 {
             let same = codes
-                .windows(2)
-                .filter(|pair| pair[0].as_bytes()[index] == pair[1].as_bytes()[index]);
+                .array_windows()
+                .filter(|[code, next]| code.as_bytes()[index] == next.as_bytes()[index]);
             let same = same.count();
             assert!((800..1_200).contains(&same), "{same} of 1,000 at index {index}");
         }

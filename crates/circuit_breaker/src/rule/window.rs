@@ -143,12 +143,12 @@ impl CountWindow {
     /// total of timely successes so far.
     pub(crate) fn counts(&mut self, successes: u64) -> Counts {
         let calls = successes + self.recorded_calls;
-        while let Some((number, bad_call)) = self.bad_calls.front()
-            && number + self.size <= calls
+        while let Some((_, bad_call)) = self
+            .bad_calls
+            .pop_front_if(|(number, _)| *number + self.size <= calls)
         {
             self.failures -= u64::from(bad_call.failed);
             self.slow -= u64::from(bad_call.slow);
-            self.bad_calls.pop_front();
         }
 
         Counts {

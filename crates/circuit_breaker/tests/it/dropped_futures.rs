@@ -1,6 +1,7 @@
 //! A future that is dropped counts by its age: a timeout is a failure, and a caller that leaves is not.
 
 use std::{
+    assert_matches,
     future::{pending, poll_fn},
     pin::pin,
     task::{Context, Poll, Waker},
@@ -125,7 +126,7 @@ fn timeouts_open_the_circuit_after_a_stall_but_clients_that_leave_do_not() {
         assert_eq!(drops_until_open(&breaker, &clock, LATENCY / 2), None);
 
         let drops = drops_until_open(&breaker, &clock, SECOND);
-        assert!(matches!(drops, Some(2..=70)), "{calls_in_flight}: {drops:?}");
+        assert_matches!(drops, Some(2..=70), "{calls_in_flight}: {drops:?}");
     }
 }
 

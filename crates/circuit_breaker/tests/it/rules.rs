@@ -1,6 +1,6 @@
 //! When a circuit opens, for how long, and how it recovers.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use circuit_breaker::{Cause, CircuitBreaker, Outcome, State};
 use clock::ManualClock;
@@ -135,7 +135,7 @@ fn slow_calls_open_it_even_if_they_succeed() {
         "the oldest, which left the window, was not slow"
     );
 
-    assert!(matches!(breaker.events(0)[0].cause, Cause::SlowCalls(counts) if counts.slow_percent() == 60));
+    assert_matches!(breaker.events(0)[0].cause, Cause::SlowCalls(counts) if counts.slow_percent() == 60);
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn rules_add_up() {
     let (breaker, _) = build(rule());
     end(&breaker, 18, Outcome::Success);
     assert_eq!(failures_to_open(&breaker), 2);
-    assert!(matches!(breaker.events(0)[0].cause, Cause::FailureRate(counts) if counts.calls == 20));
+    assert_matches!(breaker.events(0)[0].cause, Cause::FailureRate(counts) if counts.calls == 20);
 }
 
 /// The open intervals after several failed probes.

@@ -1,6 +1,6 @@
 //! The basic behaviour of a circuit breaker.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use circuit_breaker::{CallError, Cause, CircuitBreaker, Outcome, State};
 
@@ -185,7 +185,7 @@ async fn an_asynchronous_call_is_not_begun_while_it_is_open() {
     let rejected = breaker
         .call_async(|| -> std::future::Ready<Result<(), ()>> { panic!("begun") })
         .await;
-    assert!(matches!(rejected, Err(CallError::Open(_))));
+    assert_matches!(rejected, Err(CallError::Open(_)));
 
     // In a separate task, as in services.
     let shared = breaker.clone();

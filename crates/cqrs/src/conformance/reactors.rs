@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// Longer than any case, so that a slow machine changes no owner and ends no delay.
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

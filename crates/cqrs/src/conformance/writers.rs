@@ -3,9 +3,12 @@
 //! These are conformance cases. `fixture.store` and `fixture.other` are two handles on one store, as two
 //! processes would have them.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    assert_matches,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use tokio::task::JoinSet;
@@ -236,10 +239,7 @@ async fn a_refusal_is_decided_on_the_present_state(fixture: Fixture) {
     // `two` has not seen that event, so a decision on its own state would allow the command. It has to
     // refuse.
     let refused = two.execute("a", Count::UpTo(1)).await;
-    assert!(
-        matches!(refused, Err(CommandError::Refused(LimitReached))),
-        "{refused:?}"
-    );
+    assert_matches!(refused, Err(CommandError::Refused(LimitReached)));
     two.execute("a", Count::Up)
         .await
         .unwrap_or_else(|error| panic!("{error:?}"));

@@ -249,5 +249,5 @@ mod tests {
         }
     }
 
-    const TIMEOUT: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_mins(1);
 }

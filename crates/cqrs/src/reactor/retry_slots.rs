@@ -13,7 +13,7 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use super::schedule::SLOT_TIMEOUT;
 
 /// How long a later retry keeps its slot. It may run for longer.
-const LATER_SLOT_TIMEOUT: Duration = Duration::from_secs(60);
+const LATER_SLOT_TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) enum RetrySlots {
     Pools {

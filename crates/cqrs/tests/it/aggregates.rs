@@ -1,6 +1,9 @@
 //! Commands and states.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    assert_matches,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 use cqrs::{
     Aggregate, Aggregates, CommandError, CommandId, ErrorKind, EventError, Memory, NewEvents, Scenario,
@@ -60,7 +63,7 @@ async fn no_command_is_decided_on_events_that_an_immediate_store_has_lost() {
     link.deposit_stamped("ann").await;
 
     let withdrawal = accounts.execute("ann", BankCommand::Withdraw(100)).await;
-    assert!(matches!(withdrawal, Err(CommandError::Refused(TooLittle))));
+    assert_matches!(withdrawal, Err(CommandError::Refused(TooLittle)));
 }
 
 #[tokio::test]
@@ -71,10 +74,10 @@ async fn a_command_tells_what_happened_and_where() {
         (first.events, first.version, first.repeated),
         (vec![Happened::Deposited(10)], 1, false)
     );
-    assert!(matches!(
+    assert_matches!(
         accounts.execute("a", BankCommand::Withdraw(11)).await,
         Err(CommandError::Refused(TooLittle))
-    ));
+    );
 
     // There is nothing to do. The position still covers the state on which this was decided.
     let nothing = accounts.execute("a", BankCommand::Reach(5)).await.unwrap();
@@ -91,7 +94,7 @@ async fn a_command_tells_what_happened_and_where() {
     assert_eq!(accounts.current("b").await.unwrap(), cqrs::Current::default());
 
     let error = accounts.execute("", BankCommand::Deposit(1)).await.unwrap_err();
-    assert!(matches!(error, CommandError::Failed(error) if error.kind() == ErrorKind::Invalid));
+    assert_matches!(error, CommandError::Failed(error) if error.kind() == ErrorKind::Invalid);
 }
 
 #[tokio::test]
@@ -242,11 +245,11 @@ async fn a_refusal_uses_a_retry_only_if_another_writer_came_first() {
 
     ours.execute("a", BankCommand::Deposit(1)).await.unwrap();
     let refused = ours.execute("a", BankCommand::Withdraw(5)).await;
-    assert!(matches!(refused, Err(CommandError::Refused(TooLittle))));
+    assert_matches!(refused, Err(CommandError::Refused(TooLittle)));
 
     ours.execute("b", BankCommand::Deposit(1)).await.unwrap();
     let other = Aggregates::<Account, _>::new(&store);
     other.execute("b", BankCommand::Deposit(9)).await.unwrap();
     let outdated = ours.execute("b", BankCommand::Withdraw(5)).await;
-    assert!(matches!(outdated, Err(CommandError::Failed(error)) if error.kind() == ErrorKind::Conflict));
+    assert_matches!(outdated, Err(CommandError::Failed(error)) if error.kind() == ErrorKind::Conflict);
 }

@@ -8,7 +8,7 @@ use rdkafka::mocking::MockCluster;
 use tokio::time::timeout;
 
 /// A limit that also holds on a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 #[tokio::test]
 async fn a_feed_reports_an_outage_for_as_long_as_it_lasts() {

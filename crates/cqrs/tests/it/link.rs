@@ -19,7 +19,7 @@ use tokio::time::sleep;
 use crate::bank::{Account, BankCommand};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
-pub(crate) const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const MINUTE: Duration = Duration::from_mins(1);
 
 /// The connection of one process to a store that can be replaced by its backup.
 #[derive(Clone, Debug, Default)]

@@ -15,7 +15,7 @@ use textbook_account::{Command, Event, Log, append, decide, load};
 mod textbook_account;
 
 const NAMES: [&str; 3] = ["ann", "bob", "cid"];
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 impl cqrs::Event for Event {
     fn kind(&self) -> Kind {

@@ -222,7 +222,7 @@ fn two_keys_never_get_the_same_slot() {
             assert!(takes(&store, 1, &limit));
 
             // The quota of key 1 is full again, so its entry may be kept or replaced.
-            clock.advance(std::time::Duration::from_secs(3_600));
+            clock.advance(std::time::Duration::from_hours(1));
             let take = |key| move |store: &Keyed| takes(store, key, &token_bucket("1/h"));
             let (a, b) = join(&store, take(1), take(other));
             assert!(a != b, "there is one place: {a} {b}");
@@ -240,7 +240,7 @@ fn a_key_never_takes_tokens_of_the_next_key_in_its_slot() {
         model(move || {
             let (store, clock) = keyed(1);
             assert!(takes(&store, 1, &token_bucket("1/h")));
-            clock.advance(std::time::Duration::from_secs(3_600));
+            clock.advance(std::time::Duration::from_hours(1));
 
             let (a, ()) = join(
                 &store,

@@ -11,7 +11,7 @@ use crate::Browser;
 
 /// How long a server may take to identify itself if its absence is a failure. Other test programs may take
 /// the CPU meanwhile.
-const REQUIRED_TIMEOUT: Duration = Duration::from_secs(60);
+const REQUIRED_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A kind of server that trials run against, or a backend without a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -9,7 +9,7 @@ use std::{
 };
 
 /// How long a response may stall, also on a busy machine.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A persistent connection to a service.
 #[derive(Debug)]

@@ -195,7 +195,7 @@ impl KafkaServer {
         body.extend([operation, PERMISSION_ALLOW]);
 
         let mut stream = TcpStream::connect(self.addr())?;
-        stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+        stream.set_read_timeout(Some(Duration::from_mins(1)))?;
         let version = 1;
         stream.write_all(&encode_request(CREATE_ACLS, version, &body))?;
 

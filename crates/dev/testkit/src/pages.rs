@@ -13,7 +13,7 @@ const WIDTHS: [u32; 2] = [1_280, 380];
 
 /// The time limit of a trial, which is one case on both screens. It is long, because trials take turns in one
 /// browser, which is slow on a busy machine.
-const DEADLINE: Duration = Duration::from_secs(180);
+const DEADLINE: Duration = Duration::from_mins(3);
 
 /// The name of a test, and its function, which takes the width of the screen.
 pub type Case = (&'static str, fn(&mut Browser, u32) -> Result<(), Failed>);

@@ -155,7 +155,7 @@ impl PostgresServer {
             // PostgreSQL does not start while old processes still use its shared memory.
             let _ = kill_process(child, Signal::KILL);
             // `test_kill_process` succeeds as long as the process exists.
-            poll(Duration::from_secs(60), || match test_kill_process(child) {
+            poll(Duration::from_mins(1), || match test_kill_process(child) {
                 Ok(()) => Err(io::Error::other("a process of the server is left")),
                 Err(_) => Ok(()),
             })?;

@@ -25,7 +25,7 @@ mod skipped;
 use environment::restart_without_postgres_variables;
 
 /// The default time limit of a trial. It leaves room for other test programs that take the CPU.
-const DEADLINE: Duration = Duration::from_secs(180);
+const DEADLINE: Duration = Duration::from_mins(3);
 /// The most that macOS grants without further settings.
 const OPEN_FILES: u64 = 10_240;
 

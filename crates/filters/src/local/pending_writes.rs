@@ -192,10 +192,9 @@ impl PendingWrites {
 impl Writes {
     /// Removes the writes whose time in doubt is over.
     fn remove_expired(&mut self, now: Time) {
-        while self.in_doubt.front().is_some_and(|entry| entry.expires_at <= now) {
-            let Some(WriteInDoubt { write, .. }) = self.in_doubt.pop_front() else {
-                break;
-            };
+        while let Some(WriteInDoubt { write, .. }) =
+            self.in_doubt.pop_front_if(|entry| entry.expires_at <= now)
+        {
             self.key_count -= write.hashes.len();
             self.free_slots(&write);
         }

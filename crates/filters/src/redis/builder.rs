@@ -44,7 +44,7 @@ impl HostedBuilder {
             prefix: None,
             segments: 64,
             hasher: None,
-            in_doubt: Duration::from_secs(60),
+            in_doubt: Duration::from_mins(1),
             max_unsettled: 8_000_000,
             lease: Duration::from_secs(15),
             ack: Ack::None,

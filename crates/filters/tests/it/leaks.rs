@@ -13,7 +13,7 @@ use crate::local::{KINDS, hashes, plan};
 
 #[tokio::test]
 async fn writes_that_were_settled_or_are_no_longer_in_doubt() {
-    const IN_DOUBT: Duration = Duration::from_secs(60);
+    const IN_DOUBT: Duration = Duration::from_mins(1);
 
     for kind in KINDS {
         let clock = ManualClock::new();

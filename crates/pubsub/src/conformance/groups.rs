@@ -4,7 +4,7 @@
 //! `publish_numbers` publishes the payloads "0", "1" and so on. `needs` skips a case on backends without a
 //! capability.
 
-use std::collections::BTreeSet;
+use std::{assert_matches, collections::BTreeSet};
 
 use super::{Case, Fixture, next_event, next_payload, number_in, require};
 use crate::{Event, Options, Subscription, backend::Capability};
@@ -108,6 +108,6 @@ async fn a_member_that_leaves_is_done_without(fixture: Fixture) {
     fixture.publish_numbers("a", 20).await;
 
     for _ in 0..20 {
-        assert!(matches!(next_event(&mut remaining).await, Event::Message(_)));
+        assert_matches!(next_event(&mut remaining).await, Event::Message(_));
     }
 }

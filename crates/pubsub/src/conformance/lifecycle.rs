@@ -4,6 +4,8 @@
 //! `done` unwraps a result that must be `Ok`. `kind_of` returns the kind of an expected error.
 //! `publish_numbers` publishes the payloads "0", "1" and so on.
 
+use std::assert_matches;
+
 use super::{Case, Fixture, done, expect_numbers, kind_of, message, next_event, pattern};
 use crate::{Acks, ErrorKind, Event, Options, Overflow, Start};
 
@@ -110,6 +112,6 @@ async fn what_waits_comes_before_the_end(fixture: Fixture) {
 async fn the_end_comes_once(fixture: Fixture) {
     let mut subscription = fixture.subscribe("a").await;
     done(fixture.bus.close().await);
-    assert!(matches!(next_event(&mut subscription).await, Event::Closed));
+    assert_matches!(next_event(&mut subscription).await, Event::Closed);
     assert!(subscription.next().await.is_none() && subscription.try_next().is_none());
 }

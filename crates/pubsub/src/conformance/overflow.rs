@@ -4,7 +4,7 @@
 //! `done` unwraps a result that must be `Ok`. `publish_numbers` publishes the payloads "0", "1" and so on.
 //! `needs` skips a case on backends without a capability.
 
-use std::collections::HashMap;
+use std::{assert_matches, collections::HashMap};
 
 use super::{Case, Fixture, done, expect_numbers, message, next_event, number_in, require};
 use crate::{Event, Options, Overflow, Subscription};
@@ -144,10 +144,10 @@ async fn a_slow_subscriber_does_not_cost_others_anything(fixture: Fixture) {
     expect_numbers(&mut other, COUNT as usize).await;
     // The stalled subscription is still alive. It starts with a loss, or with a message if nothing was
     // dropped yet.
-    assert!(matches!(
+    assert_matches!(
         next_event(&mut stalled).await,
         Event::Lagged(_) | Event::Message(_)
-    ));
+    );
 }
 
 async fn block_loses_nothing(fixture: Fixture) {

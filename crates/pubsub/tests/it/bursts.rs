@@ -1,7 +1,7 @@
 //! A burst of publishes in memory lets the subscribers run.
 
 use std::{
-    iter,
+    assert_matches, iter,
     pin::pin,
     task::{Context, Waker},
 };
@@ -52,7 +52,7 @@ async fn a_stalled_subscriber_holds_up_no_publisher() {
     let mut stalled = subscribe(&bus).await;
 
     bus.publish_batch(vec![message(); BURST]).await.all().unwrap();
-    assert!(matches!(stalled.next().await, Some(Event::Lagged(3_976))));
+    assert_matches!(stalled.next().await, Some(Event::Lagged(3_976)));
 }
 
 #[tokio::test]

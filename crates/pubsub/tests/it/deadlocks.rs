@@ -1,6 +1,7 @@
 //! Under `Overflow::Block`, a publish that waits for its own task fails, and any other keeps waiting.
 
 use std::{
+    assert_matches,
     cell::Cell,
     future::pending,
     panic,
@@ -18,7 +19,7 @@ use tokio::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn blocking(capacity: usize) -> Options {
     Options::new().overflow(Overflow::Block).capacity(capacity)
@@ -79,7 +80,7 @@ async fn stall_for(duration: Duration) {
 /// Reads `count` messages, and stalls after each.
 async fn read_slowly(subscription: &mut Subscription, count: usize) {
     for _ in 0..count {
-        assert!(matches!(subscription.next().await, Some(Event::Message(_))));
+        assert_matches!(subscription.next().await, Some(Event::Message(_)));
         stall().await;
     }
 }

@@ -1,6 +1,6 @@
 //! Outages of Kafka, on the driver's mock brokers. These need no server, so they also run with each new driver.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use backends::{Config, Kafka};
 use pubsub::{Bus, Event, KafkaBus, Message, Options, Overflow, Start, Subscription};
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 type Brokers = MockCluster<'static, DefaultProducerContext>;
 
 /// A limit that also holds on a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const PARTITIONS: i32 = 16;
 
 /// A partition gets a new leader, and all brokers stop while the consumers still check their offsets with it.
@@ -106,6 +106,8 @@ async fn a_slow_subscriber_does_not_download_its_backlog_again() {
 }
 
 mod extended {
+    use std::assert_matches;
+
     use tokio::task::JoinSet;
 
     use super::*;
@@ -142,7 +144,7 @@ mod extended {
         publish(&bus, "orders", "paid").await;
 
         let event = timeout(TIMEOUT, member.next()).await;
-        assert!(matches!(event, Ok(Some(Event::Gap(_)))), "{event:?}");
+        assert_matches!(event, Ok(Some(Event::Gap(_))));
         for _ in 0..10 {
             assert_silent(&mut member, PAST_REPLACEMENT / 10).await;
             bus.health().await.unwrap_err();
@@ -297,7 +299,7 @@ async fn assert_all_receive(brokers: &Brokers, subscriptions: &mut [Subscription
 async fn assert_receives(subscription: &mut Subscription, count: usize) {
     for _ in 0..count {
         let event = timeout(TIMEOUT, subscription.next()).await;
-        assert!(matches!(event, Ok(Some(Event::Message(_)))), "{event:?}");
+        assert_matches!(event, Ok(Some(Event::Message(_))));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Subscribers that read at different speeds: the messages they receive, and the losses that are reported.
 
 use std::{
+    assert_matches,
     collections::HashMap,
     pin::pin,
     task::{Context, Waker},
@@ -268,7 +269,7 @@ fn what_a_member_took_and_did_not_ask_for_goes_to_another() {
     let subscribe = || block_on(bus.subscribe(&"a".parse().unwrap(), Options::new().group("g"))).unwrap();
     let mut first = subscribe();
     (0..50).for_each(|number| publish(&bus, "a", 0, number));
-    assert!(matches!(first.try_next(), Some(Event::Message(_))));
+    assert_matches!(first.try_next(), Some(Event::Message(_)));
 
     let mut second = subscribe();
     drop(first);
@@ -283,7 +284,7 @@ fn a_busy_member_of_a_group_holds_up_one_message() {
     let mut busy = subscribe();
     let mut other = subscribe();
     (0..50).for_each(|number| publish(&bus, "a", 0, number));
-    assert!(matches!(busy.try_next(), Some(Event::Message(_))));
+    assert_matches!(busy.try_next(), Some(Event::Message(_)));
 
     let all: Vec<_> = (1..50).map(|number| number.to_string()).collect();
     assert_eq!(read(&mut other), all.join(" "));

@@ -7,7 +7,7 @@ use pubsub::{Bus, Event, Message, Options, Subscription, Topic};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 use tokio::time::timeout;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(crate) fn trials() -> Trials {
     let storages = [

@@ -162,7 +162,7 @@ async fn an_idle_key_has_its_whole_quota_and_no_more(f: Fixture) {
     for idle in [
         Duration::from_secs(15),
         Duration::from_millis(17_321),
-        Duration::from_secs(86_400),
+        Duration::from_hours(24),
     ] {
         f.drain("k", &limit).await;
         f.advance(idle).await;
@@ -218,7 +218,7 @@ async fn a_refund_is_no_more_than_the_quota(f: Fixture) {
     let response = f.decide("k", &limit, Request::Take(6)).await;
 
     // By then, all tokens have flowed back.
-    f.advance(Duration::from_secs(3_600)).await;
+    f.advance(Duration::from_hours(1)).await;
     f.refund("k", &limit, 6, response.at).await;
     assert_eq!(f.drain("k", &limit).await, 10);
     f.refund("never asked for", &limit, 6, response.at).await;
@@ -244,7 +244,7 @@ async fn a_reset_key_has_its_whole_quota(f: Fixture) {
 }
 
 async fn a_clock_that_is_set_back_locks_nobody_out(f: Fixture) {
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     for (key, limit) in [
         ("unnamed", f.limit("3/s")),
@@ -271,13 +271,13 @@ async fn a_changed_quota_grants_no_more_than_its_burst(f: Fixture) {
     assert!(f.drain("up", &large).await <= burst);
     assert_eq!(f.drain("down", &large).await, burst);
     assert!(f.drain("down", &small).await <= 10);
-    f.advance(Duration::from_secs(3_600)).await;
+    f.advance(Duration::from_hours(1)).await;
     assert_eq!(f.drain("down", &small).await, 10);
 
     let slow = f.limit("3/day");
     f.drain("slower", &small).await;
     assert!(f.drain("slower", &slow).await <= 3);
-    f.advance(Duration::from_secs(2 * 86_400)).await;
+    f.advance(Duration::from_hours(2 * 24)).await;
     assert_eq!(f.drain("slower", &slow).await, 3);
 }
 

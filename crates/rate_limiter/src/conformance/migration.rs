@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use super::{Case, Fixture, done, kind_of, plans::ALGORITHMS, releases::rolling_updates, retry_after};
 use crate::{ErrorKind, Limit, Plan, RateLimiter, Request, Result, SharedLimiter, Store};
 
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
@@ -180,7 +180,7 @@ async fn each_quota_migrates_its_own_usage(f: Fixture) {
         let customer = Customer::new(&f, algorithm);
         let former = limit(&format!("80/h {algorithm} and 100/day {algorithm} and 900/month"));
         customer.take_formerly(&former, 48).await;
-        f.advance(Duration::from_secs(2 * 3_600)).await;
+        f.advance(Duration::from_hours(2)).await;
         customer.take_formerly(&former, 10).await;
 
         let plan = counting(

@@ -1,7 +1,7 @@
 //! Cases for plans: usage belongs to the customer and to what is counted, and the plan only sets how much is
 //! allowed.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use super::{Case, Fixture, done, releases::rolling_updates, retry_after};
 use crate::{Limit, Plan, RateLimiter, Refusal, SharedLimiter};
@@ -176,10 +176,7 @@ async fn a_reservation_under_a_plan_charges_what_was_used(f: Fixture) {
 
         let reservation = done(pro.reserve(key, 500).await);
         let refusal = pro.reserve(key, 501).await;
-        assert!(
-            matches!(refusal, Err(Refusal::Denied(_))),
-            "{algorithm}: {refusal:?}"
-        );
+        assert_matches!(refusal, Err(Refusal::Denied(_)), "{algorithm}: {refusal:?}");
 
         done(reservation.commit_part(100).await);
         assert_eq!(customer.remaining(&plan).await, 900, "{algorithm}");

@@ -81,7 +81,7 @@ async fn a_slow_quota_is_counted_exactly(f: Fixture) {
 
     let wait = retry_after(f.take("k", &limit, 1).await);
     // A millionth of 30 days is 2.6 s.
-    let month = Duration::from_secs(30 * 86_400);
+    let month = Duration::from_hours(30 * 24);
     assert!(
         wait.abs_diff(month) <= Duration::from_micros(2_592_000),
         "{wait:?}"
@@ -144,7 +144,7 @@ async fn windows_begin_with_the_clock(f: Fixture) {
 }
 
 async fn a_monthly_quota_follows_the_calendar(f: Fixture) {
-    const DAY: Duration = Duration::from_secs(86_400);
+    const DAY: Duration = Duration::from_hours(24);
 
     let limit: Limit = done("2/month".parse());
     let mut now = Duration::from_micros(f.decide("k", &limit, Request::Peek(1)).await.at);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clock::{ManualClock, Time};
 use rate_limiter::{Algorithm, Direct, Limit, Memory, Quota, RateLimiter};
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn limit(algorithm: Algorithm, quota: &str) -> Limit {
     Limit::new(algorithm, quota.parse::<Quota>().unwrap()).unwrap()

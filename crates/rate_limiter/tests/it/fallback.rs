@@ -173,7 +173,7 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
 
         assert_eq!(left, 100 - after, "what is refused stays in the store");
 
-        clock.advance(Duration::from_secs(86_400));
+        clock.advance(Duration::from_hours(24));
         assert_eq!(allowed(&fallback, &limit, 200).await, 100);
     }
 }

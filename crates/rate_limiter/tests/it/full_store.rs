@@ -132,7 +132,7 @@ fn a_key_is_forgotten_only_when_that_changes_nothing() {
 #[test]
 fn a_clock_set_back_does_not_keep_new_keys_out() {
     for algorithm in Algorithm::ALL {
-        let clock = ManualClock::at(clock::Time::ZERO + Duration::from_secs(7_200));
+        let clock = ManualClock::at(clock::Time::ZERO + Duration::from_hours(2));
         let store = Memory::builder()
             .clock(clock.clone())
             .max_keys(2)
@@ -141,7 +141,7 @@ fn a_clock_set_back_does_not_keep_new_keys_out() {
 
         let limiter = RateLimiter::new(store, Limit::new(algorithm, "1/s".parse().unwrap()).unwrap());
         assert!(limiter.try_allow(&1_u64).unwrap() && limiter.try_allow(&2).unwrap());
-        clock.set(clock::Time::ZERO + Duration::from_secs(3_600));
+        clock.set(clock::Time::ZERO + Duration::from_hours(1));
 
         let wait = limiter
             .try_acquire(&3, 1)
@@ -164,7 +164,7 @@ fn a_place_is_free_as_soon_as_another_quota_makes_its_key_whole() {
     let quick = Limit::token_bucket("1000/s burst 1".parse().unwrap()).unwrap();
     assert!(limiter.try_allow(&1).unwrap());
     assert!(!limiter.try_allow(&2).unwrap());
-    clock.advance(Duration::from_secs(3_600));
+    clock.advance(Duration::from_hours(1));
     assert!(limiter.store().try_acquire(&1, &quick, 1).unwrap().is_allowed());
     clock.advance(Duration::from_millis(1));
     assert!(limiter.try_allow(&2).unwrap());

@@ -9,7 +9,7 @@ use clock::ManualClock;
 use heap::assert_no_leak;
 use rate_limiter::{Algorithm, Limit, Memory, RateLimiter};
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 fn store(clock: &ManualClock) -> Memory<Vec<u8>, Limit, ManualClock> {
     Memory::builder()

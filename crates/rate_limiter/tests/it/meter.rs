@@ -1,6 +1,7 @@
 //! `check` and `meter`, whose denials are errors.
 
 use std::{
+    assert_matches,
     cell::Cell,
     error,
     future::pending,
@@ -94,14 +95,11 @@ async fn work_without_tokens_does_not_start() {
         has_started.set(true);
         Ok(((), 1))
     };
-    assert!(matches!(
-        limiter.meter("ann", 500, work()).await,
-        Err(Refusal::Denied(_))
-    ));
-    assert!(matches!(
+    assert_matches!(limiter.meter("ann", 500, work()).await, Err(Refusal::Denied(_)));
+    assert_matches!(
         limiter.meter("ann", 1_001, work()).await,
         Err(Refusal::NeverFits(1_000))
-    ));
+    );
     assert!(!has_started.get());
 }
 

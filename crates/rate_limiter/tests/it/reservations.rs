@@ -1,5 +1,7 @@
 //! Reserved tokens are returned unless they are used.
 
+use std::assert_matches;
+
 use backends::{Error, HandlerError, RetryClass};
 use std::{io, time::Duration};
 
@@ -119,16 +121,13 @@ async fn spent_tokens_are_not_refunded_to_a_store() {
 #[test]
 fn a_refusal_says_why() {
     let limiter = limiter(Algorithm::TokenBucket);
-    assert!(matches!(
-        limiter.try_reserve("k", 1_001),
-        Err(Refusal::NeverFits(1_000))
-    ));
+    assert_matches!(limiter.try_reserve("k", 1_001), Err(Refusal::NeverFits(1_000)));
 
     let _held = limiter.try_reserve("k", 1_000).unwrap();
-    assert!(matches!(limiter.try_reserve("k", 1), Err(Refusal::Denied(_))));
+    assert_matches!(limiter.try_reserve("k", 1), Err(Refusal::Denied(_)));
 
     let failed = limiter.try_reserve("k", 0).unwrap_err();
-    assert!(matches!(failed, Refusal::Failed(error) if error.kind() == ErrorKind::Invalid));
+    assert_matches!(failed, Refusal::Failed(error) if error.kind() == ErrorKind::Invalid);
 }
 
 #[test]
@@ -138,7 +137,7 @@ fn a_refusal_keeps_its_class_in_a_handler() {
     let delay = Duration::from_secs(60);
 
     let denial = limiter.try_reserve("k", 1).unwrap_err();
-    assert!(matches!(denial, Refusal::Denied(denied) if denied.retry_after() == delay));
+    assert_matches!(denial, Refusal::Denied(denied) if denied.retry_after() == delay);
     let not_sent = RetryClass::NotSent {
         delay,
         after_effect: true,
@@ -184,7 +183,7 @@ fn a_closed_store_swallows_a_refund() {
     drop(reservation);
 
     let refused = limiter.try_reserve(b"k".as_slice(), 1).unwrap_err();
-    assert!(matches!(refused, Refusal::Failed(error) if error.kind() == ErrorKind::Closed));
+    assert_matches!(refused, Refusal::Failed(error) if error.kind() == ErrorKind::Closed);
 }
 
 #[test]
@@ -192,7 +191,7 @@ fn several_keys_are_reserved_or_none() {
     let limiter = limiter(Algorithm::TokenBucket);
     let held = limiter.try_reserve_each([("a", 600), ("k", 600)]).unwrap();
     let refused = limiter.try_reserve_each([("b", 1_000), ("a", 300), ("k", 500)]);
-    assert!(matches!(refused, Err(Refusal::Denied(_))));
+    assert_matches!(refused, Err(Refusal::Denied(_)));
     held.into_iter().for_each(rate_limiter::Reservation::commit);
 
     for (key, expected) in [("a", 400), ("b", 1_000), ("k", 400)] {

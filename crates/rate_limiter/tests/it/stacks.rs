@@ -25,7 +25,7 @@ mod plans;
 mod quotas;
 
 const LEASE: Duration = Duration::from_secs(1);
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 /// Midnight in UTC on 1 January 2027, in seconds.
 const NEW_YEAR: u64 = 1_798_761_600;
 

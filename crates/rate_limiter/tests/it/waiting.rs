@@ -1,13 +1,13 @@
 //! Waiting for tokens, with tokio's paused clock.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use rate_limiter::{Algorithm, Direct, KeyedLimiter, Limit, Memory, Plan, RateLimiter, Refusal, TokioClock};
 use tokio::{sync::mpsc, time::Instant};
 
 mod distant;
 
-const LONG: Duration = Duration::from_secs(3_600);
+const LONG: Duration = Duration::from_hours(1);
 
 fn limiter(quota: &str) -> Arc<RateLimiter<Memory<Vec<u8>, Limit, TokioClock>>> {
     let store = Memory::builder().clock(TokioClock::new()).build().unwrap();
@@ -96,12 +96,9 @@ async fn a_wait_that_would_be_too_long_is_denied_at_once() {
 
     let start = Instant::now();
     let result = limiter.wait("k", 1, Duration::from_secs(10)).await;
-    assert!(matches!(result, Err(Refusal::Denied(_))), "{result:?}");
+    assert_matches!(result, Err(Refusal::Denied(_)));
     assert!(start.elapsed() < Duration::from_millis(10));
-    assert!(matches!(
-        limiter.wait("k", 2, LONG).await,
-        Err(Refusal::NeverFits(1))
-    ));
+    assert_matches!(limiter.wait("k", 2, LONG).await, Err(Refusal::NeverFits(1)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -117,7 +114,7 @@ async fn a_queue_that_is_too_long_is_left_in_time() {
 
     let start = Instant::now();
     let result = limiter.wait("k", 1, Duration::from_secs(10)).await;
-    assert!(matches!(result, Err(Refusal::Denied(_))), "{result:?}");
+    assert_matches!(result, Err(Refusal::Denied(_)));
 
     assert!(
         start.elapsed() <= Duration::from_millis(10_010),
@@ -168,7 +165,7 @@ async fn a_queue_that_is_longer_than_the_wait_is_not_entered() {
 
     for _ in 0..10 {
         let result = limiter.wait("k", 1, Duration::from_millis(100)).await;
-        assert!(matches!(result, Err(Refusal::Denied(_))), "{result:?}");
+        assert_matches!(result, Err(Refusal::Denied(_)));
     }
 
     let start = Instant::now();

@@ -40,7 +40,7 @@ fn cql() -> Setup<&'static str> {
 #[expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 mod cases {
     use std::{
-        io,
+        assert_matches, io,
         sync::{
             Arc,
             atomic::{AtomicBool, Ordering},
@@ -139,10 +139,10 @@ mod cases {
                             Ok(answer) => granted += answer.taken,
                             // Other transactions came first too often, or it is unknown whether the write was
                             // applied.
-                            Err(error) => assert!(matches!(
+                            Err(error) => assert_matches!(
                                 error.kind(),
                                 ErrorKind::Conflict | ErrorKind::Timeout | ErrorKind::Unavailable
-                            )),
+                            ),
                         }
                     }
 

@@ -148,7 +148,7 @@ async fn limits(text: &str) -> Result<(), Failed> {
     let allowed = async |name: String| {
         let backend = backend.clone();
         let allowed = tokio::spawn(async move {
-            let limit = Limit::token_bucket(Quota::new(1, Duration::from_secs(3_600))?)?;
+            let limit = Limit::token_bucket(Quota::new(1, Duration::from_hours(1))?)?;
             let limiter = RateLimiter::new(rate_limiter::open(&backend, &name).await?, limit);
             Ok::<_, Box<dyn std::error::Error + Send + Sync>>(limiter.allow("ann").await?)
         });

@@ -19,9 +19,9 @@ type Outcome<T = ()> = Result<T, Failed>;
 
 const KEY: &str = "tenant-7";
 /// The time for something that has to happen.
-const DEADLINE: Duration = Duration::from_secs(60);
+const DEADLINE: Duration = Duration::from_mins(1);
 /// A lease that does not end during a test, so that a permit can only come back by its release.
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 pub(crate) fn trials() -> Trials {
     let mut trials = Trials::default();

@@ -15,8 +15,8 @@ use crate::{
     ManualClock, Operator, Recovered, Saga, SagaId, Step, StepState, Time, Value,
 };
 
-const LEASE: Duration = Duration::from_secs(3_600);
-const GRACE: Duration = Duration::from_secs(2 * 3_600);
+const LEASE: Duration = Duration::from_hours(1);
+const GRACE: Duration = Duration::from_hours(2);
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

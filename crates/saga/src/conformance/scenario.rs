@@ -16,9 +16,9 @@ use crate::{
     backend::{Append, BoxFuture, Capability, Lease, Stored},
 };
 
-const LEASE: Duration = Duration::from_secs(3_600);
+const LEASE: Duration = Duration::from_hours(1);
 /// How long a case waits before it reports a hang.
-const PATIENCE: Duration = Duration::from_secs(120);
+const PATIENCE: Duration = Duration::from_mins(2);
 
 pub(super) struct Scenario {
     pub(super) id: SagaId,

@@ -31,12 +31,12 @@ use crate::{
 /// The shortest delay of a postponed call. Without one, a step that always postpones would keep a CPU busy.
 const MIN_DELAY: Duration = Duration::from_millis(1);
 /// How long a step waits by default while its requests are not sent.
-const MAX_NOT_SENT: Duration = Duration::from_secs(300);
+const MAX_NOT_SENT: Duration = Duration::from_mins(5);
 /// How long an attempt may take, unless its step has a timeout or the deadline of the saga applies.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+const DEFAULT_TIMEOUT: Duration = Duration::from_mins(5);
 /// How long a call that cannot be given up is retried by default. There is a limit, because parking the saga is
 /// what alerts an operator.
-const DEFAULT_RETRY_TIME: Duration = Duration::from_secs(4 * 3_600);
+const DEFAULT_RETRY_TIME: Duration = Duration::from_hours(4);
 /// How often such a call may be refused by default. Waiting seldom changes a refusal.
 const DEFAULT_REFUSALS: u32 = 10;
 

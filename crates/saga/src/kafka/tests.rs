@@ -9,7 +9,7 @@ use testkit::eventually;
 use super::*;
 
 /// A limit that also holds on a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 async fn open(brokers: &str) -> KafkaLog {
     let config = Config::parse(&format!("kafka://{brokers}?timeout=4s")).unwrap();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use saga::{Barrier, HandlerError, Key, RetryClass};
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 const KEY: Key<'static> = Key {
     saga: "order",
     step: "charge",

@@ -1,6 +1,6 @@
 //! A cancel undoes a saga at every step, during a pause and after a crash.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use saga::{
@@ -137,7 +137,7 @@ async fn a_cancel_ends_the_pause_between_attempts() {
         Err(HandlerError::transient("no answer"))
     }
 
-    let hour = Duration::from_secs(3600);
+    let hour = Duration::from_hours(1);
     let patient = Backoff::forever().first(hour).max_delay(hour);
     let tried = Arc::new(Notify::new());
     let saga = Saga::new([Step::new("a", fails).retry(patient)]);
@@ -150,7 +150,7 @@ async fn a_cancel_ends_the_pause_between_attempts() {
     };
 
     let (ended, ()) = tokio::join!(engine.execute("x", 0), cancel);
-    assert!(matches!(ended, Ok(SagaOutcome::Undone { .. })), "{ended:?}");
+    assert_matches!(ended, Ok(SagaOutcome::Undone { .. }));
     assert!(start.elapsed() < hour);
 }
 

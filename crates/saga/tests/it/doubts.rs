@@ -1,6 +1,6 @@
 //! A refusal after a lost response: the earlier call may have had the effect that causes the refusal.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use saga::{
@@ -60,10 +60,7 @@ async fn a_step_that_is_refused_after_a_lost_answer_is_undone() {
         panic!("{ended:?}")
     };
 
-    assert!(
-        matches!(&cause, Cause::Unknown { step, .. } if step == "book"),
-        "{cause:?}"
-    );
+    assert_matches!(&cause, Cause::Unknown { step, .. } if step == "book");
     assert!(cause.to_string().ends_with("the seat is taken"), "{cause}");
     assert_eq!(*seat.holder.lock(), None);
 }
@@ -99,10 +96,7 @@ async fn a_pivot_that_is_refused_after_a_lost_answer_waits_for_an_operator() {
         let log = Memory::new();
         let engine = Engine::new(saga, Arc::clone(&seat), log.clone()).unwrap();
         let ended = engine.execute("a", 0).await.unwrap();
-        assert!(
-            matches!(&ended, SagaOutcome::Parked { step, .. } if step == "book"),
-            "{ended:?}"
-        );
+        assert_matches!(&ended, SagaOutcome::Parked { step, .. } if step == "book");
 
         let operator = Operator::new(log);
         let id = "a".into();

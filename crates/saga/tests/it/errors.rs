@@ -1,5 +1,7 @@
 //! What `?` makes of the errors in a step, and how much of their input the engine's own errors quote.
 
+use std::assert_matches;
+
 use anyhow::anyhow;
 use saga::{
     Call, Engine, Error, HandlerError, HandlerResult, Memory, Operator, Saga, SagaId, SagaOutcome, Step,
@@ -43,10 +45,7 @@ async fn a_step_is_compensated_unless_its_anyhow_error_is_a_refusal() {
             .await
             .unwrap();
 
-        assert!(
-            matches!(ended, SagaOutcome::Undone { value, .. } if value == needs_refund),
-            "{ended:?}"
-        );
+        assert_matches!(ended, SagaOutcome::Undone { value, .. } if value == needs_refund);
     }
 }
 

@@ -1,6 +1,6 @@
 //! One branch of a saga has failed, while a step of another branch waits for a retry.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use parking_lot::Mutex;
 use saga::{
@@ -124,10 +124,7 @@ fn sold_out() -> Shop {
 
 #[track_caller]
 fn assert_refused_by_hotel(outcome: &SagaOutcome<Effects>) {
-    assert!(
-        matches!(outcome, SagaOutcome::Undone { cause: Cause::Refused { step, .. }, .. } if step == "hotel"),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, SagaOutcome::Undone { cause: Cause::Refused { step, .. }, .. } if step == "hotel");
 }
 
 fn open_circuit() -> HandlerError {

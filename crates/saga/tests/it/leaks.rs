@@ -3,7 +3,7 @@
 #[path = "../../../backends/tests/shared/heap.rs"]
 mod heap;
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use heap::assert_no_leak;
 use saga::{
@@ -32,7 +32,7 @@ async fn sagas_that_were_retried_and_awaited_once_their_retention_is_over() {
     assert_no_leak(async |id| {
         let (first, second) = tokio::join!(engine.execute(id, 0), engine.execute_or_join(id, 0));
         for outcome in [first, second] {
-            assert!(matches!(outcome, Ok(SagaOutcome::Completed(_))), "{outcome:?}");
+            assert_matches!(outcome, Ok(SagaOutcome::Completed(_)));
         }
     })
     .await;

@@ -1,6 +1,6 @@
 //! A request that was never sent needs no compensation, unless another request of the step may have been sent.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{assert_matches, collections::VecDeque, time::Duration};
 
 use parking_lot::Mutex;
 use saga::{
@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::left::Leaves;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 /// The errors of the next charges. After the last one, the circuit stays open.
 type Bank = Mutex<VecDeque<HandlerError>>;
@@ -55,10 +55,7 @@ async fn a_deadline_or_a_cancel_does_not_compensate_a_step_that_was_never_sent()
 
     for outcome in [overdue, cancelled] {
         assert_eq!(outcome.value(), &["reserve"]);
-        assert!(
-            matches!(&outcome, SagaOutcome::Undone { cause: Cause::Refused { why, .. }, .. } if why.contains("circuit")),
-            "{outcome:?}"
-        );
+        assert_matches!(&outcome, SagaOutcome::Undone { cause: Cause::Refused { why, .. }, .. } if why.contains("circuit"));
     }
 }
 
@@ -76,10 +73,7 @@ async fn a_pivot_that_declines_its_first_request_is_not_parked() {
         .await
         .unwrap()
         .unwrap();
-    assert!(
-        matches!(&outcome, SagaOutcome::Undone { value, .. } if value == &["reserve"]),
-        "{outcome:?}"
-    );
+    assert_matches!(&outcome, SagaOutcome::Undone { value, .. } if value == &["reserve"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -191,7 +191,7 @@ impl Service for Shop {
         let retention = if self.trouble.is_some() {
             self.lease * 4
         } else {
-            Duration::from_secs(604_800)
+            Duration::from_hours(7 * 24)
         };
 
         let engine = Engine::builder(

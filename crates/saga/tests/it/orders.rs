@@ -1,6 +1,6 @@
 //! The simple case, and the consequences of each result of a step.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use parking_lot::Mutex;
 use saga::{
@@ -218,22 +218,18 @@ async fn a_panic_and_a_step_that_never_answers_are_undone() {
     }
 
     let (ended, calls) = run(Shop::default(), Saga::new([Step::new("a", panics).undo(undo)])).await;
-    assert!(
-        matches!(&ended, SagaOutcome::Undone { cause: Cause::Unknown { why, .. }, .. } if why == "panicked: no seat")
-    );
+    assert_matches!(&ended, SagaOutcome::Undone { cause: Cause::Unknown { why, .. }, .. } if why == "panicked: no seat");
     assert_eq!(calls, ["undo a"]);
 
     let slow = Step::new("a", hangs).undo(undo).timeout(Duration::from_secs(3));
     let (ended, calls) = run(Shop::default(), Saga::new([slow])).await;
-    assert!(
-        matches!(&ended, SagaOutcome::Undone { cause: Cause::Unknown { why, .. }, .. } if why == "no answer within 3s")
-    );
+    assert_matches!(&ended, SagaOutcome::Undone { cause: Cause::Unknown { why, .. }, .. } if why == "no answer within 3s");
     assert_eq!(calls, ["undo a"]);
 
     let hurried = Saga::new([Step::new("a", hangs).undo(undo)]).deadline(Duration::from_secs(2));
     let start = tokio::time::Instant::now();
     let (ended, _) = run(Shop::default(), hurried).await;
-    assert!(matches!(ended, SagaOutcome::Undone { .. }), "{ended:?}");
+    assert_matches!(ended, SagaOutcome::Undone { .. });
     assert!((1.9..2.1).contains(&start.elapsed().as_secs_f64()));
 }
 
@@ -268,7 +264,7 @@ async fn behind_the_pivot_a_saga_only_goes_forward() {
         saga(),
     )
     .await;
-    assert!(matches!(ended, SagaOutcome::Undone { .. }), "{ended:?}");
+    assert_matches!(ended, SagaOutcome::Undone { .. });
     assert_eq!(calls, ["reserve", "charge", "undo reserve"]);
 }
 

@@ -1,12 +1,12 @@
 //! What the result of a step means: its error and its delay.
 
-use std::{error, fmt, time::Duration};
+use std::{assert_matches, error, fmt, time::Duration};
 
 use parking_lot::Mutex;
 use saga::{Backoff, Call, Engine, Error, HandlerError, HandlerResult, Memory, Saga, SagaOutcome, Step};
 use tokio::time::{Instant, timeout};
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 /// The error of a service, with one of ours as its source.
 #[derive(Debug)]
@@ -132,8 +132,5 @@ async fn a_cancel_from_another_process_ends_a_long_delay() {
 
     assert!(saga::SagaLog::cancel(engine.log(), &"x".into()).await.unwrap());
     let outcome = engine.outcome("x", MINUTE).await.unwrap();
-    assert!(
-        matches!(outcome, Some(SagaOutcome::Undone { value: true, .. })),
-        "{outcome:?}"
-    );
+    assert_matches!(outcome, Some(SagaOutcome::Undone { value: true, .. }));
 }

@@ -1,6 +1,6 @@
 //! Only one engine runs a saga at a time. Each test forces one interleaving of claims, appends and renewals.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use parking_lot::Mutex;
 use saga::{
@@ -239,10 +239,7 @@ async fn a_live_owner_keeps_its_saga_however_long_its_steps_take() {
             outcome = owner.execute("x", millis.to_vec()) => outcome,
             () = rival.watch(SECOND / 4) => unreachable!("the rival is not closed"),
         };
-        assert!(
-            matches!(outcome, Ok(SagaOutcome::Completed(_))),
-            "{millis:?}: {outcome:?}"
-        );
+        assert_matches!(outcome, Ok(SagaOutcome::Completed(_)), "{millis:?}: {outcome:?}");
     }
 }
 

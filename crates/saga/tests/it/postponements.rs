@@ -1,6 +1,6 @@
 //! How long a saga waits for a service that is busy, and for its deadline.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use saga::{
     Backoff, Call, Engine, Error, Forward, HandlerError, HandlerResult, Memory, Saga, SagaOutcome, Step,
@@ -8,8 +8,8 @@ use saga::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3_600);
+const MINUTE: Duration = Duration::from_mins(1);
+const HOUR: Duration = Duration::from_hours(1);
 
 fn busy() -> Error {
     Error::transient("429").with_retry_after(MINUTE)
@@ -44,7 +44,7 @@ async fn minutes_until_undone(saga: Saga<u32>) -> Option<u64> {
         .await
         .ok()?;
 
-    assert!(matches!(outcome, Ok(SagaOutcome::Undone { .. })), "{outcome:?}");
+    assert_matches!(outcome, Ok(SagaOutcome::Undone { .. }));
     Some(start.elapsed().as_secs() / 60)
 }
 
@@ -133,5 +133,5 @@ async fn a_deadline_follows_the_paused_clock_of_tokio() {
     assert_eq!(minutes_until_undone(saga.clone()).await, Some(10));
 
     let outcome = timeout(11 * MINUTE, saga.execute(0)).await.unwrap();
-    assert!(matches!(outcome, Ok(SagaOutcome::Undone { .. })), "{outcome:?}");
+    assert_matches!(outcome, Ok(SagaOutcome::Undone { .. }));
 }

@@ -1,6 +1,7 @@
 //! Unfinished sagas of another process are finished completely, by a single owner, also by another release.
 
 use std::{
+    assert_matches,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -50,7 +51,7 @@ async fn a_saga_that_its_owner_parks_during_a_take_over_is_reported_once() {
     let log = Memory::new();
     let owner = Engine::new(saga.clone(), (), log.clone()).unwrap();
     let outcome = owner.execute(100, 100).await.unwrap();
-    assert!(matches!(outcome, SagaOutcome::Parked { .. }), "{outcome:?}");
+    assert_matches!(outcome, SagaOutcome::Parked { .. });
 
     // The successor has listed the saga just before it was parked.
     let mut heads = log.list(ListFilter::Parked, None, 1).await.unwrap();
@@ -368,7 +369,7 @@ async fn an_engine_that_watches_recovers_by_itself() {
 async fn a_lease_ends_in_time_though_the_clock_was_set_back() {
     let log = Memory::new();
     let saga = Saga::new([Step::new("a", act).undo(undo), Step::new("b", act).undo(undo)]);
-    let ahead = ManualClock::at(clock::WallClock.now() + Duration::from_secs(3_600));
+    let ahead = ManualClock::at(clock::WallClock.now() + Duration::from_hours(1));
     let dying = Engine::builder(saga.clone(), (), Leaves::new(log.clone(), 1))
         .clock(ahead)
         .build()
@@ -391,7 +392,7 @@ async fn a_lease_ends_in_time_though_the_clock_was_set_back() {
 async fn a_lease_from_a_clock_that_was_ahead_ends_although_a_load_fails() {
     let log = Memory::new();
     let saga = Saga::new([Step::new("a", act).undo(undo), Step::new("b", act).undo(undo)]);
-    let ahead = ManualClock::at(clock::WallClock.now() + Duration::from_secs(3_600));
+    let ahead = ManualClock::at(clock::WallClock.now() + Duration::from_hours(1));
     let dying = Engine::builder(saga.clone(), (), Leaves::new(log.clone(), 1))
         .clock(ahead)
         .build()

@@ -1,6 +1,9 @@
 //! Which values count as a retry of the saga that already has their id. The conformance suite has the rest.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::{
+    assert_matches,
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+};
 
 use saga::{Call, Engine, ErrorKind, HandlerResult, Saga, Step, Value};
 use serde::{Deserialize, Serialize};
@@ -113,9 +116,6 @@ async fn is_retry<A: Value, B: Value>(first: A, second: B) -> bool {
 
     let new = Engine::new(Saga::new([Step::new("ship", ship::<B>)]), (), log).unwrap();
     let result = new.start("x", second).await.map_err(|error| error.kind());
-    assert!(
-        matches!(result, Ok(false) | Err(ErrorKind::Invalid)),
-        "{result:?}"
-    );
+    assert_matches!(result, Ok(false) | Err(ErrorKind::Invalid));
     result.is_ok()
 }

@@ -1,7 +1,7 @@
 //! Code that services write and that has to compile, with a log that is chosen at run time: in a spawned
 //! task, and in the handler of a web server. Also the longest possible durations.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use saga::{
     Backoff, Call, DynSagaLog, Engine, HandlerResult, Memory, Operator, Recovered, Saga, SagaLog,
@@ -37,7 +37,7 @@ async fn sagas_whose_log_is_chosen_at_run_time_serve_requests() {
     let orders: Orders = Engine::new(Saga::new([Step::new("add", add)]), (), log).unwrap();
     let one = orders.clone();
     let first = tokio::spawn(async move { one.execute("first", 1).await });
-    assert!(matches!(first.await.unwrap().unwrap(), SagaOutcome::Completed(2)));
+    assert_matches!(first.await.unwrap().unwrap(), SagaOutcome::Completed(2));
     assert!(answered(order, orders).await);
 }
 
@@ -72,10 +72,7 @@ async fn as_long_as_it_takes_is_written_as_the_longest_time() {
         );
 
         assert_eq!(heir.take_over().await.unwrap().completed, 1, "{longest:?}");
-        assert!(matches!(
-            heir.execute("new", 0).await.unwrap(),
-            SagaOutcome::Completed(2)
-        ));
+        assert_matches!(heir.execute("new", 0).await.unwrap(), SagaOutcome::Completed(2));
         heir.close().await.unwrap();
         SagaLog::close(&log).await.unwrap();
     }

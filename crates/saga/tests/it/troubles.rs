@@ -1,6 +1,7 @@
 //! An engine whose log refuses writes, loses records, or cannot be reached: it goes on, or says why not.
 
 use std::{
+    assert_matches,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -32,10 +33,7 @@ async fn a_saga_that_the_log_has_lost_is_finished_by_its_owner() {
         };
         let (outcome, ()) = tokio::join!(engine.execute("x", 0), fail_over);
 
-        assert!(
-            matches!(outcome, Ok(SagaOutcome::Undone { value: 6, .. })),
-            "{outcome:?}"
-        );
+        assert_matches!(outcome, Ok(SagaOutcome::Undone { value: 6, .. }));
         assert_eq!(world.calls(), "a b fail_over refuse -fail_over -b -a");
 
         let history = engine.status("x").await.unwrap().unwrap();
@@ -73,7 +71,7 @@ async fn a_saga_that_may_have_been_forgotten_is_not_begun_again() {
 
     let forget = async {
         world.arrived.notified().await;
-        world.clock.advance(Duration::from_secs(8 * 24 * 3600));
+        world.clock.advance(Duration::from_hours(8 * 24));
         world.log.fail_over(0).await;
         world.go.add_permits(1);
     };
@@ -261,7 +259,7 @@ async fn health_passes_again_once_the_failing_saga_is_parked() {
     engine.health().await.unwrap_err();
 
     let outcome = engine.outcome("x", 60 * LEASE).await.unwrap();
-    assert!(matches!(outcome, Some(SagaOutcome::Parked { .. })), "{outcome:?}");
+    assert_matches!(outcome, Some(SagaOutcome::Parked { .. }));
     engine.health().await.unwrap();
 }
 

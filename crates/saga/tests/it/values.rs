@@ -1,6 +1,8 @@
 //! Values that JSON does not represent exactly: they are rejected only where a saga depends on reading them
 //! back.
 
+use std::assert_matches;
+
 use saga::{
     Backoff, Call, Cause, Engine, ErrorKind, HandlerError, HandlerResult, Memory, Operator, Saga,
     SagaOutcome, Step, branch, parallel,
@@ -108,10 +110,7 @@ async fn in_a_durable_saga_a_step_that_leaves_an_infinity_is_parked_and_can_be_c
     assert_eq!(error.kind(), ErrorKind::Invalid, "{error}");
 
     let outcome = engine.execute("x", 1.0).await.unwrap();
-    assert!(
-        matches!(&outcome, SagaOutcome::Parked { value: 1.0, why, .. } if why.contains("cannot be stored")),
-        "{outcome:?}"
-    );
+    assert_matches!(&outcome, SagaOutcome::Parked { value: 1.0, why, .. } if why.contains("cannot be stored"));
     assert_eq!(engine.execute("x", 1.0).await.unwrap(), outcome);
 
     Operator::new(engine.log().clone())
@@ -133,15 +132,12 @@ async fn parallel_steps_need_a_readable_value_also_in_memory() {
 
     // No operator can reach a saga without an engine.
     let outcome = saga.execute(1.0).await.unwrap();
-    assert!(
-        matches!(
-            outcome,
-            SagaOutcome::Undone {
-                value: 2.0,
-                cause: Cause::Unknown { .. }
-            }
-        ),
-        "{outcome:?}"
+    assert_matches!(
+        outcome,
+        SagaOutcome::Undone {
+            value: 2.0,
+            cause: Cause::Unknown { .. }
+        }
     );
 }
 

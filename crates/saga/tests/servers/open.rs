@@ -1,5 +1,7 @@
 //! One saga on every storage, which is chosen by a string alone.
 
+use std::assert_matches;
+
 use backends::{Backend, Storage, conformance::names_separate};
 use saga::{Engine, HandlerResult, Saga, SagaLog, SagaOutcome, Step};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
@@ -42,10 +44,10 @@ async fn names(text: &str) -> Result<(), Failed> {
         opened.insert(name.to_owned());
         let traces = u64::from(log.load(&"visit".into()).await?.is_some());
         let engine = Engine::new(Saga::new([Step::new("greet", greet)]), (), log)?;
-        assert!(matches!(
+        assert_matches!(
             engine.execute("visit", "ann".to_owned()).await?,
             SagaOutcome::Completed(_)
-        ));
+        );
         Ok(traces)
     };
 
@@ -57,10 +59,10 @@ async fn names(text: &str) -> Result<(), Failed> {
         Storage::Disk(disk) => {
             let log = saga::DiskLog::open(disk.clone(), "").await?;
             let engine = Engine::new(Saga::new([Step::new("greet", greet)]), (), log)?;
-            assert!(matches!(
+            assert_matches!(
                 engine.execute("first", "ann".to_owned()).await?,
                 SagaOutcome::Completed(_)
-            ));
+            );
 
             has(
                 "a name that only earlier releases accept",

@@ -148,7 +148,7 @@ mod tests {
                     }
                 }
             }
-            prop_assert!(departures.windows(2).all(|pair| pair[1] - pair[0] >= INTERVAL), "{departures:?}");
+            prop_assert!(departures.array_windows().all(|[time, next]| next - time >= INTERVAL), "{departures:?}");
         }
     }
 

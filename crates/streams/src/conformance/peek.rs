@@ -4,7 +4,7 @@
 use super::*;
 use crate::{WaitingRecords, hurry_key};
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

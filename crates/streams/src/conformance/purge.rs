@@ -3,7 +3,7 @@
 use super::*;
 use crate::{Group, purge};
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

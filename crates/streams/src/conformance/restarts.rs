@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::*;
 use crate::Origin;
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![

@@ -26,11 +26,11 @@ const ID: Id = Id {
     sequence: 1,
 };
 /// A retention or a lease that outlasts a case.
-const LONG: Duration = Duration::from_secs(600);
+const LONG: Duration = Duration::from_mins(10);
 /// A retention or a lease whose end a case waits for.
 const SHORT: Duration = Duration::from_millis(200);
 /// How long a case waits for something that has to happen.
-const DEADLINE: Duration = Duration::from_secs(60);
+const DEADLINE: Duration = Duration::from_mins(1);
 
 /// Runs all conformance tests against your store. Needs a Tokio runtime with time enabled.
 ///

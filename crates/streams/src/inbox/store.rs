@@ -10,7 +10,7 @@ use backends::{Error, ErrorKind, Result};
 use super::Id;
 
 /// The longest retention or lease: about a century. Every store can add it to its time.
-pub(super) const MAX_DURATION: Duration = Duration::from_secs(36_500 * 86_400);
+pub(super) const MAX_DURATION: Duration = Duration::from_hours(36_500 * 24);
 
 /// The storage of an [`Inbox`](super::Inbox): an exact record of which messages have been handled.
 ///

@@ -14,7 +14,7 @@ use crate::{
 };
 
 const PARALLEL: usize = 16;
-const ACK_TIMEOUT: Duration = Duration::from_secs(300);
+const ACK_TIMEOUT: Duration = Duration::from_mins(5);
 /// A worker has a consumer for each kind, so each of them asks less of an idle server than one would by default.
 const SERVER_LEASE: Duration = Duration::from_secs(10);
 const POSTGRES_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,7 +44,7 @@ type Handler = Box<dyn Fn(Delivery) -> BoxFuture<'static, HandlerResult> + Send 
 /// jobs.worker()
 ///     .on_with(Options::new().parallel(4), deliver)
 ///     .on(report)
-///     .repeat(Schedule::every(Duration::from_secs(3_600)), Report)
+///     .repeat(Schedule::every(Duration::from_hours(1)), Report)
 ///     .run_until(tokio::signal::ctrl_c())
 ///     .await
 /// # }

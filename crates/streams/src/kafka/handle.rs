@@ -50,7 +50,7 @@ impl<T: Send> Drop for Handle<T> {
 mod tests {
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(60);
+    const LONG: Duration = Duration::from_mins(1);
 
     /// Closes by sending a message, so it is stuck while the channel is full.
     struct Client(mpsc::SyncSender<()>);

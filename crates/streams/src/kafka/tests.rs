@@ -1,5 +1,7 @@
 //! Tests of the stream and its members on the driver's mock brokers.
 
+use std::assert_matches;
+
 use rdkafka::{
     consumer::BaseConsumer,
     error::KafkaResult,
@@ -14,7 +16,7 @@ use super::*;
 use crate::{Consumer, Options, backend::FetchRequest};
 
 /// Longer than any step takes on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// The driver joins again if a metadata refresh interrupts its first join. Unlike a real broker, the mock then
 /// waits for almost a whole session, so this has to be well below `TIMEOUT`.
 const SESSION: Duration = Duration::from_secs(10);
@@ -205,8 +207,9 @@ async fn the_wait_for_a_coordinator_ends_with_the_request_timeout() {
     let refused = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_COORDINATOR; 50];
     brokers.request_errors(RDKafkaApiKey::OffsetFetch, &refused);
     let error = stream.waiting("billing").await.unwrap_err();
-    assert!(
-        matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout),
+    assert_matches!(
+        error.kind(),
+        ErrorKind::Unavailable | ErrorKind::Timeout,
         "{error}"
     );
 }

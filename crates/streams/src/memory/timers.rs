@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// No signal is lost in memory, so a mover has no reason to poll.
-const MAX_PAUSE: Duration = Duration::from_secs(365 * 86_400);
+const MAX_PAUSE: Duration = Duration::from_hours(365 * 24);
 
 pub(crate) struct MemoryTimers {
     stream: Memory,

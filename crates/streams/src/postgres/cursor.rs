@@ -49,7 +49,7 @@ use tokio::time::Instant;
 /// locks. A search reads about twice as many deleted rows again.
 const LIST_INTERVAL: Duration = Duration::from_secs(1);
 const LIST_AFTER_RECORDS: usize = 1_024;
-const FULL_SEARCH_INTERVAL: Duration = Duration::from_secs(600);
+const FULL_SEARCH_INTERVAL: Duration = Duration::from_mins(10);
 /// A horizon rises with the second list at the latest, unless it is stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(5);
 

@@ -14,7 +14,7 @@ use super::{attempts::AttemptHash, reclaim::Sweep};
 use crate::Position;
 
 /// How long a late read is expected after a takeover or a failed read. Checking costs one command per read.
-const MAX_READ_DELAY: Duration = Duration::from_secs(60);
+const MAX_READ_DELAY: Duration = Duration::from_mins(1);
 
 #[derive(Debug)]
 pub(super) struct AssignedPartition {

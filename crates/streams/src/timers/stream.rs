@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The health check fails once a timer is overdue for this long.
-const MAX_OVERDUE: Duration = Duration::from_secs(60);
+const MAX_OVERDUE: Duration = Duration::from_mins(1);
 
 pub(crate) struct TimedStream {
     pub(crate) stream: SharedStream,

@@ -20,8 +20,8 @@ use tokio::time::{Instant, timeout};
 
 use crate::link::pass;
 
-const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3_600);
+const MINUTE: Duration = Duration::from_mins(1);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// A stream with these records, which all have the same key.
 fn jobs(payloads: &[&'static str]) -> Memory {

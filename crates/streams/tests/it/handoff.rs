@@ -147,7 +147,7 @@ async fn what_an_earlier_run_left_comes_first() {
 
 #[tokio::test]
 async fn hints_are_bounded_in_bytes_and_in_time_also_after_a_restart() {
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     let shop = Shop::default();
     let hints = Memory::new("hints");
@@ -194,7 +194,7 @@ async fn hints_are_bounded_in_bytes_and_in_time_also_after_a_restart() {
 
 #[tokio::test]
 async fn hints_that_are_too_old_or_refused_are_counted_and_hold_up_nothing() {
-    const MINUTE: Duration = Duration::from_secs(60);
+    const MINUTE: Duration = Duration::from_mins(1);
 
     let shop = Shop::default();
     let hints = Memory::new("hints");
@@ -263,7 +263,7 @@ async fn a_key_that_fails_beyond_the_window_stops_no_other_also_after_a_restart(
 
     let first = build(builder(), &shop, &hints).await;
     first.send(message("stuck", "stuck for 0")).await.unwrap();
-    clock.advance(Duration::from_secs(4 * 3_600));
+    clock.advance(Duration::from_hours(4));
     assert_eq!(first.send(message("other", "1")).await.unwrap(), Sent::Delivered);
     drop(first);
 

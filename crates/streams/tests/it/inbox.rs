@@ -107,7 +107,7 @@ const ID: Id = Id {
     publisher: 7,
     sequence: 1,
 };
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// A store of a service: it has only the required methods, and counts its look-ups.
 #[derive(Clone, Debug, Default)]

@@ -16,7 +16,7 @@ use testkit::{Log, fast_forward};
 use tokio::time::timeout;
 
 /// A limit that also holds on a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The driver joins again only after the handover has ended, and the retry can never be stored before that.
 #[tokio::test]

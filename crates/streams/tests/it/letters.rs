@@ -100,7 +100,7 @@ async fn a_letter_that_is_refused_has_no_effect_on_others() {
 
 #[tokio::test(start_paused = true)]
 async fn a_dead_letter_server_that_hangs_costs_neither_the_lease_nor_other_keys() {
-    const MINUTE: Duration = Duration::from_secs(60);
+    const MINUTE: Duration = Duration::from_mins(1);
 
     let orders = Memory::new("orders");
     let dead: Arc<dyn streams::DynStream> = Arc::new(Letters {

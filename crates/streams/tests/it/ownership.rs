@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::link::{Link, pass};
 
 const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// A stream with one record in each of its two partitions.
 async fn orders() -> Memory {

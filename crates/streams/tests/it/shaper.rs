@@ -84,7 +84,9 @@ async fn departures_of_all_consumers_keep_their_distance() {
 
     times.sort_unstable();
     assert!(
-        times.windows(2).all(|pair| pair[1].since(pair[0]) >= interval),
+        times
+            .array_windows()
+            .all(|&[time, next]| next.since(time) >= interval),
         "{times:?}"
     );
 
@@ -105,7 +107,9 @@ async fn a_slow_rate_lets_entries_go_too() {
 
     let times: Vec<Time> = departures.lock().unwrap().iter().map(|it| it.0).collect();
     assert!(
-        times.windows(2).all(|pair| pair[1].since(pair[0]) >= interval),
+        times
+            .array_windows()
+            .all(|&[time, next]| next.since(time) >= interval),
         "{times:?}"
     );
     shaper.stop().await.unwrap();
@@ -227,7 +231,7 @@ async fn a_shaper_that_is_late_for_its_window_does_not_wait_for_an_interval() {
     let stream = Memory::new("s");
     append(&stream, "k", 1).await;
 
-    let (shaper, _) = start(&stream, LatePermits::default(), Duration::from_secs(3_600)).await;
+    let (shaper, _) = start(&stream, LatePermits::default(), Duration::from_hours(1)).await;
     eventually("the record departs", || shaper.departed() == 1);
     shaper.stop().await.unwrap();
 }
@@ -261,7 +265,10 @@ async fn distant_permits_release_the_last_records_without_exceeding_the_rate() {
         all.len() >= 10
     });
     all.sort();
-    assert!(all.windows(2).all(|pair| pair[1].0.since(pair[0].0) >= interval));
+    assert!(
+        all.array_windows()
+            .all(|[one, next]| next.0.since(one.0) >= interval)
+    );
 }
 
 /// Permits that reply immediately with a window that is already over, and record the requested lengths.

@@ -293,7 +293,7 @@ async fn the_gauges_follow_waiting_and_dead_records() {
 
     let (orders, dead) = (Memory::new("orders"), Memory::new("dead"));
     let options = Options::new()
-        .ack_timeout(Duration::from_secs(3_600))
+        .ack_timeout(Duration::from_hours(1))
         .dead_letters(dead.clone());
     let billing = Consumer::join(&orders, "billing", options.clone()).await.unwrap();
     let report = tokio::spawn(streams::report_backlog(orders.clone(), "billing", options));

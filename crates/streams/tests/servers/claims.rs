@@ -11,7 +11,7 @@ use testkit::{Direction, Failed, FaultProxy, RedisServer, Test, Trials, block_on
 use tokio::task::yield_now;
 
 const RECORDS: usize = 200;
-const LONG: Duration = Duration::from_secs(600);
+const LONG: Duration = Duration::from_mins(10);
 
 pub(crate) fn trials() -> Trials {
     let tests = tests![|test, program| block_on(test(program))?;

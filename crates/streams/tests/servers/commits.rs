@@ -6,8 +6,8 @@ use backends::{Config, Kafka};
 use streams::{Consumer, KafkaStream, Options, Record, Stream};
 use testkit::{Backend, Failed, Log, Test, Trials, block_on, tests, unique};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3_600);
+const TIMEOUT: Duration = Duration::from_mins(1);
+const HOUR: Duration = Duration::from_hours(1);
 const WARNING: &str = "more unfinished records than a commit can list";
 
 pub(crate) fn trials() -> Trials {

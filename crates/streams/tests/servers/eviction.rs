@@ -6,7 +6,7 @@ use backends::{Config, Redis};
 use streams::{RedisStream, Stream as _, backend::Member};
 use testkit::{Failed, RedisServer, Test, Trials, block_on, tests};
 
-const LEASE: Duration = Duration::from_secs(600);
+const LEASE: Duration = Duration::from_mins(10);
 
 pub(crate) fn trials() -> Trials {
     let tests = tests![|test, program| block_on(test(program))?;

@@ -1,6 +1,6 @@
 //! `flush` and `close` report success only for acknowledgements and delays that the backend has stored.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use backends::{Config, Disk, Kafka, Postgres, Redis};
 use futures_util::FutureExt as _;
@@ -14,8 +14,8 @@ use testkit::{
 };
 use tokio::{task::block_in_place, time::timeout};
 
-const HOUR: Duration = Duration::from_secs(3_600);
-const TIMEOUT: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_hours(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 /// The groups that flush. Each has one consumer, so that one outcome cannot hide the other.
 const ACKS: &str = "acks";
 const DELAYS: &str = "delays";
@@ -435,10 +435,8 @@ impl Pair {
     async fn expect_stored(&self, stream: &impl Stream) -> Result<(), Failed> {
         assert_eq!(stream.waiting(self.groups[0]).await?, 0);
         let blocked = stream.blocked_keys(self.groups[1], 10).await?;
-        assert!(
-            matches!(&blocked[..], [key] if key.retry_in > HOUR / 2),
-            "{blocked:?}"
-        );
+        assert_matches!(&blocked[..], [key] if key.retry_in > HOUR / 2,
+            "{blocked:?}");
         Ok(())
     }
 }

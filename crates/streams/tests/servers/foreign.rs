@@ -1,6 +1,6 @@
 //! Streams and groups that other programs use, too.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use backends::{Config, Kafka, Postgres, Redis};
 use rdkafka::{
@@ -14,8 +14,8 @@ use streams::{
 use testkit::{Backend, Failed, Log, RedisServer, Test, Trials, block_on_cores, eventually, tests, unique};
 use tokio::{runtime::Handle, task::block_in_place, time::timeout};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3_600);
+const TIMEOUT: Duration = Duration::from_mins(1);
+const HOUR: Duration = Duration::from_hours(1);
 const PARTITION: &str = "{orders:0}:streams1";
 
 pub(crate) fn trials() -> Trials {
@@ -70,10 +70,8 @@ async fn opening_the_key_of_another_stream_is_a_warning(program: &str) -> Result
         .lines()
         .filter(|line| line.contains("WARN patterns.streams"))
         .collect();
-    assert!(
-        matches!(warnings[..], [line] if line.contains("{legacy:0}:streams1")),
-        "{log}"
-    );
+    assert_matches!(warnings[..], [line] if line.contains("{legacy:0}:streams1"),
+        "{log}");
     Ok(())
 }
 

@@ -23,7 +23,7 @@ const ID: Id = Id {
     sequence: 1,
 };
 /// Outlasts a test, and leaves nothing on a shared server for long.
-const RETENTION: Duration = Duration::from_secs(600);
+const RETENTION: Duration = Duration::from_mins(10);
 
 pub(crate) fn trials() -> Trials {
     let storages = [

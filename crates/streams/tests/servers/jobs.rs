@@ -32,8 +32,8 @@ pub(crate) use kills::child;
 
 const MILLI: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3_600);
-const DEADLINE: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_hours(1);
+const DEADLINE: Duration = Duration::from_mins(1);
 
 pub(crate) fn trials() -> Trials {
     let everywhere = tests![|test, url| block_on_cores(async { test(Site::open(url).await?).await })?;

@@ -11,7 +11,7 @@ use streams::{
 use testkit::{Failed, RedisServer, Test, Trials, block_on, fast_forward, tests};
 use tokio::time::advance;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 const PARTITION: &str = "{orders:0}:streams1";
 
 pub(crate) fn trials() -> Trials {

@@ -7,7 +7,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use streams::{Consumer, KafkaStream, Options, PostgresStream, Record, Stream};
 use testkit::{Backend, Failed, Test, Trials, block_on_cores, tests, unique};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(crate) fn trials() -> Trials {
     let kafka = tests![|test, url| block_on_cores(test(url))?; the_marker_of_a_transaction_is_no_record];

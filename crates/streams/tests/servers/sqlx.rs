@@ -62,7 +62,7 @@ impl Shop {
                 .connect(url)
                 .await?,
             outbox: PostgresStream::open_with_partitions(postgres.clone(), &name, 1).await?,
-            inbox: PostgresInbox::open(postgres.clone(), &name, Duration::from_secs(3_600)).await?,
+            inbox: PostgresInbox::open(postgres.clone(), &name, Duration::from_hours(1)).await?,
             postgres,
         })
     }

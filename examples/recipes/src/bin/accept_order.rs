@@ -52,7 +52,7 @@ async fn main() -> anyhow::Result<()> {
     let log = saga::open(&Backend::open(&storage).await?, "orders").await?;
     let orders = Engine::builder(saga, Warehouse::new(0), log)
         // An order that the log has forgotten would ship again, so keep it for as long as a client may repeat it.
-        .retention(Duration::from_secs(2 * 365 * 86_400))
+        .retention(Duration::from_hours(730 * 24))
         .build()?;
 
     let app = Router::new().route("/orders/{id}", put(accept).get(poll));

@@ -34,7 +34,7 @@ async fn main() -> anyhow::Result<()> {
     let storage = env::args().nth(1).unwrap_or("memory:".into());
     let cache = SimpleCache::builder()
         // Limits how long an entry stays stale if its invalidation is lost.
-        .time_to_live(Duration::from_secs(300))
+        .time_to_live(Duration::from_mins(5))
         .negative_ttl(Duration::from_secs(30))
         .open(&Backend::open(&storage).await?, "emails")
         .await?;

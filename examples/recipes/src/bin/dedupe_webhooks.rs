@@ -70,7 +70,7 @@ async fn main() -> anyhow::Result<()> {
     let backend = Backend::open(&storage).await?;
 
     // Give each sender its own inbox, and keep ids for longer than it retries.
-    let retention = Duration::from_secs(7 * 86_400);
+    let retention = Duration::from_hours(7 * 24);
     let store = SharedInboxStore::open(&backend, "payments", retention).await?;
     let inbox = Arc::new(Inbox::new(store));
 

@@ -65,7 +65,7 @@ async fn main() -> anyhow::Result<()> {
     // To erase Ann, delete her row. You can still replay all events.
     emails.remove("1001");
     let revenue = View::follow(&store, Revenue::default());
-    revenue.ready(Duration::from_secs(60)).await?;
+    revenue.ready(Duration::from_mins(1)).await?;
 
     // Look personal data up when you answer a query or send a mail, and expect it to be missing.
     for (customer, cents) in revenue.read(|revenue| revenue.0.clone()) {

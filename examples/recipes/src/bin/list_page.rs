@@ -77,7 +77,7 @@ async fn load(product: u64, misses: mpsc::Sender<Miss>) -> io::Result<Price> {
 async fn main() -> anyhow::Result<()> {
     let storage = env::args().nth(1).unwrap_or("memory:".into());
     let cache = SimpleCache::builder()
-        .time_to_live(Duration::from_secs(300))
+        .time_to_live(Duration::from_mins(5))
         .negative_ttl(Duration::from_secs(30))
         .open(&Backend::open(&storage).await?, "prices")
         .await?;

@@ -31,7 +31,7 @@ use tokio::signal::{ctrl_c, unix};
 use tokio::sync::{Mutex, Semaphore};
 
 const SECOND: Duration = Duration::from_secs(1);
-const DAY: Duration = Duration::from_secs(86_400);
+const DAY: Duration = Duration::from_hours(24);
 
 /// The requests that each tenant may still start.
 type Slots = Mutex<HashMap<u64, Arc<Semaphore>>>;

@@ -12,7 +12,7 @@ use std::{collections::HashMap, env, io, sync::Arc, time::Duration};
 use cache::{Backend, SimpleCache};
 use tokio::{sync::Mutex, task::yield_now};
 
-const LIFETIME: Duration = Duration::from_secs(300);
+const LIFETIME: Duration = Duration::from_mins(5);
 
 struct Pages {
     /// The key is the tenant, its generation and the path.

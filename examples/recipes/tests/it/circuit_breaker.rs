@@ -1,6 +1,7 @@
 //! The recipe for the circuit breaker. It is compiled into this program, so that the tests control its clock.
 
 use std::{
+    assert_matches,
     future::pending,
     pin::pin,
     task::{Context, Waker},
@@ -37,7 +38,7 @@ async fn timeouts_open_the_circuit_and_concurrent_requests_close_it() {
     for _ in 0..2 {
         fast_forward(catalog.product(HANGING)).await.unwrap_err();
     }
-    assert!(matches!(catalog.product(HEALTHY).await, Err(CallError::Open(_))));
+    assert_matches!(catalog.product(HEALTHY).await, Err(CallError::Open(_)));
 
     fast_forward(advance(Duration::from_secs(31))).await;
     assert!(catalog.product(HEALTHY).await.unwrap().is_some());
@@ -62,12 +63,9 @@ async fn a_server_error_is_retried_and_a_client_error_is_not() {
 
     // These take 1 + 3 + 1 attempts, and the fifth failure opens the circuit.
     for product in [FORBIDDEN, UNAVAILABLE, FORBIDDEN] {
-        assert!(matches!(
-            catalog.product(product).await,
-            Err(CallError::Failed(_))
-        ));
+        assert_matches!(catalog.product(product).await, Err(CallError::Failed(_)));
     }
-    assert!(matches!(catalog.product(HEALTHY).await, Err(CallError::Open(_))));
+    assert_matches!(catalog.product(HEALTHY).await, Err(CallError::Open(_)));
 }
 
 async fn catalog() -> Catalog {

@@ -14,7 +14,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-const DEADLINE: Duration = Duration::from_secs(60);
+const DEADLINE: Duration = Duration::from_mins(1);
 
 /// A running service. Dropping it kills the process.
 pub struct Shop {

@@ -15,7 +15,7 @@ use streams::{
 use crate::{connect, number, url};
 
 const ORDERS: &str = "SELECT count(*) FROM orders";
-const RETENTION: Duration = Duration::from_secs(3_600);
+const RETENTION: Duration = Duration::from_hours(1);
 
 #[sqlx::test]
 async fn records_commit_and_roll_back_with_the_rows(pool: PgPool) -> HandlerResult {

@@ -21,7 +21,7 @@ use tokio::{
 };
 
 const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 const ORDERS: u64 = 24;
 const PRINTERS: usize = 8;
 

@@ -53,7 +53,7 @@ const CLUSTER_BACKOFF: Pauses = Pauses::new(Duration::from_millis(50), Duration:
 /// report that for a moment, and messages still arrive.
 const MAX_DISAGREEMENT: Duration = Duration::from_secs(2);
 /// How long the task sleeps if nothing is scheduled.
-const MAX_SLEEP: Duration = Duration::from_secs(60);
+const MAX_SLEEP: Duration = Duration::from_mins(1);
 
 pub(super) struct Listener {
     sink: Box<dyn ChannelSink>,

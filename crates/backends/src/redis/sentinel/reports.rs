@@ -19,7 +19,7 @@ use crate::{
 
 /// How long the last report of a sentinel counts after that has stopped replying. It cannot count for ever:
 /// sentinels that are set up anew begin with epoch 0 again.
-const REPORT_LIFETIME: Duration = Duration::from_secs(60);
+const REPORT_LIFETIME: Duration = Duration::from_mins(1);
 /// The longest time for which requests wait for a promotion. It usually takes a second, but a sentinel waits
 /// minutes for one that is stuck.
 const MAX_PAUSE: Duration = Duration::from_secs(3);

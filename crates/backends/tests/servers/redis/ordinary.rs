@@ -1,6 +1,6 @@
 //! Common server setups: host names, sockets, narrow permissions and full disks.
 
-use std::fs;
+use std::{assert_matches, fs};
 
 use backends::{Config, ErrorKind, Redis, Retry, SubscriptionEvent};
 use redis::cmd;
@@ -126,10 +126,7 @@ pub(crate) async fn a_socket_serves_as_a_port_does(program: &str) -> Result<(), 
     assert_eq!(redis.memory().await?[0].node, socket);
 
     let mut subscription = redis.subscribe(&["c"], 10)?;
-    assert!(matches!(
-        subscription.next().await,
-        Some(SubscriptionEvent::Linked)
-    ));
+    assert_matches!(subscription.next().await, Some(SubscriptionEvent::Linked));
 
     let by_port = connect(&format!("valkey://{}/2", server.addr())).await?;
     assert_eq!(increment(&mut by_port.connection()?, "n").await?, 2);
@@ -160,10 +157,7 @@ pub(crate) async fn connections_have_a_name(program: &str) -> Result<(), Failed>
         let redis = connect(&format!("redis://{login}{}?client_name=orders", server.addr())).await?;
         redis.health().await?;
         let mut subscription = redis.subscribe(&["c"], 10)?;
-        assert!(matches!(
-            subscription.next().await,
-            Some(SubscriptionEvent::Linked)
-        ));
+        assert_matches!(subscription.next().await, Some(SubscriptionEvent::Linked));
 
         let clients: String = cmd("CLIENT")
             .arg("LIST")
@@ -213,10 +207,7 @@ pub(crate) async fn a_login_is_renewed_while_connected(program: &str) -> Result<
     admin(&["ACL", "SETUSER", "app", "on", ">one", "~*", "&*", "+@all"]).await?;
     let redis = connect(&format!("redis://app:one@{}", server.addr())).await?;
     let mut subscription = redis.subscribe(&["c"], 10)?;
-    assert!(matches!(
-        subscription.next().await,
-        Some(SubscriptionEvent::Linked)
-    ));
+    assert_matches!(subscription.next().await, Some(SubscriptionEvent::Linked));
     increment(&mut redis.connection()?, "n").await?;
 
     admin(&["ACL", "SETUSER", "app", "resetpass", ">two"]).await?;
@@ -241,18 +232,15 @@ pub(crate) async fn a_login_is_renewed_while_connected(program: &str) -> Result<
 
     admin(&["PUBLISH", "c", "still there"]).await?;
     let event = timeout(LONG, subscription.next()).await?;
-    assert!(
-        matches!(event, Some(SubscriptionEvent::Message { .. })),
-        "{event:?}"
-    );
+    assert_matches!(event, Some(SubscriptionEvent::Message { .. }));
 
     // New connections use the new login as well.
     admin(&["CLIENT", "KILL", "USER", "app"]).await?;
     until(|| redis.health()).await?;
-    assert!(matches!(
+    assert_matches!(
         timeout(LONG, subscription.next()).await?,
         Some(SubscriptionEvent::Lost(_))
-    ));
+    );
 
     while !matches!(
         timeout(LONG, subscription.next()).await?,

@@ -8,7 +8,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 use testkit::{CassandraServer, Failed, FaultProxy, Scratch, fast_forward};
 use tokio::time::timeout;
 
-const LONG: Duration = Duration::from_secs(60);
+const LONG: Duration = Duration::from_mins(1);
 /// The address that the node reports. Nothing listens there.
 const REPORTED: &str = "127.0.0.9";
 const LOGIN: &str = "cassandra:cassandra";

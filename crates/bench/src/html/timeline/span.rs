@@ -159,7 +159,7 @@ mod tests {
         assert!((kept - operations).abs() < 1e-3, "{kept} of {operations}");
         assert_eq!(spans.iter().map(|span| span.max).max(), Some(9_000));
         assert!(spans.iter().all(|span| span.p50 == 10));
-        assert!(spans.windows(2).all(|pair| pair[0].to == pair[1].from));
+        assert!(spans.array_windows().all(|[span, next]| span.to == next.from));
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! A cache in one process whose store fails or is closed, or whose callers are dropped.
 
+use std::assert_matches;
+
 use super::*;
 
 #[tokio::test(start_paused = true)]
@@ -35,14 +37,16 @@ async fn an_invalidation_that_could_not_be_delivered_is_tried_again_and_not_serv
     store.fail_invalidations(true);
 
     let failed = cache.write(&1, "new".to_owned()).await.unwrap_err();
-    assert!(
-        matches!(failed, WriteError::NotInvalidated { queued: true, .. }),
+    assert_matches!(
+        failed,
+        WriteError::NotInvalidated { queued: true, .. },
         "{failed}"
     );
 
     let failed = cache.write(&2, "new".to_owned()).await.unwrap_err();
-    assert!(
-        matches!(failed, WriteError::NotInvalidated { queued: false, .. }),
+    assert_matches!(
+        failed,
+        WriteError::NotInvalidated { queued: false, .. },
         "{failed}"
     );
     assert_eq!((cache.pending(), cache.stats().invalidations_dropped), (1, 1));
@@ -224,8 +228,9 @@ async fn a_write_that_the_end_overtakes_does_not_claim_that_someone_invalidates(
     rows.let_writes_through();
 
     let failed = write.await.unwrap().unwrap_err();
-    assert!(
-        matches!(failed, WriteError::NotInvalidated { queued: false, .. }),
+    assert_matches!(
+        failed,
+        WriteError::NotInvalidated { queued: false, .. },
         "{failed}"
     );
     assert_eq!(cache.pending(), 0);
@@ -239,13 +244,14 @@ async fn a_store_that_was_closed_past_the_cache_is_noticed_once() {
     Store::close(&store).await.unwrap();
 
     let failed = cache.write(&1, "new".to_owned()).await.unwrap_err();
-    assert!(
-        matches!(failed, WriteError::NotInvalidated { queued: false, .. }),
+    assert_matches!(
+        failed,
+        WriteError::NotInvalidated { queued: false, .. },
         "{failed}"
     );
 
     let writes = rows.writes();
     let refused = cache.write(&1, "newer".to_owned()).await.unwrap_err();
-    assert!(matches!(refused, WriteError::Closed(_)), "{refused}");
+    assert_matches!(refused, WriteError::Closed(_), "{refused}");
     assert_eq!((rows.writes(), cache.pending()), (writes, 0));
 }

@@ -3,7 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 use std::{
-    slice,
+    assert_matches, slice,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -20,8 +20,10 @@ use cache::{
 use redis::Value;
 use testkit::Failed;
 
-use super::faults::{LONG, Redis, connect, fill, lease_request, token};
-use super::processes;
+use super::{
+    faults::{LONG, Redis, connect, fill, lease_request, token},
+    processes,
+};
 
 pub(crate) async fn a_whole_cache_is_cleared_and_no_other(url: &str) -> Result<(), Failed> {
     Entries::new(url).await?.cleared().await?;
@@ -186,11 +188,9 @@ impl<'a> Entries<'a> {
                 LeaseResponse::Granted,
                 "{key}"
             );
-            assert!(
-                matches!(
-                    store.lease(&named, lease_request(2)).await?,
-                    LeaseResponse::Held { .. }
-                ),
+            assert_matches!(
+                store.lease(&named, lease_request(2)).await?,
+                LeaseResponse::Held { .. },
                 "{key}"
             );
 

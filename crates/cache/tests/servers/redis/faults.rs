@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 use std::{
+    assert_matches,
     num::NonZeroU64,
     slice,
     sync::{
@@ -22,7 +23,7 @@ use tokio::time::Instant;
 
 pub(crate) type Redis = RedisStore<String, String>;
 
-pub(crate) const LONG: Duration = Duration::from_secs(60);
+pub(crate) const LONG: Duration = Duration::from_mins(1);
 
 pub(crate) async fn connect(url: &str) -> Result<backends::Redis, Failed> {
     Ok(backends::Redis::connect(&backends::Config::parse(url)?).await?)
@@ -163,8 +164,9 @@ async fn restarted(program: &str, remembers: bool) -> Result<(), Failed> {
     server.kill()?;
 
     let error = store.fill(&key, token(1), fill("v", 6)).await.unwrap_err();
-    assert!(
-        matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Timeout),
+    assert_matches!(
+        error.kind(),
+        ErrorKind::Unavailable | ErrorKind::Timeout,
         "{error}"
     );
     assert!(store.get(&key).await.is_err() && store.get_many(slice::from_ref(&key)).await[0].is_err());
@@ -326,10 +328,10 @@ pub(crate) async fn a_user_with_the_rights_of_a_cache_needs_no_others(program: &
         FillResponse::Stored
     );
     assert!(store.get(&key).await?.is_some());
-    assert!(matches!(
+    assert_matches!(
         store.lease(&key, lease_request(2)).await?,
         LeaseResponse::Filled(_)
-    ));
+    );
     store.invalidate(&key, floor, LONG, Ack::Replicas(0)).await?;
     assert_eq!(store.lease(&key, lease_request(3)).await?, LeaseResponse::Granted);
     store.release(&key, token(3)).await?;

@@ -143,7 +143,7 @@ async fn copying(url: &str, prefix: &str) -> Result<Copying, Failed> {
     let store = RedisStore::<String, String>::builder()
         .prefix(prefix)
         .build(connect(url).await?);
-    let store = Tiered::new(store, 100, Duration::from_secs(3_600))?;
+    let store = Tiered::new(store, 100, Duration::from_hours(1))?;
     linked(&store);
     Ok(store)
 }

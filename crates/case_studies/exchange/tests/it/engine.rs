@@ -1,5 +1,7 @@
 //! The matching engine and its journal.
 
+use std::assert_matches;
+
 use backends::ErrorKind;
 use exchange::{
     Action, Command, Exchange, Kind, Order, OrderId, Outcome, Refusal, Reply, Setup, Side,
@@ -164,10 +166,10 @@ fn each_number_is_carried_out_once_and_answered_alike() {
     };
 
     assert_eq!(early.outcome, Outcome::Refused(Refusal::Number));
-    assert!(matches!(
+    assert_matches!(
         exchange.apply(&say(2, Action::Place(order)), |_| {}),
         Reply::New(_)
-    ));
+    );
     assert_eq!(exchange.apply(&first, |_| {}), Reply::Stale);
     assert_eq!(exchange.accounts().cash(1).held, 20_000);
 
@@ -215,19 +217,13 @@ fn a_trader_cannot_spend_more_than_the_balance() {
 
     let funds = Outcome::Refused(Refusal::Funds);
     assert_eq!(say(0, Side::Sell, Kind::Limit, 100, 11), funds);
-    assert!(matches!(
-        say(0, Side::Sell, Kind::Limit, 100, 10),
-        Outcome::Placed(_)
-    ));
+    assert_matches!(say(0, Side::Sell, Kind::Limit, 100, 10), Outcome::Placed(_));
 
     // All shares are held back for the resting order.
     assert_eq!(say(0, Side::Sell, Kind::Limit, 101, 1), funds);
-    assert!(matches!(
-        say(1, Side::Buy, Kind::Limit, 50, 10),
-        Outcome::Placed(_)
-    ));
+    assert_matches!(say(1, Side::Buy, Kind::Limit, 50, 10), Outcome::Placed(_));
     assert_eq!(say(1, Side::Buy, Kind::Market, 0, 6), funds);
-    assert!(matches!(say(1, Side::Buy, Kind::Market, 0, 5), Outcome::Placed(placed) if placed.value == 500));
+    assert_matches!(say(1, Side::Buy, Kind::Market, 0, 5), Outcome::Placed(placed) if placed.value == 500);
     exchange.audit().unwrap();
 }
 

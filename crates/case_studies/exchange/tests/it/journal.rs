@@ -1,6 +1,6 @@
 //! The journal in a file: what a crash, a power cut or an earlier release leaves behind.
 
-use std::{fs, os::unix::fs::PermissionsExt, path::Path};
+use std::{assert_matches, fs, os::unix::fs::PermissionsExt, path::Path};
 
 use backends::{ErrorKind, Result};
 use exchange::{
@@ -34,7 +34,7 @@ fn trade(exchange: &mut Exchange, random: &mut SplitMix64, commands: usize) -> V
             action: action(random, &own),
         };
 
-        assert!(matches!(exchange.apply(&command, |_| {}), Reply::New(_)));
+        assert_matches!(exchange.apply(&command, |_| {}), Reply::New(_));
         append_command(&command, &mut journal);
     }
 

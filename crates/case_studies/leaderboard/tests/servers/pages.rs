@@ -110,7 +110,7 @@ fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     // The season ends while the page is open.
     page.go(&format!("{address}/play/boards/summer"))?;
     page.until("document.querySelector('#link').textContent === 'live'")?;
-    clock.advance(Duration::from_secs(7 * 86_400));
+    clock.advance(Duration::from_hours(7 * 24));
     page.until("document.querySelector('#season').textContent === '2'")?;
     page.until("document.body.innerText.includes('Nothing found')")?;
     look(&mut page)?;

@@ -1,5 +1,7 @@
 //! Boards on Kafka: several processes with one topic, and what others may do to it.
 
+use std::assert_matches;
+
 use backends::{
     __private::kafka::{Topic, TopicSpec},
     Backend, ErrorKind, Kafka, Result, Retry, Storage,
@@ -67,10 +69,7 @@ async fn shared(kafka: &Kafka, name: &str) -> Result<()> {
                     // repetition safe.
                     Err(error) if error.retry() == Retry::Ambiguous => {
                         let reported = report(boards, id, &request).await?;
-                        assert!(
-                            matches!(reported, Reported::Repeated | Reported::Counted(1)),
-                            "{reported:?}"
-                        );
+                        assert_matches!(reported, Reported::Repeated | Reported::Counted(1));
                     }
                     reported => assert_eq!(reported?, Reported::Counted(1)),
                 }

@@ -305,12 +305,14 @@ impl DeliveryQueue {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::{queue::Settings, schedule::Schedule};
 
     #[test]
     fn an_item_that_is_stored_after_its_digest_has_left_is_in_the_next() {
-        const HOUR: Duration = Duration::from_secs(3_600);
+        const HOUR: Duration = Duration::from_hours(1);
 
         let at = |hours: u32| Time::ZERO + HOUR * (100 + hours);
         let mut queue = DeliveryQueue::new(Settings::default(), 1).with_journal();
@@ -327,6 +329,6 @@ mod tests {
         assert_eq!(queue.advance(at(1), 9), Some(at(2)));
         // The new time of `late` has to be stored too.
         let changes = queue.take_changes();
-        assert!(matches!(changes[..], [Change::Updated { id: 2, progress }] if progress.starts_at == at(2)));
+        assert_matches!(changes[..], [Change::Updated { id: 2, progress }] if progress.starts_at == at(2));
     }
 }

@@ -250,7 +250,7 @@ impl Server {
 
     fn take_idle(&self) -> Option<AsyncSmtpConnection> {
         /// Older connections are dropped, before the server would close them.
-        const MAX_IDLE_TIME: Duration = Duration::from_secs(60);
+        const MAX_IDLE_TIME: Duration = Duration::from_mins(1);
         let mut idle = self.idle.lock();
         idle.retain(|(_, last_used)| last_used.elapsed() < MAX_IDLE_TIME);
         idle.pop().map(|(connection, _)| connection)
@@ -395,7 +395,7 @@ async fn deliver(
     wait: Option<&dyn Wait>,
 ) -> Result<(), Failure> {
     /// RFC 5321, section 4.5.3.2.6. A server that scans a mail for a long time usually delivers it anyway.
-    const CONFIRMATION_TIME: Duration = Duration::from_secs(600);
+    const CONFIRMATION_TIME: Duration = Duration::from_mins(10);
 
     let supports = |extension| connection.server_info().supports_feature(extension);
     let mut parameters = Vec::new();
@@ -443,6 +443,8 @@ backends::impl_debug!(Server { host, port });
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn parse(url: &str) -> Result<Server, &'static str> {
@@ -493,16 +495,10 @@ mod tests {
     fn a_password_leaves_the_machine_only_encrypted_unless_the_url_says_otherwise() {
         let tls = |url| parse(url).unwrap().tls;
 
-        assert!(matches!(
-            tls("smtp://me:secret@mail.example:587"),
-            Tls::Required(_)
-        ));
-        assert!(matches!(
-            tls("smtp://me:secret@localhost.example"),
-            Tls::Required(_)
-        ));
-        assert!(matches!(tls("smtp://me:secret@[::1]"), Tls::Opportunistic(_)));
-        assert!(matches!(tls("smtp://me:secret@mail.example?tls=none"), Tls::None));
-        assert!(matches!(tls("smtp://mail.example"), Tls::Opportunistic(_)));
+        assert_matches!(tls("smtp://me:secret@mail.example:587"), Tls::Required(_));
+        assert_matches!(tls("smtp://me:secret@localhost.example"), Tls::Required(_));
+        assert_matches!(tls("smtp://me:secret@[::1]"), Tls::Opportunistic(_));
+        assert_matches!(tls("smtp://me:secret@mail.example?tls=none"), Tls::None);
+        assert_matches!(tls("smtp://mail.example"), Tls::Opportunistic(_));
     }
 }

@@ -165,7 +165,7 @@ fn recurring(
     now: Time,
 ) -> Result<Schedule> {
     /// A start that has passed by less than this means "now", by the clock of the sender.
-    const GRACE: Duration = Duration::from_secs(60);
+    const GRACE: Duration = Duration::from_mins(1);
 
     if let Some(until) = until {
         recurrence = recurrence.until(exclusive_end(until, recurrence, start, zone)?);

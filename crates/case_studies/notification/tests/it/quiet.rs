@@ -5,8 +5,8 @@ use std::time::Duration;
 use clock::Time;
 use notification::{Quiet, Schedule, Zone};
 
-const MINUTE: Duration = Duration::from_secs(60);
-const DAY: Duration = Duration::from_secs(24 * 3_600);
+const MINUTE: Duration = Duration::from_mins(1);
+const DAY: Duration = Duration::from_hours(24);
 
 fn at(text: &str) -> Time {
     Schedule::parse(text, Zone::UTC).unwrap().time()

@@ -13,8 +13,8 @@ use testkit::{Backend, Suite, Test, Trials, block_on, tests};
 
 use super::world::{ADA, LONG, SECOND, look, noon, settle, take};
 
-const HOUR: Duration = Duration::from_secs(3_600);
-const DAY: Duration = Duration::from_secs(24 * 3_600);
+const HOUR: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
 
 /// Runs a case on the queue in memory, and in each place where one outlives its process.
 macro_rules! cases {

@@ -348,7 +348,7 @@ async fn what_was_sent_just_before_is_still_known(place: &Place) {
 }
 
 async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(place: &Place) {
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     let berlin = Zone::named("Europe/Berlin").unwrap();
     // At noon, UTC. On the next day, the clocks of Berlin skip from 2 to 3, and show 9 at 7, UTC.
@@ -387,7 +387,7 @@ async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(pla
 }
 
 async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     let clock = noon();
     let before = open(place, &clock).await;

@@ -31,7 +31,7 @@ async fn one_free_worker_sends_the_backlog_while_the_others_hang(place: &Place) 
     let center = Center::builder(recipients())
         .queue(queue)
         .clock(Arc::new(clock))
-        .timeout(Duration::from_secs(3_600))
+        .timeout(Duration::from_hours(1))
         .provider(Email, provider.clone(), vec![])
         .start()
         .unwrap();

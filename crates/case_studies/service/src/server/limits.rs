@@ -29,7 +29,7 @@ impl Limits {
     #[must_use]
     pub fn client_timeout(self, timeout: Duration) -> Self {
         Self {
-            client_timeout: timeout.min(Duration::from_secs(86_400)),
+            client_timeout: timeout.min(Duration::from_hours(24)),
             ..self
         }
     }

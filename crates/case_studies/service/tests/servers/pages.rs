@@ -1,6 +1,6 @@
 //! Tests the script that all pages share, on a small site with a form, a live table and a list.
 
-use std::sync::Arc;
+use std::{assert_matches, sync::Arc};
 
 use axum::{
     Router,
@@ -173,10 +173,8 @@ fn form_keeps_its_input(browser: &mut Browser, width: u32) -> Result<(), Failed>
     page.until_text(STATUS, "<i>2 is taken")?;
 
     let keys = site.keys.lock();
-    assert!(
-        matches!(&keys[..], [first, again, changed] if first == again && first != changed),
-        "{keys:?}"
-    );
+    assert_matches!(&keys[..], [first, again, changed] if first == again && first != changed,
+        "{keys:?}");
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use testkit::Scratch;
 use tokio::time::sleep;
 
 pub(super) const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/alerts.yml");
-pub(super) const MINUTE: Duration = Duration::from_secs(60);
+pub(super) const MINUTE: Duration = Duration::from_mins(1);
 /// Each phase is longer than any rule waits.
 const PHASE_MINUTES: usize = 20;
 

@@ -34,9 +34,9 @@ struct OwnerTexts {
 }
 
 /// Texts are dropped at this age, because other processes may have changed links meanwhile.
-const MAX_AGE: Duration = Duration::from_secs(600);
+const MAX_AGE: Duration = Duration::from_mins(10);
 /// Texts of this age are read again in the background. Searches use the old ones until then.
-const REFRESH_AFTER: Duration = Duration::from_secs(60);
+const REFRESH_AFTER: Duration = Duration::from_mins(1);
 /// The maximum number of links of an owner whose texts are kept. With texts of 100 bytes, that is 150 MB.
 pub(super) const MAX_LINKS: usize = 1 << 20;
 /// A scan of this many blocks takes less time than handing it to another thread.

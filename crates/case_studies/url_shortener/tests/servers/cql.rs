@@ -1,6 +1,6 @@
 //! Stores on CQL: shared keyspaces for all tests, and races between several processes on one database.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use backends::{Config, Cql, ErrorKind};
 use testkit::{Backend, Suite, Test, Trials, block_on, block_on_threads, tests, unique};
@@ -323,7 +323,7 @@ async fn existing_tables_suffice_without_the_right_to_create_them_and_bad_names_
         .create(&new("ann", &target), at(1))
         .await;
 
-    assert!(matches!(made.unwrap(), Created::New(_)));
+    assert_matches!(made.unwrap(), Created::New(_));
     assert!(!gate.has_created(), "the tables were there");
 
     for name in ["", "a b", "a'; DROP TABLE short1_links", "{a}"] {

@@ -23,7 +23,7 @@ use url_shortener::{
 use super::stores::{at, with_stores};
 
 /// Longer than any step takes on a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(crate) fn trials() -> Trials {
     let in_memory = tests![|test, _| block_on(test());

@@ -1,6 +1,6 @@
 //! The guarantees of every store.
 
-use std::{collections::HashSet, future::poll_fn, pin::pin, sync::Arc, task::Poll};
+use std::{assert_matches, collections::HashSet, future::poll_fn, pin::pin, sync::Arc, task::Poll};
 
 use testkit::{Backend, Test, Trials, block_on, tests};
 use url_shortener::{Code, Created, DynStore, IdempotencyKey, Memory, Numbering, Target, backend::NewLink};
@@ -171,10 +171,7 @@ async fn an_alias_is_claimed_once_and_never_meets_a_code(store: Arc<dyn DynStore
     }
 
     // A link with an alias is not the shared link of its URL.
-    assert!(matches!(
-        make(&store, &new("ann", &target)).await,
-        Created::New(_)
-    ));
+    assert_matches!(make(&store, &new("ann", &target)).await, Created::New(_));
 
     let code = make(&store, &new("ann", &other)).await.code().unwrap();
     assert_eq!(
@@ -277,7 +274,7 @@ async fn a_request_that_is_repeated_is_answered_as_before_for_a_day(store: Arc<d
     };
 
     let first = make(&store, &ask("ann", "k1", 1)).await;
-    assert!(matches!(first, Created::New(_)));
+    assert_matches!(first, Created::New(_));
     assert_eq!(make(&store, &ask("ann", "k1", 1)).await, first);
     assert_eq!(
         make(&store, &ask("ann", "k1", u64::MAX)).await,

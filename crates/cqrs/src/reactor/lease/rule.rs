@@ -17,7 +17,7 @@ const ALL_REVISIONS: u64 = u64::MAX;
 
 const FORMAT: u8 = 1;
 /// The longest lease that an owner asks for because the store is slow.
-const MAX_STRETCHED: Duration = Duration::from_secs(60);
+const MAX_STRETCHED: Duration = Duration::from_mins(1);
 
 /// What one instance knows about the lease.
 #[derive(Default)]

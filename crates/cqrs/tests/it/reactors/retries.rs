@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::slots::append;
 use crate::link::{Link, MINUTE, SECOND};
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const HOUR: Duration = Duration::from_hours(1);
 
 /// Calls a function with the key of the event, and the number of earlier calls for that key.
 struct Service<F> {

@@ -1,5 +1,7 @@
 //! What operators do to a database in use: upgrades, other encodings and failovers.
 
+use std::assert_matches;
+
 use backends::{Config, ErrorKind, Postgres};
 use cqrs::{Aggregates, AppendError, CommandId, EventStore, Position, PostgresStore, Retry, StreamId, View};
 use futures_util::future::join_all;
@@ -62,7 +64,7 @@ pub(super) async fn a_repeated_command_waits_for_the_standby(program: &str) -> R
     let appended = server
         .cancelling_waits(store.append(&account, 1, &events))
         .await?;
-    assert!(matches!(appended, Err(AppendError::Failed(error)) if error.retry() == Retry::Ambiguous));
+    assert_matches!(appended, Err(AppendError::Failed(error)) if error.retry() == Retry::Ambiguous);
     let found = server.cancelling_waits(store.find(&account, command)).await?;
     assert_eq!(found.unwrap_err().kind(), ErrorKind::Timeout);
     assert_eq!(store.find(&account, CommandId(8)).await?, None);
@@ -98,10 +100,7 @@ pub(super) async fn a_name_outside_the_encoding_fails_alone(program: &str) -> Re
 
     let mut results = join_all(appends).await;
     let refused = results.remove(13);
-    assert!(
-        matches!(&refused, Err(AppendError::Failed(error)) if error.kind() == ErrorKind::Invalid),
-        "{refused:?}"
-    );
+    assert_matches!(&refused, Err(AppendError::Failed(error)) if error.kind() == ErrorKind::Invalid);
     assert!(results.iter().all(Result::is_ok), "{results:?}");
 
     let reads = join_all(

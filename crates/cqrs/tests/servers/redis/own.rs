@@ -1,6 +1,7 @@
 //! Tests with a server of their own.
 
 use std::{
+    assert_matches,
     fs::File,
     sync::{
         Arc,
@@ -284,10 +285,8 @@ pub(crate) async fn a_user_with_the_rights_of_a_store_needs_no_others(program: &
     for right in ["-xadd", "-rpush +xadd", "-hset +rpush"] {
         allow(right)?;
         let refused = counters.execute("a", Up).await;
-        assert!(
-            matches!(&refused, Err(CommandError::Failed(error)) if error.kind() == ErrorKind::Config),
-            "{right}: {refused:?}"
-        );
+        assert_matches!(&refused, Err(CommandError::Failed(error)) if error.kind() == ErrorKind::Config,
+            "{right}: {refused:?}");
     }
 
     allow("+hset")?;

@@ -8,8 +8,8 @@ use tokio::time::{interval, timeout};
 use crate::Result;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
-pub(crate) const HOUR: Duration = Duration::from_secs(3_600);
-pub(crate) const DAY: Duration = Duration::from_secs(86_400);
+pub(crate) const HOUR: Duration = Duration::from_hours(1);
+pub(crate) const DAY: Duration = Duration::from_hours(24);
 /// The longest period of a quota.
 pub(crate) const YEAR: Duration = Duration::from_secs(365 * DAY.as_secs());
 /// Longer than the data will be read, and short enough for a time in nanoseconds since 1970.

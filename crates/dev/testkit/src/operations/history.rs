@@ -16,7 +16,7 @@ const KEYS: u64 = 5;
 /// The number of items in a backlog whose handlers only compute.
 const BACKLOG: usize = 100;
 /// The duration of [`Work::Long`].
-pub(super) const LONG_CALL: Duration = Duration::from_secs(60);
+pub(super) const LONG_CALL: Duration = Duration::from_mins(1);
 
 /// The clock on which histories run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -241,8 +241,8 @@ impl<'a, S: Service> Runner<'a, S> {
     /// How long one operation, or the wait for idleness, may take. Waiting on a paused clock costs nothing.
     fn time_limit(&self) -> Duration {
         match self.history.time {
-            Time::Paused => Duration::from_secs(3_600),
-            Time::Real => Duration::from_secs(120),
+            Time::Paused => Duration::from_hours(1),
+            Time::Real => Duration::from_mins(2),
         }
     }
 

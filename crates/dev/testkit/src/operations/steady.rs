@@ -148,7 +148,7 @@ impl Steady {
         Self {
             ticks: 30 * 24,
             items_per_tick: 4,
-            ..Self::new(Trouble::FailingKey, Duration::from_secs(3_600))
+            ..Self::new(Trouble::FailingKey, Duration::from_hours(1))
         }
     }
 

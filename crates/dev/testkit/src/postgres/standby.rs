@@ -12,7 +12,7 @@ use launcher::poll;
 use super::{PostgresServer, run_for_output, tool_command};
 
 /// How long a standby may take to reach a state.
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 /// A streaming replica of a [`PostgresServer`]. It is such a server itself, and read-only until it is
 /// promoted.

@@ -1,4 +1,5 @@
 use std::{
+    assert_matches,
     io::{ErrorKind, Read, Write},
     net::{SocketAddr, TcpListener, TcpStream},
     thread,
@@ -52,8 +53,9 @@ impl Client {
         self.0.set_read_timeout(Some(SILENCE)).unwrap();
         // Unlike `read`, this goes on if the process was stopped and continued meanwhile.
         let error = self.0.read_exact(&mut [0]).unwrap_err();
-        assert!(
-            matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut),
+        assert_matches!(
+            error.kind(),
+            ErrorKind::WouldBlock | ErrorKind::TimedOut,
             "{error}"
         );
         self.0.set_read_timeout(Some(LONG)).unwrap();
@@ -128,7 +130,7 @@ fn a_delay_shifts_bytes_without_slowing_them_and_ends_when_healed() {
     assert!(took >= DELAY, "{took:?}");
     assert!(took < COUNT * DELAY / 2, "the delays were added up: {took:?}");
 
-    proxy.delay(ToServer, Duration::from_secs(3_600));
+    proxy.delay(ToServer, Duration::from_hours(1));
     client.send("late");
     client.gets_nothing();
     proxy.heal();
@@ -240,7 +242,7 @@ fn a_cut_ends_a_connection_whose_bytes_are_held() {
     client.send("x");
     client.gets("x");
 
-    proxy.delay(ToServer, Duration::from_secs(3_600));
+    proxy.delay(ToServer, Duration::from_hours(1));
     client.send("held");
     client.gets_nothing();
     proxy.cut();

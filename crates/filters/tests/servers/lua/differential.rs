@@ -16,7 +16,7 @@ const TASKS: u64 = 8;
 /// The size of the header of a stored filter, in bytes.
 const HEADER: usize = 64;
 /// Longer than any test, so that the server keeps all announced keys.
-const IN_DOUBT: Duration = Duration::from_secs(40 * 86_400);
+const IN_DOUBT: Duration = Duration::from_hours(40 * 24);
 
 const COUNTED: [&str; 7] = [
     "announced",

@@ -20,7 +20,7 @@ use filters::{
 use redis::cmd;
 use testkit::Failed;
 
-pub(crate) const LONG: Duration = Duration::from_secs(60);
+pub(crate) const LONG: Duration = Duration::from_mins(1);
 
 pub(crate) async fn connect(url: &str) -> Result<backends::Redis, Failed> {
     let config = backends::Config::parse(url)?.request_timeout(LONG);
@@ -498,7 +498,7 @@ pub(crate) async fn keys_that_are_no_longer_in_doubt_are_not_carried_over(own: &
 /// The server keeps announced keys in two windows of time. Each window is as long as the time in doubt.
 pub(crate) async fn keys_stay_in_doubt_for_all_of_their_time(own: &Own) -> Result<(), Failed> {
     // No window ends during the test.
-    let in_doubt = Duration::from_secs(40 * 86_400);
+    let in_doubt = Duration::from_hours(40 * 24);
     let filter = own.with(|builder| builder.in_doubt(in_doubt)).await?;
 
     // These are enough keys for every segment.

@@ -168,9 +168,7 @@ impl Backlog {
     /// Adds a gap after the newest message. It replaces an earlier gap at the same position.
     pub(super) fn add_gap(&mut self, cause: Cause) {
         let before = self.end();
-        if self.gaps.back().is_some_and(|last| last.before == before) {
-            self.gaps.pop_back();
-        }
+        self.gaps.pop_back_if(|last| last.before == before);
 
         self.last_gap_id += 1;
         self.gaps.push_back(Gap {

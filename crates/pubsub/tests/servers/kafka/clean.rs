@@ -10,7 +10,7 @@ use rdkafka::{
 };
 use testkit::Failed;
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 /// Returns a configuration for clients without a bus.
 pub(crate) fn client(url: &str) -> ClientConfig {

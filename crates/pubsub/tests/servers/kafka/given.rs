@@ -1,7 +1,7 @@
 //! Topics that other programs created: compressed, with small size limits, with similar names, and deleted
 //! and created again.
 
-use std::collections::HashSet;
+use std::{assert_matches, collections::HashSet};
 
 use backends::{__private::kafka, Config, Kafka};
 use pubsub::{Bus, ErrorKind, Event, KafkaBus, Message, Options, Start, Topic, kafka::Compression};
@@ -370,10 +370,7 @@ pub(crate) async fn what_may_not_be_read_is_told(jars: &str) -> Result<(), Faile
         .health()
         .await
         .map_err(|error| (error.kind(), error.to_string()));
-    assert!(
-        matches!(&health, Err((ErrorKind::Config, text)) if text.contains("secret")),
-        "{health:?}"
-    );
+    assert_matches!(&health, Err((ErrorKind::Config, text)) if text.contains("secret"));
 
     block_in_place(|| broker.allow_reading("secret"))?;
     for subscription in &mut all {

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
 use std::{
+    assert_matches,
     collections::{HashMap, HashSet},
     env,
     io::{BufRead, BufReader, Write, stdout},
@@ -311,7 +312,7 @@ pub(crate) async fn what_is_deleted_before_a_group_reads_it_is_told(url: &str) -
 
     let mut member = join(&bus).await?;
     let gap = timeout(TIMEOUT, member.next()).await?;
-    assert!(matches!(gap, Some(Event::Gap(Cause::Expired))), "{gap:?}");
+    assert_matches!(gap, Some(Event::Gap(Cause::Expired)));
     assert_eq!(receive(&mut member).await?.payload(), "10");
     drop(member);
     bus.close().await?;
@@ -340,7 +341,7 @@ pub(crate) async fn a_closed_bus_hands_out_no_more_jobs(url: &str) -> Result<(),
     bus.close().await?;
 
     let next = member.next().await;
-    assert!(matches!(next, Some(Event::Closed)), "{next:?} behind {taken:?}");
+    assert_matches!(next, Some(Event::Closed), "{next:?} behind {taken:?}");
 
     let mut member = join(&other).await?;
     let mut got = HashSet::new();

@@ -1,6 +1,6 @@
 //! What the readers of a process read, and how they share it.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use pubsub::{Bus, Event, KafkaBus, Message, Options, Overflow, Start};
 use rdkafka::{
@@ -52,7 +52,7 @@ pub(crate) async fn what_waits_behind_a_newer_message_is_no_part_of_a_position(
         block_in_place(|| eventually(TIMEOUT, "a record", || bus.stats().records > count as u64));
     }
 
-    assert!(matches!(subscription.next().await, Some(Event::Lagged(1))));
+    assert_matches!(subscription.next().await, Some(Event::Lagged(1)));
     assert_eq!(receive(&mut subscription).await?.payload(), "2");
     assert_eq!(receive(&mut subscription).await?.payload(), "1");
 

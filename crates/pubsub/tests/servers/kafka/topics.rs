@@ -1,5 +1,7 @@
 //! Kafka topics that are created, replaced or deleted, and those that no subscription needs.
 
+use std::assert_matches;
+
 use pubsub::{Bus, Cause, Event, KafkaBus, Message, Options, Overflow, Start, Topic};
 use rdkafka::{
     Offset, TopicPartitionList,
@@ -173,10 +175,7 @@ pub(crate) async fn what_is_no_longer_kept_is_told(url: &str) -> Result<(), Fail
     let start = Start::After([(format!("{prefix}a/0"), 3)].into_iter().collect());
     let options = Options::new().start(start).overflow(Overflow::Block).capacity(1);
     let mut subscription = bus.subscribe(&"*".parse()?, options).await?;
-    assert!(matches!(
-        subscription.next().await,
-        Some(Event::Gap(Cause::Expired))
-    ));
+    assert_matches!(subscription.next().await, Some(Event::Gap(Cause::Expired)));
     assert_eq!(receive(&mut subscription).await?.payload(), "0005");
 
     // These are more than the driver fetches ahead.
@@ -196,7 +195,7 @@ pub(crate) async fn what_is_no_longer_kept_is_told(url: &str) -> Result<(), Fail
         }
     };
 
-    assert!(matches!(gap, Event::Gap(Cause::Expired)), "{gap:?} behind {last}");
+    assert_matches!(gap, Event::Gap(Cause::Expired), "{gap:?} behind {last}");
     assert_eq!(receive(&mut subscription).await?.payload(), "0060");
     bus.close().await?;
     clean(url, &prefix).await

@@ -1,5 +1,7 @@
 //! Faults of a single server.
 
+use std::assert_matches;
+
 use backends::{Config, Redis};
 use pubsub::{Bus, Event, Message, Options, Pattern, RedisBus, Topic};
 use testkit::{Failed, FaultProxy, RedisServer};
@@ -114,7 +116,7 @@ pub(crate) async fn a_stalled_subscriber_holds_up_no_other_in_time(program: &str
     }
 
     for _ in 0..10 {
-        assert!(matches!(stalled.try_next(), Some(Event::Message(_))));
+        assert_matches!(stalled.try_next(), Some(Event::Message(_)));
     }
     Ok(())
 }
@@ -191,12 +193,9 @@ pub(crate) async fn what_is_no_message_leaves_a_gap(program: &str) -> Result<(),
         bus.publish(Message::new(&Topic::parse(topic)?, "")).await?;
     }
 
-    assert!(matches!(
-        a.next().await,
-        Some(Event::Gap(pubsub::Cause::Unreadable))
-    ));
-    assert!(matches!(a.next().await, Some(Event::Message(_))));
-    assert!(matches!(b.next().await, Some(Event::Message(_))));
+    assert_matches!(a.next().await, Some(Event::Gap(pubsub::Cause::Unreadable)));
+    assert_matches!(a.next().await, Some(Event::Message(_)));
+    assert_matches!(b.next().await, Some(Event::Message(_)));
     Ok(())
 }
 
@@ -212,11 +211,8 @@ pub(crate) async fn streams_and_caches_of_the_same_name_leave_no_gap(program: &s
     bus.publish(Message::new(&"invalidated".parse()?, "")).await?;
     server.command(&["PUBLISH", "pubsub:orders.invalidated", ""])?;
 
-    assert!(matches!(all.next().await, Some(Event::Message(_))));
-    assert!(matches!(
-        all.next().await,
-        Some(Event::Gap(pubsub::Cause::Unreadable))
-    ));
+    assert_matches!(all.next().await, Some(Event::Message(_)));
+    assert_matches!(all.next().await, Some(Event::Gap(pubsub::Cause::Unreadable)));
     Ok(())
 }
 
@@ -330,7 +326,7 @@ pub(crate) fn a_bus_outlives_the_runtime_that_made_it(program: &str) -> Result<(
     let hear = async |bus: &RedisBus| -> Result<(), Failed> {
         let mut heard = bus.subscribe(&Pattern::parse("a")?, Options::new()).await?;
         bus.publish(Message::new(&Topic::parse("a")?, "1")).await?;
-        assert!(matches!(heard.next().await, Some(Event::Message(_))));
+        assert_matches!(heard.next().await, Some(Event::Message(_)));
         Ok(())
     };
 

@@ -1,6 +1,6 @@
 //! A `Fallback` with a tenth of the quota, during and after an outage.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use rate_limiter::{Decision, ErrorKind, Plan, SharedLimiter};
 
@@ -217,10 +217,7 @@ async fn a_cost_above_the_local_share_is_denied_only_for_now() {
     for stack in stacks_in_an_outage() {
         let (shape, limiter) = (stack.shape, stack.limiter("10/s"));
         let decision = limiter.acquire("ann", 5).await.unwrap();
-        assert!(
-            matches!(decision, Decision::Denied { .. }),
-            "{shape:?}: {decision:?}"
-        );
+        assert_matches!(decision, Decision::Denied { .. }, "{shape:?}: {decision:?}");
 
         let too_large = limiter.acquire("ann", 11).await.unwrap();
         assert_eq!(too_large, Decision::NeverFits { burst: 10 }, "{shape:?}");

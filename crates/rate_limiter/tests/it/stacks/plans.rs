@@ -1,6 +1,6 @@
 //! Plans that are edited, plans that count different things, and the migration of former plans.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use rate_limiter::{ErrorKind, Limit, RateLimiter};
 
@@ -201,10 +201,6 @@ async fn work_above_its_estimate_is_charged_beyond_a_lease_and_in_an_outage() {
 
         meter(10, 5_000).await.unwrap();
         let next = meter(10, 10).await;
-        assert!(
-            matches!(next, Err(rate_limiter::Refusal::Denied(_))),
-            "{:?}",
-            stack.shape
-        );
+        assert_matches!(next, Err(rate_limiter::Refusal::Denied(_)), "{:?}", stack.shape);
     }
 }

@@ -1,6 +1,6 @@
 //! Waiting on a store that takes time to reply.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use rate_limiter::{
     Limit, Memory, RateLimiter, Refusal, Result, SharedLimiter, Store, Time, TokioClock,
@@ -159,7 +159,7 @@ async fn a_caller_at_its_deadline_does_not_overtake_one_that_waits_for_tokens() 
         limiter.wait("k", 1, 2 * ROUND_TRIP).await
     };
     let (large, small) = tokio::join!(limiter.wait("k", 10, LONG), after_the_denial);
-    assert!(matches!((large, small), (Ok(()), Err(Refusal::Denied(_)))));
+    assert_matches!((large, small), (Ok(()), Err(Refusal::Denied(_))));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,7 @@
 //! A semaphore whose requests or replies are lost, whose server fails, and the round trips that it takes.
 
 use std::{
+    assert_matches,
     net::{SocketAddr, ToSocketAddrs as _},
     time::Duration,
 };
@@ -78,7 +79,7 @@ async fn a_lost_reply_of_an_acquire_leaks_nothing(fixture: Fixture) -> Outcome {
     proxy.heal();
 
     let refusal = call.await?.err().ok_or("it got a permit")?;
-    assert!(matches!(refusal, Refusal::Failed(_)), "{refusal:?}");
+    assert_matches!(refusal, Refusal::Failed(_));
     assert_eq!(refusal.retry(), Retry::Safe);
     until_held(&other, 0).await
 }
@@ -144,9 +145,9 @@ async fn a_short_outage_fails_calls_and_loses_no_permit(fixture: Fixture) -> Out
     proxy.cut();
 
     for waiter in waiters {
-        assert!(matches!(waiter.await, Err(Refusal::Failed(_))));
+        assert_matches!(waiter.await, Err(Refusal::Failed(_)));
     }
-    assert!(matches!(one.try_acquire("other").await, Err(Refusal::Failed(_))));
+    assert_matches!(one.try_acquire("other").await, Err(Refusal::Failed(_)));
     assert!(one.held(KEY).await.is_err());
 
     // A renewal falls into the outage.
@@ -177,7 +178,7 @@ async fn calls_for_many_keys_do_not_wait_in_turn_for_a_silent_server(fixture: Fi
 
     assert!(elapsed < 3 * DEFAULT_TIMEOUT, "{elapsed:?}");
     for result in results {
-        assert!(matches!(result, Err(Refusal::Failed(error)) if error.retry() == Retry::Safe));
+        assert_matches!(result, Err(Refusal::Failed(error)) if error.retry() == Retry::Safe);
     }
     Ok(())
 }

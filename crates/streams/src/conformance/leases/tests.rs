@@ -10,7 +10,7 @@ use tokio::{
 use super::*;
 use crate::{Handoff, Memory, Retry, Shaper, handoff::Target, relay, shaper::Permits};
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 /// A link to a stream with this many records, each with a key of its own.
 async fn link_with(count: usize) -> Link {

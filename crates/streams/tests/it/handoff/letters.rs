@@ -6,7 +6,7 @@ use crate::{
     link::pass,
 };
 
-const MINUTE: Duration = Duration::from_secs(60);
+const MINUTE: Duration = Duration::from_mins(1);
 
 async fn redrive(hints: &Memory) {
     streams::redrive(&hints.dead_letters().await.unwrap(), hints)

@@ -189,7 +189,11 @@ impl Service for Shapers {
         let mut departures = self.departures.lock().unwrap();
         departures.sort_unstable();
 
-        match departures.windows(2).map(|pair| pair[1].since(pair[0])).min() {
+        match departures
+            .array_windows()
+            .map(|&[time, next]| next.since(time))
+            .min()
+        {
             Some(gap) if gap < self.interval => Err(format!("two departures are only {gap:?} apart").into()),
             _ => Ok(()),
         }

@@ -21,7 +21,7 @@ pub(super) async fn committed_records_arrive_unchanged(shop: &Shop) -> Result<()
         Record::new("NULL")
             .with_header("trace", "a b")
             .with_header("empty", ""),
-        Record::new("code").with_max_age(Duration::from_secs(3_600)),
+        Record::new("code").with_max_age(Duration::from_hours(1)),
     ]
     .map(|record| record.with_key(&b"\0\"\\,{}"[..]));
 

@@ -64,7 +64,7 @@ pub(crate) const OWN: [Case; 2] = [
     ),
 ];
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const GROUP: &str = "billing";
 /// Without these settings, a killed broker has to wait for 9 s before it can return.
 const SETTINGS: &str =
@@ -176,7 +176,7 @@ async fn long_lease(url: String) -> Result<(), Failed> {
     let kafka = Kafka::connect(&Config::parse(&url)?).await?;
     let name = testkit::unique("streams");
     let stream = KafkaStream::builder().partitions(2).open(kafka, &name).await?;
-    let options = || Options::new().lease(Duration::from_secs(3_600));
+    let options = || Options::new().lease(Duration::from_hours(1));
 
     // Each partition gets two records, and the first consumer handles one of the four.
     append(&stream, 0..4).await?;

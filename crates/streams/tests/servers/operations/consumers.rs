@@ -1,6 +1,6 @@
 //! A consumer group with dead letters, as a service for histories.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use backends::Backend;
 use streams::{Consumer, Delivery, Error, Memory, Options, Origin, Record, Result, Stream};
@@ -172,8 +172,9 @@ impl<S: Server> Service for Consumers<S> {
     async fn kill(&mut self, instance: Instance) {
         self.running -= 1;
         drop(instance.kill);
-        assert!(
-            matches!(instance.task.await, Ok(Ok(()))),
+        assert_matches!(
+            instance.task.await,
+            Ok(Ok(())),
             "the consumer had ended before it was killed"
         );
     }

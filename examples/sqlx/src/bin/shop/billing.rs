@@ -22,7 +22,7 @@ pub struct Billing {
 impl Billing {
     pub async fn open(pool: PgPool, postgres: Postgres) -> backends::Result<Self> {
         // A duplicate that arrives later than this counts as a new job.
-        let retention = Duration::from_secs(30 * 86_400);
+        let retention = Duration::from_hours(30 * 24);
         let inbox = PostgresInbox::open(postgres, "billing", retention).await?;
         Ok(Self { pool, inbox })
     }
@@ -55,9 +55,7 @@ impl Billing {
         let id = Id::from_text(&format!("order-{order}"));
         let insert = sqlx::query("INSERT INTO invoices (order_id) VALUES ($1)").bind(order);
 
-        // A job is cancelled if it takes too long, so protect `begin` with a task, as in `orders.rs`.
-        let pool = self.pool.clone();
-        let mut tx = tokio::spawn(async move { pool.begin().await }).await??;
+        let mut tx = self.pool.begin().await?;
 
         // A cancelled job keeps its connection until its statement ends, so a locked table could use up the pool.
         // Do not set this limit on the pool, because that also runs the migrations.

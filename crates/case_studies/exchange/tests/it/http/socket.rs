@@ -1,6 +1,6 @@
 //! The WebSocket, over a real connection.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{assert_matches, net::SocketAddr, time::Duration};
 
 use axum::{body::Body, http::Request};
 use futures_util::{SinkExt, StreamExt};
@@ -351,10 +351,7 @@ async fn logging_out_closes_the_sockets_of_that_browser_only() {
     assert_eq!(response.status(), 303);
 
     let last = timeout(Duration::from_secs(15), ended.next()).await.unwrap();
-    assert!(
-        matches!(&last, Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) == 1008),
-        "{last:?}"
-    );
+    assert_matches!(&last, Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) == 1008);
 
     let request = order("a", "sell", 1_000, 1).to_string();
     other.send(Message::text(request)).await.unwrap();

@@ -1,5 +1,7 @@
 //! Tests against brokers in this process, which can be stopped at any time.
 
+use std::assert_matches;
+
 use backends::Config;
 use rdkafka::mocking::MockCluster;
 use tokio::time::Instant;
@@ -8,7 +10,7 @@ use super::*;
 use crate::{Batch, Entry, Options, Reported, Settings, backend::Store as _};
 
 /// A limit that also holds on a loaded machine.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 async fn open(brokers: &str) -> KafkaStore {
     let config = Config::parse(&format!("kafka://{brokers}?timeout=4s")).unwrap();
@@ -60,10 +62,10 @@ async fn boards_stay_readable_during_a_broker_outage_and_accept_reports_after_it
     }
 
     // Whether the second report has arrived is open, so only its id makes it safe to repeat it.
-    assert!(matches!(
+    assert_matches!(
         report("two").await.unwrap(),
         Reported::Counted(1) | Reported::Repeated
-    ));
+    );
     assert_eq!(report("two").await.unwrap(), Reported::Repeated);
 }
 

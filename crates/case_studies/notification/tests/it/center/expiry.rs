@@ -15,8 +15,8 @@ use super::{
 };
 use crate::world::{ADA, SECOND, Scripted, recipients};
 
-const MINUTE: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3_600);
+const MINUTE: Duration = Duration::from_mins(1);
+const HOUR: Duration = Duration::from_hours(1);
 
 #[tokio::test(start_paused = true)]
 async fn a_message_that_waits_in_vain_for_an_hour_becomes_a_dead_letter() {

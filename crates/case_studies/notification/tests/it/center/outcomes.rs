@@ -47,7 +47,7 @@ async fn only_the_variant_decides_what_an_outcome_counts_as() {
             })
         });
         let backup = Scripted::new(|_| Some(Outcome::Busy));
-        let breaker = CircuitBreaker::new(1, Duration::from_secs(3_600));
+        let breaker = CircuitBreaker::new(1, Duration::from_hours(1));
         let center = Center::builder(recipients())
             .provider(Email, provider, vec![Arc::new(breaker.clone())])
             .provider(Email, backup.clone(), vec![])

@@ -1,6 +1,6 @@
 //! Messages that are not sent take nothing from the guards. These tests run on a paused clock.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use notification::{
     BoxFuture, Center, Channel::Sms, Content, Guard, Notification, Outcome, OutgoingMessage, Profile,
@@ -143,7 +143,7 @@ async fn send_messages_to_skip(center: &Center) {
     let states = states_after_sending(center, &[sms(WITHOUT_PHONE), sms(OPTED_OUT), expired]).await;
     assert_eq!(states[..2], [State::Unreachable, State::OptedOut]);
     // A message that expires during an outage may become a dead letter.
-    assert!(matches!(states[2], State::Expired | State::Dead), "{states:?}");
+    assert_matches!(states[2], State::Expired | State::Dead, "{states:?}");
 }
 
 async fn states_after_sending(center: &Center, messages: &[Notification]) -> Vec<State> {

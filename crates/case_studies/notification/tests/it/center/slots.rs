@@ -88,7 +88,7 @@ struct SlowProvider {
 impl SlowProvider {
     /// Waits until `count` calls have started, and removes them from the list.
     async fn first_calls(&self, count: u32) -> Vec<(Instant, Duration)> {
-        let started = timeout(Duration::from_secs(3_600), self.started.acquire_many(count)).await;
+        let started = timeout(Duration::from_hours(1), self.started.acquire_many(count)).await;
         started.unwrap().unwrap().forget();
         self.calls.lock().unwrap().drain(..count as usize).collect()
     }

@@ -34,7 +34,7 @@ async fn a_recipient_that_always_fails_opens_no_circuit_but_a_limit_of_the_accou
             links,
         );
 
-        let breaker = CircuitBreaker::new(FAILURES, Duration::from_secs(3_600));
+        let breaker = CircuitBreaker::new(FAILURES, Duration::from_hours(1));
         let center = Center::builder(recipients)
             .provider(Email, Arc::new(mail.unwrap()), vec![Arc::new(breaker.clone())])
             .backoff(SOON)

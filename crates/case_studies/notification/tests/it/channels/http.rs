@@ -1,6 +1,7 @@
 //! How text messages and pushes use their connections, and what they make of a broken one.
 
 use std::{
+    assert_matches,
     future::pending,
     io,
     sync::{
@@ -90,7 +91,7 @@ async fn dead_connections_cost_one_attempt_in_all() {
     let (center, ada) = center_with_dead_connections().await;
 
     let outcome = attempt(&center, Sms, ada).await;
-    assert!(matches!(outcome, Outcome::Unknown { .. }), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Unknown { .. });
     assert_eq!(attempt(&center, Sms, ada).await, Outcome::Sent);
 }
 
@@ -101,10 +102,7 @@ async fn a_request_without_a_connection_was_not_sent_and_its_reason_hides_the_ur
     closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
 
     let outcome = outcome_at(&format!("http://{}/?key=314159", closed.local_addr().unwrap())).await;
-    assert!(
-        matches!(&outcome, Outcome::Later { why, .. } if why.contains("refused") && !why.contains("key=")),
-        "{outcome:?}"
-    );
+    assert_matches!(&outcome, Outcome::Later { why, .. } if why.contains("refused") && !why.contains("key="));
 }
 
 #[tokio::test]
@@ -117,10 +115,7 @@ async fn a_request_without_a_response_may_have_arrived_and_is_sent_once() {
     });
 
     let outcome = outcome_at(&(url.await + "/?key=314159")).await;
-    assert!(
-        matches!(&outcome, Outcome::Unknown { why, .. } if !why.contains("key=")),
-        "{outcome:?}"
-    );
+    assert_matches!(&outcome, Outcome::Unknown { why, .. } if !why.contains("key="));
     assert_eq!(requests.load(Ordering::SeqCst), 1);
 }
 

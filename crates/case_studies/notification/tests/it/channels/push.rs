@@ -1,6 +1,6 @@
 //! Web push: what browsers and push services get, and what their responses mean.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use axum::http::HeaderMap;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
@@ -120,7 +120,7 @@ async fn a_browser_can_read_its_push_message_and_the_push_service_can_identify_t
     let notification = Notification::new(ada)
         .priority(Priority::High)
         .content(Content::message("Hello", &text));
-    let notification = notification.within(Duration::from_secs(365 * 24 * 3_600));
+    let notification = notification.within(Duration::from_hours(365 * 24));
     assert_eq!(end(&center, Push, notification.clone()).await, State::Sent);
 
     // The first response is the one of Windows for too many requests. The second request succeeds.
@@ -211,13 +211,10 @@ async fn a_subscription_for_another_key_is_no_failure_of_the_push_service() {
 
     for _ in 0..2 {
         let outcome = attempt(&center, Push, ada).await;
-        assert!(
-            matches!(outcome, Outcome::RecipientDeferred { .. }),
-            "{outcome:?}"
-        );
+        assert_matches!(outcome, Outcome::RecipientDeferred { .. });
     }
     let outcome = attempt(&center, Push, ada).await;
-    assert!(matches!(outcome, Outcome::Later { .. }), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Later { .. });
 }
 
 #[tokio::test]

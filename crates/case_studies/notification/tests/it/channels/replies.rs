@@ -1,5 +1,7 @@
 //! Whom the permanent refusal of a mail server concerns: all mails, this one, or its address.
 
+use std::assert_matches;
+
 use notification::{Channel::Email, Outcome};
 
 use super::{attempt, mail_center, smtp::Sink};
@@ -39,7 +41,7 @@ async fn a_refusal_that_concerns_the_account_makes_the_mail_wait() {
         ),
     ] {
         let outcome = outcome_after(command, reply).await;
-        assert!(matches!(outcome, Outcome::Later { .. }), "{reply}: {outcome:?}");
+        assert_matches!(outcome, Outcome::Later { .. }, "{reply}: {outcome:?}");
     }
 }
 
@@ -82,11 +84,11 @@ async fn a_refusal_that_concerns_one_mail_is_final() {
         (".", "554 5.7.1 spam, according to relay.example.com"),
     ] {
         let outcome = outcome_after(command, reply).await;
-        assert!(matches!(outcome, Outcome::Refused { .. }), "{reply}: {outcome:?}");
+        assert_matches!(outcome, Outcome::Refused { .. }, "{reply}: {outcome:?}");
     }
 
     let outcome = outcome_after("RCPT", "550 5.1.1 User unknown in relay recipient table").await;
-    assert!(matches!(outcome, Outcome::Gone { .. }), "{outcome:?}");
+    assert_matches!(outcome, Outcome::Gone { .. });
 }
 
 #[tokio::test]
@@ -96,8 +98,5 @@ async fn a_server_without_a_login_that_we_support_makes_the_mail_wait_and_the_re
     let (center, ada) = mail_center(&sink.url().replace("//", "//shop:made-up@")).await;
 
     let outcome = attempt(&center, Email, ada).await;
-    assert!(
-        matches!(&outcome, Outcome::Later { why, .. } if why.contains("PLAIN")),
-        "{outcome:?}"
-    );
+    assert_matches!(&outcome, Outcome::Later { why, .. } if why.contains("PLAIN"));
 }

@@ -108,7 +108,7 @@ async fn a_gateway_that_wants_centuries_of_rest_keeps_no_worker() {
 
 #[tokio::test]
 async fn after_a_server_error_the_longer_of_retry_after_and_the_backoff_counts() {
-    const HOUR: Duration = Duration::from_secs(3_600);
+    const HOUR: Duration = Duration::from_hours(1);
 
     for (retry_after, backoff) in [("3600", Duration::from_millis(1)), ("0", HOUR)] {
         let (url, asked) = gateway(&[(500, retry_after), (200, "")]).await;

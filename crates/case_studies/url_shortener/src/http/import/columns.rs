@@ -480,7 +480,11 @@ fn may_have_codes(table: &Table<'_>, position: usize, names_codes: bool) -> bool
 /// Whether the cells are consecutive numbers.
 fn counts_rows(cells: &[String]) -> bool {
     let numbers: Option<Vec<u64>> = cells.iter().map(|cell| cell.parse().ok()).collect();
-    numbers.is_some_and(|numbers| numbers.windows(2).all(|pair| pair[0].abs_diff(pair[1]) == 1))
+    numbers.is_some_and(|numbers| {
+        numbers
+            .array_windows()
+            .all(|&[one, next]| one.abs_diff(next) == 1)
+    })
 }
 
 fn is_url(cell: &str) -> bool {

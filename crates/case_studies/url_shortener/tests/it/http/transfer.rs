@@ -1,5 +1,7 @@
 //! CSV files of other services are imported whole, or refused with their wrong lines.
 
+use std::assert_matches;
+
 use serde_json::{Value, json};
 use url_shortener::http::Service;
 
@@ -482,7 +484,7 @@ async fn urls_in_an_earlier_normal_form_are_recognized() {
         },
         CreateRequest { lifetime, ..same },
     ] {
-        assert!(matches!(links.create(other).await, Err(CreateError::AliasTaken)));
+        assert_matches!(links.create(other).await, Err(CreateError::AliasTaken));
     }
-    assert!(matches!(links.create(same).await, Ok(Created::Same(_))));
+    assert_matches!(links.create(same).await, Ok(Created::Same(_)));
 }

@@ -2,7 +2,7 @@
 //!
 //! Each key of the default store is named after its state.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use backends::Ack;
 use cache::{
@@ -168,10 +168,7 @@ async fn check_leases(store: &Texts) -> Result {
     assert_eq!(entry(store, "stale-leased").await?.value.as_deref(), Some("old"));
     for name in ["stale-leased", "leased"] {
         let response = lease(store, name, NEW_TOKEN).await?;
-        assert!(
-            matches!(response, LeaseResponse::Held { .. }),
-            "{name}: {response:?}"
-        );
+        assert_matches!(response, LeaseResponse::Held { .. }, "{name}: {response:?}");
     }
 
     let revoked = FillResponse::Refused(Refusal::Revoked);

@@ -1,6 +1,6 @@
 //! The links of the URL shortener, with their clicks.
 
-use std::sync::Arc;
+use std::{assert_matches, sync::Arc};
 
 use clock::{Clock, Time};
 use url_shortener::{
@@ -133,7 +133,7 @@ async fn write(place: &Place) -> Result {
         unique(),
         idempotent(u64::MAX),
     ] {
-        assert!(matches!(shortener.create(request).await?, Created::New(_)));
+        assert_matches!(shortener.create(request).await?, Created::New(_));
     }
     assert!(shortener.remove(&code(REMOVED_ALIAS), "ann").await?);
 
@@ -159,11 +159,11 @@ async fn check(place: &Place) -> Result {
     let shortener = shortener(&store);
     for request in [plain("ann"), plain("bob"), aliased("ann", ALIAS)] {
         let created = shortener.create(request).await?;
-        assert!(matches!(created, Created::Same(_)), "{created:?}");
+        assert_matches!(created, Created::Same(_));
     }
     for alias in [ALIAS, REMOVED_ALIAS] {
         let result = shortener.create(aliased("bob", alias)).await;
-        assert!(matches!(result, Err(CreateError::AliasTaken)), "{result:?}");
+        assert_matches!(result, Err(CreateError::AliasTaken));
     }
     for _ in 0..20 {
         let new = shortener.create(unique()).await?.code().unwrap();
@@ -191,9 +191,9 @@ async fn check_idempotency(place: &Place) -> Result {
     let shortener = shortener(&store);
 
     let repeated = shortener.create(idempotent(u64::MAX)).await?;
-    assert!(matches!(repeated, Created::New(_)), "{repeated:?}");
+    assert_matches!(repeated, Created::New(_));
     let changed = shortener.create(idempotent(1)).await;
-    assert!(matches!(changed, Err(CreateError::RequestDiffers)), "{changed:?}");
+    assert_matches!(changed, Err(CreateError::RequestDiffers));
     assert_eq!(
         store.list("ann", None, 100).await?.len(),
         5,
@@ -225,10 +225,7 @@ async fn write_counter(place: &Place) -> Result {
     }
 
     let store = open_named(place, "ahead").await?;
-    assert!(matches!(
-        shortener(&store).create(unique()).await?,
-        Created::New(_)
-    ));
+    assert_matches!(shortener(&store).create(unique()).await?, Created::New(_));
     Ok(())
 }
 

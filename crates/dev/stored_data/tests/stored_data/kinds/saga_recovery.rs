@@ -2,6 +2,7 @@
 //! how often its process has crashed.
 
 use std::{
+    assert_matches,
     future::pending,
     sync::{Arc, Mutex},
     time::Duration,
@@ -89,7 +90,7 @@ async fn write_parked(place: &Place) -> Result {
         .build()?;
     for id in ["retried", "undone"] {
         let outcome = engine.execute(id, Parcel::default()).await?;
-        assert!(matches!(outcome, SagaOutcome::Parked { .. }), "{outcome:?}");
+        assert_matches!(outcome, SagaOutcome::Parked { .. });
     }
 
     let running = engine.clone();

@@ -2,7 +2,7 @@
 //!
 //! The id of a saga says what happens to it, and the steps fail or hang by that id.
 
-use std::{future::pending, io, sync::Arc, time::Duration};
+use std::{assert_matches, future::pending, io, sync::Arc, time::Duration};
 
 use saga::{
     Backoff, Call, Cause, DiskLog, Engine, Forward, HandlerError, HandlerResult, ListFilter, Operator,
@@ -125,10 +125,10 @@ async fn check_ended(engine: &Engine<Trip, Agency, Log>) -> Result {
     };
 
     assert_eq!(execute("done").await, SagaOutcome::Completed(booked_trip()));
-    assert!(matches!(cause_of("refused").await, Cause::Refused { .. }));
-    assert!(matches!(cause_of("unknown").await, Cause::Unknown { .. }));
-    assert!(matches!(cause_of("overdue").await, Cause::Overdue));
-    assert!(matches!(execute("parked").await, SagaOutcome::Parked { .. }));
+    assert_matches!(cause_of("refused").await, Cause::Refused { .. });
+    assert_matches!(cause_of("unknown").await, Cause::Unknown { .. });
+    assert_matches!(cause_of("overdue").await, Cause::Overdue);
+    assert_matches!(execute("parked").await, SagaOutcome::Parked { .. });
 
     let other_trip = engine.execute("done", Trip::default()).await;
     assert_eq!(other_trip.unwrap_err().kind(), saga::ErrorKind::Invalid);

@@ -1,6 +1,6 @@
 //! The queue of a semaphore's key: two permits, and a waiter behind them.
 
-use std::{mem, time::Duration};
+use std::{assert_matches, mem, time::Duration};
 
 use rate_limiter::{Refusal, Semaphore};
 use tokio::time::timeout;
@@ -41,17 +41,15 @@ async fn check(place: &Place) -> Result {
     assert_eq!((calls.held(KEY).await?, calls.held("tenant-8").await?), (2, 1));
 
     let permit = calls.try_acquire("tenant-8").await?;
-    assert!(matches!(
-        calls.try_acquire("tenant-8").await,
-        Err(Refusal::Denied(_))
-    ));
+    assert_matches!(calls.try_acquire("tenant-8").await, Err(Refusal::Denied(_)));
     permit.release().await?;
     assert_eq!(calls.held("tenant-8").await?, 1);
 
     let larger = Semaphore::open(&place.backend, "upstream", 10).await?;
     let overtaking = larger.try_acquire(KEY).await;
-    assert!(
-        matches!(overtaking, Err(Refusal::Denied(_))),
+    assert_matches!(
+        overtaking,
+        Err(Refusal::Denied(_)),
         "the stored waiter was overtaken"
     );
     Ok(())

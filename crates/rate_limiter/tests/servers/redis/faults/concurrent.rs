@@ -2,7 +2,7 @@
 //!
 //! The cases run on runtimes with one thread, where it is certain which calls are concurrent.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use rate_limiter::{
     ErrorKind, Limit, RedisStore, Result, Retry, Store,
@@ -115,8 +115,9 @@ async fn a_silent_server_takes_one_timeout(server: &RedisServer) -> Outcome {
     let callers: Vec<_> = (0..CALLERS).map(|_| spawn(&store, "late", &limit, 1)).collect();
     for caller in callers {
         let error = caller.await?.err().ok_or("a frozen server has replied")?;
-        assert!(
-            matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Unavailable),
+        assert_matches!(
+            error.kind(),
+            ErrorKind::Timeout | ErrorKind::Unavailable,
             "{error}"
         );
         assert_eq!(error.retry(), Retry::Ambiguous);
