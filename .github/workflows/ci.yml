@@ -45,7 +45,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        step: [packages, docs, archive, caller-size, documented, examples, laptop, models, windows, fuzz, benches, allocations, distance, churn, sqlx, oldest-dependencies, install, peer-benches, features, platforms, fresh, tests]
+        step: [packages, docs, archive, caller-size, documented, examples, application, laptop, models, windows, fuzz, benches, allocations, distance, churn, sqlx, oldest-dependencies, install, peer-benches, features, platforms, fresh, tests]
     env:
       BACKENDS_NATIVE: "1"
     steps:
