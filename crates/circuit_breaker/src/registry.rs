@@ -105,7 +105,7 @@ impl<K, C> Registry<K, C> {
     }
 
     /// Adds the field `key` to the log events of circuits that are created from now on, so that you can see which
-    /// endpoint is failing (feature `tracing`). Do not use it if your keys contain secrets, as some URLs do.
+    /// endpoint is failing. Do not use it if your keys contain secrets, as some URLs do.
     #[must_use]
     pub fn log_keys(self) -> Self
     where

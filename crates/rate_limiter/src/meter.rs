@@ -12,8 +12,8 @@ impl<S: Store> RateLimiter<S> {
     /// | returns `Err` | nothing |
     /// | is dropped or panics, for example because the client has hung up | the estimate |
     ///
-    /// If the store fails after the work, you still get the result, and the key may have paid the estimate. The
-    /// feature `tracing` logs this.
+    /// If the store fails after the work, you still get the result, and the key may have paid the estimate. That
+    /// is logged as a warning.
     ///
     /// ```
     /// use rate_limiter::{Backend, RateLimiter, Result};

@@ -131,7 +131,7 @@ where
     ///   of `K` are skipped instead.
     ///
     /// The method keeps running after connection errors, errors of the store or the filter, and failures to delete old
-    /// changes. The `tracing` feature logs all of them.
+    /// changes. It logs all of them.
     ///
     /// # Cancel safety
     ///

@@ -309,7 +309,7 @@ impl ServerQueueOptions {
     /// Waits until no other process owns the queue, and opens it. Goes on waiting while the server is
     /// unreachable.
     ///
-    /// With the feature `tracing`, an event names the process that it waits for. That can be this one: a
+    /// A log event names the process that it waits for. That can be this one: a
     /// queue is owned until its last clone is dropped, and a [`Center`](crate::Center) has a clone.
     ///
     /// # Errors

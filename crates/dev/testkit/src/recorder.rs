@@ -4,8 +4,6 @@ use metrics::{Key, Label, LocalRecorderGuard, set_default_local_recorder};
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
 
 /// Records the metrics of the current thread, until it is dropped.
-///
-/// It uses version 0.24 of `metrics`, to which the libraries also record with the feature `metrics-0_25`.
 #[expect(missing_debug_implementations, reason = "the guard has none")]
 pub struct Recorder {
     snapshotter: Snapshotter,

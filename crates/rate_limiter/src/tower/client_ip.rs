@@ -154,8 +154,8 @@ impl ClientIp {
     /// Returns the peer address if the peer sent a forwarding header but is not a trusted proxy.
     ///
     /// All clients behind an untrusted proxy appear to have the proxy's address, so they share one quota. Log
-    /// the returned address, so that the operator can add the proxy to [`trusting`](Self::trusting). With the
-    /// feature `tracing`, [`RateLimitLayer`](super::RateLimitLayer) logs it once.
+    /// the returned address, so that the operator can add the proxy to [`trusting`](Self::trusting).
+    /// [`RateLimitLayer`](super::RateLimitLayer) logs it once.
     pub fn unlisted<B>(&self, request: &Request<B>) -> Option<IpAddr> {
         // Returns `None` if the request has no such header.
         hops(request.headers(), self.field).next()?;
