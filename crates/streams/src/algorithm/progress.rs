@@ -334,42 +334,43 @@ mod tests {
         assert_eq!((stored.count_pending(120_000), stored.attempts.len()), (120, 120));
     }
 
-    /// Release 0.1.0 reads the header, the bitmap and runs of 16 bytes, and finds no entry in a run of length 0.
-    #[test]
-    fn the_stored_form_begins_as_in_the_first_release() {
-        // The header (version 1, clean, base 64, one word), the word (65 is done), and one run (entry 64,
-        // length 1, delivered once).
-        let first_release = [
-            &[1, 1, 0, 0, 0, 0, 0, 0, 0, 64, 1][..],
-            &[0, 0, 0, 0, 0, 0, 0, 2],
-            &[0, 0, 0, 0, 0, 0, 0, 64, 0, 0, 0, 1, 0, 0, 0, 1],
-        ]
-        .concat();
+    /// The header (version 1, clean, base 64, one word) and the word (65 is done).
+    const HEADER_AND_BITMAP: &[u8] = &[1, 1, 0, 0, 0, 0, 0, 0, 0, 64, 1, 0, 0, 0, 0, 0, 0, 0, 2];
+    /// A run of deliveries: entry 64, length 1, delivered once.
+    const DELIVERY_RUN: &[u8] = &[0, 0, 0, 0, 0, 0, 0, 64, 0, 0, 0, 1, 0, 0, 0, 1];
+    /// Two runs of length 0 with the extension: entry 64 has failed once, and waits for its retry.
+    const EXTENSION_RUNS: [&[u8]; 2] = [
+        &[1, 0, 0, 0, 1, 1, 0, 1, 0, 0, 0, 0, 1, 9, 0x80, 0xc0],
+        &[0xe2, 0x85, 0xe3, 0x68, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0],
+    ];
 
-        let read = Progress::decode(&first_release).unwrap();
-        assert_eq!(
-            (
-                read.low_watermark(),
-                read.is_done(65),
-                read.tries(64),
-                read.tries(66)
-            ),
-            (64, true, 1, 0)
-        );
-
+    /// The progress that the bytes above describe.
+    fn with_one_retry() -> Progress {
         let mut progress = Progress::new(64);
         progress.mark_done(65);
         progress.set_attempts(64, failed(1_800_000_000_000));
+        progress
+    }
 
-        let bytes = progress.encode();
-        let (prefix, extension) = bytes.split_at(first_release.len());
-        assert_eq!(prefix, first_release);
+    #[test]
+    fn the_stored_form_of_0_1_0_is_read() {
+        let read = Progress::decode(&[HEADER_AND_BITMAP, DELIVERY_RUN].concat()).unwrap();
+        assert_eq!((read.low_watermark(), read.is_done(65)), (64, true));
+        assert_eq!([64, 66].map(|offset| read.tries(offset)), [1, 0]);
+    }
 
-        assert!(
-            extension
-                .chunks(16)
-                .all(|run| run.len() == 16 && run[8..12] == [0; 4])
-        );
+    #[test]
+    fn the_stored_form_of_0_2_0_is_read_and_its_extension_overrides_the_deliveries() {
+        let bytes = [HEADER_AND_BITMAP, DELIVERY_RUN, &EXTENSION_RUNS.concat()].concat();
+        let read = Progress::decode(&bytes).unwrap();
+        assert_eq!(read.done_ranges(), [0..64, 65..66]);
+        assert_eq!(read.attempts, with_one_retry().attempts);
+    }
+
+    #[test]
+    fn the_stored_form_has_the_extension_where_0_2_0_reads_it() {
+        let expected = [HEADER_AND_BITMAP, &EXTENSION_RUNS.concat()].concat();
+        assert_eq!(with_one_retry().encode(), expected);
     }
 
     #[test]

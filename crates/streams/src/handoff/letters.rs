@@ -41,7 +41,7 @@ impl WrittenLetters {
 /// The record that a redrive appends for a letter. A hint gets a new creation time, so that it does not expire again at
 /// once, and belongs to no run.
 ///
-/// It needs the header with that time, because release 0.1 deletes a hint without one as expired.
+/// It needs the header with that time, because the replay takes a hint without one for expired.
 pub(crate) fn renewed(letter: &DeadLetter) -> Record {
     let record = letter.record.clone();
     if letter.origin.group != GROUP || record.header(CREATED_HEADER).is_none() {

@@ -7,9 +7,9 @@
 //! | bitmap | words of 8 bytes, with a set bit for each done entry |
 //! | runs of 16 bytes | the first offset (8), the length (4), and the number of deliveries (4) of neighbouring entries |
 //!
-//! Release 0.1.0 reads that much, and ignores runs of length 0. The other 12 bytes of such runs carry the
-//! [extension](super::extension). A *suspect* is an entry that a crashed consumer may have passed to a
-//! handler.
+//! We write only runs of length 0, whose other 12 bytes carry the [extension](super::extension). Releases up to
+//! 0.2.0 wrote longer ones too, and 0.1.0 no others. A *suspect* is an entry that a crashed consumer may have
+//! passed to a handler.
 //!
 //! The *low watermark* is the first offset that is not done. Entries before `delivered_end` may have been
 //! delivered, and those before `suspect_end` are suspects.
@@ -19,19 +19,11 @@ use crate::algorithm::attempts::Attempts;
 
 /// After a crash, this many entries may have been fetched since the progress was stored.
 const MAX_SUSPECTS: u64 = 4_096;
-/// The maximum number of words of the bitmap, and of runs, in the part that release 0.1.0 reads.
+/// The maximum number of words of the stored bitmap. Later done entries go into the extension.
 const MAX_WORDS: usize = 96;
-const MAX_RUNS: usize = 48;
 const RUN_BYTES: usize = 16;
 const EXTENSION_BYTES_PER_RUN: usize = 12;
 const VERSION: u8 = 1;
-
-/// Neighbouring entries with equally many deliveries.
-struct DeliveryRun {
-    first_offset: u64,
-    length: u32,
-    deliveries: u32,
-}
 
 impl Progress {
     /// Marks the offsets from `from` up to `to` as done, because no entry has them or ever will.
@@ -95,7 +87,7 @@ impl Progress {
 
     /// The stored form, from which the next owner of the partition continues.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (bytes, _) = self.encode_parts(MAX_WORDS, MAX_RUNS, usize::MAX);
+        let (bytes, _) = self.encode_parts(MAX_WORDS, usize::MAX);
         bytes
     }
 
@@ -111,9 +103,6 @@ impl Progress {
         // Done entries can be stored as words of the bitmap, at 8 bytes each, or as ranges in the extension,
         // at about 3 bytes each. Choose the shorter form: what the bitmap does not cover goes into the
         // extension.
-        //
-        // The runs of deliveries for release 0.1.0 are left out (`max_runs` is 0), since the extension has
-        // the attempts too.
         let bytes_as_runs = self.done_runs(0, MAX_WORDS).len() * 3;
         let bytes_as_bitmap = self.words.len().min(MAX_WORDS) * 8;
         let max_words = if bytes_as_runs > bytes_as_bitmap {
@@ -121,12 +110,12 @@ impl Progress {
         } else {
             1
         };
-        self.encode_parts(max_words, 0, max_bytes)
+        self.encode_parts(max_words, max_bytes)
     }
 
-    /// Encodes up to `max_words` of the bitmap and `max_runs` runs, and then an extension within `max_bytes`
-    /// in total. Also returns whether done entries were omitted.
-    fn encode_parts(&self, max_words: usize, max_runs: usize, max_bytes: usize) -> (Vec<u8>, bool) {
+    /// Encodes up to `max_words` of the bitmap, and then an extension within `max_bytes` in total. Also returns
+    /// whether done entries were omitted.
+    fn encode_parts(&self, max_words: usize, max_bytes: usize) -> (Vec<u8>, bool) {
         // Clean means that no consumer is active, and no open entry may have been delivered.
         let is_clean = !self.is_active && self.delivered_end <= self.low_watermark();
         let words = self.words.len().min(max_words);
@@ -136,12 +125,6 @@ impl Progress {
         bytes.push(words as u8);
         for word in self.words.iter().take(words) {
             bytes.extend(word.to_be_bytes());
-        }
-
-        for run in self.delivery_runs(max_runs) {
-            bytes.extend(run.first_offset.to_be_bytes());
-            bytes.extend(run.length.to_be_bytes());
-            bytes.extend(run.deliveries.to_be_bytes());
         }
 
         // There is nothing for an extension to add.
@@ -163,31 +146,6 @@ impl Progress {
         }
 
         (bytes, omits_done)
-    }
-
-    /// The first `max_runs` runs of entries that have attempts.
-    fn delivery_runs(&self, max_runs: usize) -> Vec<DeliveryRun> {
-        let mut runs: Vec<DeliveryRun> = Vec::new();
-        for (&offset, attempts) in &self.attempts {
-            let deliveries = attempts.count();
-
-            if let Some(run) = runs.last_mut()
-                && run.first_offset + u64::from(run.length) == offset
-                && run.deliveries == deliveries
-            {
-                run.length += 1;
-            } else if runs.len() < max_runs {
-                runs.push(DeliveryRun {
-                    first_offset: offset,
-                    length: 1,
-                    deliveries,
-                });
-            } else {
-                break;
-            }
-        }
-
-        runs
     }
 
     /// Reads what [`encode`](Self::encode) returned, in this release or an earlier one; `None` for anything
