@@ -1,13 +1,13 @@
 //! Writes and reads the values of which stored commands and boards consist.
 //!
-//! Settings are *basic* if they use only what release 0.1.0 has. They keep the format of that release.
-//!
 //! | value | bytes |
 //! |---|---|
 //! | number | 8, little endian |
 //! | text | its length in one byte, then UTF-8 |
+//! | settings | [`EXTENDED`], basic settings, a byte each for decimals, ties and period, the time zone if there is a period |
 //! | basic settings | title, scoring in one byte, end and length of the season in nanoseconds or 0 |
-//! | other settings | [`EXTENDED`], basic settings, a byte each for decimals, ties and period, the time zone if there is a period |
+//!
+//! Releases up to 0.2.0 also stored basic settings alone, which then have the default options.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use clock::Time;
 
 use crate::{Calendar, Options, Period, Scoring, Settings, Ties};
 
-/// Precedes settings that release 0.1.0 would misread. To that release the first two bytes are a title that
-/// is not UTF-8, so it refuses the board. The third byte is the version of the format.
+/// Precedes settings with options. Basic settings never begin like this, because the first two bytes would be a
+/// title that is not UTF-8. The third byte is the version of the format.
 const EXTENDED: [u8; 3] = [1, 0xff, 2];
 
 // The byte for a value is its index in these lists.
@@ -52,10 +52,7 @@ impl Writer {
     }
 
     pub(crate) fn settings(&mut self, settings: &Settings, options: &Options) {
-        let is_extended = !settings.is_basic(options);
-        if is_extended {
-            self.bytes.extend(EXTENDED);
-        }
+        self.bytes.extend(EXTENDED);
 
         let length = settings.season_length.unwrap_or_default();
         self.text(&settings.title);
@@ -63,9 +60,7 @@ impl Writer {
         self.number(settings.season_ends.map_or(0, Time::as_nanos));
         self.number(u64::try_from(length.as_nanos()).unwrap_or(u64::MAX));
 
-        if is_extended {
-            self.options(options);
-        }
+        self.options(options);
     }
 
     fn options(&mut self, options: &Options) {
@@ -185,49 +180,49 @@ mod tests {
         writer.bytes
     }
 
-    #[test]
-    fn the_first_release_reads_basic_settings_and_no_others() {
-        let basic = Settings {
+    /// The length of the title, the title, the scoring, and two numbers that are zero without a season.
+    const BASIC_BYTES: &[u8] = b"\x01A\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
+
+    fn basic() -> Settings {
+        Settings {
             title: "A".into(),
             scoring: Scoring::Sum,
             ..Settings::default()
-        };
-        let none = Options::default();
-        // The length of the title, the title, the scoring, and two numbers that are zero without a season.
-        assert_eq!(write(&basic, &none), [&[1, b'A', 1][..], &[0; 16]].concat());
+        }
+    }
 
-        // Each of the four cases below uses one thing that release 0.1.0 lacks.
+    #[test]
+    fn stored_settings_without_options_get_the_default_ones() {
+        let bytes = [BASIC_BYTES, b"rest"].concat();
+        let mut reader = Reader::new(&bytes);
+        assert_eq!(reader.settings(), Some((basic(), Options::default())));
+        assert_eq!(reader.unread, b"rest");
+    }
+
+    #[test]
+    fn stored_settings_have_the_form_that_0_2_0_reads() {
+        assert_eq!(
+            write(&basic(), &Options::default()),
+            [b"\x01\xff\x02", BASIC_BYTES, b"\0\0\0"].concat()
+        );
+
         let lowest = Settings {
             scoring: Scoring::Lowest,
             ..Settings::default()
         };
-        let calendar = Calendar::new(Period::Week, "Asia/Tokyo").ok();
-        for bytes in [
-            write(&lowest, &none),
-            write(
-                &basic,
-                &Options {
-                    decimals: 2,
-                    ..none.clone()
-                },
-            ),
-            write(
-                &basic,
-                &Options {
-                    ties: Ties::Earlier,
-                    ..none.clone()
-                },
-            ),
-            write(
-                &basic,
-                &Options {
-                    calendar,
-                    ..none.clone()
-                },
-            ),
-        ] {
-            // Release 0.1.0 begins by reading the title, and so refuses these bytes.
-            assert_eq!(Reader::new(&bytes).text(), None);
-        }
+        let options = Options {
+            decimals: 3,
+            ties: Ties::Earlier,
+            calendar: Calendar::new(Period::Week, "Asia/Tokyo").ok(),
+        };
+        assert_eq!(
+            write(&lowest, &options),
+            [
+                &b"\x01\xff\x02\0\x02"[..],
+                &[0; 16],
+                b"\x03\x01\x02\x0aAsia/Tokyo"
+            ]
+            .concat()
+        );
     }
 }

@@ -1,14 +1,14 @@
 //! The commands that change boards, as a journal or a topic stores them.
 //!
 //! A stored command consists of a byte for the version, a byte for its kind, the name of the board, the time,
-//! and the arguments of its kind. A release refuses kinds that it does not know; 0.1.0 knows the first four.
+//! and the arguments of its kind. A release refuses kinds that it does not know.
 //!
 //! | kind | arguments |
 //! |---|---|
 //! | `SAVE` | the settings and options |
 //! | `REMOVE` | none |
-//! | `REPORT` | a byte that says whether a request id follows, that id, then the entries up to the end |
-//! | `REPORT_WITH_DECIMALS` | a byte for the decimals, then as for `REPORT` |
+//! | `REPORT` | a byte for the decimals, a byte that says whether a request id follows, that id, then the entries up to the end |
+//! | `REPORT_WITHOUT_DECIMALS` | as for `REPORT`, without the first byte. Only releases up to 0.2.0 wrote it |
 //! | `REMOVE_PARTICIPANT` | the id |
 //! | `REMOVE_SEASON` | the season |
 //! | `REMOVE_PARTICIPANT_FROM` | the id, then the season unless all are meant |
@@ -24,14 +24,13 @@ use super::{
 use crate::{Options, Settings};
 
 const VERSION: u8 = 1;
-const NO_DECIMALS: u8 = 0;
 
 // The kinds.
 const SAVE: u8 = 0;
 const REMOVE: u8 = 1;
-const REPORT: u8 = 2;
+const REPORT_WITHOUT_DECIMALS: u8 = 2;
 const REMOVE_PARTICIPANT: u8 = 3;
-const REPORT_WITH_DECIMALS: u8 = 4;
+const REPORT: u8 = 4;
 const REMOVE_SEASON: u8 = 5;
 const REMOVE_PARTICIPANT_FROM: u8 = 6;
 
@@ -109,8 +108,8 @@ impl<'a> Command<'a> {
                 Self::Save(settings, options)
             }
             REMOVE => Self::Remove,
-            REPORT => Self::Report(Report::read(NO_DECIMALS, reader)?),
-            REPORT_WITH_DECIMALS => Self::Report(Report::read(reader.byte()?, reader)?),
+            REPORT => Self::Report(Report::read(reader.byte()?, reader)?),
+            REPORT_WITHOUT_DECIMALS => Self::Report(Report::read(0, reader)?),
             REMOVE_PARTICIPANT => Self::RemoveParticipant(reader.text()?),
             REMOVE_SEASON => Self::RemoveSeason(reader.season()?),
             REMOVE_PARTICIPANT_FROM => {
@@ -132,11 +131,7 @@ impl<'a> Command<'a> {
         match self {
             Self::Save(..) => SAVE,
             Self::Remove => REMOVE,
-            Self::Report(Report {
-                decimals: NO_DECIMALS,
-                ..
-            }) => REPORT,
-            Self::Report(_) => REPORT_WITH_DECIMALS,
+            Self::Report(_) => REPORT,
             Self::RemoveParticipant(_) => REMOVE_PARTICIPANT,
             Self::RemoveSeason(_) => REMOVE_SEASON,
             Self::RemoveParticipantFrom { .. } => REMOVE_PARTICIPANT_FROM,
@@ -146,10 +141,7 @@ impl<'a> Command<'a> {
 
 impl<'a> Report<'a> {
     fn write(&self, writer: &mut Writer) {
-        if self.decimals != NO_DECIMALS {
-            writer.byte(self.decimals);
-        }
-
+        writer.byte(self.decimals);
         writer.byte(self.request.is_some().into());
         if let Some(request) = self.request {
             request.write(writer);
@@ -171,5 +163,43 @@ impl<'a> Report<'a> {
             decimals,
             entries: reader.unread,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The board `game` and the time of 7 ns.
+    const BOARD_AND_TIME: &[u8] = b"\x04game\x07\0\0\0\0\0\0\0";
+
+    #[test]
+    fn a_stored_report_without_decimals_has_whole_points() {
+        let request = RequestId { id: 5, content: 6 };
+        let request_bytes = [&[1][..], &5_u128.to_le_bytes(), &6_u64.to_le_bytes()].concat();
+        let bytes = [b"\x01\x02", BOARD_AND_TIME, &request_bytes, b"entries"].concat();
+
+        let Some((Command::Report(report), "game", now)) = Command::read(&bytes) else {
+            panic!("the bytes were not read as a report for the board");
+        };
+        assert_eq!(
+            (now.as_nanos(), report.decimals, report.request, report.entries),
+            (7, 0, Some(request), &b"entries"[..])
+        );
+    }
+
+    #[test]
+    fn a_stored_report_has_the_form_that_0_2_0_reads() {
+        for decimals in [0, 2] {
+            let report = Command::Report(Report {
+                request: None,
+                decimals,
+                entries: b"entries",
+            });
+            assert_eq!(
+                report.write("game", Time::from_nanos(7)),
+                [b"\x01\x04", BOARD_AND_TIME, &[decimals, 0], b"entries"].concat()
+            );
+        }
     }
 }

@@ -111,9 +111,4 @@ impl Settings {
 
         check_decimals(options.decimals)
     }
-
-    /// Whether the settings use only what release 0.1.0 has.
-    pub(crate) fn is_basic(&self, options: &Options) -> bool {
-        self.scoring != Scoring::Lowest && *options == Options::default()
-    }
 }
