@@ -11,10 +11,6 @@ use tokio::time::Instant;
 
 use crate::{backend::Register, parts::take};
 
-/// The last field of a [`Record`], its *claim*. Version 0.1.12 takes a lease over without waiting if the progress has
-/// reached the revision in this field, so we write one that is never reached.
-const ALL_REVISIONS: u64 = u64::MAX;
-
 const FORMAT: u8 = 1;
 /// The longest lease that an owner asks for because the store is slow.
 const MAX_STRETCHED: Duration = Duration::from_mins(1);
@@ -54,8 +50,8 @@ pub(super) enum Decision {
     ReadAgain { within: Duration },
 }
 
-/// The value of the register, unless it is empty and therefore free: [`FORMAT`], the id (16 bytes), the
-/// duration in milliseconds (4) and the claim (8), little-endian. A stored claim is ignored, and may be missing.
+/// The value of the register, unless it is empty and therefore free: [`FORMAT`], the id (16 bytes) and the
+/// duration in milliseconds (4), little-endian. Releases up to 0.2.0 may have stored 8 more bytes, which are ignored.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Record {
     pub(super) id: u128,
@@ -159,7 +155,6 @@ impl Record {
         let mut value = vec![FORMAT];
         value.extend(self.id.to_le_bytes());
         value.extend(millis.to_le_bytes());
-        value.extend(ALL_REVISIONS.to_le_bytes());
         value
     }
 

@@ -1,4 +1,4 @@
-//! The data of earlier releases keeps its meaning, and the previous release can run beside this one.
+//! The data of earlier releases keeps its meaning, and 0.2.0 reads what this one stores.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -74,7 +74,7 @@ async fn save_earlier_progress(link: &Link, seen: Position) {
     link.save("reactor/mails", 0, progress).await.unwrap();
 }
 
-/// The lease of an instance of 0.1.12: the format 1, an id, the duration in milliseconds, and a claim.
+/// The lease of an instance of 0.1.12 or 0.2.0: the format 1, an id, the duration in milliseconds, and a claim.
 fn earlier_lease(claim: u64) -> Vec<u8> {
     [&[1][..], &[7; 16], &3_000_u32.to_le_bytes(), &claim.to_le_bytes()].concat()
 }
@@ -100,15 +100,15 @@ async fn a_takeover_waits_for_the_lease_of_an_earlier_release_whatever_it_claims
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_owner_stores_a_lease_that_an_earlier_release_waits_for() {
+async fn an_idle_owner_stores_a_lease_in_the_form_that_0_2_0_reads() {
     let link = Link::default();
     let reactor = Calls::default().start(&link).await;
     reactor.wait(link.deposit("ann").await, SOON).await.unwrap();
     sleep(MINUTE).await;
 
     let stored = link.load("reactor-lease/mails").await.unwrap().unwrap().value;
-    let expected = earlier_lease(u64::MAX);
-    assert_eq!((stored[0], &stored[17..]), (expected[0], &expected[17..]));
+    // The format 1, a random id, and the duration in milliseconds.
+    assert_eq!((stored[0], &stored[17..]), (1, &3_000_u32.to_le_bytes()[..]));
 }
 
 #[tokio::test(start_paused = true)]
