@@ -24,7 +24,8 @@ use crate::{
     step_set::StepSet,
 };
 
-/// The latest version of the format. A release that finds a later version leaves the saga alone.
+/// The version of the format. Version 1 is the same without `Halted`. A release that finds a later version leaves
+/// the saga alone.
 const VERSION: u8 = 2;
 
 /// The byte that says what kind a record is. These values are stored, and must not change.
@@ -97,8 +98,7 @@ impl<'a> Event<'a> {
     /// Writes the record to `out`, and replaces its content.
     pub(crate) fn write(&self, at: u64, out: &mut Vec<u8>) {
         out.clear();
-        out.push(self.version());
-
+        out.push(VERSION);
         out.push(self.kind());
         put_number(out, at);
 
@@ -133,14 +133,6 @@ impl<'a> Event<'a> {
                 put_number(out, called.bits());
             }
             Self::Retried => {}
-        }
-    }
-
-    /// The first version that has this kind of record, so that as many releases as possible can read it.
-    const fn version(&self) -> u8 {
-        match self {
-            Self::Halted { .. } => 2,
-            _ => 1,
         }
     }
 
@@ -305,8 +297,10 @@ fn records_round_trip_and_truncated_ones_are_damaged() {
             );
         }
 
-        // The first byte is the version. Only one kind is closed to the releases that know version 1.
-        assert_eq!(record[0] == 1, !matches!(event, Event::Halted { .. }));
+        // The first byte is the version. Release 0.2.0 reads none above 2, and wrote 1 for most kinds.
+        assert_eq!(record[0], 2);
+        record[0] = 1;
+        assert_eq!(Event::read(&record), Ok((1_700_000_000_000_000, event)));
         record[0] = 9;
         assert_eq!(Event::read(&record), Err(Unreadable::Newer(9)));
     }

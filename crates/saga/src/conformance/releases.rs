@@ -95,10 +95,6 @@ async fn a_missing_compensation_parks_the_saga(fixture: Fixture) {
     shop.assert_parked("charge", "lacks the compensation of charge")
         .await;
 
-    // Releases that know only the first format can still finish it.
-    let stored = shop.log.load(&shop.id).await.unwrap().unwrap();
-    assert!(stored.records.iter().all(|record| record[0] == 1));
-
     shop.operator
         .resolve(&shop.id, "charge", "refunded")
         .await
