@@ -1,12 +1,12 @@
 //! An HTTP API with a quota per caller, by tier. Anonymous callers are identified by their IP address, and
 //! the others by their API key.
 //!
-//! `cargo run -p rate_limiter --features tower --example axum_api -- 8090`, then
+//! `cargo run -p rate_limiter --features axum --example axum_api -- 8090`, then
 //! `curl -i http://127.0.0.1:8090/` more than five times.
 
 use std::{error::Error, net::SocketAddr};
 
-use axum::{Router, body::Body, extract::ConnectInfo, http::Request, routing::get};
+use axum::{Router, body::Body, http::Request, routing::get};
 use rate_limiter::{
     Limit, Memory, RateLimiter,
     tower::{ClientIp, RateLimitLayer},
@@ -30,8 +30,7 @@ pub(crate) fn router() -> Result<Router, Box<dyn Error>> {
     };
 
     // Only a proxy on this machine may name the client in a header.
-    let ip = ClientIp::trusting(["127.0.0.0/8", "::1"])?
-        .peer(|extensions| Some(extensions.get::<ConnectInfo<SocketAddr>>()?.0.ip()));
+    let ip = ClientIp::trusting(["127.0.0.0/8", "::1"])?;
 
     let caller = move |request: &Request<Body>| match tier(request) {
         // Only a known API key identifies the caller. Otherwise a client could get a fresh quota by inventing

@@ -36,7 +36,7 @@ const UNHEALTHY_FOR: u64 = 5_000_000;
 
 /// How requests are decided while the store does not respond.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum OnStoreError {
+pub enum OnOutage {
     /// Allow every request. This suits limits that control costs rather than protect a service.
     Allow,
     /// Deny every request.
@@ -49,7 +49,7 @@ pub enum OnStoreError {
     },
 }
 
-impl OnStoreError {
+impl OnOutage {
     /// The label `policy` in metrics.
     const fn label(self) -> &'static str {
         match self {
@@ -62,7 +62,7 @@ impl OnStoreError {
 
 /// A store that wraps another one, and decides requests locally while that store is down.
 ///
-/// With [`OnStoreError::Local`], this process grants only a fraction of the quota during an outage. This
+/// With [`OnOutage::Local`], this process grants only a fraction of the quota during an outage. This
 /// fraction is called the *local share*.
 ///
 /// The process remembers how many tokens it granted to each key during the outage. After the store recovers,
@@ -94,18 +94,18 @@ impl OnStoreError {
 /// local decision, [`health`](Store::health) fails for 5 s, or until the store answers a request again.
 ///
 /// ```
-/// use rate_limiter::{Limit, RateLimiter, Store, fallback::{Fallback, OnStoreError}};
+/// use rate_limiter::{Limit, RateLimiter, Store, fallback::{Fallback, OnOutage}};
 ///
 /// fn limiter<S: Store>(remote: S, limit: Limit) -> rate_limiter::Result<RateLimiter<Fallback<S>>> {
 ///     // During an outage, each of ten processes enforces a tenth of the quota.
-///     let store = Fallback::builder(OnStoreError::Local { fraction: 0.1 }).build(remote)?;
+///     let store = Fallback::builder(OnOutage::Local { fraction: 0.1 }).build(remote)?;
 ///     Ok(RateLimiter::new(store, limit))
 /// }
 /// ```
 pub struct Fallback<S, C = PreciseClock> {
     store: S,
     clock: C,
-    on_error: OnStoreError,
+    on_error: OnOutage,
     deadline: Deadline,
     /// The tokens that each key has taken from its share during outages.
     local: Memory<Vec<u8>, Limit, C>,
@@ -154,7 +154,7 @@ impl Held {
 /// A builder for a [`Fallback`].
 #[derive(Clone, Debug)]
 pub struct FallbackBuilder<C = PreciseClock> {
-    on_error: OnStoreError,
+    on_error: OnOutage,
     deadline: Option<Duration>,
     max_keys: usize,
     clock: C,
@@ -178,7 +178,7 @@ impl Fallback<()> {
     /// Returns a builder. By default, the [deadline](FallbackBuilder::deadline) adapts to the store's
     /// latency, and up to 1,048,576 keys are tracked during an outage.
     #[must_use]
-    pub fn builder(on_error: OnStoreError) -> FallbackBuilder {
+    pub fn builder(on_error: OnOutage) -> FallbackBuilder {
         FallbackBuilder {
             on_error,
             deadline: None,
@@ -232,9 +232,9 @@ impl<C: Clock + Clone> FallbackBuilder<C> {
     /// # Errors
     ///
     /// [`Config`](crate::ErrorKind::Config) if a setting is out of range. The fraction of
-    /// [`OnStoreError::Local`] must be above 0 and at most 1, and `max_keys` must be from 1 to 2^30.
+    /// [`OnOutage::Local`] must be above 0 and at most 1, and `max_keys` must be from 1 to 2^30.
     pub fn build<S: Store>(self, store: S) -> Result<Fallback<S, C>> {
-        if let OnStoreError::Local { fraction } = self.on_error
+        if let OnOutage::Local { fraction } = self.on_error
             && !(fraction > 0.0 && fraction <= 1.0)
         {
             let message = format!("the local fraction must be above 0 and at most 1, but is {fraction}");
@@ -319,7 +319,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
     /// during an outage. Empty if there are none.
     fn tokens_to_hold_back(&self, key: &[u8], limit: &Limit) -> Result<Vec<Held>> {
         // Only `Local` counts what it grants during an outage, so only then is there anything to correct.
-        let OnStoreError::Local { fraction } = self.on_error else {
+        let OnOutage::Local { fraction } = self.on_error else {
             return Ok(Vec::new());
         };
 
@@ -452,13 +452,13 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         };
 
         let response = match self.on_error {
-            OnStoreError::Allow => Response {
+            OnOutage::Allow => Response {
                 decision: Decision::allowed(0, Duration::ZERO),
                 taken,
                 at: now,
             },
-            OnStoreError::Deny => self.denial_until_probe(now),
-            OnStoreError::Local { fraction } => {
+            OnOutage::Deny => self.denial_until_probe(now),
+            OnOutage::Local { fraction } => {
                 let share = share(limit, fraction)?;
                 let mut response = self.local.try_decide(key, &share, request)?;
                 if let Some(parts) = parts {
@@ -623,12 +623,12 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
         }
 
         match self.on_error {
-            OnStoreError::Local { fraction } => {
+            OnOutage::Local { fraction } => {
                 self.local
                     .try_refund(key, &share(limit, fraction)?, cost, taken_at)
             }
             // Nothing was counted, so this only rejects a cost of zero or a closed store.
-            OnStoreError::Allow | OnStoreError::Deny => self.local.try_refund(key, limit, cost, taken_at),
+            OnOutage::Allow | OnOutage::Deny => self.local.try_refund(key, limit, cost, taken_at),
         }
     }
 

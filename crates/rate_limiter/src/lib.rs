@@ -1,7 +1,7 @@
 // The README links to files. These targets replace its own, because the first definition of a link wins.
 #![doc = include_str!("doc_links.txt")]
 // The examples of the README need these features.
-#![cfg_attr(any(not(doctest), all(feature = "fallback", feature = "lease", feature = "redis", feature = "semaphore", feature = "tower", feature = "wait")), doc = include_str!("../README.md"))]
+#![cfg_attr(any(not(doctest), all(feature = "axum", feature = "fallback", feature = "lease", feature = "redis", feature = "semaphore", feature = "wait")), doc = include_str!("../README.md"))]
 //!
 //! ## How a request travels
 //!

@@ -74,10 +74,10 @@
 //!   number of remaining tokens. `w` is the number of seconds that it takes to refill that many, rounded up,
 //!   or the rest of the window if that is longer. A client that spreads `a` requests over `w` seconds is
 //!   therefore never denied, in line with the draft's advice to cap the ratio. If a store does not
-//!   [report its parts](Store::decide), every line has the `a` of the strictest part. For clients of draft 11, `r` and
+//!   [report its parts](crate::Store::decide), every line has the `a` of the strictest part. For clients of draft 11, `r` and
 //!   `t` repeat `a` and `w`.
 //! - **A denial** has one `RateLimit` line, for the part that denied the request. Sometimes that part is
-//!   unknown, for example with [`SendFields::WhenRefused`] and a layer built with `over_store`. In that case,
+//!   unknown, for example with [`SendFields::WhenRefused`] and a [`SharedLimiter`]. In that case,
 //!   the denial has a line for each part, and names the whole limit.
 //! - **413 instead of 429** is sent if the cost exceeds the burst, because clients retry after a 429, with or
 //!   without `Retry-After`. If a handler returns a [`Refusal`](crate::Refusal) for such a cost, the status is
@@ -89,8 +89,8 @@
 //!
 //! # Asynchronous behaviour
 //!
-//! With an in-memory limiter, the layer awaits nothing and boxes nothing. Its future wraps the inner
-//! service's future and two header values. With any other [`Store`], each request needs one boxed future.
+//! With a limiter of the type `RateLimiter<Memory<K>>`, the layer awaits nothing and boxes nothing. Its future wraps the inner
+//! service's future and two header values. With a [`SharedLimiter`], each request needs boxed futures.
 //! With `leaky-bucket-queue`, the layer waits out the request's delay on a Tokio timer before it calls the
 //! service, which also needs a boxed future.
 //!
@@ -105,28 +105,28 @@
 //! counted. A stream or a body of any length also counts as one request. To charge for body size, let
 //! [`cost`](RateLimitBuilder::cost) return a number based on `Content-Length`.
 
-use std::{fmt, hash::Hash, sync::Arc};
+use std::{fmt, sync::Arc};
 
-use clock::Clock;
 use tower_layer::Layer;
 
 pub(crate) use self::decide::LocalStore;
 #[cfg(feature = "semaphore")]
-pub use self::semaphore::{PermitBody, SemaphoreLayer, SemaphoreService};
+pub use self::semaphore::{PermitBody, SemaphoreBuilder, SemaphoreLayer, SemaphoreService};
 pub use self::{
     builder::RateLimitBuilder,
-    client_ip::{ClientIp, ClientIpText},
+    client_ip::ClientIp,
     counts::Counts,
-    decide::{Decide, Limited, OverStore},
+    decide::{Decide, Limited},
     denial::{Denial, OnDenied, ProblemJson},
     fields::QuotaUnit,
     future::ResponseFuture,
     grpc::GrpcStatus,
     key::{KeyFn, WithCost, WithPlan, WithTier},
     service::RateLimit,
+    stored_key::StoredKey,
 };
 use self::{counts::Counters, fields::Policies};
-use crate::{Limit, Memory, Plan, RateLimiter, Store};
+use crate::{Plan, RateLimiter, SharedLimiter};
 
 mod builder;
 mod cidr;
@@ -142,6 +142,7 @@ mod key;
 #[cfg(feature = "semaphore")]
 mod semaphore;
 mod service;
+mod stored_key;
 
 /// The version of the IETF draft that the `RateLimit` headers follow. The headers may change with the next
 /// draft.
@@ -201,7 +202,7 @@ pub enum SendFields {
 ///
 /// `L` is the limiter, `F` extracts the key from a request, and `R` builds the response to a rejected
 /// request.
-pub struct RateLimitLayer<L, F, R = ProblemJson> {
+pub struct RateLimitLayer<L = SharedLimiter, F = ClientIp, R = ProblemJson> {
     shared: Arc<Inner<L, F, R>>,
 }
 
@@ -226,20 +227,16 @@ struct Tier<L> {
     policies: Policies,
 }
 
-impl<K: Hash + Eq + Clone + Send + 'static, C: Clock, F> RateLimitLayer<RateLimiter<Memory<K, Limit, C>>, F> {
-    /// Returns a builder for a layer with an in-memory limiter, which decides synchronously.
-    pub fn builder(
-        limiter: impl Into<Arc<RateLimiter<Memory<K, Limit, C>>>>,
-        key: F,
-    ) -> RateLimitBuilder<RateLimiter<Memory<K, Limit, C>>, F> {
-        RateLimitBuilder::new(limiter.into(), key)
-    }
-}
-
-impl<S: Store, F> RateLimitLayer<OverStore<S>, F> {
-    /// Returns a builder for a layer whose limiter is on any store, such as Redis. Keys must be bytes or
-    /// strings, so use [`ClientIp::into_text`] to limit by client address.
-    pub fn over_store(limiter: impl Into<Arc<OverStore<S>>>, key: F) -> RateLimitBuilder<OverStore<S>, F> {
+impl<S, F> RateLimitLayer<RateLimiter<S>, F>
+where
+    RateLimiter<S>: Limited,
+{
+    /// Returns a builder for a layer that limits requests by `key`.
+    ///
+    /// `limiter` comes from [`RateLimiter::open`], or is in [`Memory`](crate::Memory). For any other store, call
+    /// [`into_shared`](RateLimiter::into_shared) first. In memory, any hashable type can be the key, and otherwise any
+    /// [`StoredKey`].
+    pub fn builder(limiter: impl Into<Arc<RateLimiter<S>>>, key: F) -> RateLimitBuilder<RateLimiter<S>, F> {
         RateLimitBuilder::new(limiter.into(), key)
     }
 }

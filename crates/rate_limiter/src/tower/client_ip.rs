@@ -1,6 +1,9 @@
 //! The address of a client as the key of a request, also behind trusted proxies.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::Once,
+};
 
 use backends::{Error, ErrorKind, Result};
 use http::{Extensions, Request};
@@ -14,7 +17,7 @@ use super::{
 
 /// A message for the operator: clients cannot fix this.
 const NO_ADDRESS: &str = "the server does not provide the peer address: with axum, serve \
-    into_make_service_with_connect_info::<SocketAddr>(), and tell ClientIp::peer to read ConnectInfo";
+    into_make_service_with_connect_info::<SocketAddr>(), and enable the feature `axum` of rate_limiter";
 
 /// Uses the client's IP address as the key. Forwarding headers are used only if they come from a proxy that you
 /// trust.
@@ -77,11 +80,10 @@ impl ClientIp {
     /// Ignores forwarding headers, and uses the connection's peer address as the client's address.
     #[must_use]
     pub fn direct() -> Self {
-        let peer = |extensions: &Extensions| extensions.get::<SocketAddr>().map(SocketAddr::ip);
         Self {
             trusted: Box::default(),
             field: Field::XForwardedFor,
-            peer,
+            peer: find_peer,
             ipv6_prefix: 64,
         }
     }
@@ -98,9 +100,7 @@ impl ClientIp {
     }
 
     /// Sets how to get the address of the connection from the request. By default it is read from an
-    /// extension of type [`SocketAddr`].
-    ///
-    /// With axum: `.peer(|extensions| Some(extensions.get::<ConnectInfo<SocketAddr>>()?.0.ip()))`.
+    /// extension of type [`SocketAddr`], and with the feature `axum` also from `ConnectInfo<SocketAddr>`.
     #[must_use]
     pub fn peer(self, peer: fn(&Extensions) -> Option<IpAddr>) -> Self {
         Self { peer, ..self }
@@ -113,25 +113,6 @@ impl ClientIp {
             ipv6_prefix: bits,
             ..self
         }
-    }
-
-    /// Makes the key a string, like `203.0.113.9`. You need this for a layer built with `over_store`, because
-    /// its keys are bytes:
-    ///
-    /// ```
-    /// use rate_limiter::{Limit, Memory, RateLimiter, tower::{ClientIp, OverStore, RateLimitLayer}};
-    ///
-    /// # fn f(store: impl rate_limiter::Store) -> Result<(), Box<dyn std::error::Error>> {
-    /// let limiter = RateLimiter::new(store, Limit::token_bucket("100/min".parse()?)?);
-    /// let client = ClientIp::direct().into_text();
-    /// let layer = RateLimitLayer::over_store(OverStore::from(limiter), client).build()?;
-    /// # Ok(())
-    /// # }
-    /// # f(Memory::<Vec<u8>>::default()).unwrap();
-    /// ```
-    #[must_use]
-    pub fn into_text(self) -> ClientIpText {
-        ClientIpText(self)
     }
 
     /// Returns the client's address, or `None` if the connection's peer address is unknown.
@@ -163,9 +144,9 @@ impl ClientIp {
         (!self.trusts(peer)).then_some(peer)
     }
 
-    /// The key of a request, for a layer. Warns of the first [unlisted](Self::unlisted) proxy.
-    fn key_of<B>(&self, request: &Request<B>) -> Option<IpAddr> {
-        static WARNED: std::sync::Once = std::sync::Once::new();
+    /// Warns of the first [unlisted](Self::unlisted) proxy in this process.
+    fn warn_of_unlisted<B>(&self, request: &Request<B>) {
+        static WARNED: Once = Once::new();
 
         if !WARNED.is_completed()
             && let Some(peer) = self.unlisted(request)
@@ -173,12 +154,10 @@ impl ClientIp {
             WARNED.call_once(|| {
                 tracing::warn!(
                     "{peer} sent a forwarding header but is not trusted, so all its clients share one limit; \
-                         if {peer} is your proxy, add it to ClientIp::trusting"
+                     if {peer} is your proxy, add it to ClientIp::trusting"
                 );
             });
         }
-
-        self.of(request)
     }
 
     fn trusts(&self, address: IpAddr) -> bool {
@@ -190,7 +169,8 @@ impl<B> KeyFn<B> for ClientIp {
     type Key = IpAddr;
 
     fn key(&self, request: &Request<B>) -> Option<IpAddr> {
-        self.key_of(request)
+        self.warn_of_unlisted(request);
+        self.of(request)
     }
 
     fn missing(&self) -> Option<&'static str> {
@@ -198,20 +178,16 @@ impl<B> KeyFn<B> for ClientIp {
     }
 }
 
-/// Uses the client's IP address, formatted as a string, as the key. See [`ClientIp::into_text`].
-#[derive(Clone, Debug)]
-pub struct ClientIpText(ClientIp);
-
-impl<B> KeyFn<B> for ClientIpText {
-    type Key = String;
-
-    fn key(&self, request: &Request<B>) -> Option<String> {
-        self.0.key_of(request).map(|address| address.to_string())
-    }
-
-    fn missing(&self) -> Option<&'static str> {
-        Some(NO_ADDRESS)
-    }
+fn find_peer(extensions: &Extensions) -> Option<IpAddr> {
+    // An address that the application has added comes first, so that enabling the feature changes no key.
+    let peer = extensions.get::<SocketAddr>();
+    #[cfg(feature = "axum")]
+    let peer = peer.or_else(|| {
+        extensions
+            .get::<axum::extract::ConnectInfo<SocketAddr>>()
+            .map(|info| &info.0)
+    });
+    peer.map(SocketAddr::ip)
 }
 
 /// Returns the part of `address` that stands for one client.

@@ -1,6 +1,7 @@
 //! What the HTTP layer needs of a limiter: a decision at once if it is in memory, or else a future.
 
 use std::{
+    borrow::Cow,
     future::ready,
     hash::Hash,
     sync::{Arc, OnceLock},
@@ -9,14 +10,14 @@ use std::{
 use backends::Result;
 use clock::{Clock, TokioClock};
 
-use super::SendFields;
-use crate::{Decision, Limit, Memory, Plan, RateLimiter, Request, Store, store::Remaining};
+use super::{SendFields, StoredKey};
+use crate::{Decision, Limit, Memory, Plan, RateLimiter, Request, SharedLimiter, Store, store::Remaining};
 
 /// Counts the requests for which a limiter's store has failed. The first failure creates it. It belongs to the limiter,
 /// so that the layers of several routes do not each grant the whole quota.
 pub(crate) type LocalStore = Arc<OnceLock<Result<Memory<Vec<u8>, Limit, TokioClock>>>>;
 
-/// A limiter that the layer can use: an in-memory [`RateLimiter`], or [`OverStore`] for any [`Store`].
+/// A limiter that the layer can use: a [`RateLimiter`] in [`Memory`], or a [`SharedLimiter`] on any [`Store`].
 pub trait Decide<K>: Limited {
     /// Decides synchronously if possible. If this returns `None`, await [`decide`](Decide::decide) instead.
     ///
@@ -56,6 +57,10 @@ pub trait Decide<K>: Limited {
 }
 
 /// A limiter that exposes its [`Limit`].
+#[diagnostic::on_unimplemented(
+    message = "the layer cannot use `{Self}` as it is",
+    note = "call `into_shared()` on the limiter"
+)]
 pub trait Limited: Send + Sync + 'static {
     /// Returns the limit that applies to each key.
     fn limit(&self) -> &Limit;
@@ -65,39 +70,17 @@ pub trait Limited: Send + Sync + 'static {
     fn backend(&self) -> Option<&'static str>;
 }
 
-/// Adapts a limiter on any [`Store`] for use in the layer. The store is called asynchronously, with one boxed
-/// future per request.
-///
-/// Its keys are bytes: the key type of the [`KeyFn`](super::KeyFn) must implement `AsRef<[u8]>`.
-#[derive(Debug)]
-pub struct OverStore<S> {
-    limiter: RateLimiter<S>,
-}
-
-impl<S> OverStore<S> {
-    /// Returns the wrapped limiter.
-    pub const fn limiter(&self) -> &RateLimiter<S> {
-        &self.limiter
-    }
-}
-
-impl<S> From<RateLimiter<S>> for OverStore<S> {
-    fn from(limiter: RateLimiter<S>) -> Self {
-        Self { limiter }
-    }
-}
-
-impl<S: Store> Limited for OverStore<S> {
+impl Limited for SharedLimiter {
     fn limit(&self) -> &Limit {
-        self.limiter.limit()
+        Self::limit(self)
     }
 
     fn backend(&self) -> Option<&'static str> {
-        Some(self.limiter.capability().backend)
+        Some(self.capability().backend)
     }
 }
 
-impl<S: Store, K: AsRef<[u8]> + Send> Decide<K> for OverStore<S> {
+impl<K: StoredKey> Decide<K> for SharedLimiter {
     fn decide_now(
         &self,
         _key: &K,
@@ -117,15 +100,7 @@ impl<S: Store, K: AsRef<[u8]> + Send> Decide<K> for OverStore<S> {
         parts: Option<&mut Vec<Remaining>>,
     ) -> impl Future<Output = Result<Decision>> + Send {
         // The future holds only the bytes, so that the key need not be `Sync`.
-        let (key, limiter) = (key.as_ref(), &self.limiter);
-
-        async move {
-            let limit = plan.map_or(limiter.limit(), Plan::limit);
-            let response = limiter
-                .decide_with(key, limit, Request::Take(cost), parts)
-                .await?;
-            Ok(limiter.apply_shadow(response.decision))
-        }
+        take_from_store(self, key.to_bytes(), plan, cost, parts)
     }
 
     fn decide_locally(
@@ -136,13 +111,13 @@ impl<S: Store, K: AsRef<[u8]> + Send> Decide<K> for OverStore<S> {
         parts: &mut Vec<Remaining>,
     ) -> Option<Decision> {
         let create = || Memory::builder().clock(TokioClock::new()).build();
-        let local = self.limiter.local.get_or_init(create).as_ref().ok()?;
+        let local = self.local.get_or_init(create).as_ref().ok()?;
 
-        let key = key.as_ref();
-        let limit = plan.map_or(self.limiter.limit(), Plan::limit).in_memory();
+        let key = &*key.to_bytes();
+        let limit = plan.map_or(self.limit(), Plan::limit).in_memory();
         let decision = local.try_acquire(key, limit, cost).ok()?;
         *parts = local.remaining(key, limit);
-        Some(self.limiter.apply_shadow(decision))
+        Some(self.apply_shadow(decision))
     }
 }
 
@@ -204,4 +179,19 @@ impl<K: Hash + Clone, C: Clock> RateLimiter<Memory<K, Limit, C>> {
         }
         decision
     }
+}
+
+/// This is generic, because the compiler cannot prove that a future which names `Arc<dyn DynStore>` is `Send`.
+async fn take_from_store<S: Store>(
+    limiter: &RateLimiter<S>,
+    key: Cow<'_, [u8]>,
+    plan: Option<&Plan>,
+    cost: u32,
+    parts: Option<&mut Vec<Remaining>>,
+) -> Result<Decision> {
+    let limit = plan.map_or(limiter.limit(), Plan::limit);
+    let response = limiter
+        .decide_with(&key, limit, Request::Take(cost), parts)
+        .await?;
+    Ok(limiter.apply_shadow(response.decision))
 }

@@ -14,8 +14,10 @@ use pin_project_lite::pin_project;
 use tower_layer::Layer;
 use tower_service::Service;
 
-use super::{Denial, KeyFn, OnDenied, OnStoreError, ProblemJson, counts::Counters, grpc::Protocol};
-use crate::{Error, Permit, Refusal, Semaphore};
+use super::{
+    ClientIp, Denial, KeyFn, OnDenied, OnStoreError, ProblemJson, StoredKey, counts::Counters, grpc::Protocol,
+};
+use crate::{Error, Permit, Refusal, Semaphore, plan::check_name};
 
 /// Limits how many requests of each key are in progress, with a [`Semaphore`]. Requires the `semaphore` feature.
 ///
@@ -29,12 +31,13 @@ use crate::{Error, Permit, Refusal, Semaphore};
 /// let tenant = |request: &Request| request.headers().get("x-tenant").cloned();
 /// let app: Router = Router::new()
 ///     .route("/export", get(|| async { "rows" }))
-///     .layer(SemaphoreLayer::new(exports, tenant));
+///     .layer(SemaphoreLayer::builder(exports, tenant).build()?);
 /// # Ok(())
 /// # }
 /// ```
 ///
-/// The key comes from a [`KeyFn`], and has to be bytes or a string. A request holds one permit until the body of its
+/// The key comes from a [`KeyFn`], such as [`ClientIp`], and is a [`StoredKey`].
+/// A request holds one permit until the body of its
 /// response has ended or is dropped, unless its [cost](KeyFn::cost) is zero. A WebSocket holds none after the upgrade.
 /// A request whose permit is [lost](Permit::lost) runs to its end.
 ///
@@ -45,11 +48,18 @@ use crate::{Error, Permit, Refusal, Semaphore};
 /// | the store failed | 503 |
 ///
 /// A rejected gRPC call gets a gRPC status instead.
-pub struct SemaphoreLayer<F, R = ProblemJson> {
-    semaphore: Semaphore,
-    key_fn: Arc<F>,
-    on_denied: Arc<R>,
+pub struct SemaphoreLayer<F = ClientIp, R = ProblemJson> {
+    settings: Arc<SemaphoreBuilder<F, R>>,
     counts: Arc<Counters>,
+}
+
+/// A builder for a [`SemaphoreLayer`].
+#[must_use]
+pub struct SemaphoreBuilder<F, R = ProblemJson> {
+    semaphore: Semaphore,
+    key_fn: F,
+    policy: String,
+    on_denied: R,
 }
 
 /// A service that limits its concurrent requests, created by [`SemaphoreLayer`].
@@ -68,24 +78,48 @@ pin_project! {
 }
 
 impl<F> SemaphoreLayer<F> {
-    /// Creates a layer that takes a permit from `semaphore` for the key of each request.
-    pub fn new(semaphore: Semaphore, key: F) -> Self {
-        Self {
+    /// Returns a builder for a layer that takes a permit from `semaphore` for the `key` of each request.
+    pub fn builder(semaphore: Semaphore, key: F) -> SemaphoreBuilder<F> {
+        SemaphoreBuilder {
             semaphore,
-            key_fn: Arc::new(key),
-            on_denied: Arc::new(ProblemJson),
-            counts: Arc::default(),
+            key_fn: key,
+            policy: "concurrency".to_owned(),
+            on_denied: ProblemJson,
+        }
+    }
+}
+
+impl<F, R> SemaphoreBuilder<F, R> {
+    /// Sets the policy name that a denial shows. It must be 1 to 64 printable ASCII characters, and defaults to
+    /// `concurrency`.
+    pub fn policy(self, name: impl Into<String>) -> Self {
+        Self {
+            policy: name.into(),
+            ..self
         }
     }
 
     /// Sets what builds the response to a rejected request. With tonic, pass [`GrpcStatus`](super::GrpcStatus).
-    pub fn on_denied<R>(self, on_denied: R) -> SemaphoreLayer<F, R> {
-        SemaphoreLayer {
+    pub fn on_denied<D>(self, on_denied: D) -> SemaphoreBuilder<F, D> {
+        SemaphoreBuilder {
             semaphore: self.semaphore,
             key_fn: self.key_fn,
-            on_denied: Arc::new(on_denied),
-            counts: self.counts,
+            policy: self.policy,
+            on_denied,
         }
+    }
+
+    /// Builds the layer.
+    ///
+    /// # Errors
+    ///
+    /// [`Config`](crate::ErrorKind::Config) if the policy name is invalid.
+    pub fn build(self) -> backends::Result<SemaphoreLayer<F, R>> {
+        check_name(&self.policy)?;
+        Ok(SemaphoreLayer {
+            settings: Arc::new(self),
+            counts: Arc::default(),
+        })
     }
 }
 
@@ -99,11 +133,12 @@ impl<F, R> SemaphoreLayer<F, R> {
             self.counts
                 .report_store_error(error.backend(), &error, OnStoreError::Deny);
             self.counts.count_store_failure();
-            return protocol.respond(&*self.on_denied, &Denial::StoreFailed(&error));
+            return protocol.respond(&self.settings.on_denied, &Denial::StoreFailed(&error));
         };
 
-        let (policy, retry_after) = ("concurrency", denied.retry_after());
-        let mut response = protocol.respond(&*self.on_denied, &Denial::Denied { policy, retry_after });
+        let (policy, retry_after) = (&*self.settings.policy, denied.retry_after());
+        let mut response =
+            protocol.respond(&self.settings.on_denied, &Denial::Denied { policy, retry_after });
         response
             .headers_mut()
             .entry(RETRY_AFTER)
@@ -124,7 +159,7 @@ impl<S, F, R> Layer<S> for SemaphoreLayer<F, R> {
 impl<S, F, R, ReqBody, ResBody> Service<Request<ReqBody>> for SemaphoreService<S, F, R>
 where
     S: Service<Request<ReqBody>, Response = Response<ResBody>, Future: Send> + Clone + Send + 'static,
-    F: KeyFn<ReqBody, Key: AsRef<[u8]> + Send + 'static> + Send + Sync + 'static,
+    F: KeyFn<ReqBody, Key: StoredKey + Send + 'static> + Send + Sync + 'static,
     R: OnDenied<ResBody> + Send + Sync + 'static,
     ReqBody: Send + 'static,
 {
@@ -142,19 +177,21 @@ where
         let Self { mut inner, layer } = mem::replace(self, clone);
 
         Box::pin(async move {
+            let settings = &*layer.settings;
             let with_permit =
                 |response: Response<_>, permit| response.map(|body| PermitBody { body, permit });
-            if layer.key_fn.cost(&request) == 0 {
+            if settings.key_fn.cost(&request) == 0 {
                 return Ok(with_permit(inner.call(request).await?, None));
             }
 
             let protocol = Protocol::of(&request);
-            let Some(key) = layer.key_fn.key(&request) else {
-                let response = protocol.respond_without_key(&*layer.on_denied, layer.key_fn.missing());
+            let Some(key) = settings.key_fn.key(&request) else {
+                let response = protocol.respond_without_key(&settings.on_denied, settings.key_fn.missing());
                 return Ok(with_permit(response, None));
             };
 
-            Ok(match layer.semaphore.try_acquire(key).await {
+            let key = key.to_bytes();
+            Ok(match settings.semaphore.try_acquire(key).await {
                 Ok(permit) => with_permit(inner.call(request).await?, Some(permit)),
                 Err(refusal) => with_permit(layer.refuse(refusal, protocol), None),
             })
@@ -191,9 +228,7 @@ impl<B: Body> Body for PermitBody<B> {
 impl<F, R> Clone for SemaphoreLayer<F, R> {
     fn clone(&self) -> Self {
         Self {
-            semaphore: self.semaphore.clone(),
-            key_fn: Arc::clone(&self.key_fn),
-            on_denied: Arc::clone(&self.on_denied),
+            settings: Arc::clone(&self.settings),
             counts: Arc::clone(&self.counts),
         }
     }
@@ -205,7 +240,9 @@ impl<S: Clone, F, R> Clone for SemaphoreService<S, F, R> {
     }
 }
 
-backends::impl_debug!(<F, R> SemaphoreLayer { semaphore });
+backends::impl_debug!(<F, R> SemaphoreLayer { settings });
+
+backends::impl_debug!(<F, R> SemaphoreBuilder { semaphore, policy });
 
 backends::impl_debug!(<S, F, R> SemaphoreService { layer });
 

@@ -12,7 +12,7 @@ use clock::ManualClock;
 use rate_limiter::{
     DynStore, Error, ErrorKind, Limit, Memory, RateLimiter, Result, Store,
     backend::{Capability, Remaining, Request, Response},
-    fallback::{Fallback, OnStoreError},
+    fallback::{Fallback, OnOutage},
 };
 
 mod distance;
@@ -102,7 +102,7 @@ async fn what_the_store_denies_costs_nothing_of_the_local_share() {
         store,
         is_down: Arc::default(),
     };
-    let on_error = OnStoreError::Local { fraction: 1.0 };
+    let on_error = OnOutage::Local { fraction: 1.0 };
     let fallback = Fallback::builder(on_error)
         .clock(clock.clone())
         .build(switch.clone())
@@ -142,7 +142,7 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
             store,
             is_down: Arc::new(true.into()),
         };
-        let on_error = OnStoreError::Local { fraction: 0.1 };
+        let on_error = OnOutage::Local { fraction: 0.1 };
         let fallback = Fallback::builder(on_error)
             .clock(clock.clone())
             .build(switch.clone())
@@ -180,10 +180,7 @@ async fn an_outage_costs_a_key_only_what_it_was_granted_meanwhile() {
 
 #[tokio::test]
 async fn a_refund_goes_to_where_the_tokens_were_taken() {
-    for (on_error, withheld) in [
-        (OnStoreError::Allow, 0),
-        (OnStoreError::Local { fraction: 0.5 }, 3),
-    ] {
+    for (on_error, withheld) in [(OnOutage::Allow, 0), (OnOutage::Local { fraction: 0.5 }, 3)] {
         let clock = ManualClock::new();
         let memory = Memory::builder().max_keys(64).clock(clock.clone());
         let switch = Switch {
@@ -261,9 +258,9 @@ impl Store for Mute {
 async fn only_the_decision_that_finds_a_store_mute_waits_and_for_less_than_50_ms() {
     let limit = Limit::token_bucket("1/day burst 10".parse().unwrap()).unwrap();
     let cases = [
-        (OnStoreError::Allow, 20),
-        (OnStoreError::Deny, 0),
-        (OnStoreError::Local { fraction: 0.5 }, 5),
+        (OnOutage::Allow, 20),
+        (OnOutage::Deny, 0),
+        (OnOutage::Local { fraction: 0.5 }, 5),
     ];
 
     for (on_error, expected) in cases {
@@ -291,7 +288,7 @@ async fn only_the_decision_that_finds_a_store_mute_waits_and_for_less_than_50_ms
 #[tokio::test(start_paused = true)]
 async fn only_a_failed_probe_lengthens_the_pause() {
     let clock = ManualClock::new();
-    let fallback = Fallback::builder(OnStoreError::Deny).clock(clock.clone());
+    let fallback = Fallback::builder(OnOutage::Deny).clock(clock.clone());
     let limiter = RateLimiter::new(fallback.build(Mute).unwrap(), "1/s".parse().unwrap());
     let pause = async || limiter.acquire("k", 1).await.unwrap().retry_after().unwrap();
 
@@ -311,7 +308,7 @@ async fn a_reset_refills_the_local_share_and_reports_a_store_that_is_down() {
         store: Arc::new(Memory::<Vec<u8>>::default()),
         is_down: Arc::new(AtomicBool::new(true)),
     };
-    let fallback = Fallback::builder(OnStoreError::Local { fraction: 0.5 })
+    let fallback = Fallback::builder(OnOutage::Local { fraction: 0.5 })
         .build(store)
         .unwrap();
     let limit = Limit::token_bucket("4/h".parse().unwrap())
@@ -327,7 +324,7 @@ async fn a_reset_refills_the_local_share_and_reports_a_store_that_is_down() {
 #[cfg(feature = "tower")]
 #[test]
 fn a_store_that_reports_no_parts_gets_lower_bounds_in_the_fields() {
-    use rate_limiter::tower::{OverStore, RateLimitLayer};
+    use rate_limiter::tower::RateLimitLayer;
     use tower_layer::Layer as _;
 
     use crate::tower::{Mock, call, remaining, request, user};
@@ -337,7 +334,7 @@ fn a_store_that_reports_no_parts_gets_lower_bounds_in_the_fields() {
         is_down: Arc::default(),
     };
     let limiter = RateLimiter::new(store, "10/s and 24/day fixed-window".parse().unwrap());
-    let layer = RateLimitLayer::over_store(OverStore::from(limiter), user);
+    let layer = RateLimitLayer::builder(limiter.into_shared(), user);
 
     let response = call(&mut layer.build().unwrap().layer(Mock::default()), request("ann"));
     assert_eq!(

@@ -11,9 +11,9 @@ use rate_limiter::{
     DynStore, Error, ErrorKind, Limit, ManualClock, Memory, Plan, RateLimiter, Result, SharedLimiter, Store,
     Time,
     backend::{Capability, Remaining, Request, Response},
-    fallback::{Fallback, OnStoreError},
+    fallback::{Fallback, OnOutage},
     lease::Leased,
-    tower::{OverStore, RateLimitLayer},
+    tower::RateLimitLayer,
 };
 use tower_layer::Layer as _;
 use tower_service::Service as _;
@@ -114,7 +114,7 @@ impl Stack {
 
         let mut store = leased_if(Lease::Inside, Arc::new(server.clone()));
         if let Some(fraction) = shape.fallback {
-            let builder = Fallback::builder(OnStoreError::Local { fraction }).max_keys(64);
+            let builder = Fallback::builder(OnOutage::Local { fraction }).max_keys(64);
             store = Arc::new(builder.clock(clock.clone()).build(store).unwrap());
         }
         let store = leased_if(Lease::Outside, store);
@@ -151,7 +151,7 @@ impl Stack {
     /// Sends a request through a new layer.
     async fn respond(&self, limiter: &SharedLimiter, plan: Option<&Plan>) -> HttpResponse<String> {
         let plan = plan.cloned();
-        let layer = RateLimitLayer::over_store(OverStore::from(limiter.clone()), user)
+        let layer = RateLimitLayer::builder(limiter.clone().into_shared(), user)
             .plan_by(move |_: &http::Request<()>| plan.clone());
 
         let mut service = layer.build().unwrap().layer(Mock::default());

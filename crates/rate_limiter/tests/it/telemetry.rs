@@ -76,13 +76,13 @@ fn decisions_in_memory_are_counted_with_the_name_of_their_limit() {
 #[cfg(feature = "tower")]
 #[test]
 fn a_layer_logs_and_counts_what_it_decides_without_its_store() {
-    use rate_limiter::tower::{OverStore, RateLimitLayer};
+    use rate_limiter::tower::RateLimitLayer;
     use tower_layer::Layer as _;
 
     use crate::tower::{Mock, call, request, store_errors::failing, user};
 
     let limiter = failing(rate_limiter::ErrorKind::Unavailable);
-    let layer = RateLimitLayer::over_store(OverStore::from(limiter), user)
+    let layer = RateLimitLayer::builder(limiter.into_shared(), user)
         .build()
         .unwrap();
     let mut service = layer.layer(Mock::default());
@@ -112,7 +112,7 @@ mod without_the_store {
     use rate_limiter::{
         Error, ErrorKind, Store,
         backend::{Capability, Remaining, Request, Response},
-        fallback::{Fallback, OnStoreError},
+        fallback::{Fallback, OnOutage},
     };
 
     use super::*;
@@ -168,12 +168,12 @@ mod without_the_store {
     #[cfg(feature = "tower")]
     #[test]
     fn failures_are_described_and_at_zero_before_the_first_request() {
-        use rate_limiter::tower::{OverStore, RateLimitLayer};
+        use rate_limiter::tower::RateLimitLayer;
 
         let recorder = Recorder::start();
-        let store = Fallback::builder(OnStoreError::Deny).build(Fragile::default());
+        let store = Fallback::builder(OnOutage::Deny).build(Fragile::default());
         let limiter = RateLimiter::new(store.unwrap(), "1/h".parse().unwrap());
-        RateLimitLayer::over_store(OverStore::from(limiter), crate::tower::user)
+        RateLimitLayer::builder(limiter.into_shared(), crate::tower::user)
             .build()
             .unwrap();
 
@@ -195,9 +195,9 @@ mod without_the_store {
     #[test]
     fn decisions_without_the_store_are_counted_by_policy() {
         for (policy, name, allowed) in [
-            (OnStoreError::Allow, "allow", 20),
-            (OnStoreError::Deny, "deny", 0),
-            (OnStoreError::Local { fraction: 0.5 }, "local", 3),
+            (OnOutage::Allow, "allow", 20),
+            (OnOutage::Deny, "deny", 0),
+            (OnOutage::Local { fraction: 0.5 }, "local", 3),
         ] {
             let store = Fallback::builder(policy).clock(clock::ManualClock::new());
             let store = store.build(Fragile::default()).unwrap();

@@ -3,6 +3,7 @@
 mod client_ip;
 mod fields;
 mod grpc;
+#[cfg(feature = "axum")]
 mod over_http;
 mod plans;
 #[cfg(feature = "semaphore")]

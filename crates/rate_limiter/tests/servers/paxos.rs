@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use rate_limiter::{
     CqlStore, ErrorKind, Limit, RateLimiter, Store,
     backend::Request,
-    fallback::{Fallback, OnStoreError},
+    fallback::{Fallback, OnOutage},
     lease::Leased,
 };
 use scylla::statement::Consistency;
@@ -134,9 +134,7 @@ async fn a_stalled_write_grants_nothing_and_is_not_repeated(url: &str) -> Result
     assert!(leased.allow("leased").await?);
 
     stalls_once.store(true, SeqCst);
-    let fallback = Fallback::builder(OnStoreError::Deny)
-        .deadline(SOON)
-        .build(store)?;
+    let fallback = Fallback::builder(OnOutage::Deny).deadline(SOON).build(store)?;
     let fallback = RateLimiter::new(fallback, limit);
     assert!(!fallback.allow("fallback").await?);
 

@@ -11,8 +11,8 @@ use axum::{Router, extract::Request, routing::get};
 use rate_limiter::{
     Backend, Limit, RateLimiter, Retry,
     connection::{Config, Redis},
-    fallback::{Fallback, OnStoreError},
-    tower::{OverStore, RateLimitLayer},
+    fallback::{Fallback, OnOutage},
+    tower::RateLimitLayer,
 };
 use tokio::net::TcpListener;
 
@@ -23,13 +23,13 @@ async fn main() -> anyhow::Result<()> {
     let store = rate_limiter::open(&connect(&storage).await?, "api").await?;
 
     // While the store is down, each of four processes grants a quarter of the quota, instead of all of it.
-    let store = Fallback::builder(OnStoreError::Local { fraction: 0.25 }).build(store)?;
+    let store = Fallback::builder(OnOutage::Local { fraction: 0.25 }).build(store)?;
 
     // With a name, accounts keep their usage when a release changes the quota.
     let limit: Limit = "100/h sliding-window-log".parse()?;
     let limiter = RateLimiter::new(store, limit.named("searches"));
 
-    let layer = RateLimitLayer::over_store(OverStore::from(limiter), account).build()?;
+    let layer = RateLimitLayer::builder(limiter.into_shared(), account).build()?;
 
     let router = Router::new()
         .route("/search", get(|| async { "results\n" }))

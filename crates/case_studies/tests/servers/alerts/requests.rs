@@ -17,7 +17,7 @@ use pubsub::{Bus as _, Message};
 use rate_limiter::{
     Limit, RateLimiter, Store,
     backend::{Capability, Remaining, Request, Response},
-    fallback::{Fallback, OnStoreError},
+    fallback::{Fallback, OnOutage},
 };
 use service::{
     Access, PublicUrl,
@@ -148,7 +148,7 @@ pub(super) async fn backend_calls_fail(scrapes: &mut Scrapes) {
 
 pub(super) async fn rate_limiter_store_fails(scrapes: &mut Scrapes) {
     let store = Unreliable(rate_limiter::Memory::builder().build().unwrap());
-    let fallback = Fallback::builder(OnStoreError::Allow).build(store).unwrap();
+    let fallback = Fallback::builder(OnOutage::Allow).build(store).unwrap();
     let limiter = RateLimiter::new(fallback, "1/h".parse().unwrap());
 
     // Denials are no incident.

@@ -9,7 +9,7 @@ use clock::ManualClock;
 use rate_limiter::{
     ErrorKind, Limit, Memory, Result, Store,
     backend::{Capability, Remaining, Request, Response},
-    fallback::{Fallback, FallbackBuilder, OnStoreError},
+    fallback::{Fallback, FallbackBuilder, OnOutage},
 };
 use tokio::time::{Instant, sleep};
 
@@ -110,7 +110,7 @@ impl Service {
 }
 
 fn defaults() -> FallbackBuilder {
-    Fallback::builder(OnStoreError::Allow)
+    Fallback::builder(OnOutage::Allow)
 }
 
 #[tokio::test(start_paused = true)]

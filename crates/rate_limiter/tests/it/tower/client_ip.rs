@@ -1,11 +1,14 @@
 //! Determines the client address, regardless of what a client writes into its request.
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use http::{HeaderValue, Request};
 use rate_limiter::{
     ErrorKind, Memory, RateLimiter,
-    tower::{ClientIp, OverStore, RateLimitLayer},
+    tower::{ClientIp, RateLimitLayer, StoredKey},
 };
 use tower_layer::Layer as _;
 use tower_service::Service as _;
@@ -265,9 +268,9 @@ fn a_proxy_that_is_not_listed_is_known_by_its_header() {
 #[tokio::test]
 async fn a_layer_over_a_store_tells_clients_apart() {
     let store = Memory::<Vec<u8>>::default();
-    let limiter = OverStore::from(RateLimiter::new(store, limit("2/h")));
-    let client = ClientIp::trusting(PROXIES).unwrap().into_text();
-    let layer = RateLimitLayer::over_store(limiter, client).build().unwrap();
+    let limiter = RateLimiter::new(store, limit("2/h")).into_shared();
+    let client = ClientIp::trusting(PROXIES).unwrap();
+    let layer = RateLimitLayer::builder(limiter, client).build().unwrap();
 
     let mut service = layer.layer(Mock::default());
     for (peer, status) in [
@@ -282,6 +285,59 @@ async fn a_layer_over_a_store_tells_clients_apart() {
             .insert(SocketAddr::new(peer.parse().unwrap(), 4_711));
         assert_eq!(service.call(request).await.unwrap().status(), status, "{peer}");
     }
+}
+
+/// With other bytes, a deployment would restart every quota.
+#[tokio::test]
+async fn an_address_is_stored_as_text() {
+    let limiter = RateLimiter::new(Memory::<Vec<u8>>::default(), limit("1/h")).into_shared();
+    let layer: RateLimitLayer = RateLimitLayer::builder(limiter.clone(), ClientIp::direct())
+        .build()
+        .unwrap();
+
+    let mut service = layer.layer(Mock::default());
+    for (peer, key) in [
+        ("203.0.113.5", "203.0.113.5"),
+        ("2001:db8:0:1::7", "2001:db8:0:1::"),
+    ] {
+        let request = Request::builder().extension(SocketAddr::new(peer.parse().unwrap(), 4_711));
+        assert_eq!(
+            service.call(request.body(()).unwrap()).await.unwrap().status(),
+            201
+        );
+        assert!(!limiter.allow(key).await.unwrap(), "{key}");
+    }
+}
+
+#[test]
+fn other_keys_are_stored_as_their_text_or_bytes() {
+    let keys: [&dyn StoredKey; 6] = [
+        &42_u64,
+        &42_i32,
+        &"42",
+        &Arc::<str>::from("42"),
+        b"42",
+        &HeaderValue::from(42),
+    ];
+    for key in keys {
+        assert_eq!(*key.to_bytes(), *b"42");
+    }
+}
+
+#[cfg(feature = "axum")]
+#[test]
+fn the_peer_comes_from_axum_unless_the_application_names_one() {
+    let [of_axum, own] = [1, 2].map(|host| SocketAddr::from(([203, 0, 113, host], 4_711)));
+    let mut request = Request::new(());
+
+    request
+        .extensions_mut()
+        .insert(axum::extract::ConnectInfo(of_axum));
+    assert_eq!(ClientIp::direct().of(&request), Some(of_axum.ip()));
+    assert_eq!(ClientIp::direct().peer(|_| None).of(&request), None);
+
+    request.extensions_mut().insert(own);
+    assert_eq!(ClientIp::direct().of(&request), Some(own.ip()));
 }
 
 /// Clients cannot fix this, so the message is for the operator.

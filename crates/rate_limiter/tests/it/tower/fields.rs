@@ -6,7 +6,7 @@ use http::Request;
 use proptest::prelude::*;
 use rate_limiter::{
     Algorithm, Limit, Quota, RateLimiter,
-    tower::{DRAFT, OverStore, QuotaUnit, RateLimitLayer, SendFields},
+    tower::{DRAFT, QuotaUnit, RateLimitLayer, SendFields},
 };
 use tower_layer::Layer as _;
 
@@ -330,7 +330,7 @@ fn a_denial_names_the_part_that_denied_or_all_of_them() {
     let store = RateLimiter::keyed_with_clock(LIMIT, clock.clone())
         .unwrap()
         .into_shared();
-    let layer = RateLimitLayer::over_store(OverStore::from(store), user).send_fields(SendFields::WhenRefused);
+    let layer = RateLimitLayer::builder(store.into_shared(), user).send_fields(SendFields::WhenRefused);
     let mut unknown = layer.build().unwrap().layer(Mock::default());
 
     call(&mut known, request("alice"));

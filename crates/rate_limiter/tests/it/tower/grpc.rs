@@ -1,7 +1,7 @@
 //! The responses to rejected gRPC calls.
 
 use http::{Method, Request, Response};
-use rate_limiter::tower::{GrpcStatus, OverStore, RateLimitLayer};
+use rate_limiter::tower::{GrpcStatus, RateLimitLayer};
 use tower_layer::Layer as _;
 
 use super::{Mock, call, limit, limiter, now, request, text, user};
@@ -53,7 +53,7 @@ fn each_rejection_has_its_grpc_status() {
     let (limiter, _clock) = limiter::<Vec<u8>>(limit("1/min"));
     let limiter = limiter.into_shared();
     let cost = |request: &Request<()>| if request.uri() == "/large" { 2 } else { 1 };
-    let layer = RateLimitLayer::over_store(OverStore::from(limiter.clone()), user).cost(cost);
+    let layer = RateLimitLayer::builder(limiter.clone().into_shared(), user).cost(cost);
     let mut service = layer
         .on_denied(GrpcStatus)
         .build()

@@ -3,10 +3,7 @@
 use std::sync::Arc;
 
 use http::{Request, Response};
-use rate_limiter::{
-    Memory, Plan, RateLimiter,
-    tower::{OverStore, RateLimitLayer},
-};
+use rate_limiter::{Memory, Plan, RateLimiter, tower::RateLimitLayer};
 use tower_layer::Layer as _;
 use tower_service::Service;
 
@@ -28,8 +25,8 @@ fn each_customer_has_the_limit_of_their_plan() {
         .cost(|_: &Request<()>| 1);
     check(layer.build().unwrap().layer(Mock::default()));
 
-    let over_store = OverStore::from(RateLimiter::new(Memory::<Vec<u8>>::default(), limit("1/h")));
-    let layer = RateLimitLayer::over_store(over_store, user)
+    let shared = RateLimiter::new(Memory::<Vec<u8>>::default(), limit("1/h")).into_shared();
+    let layer = RateLimitLayer::builder(shared, user)
         .plan_by(plan)
         .tier_by(|_: &Request<()>| None);
     check(layer.build().unwrap().layer(Mock::default()));

@@ -1,6 +1,6 @@
 //! The layer that limits concurrent requests.
 
-use std::{future::poll_fn, pin::Pin};
+use std::{future::poll_fn, net::SocketAddr, pin::Pin};
 
 use axum::{Router, body::Body, routing::get};
 use backends::Storage;
@@ -8,7 +8,7 @@ use http::{Request, Response, StatusCode};
 use http_body::Body as _;
 use rate_limiter::{
     Semaphore,
-    tower::{GrpcStatus, KeyFn, SemaphoreLayer},
+    tower::{ClientIp, GrpcStatus, KeyFn, SemaphoreLayer},
 };
 use tower_layer::Layer as _;
 use tower_service::Service as _;
@@ -39,7 +39,9 @@ async fn call(app: &mut Router, request: Request<Body>) -> Response<Body> {
 #[tokio::test]
 async fn a_request_holds_its_permit_until_its_body_has_ended_or_is_dropped() {
     let semaphore = one_permit().await;
-    let layer = SemaphoreLayer::new(semaphore.clone(), tenant);
+    let layer = SemaphoreLayer::builder(semaphore.clone(), tenant)
+        .build()
+        .unwrap();
     let app = &mut Router::new().route("/", get(|| async { "rows" })).layer(layer);
 
     let mut body = call(app, request_of("ann")).await.into_body();
@@ -55,13 +57,41 @@ async fn a_request_holds_its_permit_until_its_body_has_ended_or_is_dropped() {
 }
 
 #[tokio::test]
+async fn each_client_address_has_its_own_permits() {
+    let builder = SemaphoreLayer::builder(one_permit().await, ClientIp::direct());
+    let layer: SemaphoreLayer = builder.policy("exports").build().unwrap();
+    let app = &mut Router::new().route("/", get(|| async { "rows" })).layer(layer);
+    let from = |host: u8| {
+        let request = Request::builder().extension(SocketAddr::from(([203, 0, 113, host], 4_711)));
+        request.body(Body::empty()).unwrap()
+    };
+
+    let _unread = call(app, from(1)).await;
+    assert_eq!(call(app, from(2)).await.status(), StatusCode::OK);
+
+    let denied = call(app, from(1)).await;
+    assert_eq!(denied.status(), StatusCode::TOO_MANY_REQUESTS);
+    let problem = axum::body::to_bytes(denied.into_body(), 1_000).await.unwrap();
+    assert!(
+        str::from_utf8(&problem).unwrap().contains("exports"),
+        "{problem:?}"
+    );
+
+    let builder = SemaphoreLayer::builder(one_permit().await, ClientIp::direct());
+    assert!(builder.policy("").build().is_err());
+}
+
+#[tokio::test]
 async fn a_service_that_fails_frees_its_permit() {
     let semaphore = one_permit().await;
     let failing = Mock {
         fails: true,
         ..Mock::default()
     };
-    let mut service = SemaphoreLayer::new(semaphore.clone(), tenant).layer(failing);
+    let mut service = SemaphoreLayer::builder(semaphore.clone(), tenant)
+        .build()
+        .unwrap()
+        .layer(failing);
 
     assert_eq!(service.call(request_of("ann")).await.unwrap_err(), "broken");
     assert_eq!(semaphore.held("ann").await.unwrap(), 0);
@@ -84,7 +114,10 @@ async fn a_request_without_a_key_is_refused_unless_it_costs_nothing() {
     }
 
     let inner = Mock::default();
-    let mut service = SemaphoreLayer::new(one_permit().await, FreeHealthChecks).layer(inner.clone());
+    let mut service = SemaphoreLayer::builder(one_permit().await, FreeHealthChecks)
+        .build()
+        .unwrap()
+        .layer(inner.clone());
     let mut status_of = async |path| {
         service
             .call(Request::get(path).body(()).unwrap())
@@ -104,7 +137,10 @@ async fn a_request_without_a_key_is_refused_unless_it_costs_nothing() {
 async fn a_grpc_call_is_denied_with_its_status() {
     let semaphore = one_permit().await;
     let _permit = semaphore.try_acquire("ann").await.unwrap();
-    let layer = SemaphoreLayer::new(semaphore, tenant).on_denied(GrpcStatus);
+    let layer = SemaphoreLayer::builder(semaphore, tenant)
+        .on_denied(GrpcStatus)
+        .build()
+        .unwrap();
 
     let request = Request::post("/")
         .header("x-tenant", "ann")
@@ -131,7 +167,10 @@ async fn requests_get_503_while_the_store_fails() {
     let semaphore = Semaphore::open(&server.into(), "requests", 1).await.unwrap();
 
     let inner = Mock::default();
-    let mut service = SemaphoreLayer::new(semaphore, tenant).layer(inner.clone());
+    let mut service = SemaphoreLayer::builder(semaphore, tenant)
+        .build()
+        .unwrap()
+        .layer(inner.clone());
     let response = service.call(request_of("ann")).await.unwrap();
     assert_eq!(
         (response.status(), inner.calls()),

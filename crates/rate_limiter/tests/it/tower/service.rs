@@ -11,7 +11,7 @@ use std::{
 use http::{Request, Response, StatusCode};
 use rate_limiter::{
     Algorithm, DynStore, ErrorKind, Limit, Memory, RateLimiter,
-    tower::{Denial, OnNoKey, OverStore, RateLimitLayer, ResponseFuture, SendFields},
+    tower::{Denial, OnNoKey, RateLimitLayer, ResponseFuture, SendFields},
 };
 use tower_layer::Layer as _;
 use tower_service::Service;
@@ -268,7 +268,7 @@ fn shadow_mode_lets_everything_through_and_counts() {
 fn a_store_behind_a_pointer_decides_the_same() {
     let store: Arc<dyn DynStore> = Arc::new(Memory::<Vec<u8>>::default());
     let limiter = RateLimiter::new(store, limit("1/h burst 2"));
-    let layer = RateLimitLayer::over_store(OverStore::from(limiter), user)
+    let layer = RateLimitLayer::builder(limiter.into_shared(), user)
         .build()
         .unwrap();
     let mock = Mock::default();
@@ -280,7 +280,7 @@ fn a_store_behind_a_pointer_decides_the_same() {
     assert_eq!(call(&mut service.clone(), request("alice")).status(), 429);
 
     let limiter = RateLimiter::new(Memory::<Vec<u8>>::default(), limit("1/h burst 5"));
-    let builder = RateLimitLayer::over_store(OverStore::from(limiter), user);
+    let builder = RateLimitLayer::builder(limiter.into_shared(), user);
     let mut service = builder.cost(|_: &Request<()>| 3).build().unwrap().layer(mock);
     let statuses = [(); 2].map(|()| call(&mut service, request("alice")).status().as_u16());
     assert_eq!(statuses, [201, 429], "the cost is the same, too");
@@ -450,15 +450,15 @@ impl Service<Request<()>> for Reserved {
 
 #[test]
 fn the_service_that_was_ready_is_the_one_that_is_called() {
-    let over_store = RateLimiter::new(Memory::<Vec<u8>>::default(), limit("1/h burst 2"));
-    let over_store = RateLimitLayer::over_store(OverStore::from(over_store), user)
+    let shared = RateLimiter::new(Memory::<Vec<u8>>::default(), limit("1/h burst 2"));
+    let shared = RateLimitLayer::builder(shared.into_shared(), user)
         .build()
         .unwrap();
     let (in_memory, _clock) = limiter::<String>(limit("1/h burst 2"));
     let in_memory = RateLimitLayer::builder(in_memory, user).build().unwrap();
     let mut context = Context::from_waker(Waker::noop());
 
-    let mut service = over_store.layer(Reserved::default());
+    let mut service = shared.layer(Reserved::default());
     for status in [200, 200, 429] {
         assert!(service.poll_ready(&mut context).is_ready());
         assert_eq!(call(&mut service, request("alice")).status(), status);

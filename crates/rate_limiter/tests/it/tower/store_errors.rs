@@ -2,9 +2,9 @@
 
 use http::Request;
 use rate_limiter::{
-    Error, ErrorKind, Limit, Memory, Plan, RateLimiter, Result, Store,
+    Error, ErrorKind, Limit, Memory, Plan, RateLimiter, Result, SharedLimiter, Store,
     backend::{self, Capability, Remaining},
-    tower::{OnStoreError, OverStore, RateLimitLayer},
+    tower::{OnStoreError, RateLimitLayer},
 };
 use tower_layer::Layer as _;
 
@@ -59,7 +59,7 @@ pub(crate) fn failing(kind: ErrorKind) -> RateLimiter<Failing> {
 #[test]
 fn the_limit_holds_in_this_process_after_any_error() {
     for kind in [ErrorKind::Unavailable, ErrorKind::Config, ErrorKind::Invalid] {
-        let layer = RateLimitLayer::over_store(OverStore::from(failing(kind)), user)
+        let layer = RateLimitLayer::builder(failing(kind).into_shared(), user)
             .build()
             .unwrap();
 
@@ -76,8 +76,8 @@ fn the_limit_holds_in_this_process_after_any_error() {
 
 #[test]
 fn the_layers_of_one_limiter_share_its_quota_in_this_process() {
-    let status = |limiter| {
-        let layer = RateLimitLayer::over_store(OverStore::from(limiter), user);
+    let status = |limiter: SharedLimiter| {
+        let layer = RateLimitLayer::builder(limiter, user);
         call(&mut layer.build().unwrap().layer(Mock::default()), request("ann")).status()
     };
     let new = || failing(ErrorKind::Unavailable).into_shared();
@@ -90,7 +90,7 @@ fn the_layers_of_one_limiter_share_its_quota_in_this_process() {
 #[test]
 fn a_plan_holds_in_this_process() {
     let plan = Plan::counting("calls", "pro", "9/s and 3/h".parse().unwrap()).unwrap();
-    let builder = RateLimitLayer::over_store(OverStore::from(failing(ErrorKind::Unavailable)), user);
+    let builder = RateLimitLayer::builder(failing(ErrorKind::Unavailable).into_shared(), user);
     let layer = builder.plan_by(move |_: &Request<()>| Some(plan.clone()));
     let mut service = layer.build().unwrap().layer(Mock::default());
 
@@ -107,7 +107,7 @@ fn a_plan_holds_in_this_process() {
 #[test]
 fn shadow_mode_denies_nothing_in_this_process() {
     let limiter = failing(ErrorKind::Unavailable).shadow();
-    let layer = RateLimitLayer::over_store(OverStore::from(limiter), user);
+    let layer = RateLimitLayer::builder(limiter.into_shared(), user);
     let mut service = layer.build().unwrap().layer(Mock::default());
 
     assert_eq!(
@@ -125,7 +125,7 @@ fn a_request_gets_503_by_choice_or_from_a_closed_store_in_memory() {
         (failing(ErrorKind::Unavailable).into_shared(), OnStoreError::Deny),
         (closed, OnStoreError::Local),
     ] {
-        let builder = RateLimitLayer::over_store(OverStore::from(limiter), user);
+        let builder = RateLimitLayer::builder(limiter.into_shared(), user);
         let layer = builder.on_store_error(choice).build().unwrap();
         let response = call(&mut layer.layer(Mock::default()), request("ann"));
 

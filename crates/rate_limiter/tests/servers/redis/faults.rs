@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use rate_limiter::{
     RateLimiter, Store,
     backend::{BatchStore, Request},
-    fallback::{Fallback, OnStoreError},
+    fallback::{Fallback, OnOutage},
 };
 use testkit::{FaultProxy, RedisServer};
 use tokio::time::Instant;
@@ -32,12 +32,12 @@ fn start(program: &str) -> std::io::Result<RedisServer> {
 
 pub(crate) async fn decisions_go_on_while_the_server_is_killed_in_time(program: &str) -> Outcome {
     let mut server = start(program)?;
-    goes_on(&server.url(), || server.kill(), OnStoreError::Deny).await
+    goes_on(&server.url(), || server.kill(), OnOutage::Deny).await
 }
 
 pub(crate) async fn decisions_go_on_while_the_server_is_frozen_in_time(program: &str) -> Outcome {
     let server = start(program)?;
-    let result = goes_on(&server.url(), || server.freeze(), OnStoreError::Allow).await;
+    let result = goes_on(&server.url(), || server.freeze(), OnOutage::Allow).await;
     server.thaw()?;
     result
 }
@@ -53,7 +53,7 @@ pub(crate) async fn decisions_go_on_while_no_server_answers_in_time(program: &st
         Ok(())
     };
 
-    goes_on(&url, fault, OnStoreError::Local { fraction: 0.5 }).await
+    goes_on(&url, fault, OnOutage::Local { fraction: 0.5 }).await
 }
 
 pub(crate) async fn a_killed_server_comes_back_with_what_it_persisted(program: &str) -> Outcome {
@@ -161,7 +161,7 @@ pub(crate) async fn many_decisions_at_once_are_exact(program: &str) -> Outcome {
 
 /// Decisions go on while the server is unavailable. `tests/it/fallback.rs` tests their deadline on a paused
 /// clock.
-async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_error: OnStoreError) -> Outcome {
+async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_error: OnOutage) -> Outcome {
     let limit = limit("1/day burst 100");
     let store = Fallback::builder(on_error).build(connect(url).await?)?;
 
@@ -191,9 +191,9 @@ async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_erro
     }
 
     let expected = match on_error {
-        OnStoreError::Allow => 2_000,
-        OnStoreError::Deny => 0,
-        OnStoreError::Local { .. } => 50,
+        OnOutage::Allow => 2_000,
+        OnOutage::Deny => 0,
+        OnOutage::Local { .. } => 50,
     };
 
     assert_eq!(allowed, expected, "{on_error:?}");
@@ -209,7 +209,7 @@ pub(crate) async fn there_is_no_burst_when_the_server_is_back(program: &str) -> 
     let limit = limit("1/day burst 100");
 
     // With the default deadline, one slow write to disk would count as a second outage and end the count early.
-    let store = Fallback::builder(OnStoreError::Local { fraction: 0.5 })
+    let store = Fallback::builder(OnOutage::Local { fraction: 0.5 })
         .deadline(Duration::from_secs(10))
         .build(connect(&server.url()).await?)?;
     server.kill()?;

@@ -7,15 +7,11 @@
 use std::{
     convert::Infallible,
     future::{Ready, ready},
-    sync::Arc,
     task::{Context, Poll},
 };
 
 use http::{Request, Response};
-use rate_limiter::{
-    Limit, Plan, SharedLimiter,
-    tower::{OverStore, RateLimitLayer},
-};
+use rate_limiter::{Limit, Plan, SharedLimiter, tower::RateLimitLayer};
 use tower_layer::Layer;
 use tower_service::Service;
 
@@ -66,8 +62,8 @@ fn edited(limit: &str) -> Result<Limit> {
 /// the plan `pro` had for its only limit, so it finds that usage without a migration.
 async fn admitted(place: &Place, limit: Limit, requests: u64) -> Result<u64> {
     let plan = Plan::counting("plan:pro", "pro", limit)?;
-    let limiter: Arc<OverStore<_>> = Arc::new(limits::open(place, "plans").await?.into());
-    let mut service = RateLimitLayer::over_store(limiter, |_: &Request<()>| Some("ann"))
+    let limiter = limits::open(place, "plans").await?;
+    let mut service = RateLimitLayer::builder(limiter, |_: &Request<()>| Some("ann"))
         .plan_by(move |_: &Request<()>| Some(plan.clone()))
         .build()?
         .layer(EmptyResponses);

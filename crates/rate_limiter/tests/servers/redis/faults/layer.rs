@@ -9,7 +9,7 @@ use std::{
 use http::{Request, Response};
 use rate_limiter::{
     RateLimiter,
-    tower::{ClientIp, OverStore, RateLimitLayer},
+    tower::{ClientIp, RateLimitLayer},
 };
 use tower_layer::Layer as _;
 use tower_service::Service;
@@ -43,7 +43,7 @@ pub(crate) async fn the_http_layer_limits_by_a_server(program: &str) -> Outcome 
     let mut services = Vec::new();
     for _ in 0..2 {
         let limiter = RateLimiter::new(connect(&server.url()).await?, limit("4/h"));
-        let layer = RateLimitLayer::over_store(OverStore::from(limiter), user)
+        let layer = RateLimitLayer::builder(limiter.into_shared(), user)
             .policy("api")
             .build()?;
         services.push((layer.layer(Hello), layer));
@@ -106,8 +106,8 @@ pub(crate) async fn the_http_layer_limits_by_a_server(program: &str) -> Outcome 
     );
 
     let by_address = RateLimiter::new(connect(&server.url()).await?, limit("1/h"));
-    let client = ClientIp::direct().into_text();
-    let mut by_address = RateLimitLayer::over_store(OverStore::from(by_address), client)
+    let client = ClientIp::direct();
+    let mut by_address = RateLimitLayer::builder(by_address.into_shared(), client)
         .build()?
         .layer(Hello);
 
