@@ -4,4 +4,7 @@
 /// `metrics-0_25` feature.
 #[cfg(feature = "metrics-0_25")]
 pub use backends::telemetry::metrics_0_25;
-pub use backends::{Backend, Error, ErrorKind, HandlerError, HandlerResult, Result, Retry, RetryClass};
+pub use backends::{
+    Backend, Backoff, Error, ErrorKind, HandlerError, HandlerResult, Result, Retry, RetryClass,
+    shutdown_signal,
+};

@@ -68,9 +68,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let service = router()?.into_make_service_with_connect_info::<SocketAddr>();
     axum::serve(listener, service)
-        .with_graceful_shutdown(async {
-            let _ = tokio::signal::ctrl_c().await;
-        })
+        .with_graceful_shutdown(backends::shutdown_signal())
         .await?;
 
     Ok(())

@@ -6,6 +6,7 @@
 pub use backends::telemetry::metrics_0_25;
 pub use backends::{
     Backend, Backoff, Error, ErrorKind, HandlerError, HandlerResult, Result, Retry, RetryClass,
+    shutdown_signal,
 };
 // The crate itself, because a module of this name would be ambiguous with it after a glob import.
 #[doc(inline)]

@@ -38,6 +38,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // In a service, run this in its own task. Any number of processes may run it.
     println!("order-{order} is stored; copying records to {target} until Ctrl-C");
     let topic = streams::open(&Backend::open(target).await?, "orders").await?;
-    relay(&outbox, "relay", &topic, tokio::signal::ctrl_c()).await?;
+    relay(&outbox, "relay", &topic, streams::shutdown_signal()).await?;
     Ok(())
 }

@@ -127,12 +127,15 @@ impl Kind {
     }
 
     /// A worker that is shutting down is no fault.
-    fn check_consumers(&self) -> Result<()> {
+    async fn check_consumers(&self) -> Result<()> {
         let consumers: Vec<_> = self.consumers.lock().iter().filter_map(Weak::upgrade).collect();
-        consumers.iter().try_for_each(|consumer| match consumer.health() {
-            Err(error) if error.kind() == ErrorKind::Closed => Ok(()),
-            health => health,
-        })
+        for consumer in consumers {
+            match consumer.health().await {
+                Err(error) if error.kind() == ErrorKind::Closed => {}
+                health => health?,
+            }
+        }
+        Ok(())
     }
 }
 
@@ -349,7 +352,10 @@ impl Jobs {
                 timed.check_overdue().await?;
                 timed.stream.health().await?;
             }
-            kinds.values().try_for_each(|kind| kind.check_consumers())
+            for kind in kinds.values() {
+                kind.check_consumers().await?;
+            }
+            Ok(())
         })
     }
 

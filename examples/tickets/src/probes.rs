@@ -18,8 +18,8 @@ pub(crate) fn router(backend: Backend, sales: Sales, printers: Arc<Consumer>) ->
 
     // Work that fails does so in every copy. That is a reason to alert someone, and not to take them all out.
     let progress = async move || {
-        let checks = tokio::try_join!(sales.health(), sales.services().paid.health());
-        respond(checks.and_then(|_| printers.health()))
+        let checks = tokio::try_join!(sales.health(), sales.services().paid.health(), printers.health());
+        respond(checks.map(drop))
     };
 
     Router::new()

@@ -3,7 +3,7 @@
 use std::{assert_matches, time::Duration};
 
 use serde_json::{Value, json};
-use streams::{Backend, Consumer, Options, Record, Stream};
+use streams::{Backend, Backoff, Consumer, Options, Record, Stream};
 use testkit::{Backend as Server, Ended, Failed, Trials, on_storages, tests, unique};
 
 use crate::PATTERNS;
@@ -266,7 +266,12 @@ async fn fill(storage: &str, name: &str) -> Result<(), Failed> {
     }
 
     let hour = Duration::from_hours(1);
-    let worker = Consumer::join(&jobs, "workers", Options::new().retry_backoff(hour, hour)).await?;
+    let worker = Consumer::join(
+        &jobs,
+        "workers",
+        Options::new().retry(Backoff::times(100).first(hour).max_delay(hour)),
+    )
+    .await?;
     worker.ack_all(&worker.take(1).await?);
     worker.fail(&worker.take(1).await?[0], "down");
     worker.close().await?;

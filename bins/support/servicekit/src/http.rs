@@ -6,7 +6,6 @@ use anyhow::Context;
 use axum::Router;
 use backends::BoxFuture;
 use binkit::Runtime;
-pub use service::server::shutdown_signal as asked_to_end;
 use service::server::{self, Limits};
 use tokio::net::TcpListener;
 

@@ -43,7 +43,6 @@ mod lifecycle;
 mod limits;
 mod log;
 mod metrics;
-mod signal;
 mod slow_clients;
 
 pub use accept::{listen, serve};
@@ -51,4 +50,3 @@ pub use error::ServerError;
 pub use lifecycle::{Server, local_address};
 pub use limits::Limits;
 pub use log::{LOG_TARGET, LogFormat};
-pub use signal::shutdown_signal;

@@ -10,12 +10,7 @@ use pubsub::{Acks, Bus, Event, Message, Start};
 use saga::{Backoff, Call, Engine, ListFilter, Phase, Saga, SagaLog, Step};
 use streams::{Consumer, Delivery, Handoff, Record, Stream, handoff::Target};
 use testkit::SplitMix64;
-use tokio::{
-    select,
-    signal::unix::{SignalKind, signal},
-    sync::watch,
-    time::sleep,
-};
+use tokio::{select, sync::watch, time::sleep};
 
 use crate::journal::Journal;
 
@@ -78,11 +73,11 @@ pub(crate) fn main(arguments: &[String]) {
         .init();
 
     testkit::block_on(async {
-        let mut terminate = signal(SignalKind::terminate()).expect("a signal handler");
+        let signal = streams::shutdown_signal();
         // The open port tells the test that it may send signals.
         let _ready = TcpListener::bind(format!("127.0.0.1:{port}")).expect("a free port");
         tokio::spawn(async move {
-            terminate.recv().await;
+            signal.await;
             is_leaving.send_replace(true);
         });
 
@@ -138,7 +133,7 @@ impl Workload {
         // The buffer is so small that the consumer evicts records, and has to read them again.
         let options = streams::Options::new()
             // Every record has to be handled, however often its consumers are killed.
-            .attempts(u32::MAX)
+            .retry(Backoff::forever())
             .parallel(8)
             .prefetch(32)
             .max_buffered_bytes(100_000);
@@ -154,7 +149,7 @@ impl Workload {
             self.send_all(1, async |item| stream.append_one(record(item)).await.map(drop))
                 .await;
             self.report(async || {
-                consumer.health().and(stream.health().await)?;
+                consumer.health().await.and(stream.health().await)?;
                 expect_none(consumer.stats().lost, "lost")?;
                 expect_none(stream.waiting(GROUP).await?, "waiting")
             })
@@ -217,12 +212,15 @@ impl Workload {
                 handoffs.push(self.repeat(async || Ok(open(seat).await?)).await);
             }
 
-            let check = |handoff: &Handoff<Self>| {
-                handoff.health()?;
-                expect_none(handoff.stats().lost, "lost")?;
-                expect_none(handoff.waiting(), "waiting")
+            let check = async || {
+                for handoff in &handoffs {
+                    handoff.health().await?;
+                    expect_none(handoff.stats().lost, "lost")?;
+                    expect_none(handoff.waiting(), "waiting")?;
+                }
+                Ok(())
             };
-            self.report(async || handoffs.iter().try_for_each(check)).await;
+            self.report(check).await;
         })
         .await;
         Ok(())

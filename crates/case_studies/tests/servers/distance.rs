@@ -98,7 +98,7 @@ async fn a_group_handles_each_job_once_in_time(link: &Link) -> Outcome {
         Ok(())
     };
 
-    let health = async || consumers.iter().try_for_each(Consumer::health);
+    let health = async || check_health(&consumers).await;
     let is_done = async {
         seen.wait_for(JOBS, health).await?;
         while jobs.waiting("workers").await? > 0 {}
@@ -137,7 +137,7 @@ async fn a_takeover_during_a_backlog_repeats_no_job_in_time(link: &Link) -> Outc
         Ok(())
     };
 
-    let health = async || consumers[1..].iter().try_for_each(Consumer::health);
+    let health = async || check_health(&consumers[1..]).await;
     let scale_in = async {
         // The backlog begins once each consumer has partitions.
         let mut count = 0;
@@ -177,7 +177,7 @@ async fn a_handoff_replays_each_hint_once_in_time(link: &Link) -> Outcome {
     }
 
     seen.is_down.store(false, Ordering::Relaxed);
-    seen.wait_for(HINTS, async || handoff.health()).await?;
+    seen.wait_for(HINTS, async || handoff.health().await).await?;
     timeout(DEADLINE, handoff.drained()).await?;
     seen.assert_once_and_in_order(HINTS);
     Ok(())
@@ -382,4 +382,11 @@ fn record(number: u64) -> Record {
 
 fn number(payload: &[u8]) -> u64 {
     str::from_utf8(payload).unwrap().parse().unwrap()
+}
+
+async fn check_health(consumers: &[Consumer]) -> Result<()> {
+    for consumer in consumers {
+        consumer.health().await?;
+    }
+    Ok(())
 }

@@ -34,6 +34,9 @@ use crate::{
     telemetry,
 };
 
+/// Without any delay, a handler that never succeeds would keep a CPU busy.
+const MIN_DELAY: Duration = Duration::from_millis(1);
+
 /// The next attempt at the event that holds up a stream.
 pub(super) struct Retry {
     attempt: Attempt,
@@ -47,7 +50,9 @@ pub(super) struct Retry {
 #[derive(Clone, Copy, Default)]
 struct Attempt {
     position: Position,
+    /// The failures of the handler, and those of reading the event again.
     failures: u32,
+    failed_calls: u32,
     failing_since: Option<Duration>,
     postponements: u32,
 }
@@ -209,7 +214,11 @@ impl Term {
         failure: &Failure,
     ) {
         let (position, reason) = (attempt.position, &*failure.reason);
-        let is_repeated = attempt.failures > 0 && failure.next_attempt == NextAttempt::AfterBackoff;
+        let is_repeated = attempt.failures > 0
+            && matches!(
+                failure.next_attempt,
+                NextAttempt::AfterBackoff | NextAttempt::AfterFailedRead
+            );
         let change = if is_repeated {
             Change::Minor
         } else {
@@ -223,18 +232,21 @@ impl Term {
                 return progress.record_failure(stream, position, reason, ParkedUntil::Replay);
             }
             NextAttempt::AfterBackoff => {
-                let now = self.context.started_at.elapsed();
-                let since = *attempt.failing_since.get_or_insert(now);
-                let cause = format!("{} fails at {position}: {reason}", excerpt(stream));
-                self.context.health.failed(now, since, &**stream, cause);
-
-                attempt.failures = attempt.failures.saturating_add(1);
+                self.count_failure(stream, &mut attempt, reason);
+                attempt.failed_calls = attempt.failed_calls.saturating_add(1);
+                self.context
+                    .settings
+                    .retry
+                    .delay(attempt.failed_calls)
+                    .max(MIN_DELAY)
+            }
+            NextAttempt::AfterFailedRead => {
+                self.count_failure(stream, &mut attempt, reason);
                 BACKOFF.after(attempt.failures - 1).pause()
             }
             NextAttempt::NotBefore(delay) => {
                 attempt.postponements = attempt.postponements.saturating_add(1);
-                // Without any delay, a handler that always postpones would keep a CPU busy.
-                delay.max(Duration::from_millis(1))
+                delay.max(MIN_DELAY)
             }
         };
 
@@ -244,6 +256,15 @@ impl Term {
         };
         progress.record_retry(stream, position, reason, not_before, attempt.postponements);
         self.spawn_retry(state, stream, attempt, delay);
+    }
+
+    /// Counts a failure that will be retried, also against the reactor's health.
+    fn count_failure(&self, stream: &str, attempt: &mut Attempt, reason: &str) {
+        let now = self.context.started_at.elapsed();
+        let since = *attempt.failing_since.get_or_insert(now);
+        let cause = format!("{} fails at {}: {reason}", excerpt(stream), attempt.position);
+        self.context.health.failed(now, since, stream, cause);
+        attempt.failures = attempt.failures.saturating_add(1);
     }
 
     /// Makes sure that a stream that has failed is retried after `delay`, or immediately. Returns whether the
@@ -343,7 +364,7 @@ impl Term {
         let read = context.feed.read_shard(position.shard, after, 1).await;
         let batch = read.map_err(|error| {
             context.retry_reads.failed(&error);
-            Failure::new(error, NextAttempt::AfterBackoff)
+            Failure::new(error, NextAttempt::AfterFailedRead)
         })?;
         context.retry_reads.succeeded();
 
@@ -365,8 +386,8 @@ impl Term {
         Ok(position.next())
     }
 
-    /// Calls the handler once. A panic is a permanent failure, and so is one postponement too many. A timeout is a
-    /// transient one.
+    /// Calls the handler once. A panic is a permanent failure, and so is one attempt or postponement too many. A
+    /// timeout is a transient one.
     async fn call(&self, event: &Recorded<'_>, attempt: Attempt) -> Result<(), Failure> {
         let (settings, position) = (&self.context.settings, attempt.position);
         let ids = CommandIds {
@@ -394,7 +415,12 @@ impl Term {
             failure = Failure::new(reason, NextAttempt::OnRequest);
         }
 
-        let count = attempt.failures.saturating_add(1);
+        let count = attempt.failed_calls.saturating_add(1);
+        if failure.next_attempt == NextAttempt::AfterBackoff && !settings.retry.allows_retry(count) {
+            let reason = format!("given up after attempt {count}: {}", failure.reason);
+            failure = Failure::new(reason, NextAttempt::OnRequest);
+        }
+
         if failure.next_attempt == NextAttempt::OnRequest {
             telemetry::parked(&settings.name, event, count, &failure.reason);
         } else {

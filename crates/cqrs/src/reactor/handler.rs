@@ -113,8 +113,10 @@ pub(super) struct Failure {
 /// When an event that has failed is handled again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NextAttempt {
-    /// After a pause that grows with each failure.
+    /// After the delay of the reactor's retry policy.
     AfterBackoff,
+    /// The event could not be read. It is read again after a pause, which uses no attempt.
+    AfterFailedRead,
     /// After the delay that the handler has named, which is stored and which rounds respect.
     NotBefore(Duration),
     /// When an operator asks for it, or after a start.

@@ -35,7 +35,7 @@ use backends::{__private::one_line, Backend};
 use clock::{Clock as _, WallClock};
 use cqrs::{Aggregate, Aggregates, Event, EventError, Kind};
 use saga::{Call, Engine, HandlerResult, Phase, Saga, SagaLog as _, Step};
-use streams::{Consumer, Delivery, Options, Record, Stream as _};
+use streams::{Backoff, Consumer, Delivery, Options, Record, Stream as _};
 use tokio::{task::spawn_blocking, time::sleep};
 
 /// The name of the stream, of its group, of the event store and of the saga log.
@@ -74,7 +74,7 @@ async fn open(url: &str) -> backends::Result<Backend> {
 async fn serve(backend: &Backend, client: &str) -> Result<()> {
     let stream = streams::open(backend, NAME).await?;
     // The audit expects every record to be handled, however many leases the partitions of the network have ended.
-    let consumer = Consumer::join(&stream, NAME, Options::new().attempts(u32::MAX)).await?;
+    let consumer = Consumer::join(&stream, NAME, Options::new().retry(Backoff::forever())).await?;
     let orders = Aggregates::<Order, _>::new(&cqrs::open(backend, NAME).await?);
 
     let steps = [

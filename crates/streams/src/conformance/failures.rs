@@ -69,7 +69,9 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
     let consumer = fixture
         .join_with(
             "billing",
-            options().attempts(3).dead_letters(Arc::clone(&fixture.dead)),
+            options()
+                .retry(short_pauses(3))
+                .dead_letters(Arc::clone(&fixture.dead)),
         )
         .await;
     let mut handled = Vec::new();

@@ -39,7 +39,7 @@ async fn a_list_has_only_what_its_group_has_not_handled(fixture: Fixture) {
     expect_ok(hurry_key(&fixture.stream, "lagging", "k0").await);
 
     // Record 0 fails, 1 is postponed, 2 keeps running, and the rest are handled.
-    let consumer = fixture.join_with("g", options().retry_backoff(HOUR, HOUR)).await;
+    let consumer = fixture.join_with("g", options().retry(HOURLY)).await;
     let taken = take_all(&consumer, 60).await;
     assert!(consumer.fail(&taken[0], "down") && consumer.retry_after(&taken[1], HOUR));
     assert_eq!(consumer.ack_all(&taken[3..]), 57);
@@ -137,7 +137,7 @@ async fn the_oldest_records_are_listed_before_there_is_a_group(fixture: Fixture)
 async fn the_oldest_records_are_those_that_a_new_group_gets(fixture: Fixture) {
     // Record 5 fails, and the backend may delete the others. The command is no record for a new group.
     fixture.append(keys(30, 30)).await;
-    let consumer = fixture.join_with("g", options().retry_backoff(HOUR, HOUR)).await;
+    let consumer = fixture.join_with("g", options().retry(HOURLY)).await;
     let mut taken = take_all(&consumer, 30).await;
     assert!(consumer.fail(&taken.remove(5), "down"));
     assert_eq!(consumer.ack_all(&taken), 29);

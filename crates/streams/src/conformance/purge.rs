@@ -3,8 +3,6 @@
 use super::*;
 use crate::{Group, purge};
 
-const HOUR: Duration = Duration::from_hours(1);
-
 pub(super) fn cases() -> Vec<Case> {
     backends::cases![
         a_purge_discards_only_the_backlog_of_its_group,
@@ -18,7 +16,7 @@ async fn a_purge_discards_only_the_backlog_of_its_group(fixture: Fixture) {
     fixture.append(keys(30, 30)).await;
 
     // Ten records are handled, and one waits for a retry.
-    let consumer = fixture.join_with("g", options().retry_backoff(HOUR, HOUR)).await;
+    let consumer = fixture.join_with("g", options().retry(HOURLY)).await;
     let taken = take_all(&consumer, 11).await;
     assert!(consumer.fail(&taken[0], "down"));
     assert_eq!(consumer.ack_all(&taken[1..]), 10);

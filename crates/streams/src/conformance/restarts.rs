@@ -26,7 +26,11 @@ pub(super) fn cases() -> Vec<Case> {
 async fn a_clean_stop_costs_fetched_records_no_attempt(fixture: Fixture) {
     // With only one attempt, a record would become a dead letter if a stop used one up.
     fixture.append(keys(300, 300)).await;
-    let options = || options().attempts(1).dead_letters(Arc::clone(&fixture.dead));
+    let options = || {
+        options()
+            .retry(short_pauses(1))
+            .dead_letters(Arc::clone(&fixture.dead))
+    };
 
     // The first two consumers fetch ahead, but handle only one record each.
     for count in [1, 1, 298] {
@@ -43,7 +47,7 @@ async fn a_clean_stop_costs_fetched_records_no_attempt(fixture: Fixture) {
 
 async fn a_stop_during_a_long_job_is_no_crash(fixture: Fixture) {
     fixture.append(keys(1, 1)).await;
-    let options = options().attempts(1).drain(Duration::ZERO);
+    let options = options().retry(short_pauses(1)).drain(Duration::ZERO);
     let options = options.dead_letters(Arc::clone(&fixture.dead));
 
     // Two crashes would make the record a dead letter.
@@ -56,7 +60,7 @@ async fn a_stop_during_a_long_job_is_no_crash(fixture: Fixture) {
 
 async fn pauses_survive_a_stop_and_a_crash(fixture: Fixture) {
     // The short lease lets the next consumer take over soon after the crash.
-    let options = || options().retry_backoff(HOUR, HOUR).lease(Duration::from_secs(1));
+    let options = || options().retry(HOURLY).lease(Duration::from_secs(1));
     fixture.append(keys(4, 2)).await;
 
     // One record fails while its consumer runs, and one while it closes.
@@ -112,7 +116,12 @@ async fn failures_add_up_across_consumers(fixture: Fixture) {
 
     for attempt in 1..=3 {
         let consumer = fixture
-            .join_with("g", options().attempts(3).dead_letters(Arc::clone(&fixture.dead)))
+            .join_with(
+                "g",
+                options()
+                    .retry(short_pauses(3))
+                    .dead_letters(Arc::clone(&fixture.dead)),
+            )
             .await;
         let delivery = take_one(&consumer).await;
         assert_eq!(delivery.attempt(), attempt);
@@ -130,7 +139,11 @@ async fn failures_add_up_across_consumers(fixture: Fixture) {
 async fn a_postponed_record_comes_in_time_with_all_its_attempts(fixture: Fixture) {
     const DELAY: Duration = Duration::from_millis(400);
 
-    let options = || options().attempts(1).dead_letters(Arc::clone(&fixture.dead));
+    let options = || {
+        options()
+            .retry(short_pauses(1))
+            .dead_letters(Arc::clone(&fixture.dead))
+    };
     fixture.append(keys(2, 1)).await;
 
     let first = fixture.join_with("g", options()).await;
@@ -156,7 +169,7 @@ async fn a_postponed_record_comes_in_time_with_all_its_attempts(fixture: Fixture
 async fn a_crash_sends_no_fetched_record_to_the_dead_letters(fixture: Fixture) {
     let options = || {
         options()
-            .attempts(1)
+            .retry(short_pauses(1))
             .lease(Duration::from_secs(1))
             .dead_letters(Arc::clone(&fixture.dead))
     };

@@ -45,7 +45,7 @@ type Handler = Box<dyn Fn(Delivery) -> BoxFuture<'static, HandlerResult> + Send 
 ///     .on_with(Options::new().parallel(4), deliver)
 ///     .on(report)
 ///     .repeat(Schedule::every(Duration::from_hours(1)), Report)
-///     .run_until(tokio::signal::ctrl_c())
+///     .run_until(streams::shutdown_signal())
 ///     .await
 /// # }
 /// ```

@@ -12,7 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 use streams::{
-    Consumer, Delivery, EntryId, HandlerError, Memory, Options, Record, Result, Stream,
+    Backoff, Consumer, Delivery, EntryId, HandlerError, Memory, Options, Record, Result, Stream,
     backend::{Assignment, BoxFuture, FetchRequest, FetchResponse, Member, Reread, RereadRecord, Watchlist},
 };
 use testkit::SplitMix64;
@@ -144,7 +144,11 @@ async fn the_backlog_of_a_slow_key_delays_no_other_key() {
 async fn records_that_fail_together_come_again_at_different_times() {
     let orders = Memory::new("orders");
     orders.append(vec![Record::new("paid"); 200]).await.all().unwrap();
-    let options = options().retry_backoff(100 * Duration::from_secs(1), HOUR);
+    let options = options().retry(
+        Backoff::times(100)
+            .first(100 * Duration::from_secs(1))
+            .max_delay(HOUR),
+    );
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
 
     let start = Instant::now();
@@ -191,7 +195,7 @@ async fn a_small_buffer_changes_neither_the_order_nor_the_attempts() {
 
         let options = options()
             .max_buffered_bytes(MAX_BYTES)
-            .retry_backoff(MINUTE, MINUTE);
+            .retry(Backoff::times(100).first(MINUTE).max_delay(MINUTE));
         let consumer = Consumer::join(&orders, "g", options.parallel(4)).await.unwrap();
         let calls = Mutex::new(BTreeMap::<_, Vec<_>>::new());
         let max_bytes = Mutex::new(0);

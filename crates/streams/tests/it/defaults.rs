@@ -12,8 +12,8 @@ use std::{
 
 use parking_lot::Mutex;
 use streams::{
-    Backend, Consumer, DeadLetter, DeadLetters, Delivery, Error, ErrorKind, HandlerError, HandlerResult,
-    Memory, Options, Record, Stream,
+    Backend, Backoff, Consumer, DeadLetter, DeadLetters, Delivery, Error, ErrorKind, HandlerError,
+    HandlerResult, Memory, Options, Record, Stream,
     backend::{DeadLetterOpener, dead_letter_name},
 };
 use tokio::time::{Instant, timeout};
@@ -89,6 +89,25 @@ async fn a_failing_record_gets_100_attempts_in_about_seven_hours() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_record_can_be_retried_for_a_day() {
+    let (jobs, start) = (jobs(&["bad"]), Instant::now());
+    let for_a_day = Backoff::lasting(24 * HOUR).max_delay(10 * MINUTE);
+    let options = Options::new().lease(HOUR).retry(for_a_day);
+    let consumer = Consumer::join(&jobs, "workers", options).await.unwrap();
+
+    let last_call = Mutex::new(Duration::ZERO);
+    let handler = async |_: Delivery| {
+        *last_call.lock() = start.elapsed();
+        Err(HandlerError::transient("down"))
+    };
+    consumer.process_until(pass(30 * HOUR), handler).await.unwrap();
+
+    let last_call = last_call.into_inner();
+    assert!((23 * HOUR..25 * HOUR).contains(&last_call), "{last_call:?}");
+    assert_eq!(letters(&jobs).await.len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_dependency_that_hangs_for_an_hour_makes_no_dead_letter() {
     let jobs = jobs(&["paid", "shipped"]);
     let start = Instant::now();
@@ -149,7 +168,10 @@ async fn a_taken_record_that_gets_no_answer_for_an_hour_is_no_dead_letter() {
 
 #[tokio::test(start_paused = true)]
 async fn a_record_may_crash_five_workers_unless_it_has_its_own_limit() {
-    for (options, expected) in [(Options::new(), 5), (Options::new().attempts(20), 20)] {
+    for (options, expected) in [
+        (Options::new(), 5),
+        (Options::new().retry(Backoff::times(20)), 20),
+    ] {
         let jobs = jobs(&["bad", "next"]);
 
         let mut crashes = 0;
@@ -314,7 +336,7 @@ async fn a_record_waits_while_its_dead_letters_cannot_be_opened() {
 
     consumer.reject(&bad, "no");
     pass(MINUTE).await;
-    let error = consumer.health().unwrap_err();
+    let error = consumer.health().await.unwrap_err();
     assert!(error.to_string().contains("permission denied"), "{error}");
     assert!(consumer.try_take(1).is_empty());
     assert_eq!(jobs.waiting("workers").await.unwrap(), 2);
@@ -325,7 +347,7 @@ async fn a_record_waits_while_its_dead_letters_cannot_be_opened() {
     consumer.reject(&next, "no");
     consumer.flush().await.unwrap();
 
-    consumer.health().unwrap();
+    consumer.health().await.unwrap();
     assert_eq!((consumer.stats().dead, jobs.opens.load(Relaxed)), (2, opens));
 }
 

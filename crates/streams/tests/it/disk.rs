@@ -8,7 +8,7 @@ use std::{
 
 use backends::Disk;
 use streams::{
-    Consumer, DiskLedger, DiskStream, EntryId, Options, Record, Stream as _,
+    Backoff, Consumer, DiskLedger, DiskStream, EntryId, Options, Record, Stream as _,
     inbox::{Id, InboxStore as _},
 };
 use testkit::Scratch;
@@ -77,7 +77,7 @@ async fn a_record_that_ends_its_process_runs_out_of_attempts() {
             stream.append_one(Record::new("poison")).await.unwrap();
         }
 
-        let options = Options::new().attempts(3);
+        let options = Options::new().retry(Backoff::times(3));
         let consumer = Consumer::join(&stream, "g", options).await.unwrap();
 
         if life <= 3 {

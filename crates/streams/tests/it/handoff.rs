@@ -246,7 +246,7 @@ async fn a_key_that_keeps_failing_delays_no_other() {
 
             sleep(Duration::from_millis(10)).await;
             assert_eq!(shop.got(), vec!["fine"; round + 1], "{failure}");
-            handoff.health().unwrap();
+            handoff.health().await.unwrap();
         }
 
         assert_eq!(handoff.waiting(), 2);
@@ -273,6 +273,7 @@ async fn a_key_that_fails_beyond_the_window_stops_no_other_also_after_a_restart(
     assert!(
         second
             .health()
+            .await
             .unwrap_err()
             .to_string()
             .contains("longer than hints are kept")
@@ -297,9 +298,9 @@ async fn health_names_an_outage_that_is_probed_gently() {
     }
 
     sleep(Duration::from_secs(29)).await;
-    handoff.health().unwrap();
+    handoff.health().await.unwrap();
     sleep(Duration::from_secs(2)).await;
-    let error = handoff.health().unwrap_err();
+    let error = handoff.health().await.unwrap_err();
     assert!(error.to_string().contains("closed"), "{error}");
 
     let calls = shop.calls.load(Ordering::Relaxed);
@@ -310,7 +311,7 @@ async fn health_names_an_outage_that_is_probed_gently() {
     drained(&handoff).await;
     assert!(back.elapsed() < Duration::from_secs(2));
     assert_eq!(shop.got().len(), 1_000);
-    handoff.health().unwrap();
+    handoff.health().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -320,11 +321,11 @@ async fn health_passes_again_with_the_first_message_that_gets_through() {
 
     shop.close(true);
     handoff.send(message("k", "order")).await.unwrap_err();
-    assert_eq!(handoff.health().unwrap_err().kind(), ErrorKind::Overloaded);
+    assert_eq!(handoff.health().await.unwrap_err().kind(), ErrorKind::Overloaded);
 
     shop.close(false);
     handoff.send(message("k", "order")).await.unwrap();
-    handoff.health().unwrap();
+    handoff.health().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -335,7 +336,7 @@ async fn one_failing_key_is_no_outage_while_the_others_are_quiet() {
     handoff.send(message("stuck", "stuck for 0")).await.unwrap();
 
     sleep(Duration::from_secs(120)).await;
-    handoff.health().unwrap();
+    handoff.health().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -346,11 +347,11 @@ async fn keys_that_have_failed_beside_a_success_are_no_outage() {
         handoff.send(message(key, "stuck for 1")).await.unwrap();
     }
     sleep(Duration::from_secs(60)).await;
-    handoff.health().unwrap_err();
+    handoff.health().await.unwrap_err();
 
     handoff.send(message("other", "fine")).await.unwrap();
     sleep(Duration::from_secs(120)).await;
-    handoff.health().unwrap();
+    handoff.health().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -362,15 +363,15 @@ async fn health_fails_when_hints_wait_behind_calls_that_hang() {
     shop.close(false);
 
     sleep(Duration::from_secs(120)).await;
-    handoff.health().unwrap();
+    handoff.health().await.unwrap();
 
     for key in ["b", "c", "d"] {
         handoff.send(message(key, "stuck for 3600")).await.unwrap();
     }
     sleep(Duration::from_secs(29)).await;
-    handoff.health().unwrap();
+    handoff.health().await.unwrap();
     sleep(Duration::from_secs(2)).await;
-    let error = handoff.health().unwrap_err();
+    let error = handoff.health().await.unwrap_err();
     assert!(error.to_string().contains("work is waiting"), "{error}");
 }
 

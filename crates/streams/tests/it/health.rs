@@ -3,8 +3,8 @@
 use std::{future::pending, time::Duration};
 
 use streams::{
-    Consumer, Delivery, ErrorKind, HandlerError, HandlerResult, Memory, Options, Record, Shaper, Stream,
-    Time,
+    Backoff, Consumer, Delivery, ErrorKind, HandlerError, HandlerResult, Memory, Options, Record, Shaper,
+    Stream, Time,
     shaper::{LocalPermits, Permits},
 };
 use tokio::time::{Instant, timeout};
@@ -23,7 +23,7 @@ async fn expect_healthy(consumer: &Consumer, time: Duration) {
     let end = Instant::now() + time;
     while Instant::now() < end {
         pass(7 * SECOND).await;
-        consumer.health().unwrap();
+        consumer.health().await.unwrap();
     }
 }
 
@@ -76,13 +76,13 @@ async fn it_has_the_error_with_which_every_attempt_fails_until_one_succeeds() {
     let watch = async {
         expect_healthy(&consumer, 28 * SECOND).await;
         pass(MINUTE).await;
-        let error = consumer.health().unwrap_err();
+        let error = consumer.health().await.unwrap_err();
         assert!(error.to_string().contains("the bank is down"), "{error}");
         orders.health().await.unwrap();
 
         // The next attempt comes within the longest pause.
         pass(6 * MINUTE).await;
-        consumer.health().unwrap();
+        consumer.health().await.unwrap();
     };
     consumer.process_until(watch, handle).await.unwrap();
 }
@@ -97,7 +97,7 @@ async fn timeouts_count_as_failures() {
     for _ in 0..3 {
         drop(consumer.take(1).await.unwrap());
     }
-    let error = consumer.health().unwrap_err();
+    let error = consumer.health().await.unwrap_err();
     assert!(error.to_string().contains("no answer within the time"), "{error}");
 }
 
@@ -115,7 +115,7 @@ async fn keys_that_fail_while_others_succeed_are_no_outage_and_hide_none() {
 
         append(&hooks, "up", "fail").await;
         pass(2 * MINUTE).await;
-        consumer.health().unwrap_err();
+        consumer.health().await.unwrap_err();
     };
     consumer.process_until(traffic, obey).await.unwrap();
 }
@@ -132,7 +132,7 @@ async fn an_outage_that_begins_gradually_is_reported() {
             pass(5 * SECOND).await;
         }
         pass(2 * MINUTE).await;
-        consumer.health().unwrap_err();
+        consumer.health().await.unwrap_err();
     };
     consumer.process_until(traffic, obey).await.unwrap();
 }
@@ -141,8 +141,7 @@ async fn an_outage_that_begins_gradually_is_reported() {
 async fn records_that_were_given_up_do_not_add_to_later_failures() {
     let orders = Memory::new("orders");
     let options = Options::new()
-        .attempts(2)
-        .retry_backoff(20 * SECOND, 20 * SECOND)
+        .retry(Backoff::times(2).first(20 * SECOND).max_delay(20 * SECOND))
         .dead_letters(Memory::new("dead"));
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
 
@@ -151,7 +150,7 @@ async fn records_that_were_given_up_do_not_add_to_later_failures() {
         for key in ["a", "b", "c"] {
             append(&orders, key, "fail").await;
             pass(10 * SECOND).await;
-            consumer.health().unwrap();
+            consumer.health().await.unwrap();
             pass(MINUTE).await;
         }
     };
@@ -182,7 +181,7 @@ async fn it_names_records_that_no_handler_takes() {
     expect_healthy(&consumer, 28 * SECOND).await;
 
     pass(3 * SECOND).await;
-    let error = consumer.health().unwrap_err();
+    let error = consumer.health().await.unwrap_err();
     assert!(error.to_string().contains("work is waiting"), "{error}");
 
     pass(4 * MINUTE).await;
@@ -192,7 +191,7 @@ async fn it_names_records_that_no_handler_takes() {
     assert!(error.to_string().contains("no handler takes them"), "{error}");
 
     consumer.ack_all(&consumer.take(1).await.unwrap());
-    consumer.health().unwrap();
+    consumer.health().await.unwrap();
     orders.health().await.unwrap();
 }
 
@@ -204,7 +203,7 @@ async fn a_loop_that_exits_with_its_only_record_is_reported() {
 
     drop(consumer.take(1).await.unwrap());
     pass(2 * MINUTE).await;
-    consumer.health().unwrap_err();
+    consumer.health().await.unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]
@@ -218,7 +217,7 @@ async fn calls_that_hang_are_reported_once_they_exceed_their_ack_timeout() {
             expect_healthy(&consumer, ack_timeout - 2 * SECOND).await;
             for _ in 0..100 {
                 pass(3 * SECOND).await;
-                consumer.health().unwrap_err();
+                consumer.health().await.unwrap_err();
             }
             orders.health().await.unwrap();
         };
@@ -237,7 +236,7 @@ async fn a_backlog_behind_a_job_is_healthy_for_as_long_as_the_job_is_extended() 
     }
 
     pass(3 * SECOND).await;
-    consumer.health().unwrap_err();
+    consumer.health().await.unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]
@@ -250,8 +249,8 @@ async fn a_long_ack_timeout_hides_neither_failures_nor_dropped_records() {
 
     let watch = async {
         pass(41 * SECOND).await;
-        failing.health().unwrap_err();
-        dropping.health().unwrap_err();
+        failing.health().await.unwrap_err();
+        dropping.health().await.unwrap_err();
     };
     let _ = failing.process_until(watch, obey).await;
 }
@@ -267,7 +266,7 @@ async fn a_backlog_that_the_handler_keeps_postponing_is_no_failure() {
 #[tokio::test(start_paused = true)]
 async fn bad_keys_that_wait_for_each_other_are_no_outage() {
     let hooks = Memory::new("hooks");
-    let options = Options::new().retry_backoff(SECOND, SECOND);
+    let options = Options::new().retry(Backoff::times(100).first(SECOND).max_delay(SECOND));
     let consumer = Consumer::join(&hooks, "g", options).await.unwrap();
 
     let traffic = async {
@@ -275,7 +274,7 @@ async fn bad_keys_that_wait_for_each_other_are_no_outage() {
             append(&hooks, gone, "fail slowly").await;
         }
         pass(3 * MINUTE).await;
-        consumer.health().unwrap_err();
+        consumer.health().await.unwrap_err();
 
         append(&hooks, "up", "succeed").await;
         pass(2 * MINUTE).await;
@@ -302,7 +301,7 @@ async fn records_may_wait_for_the_rate_of_a_shaper_but_not_for_one_that_hangs() 
     let stuck = Shaper::start(join("stuck").await, Silent, HOUR, |_, _| true).unwrap();
 
     expect_healthy(slow.consumer(), 2 * MINUTE).await;
-    stuck.consumer().health().unwrap_err();
+    stuck.consumer().health().await.unwrap_err();
 }
 
 #[tokio::test(start_paused = true)]

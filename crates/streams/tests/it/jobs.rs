@@ -8,7 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use streams::{
-    Backend, Delivery, ErrorKind, HandlerResult, Options, Record, Stream,
+    Backend, Backoff, Delivery, ErrorKind, HandlerResult, Options, Record, Stream,
     jobs::{Job, Jobs, Schedule, Worker},
 };
 use tokio::{
@@ -84,7 +84,7 @@ async fn a_week_passes_in_time() {
 async fn sixteen_jobs_run_at_once_for_up_to_five_minutes_unless_the_options_say_otherwise() {
     for (options, parallel, limit) in [
         (Options::new(), 16, 300),
-        (Options::new().attempts(5), 16, 300),
+        (Options::new().retry(Backoff::times(5)), 16, 300),
         // These are the defaults of a consumer.
         (Options::new().parallel(1), 1, 300),
         (Options::new().ack_timeout(30 * SECOND), 16, 30),
@@ -416,7 +416,7 @@ fn futures_can_be_sent_to_other_threads() {
         let worker = jobs.worker().on(async |_: Unshared, _| Ok(()));
         worker
             .repeat(Schedule::every(HOUR), Unshared(7.into()))
-            .run_until(tokio::signal::ctrl_c())
+            .run_until(streams::shutdown_signal())
             .await
     });
 }

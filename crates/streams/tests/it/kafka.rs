@@ -138,7 +138,7 @@ mod extended {
         timeout(TIMEOUT, consumer.take(1)).await.unwrap().unwrap();
         stream.health().await.unwrap();
         fast_forward(assert_silent(&consumer, Duration::from_secs(1))).await;
-        consumer.health().unwrap();
+        consumer.health().await.unwrap();
         assert_eq!(log.levels("does not have permission").len(), 1);
     }
 
@@ -198,13 +198,13 @@ mod extended {
 
         for _ in 0..3 {
             fast_forward(assert_silent(&consumer, Duration::from_secs(15))).await;
-            consumer.health().unwrap_err();
+            consumer.health().await.unwrap_err();
         }
         assert_eq!(log.levels("no coordinator").len(), 0);
 
         brokers.clear_request_errors(RDKafkaApiKey::FindCoordinator);
         timeout(TIMEOUT, consumer.take(1)).await.unwrap().unwrap();
-        consumer.health().unwrap();
+        consumer.health().await.unwrap();
     }
 
     #[tokio::test]
@@ -217,7 +217,7 @@ mod extended {
 
         brokers.clear_request_errors(RDKafkaApiKey::JoinGroup);
         timeout(TIMEOUT, consumer.take(1)).await.unwrap().unwrap();
-        consumer.health().unwrap();
+        consumer.health().await.unwrap();
         stream.health().await.unwrap();
     }
 
@@ -228,7 +228,7 @@ mod extended {
         let (_stream, consumer) = join_with_errors(&brokers, RDKafkaApiKey::JoinGroup, &errors).await;
 
         timeout(TIMEOUT, consumer.take(1)).await.unwrap().unwrap();
-        consumer.health().unwrap();
+        consumer.health().await.unwrap();
         assert_eq!(consumer.stats().troubles, 0);
     }
 }
@@ -257,13 +257,13 @@ async fn join_with_errors(
 
 async fn wait_for_refusal(consumer: &Consumer, cause: &str) {
     let refusal = async {
-        while consumer.health().is_ok() {
+        while consumer.health().await.is_ok() {
             assert_silent(consumer, Duration::from_millis(20)).await;
         }
     };
     timeout(TIMEOUT, refusal).await.unwrap();
 
-    let error = consumer.health().unwrap_err().to_string();
+    let error = consumer.health().await.unwrap_err().to_string();
     assert!(error.contains(cause), "{error}");
 }
 

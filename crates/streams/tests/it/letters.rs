@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use streams::{
-    Consumer, EntryId, Error, ErrorKind, Memory, Options, Origin, Outcomes, Record, Result, Stream,
+    Backoff, Consumer, EntryId, Error, ErrorKind, Memory, Options, Origin, Outcomes, Record, Result, Stream,
     backend::{Assignment, BoxFuture, FetchRequest, FetchResponse, Member},
 };
 use tokio::{select, sync::Semaphore, time::timeout};
@@ -69,7 +69,12 @@ async fn a_letter_that_is_refused_has_no_effect_on_others() {
         refusals: Arc::new(Semaphore::new(0)),
     };
     let dead: Arc<dyn streams::DynStream> = Arc::new(letters.clone());
-    let consumer = Consumer::join(&orders, "billing", Options::new().attempts(1).dead_letters(dead)).await;
+    let consumer = Consumer::join(
+        &orders,
+        "billing",
+        Options::new().retry(Backoff::times(1)).dead_letters(dead),
+    )
+    .await;
     let consumer = consumer.unwrap();
     let taken = consumer.take(4).await.unwrap();
 

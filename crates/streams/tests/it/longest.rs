@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use streams::{Consumer, Memory, Options, Record, Stream};
+use streams::{Backoff, Consumer, Memory, Options, Record, Stream};
 use tokio::time::timeout;
 
 #[tokio::test]
@@ -18,7 +18,9 @@ async fn as_long_as_it_takes_is_written_as_the_longest_time() {
         }
 
         let options = Options::new().lease(longest).drain(longest).linger(longest);
-        let options = options.ack_timeout(longest).retry_backoff(longest, longest);
+        let options = options
+            .ack_timeout(longest)
+            .retry(Backoff::times(100).first(longest).max_delay(longest));
         let consumer = Consumer::join(&stream, "group", options).await.unwrap();
 
         for _ in 0..2 {

@@ -27,20 +27,16 @@ async fn max_buffered_holds_whatever_the_prefetch_is() {
 }
 
 #[tokio::test]
-async fn limits_of_zero_are_refused() {
+async fn a_timeout_of_zero_is_refused() {
     let jobs = Memory::new("jobs");
-    for (options, name) in [
-        (Options::new().attempts(0), "attempts"),
-        (Options::new().ack_timeout(Duration::ZERO), "ack_timeout"),
-    ] {
-        let error = Consumer::join(&jobs, "workers", options).await.unwrap_err();
-        assert!(
-            error.kind() == ErrorKind::Config && error.to_string().contains(name),
-            "{error}"
-        );
-    }
+    let options = Options::new().ack_timeout(Duration::ZERO);
+    let error = Consumer::join(&jobs, "workers", options).await.unwrap_err();
+    assert!(
+        error.kind() == ErrorKind::Config && error.to_string().contains("ack_timeout"),
+        "{error}"
+    );
 
-    let lowest = Options::new().attempts(1).ack_timeout(Duration::from_millis(1));
+    let lowest = Options::new().ack_timeout(Duration::from_millis(1));
     Consumer::join(&jobs, "workers", lowest).await.unwrap();
 }
 

@@ -13,8 +13,8 @@ use std::{
 
 use parking_lot::Mutex;
 use streams::{
-    Consumer, DeadLetters, Delivery, Error, ErrorKind, HandlerError, Memory, Options, Origin, Record,
-    RetryClass, Stream,
+    Backoff, Consumer, DeadLetters, Delivery, Error, ErrorKind, HandlerError, Memory, Options, Origin,
+    Record, RetryClass, Stream,
 };
 use tokio::{
     sync::{Barrier, Notify},
@@ -40,7 +40,7 @@ async fn each_record_is_acknowledged_or_retried_until_it_is_a_dead_letter() {
     }
 
     let options = Options::new()
-        .attempts(3)
+        .retry(Backoff::times(3))
         .ack_timeout(Duration::from_secs(2))
         .dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
@@ -148,7 +148,9 @@ async fn orderly_stops_give_up_no_long_job_but_crashes_and_drops_do() {
     ] {
         let jobs = Memory::new("jobs");
         jobs.append_one(order("convert")).await.unwrap();
-        let options = Options::new().attempts(3).dead_letters(Memory::new("dead"));
+        let options = Options::new()
+            .retry(Backoff::times(3))
+            .dead_letters(Memory::new("dead"));
         let attempts = Mutex::new(Vec::new());
         let convert = async |delivery: Delivery| {
             attempts.lock().push(delivery.attempt());
@@ -181,7 +183,9 @@ async fn orderly_stops_give_up_no_long_job_but_crashes_and_drops_do() {
 async fn an_orderly_stop_erases_no_crash() {
     let jobs = Memory::new("jobs");
     jobs.append_one(order("convert")).await.unwrap();
-    let options = Options::new().attempts(2).dead_letters(Memory::new("dead"));
+    let options = Options::new()
+        .retry(Backoff::times(2))
+        .dead_letters(Memory::new("dead"));
 
     for (attempt, is_crash) in [(1, true), (2, false), (2, true)] {
         let consumer = Consumer::join(&jobs, "g", options.clone()).await.unwrap();
@@ -234,7 +238,11 @@ async fn the_pauses_after_fail_have_jitter() {
         .await
         .all()
         .unwrap();
-    let options = Options::new().retry_backoff(Duration::from_secs(100), Duration::from_secs(1_000));
+    let options = Options::new().retry(
+        Backoff::times(100)
+            .first(Duration::from_secs(100))
+            .max_delay(Duration::from_secs(1_000)),
+    );
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
 
     let start = Instant::now();
@@ -300,7 +308,7 @@ async fn errors_say_never_and_later_also_inside_other_errors() {
         .all()
         .unwrap();
 
-    let options = Options::new().attempts(2).dead_letters(dead.clone());
+    let options = Options::new().retry(Backoff::times(2)).dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
     let start = Instant::now();
     let calls = Mutex::new(HashMap::<_, Vec<_>>::new());
@@ -383,7 +391,7 @@ async fn the_class_decides_in_every_wrapper_and_is_no_part_of_the_reason() {
         for (number, wrap) in wrappers.into_iter().enumerate() {
             let (orders, dead) = (Memory::new("orders"), Memory::new("dead"));
             orders.append_one(order("a")).await.unwrap();
-            let options = Options::new().attempts(3).dead_letters(dead.clone());
+            let options = Options::new().retry(Backoff::times(3)).dead_letters(dead.clone());
             let consumer = Consumer::join(&orders, "g", options).await.unwrap();
 
             let error = Error::transient("no label")
@@ -417,7 +425,11 @@ async fn retries_and_new_records_take_turns() {
         .all()
         .unwrap();
 
-    let options = Options::new().retry_backoff(Duration::from_secs(1), Duration::from_secs(1));
+    let options = Options::new().retry(
+        Backoff::times(100)
+            .first(Duration::from_secs(1))
+            .max_delay(Duration::from_secs(1)),
+    );
     let consumer = Consumer::join(&orders, "g", options).await.unwrap();
 
     let handle = async |delivery: Delivery| {

@@ -7,7 +7,7 @@ use std::{
 
 use clock::Time;
 use streams::{
-    Consumer, Delivery, Memory, Options, Record, Shaper, Stream as _,
+    Backoff, Consumer, Delivery, Memory, Options, Record, Shaper, Stream as _,
     shaper::{LocalPermits, Permits},
 };
 
@@ -160,9 +160,11 @@ async fn what_waits_longer_than_it_may_be_handled_departs_once() {
         append(&stream, &format!("k{key}"), 1).await;
     }
 
-    let options = Options::new()
-        .ack_timeout(Duration::from_millis(20))
-        .retry_backoff(Duration::ZERO, Duration::ZERO);
+    let options = Options::new().ack_timeout(Duration::from_millis(20)).retry(
+        Backoff::times(100)
+            .first(Duration::ZERO)
+            .max_delay(Duration::ZERO),
+    );
     let (shaper, departures) = start_with(&stream, LocalPermits::default(), interval, options, true).await;
     eventually("all depart", || departures.lock().unwrap().len() >= 6);
     shaper.stop().await.unwrap();
@@ -176,9 +178,11 @@ async fn what_waits_longer_than_it_may_be_handled_departs_once() {
 async fn an_unacknowledged_departure_is_repeated() {
     let stream = Memory::new("s");
     append(&stream, "k", 2).await;
-    let options = Options::new()
-        .ack_timeout(Duration::from_millis(50))
-        .retry_backoff(Duration::ZERO, Duration::ZERO);
+    let options = Options::new().ack_timeout(Duration::from_millis(50)).retry(
+        Backoff::times(100)
+            .first(Duration::ZERO)
+            .max_delay(Duration::ZERO),
+    );
     let permits = LocalPermits::default();
     let (shaper, departures) = start_with(&stream, permits, Duration::from_micros(100), options, false).await;
 

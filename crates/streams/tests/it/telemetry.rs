@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 
 use streams::{
-    Consumer, DeadLetters, Error, Handoff, Memory, Options, Record, Result, Shaper, Stream, handoff::Target,
-    shaper::LocalPermits,
+    Backoff, Consumer, DeadLetters, Error, Handoff, Memory, Options, Record, Result, Shaper, Stream,
+    handoff::Target, shaper::LocalPermits,
 };
 use testkit::{DebugValue, Log, Recorder};
 use tokio::{sync::Notify, time::timeout};
@@ -18,7 +18,7 @@ async fn fail_twice() {
     orders.append(vec![Record::new("paid")]).await.all().unwrap();
 
     let options = Options::new()
-        .attempts(2)
+        .retry(Backoff::times(2))
         .ack_timeout(Duration::from_secs(1))
         .dead_letters(dead.clone());
     let billing = Consumer::join(&orders, "billing", options).await.unwrap();

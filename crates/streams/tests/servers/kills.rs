@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use streams::{Consumer, Options, Record, Stream as _};
+use streams::{Backoff, Consumer, Options, Record, Stream as _};
 use testkit::{Backend, Failed, Setup, Suite, Trials, eventually};
 use tokio::sync::oneshot;
 
@@ -271,11 +271,13 @@ fn read(payload: &[u8]) -> Option<(usize, usize)> {
 }
 
 fn options(dead: Arc<dyn streams::DynStream>) -> Options {
-    let options = Options::new()
-        .attempts(5)
+    let backoff = Backoff::times(5)
+        .first(Duration::from_millis(2))
+        .max_delay(Duration::from_millis(10));
+    Options::new()
+        .retry(backoff)
         .lease(Duration::from_secs(1))
-        .dead_letters(dead);
-    options.retry_backoff(Duration::from_millis(2), Duration::from_millis(10))
+        .dead_letters(dead)
 }
 
 /// Handles entries until the process is killed.

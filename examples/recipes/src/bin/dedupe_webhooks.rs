@@ -104,7 +104,8 @@ async fn serve(inbox: Arc<Inbox<SharedInboxStore>>, address: &str) -> anyhow::Re
 
     let listener = TcpListener::bind(address).await?;
     println!("receiving at http://{}/webhooks", listener.local_addr()?);
-    Ok(axum::serve(listener, Router::new().route("/webhooks", post(route))).await?)
+    let server = axum::serve(listener, Router::new().route("/webhooks", post(route)));
+    Ok(server.with_graceful_shutdown(streams::shutdown_signal()).await?)
 }
 
 async fn play_duplicates(inbox: &Arc<Inbox<SharedInboxStore>>) -> anyhow::Result<()> {

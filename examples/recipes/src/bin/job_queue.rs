@@ -12,7 +12,6 @@ use streams::{
     Backend, Delivery, HandlerError, HandlerResult,
     jobs::{Job, Jobs, Schedule},
 };
-use tokio::signal::{ctrl_c, unix};
 
 #[derive(Serialize, Deserialize)]
 struct Remind(String);
@@ -32,12 +31,7 @@ impl Job for Reindex {
 async fn main() -> anyhow::Result<()> {
     // A worker waits out an outage of its store, so without logs you would see nothing.
     tracing_subscriber::fmt().with_writer(io::stderr).init();
-
-    // Docker, Kubernetes and systemd send `SIGTERM`, which `ctrl_c` does not catch.
-    let mut terminate = unix::signal(unix::SignalKind::terminate())?;
-    let stop = async {
-        tokio::select! { _ = terminate.recv() => {}, _ = ctrl_c() => {} }
-    };
+    let stop = streams::shutdown_signal();
 
     let argument = |index, default: &str| env::args().nth(index).unwrap_or(default.into());
     let delay = Duration::from_secs(argument(2, "600").parse()?);

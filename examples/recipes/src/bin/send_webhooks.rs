@@ -26,8 +26,9 @@ use reqwest::{
 };
 use ring::{hmac, rand::SystemRandom};
 use serde::{Deserialize, Serialize};
-use streams::{Backend, Consumer, Delivery, ErrorKind, HandlerError, HandlerResult, Options, Record, Stream};
-use tokio::signal::{ctrl_c, unix};
+use streams::{
+    Backend, Backoff, Consumer, Delivery, ErrorKind, HandlerError, HandlerResult, Options, Record, Stream,
+};
 use tokio::sync::{Mutex, Semaphore};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -57,12 +58,7 @@ struct Endpoints {
 async fn main() -> anyhow::Result<()> {
     // A consumer waits out an outage of its store, so without logs you would see nothing.
     tracing_subscriber::fmt().with_writer(io::stderr).init();
-
-    // Docker, Kubernetes and systemd send `SIGTERM`, which `ctrl_c` does not catch.
-    let mut terminate = unix::signal(unix::SignalKind::terminate())?;
-    let stop = async {
-        tokio::select! { _ = terminate.recv() => {}, _ = ctrl_c() => {} }
-    };
+    let stop = streams::shutdown_signal();
 
     let endpoints = Endpoints {
         secret: secret()?,
@@ -86,9 +82,7 @@ async fn main() -> anyhow::Result<()> {
 
     let options = Options::new()
         .parallel(256)
-        // The delay doubles from 5 s to a day, so these attempts take about three days.
-        .attempts(17)
-        .retry_backoff(5 * SECOND, DAY)
+        .retry(Backoff::lasting(3 * DAY).first(5 * SECOND).max_delay(DAY))
         // A request can take 20 s, and would be sent again if a shutdown interrupted it.
         .drain(25 * SECOND);
     let sender = Consumer::join(&webhooks, "senders", options).await?;

@@ -104,6 +104,7 @@ async fn run(shop: &Arc<Shop>, random: SplitMix64) {
             sleep(7 * SECOND).await;
             let health = consumer
                 .health()
+                .await
                 .and(reactor.health().await)
                 .and(engine.health().await);
             shop.check(health.is_ok() || !day.outage.is_zero(), "false alarm");

@@ -18,7 +18,7 @@ use super::{
     Limits, ServerError, accept,
     handler::{Handler, HealthCheck, Phase, handle},
     log::SERVER_TARGET,
-    metrics, shutdown_signal,
+    metrics,
 };
 use crate::{Access, ownership::STANDBY_RETRY_DELAY};
 
@@ -52,7 +52,7 @@ impl Server {
     /// Panics outside of a Tokio runtime with I/O and time enabled.
     pub fn start(listener: TcpListener, access: Access, limits: Limits) -> Result<Self, ServerError> {
         // The first process of a container ignores signals that have no handler, so they get one early.
-        let signal = shutdown_signal();
+        let signal = backends::shutdown_signal();
         let (signal_sender, is_signalled) = watch::channel(false);
         tokio::spawn(async move {
             signal.await;

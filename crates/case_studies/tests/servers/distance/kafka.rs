@@ -54,7 +54,7 @@ async fn a_worker_joins_a_busy_one_in_time(link: &Link) -> Outcome {
                 consumer.ack(&job);
                 handled.fetch_add(1, Ordering::Relaxed);
             }
-            consumer.health()?;
+            consumer.health().await?;
         }
     };
     join_a_busy_member(work).await?;
@@ -121,8 +121,11 @@ async fn a_worker_is_unhealthy_while_its_fetches_time_out_in_time(link: &Link) -
 
     link.proxy.drop_from(Direction::ToClient, HEAVY);
     near.append_one(Record::new(HEAVY)).await?;
-    wait_until(DEADLINE, "health fails", || consumer.health().is_err()).await;
-    let error = consumer.health().unwrap_err().to_string();
+    wait_until(DEADLINE, "health fails", async || {
+        consumer.health().await.is_err()
+    })
+    .await;
+    let error = consumer.health().await.unwrap_err().to_string();
     assert!(
         error.contains("timeout=60s or fetch.max.bytes=1000000"),
         "{error}"
@@ -130,7 +133,10 @@ async fn a_worker_is_unhealthy_while_its_fetches_time_out_in_time(link: &Link) -
 
     link.proxy.heal();
     assert_eq!(timeout(DEADLINE, consumer.take(1)).await??[0].payload(), HEAVY);
-    wait_until(DEADLINE, "health passes", || consumer.health().is_ok()).await;
+    wait_until(DEADLINE, "health passes", async || {
+        consumer.health().await.is_ok()
+    })
+    .await;
     Ok(())
 }
 
@@ -159,10 +165,10 @@ async fn join_a_busy_member(run: impl AsyncFn(&AtomicU64) -> Outcome) -> Outcome
     let is_busy = |handled: &AtomicU64| handled.load(Ordering::Relaxed) >= 200;
 
     let join = async {
-        wait_until(DEADLINE, "the first member is busy", || is_busy(&first)).await;
+        wait_until(DEADLINE, "the first member is busy", async || is_busy(&first)).await;
         tokio::select! {
             ended = run(&second) => panic!("{ended:?}"),
-            () = wait_until(JOIN_DEADLINE, "the second member is busy", || is_busy(&second)) => Ok(()),
+            () = wait_until(JOIN_DEADLINE, "the second member is busy", async || is_busy(&second)) => Ok(()),
         }
     };
     tokio::select! {
@@ -171,10 +177,10 @@ async fn join_a_busy_member(run: impl AsyncFn(&AtomicU64) -> Outcome) -> Outcome
     }
 }
 
-async fn wait_until(limit: Duration, what: &str, is_met: impl Fn() -> bool) {
+async fn wait_until(limit: Duration, what: &str, is_met: impl AsyncFn() -> bool) {
     let deadline = Instant::now() + limit;
     let mut checks = interval(ROUND_TRIP);
-    while !is_met() {
+    while !is_met().await {
         checks.tick().await;
         assert!(Instant::now() < deadline, "not within {limit:?}: {what}");
     }

@@ -1,10 +1,15 @@
 //! A call has a time limit, and retries neither overload a service nor starve each other.
 
-use std::{collections::HashMap, future::pending, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    future::pending,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use cqrs::{
-    Checkpoint, CommandIds, ErrorKind, EventHandler, HandlerError, HandlerResult, Reactor, ReactorBuilder,
-    Recorded,
+    Backoff, Checkpoint, CommandIds, ErrorKind, EventHandler, HandlerError, HandlerResult, Reactor,
+    ReactorBuilder, Recorded,
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -184,4 +189,93 @@ async fn streams_that_keep_failing_delay_neither_a_first_retry_nor_an_operator()
     );
     assert!(reactor.retry("account-twice").await.unwrap());
     reactor.wait(twice, SECOND).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_is_parked_when_its_attempts_run_out_and_others_go_on() {
+    let (link, began_at) = (Link::default(), Instant::now());
+    let ann = append(&link, "ann", 2, 0).await;
+    let bob = append(&link, "bob", 1, 0).await;
+    let builder = mails().retry(Backoff::times(3).first(MINUTE).max_delay(MINUTE));
+    let (reactor, calls) = start(builder, &link, async |key, earlier_calls| {
+        let failures = if key == "ann" { 4 } else { 2 };
+        if earlier_calls < failures {
+            return Err(HandlerError::transient("no answer"));
+        }
+        Ok(())
+    })
+    .await;
+
+    // A success at the last attempt parks nothing.
+    reactor.wait(bob, HOUR).await.unwrap();
+    assert!(began_at.elapsed() >= MINUTE, "{:?}", began_at.elapsed());
+
+    sleep(HOUR).await;
+    assert_eq!(calls.lock().ids["ann"].len(), 3);
+    let parked = reactor.parked();
+    assert_eq!(parked.len(), 1, "{parked:?}");
+    assert!(
+        format!("{parked:?}").contains("given up after attempt 3: no answer"),
+        "{parked:?}"
+    );
+    reactor.health().await.unwrap_err();
+
+    // The stream has all its attempts again, and needs two of them.
+    assert!(reactor.retry("account-ann").await.unwrap());
+    sleep(HOUR).await;
+    reactor.wait(ann, SECOND).await.unwrap();
+    assert!(reactor.parked().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn postponements_use_no_attempt() {
+    let link = Link::default();
+    let last = append(&link, "ann", 1, 0).await;
+    let builder = mails().retry(Backoff::ONCE);
+    let (reactor, _) = start(builder, &link, async |_, earlier_calls| match earlier_calls {
+        0..5 => Err(HandlerError::transient("429").with_retry_after(SECOND)),
+        _ => Ok(()),
+    })
+    .await;
+
+    reactor.wait(last, HOUR).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_of_the_event_store_uses_no_attempt() {
+    // The lease is in another store, so the reactor stays the owner.
+    let (events, checkpoints) = (Link::default(), Link::default());
+    let last = append(&events, "ann", 1, 0).await;
+    let service = Service {
+        respond: async |_, earlier_calls| match earlier_calls {
+            0 | 1 => Err(HandlerError::transient("no answer")),
+            _ => Ok(()),
+        },
+        calls: Arc::default(),
+    };
+    let calls = Arc::clone(&service.calls);
+    let builder = mails().retry(Backoff::times(3).first(MINUTE).max_delay(MINUTE));
+    let reactor = builder.start(&events, &checkpoints, service).await.unwrap();
+
+    sleep(10 * SECOND).await;
+    events.is_down.store(true, Relaxed);
+    sleep(10 * MINUTE).await;
+    assert_eq!(calls.lock().ids["ann"].len(), 1);
+
+    events.is_down.store(false, Relaxed);
+    sleep(10 * MINUTE).await;
+    reactor.wait(last, SECOND).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn by_default_an_event_is_retried_for_ever_at_most_five_seconds_apart() {
+    let link = Link::default();
+    let last = append(&link, "ann", 1, 0).await;
+    let (reactor, _) = start(mails(), &link, async |_, earlier_calls| match earlier_calls {
+        0..500 => Err(HandlerError::transient("no answer")),
+        _ => Ok(()),
+    })
+    .await;
+
+    reactor.wait(last, 500 * 5 * SECOND).await.unwrap();
 }

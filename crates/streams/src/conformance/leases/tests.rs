@@ -30,12 +30,12 @@ async fn health_names_the_lease_and_delivery_resumes_with_it() {
     link.cut();
     sleep(MINUTE).await;
     assert!(consumer.try_take(1).is_empty());
-    let error = consumer.health().unwrap_err();
+    let error = consumer.health().await.unwrap_err();
     assert!(error.to_string().contains("its lease has ended"), "{error}");
 
     link.heal();
     drop(take_one(&consumer).await);
-    expect_ok(consumer.health());
+    expect_ok(consumer.health().await);
 }
 
 #[tokio::test(start_paused = true)]
@@ -50,7 +50,7 @@ async fn the_time_without_a_lease_does_not_count_as_waiting() {
 
     link.heal();
     let _next = take_one(&consumer).await;
-    expect_ok(consumer.health());
+    expect_ok(consumer.health().await);
 }
 
 /// A target, and a stream, whose every delivery or append ends without a response.

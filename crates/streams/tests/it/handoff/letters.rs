@@ -97,6 +97,7 @@ async fn a_hint_waits_until_its_letter_is_written_also_across_a_restart() {
     assert!(
         first
             .health()
+            .await
             .unwrap_err()
             .to_string()
             .contains("permission denied")

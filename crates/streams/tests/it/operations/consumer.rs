@@ -3,7 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use streams::{Consumer, Delivery, HandlerError, HandlerResult, Options, Record, Result, Stream as _};
+use streams::{
+    Backoff, Consumer, Delivery, HandlerError, HandlerResult, Options, Record, Result, Stream as _,
+};
 use testkit::{
     Failed,
     operations::{
@@ -152,9 +154,12 @@ impl Service for Sender {
             ..
         } = self.guarantees();
         let options = options(self.tick)
-            .attempts(ATTEMPTS)
             // Jitter shortens the longest pause by up to a fifth.
-            .retry_backoff(first_pause, max_pause * 5 / 4)
+            .retry(
+                Backoff::times(ATTEMPTS)
+                    .first(first_pause)
+                    .max_delay(max_pause * 5 / 4),
+            )
             .parallel(if process.is_new_release() { 1 } else { 8 })
             .dead_letters(self.dead.connect(&process));
 
@@ -193,7 +198,11 @@ impl Service for Sender {
             // Until the restore, the backup has payloads, too.
             in_memory: (Arc::strong_count(&self.payloads) as u64 - 1)
                 .saturating_sub(self.webhooks.backed_up().await?),
-            health: instance.consumer.health().map_err(|error| error.to_string()),
+            health: instance
+                .consumer
+                .health()
+                .await
+                .map_err(|error| error.to_string()),
         })
     }
 

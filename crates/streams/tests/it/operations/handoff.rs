@@ -109,7 +109,7 @@ impl Service for Sender {
         Ok(Observation {
             stored: self.hints.stored().await?,
             in_memory: handoff.waiting(),
-            health: handoff.health().map_err(|error| error.to_string()),
+            health: handoff.health().await.map_err(|error| error.to_string()),
         })
     }
 

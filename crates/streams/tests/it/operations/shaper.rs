@@ -6,7 +6,7 @@ use std::{
 };
 
 use streams::{
-    Consumer, Delivery, Error, Memory, Options, Record, Shaper, Stream as _,
+    Backoff, Consumer, Delivery, Error, Memory, Options, Record, Shaper, Stream as _,
     shaper::{LocalPermits, Permits},
 };
 use testkit::{
@@ -51,7 +51,7 @@ fn a_failing_key_delays_no_other_and_keeps_no_departed_record() -> Result<(), Fa
                 stream: Memory::with_capacity("mails", 2, 1 << 20),
                 options: Options::new()
                     .lease(Duration::from_secs(2))
-                    .retry_backoff(PAUSE, PAUSE),
+                    .retry(Backoff::times(100).first(PAUSE).max_delay(PAUSE)),
                 interval: Duration::from_millis(1),
                 ..Shapers::new(history)
             })
@@ -75,7 +75,7 @@ async fn health_names_permits_that_cannot_be_leased() -> Result<(), Failed> {
     let shaper = Shaper::start(consumer, Unreachable, PAUSE, |_, _| true)?;
 
     sleep(Duration::from_secs(2)).await;
-    let error = shaper.consumer().health().unwrap_err();
+    let error = shaper.consumer().health().await.unwrap_err();
     assert!(error.to_string().contains("no connection"), "{error}");
     Ok(())
 }
@@ -174,7 +174,11 @@ impl Service for Shapers {
         Ok(Observation {
             stored: self.stream.waiting("nobody").await?,
             in_memory: shaper.consumer().buffered_bytes().div_ceil(typical.size()) as u64,
-            health: shaper.consumer().health().map_err(|error| error.to_string()),
+            health: shaper
+                .consumer()
+                .health()
+                .await
+                .map_err(|error| error.to_string()),
         })
     }
 

@@ -17,7 +17,7 @@ use rdkafka::{
     consumer::{BaseConsumer, CommitMode, Consumer as _},
     producer::{BaseProducer, BaseRecord, Producer as _},
 };
-use streams::{Consumer, DeadLetters, ErrorKind, KafkaStream, Options, Record, Stream};
+use streams::{Backoff, Consumer, DeadLetters, ErrorKind, KafkaStream, Options, Record, Stream};
 use testkit::{Failed, KafkaServer, eventually};
 use tokio::{runtime::Handle, task::block_in_place, time::timeout};
 
@@ -345,7 +345,7 @@ async fn large(url: String) -> Result<(), Failed> {
     let dead = open(&url, &format!("{name}.dead")).await?;
     orders.append_one(Record::new(vec![b'7'; 1_000_000])).await?;
 
-    let options = Options::new().attempts(1).dead_letters(dead.clone());
+    let options = Options::new().retry(Backoff::times(1)).dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, GROUP, options).await?;
     let taken = timeout(TIMEOUT, consumer.take(1)).await??;
     consumer.fail(&taken[0], &"it cannot be parsed ".repeat(1_000));

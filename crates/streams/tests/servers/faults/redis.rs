@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use backends::{__private::redis::Script, Config, Redis};
 use redis::{FromRedisValue as _, Value};
 use streams::{
-    Consumer, Delivery, ErrorKind, Options, Record, RedisStream, Stream as _,
+    Backoff, Consumer, Delivery, ErrorKind, Options, Record, RedisStream, Stream as _,
     backend::{Assignor, FetchRequest},
     redis::RedisPermits,
     shaper::Permits as _,
@@ -517,7 +517,7 @@ async fn narrow(program: String) -> Result<(), Failed> {
     let redis = Arc::new(Redis::connect(&Config::parse(&url)?.request_timeout(TIMEOUT)).await?);
     let orders = RedisStream::open_with_partitions(Arc::clone(&redis), "orders", 2).await?;
     let dead = RedisStream::open_with_partitions(redis, "orders.dead", 1).await?;
-    let options = Options::new().attempts(1).dead_letters(dead.clone());
+    let options = Options::new().retry(Backoff::times(1)).dead_letters(dead.clone());
     let consumer = Consumer::join(&orders, "billing", options).await?;
 
     for payload in ["good", "bad"] {

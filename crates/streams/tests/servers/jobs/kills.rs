@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use streams::{
-    Backend, Delivery, HandlerResult, Options,
+    Backend, Backoff, Delivery, HandlerResult, Options,
     jobs::{Counts, Job, Jobs, Schedule},
 };
 use testkit::{Failed, PostgresServer, RedisServer, block_on_cores};
@@ -268,7 +268,7 @@ async fn work(url: &str) -> streams::Result<()> {
     let jobs = Jobs::open(&Backend::open(url).await?, "kills").await?;
 
     // By default, a takeover takes 10 s, and a job that was running in five kills becomes a dead letter.
-    let options = Options::new().lease(2 * SECOND).attempts(u32::MAX);
+    let options = Options::new().lease(2 * SECOND).retry(Backoff::forever());
     jobs.worker()
         .on_with(options.clone(), async |job: Numbered, delivery| {
             report(Subject::Job(job.number), job.not_before, &delivery)

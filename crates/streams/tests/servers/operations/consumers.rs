@@ -3,7 +3,7 @@
 use std::{assert_matches, sync::Arc, time::Duration};
 
 use backends::Backend;
-use streams::{Consumer, Delivery, Error, Memory, Options, Origin, Record, Result, Stream};
+use streams::{Backoff, Consumer, Delivery, Error, Memory, Options, Origin, Record, Result, Stream};
 use testkit::{
     Failed,
     operations::{
@@ -88,9 +88,12 @@ impl<S: Server> Consumers<S> {
         let dead_letters = Consumer::join(&dead, "test", Options::new()).await?;
 
         let options = Options::new()
-            .attempts(max_attempts)
             // Jitter shortens the longest pause by up to a fifth.
-            .retry_backoff(first_pause, max_pause * 5 / 4)
+            .retry(
+                Backoff::times(max_attempts)
+                    .first(first_pause)
+                    .max_delay(max_pause * 5 / 4),
+            )
             .parallel(random.of(&[1, 2, 4]))
             .max_in_flight_per_key(random.of(&[1, 1, 3]))
             .prefetch(random.of(&[4, 4_096, 4_096]))

@@ -49,7 +49,7 @@ async fn main() -> anyhow::Result<()> {
     let worker = tokio::spawn(billing.run(jobs.clone(), stop.clone()));
 
     let app = app.merge(probes::routes(pool.clone(), postgres.clone(), jobs));
-    shutdown::cancel_on_signal(stop.clone())?;
+    shutdown::cancel_on_signal(stop.clone());
 
     // Serve requests.
     tracing::info!("listening on {}", listener.local_addr()?);

@@ -1,25 +1,19 @@
 //! Step 6 of the tutorial: stops the service on a signal.
 
-use std::{io, time::Duration};
+use std::time::Duration;
 
 use sqlx::PgPool;
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    time::timeout,
-};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// Docker, Kubernetes and systemd send `SIGTERM`, and Ctrl-C sends `SIGINT`.
-pub fn cancel_on_signal(stop: CancellationToken) -> io::Result<()> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-
+/// Cancels `stop` on Ctrl-C, or on the `SIGTERM` that Docker, Kubernetes and systemd send.
+pub fn cancel_on_signal(stop: CancellationToken) {
+    let signal = streams::shutdown_signal();
     tokio::spawn(async move {
-        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
+        signal.await;
         tracing::info!("stopping");
         stop.cancel();
     });
-    Ok(())
 }
 
 /// Has a time limit, because `close` also waits for the query of an interrupted job.

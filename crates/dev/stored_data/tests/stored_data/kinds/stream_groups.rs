@@ -10,7 +10,7 @@ use std::{
 use backends::{Error, ErrorKind};
 use clock::{ManualClock, Time};
 use streams::{
-    Consumer, Delivery, DiskStream, Handoff, Options, Origin, PostgresStream, Record, RedisStream,
+    Backoff, Consumer, Delivery, DiskStream, Handoff, Options, Origin, PostgresStream, Record, RedisStream,
     SharedStream, Stream,
     handoff::{Sent, Target},
     redrive,
@@ -260,8 +260,7 @@ impl Streams {
     async fn join(&self, stream: &SharedStream, group: &str) -> Result<Consumer> {
         let pause = Duration::from_millis(1);
         let options = Options::new()
-            .attempts(2)
-            .retry_backoff(pause, pause)
+            .retry(Backoff::times(2).first(pause).max_delay(pause))
             .lease(SECOND)
             .dead_letters(Arc::clone(&self.dead));
         Ok(Consumer::join(stream, group, options).await?)

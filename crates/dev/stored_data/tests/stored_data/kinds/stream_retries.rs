@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use streams::{Consumer, DeadLetters, Options, Record, SharedStream, Stream};
+use streams::{Backoff, Consumer, DeadLetters, Options, Record, SharedStream, Stream};
 
 use super::stream_groups::{take_one, text};
 use crate::{
@@ -35,7 +35,9 @@ pub(super) fn kinds() -> Vec<Kind> {
 
 async fn join_with_retries(queue: &Queue, group: &str) -> Result<Consumer> {
     let pause = Duration::from_millis(100);
-    let options = queue.options().attempts(5).retry_backoff(pause, pause);
+    let options = queue
+        .options()
+        .retry(Backoff::times(5).first(pause).max_delay(pause));
     Ok(Consumer::join(&queue.stream, group, options).await?)
 }
 
@@ -205,7 +207,7 @@ async fn write_stop(place: &Place) -> Result {
 /// The record is delivered again although it may have only one attempt, because the stop was not its fault.
 async fn check_stop(place: &Place) -> Result {
     let queue = Queue::open(place, "jobs").await?;
-    let options = queue.options().start_at_end().attempts(1);
+    let options = queue.options().start_at_end().retry(Backoff::times(1));
     let workers = Consumer::join(&queue.stream, "workers", options).await?;
 
     let delivery = take_one(&workers).await?;
