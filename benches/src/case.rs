@@ -103,9 +103,9 @@ impl<K: Clone + Sync> Case<'_, K> {
                 break;
             }
             for turn in 0..count {
-                let place = (round + turn) % count;
-                nanos[place].push(slot::measure(
-                    &self.subjects[place],
+                let index = (round + turn) % count;
+                nanos[index].push(slot::measure(
+                    &self.subjects[index],
                     self.inputs,
                     self.outcome,
                     effort,

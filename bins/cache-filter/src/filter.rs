@@ -57,7 +57,7 @@ pub(crate) enum InitialFilter {
 impl TimedFilter {
     fn new(inner: Arc<dyn filters::DynMembership>, hosted: Option<Arc<HostedBloom>>) -> Self {
         // Only a filter in memory answers `look`, whatever the hash.
-        let is_local = inner.look(0).is_some();
+        let is_local = inner.try_check(0).is_some();
         let sampling_interval = cachekit::timed_every(is_local);
 
         Self {
@@ -233,7 +233,7 @@ impl Membership for TimedFilter {
     }
 
     #[inline]
-    fn look(&self, hash: u64) -> Option<Answer> {
+    fn try_check(&self, hash: u64) -> Option<Answer> {
         if self.is_off.load(Ordering::Relaxed) {
             return Some(Answer::Maybe);
         }
@@ -242,7 +242,7 @@ impl Membership for TimedFilter {
         }
 
         let began = self.queries.begin();
-        let answer = self.inner.look(hash);
+        let answer = self.inner.try_check(hash);
         self.queries.end(began);
 
         if let Some(answer) = answer {
@@ -261,8 +261,8 @@ impl Membership for TimedFilter {
         Ok(answers)
     }
 
-    fn asked_with(&self, hasher: u64) -> Result<()> {
-        self.inner.asked_with(hasher)
+    fn check_hasher(&self, hasher: u64) -> Result<()> {
+        self.inner.check_hasher(hasher)
     }
 
     async fn announce(&self, hashes: &[u64]) -> Result<Announced> {

@@ -172,7 +172,7 @@ impl<T: Store<u64, Bytes>> RunState<T> {
         // failed, or is less durable than requested (`Under`).
         if matches!(
             written,
-            Ok(_) | Err(WriteError::NotInvalidated { .. } | WriteError::Under { .. })
+            Ok(_) | Err(WriteError::NotInvalidated { .. } | WriteError::UnderReplicated { .. })
         ) {
             self.inserts.complete(number);
         }
@@ -371,7 +371,7 @@ fn record_insert(counts: &WorkerCounters, written: Result<Acks, WriteError>) -> 
             counts.count_insert();
             Outcome::Class(INSERT)
         }
-        Err(WriteError::NotInvalidated { queued: true, .. } | WriteError::Under { .. }) => {
+        Err(WriteError::NotInvalidated { queued: true, .. } | WriteError::UnderReplicated { .. }) => {
             counts.count_insert();
             Outcome::Class(QUEUED)
         }

@@ -144,7 +144,7 @@ fn add_invalidations(stats: &Stats, report: &mut Report) {
             grouped(stats.writes),
             grouped(stats.invalidations_queued),
             grouped(stats.invalidations_dropped),
-            grouped(stats.invalidations_under)
+            grouped(stats.under_replicated)
         ),
     );
 }

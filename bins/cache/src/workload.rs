@@ -168,7 +168,7 @@ impl<T: Store<u64, Value>> RunState<T> {
         let is_confirmed = match &written {
             Ok(_) => true,
             // Too few replicas have acknowledged the invalidation, so a failover may undo it.
-            Err(WriteError::Under { .. }) => !self.fails_over,
+            Err(WriteError::UnderReplicated { .. }) => !self.fails_over,
             // While an invalidation is queued, this process no longer uses the entry.
             Err(WriteError::NotInvalidated { queued, .. }) => *queued && !self.fails_over,
             Err(_) => false,
@@ -485,7 +485,7 @@ fn write_outcome(written: Result<Acks, WriteError>) -> Outcome {
     match written {
         Ok(_) => Outcome::Class(WRITE),
         Err(WriteError::NotInvalidated { queued: true, .. }) => Outcome::Class(QUEUED),
-        Err(WriteError::Under { .. }) => Outcome::Class(UNDER_ACKNOWLEDGED),
+        Err(WriteError::UnderReplicated { .. }) => Outcome::Class(UNDER_ACKNOWLEDGED),
         Err(error @ WriteError::NotInvalidated { queued: false, .. }) => {
             Outcome::Error(INVALIDATION_LOST, error.to_string().into())
         }

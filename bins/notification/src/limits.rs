@@ -205,7 +205,7 @@ impl Part {
     /// How long it takes until `count` messages are admitted.
     fn delay(&mut self, now: u64, count: u32) -> Duration {
         // The clock may have been set back.
-        self.limit.mend(&mut self.state, now);
+        self.limit.repair(&mut self.state, now);
 
         // The rule answers only for what fits into a burst. The rest follows at the steady rate.
         let at_once = self.quota.burst().min(count.into()) as u32;
@@ -261,10 +261,10 @@ impl Part {
     fn restore(&mut self, mut stored: Vec<Usage>, now: u64) {
         // A log holds only the newest tokens. Older ones may look unexpired, and would leave no room for these.
         if self.algorithm == Algorithm::SlidingWindowLog {
-            let mut room = self.quota.burst();
+            let mut capacity = self.quota.burst();
             for usage in stored.iter_mut().rev() {
-                usage.tokens = usage.tokens.min(room);
-                room -= usage.tokens;
+                usage.tokens = usage.tokens.min(capacity);
+                capacity -= usage.tokens;
             }
         }
 

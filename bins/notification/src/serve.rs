@@ -290,7 +290,11 @@ impl ServeArgs {
     /// Refuses to send real mails whose links to unsubscribe lead nowhere.
     fn check_public_url(&self) -> anyhow::Result<()> {
         // Mails of a binding category have no such link.
-        let has_links = self.parse_categories().0.iter().any(|category| !category.binding);
+        let has_links = self
+            .parse_categories()
+            .0
+            .iter()
+            .any(|category| !category.mandatory);
         if has_links && self.service.public_url.is_none() && self.channels.has_remote_mail_server()? {
             let text = "--smtp names another machine, so mails need links to unsubscribe that their recipients can \
                         open; set the address of this service with --public-url";
@@ -349,7 +353,7 @@ impl ServeArgs {
             renames.push((old_name, name));
             categories.push(Category {
                 name: name.into(),
-                binding: text.ends_with('!'),
+                mandatory: text.ends_with('!'),
             });
         }
         (categories, renames)

@@ -391,7 +391,9 @@ impl Workload for NotifyWorkload {
                     return Ok(());
                 }
                 // While the queue is full, `room` waits for free capacity.
-                Err(error) if error.kind() == ErrorKind::Overloaded => center.queue().room().await,
+                Err(error) if error.kind() == ErrorKind::Overloaded => {
+                    center.queue().wait_for_capacity().await
+                }
                 Err(error) => return Err(error),
             }
         }

@@ -347,7 +347,7 @@ fn is_private(key: &str) -> bool {
 /// Resets the clients whose quota is full again. A sliding window log would otherwise keep the last requests
 /// of every client that ever came.
 fn drop_expired(states: &mut [LimitState], now: u64) {
-    for state in states.iter_mut().filter(|state| state.fresh_at() <= now) {
+    for state in states.iter_mut().filter(|state| state.expires_at() <= now) {
         *state = LimitState::default();
     }
 }

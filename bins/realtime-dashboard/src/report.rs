@@ -34,11 +34,11 @@ pub(crate) fn add_observations<B>(state: &RunState<B>, report: &mut Report) {
 
 /// The first two places of the final board, which lead the report.
 pub(crate) fn highlights(leaders: &[Score]) -> Vec<Highlight> {
-    let places = ["1st place", "2nd place"].into_iter().zip(leaders);
-    places
-        .map(|(place, score)| {
+    let ranks = ["1st place", "2nd place"].into_iter().zip(leaders);
+    ranks
+        .map(|(index, score)| {
             let note = format!("points for {}", names::name(score.participant));
-            Highlight::new(place, grouped(score.points.into()), note)
+            Highlight::new(index, grouped(score.points.into()), note)
         })
         .collect()
 }

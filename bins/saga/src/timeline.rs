@@ -70,13 +70,13 @@ fn describe(entry: &Entry) -> String {
         .as_ref()
         .map_or_else(String::new, |step| format!("{step} "));
 
-    let reason = if entry.why.is_empty() {
+    let reason = if entry.reason.is_empty() {
         String::new()
     } else {
-        format!(": {}", without_control_chars(&entry.why))
+        format!(": {}", without_control_chars(&entry.reason))
     };
 
-    format!("{step}{}{reason}", entry.what.as_str())
+    format!("{step}{}{reason}", entry.kind.as_str())
 }
 
 /// The text that follows the outcome: `, as` and the cause; empty if there is none.

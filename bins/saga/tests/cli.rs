@@ -207,7 +207,7 @@ fn a_killed_run_is_finished_by_the_next_and_an_operator_decides_about_the_rest()
 
     let parked = BINARY.run(&format!("list {folder} --parked")).stdout;
     let ids: Vec<&str> = parked.lines().filter(|line| line.contains(" parked ")).collect();
-    let [one, two] = [0, 1].map(|place| ids[place].split(' ').next().unwrap());
+    let [one, two] = [0, 1].map(|index| ids[index].split(' ').next().unwrap());
     let shown = BINARY.run(&format!("show {one} {folder}")).stdout;
 
     for part in [

@@ -141,7 +141,7 @@ fn decides(backend: &str, url: &str) -> Result<(String, String), Failed> {
     let list = || BINARY.run(&format!("list {log} --parked")).stdout;
     let parked = list();
     let ids: Vec<&str> = parked.lines().filter(|line| line.contains(" parked ")).collect();
-    let [one, two] = [0, 1].map(|place| ids[place].split(' ').next().unwrap_or_default());
+    let [one, two] = [0, 1].map(|index| ids[index].split(' ').next().unwrap_or_default());
     let shown = BINARY.run(&format!("show {one} {log}")).stdout;
 
     assert!(

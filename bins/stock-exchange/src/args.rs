@@ -139,7 +139,7 @@ impl Args {
             traders: self.traders,
             symbols: self.symbols.0.clone(),
             // The highest price of an order, in ticks.
-            highest: 1 << 20,
+            max_price: 1 << 20,
             // What each trader begins with: cash in ticks, and shares of each symbol.
             cash: 10_000_000_000,
             shares: 100_000,

@@ -148,7 +148,7 @@ impl<B: Bus + Clone> ExchangeTask<B> {
                     counts.trades += 1;
                     trades.push(*trade);
                 }
-                Event::Answer(response) => {
+                Event::Response(response) => {
                     counts.orders += 1;
                     counts.refused += u64::from(matches!(response.outcome, Outcome::Refused(_)));
                 }

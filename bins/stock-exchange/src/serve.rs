@@ -119,7 +119,7 @@ impl Args {
             // An exchange needs one account. The first trader gets it, and further ones are added.
             traders: 1,
             symbols: symbols.0,
-            highest: self.highest_price.unwrap_or(1 << 20),
+            max_price: self.highest_price.unwrap_or(1 << 20),
             cash: self.cash.unwrap_or(10_000_000_000),
             shares: self.shares.unwrap_or(100_000),
         }
@@ -181,7 +181,7 @@ impl Args {
             (
                 "--highest-price",
                 self.highest_price.map(u64::from),
-                setup.highest.into(),
+                setup.max_price.into(),
             ),
         ] {
             if given.is_some_and(|given| given != stored) {

@@ -53,8 +53,7 @@ pub enum Measure {
     /// Operations a second.
     Throughput,
     /// Operations per second of CPU time of this process.
-    #[doc(alias = "ByCpuTime")]
-    ByProcessorTime,
+    ByCpuTime,
     /// Mean latency: response time in an open loop, otherwise service time.
     Latency,
 }
@@ -189,7 +188,7 @@ fn deciding_measure(a: &[Report], b: &[Report]) -> Measure {
     if has_open_loop(a, b) {
         Measure::Latency
     } else if is_cpu_bound(a) && is_cpu_bound(b) {
-        Measure::ByProcessorTime
+        Measure::ByCpuTime
     } else {
         Measure::Throughput
     }
@@ -212,7 +211,7 @@ fn is_cpu_bound(reports: &[Report]) -> bool {
 }
 
 impl Measure {
-    const ALL: [Self; 3] = [Self::ByProcessorTime, Self::Throughput, Self::Latency];
+    const ALL: [Self; 3] = [Self::ByCpuTime, Self::Throughput, Self::Latency];
 
     /// Whether a higher value is better.
     const fn is_higher_better(self) -> bool {
@@ -283,7 +282,7 @@ impl Measure {
 
         match self {
             Self::Throughput => weighted_rates(operations, &series.seconds),
-            Self::ByProcessorTime => weighted_rates(operations, &series.cpu_s),
+            Self::ByCpuTime => weighted_rates(operations, &series.cpu_s),
             Self::Latency => series.mean_ns.iter().copied().zip(operations).collect(),
         }
     }
@@ -552,7 +551,7 @@ impl Display for Measure {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Throughput => "throughput",
-            Self::ByProcessorTime => "work per second of CPU time",
+            Self::ByCpuTime => "work per second of CPU time",
             Self::Latency => "mean latency",
         })
     }

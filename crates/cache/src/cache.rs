@@ -352,7 +352,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     ///
     /// # Errors
     ///
-    /// Returns [`WriteError::NotInvalidated`] if the store fails, [`WriteError::Under`] if too few replicas or
+    /// Returns [`WriteError::NotInvalidated`] if the store fails, [`WriteError::UnderReplicated`] if too few replicas or
     /// disks acknowledge the invalidation, [`WriteError::NotInFilter`] if the filter fails, and
     /// [`WriteError::Closed`] if the cache is closed.
     ///
@@ -377,7 +377,7 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
     ///
     /// The value may be too large or may not survive a round trip through its codec, another program may store a
     /// different type under the same key, or the server may be rejecting the commands. Such a row is loaded on
-    /// every read, and counted in [`Stats::not_kept`] or [`Stats::store_errors`].
+    /// every read, and counted in [`Stats::rejected`] or [`Stats::store_errors`].
     #[must_use]
     pub fn last_rejection(&self) -> Option<String> {
         self.inner.rejections.last()

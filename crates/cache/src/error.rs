@@ -13,7 +13,7 @@ use crate::{Ack, Acks};
 /// [`Source`](Self::Source), the row may or may not have been written. In the other cases, it was written.
 ///
 /// If a handler returns this error, it has the [`RetryClass`](backends::RetryClass) of the inner error, and
-/// [`Under`](Self::Under) is transient. The error of a row that was written is never a
+/// [`UnderReplicated`](Self::UnderReplicated) is transient. The error of a row that was written is never a
 /// [refusal](backends::RetryClass::Refused), so a saga still compensates the step.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -29,8 +29,7 @@ pub enum WriteError {
     /// The row was written and the entry was invalidated, but the invalidation is less durable than you requested.
     /// After a failover, the old entry may reappear until it expires. Call
     /// [`Cache::invalidate`](crate::Cache::invalidate) to try again.
-    #[doc(alias = "UnderReplicated")]
-    Under {
+    UnderReplicated {
         /// The acknowledgements that the invalidation received from replicas and disks.
         got: Acks,
         /// The requested durability.
@@ -68,7 +67,7 @@ impl fmt::Display for WriteError {
                     "the row was written, but its key could not be added to the filter: {error}"
                 )
             }
-            Self::Under { got, want } => {
+            Self::UnderReplicated { got, want } => {
                 write!(
                     f,
                     "the row was written, but the invalidation is less durable than requested: wanted {want:?}, got {got:?}"
@@ -98,7 +97,7 @@ impl std::error::Error for WriteError {
             | Self::NotAnnounced(error)
             | Self::NotInFilter(error)
             | Self::NotInvalidated { error, .. } => Some(error),
-            Self::Under { .. } => None,
+            Self::UnderReplicated { .. } => None,
         }
     }
 }
@@ -112,7 +111,7 @@ impl backends::__private::http::IntoResponse for WriteError {
 
         match self {
             Self::Source(error) | Self::Closed(error) | Self::NotAnnounced(error) => error.into_response(),
-            Self::Under { .. } | Self::NotInvalidated { .. } | Self::NotInFilter(_) => {
+            Self::UnderReplicated { .. } | Self::NotInvalidated { .. } | Self::NotInFilter(_) => {
                 error_response(StatusCode::INTERNAL_SERVER_ERROR, Error::transient(self))
             }
         }

@@ -138,7 +138,7 @@ mod enabled {
         /// Checks that the filter was built with this hasher.
         pub(crate) fn check_hasher(&self) -> Result<()> {
             match &self.filter {
-                Some(filter) => filter.membership.asked_with(filter.fingerprint),
+                Some(filter) => filter.membership.check_hasher(filter.fingerprint),
                 None => Ok(()),
             }
         }
@@ -167,7 +167,7 @@ mod enabled {
         #[inline]
         pub(crate) fn is_absent_now<K: Key>(&self, key: &K) -> Option<bool> {
             let filter = self.filter.as_ref()?;
-            let answer = filter.membership.look(filter.hash(key))?;
+            let answer = filter.membership.try_check(filter.hash(key))?;
             Some(answer == Answer::Absent)
         }
 

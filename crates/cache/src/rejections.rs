@@ -61,7 +61,7 @@ impl Rejections {
     #[cold]
     pub(crate) fn record(&self, counters: &Counters, error: &Error) {
         match error.kind() {
-            ErrorKind::Invalid => counters.not_kept.increment(),
+            ErrorKind::Invalid => counters.rejected.increment(),
             // The connection reports an outage itself, and knows when it has ended.
             ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::Closed => {
                 return counters.store_errors.increment();

@@ -19,7 +19,7 @@ impl Shape {
     /// Returns the shape of `value`, as far as it can be serialized.
     pub(crate) fn of(value: &impl Serialize) -> Self {
         let mut shape = Self::default();
-        let root = Place {
+        let root = Position {
             shape: &mut shape,
             holder: "",
             position: 0,
@@ -36,7 +36,7 @@ type Name = &'static str;
 
 /// A place in a value. It tells apart the fields of different structs that have the same name. The names of types
 /// cannot do that, because programs that share entries may name their types differently.
-struct Place<'a> {
+struct Position<'a> {
     shape: &'a mut Shape,
     /// The innermost field or variant that contains this place.
     holder: Name,
@@ -44,9 +44,9 @@ struct Place<'a> {
     position: u64,
 }
 
-impl Place<'_> {
+impl Position<'_> {
     fn visit<T: Serialize + ?Sized>(&mut self, holder: Name, position: u64, part: &T) -> Result<(), Error> {
-        part.serialize(Place {
+        part.serialize(Position {
             shape: self.shape,
             holder,
             position,
@@ -62,8 +62,8 @@ impl Place<'_> {
     }
 
     fn record_skipped(&mut self, field: Name) {
-        let place = xxh3_64(self.holder.as_bytes()).wrapping_add(self.position);
-        let id = xxh3_64_with_seed(field.as_bytes(), place) as u32;
+        let index = xxh3_64(self.holder.as_bytes()).wrapping_add(self.position);
+        let id = xxh3_64_with_seed(field.as_bytes(), index) as u32;
         if !self.shape.skipped_fields.contains(&id) {
             self.shape.skipped_fields.push(id);
         }
@@ -79,7 +79,7 @@ macro_rules! ignore {
     )*};
 }
 
-impl Serializer for Place<'_> {
+impl Serializer for Position<'_> {
     type Ok = ();
     type Error = Error;
     type SerializeSeq = Self;
@@ -168,7 +168,7 @@ impl Serializer for Place<'_> {
 /// Implements the trait of a collection with the given methods.
 macro_rules! collection {
     ($collection:ident { $($methods:tt)* }) => {
-        impl ser::$collection for Place<'_> {
+        impl ser::$collection for Position<'_> {
             type Ok = ();
             type Error = Error;
 

@@ -13,9 +13,10 @@ use std::{
 
 use crate::{backend::Refusal, rng::SeededRng, telemetry};
 
-/// Declares the public snapshot [`Stats`] and the live `Counters`, with the same fields.
+/// Declares the public snapshot [`Stats`] and the live `Counters`, with the same fields. A field's label in the
+/// metric is its name, unless another follows it.
 macro_rules! counters {
-    ($($(#[$doc:meta])* $name:ident,)*) => {
+    ($($(#[$doc:meta])* $name:ident $(= $label:literal)?,)*) => {
         /// A snapshot of a cache's counters, which start at zero when the cache is built.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         #[non_exhaustive]
@@ -39,7 +40,7 @@ macro_rules! counters {
                     column: columns.next().unwrap_or_default(),
                     metric: telemetry::event_counter(backend, cache, event),
                 };
-                Self { $($name: counter(stringify!($name)),)* }
+                Self { $($name: counter([$($label,)? stringify!($name)][0]),)* }
             }
 
             pub(crate) fn read(&self) -> Stats {
@@ -83,8 +84,7 @@ counters! {
     /// Values that were not cached because they were too large or did not survive a round trip through their codec.
     /// This also counts loads that replaced an entry of a different type. See
     /// [`Cache::last_rejection`](crate::Cache::last_rejection).
-    #[doc(alias = "rejected")]
-    not_kept,
+    rejected = "not_kept",
     /// Writes that the database confirmed.
     writes,
     /// Invalidations that the store confirmed.
@@ -95,8 +95,7 @@ counters! {
     /// remains until it expires.
     invalidations_dropped,
     /// Invalidations that were less durable than requested.
-    #[doc(alias = "under_replicated")]
-    invalidations_under,
+    under_replicated = "invalidations_under",
     /// Failed calls to the store. A failed read counts as a miss.
     store_errors,
 }

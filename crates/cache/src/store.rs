@@ -344,8 +344,7 @@ pub trait InvalidationStream<K>: Send {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InvalidationEvent<K> {
     /// The subscription is active: from now on, every invalidation is reported.
-    #[doc(alias = "Subscribed")]
-    Linked,
+    Subscribed,
     /// An entry was invalidated.
     Invalidated {
         /// The key of the entry.
@@ -354,6 +353,6 @@ pub enum InvalidationEvent<K> {
         floor: Floor,
     },
     /// The subscription was interrupted or fell behind, so you may miss invalidations. Do not use any local copy
-    /// until the next [`Linked`](Self::Linked).
+    /// until the next [`Subscribed`](Self::Subscribed).
     Lost,
 }

@@ -1,5 +1,5 @@
 //! The metric `patterns.cache.events`, which needs the feature `metrics-0_25`. It has the labels of
-//! [`backends::telemetry`], and the name of a counter of [`Stats`](crate::Stats) as its outcome.
+//! [`backends::telemetry`], and a counter of [`Stats`](crate::Stats) as its outcome.
 
 use backends::telemetry::{BACKEND, NAME, OUTCOME};
 

@@ -284,7 +284,7 @@ async fn apply_invalidations<K: Key, V: Clone + Send + Sync + 'static, C: Clock>
             InvalidationEvent::Invalidated { key, floor } => {
                 copies.memory.invalidate_now(&key, floor, FLOOR_DURATION);
             }
-            InvalidationEvent::Linked => {
+            InvalidationEvent::Subscribed => {
                 // The subscription is active. A running read may have begun before that, and missed an
                 // invalidation. Clearing also revokes its lease, so that it stores no copy.
                 copies.clear();

@@ -146,8 +146,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, S: Source<K, V>, T: Store<K, V>> 
             }
             Ok(got) => {
                 // The entry is invalidated, but on fewer replicas or disks than requested.
-                self.counters.invalidations_under.increment();
-                Err(WriteError::Under { got, want })
+                self.counters.under_replicated.increment();
+                Err(WriteError::UnderReplicated { got, want })
             }
             Err(error) => Err(self.handle_failed_invalidation(key, floor, error)),
         }

@@ -18,7 +18,7 @@ async fn huge_names_of_an_exchange_are_refused_in_short_errors() {
     let setup = Setup {
         traders: 1,
         symbols: vec!["ACME".into()],
-        highest: 100,
+        max_price: 100,
         cash: 0,
         shares: 0,
     };

@@ -7,8 +7,8 @@
 //! includes the last epoch that it saw, which is a number that changes with every state change. A probe is a
 //! trial call through a half-open circuit.
 //!
-//! In `FleetRules`, `open` is the initial open interval, `memory` is how long a vote is valid, and `lease` is
-//! how long a probe may take. `SharedState::rest` is the time left in the current state. All four are in
+//! In `FleetRules`, `open` is the initial open interval, `vote_ttl` is how long a vote is valid, and `lease` is
+//! how long a probe may take. `SharedState::remaining` is the time left in the current state. All four are in
 //! microseconds.
 
 use std::{sync::Arc, time::Duration};
@@ -56,12 +56,12 @@ impl Fixture {
         Process(process): Process,
         request: SyncRequest,
     ) -> SharedState {
-        let response = self.store.ask(circuit, rules, process, request).await;
+        let response = self.store.sync(circuit, rules, process, request).await;
         response.unwrap_or_else(|error| panic!("{request:?}: {error}"))
     }
 
     async fn read(&self, rules: &FleetRules) -> SharedState {
-        self.sync(rules, Process(0), SyncRequest::Look).await
+        self.sync(rules, Process(0), SyncRequest::Read).await
     }
 
     /// Votes for opening the circuit, which the process knows at `epoch`.
@@ -136,7 +136,12 @@ async fn an_unknown_circuit_is_closed(fixture: Fixture) {
     let rules = rules_with_quorum(2);
     let response = fixture.read(&rules).await;
     assert_eq!(
-        (response.state, response.epoch, response.is_probe, response.rest),
+        (
+            response.state,
+            response.epoch,
+            response.is_probe,
+            response.remaining
+        ),
         (State::Closed, 0, false, 0)
     );
     assert_eq!(
@@ -161,7 +166,7 @@ async fn one_process_does_not_open_the_circuit_of_others(fixture: Fixture) {
 async fn what_a_process_has_said_grows_old(fixture: Fixture) {
     let rules = rules_with_quorum(2).vote_ttl(INTERVAL);
     fixture.vote(&rules, Process(1), 0).await;
-    fixture.advance_time(rules.memory).await;
+    fixture.advance_time(rules.vote_ttl).await;
     assert_eq!(fixture.vote(&rules, Process(2), 0).await.state, State::Closed);
 }
 
@@ -170,7 +175,7 @@ async fn what_a_process_has_said_grows_old(fixture: Fixture) {
 async fn an_open_circuit_waits_for_its_interval(fixture: Fixture) {
     let rules = rules_with_quorum(1);
     let open = fixture.open(&rules).await;
-    assert!((1..=rules.open).contains(&open.rest), "{open:?}");
+    assert!((1..=rules.open).contains(&open.remaining), "{open:?}");
     assert!(!fixture.request_probe(&rules, Process(1)).await.is_probe);
     fixture.advance_time(rules.open).await;
     assert_eq!(
@@ -225,7 +230,7 @@ async fn a_probe_that_fails_opens_it_for_longer(fixture: Fixture) {
 
     // The open interval doubles, up to the maximum of three times the first.
     for intervals in [2, 3, 3] {
-        fixture.advance_time(fixture.read(&rules).await.rest).await;
+        fixture.advance_time(fixture.read(&rules).await.remaining).await;
         let epoch = fixture.request_probe(&rules, Process(1)).await.epoch;
 
         let response = fixture
@@ -234,7 +239,7 @@ async fn a_probe_that_fails_opens_it_for_longer(fixture: Fixture) {
 
         assert_eq!(response.state, State::Open);
         assert!(
-            response.rest > (intervals - 1) * rules.open && response.rest <= intervals * rules.open,
+            response.remaining > (intervals - 1) * rules.open && response.remaining <= intervals * rules.open,
             "{response:?}"
         );
     }
@@ -320,7 +325,7 @@ async fn circuits_do_not_mix(fixture: Fixture) {
     for other in ["payment", "payments:", "", "{payments}", "Zahlungen/\u{e4}"] {
         assert_eq!(
             fixture
-                .sync_circuit(other, &rules, Process(1), SyncRequest::Look)
+                .sync_circuit(other, &rules, Process(1), SyncRequest::Read)
                 .await
                 .state,
             State::Closed,
@@ -339,7 +344,7 @@ async fn a_closed_store_says_so(fixture: Fixture) {
     let rules = rules_with_quorum(1);
     let sync_error = fixture
         .store
-        .ask("payments", &rules, 1, SyncRequest::Look)
+        .sync("payments", &rules, 1, SyncRequest::Read)
         .await
         .err();
     let health_error = fixture.store.health().await.err();

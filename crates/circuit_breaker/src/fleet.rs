@@ -35,15 +35,13 @@ pub struct FleetRules {
     /// circuit for the others.
     pub processes: u32,
     /// How long a process's vote to open the circuit stays valid, in microseconds.
-    #[doc(alias = "vote_ttl")]
-    pub memory: u64,
+    pub vote_ttl: u64,
     /// How long the circuit stays open before it allows a trial call, in microseconds. Backoff can increase
-    /// this interval up to `open_most`.
+    /// this interval up to `max_open`.
     pub open: u64,
     /// The maximum time that the circuit stays open, in microseconds. The open interval doubles, up to this
     /// limit, each time a trial call fails or the circuit reopens soon after closing.
-    #[doc(alias = "max_open")]
-    pub open_most: u64,
+    pub max_open: u64,
     /// The number of concurrent trial calls (probes) across all processes. All of them must succeed to close
     /// the circuit.
     pub probes: u32,
@@ -62,9 +60,9 @@ impl FleetRules {
         let open = micros(open_for).max(1);
         Self {
             processes: processes.max(1),
-            memory: open,
+            vote_ttl: open,
             open,
-            open_most: open,
+            max_open: open,
             probes: 1,
             lease: open,
         }
@@ -74,7 +72,7 @@ impl FleetRules {
     #[must_use]
     pub fn vote_ttl(self, length: Duration) -> Self {
         Self {
-            memory: micros(length).max(1),
+            vote_ttl: micros(length).max(1),
             ..self
         }
     }
@@ -84,7 +82,7 @@ impl FleetRules {
     #[must_use]
     pub fn open_at_most(self, interval: Duration) -> Self {
         Self {
-            open_most: micros(interval).max(self.open),
+            max_open: micros(interval).max(self.open),
             ..self
         }
     }
@@ -104,7 +102,7 @@ impl FleetRules {
     const fn timing(&self) -> Timing {
         Timing {
             first_interval: self.open,
-            max_interval: self.open_most,
+            max_interval: self.max_open,
             jitter_percent: 0,
             probes: self.probes,
             probe_lease: self.lease,
@@ -118,8 +116,7 @@ impl FleetRules {
 #[non_exhaustive]
 pub enum SyncRequest {
     /// Reads the state of the shared circuit without changing it.
-    #[doc(alias = "Read")]
-    Look,
+    Read,
     /// Votes to open the circuit, because this process's own calls are failing.
     Open {
         /// The latest [`SharedState::epoch`] that the process has seen. A vote for an earlier epoch is ignored.
@@ -150,8 +147,7 @@ pub struct SharedState {
     /// The time left in the current state, in microseconds. For an open circuit, this is the time until it
     /// allows a trial call. For a half-open circuit, it is the time until the trial calls time out. For a
     /// closed circuit, it is 0.
-    #[doc(alias = "remaining")]
-    pub rest: u64,
+    pub remaining: u64,
 }
 
 /// The stored state of a circuit.
@@ -187,7 +183,7 @@ impl FleetCircuit {
 
         let mut is_probe = false;
         match request {
-            SyncRequest::Look => {}
+            SyncRequest::Read => {}
             SyncRequest::Open { epoch } => {
                 if epoch == old_epoch && old_state == State::Closed {
                     self.add_vote(now, rules, process);
@@ -216,7 +212,7 @@ impl FleetCircuit {
             state: self.circuit.state,
             epoch: self.circuit.epoch,
             is_probe,
-            rest: self.circuit.deadline.saturating_sub(now),
+            remaining: self.circuit.deadline.saturating_sub(now),
         }
     }
 
@@ -244,7 +240,7 @@ impl FleetCircuit {
 
 impl Vote {
     fn is_valid(&self, now: u64, rules: &FleetRules) -> bool {
-        let vote_ttl = rules.memory;
+        let vote_ttl = rules.vote_ttl;
         // The vote may be from the future, if the clock was set back.
         now.abs_diff(self.cast_at) < vote_ttl
     }

@@ -78,11 +78,11 @@ impl<C: Clock> Memory<C> {
     }
 
     /// Applies a request to a shared circuit, and returns its state. This is the synchronous version of
-    /// [`Store::ask`].
+    /// [`Store::sync`].
     ///
     /// # Errors
     ///
-    /// Fails for the same reasons as [`Store::ask`].
+    /// Fails for the same reasons as [`Store::sync`].
     pub fn sync_now(
         &self,
         circuit: &str,
@@ -145,7 +145,7 @@ impl<C: Clock> Store for Memory<C> {
         Capability::new("memory")
     }
 
-    async fn ask(
+    async fn sync(
         &self,
         circuit: &str,
         rules: &FleetRules,

@@ -132,7 +132,7 @@ impl Store for RedisStore {
         }
     }
 
-    async fn ask(
+    async fn sync(
         &self,
         circuit: &str,
         rules: &FleetRules,
@@ -151,7 +151,7 @@ impl Store for RedisStore {
 
         // The script ignores the epoch and the outcome of requests that have none.
         let (operation, epoch, outcome) = match request {
-            SyncRequest::Look => ("look", 0, ""),
+            SyncRequest::Read => ("look", 0, ""),
             SyncRequest::Open { epoch } => ("open", epoch, ""),
             SyncRequest::Probe => ("probe", 0, ""),
             SyncRequest::Ended { epoch, outcome } => ("ended", epoch, outcome_name(outcome)),
@@ -166,9 +166,9 @@ impl Store for RedisStore {
         // The script reads them in this order.
         let rule_values = [
             rules.processes.into(),
-            rules.memory,
+            rules.vote_ttl,
             rules.open,
-            rules.open_most,
+            rules.max_open,
             rules.probes.into(),
             rules.lease,
         ];
@@ -224,7 +224,7 @@ fn parse_reply(reply: &Value) -> Option<SharedState> {
         state,
         epoch: epoch.try_into().ok()?,
         is_probe: is_probe == 1,
-        rest: remaining.try_into().ok()?,
+        remaining: remaining.try_into().ok()?,
     })
 }
 

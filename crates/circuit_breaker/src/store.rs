@@ -14,7 +14,7 @@ backends::contract! {
     ///
     /// # Contract
     ///
-    /// [`ask`](Store::ask) must be atomic, so that concurrent calls behave as if they ran one at a time. On a
+    /// [`sync`](Store::sync) must be atomic, so that concurrent calls behave as if they ran one at a time. On a
     /// server, it takes one round trip. All values are integers below 2^53, so that a Lua script can implement the
     /// same rule exactly. An unknown circuit is closed and has epoch 0. You may delete a circuit once it behaves
     /// like an unknown one. Test your implementation with `circuit_breaker::conformance`, which requires the
@@ -55,8 +55,7 @@ backends::contract! {
         ///
         /// A dropped call may or may not have taken effect. If it was granted a probe, another process can take
         /// over once the probe's lease expires.
-        #[doc(alias = "sync")]
-        fn ask(
+        fn sync(
             &self,
             circuit: &str,
             rules: &FleetRules,

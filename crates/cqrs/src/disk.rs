@@ -180,7 +180,7 @@ impl Feed for DiskStore {
         let read = move |connection: &Connection, log| sql::read_log(connection, log, after, limit);
         let batch = self.query("read", read).await?;
 
-        // A restore has shortened the log. With the old end, `news` would never wait.
+        // A restore has shortened the log. With the old end, `wait_for_events` would never wait.
         if batch.is_empty() && after < known_end {
             *self.0.last_number.lock() = after;
         }
@@ -188,7 +188,7 @@ impl Feed for DiskStore {
     }
 
     /// Waits until there are events that `seen` does not cover.
-    async fn news(&self, seen: &Checkpoint, _: Polling) -> Result<()> {
+    async fn wait_for_events(&self, seen: &Checkpoint, _: Polling) -> Result<()> {
         // The number of the last event that the caller has seen in the only shard.
         let seen = seen.at(0);
         loop {

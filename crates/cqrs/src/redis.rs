@@ -78,7 +78,7 @@ struct Inner {
     save_script: Script,
     /// The number of the last known event of each log, and which events are known to be small.
     ends: ShardEnds,
-    /// Wakes the readers that wait in `news`.
+    /// Wakes the readers that wait in `wait_for_events`.
     notifier: Notifier,
     is_closed: AtomicBool,
 }
@@ -317,7 +317,7 @@ impl Feed for RedisStore {
 
     /// Waits until there are events that `seen` does not cover. Appends through this handle wake it at once.
     /// Those of other processes are found by polling the ends of the logs.
-    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
+    async fn wait_for_events(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
         let inner = &*self.0;
         let is_ready = || {
             inner

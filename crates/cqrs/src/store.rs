@@ -50,8 +50,7 @@ backends::contract! {
         /// # Errors
         ///
         /// Returns the same errors as [`read_shard`](Self::read_shard).
-        #[doc(alias = "wait_for_events")]
-        fn news(&self, seen: &Checkpoint, polling: Polling) -> impl Future<Output = Result<()>> + Send;
+        fn wait_for_events(&self, seen: &Checkpoint, polling: Polling) -> impl Future<Output = Result<()>> + Send;
 
         /// Returns the number of the last readable event in a shard, if the feed can always provide that number without
         /// a request to its server. Otherwise it returns `None`, and readers search for the end of the log by reading

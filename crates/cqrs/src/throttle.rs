@@ -111,7 +111,7 @@ mod tests {
             Ok(Batch::empty(shard))
         }
 
-        async fn news(&self, _: &Checkpoint, polling: Polling) -> Result<()> {
+        async fn wait_for_events(&self, _: &Checkpoint, polling: Polling) -> Result<()> {
             let poll = || async {
                 *self.polls.lock() += 1;
                 Ok(())

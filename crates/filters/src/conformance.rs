@@ -61,14 +61,14 @@ impl Fixture {
         }
     }
 
-    /// Returns the filter's answer for each of `hashes`. Also asserts that `look`, the synchronous form of
+    /// Returns the filter's answer for each of `hashes`. Also asserts that `try_check`, the synchronous form of
     /// `check`, gives the same answer or none.
     async fn check(&self, hashes: &[u64]) -> Vec<Answer> {
         let answers = expect_ok(self.filter.check(hashes).await);
         assert_eq!(answers.len(), hashes.len());
 
         for (hash, answer) in hashes.iter().zip(&answers) {
-            if let Some(sync_answer) = self.filter.look(*hash) {
+            if let Some(sync_answer) = self.filter.try_check(*hash) {
                 assert_eq!(sync_answer, *answer, "`look` and `check` disagree");
             }
         }

@@ -88,7 +88,7 @@ struct Inner {
     late_keys: Option<u64>,
     /// The fingerprint of the hasher.
     hasher: u64,
-    /// Whether the user has set the hasher. If not, the first call of `asked_with` records its hasher in the
+    /// Whether the user has set the hasher. If not, the first call of `check_hasher` records its hasher in the
     /// directory.
     is_hasher_configured: bool,
     current: ArcSwap<CurrentFilters>,
@@ -314,7 +314,7 @@ impl Membership for Local {
     }
 
     #[inline]
-    fn look(&self, hash: u64) -> Option<Answer> {
+    fn try_check(&self, hash: u64) -> Option<Answer> {
         Some(self.answer(hash))
     }
 
@@ -331,7 +331,7 @@ impl Membership for Local {
     }
 
     /// Checks that the stored filter was built with the hasher that has this fingerprint.
-    fn asked_with(&self, hasher: u64) -> Result<()> {
+    fn check_hasher(&self, hasher: u64) -> Result<()> {
         let Inner {
             hasher: configured,
             is_hasher_configured,

@@ -65,8 +65,7 @@ backends::contract! {
 
         /// Checks one hash without I/O. Returns `None` if the answer needs a round trip, in which case you
         /// should call [`check`](Self::check).
-        #[doc(alias = "try_check")]
-        fn look(&self, hash: u64) -> Option<Answer>;
+        fn try_check(&self, hash: u64) -> Option<Answer>;
 
         /// Returns, for each of `hashes` in order, whether the database may have a row with that key. Over a
         /// network, all hashes share one round trip.
@@ -148,8 +147,7 @@ backends::contract! {
         ///
         /// [`Config`](crate::ErrorKind::Config) if the filter was built with a different hasher, because it
         /// would report existing keys as absent.
-        #[doc(alias = "check_hasher")]
-        fn asked_with(&self, hasher: u64) -> Result<()>;
+        fn check_hasher(&self, hasher: u64) -> Result<()>;
     }
 }
 

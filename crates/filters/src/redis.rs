@@ -271,12 +271,12 @@ impl Membership for HostedBloom {
     }
 
     /// Always returns `None`, because every answer needs a round trip. Use `check` instead.
-    fn look(&self, _: u64) -> Option<Answer> {
+    fn try_check(&self, _: u64) -> Option<Answer> {
         None
     }
 
     /// Compares `hasher` with [`HostedBuilder::hasher`]. If you have not set that, every hasher is accepted.
-    fn asked_with(&self, hasher: u64) -> Result<()> {
+    fn check_hasher(&self, hasher: u64) -> Result<()> {
         if !self.is_hasher_configured || hasher == self.settings.hasher {
             return Ok(());
         }

@@ -74,8 +74,7 @@ pub struct Origin {
 pub trait Acknowledge: fmt::Debug + Send + Sync {
     /// Called just before the message at `position` is delivered to a subscriber. Return `false` to skip the message,
     /// for example because its partition has been reassigned to another process.
-    #[doc(alias = "claim")]
-    fn take(&self, position: u64) -> bool;
+    fn claim(&self, position: u64) -> bool;
 
     /// Called when the message at this position is acknowledged, possibly more than once and in any order.
     fn acknowledge(&self, position: u64);
@@ -87,19 +86,18 @@ pub struct Receipt {
     /// The callback to notify when the message is acknowledged, or `None` if the backend needs no acknowledgement.
     pub log: Option<Arc<dyn Acknowledge>>,
     /// The position that the backend has assigned to the message, such as a Kafka offset.
-    #[doc(alias = "position", alias = "offset")]
-    pub place: u64,
+    pub position: u64,
 }
 
 impl Receipt {
     /// Tells the backend that a subscriber is about to receive the message, and returns whether it may.
     pub(crate) fn claim(&self) -> bool {
-        self.log.as_ref().is_none_or(|log| log.take(self.place))
+        self.log.as_ref().is_none_or(|log| log.claim(self.position))
     }
 
     pub(crate) fn acknowledge(&self) {
         if let Some(log) = &self.log {
-            log.acknowledge(self.place);
+            log.acknowledge(self.position);
         }
     }
 }

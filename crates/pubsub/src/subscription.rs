@@ -84,8 +84,7 @@ pub trait SubscriptionHook: fmt::Debug + Send + Sync {
     fn position(&self) -> Option<Position>;
 
     /// Called to acknowledge the message at `position`, when the subscriber asks for the event after that message.
-    #[doc(alias = "advance")]
-    fn pass(&mut self, position: u64);
+    fn advance(&mut self, position: u64);
 }
 
 impl Subscription {
@@ -195,7 +194,7 @@ impl Subscription {
         if let Some(last_receipt) = self.last_receipt.take() {
             last_receipt.acknowledge();
             if let Some(hook) = &mut self.hook {
-                hook.pass(last_receipt.place);
+                hook.advance(last_receipt.position);
             }
         }
 

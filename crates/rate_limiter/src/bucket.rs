@@ -68,7 +68,7 @@ pub struct BucketState {
 
 impl State for BucketState {
     #[inline]
-    fn fresh_at(&self) -> u64 {
+    fn expires_at(&self) -> u64 {
         self.whole_at
     }
 

@@ -54,7 +54,7 @@ fn write_state(out: &mut Vec<u8>, state: &AnyState) {
             write_fields(out, b'c', &[*end, counts, u64::from(*period_log2)]);
         }
         AnyState::Log(log) => {
-            write_fields(out, b'l', &[log.fresh_at(), log.entries().count() as u64]);
+            write_fields(out, b'l', &[log.expires_at(), log.entries().count() as u64]);
             for (at, cost) in log.entries() {
                 out.extend(at.to_be_bytes());
                 out.extend(cost.to_be_bytes());
@@ -126,7 +126,7 @@ fn read_state(bytes: &mut &[u8], depth: usize) -> Option<AnyState> {
 fn read_log(bytes: &mut &[u8]) -> Option<LogState> {
     const ENTRY_LEN: usize = 12;
 
-    let fresh_at = read_number(bytes)?;
+    let expires_at = read_number(bytes)?;
     let len = read_count(bytes)?.checked_mul(ENTRY_LEN)?;
 
     let mut entries = Vec::new();
@@ -135,7 +135,7 @@ fn read_log(bytes: &mut &[u8]) -> Option<LogState> {
         entries.push((u64::from_be_bytes(*at), u32::from_be_bytes(cost.try_into().ok()?)));
     }
 
-    LogState::from_entries(fresh_at, entries)
+    LogState::from_entries(expires_at, entries)
 }
 
 /// Reads the length of a list. Each item takes at least one byte, so a larger number is damaged.

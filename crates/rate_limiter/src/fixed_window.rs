@@ -166,7 +166,7 @@ impl Rule for FixedWindow {
     }
 
     /// Moves the stored window back if the clock was set back.
-    fn mend(&self, state: &mut WindowState, now: u64) {
+    fn repair(&self, state: &mut WindowState, now: u64) {
         let current = self.current(*state, now.min(MAX_TIME));
         if current.end < state.end {
             *state = current;
@@ -188,7 +188,7 @@ const MAX_PACKED_TAKEN: u64 = (1 << TAKEN_BITS) - 1;
 
 impl State for WindowState {
     #[inline]
-    fn fresh_at(&self) -> u64 {
+    fn expires_at(&self) -> u64 {
         self.end
     }
 

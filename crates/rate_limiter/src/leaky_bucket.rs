@@ -89,8 +89,8 @@ impl Rule for LeakyBucketQueue {
         self.0.refund(state, now, taken_at, cost);
     }
 
-    fn mend(&self, state: &mut BucketState, now: u64) {
-        self.0.mend(state, now);
+    fn repair(&self, state: &mut BucketState, now: u64) {
+        self.0.repair(state, now);
     }
 
     #[inline]

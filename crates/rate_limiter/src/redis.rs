@@ -104,8 +104,7 @@ pub enum OnUnderReplicated {
 #[non_exhaustive]
 pub struct Acknowledged {
     /// The store's response to the request.
-    #[doc(alias = "response")]
-    pub answer: Response,
+    pub response: Response,
     /// The number of replicas that have received the decision.
     pub replicas: u32,
 }
@@ -228,12 +227,12 @@ impl Store for RedisStore {
         if let Some(Replication { wait, .. }) = self.replication
             && !(parts.is_some() && matches!(request, Request::Peek(_)))
         {
-            let Acknowledged { answer, replicas } = self
+            let Acknowledged { response, replicas } = self
                 .decide_and_wait(key, limit, request, wait, parts.as_deref_mut())
                 .await?;
-            let result = self.require_replicas(answer, replicas);
+            let result = self.require_replicas(response, replicas);
             if let Some(parts) = parts
-                && result.as_ref().ok() != Some(&answer)
+                && result.as_ref().ok() != Some(&response)
             {
                 // The parts describe a grant that the caller does not get.
                 parts.clear();
@@ -291,7 +290,7 @@ impl Store for RedisStore {
 }
 
 impl BatchStore for RedisStore {
-    async fn ask_many(&self, limit: &Limit, requests: &[(&[u8], Request)]) -> Vec<Result<Response>> {
+    async fn decide_many(&self, limit: &Limit, requests: &[(&[u8], Request)]) -> Vec<Result<Response>> {
         let Ok(connection) = self.redis.connection() else {
             return requests
                 .iter()
@@ -329,8 +328,8 @@ impl RedisStore {
         let arguments = self.client.decision_arguments(limit, request, parts.is_some())?;
 
         let (reply, replicas) = client::run_and_wait(&self.redis, script, &keys, &arguments, wait).await?;
-        let answer = client::parse_decision(&reply, limit, request, parts)?;
-        Ok(Acknowledged { answer, replicas })
+        let response = client::parse_decision(&reply, limit, request, parts)?;
+        Ok(Acknowledged { response, replicas })
     }
 
     /// Lets equal requests share a call of the script, and its wait for replicas.

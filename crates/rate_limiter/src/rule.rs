@@ -76,8 +76,7 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
 
     /// Repairs `state` after the clock has jumped back to `now`. Without this repair, the key would stay
     /// throttled until the clock caught up with the time before the jump.
-    #[doc(alias = "repair")]
-    fn mend(&self, state: &mut Self::State, now: u64);
+    fn repair(&self, state: &mut Self::State, now: u64);
 
     /// Returns whether a [packed](State::pack) state is ahead of the clock, meaning that it holds a later time
     /// than this rule could have written by `now`. There are three possible causes:
@@ -130,8 +129,7 @@ pub(crate) fn take_up_to<R: Rule>(rule: &R, state: &mut R::State, now: u64, max:
 /// The state of a key under a rule.
 pub trait State: fmt::Debug + Default + Clone + PartialEq + Send + 'static {
     /// Returns the time, in microseconds, at which the key has its full quota again and can be evicted.
-    #[doc(alias = "expires_at")]
-    fn fresh_at(&self) -> u64;
+    fn expires_at(&self) -> u64;
 
     /// Packs the state into an integer below 2^63 - 1, or returns `None` if it does not fit. A store can update
     /// a packed state with a compare-and-swap.
@@ -148,10 +146,10 @@ pub trait State: fmt::Debug + Default + Clone + PartialEq + Send + 'static {
         Self::default()
     }
 
-    /// Like [`fresh_at`](State::fresh_at), but works on a [packed](State::pack) state.
+    /// Like [`expires_at`](State::expires_at), but works on a [packed](State::pack) state.
     #[must_use]
     fn packed_fresh_at(word: u64) -> u64 {
-        Self::unpack(word).fresh_at()
+        Self::unpack(word).expires_at()
     }
 }
 

@@ -265,7 +265,7 @@ impl Rule for SlidingWindowCounter {
     }
 
     /// Moves a state from before the clock was set back into the current window.
-    fn mend(&self, state: &mut CounterState, now: u64) {
+    fn repair(&self, state: &mut CounterState, now: u64) {
         let current = self.current(*state, now.min(MAX_TIME));
         if current.end < state.end {
             *state = current;
@@ -293,7 +293,7 @@ impl State for CounterState {
     /// Returns when the tokens expire: one period after `end`, with the period rounded up by `period_log2`. In
     /// an unused state, `end` is 0.
     #[inline]
-    fn fresh_at(&self) -> u64 {
+    fn expires_at(&self) -> u64 {
         if self.end == 0 {
             0
         } else {

@@ -30,7 +30,7 @@ pub struct LogState {
     /// The sum of the tokens.
     taken: u64,
     /// When the last entry leaves the window, in microseconds.
-    fresh_at: u64,
+    expires_at: u64,
 }
 
 impl LogState {
@@ -103,12 +103,12 @@ impl SlidingWindowLog {
     }
 
     /// If the clock was set back, moves the entries that lie in the future to `now`.
-    fn repair(&self, state: &mut LogState, now: u64) {
+    fn move_back(&self, state: &mut LogState, now: u64) {
         if self.is_set_back(state, now) {
             for entry in &mut state.entries {
                 *entry = Entry::new(entry.at().min(now), entry.cost());
             }
-            state.fresh_at = now + self.period;
+            state.expires_at = now + self.period;
         }
     }
 
@@ -144,7 +144,7 @@ impl SlidingWindowLog {
 #[cfg(any(test, fuzzing, feature = "postgres", feature = "scylla"))]
 impl LogState {
     /// A log with these entries, oldest first. `None` if they are not valid.
-    pub(crate) fn from_entries(fresh_at: u64, entries: Vec<(u64, u32)>) -> Option<Self> {
+    pub(crate) fn from_entries(expires_at: u64, entries: Vec<(u64, u32)>) -> Option<Self> {
         let is_in_order = entries.is_sorted_by_key(|(at, _)| *at);
         let is_in_range = entries
             .iter()
@@ -163,7 +163,7 @@ impl LogState {
         Some(Self {
             entries,
             taken,
-            fresh_at,
+            expires_at,
         })
     }
 }
@@ -210,7 +210,7 @@ impl Rule for SlidingWindowLog {
             return Decision::NeverFits { burst: self.tokens };
         }
 
-        self.repair(state, now);
+        self.move_back(state, now);
         self.remove_expired(state, now);
 
         if state.taken + requested > self.tokens {
@@ -220,10 +220,10 @@ impl Rule for SlidingWindowLog {
         state.taken += requested;
         let at = state.next_entry_time(now);
         state.push(at, cost);
-        state.fresh_at = at + self.period;
+        state.expires_at = at + self.period;
         Decision::allowed(
             self.tokens - state.taken,
-            Duration::from_micros(state.fresh_at - now),
+            Duration::from_micros(state.expires_at - now),
         )
     }
 
@@ -281,13 +281,13 @@ impl Rule for SlidingWindowLog {
         }
     }
 
-    fn mend(&self, state: &mut LogState, now: u64) {
-        self.repair(state, now.min(MAX_TIME));
+    fn repair(&self, state: &mut LogState, now: u64) {
+        self.move_back(state, now.min(MAX_TIME));
     }
 }
 
 impl State for LogState {
-    fn fresh_at(&self) -> u64 {
-        self.fresh_at
+    fn expires_at(&self) -> u64 {
+        self.expires_at
     }
 }

@@ -107,7 +107,7 @@ impl Rule for TokenBucket {
         *state = self.0.view(state, now).refund(u64::from(cost));
     }
 
-    fn mend(&self, state: &mut BucketState, now: u64) {
+    fn repair(&self, state: &mut BucketState, now: u64) {
         // `view` corrects a state from before the clock was set back. Only that side effect is needed.
         self.0.view(state, now);
     }
@@ -137,8 +137,8 @@ macro_rules! forward_rule_to_token_bucket {
                 self.0.refund(state, now, taken_at, cost);
             }
 
-            fn mend(&self, state: &mut crate::BucketState, now: u64) {
-                self.0.mend(state, now);
+            fn repair(&self, state: &mut crate::BucketState, now: u64) {
+                self.0.repair(state, now);
             }
 
             #[inline]

@@ -110,7 +110,7 @@ fn lease(owner: &str, until: u64) -> Lease {
 const fn append_at(index: u64, record: &[u8]) -> Append<'_> {
     Append {
         epoch: 1,
-        place: index,
+        index,
         record: Some(record),
         phase: Phase::Running,
         until: None,

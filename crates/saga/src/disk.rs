@@ -320,7 +320,7 @@ fn try_append(
     id: &str,
     append: &Append<'_>,
 ) -> rusqlite::Result<Option<bool>> {
-    let index = sql_int(append.place);
+    let index = sql_int(append.index);
 
     if let Some(head) = update_head(connection, log, id, append)? {
         if let Some(record) = append.record {
@@ -350,7 +350,7 @@ fn update_head(
     append: &Append<'_>,
 ) -> rusqlite::Result<Option<UpdatedHead>> {
     let epoch = sql_int(append.epoch);
-    let expected_length = sql_int(append.place);
+    let expected_length = sql_int(append.index);
     let new_records = i64::from(append.record.is_some());
     let now = sql_int(append.at);
 

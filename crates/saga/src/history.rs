@@ -34,13 +34,11 @@ pub struct Entry {
     /// When the record was written, in microseconds since the Unix epoch.
     pub at: u64,
     /// What happened.
-    #[doc(alias = "kind")]
-    pub what: EntryKind,
+    pub kind: EntryKind,
     /// The name of the step, if the record is about one.
     pub step: Option<String>,
     /// The reason that was recorded, such as a step's error or an operator's note. Empty if there is none.
-    #[doc(alias = "reason")]
-    pub why: String,
+    pub reason: String,
 }
 
 /// The kind of event that an [`Entry`] records.
@@ -138,7 +136,7 @@ impl History {
 
 impl Entry {
     fn of(at: u64, event: &Event<'_>, plan: &Plan) -> Self {
-        let (what, step, why) = match *event {
+        let (kind, step, why) = match *event {
             Event::Begun { .. } => (EntryKind::Begun, None, ""),
             Event::Done { step, .. } => (EntryKind::Done, Some(step), ""),
             Event::Refused { step, why } => (EntryKind::Refused, Some(step), why),
@@ -155,9 +153,9 @@ impl Entry {
 
         Self {
             at,
-            what,
+            kind,
             step: step.map(|step| plan.name(step).to_owned()),
-            why: why.to_owned(),
+            reason: why.to_owned(),
         }
     }
 }

@@ -320,7 +320,7 @@ impl SagaLog for RedisLog {
         inner.check_open("append")?;
         let partition = inner.keys(saga);
         let (head_key, records_key) = partition.of_saga(saga);
-        let [epoch, index, at] = [append.epoch, append.place, append.at].map(|number| number.to_string());
+        let [epoch, index, at] = [append.epoch, append.index, append.at].map(|number| number.to_string());
         // An empty string leaves the lease as it is.
         let until = append.until.map_or_else(String::new, |until| until.to_string());
         let phase = append.phase.number().to_string();

@@ -174,8 +174,7 @@ pub struct Append<'a> {
     /// engine that takes the saga over gets its epoch from [`SagaLog::claim`].
     pub epoch: u64,
     /// The index of the new record, which is the number of records that the saga already has.
-    #[doc(alias = "index")]
-    pub place: u64,
+    pub index: u64,
     /// The record to append, or `None` to change only the phase and the lease.
     pub record: Option<&'a [u8]>,
     /// The saga's phase after this append.

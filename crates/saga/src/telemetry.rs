@@ -96,7 +96,7 @@ pub(crate) fn register_metrics(backend: &'static str, name: &str, is_long_lived:
     }
 
     for outcome in [CLEANUP_FAILED, LOST] {
-        count_trouble(backend, name, outcome, 0);
+        count_error(backend, name, outcome, 0);
     }
 }
 
@@ -181,14 +181,14 @@ pub(crate) fn recovery_failed(saga: &SagaId, error: &Error) {
 /// Counts a failure to remove old sagas.
 #[cold]
 pub(crate) fn count_failed_cleanup(backend: &'static str, name: &str) {
-    count_trouble(backend, name, CLEANUP_FAILED, 1);
+    count_error(backend, name, CLEANUP_FAILED, 1);
 }
 
 /// Reports that the log has lost acknowledged records of a saga that this process runs.
 #[cold]
 pub(crate) fn records_lost(backend: &'static str, name: &str, saga: &SagaId, records: usize) {
     tracing::error!(%saga, records, "the log has lost records of a saga: this process is writing them again");
-    count_trouble(backend, name, LOST, 1);
+    count_error(backend, name, LOST, 1);
 }
 
 /// Reports a saga whose first record the log did not acknowledge, and whose caller is no longer waiting. After a
@@ -196,12 +196,12 @@ pub(crate) fn records_lost(backend: &'static str, name: &str, saga: &SagaId, rec
 #[cold]
 pub(crate) fn not_started(backend: &'static str, name: &str, saga: &SagaId, error: &Error) {
     tracing::error!(%saga, name, %error, "a saga may not have started, and no caller is waiting to receive the error");
-    count_trouble(backend, name, LOST, 1);
+    count_error(backend, name, LOST, 1);
 }
 
-fn count_trouble(backend: &str, name: &str, outcome: &str, troubles: u64) {
+fn count_error(backend: &str, name: &str, outcome: &str, errors: u64) {
     let labels = [(BACKEND, backend), (OUTCOME, outcome), (NAME, name)];
-    metrics::count("patterns.saga.troubles", &labels, troubles);
+    metrics::count("patterns.saga.troubles", &labels, errors);
 }
 
 fn count_outcome<T>(

@@ -3,9 +3,9 @@
 //! A backend implements [`Stream`](crate::Stream), whose [`join`](crate::Stream::join) returns a [`Member`] for
 //! each consumer. The consumer's background task calls these methods in a loop:
 //!
-//! 1. [`Member::beat`] is the heartbeat. It renews the lease, and returns the [`Assignment`] of partitions.
+//! 1. [`Member::heartbeat`] is the heartbeat. It renews the lease, and returns the [`Assignment`] of partitions.
 //!    If your server does not assign partitions itself, use an [`Assignor`].
-//! 2. [`Member::exchange`] takes a [`FetchRequest`], stores its acknowledgements, and returns the next
+//! 2. [`Member::fetch`] takes a [`FetchRequest`], stores its acknowledgements, and returns the next
 //!    entries in a [`FetchResponse`].
 //! 3. [`Member::wait`] sleeps until there may be new entries.
 //!

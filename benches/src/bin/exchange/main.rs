@@ -62,8 +62,8 @@ fn run(args: &Args) -> Result<Verdict, BoxError> {
         let mut nanos = [Vec::new(), Vec::new()];
         for round in 0..effort.rounds {
             for turn in 0..2 {
-                let place = (round + turn) % 2;
-                nanos[place].push(if place == 0 { ours.run().0 } else { theirs.run().0 });
+                let index = (round + turn) % 2;
+                nanos[index].push(if index == 0 { ours.run().0 } else { theirs.run().0 });
             }
         }
         let [ours, theirs] = nanos;

@@ -214,14 +214,14 @@ fn check(who: Who, subject: &dyn Subject, hashes: &[u64], found: &mut Vec<bool>)
 
 fn observe(subject: &dyn Subject, trials: u64, found: &mut Vec<bool>) -> Observed {
     let mut positives = 0;
-    let mut lot = Vec::with_capacity(65_536);
+    let mut batch = Vec::with_capacity(65_536);
     let end = STRANGERS + trials;
     for begin in (STRANGERS..end).step_by(65_536) {
-        lot.clear();
-        lot.extend((begin..end.min(begin + 65_536)).map(hash));
+        batch.clear();
+        batch.extend((begin..end.min(begin + 65_536)).map(hash));
         positives += subject
-            .batched(&lot, found)
-            .unwrap_or_else(|| subject.single(&lot)) as u64;
+            .batched(&batch, found)
+            .unwrap_or_else(|| subject.single(&batch)) as u64;
     }
     Observed { positives, trials }
 }

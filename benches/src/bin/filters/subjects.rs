@@ -166,11 +166,11 @@ impl<F: Filter> Subject for Ours<F> {
     }
 
     fn batched(&self, hashes: &[u64], found: &mut Vec<bool>) -> Option<usize> {
-        let lots = hashes.chunks(4_096).map(|lot| {
-            self.filter.contains_hashes(lot, found);
+        let batches = hashes.chunks(4_096).map(|batch| {
+            self.filter.contains_hashes(batch, found);
             found.iter().filter(|found| **found).count()
         });
-        Some(lots.sum())
+        Some(batches.sum())
     }
 }
 

@@ -86,10 +86,10 @@ fn compare(set: &Set, mut theirs: Sublist, effort: Effort) -> Result<[CaseReport
     }
     let mut nanos = [const { Vec::new() }; 5];
     for round in 0..effort.rounds {
-        for place in 0..nanos.len() {
+        for index in 0..nanos.len() {
             // Each round begins with another subject.
-            let place = (round + place) % nanos.len();
-            nanos[place].push(match place {
+            let index = (round + index) % nanos.len();
+            nanos[index].push(match index {
                 0 => turn(&routes, set, Turn::Match, 1, effort.slot)?,
                 1 => turn(&routes, set, Turn::ParseAndMatch, 1, effort.slot)?,
                 2 => turn(&routes, set, Turn::Match, 2, effort.slot)?,

@@ -60,8 +60,8 @@ fn words() -> (Vec<String>, Vec<String>) {
     let mut first = 0;
     for _ in 1..5 {
         let last = topics.len();
-        for place in first..last {
-            topics.extend(WORDS.map(|word| format!("{}.{word}", topics[place])));
+        for index in first..last {
+            topics.extend(WORDS.map(|word| format!("{}.{word}", topics[index])));
         }
         first = last;
     }

@@ -26,7 +26,7 @@ pub(crate) trait Key: Hash + Eq + Clone + Send + Sync + 'static {
     fn text(&self) -> Option<&str>;
 
     /// The index of the key in an array, if it is a number.
-    fn place(&self) -> Option<usize>;
+    fn index(&self) -> Option<usize>;
 }
 
 impl Key for u64 {
@@ -34,7 +34,7 @@ impl Key for u64 {
         None
     }
 
-    fn place(&self) -> Option<usize> {
+    fn index(&self) -> Option<usize> {
         usize::try_from(*self).ok()
     }
 }
@@ -44,7 +44,7 @@ impl Key for String {
         Some(self)
     }
 
-    fn place(&self) -> Option<usize> {
+    fn index(&self) -> Option<usize> {
         None
     }
 }
@@ -126,7 +126,7 @@ where
     let amount = always(outcome);
     let mut subjects = ours(clock, amount)?;
     subjects.extend(governor(governors, amount)?);
-    if inputs.keys()[0].place().is_some() {
+    if inputs.keys()[0].index().is_some() {
         subjects.push(floor(clock.clone(), inputs.keys().len(), outcome));
     }
     Ok(subjects)
@@ -193,7 +193,7 @@ fn throttlecrab<K: Key>(amount: Amount) -> Subject<K> {
 fn floor<K: Key>(clock: impl Clock, keys: usize, outcome: Outcome) -> Subject<K> {
     let words: Box<[AtomicU64]> = (0..keys).map(|_| AtomicU64::new(0)).collect();
     Subject::new("floor", Role::Other, move |key: &K| {
-        let word = key.place().and_then(|place| words.get(place));
+        let word = key.index().and_then(|index| words.get(index));
         word.is_some_and(|word| touch(word, clock.now().as_micros(), outcome))
     })
 }

@@ -121,9 +121,9 @@ fn flood(args: &Args, quota: Quota, on_full: OnFull) -> Result<Flood, BoxError> 
             }
             was_rebuilt();
         }
-        for (place, share) in [10, 50, 100].into_iter().enumerate() {
+        for (index, share) in [10, 50, 100].into_iter().enumerate() {
             if request + 1 == args.requests * share / 100 {
-                held[place] = rss()?.saturating_sub(before);
+                held[index] = rss()?.saturating_sub(before);
             }
         }
     }

@@ -18,7 +18,7 @@ pub(crate) fn was_rebuilt() -> bool {
     looked_at > MORE_THAN_A_SEARCH
 }
 
-/// A limit whose states count the calls of [`State::fresh_at`].
+/// A limit whose states count the calls of [`State::expires_at`].
 #[derive(Clone, Debug)]
 pub(crate) struct Watched(pub(crate) Limit);
 
@@ -44,8 +44,8 @@ impl Rule for Watched {
         self.0.refund(&mut state.0, now, taken_at, cost);
     }
 
-    fn mend(&self, state: &mut WatchedState, now: u64) {
-        self.0.mend(&mut state.0, now);
+    fn repair(&self, state: &mut WatchedState, now: u64) {
+        self.0.repair(&mut state.0, now);
     }
 
     fn is_ahead(&self, word: u64, now: u64) -> bool {
@@ -54,9 +54,9 @@ impl Rule for Watched {
 }
 
 impl State for WatchedState {
-    fn fresh_at(&self) -> u64 {
+    fn expires_at(&self) -> u64 {
         LOOKED_AT.store(LOOKED_AT.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
-        self.0.fresh_at()
+        self.0.expires_at()
     }
 
     fn pack(&self) -> Option<u64> {

@@ -69,10 +69,10 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
     // The first round is a warm-up.
     for round in 0..=args.rounds {
         for turn in 0..2 {
-            let place = ((round + turn) % 2) as usize;
-            let rate = rate(args, [&ours, &theirs][place], round).await?;
+            let index = ((round + turn) % 2) as usize;
+            let rate = rate(args, [&ours, &theirs][index], round).await?;
             if round > 0 {
-                rates[place].push(rate);
+                rates[index].push(rate);
             }
         }
     }

@@ -65,8 +65,8 @@ impl Service {
 pub(crate) struct Waiting(Child);
 
 impl Waiting {
-    pub(crate) fn start(place: &str, gateway: &Gateway) -> Self {
-        let flags = format!("serve {place} --listen 127.0.0.1:0 --sms {}", gateway.url);
+    pub(crate) fn start(location: &str, gateway: &Gateway) -> Self {
+        let flags = format!("serve {location} --listen 127.0.0.1:0 --sms {}", gateway.url);
         let command = &mut BINARY.command(&flags);
 
         Self(
@@ -128,8 +128,8 @@ fn a_second_service_in_a_folder_stands_by_and_takes_over() {
 fn a_service_is_not_ready_while_its_server_is_down(program: &str) {
     let mut server = RedisServer::builder(program).start().unwrap();
     // The service may send for this long without a sign of the server.
-    let place = format!("--backend {} --lease 10min", server.url());
-    let service = Waiting::start(&place, &Gateway::start()).answers();
+    let location = format!("--backend {} --lease 10min", server.url());
+    let service = Waiting::start(&location, &Gateway::start()).answers();
     let status = || ask(service.1, "GET", "/readyz", &Value::Null).unwrap().0;
     assert_eq!(status(), 200);
     server.kill().unwrap();
@@ -145,17 +145,17 @@ fn a_service_that_stands_by_takes_over_what_is_in_postgres(url: &str) {
     ));
 }
 
-fn takes_over(place: &str) {
+fn takes_over(location: &str) {
     let gateway = Gateway::start();
-    let first = Waiting::start(place, &gateway).answers();
-    let second = Waiting::start(place, &gateway).stands_by();
+    let first = Waiting::start(location, &gateway).answers();
+    let second = Waiting::start(location, &gateway).stands_by();
     let reach = json!({ "phone": "+491234" });
     assert_eq!(ask(first.1, "PUT", "/people/ada", &reach).unwrap().0, 200);
 
     let mut client = Client::default();
     client
         .waiting
-        .extend((0..BATCH).map(|place| (place.to_string(), Fate::Sent)));
+        .extend((0..BATCH).map(|location| (location.to_string(), Fate::Sent)));
     client.post(first.1);
     assert!(client.waiting.is_empty());
     drop(first);
@@ -273,17 +273,17 @@ fn after_kills_all_that_was_acknowledged_holds_and_only_what_was_in_flight_comes
             assert_eq!(ask(service.1, "PUT", "/people/ada", &reach).unwrap().0, 200);
         }
 
-        for place in 0..BATCH {
-            let fate = match place / clients.len() % 8 {
+        for location in 0..BATCH {
+            let fate = match location / clients.len() % 8 {
                 5 => Fate::Reminder,
                 6 => Fate::Cancelled,
                 7 => Fate::Scheduled,
                 _ => Fate::Sent,
             };
 
-            clients[place % clients.len()]
+            clients[location % clients.len()]
                 .waiting
-                .push_back((format!("{life}.{place}"), fate));
+                .push_back((format!("{life}.{location}"), fate));
         }
 
         let end = gateway.count() + 1 + random.below(BATCH as u64 / 2) as usize;

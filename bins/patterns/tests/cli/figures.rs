@@ -248,9 +248,9 @@ fn leaderboard_shows_the_sums_of_the_points() {
     let report = ShortReport::of("realtime-dashboard --requests 200 --participants 3 --reads 0");
     report.assert_work(200, "updates");
     report.assert_row("checks", "each equal to a full recount");
-    for (place, (points, participant)) in [("1st place", scores[2]), ("2nd place", scores[1])] {
+    for (label, (points, participant)) in [("1st place", scores[2]), ("2nd place", scores[1])] {
         assert_eq!(
-            report.numbers(place),
+            report.numbers(label),
             [points as f64, f64::from(participant)],
             "{report}"
         );

@@ -79,13 +79,13 @@ fn missing_repeated_and_reordered_messages_are_detected() {
     // index.
     let without = |missing: &[usize]| -> Vec<Step> {
         (0..all.len())
-            .filter(|place| !missing.contains(place))
-            .map(|place| all[place])
+            .filter(|index| !missing.contains(index))
+            .map(|index| all[index])
             .collect()
     };
 
-    let with = |place: usize, step: Step, mut steps: Vec<Step>| {
-        steps.insert(place, step);
+    let with = |index: usize, step: Step, mut steps: Vec<Step>| {
+        steps.insert(index, step);
         steps
     };
 

@@ -170,7 +170,7 @@ impl RunState {
                 let response = store
                     .decide_acknowledged(&key, limit, Request::Take(1), *replicas, ACK_TIMEOUT)
                     .await?;
-                let decision = response.answer.decision;
+                let decision = response.response.decision;
                 if decision.is_allowed() && response.replicas < *replicas {
                     self.under_acknowledged.fetch_add(1, Ordering::Relaxed);
                 }
@@ -185,7 +185,7 @@ impl RunState {
         let keys: Vec<[u8; 8]> = keys.iter().map(|key| key.to_be_bytes()).collect();
         let requests: Vec<_> = keys.iter().map(|key| (&key[..], Request::Take(1))).collect();
 
-        let responses = store.ask_many(&self.limit, &requests).await;
+        let responses = store.decide_many(&self.limit, &requests).await;
         responses
             .into_iter()
             .map(|response| Ok(response?.decision))

@@ -64,8 +64,8 @@ impl MeasuredPhase {
         if let Some((start, _)) = self.start.get() {
             subtract!(total - start:
                 hits stale_hits negative_hits filtered filter_errors misses coalesced loads failed_loads
-                refreshes refreshes_skipped refused_revoked refused_older refused_tie not_kept writes
-                invalidations invalidations_queued invalidations_dropped invalidations_under store_errors
+                refreshes refreshes_skipped refused_revoked refused_older refused_tie rejected writes
+                invalidations invalidations_queued invalidations_dropped under_replicated store_errors
             );
         }
         total

@@ -42,7 +42,7 @@ pub struct Subscription {
 }
 
 impl Redis {
-    /// Subscribes to channels on a dedicated connection, and returns immediately. The first event is `Linked`
+    /// Subscribes to channels on a dedicated connection, and returns immediately. The first event is `Subscribed`
     /// if the server confirms every channel, and `Lost` if subscribing fails.
     ///
     /// The subscription reconnects with a backoff of up to 0.8 s until you drop it, even after
@@ -54,7 +54,7 @@ impl Redis {
     ///
     /// The subscription buffers up to `capacity` messages, with a total size of up to 64 MiB. A single larger
     /// message can exceed that size. When the buffer is full, you get a `Lost` event, and further messages are
-    /// dropped and counted in [`Subscription::dropped`]. You get `Linked` again once you have read the buffered
+    /// dropped and counted in [`Subscription::dropped`]. You get `Subscribed` again once you have read the buffered
     /// messages.
     ///
     /// On a cluster, every node receives all messages. The subscription connects to one master that is in

@@ -104,7 +104,7 @@ fn title(report: &Report, name: &str, screen: &Screen) -> String {
     let (word, style) = status(report);
     let durability = report.durability.as_ref();
     let is_stored = durability.is_some_and(|it| it.survives > Survives::Nothing);
-    let place = match report.subject.backend.as_deref() {
+    let storage = match report.subject.backend.as_deref() {
         None => "",
         // Some commands also use this backend for a directory.
         Some("memory") if is_stored => " on disk",
@@ -114,7 +114,7 @@ fn title(report: &Report, name: &str, screen: &Screen) -> String {
 
     let outcome = report.objection().unwrap_or_else(|| amount(report));
     let line = format!(
-        "{}  {name}{place}{}: {outcome}",
+        "{}  {name}{storage}{}: {outcome}",
         screen.paint(style, word),
         report.subject.circumstances()
     );

@@ -63,9 +63,9 @@ fn a_failed_run_is_a_regression_however_fast_and_is_no_baseline() {
         let text = broken.show(&good, &failed).to_string();
         assert!(text.ends_with("B is worse: a run of it has failed\n"), "{text}");
 
-        let mended = compare(&failed, &good);
-        assert_eq!(mended.status(), ExitStatus::Ok);
-        let text = mended.show(&failed, &good).to_string();
+        let repaired = compare(&failed, &good);
+        assert_eq!(repaired.status(), ExitStatus::Ok);
+        let text = repaired.show(&failed, &good).to_string();
         assert!(text.ends_with("cannot tell: a run of A has failed\n"), "{text}");
     }
 }
@@ -183,7 +183,7 @@ fn processor_time_decides_where_it_is_used_and_throughput_where_it_is_not() {
             .map(|result| result.measure)
     };
 
-    assert_eq!(decides(&[report(1_000)]), Some(Measure::ByProcessorTime));
+    assert_eq!(decides(&[report(1_000)]), Some(Measure::ByCpuTime));
     let mut waiting = report(1_000);
     waiting.summary.cpu_s = 0.1;
     assert_eq!(decides(&[waiting]), Some(Measure::Throughput));

@@ -134,7 +134,7 @@ fn the_subject_the_highlights_and_the_example_of_a_stored_report_stay_text() {
     json["subject"]["servers"] = [""].as_slice().into();
     json["subject"]["conditions"] = [""].as_slice().into();
 
-    for place in [
+    for pointer in [
         "/subject/algorithms/0",
         "/subject/backend",
         "/subject/servers/0",
@@ -148,11 +148,11 @@ fn the_subject_the_highlights_and_the_example_of_a_stored_report_stay_text() {
         "/example/events/1/text",
     ] {
         let mut json = json.clone();
-        *json.pointer_mut(place).unwrap() = markup.into();
+        *json.pointer_mut(pointer).unwrap() = markup.into();
 
         let page = render(&serde_json::from_value(json).unwrap());
         check_tags(&page).unwrap();
-        assert!(page.contains("&lt;img") && !page.contains("<img"), "{place}");
+        assert!(page.contains("&lt;img") && !page.contains("<img"), "{pointer}");
     }
 }
 

@@ -239,11 +239,11 @@ pub(crate) fn huge() -> Report {
     report.service = most();
     report.response = most();
 
-    let class = |place: usize| ClassReport {
-        label: format!("{place} {}", "long ".repeat(200)),
-        name: place.to_string(),
-        kind: [ClassKind::Success, ClassKind::Rejected, ClassKind::Error][place % 3],
-        count: u64::MAX - place as u64,
+    let class = |index: usize| ClassReport {
+        label: format!("{index} {}", "long ".repeat(200)),
+        name: index.to_string(),
+        kind: [ClassKind::Success, ClassKind::Rejected, ClassKind::Error][index % 3],
+        count: u64::MAX - index as u64,
         service: most(),
         response: most(),
         messages: vec!["message ".repeat(1_000); 3],

@@ -123,9 +123,9 @@ fn the_schema_and_a_full_report_have_the_same_fields() {
 
 #[test]
 fn every_field_is_required_and_explained_and_no_other_is_allowed() {
-    fn check(schema: &Value, place: &str) {
+    fn check(schema: &Value, pointer: &str) {
         if let Some(properties) = schema["properties"].as_object() {
-            assert_eq!(schema["additionalProperties"], false, "{place}");
+            assert_eq!(schema["additionalProperties"], false, "{pointer}");
 
             let required: BTreeSet<&str> = schema["required"]
                 .as_array()
@@ -135,7 +135,7 @@ fn every_field_is_required_and_explained_and_no_other_is_allowed() {
                 .collect();
 
             // Earlier reports lack these members, and remain valid.
-            let added: &[&str] = match place {
+            let added: &[&str] = match pointer {
                 "" => &[
                     "subject",
                     "highlights",
@@ -155,11 +155,11 @@ fn every_field_is_required_and_explained_and_no_other_is_allowed() {
                 .keys()
                 .map(String::as_str)
                 .filter(|name| !added.contains(name));
-            assert_eq!(required, original.collect(), "{place}");
+            assert_eq!(required, original.collect(), "{pointer}");
 
             for (name, property) in properties {
                 let explained = property["description"].is_string() || property["$ref"].is_string();
-                assert!(explained, "{place}/{name}");
+                assert!(explained, "{pointer}/{name}");
 
                 let has_unit = |unit: &str| {
                     property["description"]
@@ -172,7 +172,7 @@ fn every_field_is_required_and_explained_and_no_other_is_allowed() {
                     ("elapsed_s", "in seconds"),
                     ("mean_ns", "in nanoseconds"),
                 ] {
-                    assert!(!name.ends_with(ending) || has_unit(unit), "{place}/{name}");
+                    assert!(!name.ends_with(ending) || has_unit(unit), "{pointer}/{name}");
                 }
             }
         }
@@ -200,13 +200,13 @@ fn whatever_is_wrong_is_found() {
         ("/config/seed", 1.into()),
     ];
 
-    for (place, wrong) in changes {
+    for (pointer, wrong) in changes {
         let mut report = serde_json::to_value(full()).unwrap();
-        *report.pointer_mut(place).unwrap() = wrong;
+        *report.pointer_mut(pointer).unwrap() = wrong;
         let faults = faults(&report);
         assert!(
-            faults.iter().any(|fault| fault.starts_with(place)),
-            "{place}: {faults:?}"
+            faults.iter().any(|fault| fault.starts_with(pointer)),
+            "{pointer}: {faults:?}"
         );
     }
 
@@ -237,57 +237,57 @@ fn a_figure_that_is_no_number_does_not_pass_for_one() {
     let value = serde_json::to_value(no_numbers()).unwrap();
     let faults = faults(&value);
 
-    for place in [
+    for pointer in [
         "/summary/ops_per_s",
         "/ceilings/0/ops_per_s",
         "/service/mean_ns",
         "/harness/noop_ns",
     ] {
         assert!(
-            faults.iter().any(|fault| fault.starts_with(place)),
-            "{place}: {faults:?}"
+            faults.iter().any(|fault| fault.starts_with(pointer)),
+            "{pointer}: {faults:?}"
         );
     }
 
     serde_json::from_value::<Report>(value).unwrap_err();
 }
 
-fn fields_of_schema(root: &Value, schema: &Value, place: &str, fields: &mut BTreeSet<String>) {
+fn fields_of_schema(root: &Value, schema: &Value, pointer: &str, fields: &mut BTreeSet<String>) {
     if let Some(reference) = schema["$ref"].as_str() {
         let target = root.pointer(reference.trim_start_matches('#')).unwrap();
-        fields_of_schema(root, target, place, fields);
+        fields_of_schema(root, target, pointer, fields);
     }
 
     for option in schema["anyOf"].as_array().into_iter().flatten() {
-        fields_of_schema(root, option, place, fields);
+        fields_of_schema(root, option, pointer, fields);
     }
 
     if schema["items"].is_object() {
-        fields_of_schema(root, &schema["items"], &format!("{place}/*"), fields);
+        fields_of_schema(root, &schema["items"], &format!("{pointer}/*"), fields);
     }
 
     for (name, property) in schema["properties"].as_object().into_iter().flatten() {
-        let place = format!("{place}/{name}");
-        fields.insert(place.clone());
-        fields_of_schema(root, property, &place, fields);
+        let pointer = format!("{pointer}/{name}");
+        fields.insert(pointer.clone());
+        fields_of_schema(root, property, &pointer, fields);
     }
 }
 
-fn fields_of_value(value: &Value, place: &str, fields: &mut BTreeSet<String>) {
+fn fields_of_value(value: &Value, pointer: &str, fields: &mut BTreeSet<String>) {
     match value {
         // The names of flags depend on the binary.
-        Value::Object(_) if place == "/config" => {}
+        Value::Object(_) if pointer == "/config" => {}
         Value::Object(members) => {
             for (name, member) in members {
-                let place = format!("{place}/{name}");
-                fields.insert(place.clone());
-                fields_of_value(member, &place, fields);
+                let pointer = format!("{pointer}/{name}");
+                fields.insert(pointer.clone());
+                fields_of_value(member, &pointer, fields);
             }
         }
         Value::Array(items) => {
             items
                 .iter()
-                .for_each(|item| fields_of_value(item, &format!("{place}/*"), fields));
+                .for_each(|item| fields_of_value(item, &format!("{pointer}/*"), fields));
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }

@@ -119,7 +119,7 @@ impl<K: Eq, T: Expires, L: Default> Shard<K, T, L> {
             uses: 0,
         });
         if let Some((weights, weight)) = self.weights.as_ref().zip(weight) {
-            self.table.extra_mut(index).place = weights.next_place();
+            self.table.extra_mut(index).position = weights.next_position();
             self.set_weight(index, weight);
         }
         (index, evicted)
@@ -149,7 +149,7 @@ impl<K: Eq, T: Expires, L: Default> Shard<K, T, L> {
     pub(super) fn make_most_recent(&mut self, index: u32) {
         self.table.move_to_front(index, Queue::Main);
         if let Some(weights) = &self.weights {
-            self.table.extra_mut(index).place = weights.latest_place();
+            self.table.extra_mut(index).position = weights.latest_position();
         }
     }
 
@@ -206,7 +206,7 @@ impl<K: Eq, T: Expires, L: Default> Shard<K, T, L> {
     fn move_to_front(&mut self, index: u32, queue: Queue) {
         if let Some(weights) = &self.weights {
             weights.record_move(self.table[index].queue, queue, self.table.extra(index).weight);
-            self.table.extra_mut(index).place = weights.next_place();
+            self.table.extra_mut(index).position = weights.next_position();
         }
         self.table.move_to_front(index, queue);
     }

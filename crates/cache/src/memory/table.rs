@@ -48,7 +48,7 @@ pub(crate) struct Extra {
     /// by the time it is removed.
     pub(super) weight: u64,
     /// When the node entered its queue, as a store-wide sequence number.
-    pub(super) place: u64,
+    pub(super) position: u64,
 }
 
 /// The queues that a node can be in.

@@ -23,7 +23,7 @@ pub(super) struct Weights {
     /// The part of `total` that is in the small queues of S3-FIFO.
     small: AtomicU64,
     /// Counts the entries that have entered a queue in any shard.
-    places: AtomicU64,
+    positions: AtomicU64,
     /// The keys that were evicted for their weight. The ghost of a shard is sized by its capacity, which may be far
     /// above the number of values that fit.
     ghost: Mutex<Ghost>,
@@ -92,13 +92,13 @@ impl Weights {
     }
 
     /// Returns a place after all earlier ones.
-    pub(super) fn next_place(&self) -> u64 {
-        self.places.fetch_add(1, Relaxed) + 1
+    pub(super) fn next_position(&self) -> u64 {
+        self.positions.fetch_add(1, Relaxed) + 1
     }
 
     /// Returns the last place again, so that hits write to no memory that shards share.
-    pub(super) fn latest_place(&self) -> u64 {
-        self.places.load(Relaxed)
+    pub(super) fn latest_position(&self) -> u64 {
+        self.positions.load(Relaxed)
     }
 
     /// Remembers an evicted key for about as many evictions as the store has `entries`.

@@ -1,6 +1,6 @@
 //! Subscribes to the invalidations that a store on Redis publishes, so that copies in memory can be dropped.
 //!
-//! The event `Lost` means that invalidations may be missing from now on, and `Linked` that all of them
+//! The event `Lost` means that invalidations may be missing from now on, and `Subscribed` that all of them
 //! arrive.
 
 use backends::{Error, ErrorKind, Result, Subscription, SubscriptionEvent};
@@ -19,7 +19,7 @@ const QUEUE_CAPACITY: usize = 10_000;
 struct RedisInvalidations {
     subscription: Subscription,
     /// A message that cannot be decoded is reported as `Lost`, so that all copies are dropped. The
-    /// subscription still works, so the next event is `Linked`.
+    /// subscription still works, so the next event is `Subscribed`.
     must_report_linked: bool,
 }
 
@@ -52,11 +52,11 @@ impl<K: Key> InvalidationStream<K> for RedisInvalidations {
     fn next(&mut self) -> BoxFuture<'_, Option<InvalidationEvent<K>>> {
         Box::pin(async {
             if std::mem::take(&mut self.must_report_linked) {
-                return Some(InvalidationEvent::Linked);
+                return Some(InvalidationEvent::Subscribed);
             }
 
             Some(match self.subscription.next().await? {
-                SubscriptionEvent::Linked => InvalidationEvent::Linked,
+                SubscriptionEvent::Subscribed => InvalidationEvent::Subscribed,
                 SubscriptionEvent::Message { payload, .. } => match decode_invalidation(&payload) {
                     Some((key, floor)) => InvalidationEvent::Invalidated { key, floor },
                     None => {

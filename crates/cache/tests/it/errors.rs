@@ -122,7 +122,7 @@ async fn a_row_that_was_written_is_never_reported_as_a_call_without_effect() {
         assert_eq!(class_of(error), of_write);
     }
 
-    let not_durable = WriteError::Under {
+    let not_durable = WriteError::UnderReplicated {
         got: Acks::default(),
         want: Ack::Replicas(1),
     };

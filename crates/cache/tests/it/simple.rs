@@ -376,7 +376,7 @@ async fn a_cache_that_keeps_nothing_says_why_until_it_serves_a_value() {
     };
 
     read_heavy(9).await;
-    assert_eq!(ages.stats().not_kept, 9);
+    assert_eq!(ages.stats().rejected, 9);
     assert!(ages.last_rejection().unwrap().contains("weighs 37"));
     ages.health().await.unwrap();
 

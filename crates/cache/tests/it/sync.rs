@@ -23,7 +23,7 @@ const HOUR: Duration = Duration::from_hours(1);
 
 /// Where a caller runs.
 #[derive(Clone, Copy, PartialEq)]
-enum Place {
+enum Location {
     Thread,
     CurrentThreadRuntime,
     MultiThreadRuntime,
@@ -31,15 +31,15 @@ enum Place {
     TaskWithoutBudget,
 }
 
-const PLACES: [Place; 5] = [
-    Place::Thread,
-    Place::CurrentThreadRuntime,
-    Place::MultiThreadRuntime,
-    Place::PausedRuntime,
-    Place::TaskWithoutBudget,
+const LOCATIONS: [Location; 5] = [
+    Location::Thread,
+    Location::CurrentThreadRuntime,
+    Location::MultiThreadRuntime,
+    Location::PausedRuntime,
+    Location::TaskWithoutBudget,
 ];
 
-impl Place {
+impl Location {
     /// Runs `call` in a new place of this kind. Only the paused runtime has timers.
     fn spawn<T: Send + 'static>(
         self,
@@ -75,7 +75,7 @@ struct HeldLoad {
 }
 
 impl HeldLoad {
-    fn start(place: Place, numbers: &Numbers) -> Self {
+    fn start(location: Location, numbers: &Numbers) -> Self {
         let (start, started) = mpsc::sync_channel(1);
         let (result, released) = mpsc::sync_channel(1);
         let load = move || {
@@ -85,7 +85,7 @@ impl HeldLoad {
                 .unwrap_or_else(|error| resume_unwind(Box::new(error)))
         };
 
-        let caller = place.spawn(numbers, |numbers| {
+        let caller = location.spawn(numbers, |numbers| {
             numbers.try_get_with(&1, load).map_err(|error| *error)
         });
         started.recv_timeout(DEADLINE).unwrap();
@@ -116,15 +116,15 @@ fn join<T>(caller: JoinHandle<T>) -> T {
 /// Starts a caller of key 1 in each place, and returns once all are waiting. Their own loads would return 2.
 fn waiting_callers(numbers: &Numbers) -> [JoinHandle<Loaded>; 5] {
     let read = |numbers: &Numbers| numbers.try_get_with(&1, || Loaded::Ok(2)).map_err(|error| *error);
-    let callers = PLACES.map(|place| place.spawn(numbers, read));
+    let callers = LOCATIONS.map(|location| location.spawn(numbers, read));
     eventually(DEADLINE, "all callers wait", || numbers.stats().coalesced == 5);
     callers
 }
 
 #[test]
 fn every_method_works_in_every_place() {
-    for place in PLACES {
-        join(place.spawn(&Numbers::new(100), |numbers| {
+    for location in LOCATIONS {
+        join(location.spawn(&Numbers::new(100), |numbers| {
             assert_eq!(numbers.get(&1), None);
             assert_eq!(numbers.get_or_insert_with(&1, || 10), 10);
             assert_eq!(numbers.get_or_insert_with(&1, || 11), 10);
@@ -147,10 +147,10 @@ fn every_method_works_in_every_place() {
 
 #[test]
 fn callers_share_a_value_or_an_error_but_only_a_value_is_cached() {
-    for place in PLACES {
+    for location in LOCATIONS {
         for loaded in [Ok(1), Err("down")] {
             let numbers = builder().build_sync();
-            let load = HeldLoad::start(place, &numbers);
+            let load = HeldLoad::start(location, &numbers);
             let callers = waiting_callers(&numbers);
 
             load.finish(loaded);
@@ -163,9 +163,9 @@ fn callers_share_a_value_or_an_error_but_only_a_value_is_cached() {
 
 #[test]
 fn after_a_panic_one_waiting_caller_loads() {
-    for place in PLACES {
+    for location in LOCATIONS {
         let numbers = builder().build_sync();
-        let load = HeldLoad::start(place, &numbers);
+        let load = HeldLoad::start(location, &numbers);
         let callers = waiting_callers(&numbers);
 
         load.panic();
@@ -178,16 +178,16 @@ fn after_a_panic_one_waiting_caller_loads() {
 /// A caller waits for loads whose errors have another type than its own, so it cannot share them.
 #[test]
 fn a_caller_loads_by_itself_after_two_failures() {
-    for place in PLACES {
+    for location in LOCATIONS {
         let numbers = builder().build_sync();
-        let mut load = HeldLoad::start(Place::Thread, &numbers);
-        let caller = place.spawn(&numbers, |numbers| numbers.try_get_with(&1, || Err(2)));
+        let mut load = HeldLoad::start(Location::Thread, &numbers);
+        let caller = location.spawn(&numbers, |numbers| numbers.try_get_with(&1, || Err(2)));
         eventually(DEADLINE, "the caller waits", || numbers.stats().coalesced == 1);
 
         // Each load starts before the previous one fails, so that the caller finds another one to wait for.
         eventually(DEADLINE, "the caller gives up waiting", || {
             numbers.invalidate(&1);
-            let next = HeldLoad::start(Place::Thread, &numbers);
+            let next = HeldLoad::start(Location::Thread, &numbers);
             std::mem::replace(&mut load, next).finish(Err("down"));
             caller.is_finished()
         });
@@ -199,13 +199,13 @@ fn a_caller_loads_by_itself_after_two_failures() {
 
 #[test]
 fn a_hung_load_is_replaced_and_delays_no_later_miss() {
-    for place in PLACES {
+    for location in LOCATIONS {
         let clock = ManualClock::new();
         let builder = builder().clock(clock.clone()).time_to_live(HOUR);
         let numbers = builder.load_timeout(Duration::from_millis(20)).build_sync();
-        let hung = HeldLoad::start(Place::Thread, &numbers);
+        let hung = HeldLoad::start(Location::Thread, &numbers);
 
-        let caller = place.spawn(&numbers, |numbers| numbers.get_or_insert_with(&1, || 2));
+        let caller = location.spawn(&numbers, |numbers| numbers.get_or_insert_with(&1, || 2));
         assert_eq!(join(caller), 2);
         assert_eq!(numbers.get(&1), Some(2));
 
@@ -229,7 +229,7 @@ fn a_load_may_read_other_keys_and_its_own() {
     }
 
     let numbers = builder().build_sync();
-    let callers = PLACES.map(|place| place.spawn(&numbers, |numbers| fibonacci(numbers, 30)));
+    let callers = LOCATIONS.map(|location| location.spawn(&numbers, |numbers| fibonacci(numbers, 30)));
 
     assert_eq!(callers.map(join), [832_040; 5]);
     // One load for each key, and two that bypass the cache.
@@ -238,13 +238,13 @@ fn a_load_may_read_other_keys_and_its_own() {
 
 #[test]
 fn loads_that_read_each_other_do_not_deadlock() {
-    for place in PLACES {
+    for location in LOCATIONS {
         let numbers = builder().build_sync();
         let both_loading = Arc::new(Barrier::new(2));
 
         let callers = [(1, 2), (2, 1)].map(|(own, other)| {
             let both_loading = Arc::clone(&both_loading);
-            place.spawn(&numbers, move |numbers| {
+            location.spawn(&numbers, move |numbers| {
                 numbers.get_or_insert_with(&own, || {
                     both_loading.wait();
                     numbers.get_or_insert_with(&other, || 7)
@@ -300,7 +300,7 @@ fn a_late_load_undoes_no_change() {
 
     for change in changes {
         let numbers = builder().build_sync();
-        let late = HeldLoad::start(Place::Thread, &numbers);
+        let late = HeldLoad::start(Location::Thread, &numbers);
         let callers = waiting_callers(&numbers);
 
         change(&numbers);
@@ -318,9 +318,9 @@ fn no_read_is_older_than_a_finished_invalidation() {
         let numbers = builder().max_capacity(capacity).build_sync();
         let versions = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
 
-        let callers = PLACES.map(|place| {
+        let callers = LOCATIONS.map(|location| {
             let versions = Arc::clone(&versions);
-            place.spawn(&numbers, move |numbers| {
+            location.spawn(&numbers, move |numbers| {
                 let [written, invalidated] = &*versions;
                 for _ in 0..200 {
                     let version = written.fetch_add(1, SeqCst) + 1;
@@ -349,7 +349,7 @@ fn a_panic_after_the_load_releases_its_waiters() {
         }
     };
     let numbers = builder().max_weight(10, weigh).build_sync();
-    let load = HeldLoad::start(Place::Thread, &numbers);
+    let load = HeldLoad::start(Location::Thread, &numbers);
     let callers = waiting_callers(&numbers);
 
     load.result.send(Ok(1)).unwrap();

@@ -121,7 +121,7 @@ async fn tiered_with(
     configure: impl FnOnce(Builder) -> Builder,
 ) -> Tiered<u64, String, Shared> {
     let (tell, told) = mpsc::channel(8);
-    tell.try_send(InvalidationEvent::Linked).unwrap();
+    tell.try_send(InvalidationEvent::Subscribed).unwrap();
     let store = Memory::builder().max_capacity(100).build().unwrap();
 
     let shared = Shared {

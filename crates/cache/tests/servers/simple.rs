@@ -480,7 +480,7 @@ mod on_redis {
                 .await;
         }
 
-        assert_eq!((posts.stats().not_kept, others.stats().not_kept), (11, 10));
+        assert_eq!((posts.stats().rejected, others.stats().rejected), (11, 10));
         for (health, reason) in [
             (posts.health().await, "missing field `tags`"),
             (others.health().await, "another type"),

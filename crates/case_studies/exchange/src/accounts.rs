@@ -100,7 +100,7 @@ impl Accounts {
             }
             // The taker has met their own order. It leaves the book without a trade, so what it held is
             // freed.
-            MatchEvent::Own { price, quantity, .. } => {
+            MatchEvent::SelfTrade { price, quantity, .. } => {
                 self.release(taker, symbol, side.opposite(), price, quantity);
             }
         }
@@ -152,7 +152,7 @@ impl Accounts {
 
     /// Counts what a resting order has to hold, without taking it from what is free. For an audit.
     pub(super) fn add_held(&mut self, owner: u32, symbol: u32, order: Resting) {
-        let (balance, amount) = self.balance_for(owner, symbol, order.side, order.price, order.left);
+        let (balance, amount) = self.balance_for(owner, symbol, order.side, order.price, order.remaining);
         // The orders of a damaged snapshot may need more than any balance has.
         balance.held = balance.held.saturating_add(amount);
     }
@@ -252,8 +252,8 @@ mod tests {
         let order = Resting {
             side: Side::Buy,
             price: 1 << 24,
-            left: 1 << 31,
-            whole: 1 << 31,
+            remaining: 1 << 31,
+            quantity: 1 << 31,
         };
 
         // Together they need 2^64.

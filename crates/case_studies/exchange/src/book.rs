@@ -68,8 +68,7 @@ pub enum MatchEvent {
         quantity: u32,
     },
     /// Both have the same owner: the resting order leaves the book instead of trading.
-    #[doc(alias = "SelfTrade")]
-    Own {
+    SelfTrade {
         /// The resting order.
         order: OrderId,
         /// Its price.
@@ -177,7 +176,7 @@ impl Book {
         if kind == Kind::FillOrKill {
             let (fillable_shares, _) = self.fillable(owner, side, limit, quantity);
             if fillable_shares < quantity {
-                return Err(Refusal::NotWhole);
+                return Err(Refusal::NotFillable);
             }
         }
 
@@ -352,7 +351,7 @@ impl Book {
 
             // An order of the same owner would be removed instead of trading, so it fills nothing.
             if maker_owner != owner {
-                let traded = remaining.min(resting.left);
+                let traded = remaining.min(resting.remaining);
                 remaining -= traded;
                 value += u64::from(traded) * u64::from(resting.price);
             }
@@ -438,7 +437,7 @@ impl Book {
                 // How many shares leave the resting order. An order of the same owner is removed whole,
                 // without trading.
                 let removed = if maker.owner == owner {
-                    on_match(MatchEvent::Own {
+                    on_match(MatchEvent::SelfTrade {
                         order,
                         price,
                         quantity: maker.remaining,
@@ -642,8 +641,8 @@ impl Slot {
         Resting {
             side: self.side(),
             price: self.price,
-            left: self.remaining,
-            whole: self.total,
+            remaining: self.remaining,
+            quantity: self.total,
         }
     }
 }

@@ -24,8 +24,7 @@ pub struct Setup {
     /// this list.
     pub symbols: Vec<String>,
     /// The highest price, in ticks, up to 2^24.
-    #[doc(alias = "max_price")]
-    pub highest: u32,
+    pub max_price: u32,
     /// The initial cash of each trader, in ticks.
     pub cash: u64,
     /// The initial shares of each trader, for each symbol.
@@ -40,7 +39,7 @@ pub struct Setup {
 /// ```
 /// use exchange::{Action, Command, Exchange, Kind, Order, Reply, Setup, Side};
 ///
-/// let setup = Setup { traders: 1, symbols: vec!["ACME".into()], highest: 1_000, cash: 10_000, shares: 0 };
+/// let setup = Setup { traders: 1, symbols: vec!["ACME".into()], max_price: 1_000, cash: 10_000, shares: 0 };
 /// let mut exchange = Exchange::new(setup)?;
 /// let order = Order { side: Side::Buy, kind: Kind::Limit, price: 100, quantity: 5 };
 /// let command = Command { trader: 0, number: 1, symbol: 0, action: Action::Place(order) };
@@ -77,7 +76,7 @@ impl Exchange {
         let Setup {
             traders,
             symbols,
-            highest,
+            max_price,
             cash,
             shares,
         } = &setup;
@@ -86,7 +85,7 @@ impl Exchange {
         let last_responses = (0..*traders)
             .map(|trader| initial_response(&accounts, trader))
             .collect();
-        let books = symbols.iter().map(|_| Book::new(*highest)).collect();
+        let books = symbols.iter().map(|_| Book::new(*max_price)).collect();
 
         Ok(Self {
             setup,
@@ -255,12 +254,12 @@ impl Exchange {
 
         let side = old.side;
         // The new quantity includes the shares that have already traded.
-        let already_traded = old.whole - old.left;
+        let already_traded = old.quantity - old.remaining;
         let remaining = quantity.saturating_sub(already_traded);
 
         // Release what the old order holds, so that the new one can use it. If the replacement is refused, it
         // is held again below.
-        accounts.release(trader, symbol, side, old.price, old.left);
+        accounts.release(trader, symbol, side, old.price, old.remaining);
 
         let required = match side {
             Side::Buy => u64::from(price) * u64::from(remaining),
@@ -285,7 +284,7 @@ impl Exchange {
                 Outcome::Placed(placed)
             }
             Err(refusal) => {
-                accounts.hold(trader, symbol, side, old.price, old.left);
+                accounts.hold(trader, symbol, side, old.price, old.remaining);
                 Outcome::Refused(refusal)
             }
         }
@@ -295,8 +294,8 @@ impl Exchange {
         match self.books[symbol as usize].cancel(trader, order) {
             Some(resting) => {
                 self.accounts
-                    .release(trader, symbol, resting.side, resting.price, resting.left);
-                Outcome::Cancelled(resting.left)
+                    .release(trader, symbol, resting.side, resting.price, resting.remaining);
+                Outcome::Cancelled(resting.remaining)
             }
             None => Outcome::Refused(Refusal::Unknown),
         }
@@ -333,7 +332,7 @@ impl Exchange {
         setup.check()?;
         self.setup = setup;
         self.accounts.add_symbol(self.setup.shares);
-        self.books.push(Book::new(self.setup.highest));
+        self.books.push(Book::new(self.setup.max_price));
         Ok(self.books.len() as u32 - 1)
     }
 
@@ -359,7 +358,7 @@ impl Exchange {
 
         self.accounts.read(input)?;
         for book in &mut self.books {
-            *book = Book::read(self.setup.highest, self.setup.traders, input)?;
+            *book = Book::read(self.setup.max_price, self.setup.traders, input)?;
         }
 
         // Bytes that decode may still be inconsistent. Later commands assume that the balances hold what the
@@ -447,7 +446,7 @@ impl Setup {
             }
         }
 
-        if !(1..=book::MAX_PRICE).contains(&self.highest) {
+        if !(1..=book::MAX_PRICE).contains(&self.max_price) {
             return Err(invalid_setup("the highest price must be from 1 to 2^24"));
         }
 

@@ -92,7 +92,7 @@ impl Service {
     pub fn start(market: Market, journal: Option<JournalFile>, access: Access) -> Result<Self> {
         let setup = market.exchange().setup();
         let symbols = setup.symbols.clone().into();
-        let max_price = setup.highest;
+        let max_price = setup.max_price;
 
         let page = Page::new();
         let sequencer = Sequencer::start(market, journal, page.clone(), Self::DEFAULT_MAX_OPEN_ORDERS)?;

@@ -42,7 +42,7 @@ use setup::read_header;
 /// use exchange::{Action, Command, Exchange, Kind, Order, Reply, Setup, Side};
 /// use exchange::journal::{Replay, append_command, header};
 ///
-/// let setup = Setup { traders: 2, symbols: vec!["ACME".into()], highest: 1_000, cash: 10_000, shares: 100 };
+/// let setup = Setup { traders: 2, symbols: vec!["ACME".into()], max_price: 1_000, cash: 10_000, shares: 100 };
 /// let mut journal = header(&setup);
 /// let mut exchange = Exchange::new(setup)?;
 /// let order = Order { side: Side::Buy, kind: Kind::Limit, price: 99, quantity: 5 };
@@ -226,7 +226,7 @@ impl Exchange {
         let orders = books.flat_map(|book| book.orders(Side::Buy).chain(book.orders(Side::Sell)));
         for (id, owner, order) in orders {
             id.write(&mut out);
-            for number in [owner, order.price, order.left, order.whole] {
+            for number in [owner, order.price, order.remaining, order.quantity] {
                 number.write(&mut out);
             }
         }

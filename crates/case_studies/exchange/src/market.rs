@@ -36,7 +36,7 @@ use client_orders::ClientOrders;
 /// ```
 /// use exchange::{Market, Setup};
 ///
-/// let setup = Setup { traders: 1, symbols: vec!["ACME".into()], highest: 1_000, cash: 10_000, shares: 100 };
+/// let setup = Setup { traders: 1, symbols: vec!["ACME".into()], max_price: 1_000, cash: 10_000, shares: 100 };
 /// let market = Market::new(setup)?; // or from a journal
 /// let acme = market.symbol("ACME").unwrap();
 /// assert_eq!(market.trades(acme).len(), 0);
@@ -453,7 +453,7 @@ impl Market {
 
         // Only `New` means that the engine has executed the command now.
         let Reply::New(response) = reply else { return reply };
-        on_event(Event::Answer(response));
+        on_event(Event::Response(response));
 
         // A new order with an id is stored. A replacement or cancellation updates the order that it names.
         match (id, command.action) {

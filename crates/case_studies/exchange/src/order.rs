@@ -65,11 +65,9 @@ pub struct Resting {
     /// The price.
     pub price: u32,
     /// The number of shares that have not traded yet.
-    #[doc(alias = "remaining")]
-    pub left: u32,
+    pub remaining: u32,
     /// The whole quantity, including what has already traded.
-    #[doc(alias = "quantity")]
-    pub whole: u32,
+    pub quantity: u32,
 }
 
 /// Why a command was refused.
@@ -89,8 +87,7 @@ pub enum Refusal {
     /// A [`Kind::PostOnly`] order would have traded at once.
     WouldTrade,
     /// A [`Kind::FillOrKill`] order would not have been filled completely.
-    #[doc(alias = "NotFillable")]
-    NotWhole,
+    NotFillable,
     /// The trader has no such order in the book: it was filled or cancelled, or belongs to another trader.
     Unknown,
     /// The book holds the maximum number of orders.
@@ -130,7 +127,7 @@ impl Refusal {
         Self::Quantity,
         Self::Funds,
         Self::WouldTrade,
-        Self::NotWhole,
+        Self::NotFillable,
         Self::Unknown,
         Self::Full,
         Self::Number,
@@ -146,7 +143,7 @@ impl fmt::Display for Refusal {
             Self::Quantity => "the order's quantity must be at least 1",
             Self::Funds => "the trader does not have enough free cash or shares",
             Self::WouldTrade => "the post-only order would have traded immediately",
-            Self::NotWhole => "the fill-or-kill order could not be filled completely",
+            Self::NotFillable => "the fill-or-kill order could not be filled completely",
             Self::Unknown => "the trader has no such order in the book",
             Self::Full => "the order book already holds the maximum number of orders",
             Self::Number => "the exchange has not received the trader's previous command",

@@ -263,7 +263,7 @@ impl<B: Bus> Venue<B> {
                 Reply::New(response) => {
                     journal::append_command(&command, &mut batch.journal);
                     response.write(responses);
-                    batch.events.push(journal::Event::Answer(response));
+                    batch.events.push(journal::Event::Response(response));
                 }
                 // The command was not executed now, because it is a repetition or invalid. It still gets a
                 // response.

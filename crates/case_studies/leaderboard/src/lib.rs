@@ -53,7 +53,7 @@ pub use single::RedisBoard;
 pub use single::page;
 pub use single::{
     memory::{Leaderboard, Limits},
-    podium::{Place, Podium},
+    podium::{Podium, Rank},
     replica::{BusBoard, Replica},
 };
 

@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn any_recipient_is_refused_or_stored_again_without_a_change() {
-        let choices = 5_u64.to_le_bytes().to_vec();
+        let preferences = 5_u64.to_le_bytes().to_vec();
         let profile = [
             "Europe/Berlin",
             "22:00 07:30 Asia/Tokyo",
@@ -191,8 +191,8 @@ mod tests {
         ];
 
         let samples = [
-            [choices.clone(), texts(&["ada"]), texts(&profile)].concat(),
-            [choices, texts(&["bob", "UTC"]), NO_TEXT.repeat(6)].concat(),
+            [preferences.clone(), texts(&["ada"]), texts(&profile)].concat(),
+            [preferences, texts(&["bob", "UTC"]), NO_TEXT.repeat(6)].concat(),
         ];
         for sample in &samples {
             let decoded = record::decode_recipient(RecipientId(1), sample).unwrap();

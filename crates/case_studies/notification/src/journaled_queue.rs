@@ -356,7 +356,7 @@ impl<J: Journal> Queue for JournaledQueue<J> {
         self.journal.fingerprints(keys, now, settings)
     }
 
-    fn room(&self) -> BoxFuture<'_, ()> {
+    fn wait_for_capacity(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.queue.wait_for_capacity())
     }
 
@@ -454,7 +454,7 @@ impl<J: Journal> Queue for JournaledQueue<J> {
         self.journal.set(name, value)
     }
 
-    fn tend(&self) -> BoxFuture<'_, ()> {
+    fn run_timers(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.queue.run_timers())
     }
 
@@ -479,8 +479,8 @@ macro_rules! delegate_queue {
                 self.0.fingerprints(keys)
             }
 
-            fn room(&self) -> BoxFuture<'_, ()> {
-                self.0.room()
+            fn wait_for_capacity(&self) -> BoxFuture<'_, ()> {
+                self.0.wait_for_capacity()
             }
 
             fn take<'a>(
@@ -557,8 +557,8 @@ macro_rules! delegate_queue {
                 self.0.set(name, value)
             }
 
-            fn tend(&self) -> BoxFuture<'_, ()> {
-                self.0.tend()
+            fn run_timers(&self) -> BoxFuture<'_, ()> {
+                self.0.run_timers()
             }
 
             fn close(&self) {

@@ -125,7 +125,7 @@ impl Queue for Memory {
         })
     }
 
-    fn room(&self) -> BoxFuture<'_, ()> {
+    fn wait_for_capacity(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.queue.wait_for_capacity())
     }
 
@@ -237,7 +237,7 @@ impl Queue for Memory {
         })
     }
 
-    fn tend(&self) -> BoxFuture<'_, ()> {
+    fn run_timers(&self) -> BoxFuture<'_, ()> {
         Box::pin(self.queue.run_timers())
     }
 

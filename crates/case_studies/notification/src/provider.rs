@@ -167,8 +167,7 @@ pub trait Provider: fmt::Debug + Send + Sync + 'static {
     }
 
     /// The workers that the provider needs.
-    #[doc(alias = "workers")]
-    fn staff(&self) -> WorkerConfig {
+    fn workers(&self) -> WorkerConfig {
         WorkerConfig::default()
     }
 
@@ -226,8 +225,7 @@ pub struct WorkerConfig {
     /// calls.
     pub reserved: usize,
     /// The largest batch that a worker takes. It should be 1 for a provider that waits for a network.
-    #[doc(alias = "batch_size")]
-    pub lot: usize,
+    pub batch_size: usize,
 }
 
 impl Default for WorkerConfig {
@@ -236,7 +234,7 @@ impl Default for WorkerConfig {
         Self {
             general: 16,
             reserved: 4,
-            lot: 1,
+            batch_size: 1,
         }
     }
 }

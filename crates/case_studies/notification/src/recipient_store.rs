@@ -16,8 +16,7 @@ pub struct RecipientRecord {
     /// The addresses, the time zone and the quiet hours.
     pub profile: Profile,
     /// The opt-outs and the dead addresses, as bits that a store keeps as they are.
-    #[doc(alias = "preferences")]
-    pub choices: u64,
+    pub preferences: u64,
 }
 
 /// Persistent storage for recipients.

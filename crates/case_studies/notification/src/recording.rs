@@ -129,13 +129,13 @@ impl Provider for Recording {
         true
     }
 
-    /// Recording takes no time, so few workers suffice, and each takes a large batch (`lot`). The `reserved`
+    /// Recording takes no time, so few workers suffice, and each takes a large batch (`batch_size`). The `reserved`
     /// one serves only critical messages.
-    fn staff(&self) -> WorkerConfig {
+    fn workers(&self) -> WorkerConfig {
         WorkerConfig {
             general: 2,
             reserved: 1,
-            lot: 256,
+            batch_size: 256,
         }
     }
 

@@ -220,7 +220,7 @@ impl CqlRecipientStore {
         // addresses as bits.
         let values = (
             &*record.name,
-            record.choices as i64,
+            record.preferences as i64,
             zone,
             quiet,
             email,
@@ -343,7 +343,7 @@ impl RecipientStore for CqlRecipientStore {
                 person: RecipientId(CATEGORIES_ROW as u32),
                 name: names.into(),
                 profile: Profile::default(),
-                choices: 0,
+                preferences: 0,
             };
 
             if self.write(HEAD_PAGE, &record, *self.epochs.end()).await? {
@@ -357,7 +357,7 @@ impl RecipientStore for CqlRecipientStore {
 
 /// `None` for a row that is no recipient: one without a name, or with a negative number.
 fn to_record(
-    (person, name, choices, zone, quiet, email, phone, endpoint, p256dh, auth): Row,
+    (person, name, preferences, zone, quiet, email, phone, endpoint, p256dh, auth): Row,
 ) -> Option<RecipientRecord> {
     let profile = stored_profile::decode([zone, quiet, email, phone, endpoint, p256dh, auth]);
     let person = RecipientId(u32::try_from(person).ok()?);
@@ -366,7 +366,7 @@ fn to_record(
         person,
         name: name?.into(),
         profile,
-        choices: choices.unwrap_or_default() as u64,
+        preferences: preferences.unwrap_or_default() as u64,
     })
 }
 

@@ -62,8 +62,8 @@ pub(super) fn count_settled(settled: &[Settled]) {
 fn outcome_label(settled: &Settled) -> Option<&'static str> {
     match settled.verdict {
         Verdict::Sent => Some("sent"),
-        Verdict::Again { failed: true, .. } => Some("failed"),
-        Verdict::Again { .. } => None,
+        Verdict::Retry { failed: true, .. } => Some("failed"),
+        Verdict::Retry { .. } => None,
         Verdict::Dead(_) => Some("dead"),
         Verdict::Dropped(DropReason::OptedOut) => Some("opted_out"),
         Verdict::Dropped(DropReason::Unreachable) => Some("unreachable"),

@@ -140,9 +140,9 @@ fn operations(description: &Value) -> Vec<Operation> {
         // The other members of a path, such as `parameters` and `summary`, are not objects.
         for (method, operation) in members(path_item).filter(|(_, member)| member.is_object()) {
             // The parameters of a path apply to all of its operations.
-            let parameters = |place| {
+            let parameters = |location| {
                 [path_item, operation]
-                    .map(|owner| parameter_names(description, owner, place))
+                    .map(|owner| parameter_names(description, owner, location))
                     .concat()
             };
 
@@ -178,12 +178,12 @@ fn resolve<'a>(description: &'a Value, value: &'a Value) -> &'a Value {
     target.unwrap_or(value)
 }
 
-/// The names of the parameters in `place`, such as `query`, that a path or an operation lists.
-fn parameter_names(description: &Value, path_or_operation: &Value, place: &str) -> Vec<String> {
+/// The names of the parameters in `location`, such as `query`, that a path or an operation lists.
+fn parameter_names(description: &Value, path_or_operation: &Value, location: &str) -> Vec<String> {
     let parameters = path_or_operation["parameters"].as_array().into_iter().flatten();
     parameters
         .map(|parameter| resolve(description, parameter))
-        .filter(|parameter| parameter["in"] == place)
+        .filter(|parameter| parameter["in"] == location)
         .filter_map(|parameter| parameter["name"].as_str().map(str::to_owned))
         .collect()
 }

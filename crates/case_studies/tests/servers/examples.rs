@@ -126,7 +126,7 @@ async fn stream(backend: &Backend) -> Outcome {
     };
     billing.process_until(billed.notified(), bill).await?;
 
-    assert_eq!((billing.stats().acked, billing.stats().troubles), (1, 0));
+    assert_eq!((billing.stats().acked, billing.stats().errors), (1, 0));
     Ok(orders.health().await?)
 }
 

@@ -145,8 +145,8 @@ async fn breaker(backend: &Backend) -> Result<Probe> {
     let rules = FleetRules::new(1, LONG);
     Ok(probe(async move || {
         let circuit = unique("circuit");
-        let ask = |request| Store::ask(&store, &circuit, &rules, 1, request);
-        let epoch = ask(SyncRequest::Look).await.map_or(0, |shared| shared.epoch);
+        let ask = |request| Store::sync(&store, &circuit, &rules, 1, request);
+        let epoch = ask(SyncRequest::Read).await.map_or(0, |shared| shared.epoch);
         let voted = ask(SyncRequest::Open { epoch }).await;
         (voted.is_ok(), Store::health(&store).await)
     }))

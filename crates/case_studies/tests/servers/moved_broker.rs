@@ -137,8 +137,12 @@ async fn subscriber_follows(step: Step) -> Result<(), Failed> {
     let _held = timeout(TIMEOUT, member.next()).await?;
 
     cluster.move_during(step).await?;
-    let again = timeout(TIMEOUT, member.next()).await;
-    assert_matches!(again, Ok(Some(Event::Message(_))), "{step:?}: {again:?}");
+    let redelivered = timeout(TIMEOUT, member.next()).await;
+    assert_matches!(
+        redelivered,
+        Ok(Some(Event::Message(_))),
+        "{step:?}: {redelivered:?}"
+    );
     Ok(())
 }
 
@@ -152,8 +156,8 @@ async fn consumer_follows(step: Step) -> Result<(), Failed> {
     let _held = timeout(TIMEOUT, consumer.take(1)).await??;
 
     cluster.move_during(step).await?;
-    let again = timeout(TIMEOUT, consumer.take(1)).await;
-    assert_matches!(again, Ok(Ok(_)), "{step:?}: {again:?}");
+    let redelivered = timeout(TIMEOUT, consumer.take(1)).await;
+    assert_matches!(redelivered, Ok(Ok(_)), "{step:?}: {redelivered:?}");
     Ok(())
 }
 

@@ -93,8 +93,7 @@ pub struct Edit<'a> {
 #[non_exhaustive]
 pub enum CreateError {
     /// The URL is not allowed as a target.
-    #[doc(alias = "InvalidUrl")]
-    Unfit(InvalidUrl),
+    InvalidUrl(InvalidUrl),
     /// The URL leads to another shortener or to this one. That would form a chain, which hides the target, or
     /// a loop.
     RefusedHost(String),
@@ -310,7 +309,7 @@ impl Shortener {
 
     /// The URL as links store it, if they may lead there.
     pub(super) fn target<'a>(&self, url: &'a str) -> Result<Target<'a>, CreateError> {
-        let target = Target::new(url).map_err(CreateError::Unfit)?;
+        let target = Target::new(url).map_err(CreateError::InvalidUrl)?;
         if self.refuses(target.host()) {
             return Err(CreateError::RefusedHost(target.host().to_owned()));
         }
@@ -639,7 +638,7 @@ fn parse_alias(text: &str) -> Result<Code, CreateError> {
 impl fmt::Display for CreateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unfit(invalid) => invalid.fmt(f),
+            Self::InvalidUrl(invalid) => invalid.fmt(f),
             Self::RefusedHost(host) => {
                 let host = excerpt(host);
                 write!(
@@ -661,7 +660,7 @@ impl fmt::Display for CreateError {
 impl error::Error for CreateError {
     fn source(&self) -> Option<&(dyn error::Error + 'static)> {
         match self {
-            Self::Unfit(error) => Some(error),
+            Self::InvalidUrl(error) => Some(error),
             Self::Store(error) => Some(error),
             Self::RefusedHost(_)
             | Self::BadAlias

@@ -70,7 +70,7 @@ impl Patience {
     }
 
     /// Returns whether a call that is dropped at `end` is early, and learns from it.
-    fn judge_drop(&self, start: Time, end: Time, is_probe: bool) -> bool {
+    fn classify_drop(&self, start: Time, end: Time, is_probe: bool) -> bool {
         let patience = match self.longest.load(Ordering::Relaxed) {
             // Nothing speaks for the service yet. But `try_join!` drops a probe at once, and would do so forever.
             0 if is_probe => MIN_PATIENCE,
@@ -118,7 +118,7 @@ impl<C: Clock> AtomicCircuit<C> {
     pub(crate) fn abandon_future(&self, ticket: Ticket, pending_since: Option<Time>) {
         let now = self.now();
         let since = pending_since.unwrap_or(now);
-        if !self.recent.patience.judge_drop(since, now, ticket.is_probe()) {
+        if !self.recent.patience.classify_drop(since, now, ticket.is_probe()) {
             return self.abandon(ticket, Dropped::Failure);
         }
 
@@ -139,6 +139,6 @@ impl<C: Clock> AtomicCircuit<C> {
     #[cfg(feature = "tower")]
     pub(crate) fn has_left_early(&self, since: Time) -> bool {
         self.settings.on_drop != Some(Dropped::Failure)
-            && self.recent.patience.judge_drop(since, self.now(), false)
+            && self.recent.patience.classify_drop(since, self.now(), false)
     }
 }

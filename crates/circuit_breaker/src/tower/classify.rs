@@ -8,12 +8,11 @@ use crate::{CallError, Outcome};
 /// `Fn(Result<&R, &E>) -> Outcome`.
 pub trait Classify<R, E> {
     /// Returns whether `result` counts as a success or a failure, or is ignored.
-    #[doc(alias = "classify")]
-    fn judge(&self, result: Result<&R, &E>) -> Outcome;
+    fn classify(&self, result: Result<&R, &E>) -> Outcome;
 }
 
 impl<R, E, F: Fn(Result<&R, &E>) -> Outcome> Classify<R, E> for F {
-    fn judge(&self, result: Result<&R, &E>) -> Outcome {
+    fn classify(&self, result: Result<&R, &E>) -> Outcome {
         self(result)
     }
 }
@@ -24,7 +23,7 @@ pub struct ByResult;
 
 impl<R, E> Classify<R, E> for ByResult {
     #[inline]
-    fn judge(&self, result: Result<&R, &E>) -> Outcome {
+    fn classify(&self, result: Result<&R, &E>) -> Outcome {
         Outcome::of(&result)
     }
 }
@@ -36,7 +35,7 @@ pub struct ByStatus;
 
 impl<Body, E> Classify<Response<Body>, E> for ByStatus {
     #[inline]
-    fn judge(&self, result: Result<&Response<Body>, &E>) -> Outcome {
+    fn classify(&self, result: Result<&Response<Body>, &E>) -> Outcome {
         match result {
             Ok(response) if response.status().as_u16() < 500 => Outcome::Success,
             _ => Outcome::Failure,
@@ -50,8 +49,8 @@ impl<Body, E> Classify<Response<Body>, E> for ByStatus {
 pub struct AndBody<Classifier>(pub Classifier);
 
 impl<R, E, Classifier: Classify<R, E>> Classify<R, E> for AndBody<Classifier> {
-    fn judge(&self, result: Result<&R, &E>) -> Outcome {
-        self.0.judge(result)
+    fn classify(&self, result: Result<&R, &E>) -> Outcome {
+        self.0.classify(result)
     }
 }
 
@@ -60,10 +59,10 @@ impl<R, E, Classifier: Classify<R, E>> Classify<R, E> for AndBody<Classifier> {
 pub struct IgnoreRejections<Classifier>(pub Classifier);
 
 impl<R, E, Classifier: Classify<R, E>> Classify<R, CallError<E>> for IgnoreRejections<Classifier> {
-    fn judge(&self, result: Result<&R, &CallError<E>>) -> Outcome {
+    fn classify(&self, result: Result<&R, &CallError<E>>) -> Outcome {
         match result {
-            Ok(response) => self.0.judge(Ok(response)),
-            Err(CallError::Failed(error)) => self.0.judge(Err(error)),
+            Ok(response) => self.0.classify(Ok(response)),
+            Err(CallError::Failed(error)) => self.0.classify(Err(error)),
             Err(CallError::Open(_)) => Outcome::Ignored,
         }
     }

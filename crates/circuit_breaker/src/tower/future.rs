@@ -108,7 +108,7 @@ where
                     return Poll::Pending;
                 };
 
-                let permit = held_call.and_then(|call| call.complete(classifier.judge(result.as_ref())));
+                let permit = held_call.and_then(|call| call.complete(classifier.classify(result.as_ref())));
                 Poll::Ready(match result {
                     Ok(response) => Ok(classifier.pass_on(response, permit)),
                     Err(error) => {

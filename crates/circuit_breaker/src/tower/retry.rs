@@ -203,7 +203,7 @@ where
             let next_step = match this.step.as_mut().project() {
                 StepProjection::Calling { future } => {
                     let result = ready!(future.poll(context));
-                    let has_failed = this.classifier.judge(result.as_ref()) == Outcome::Failure;
+                    let has_failed = this.classifier.classify(result.as_ref()) == Outcome::Failure;
                     let wants_retry = has_failed && this.request.is_some();
                     if !wants_retry || !this.policy.budget.try_withdraw() {
                         return Poll::Ready(result);

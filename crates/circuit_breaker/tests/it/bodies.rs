@@ -301,6 +301,6 @@ async fn an_endless_probe_closes_the_circuit_of_a_fleet_without_a_further_call()
         }
     }
 
-    let shared = store.sync_now("shop", &rules, 1, SyncRequest::Look).unwrap();
+    let shared = store.sync_now("shop", &rules, 1, SyncRequest::Read).unwrap();
     assert_eq!((shared.state, probe.is_some()), (State::Closed, true));
 }

@@ -201,7 +201,7 @@ impl Store for Dead {
         Capability::new("dead")
     }
 
-    async fn ask(&self, _: &str, _: &FleetRules, _: u64, _: SyncRequest) -> Result<SharedState> {
+    async fn sync(&self, _: &str, _: &FleetRules, _: u64, _: SyncRequest) -> Result<SharedState> {
         self.health().await.map(|()| unreachable!("it never answers"))
     }
 

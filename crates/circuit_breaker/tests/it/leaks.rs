@@ -71,8 +71,8 @@ async fn shared_circuits_that_are_found_healthy_again() {
     assert_no_leak(async |circuit| {
         for request in [
             SyncRequest::Open { epoch: 0 },
-            SyncRequest::Look,
-            SyncRequest::Look,
+            SyncRequest::Read,
+            SyncRequest::Read,
         ] {
             store.sync_now(&circuit.to_string(), &rules, 1, request).unwrap();
             clock.advance(2 * SECOND);

@@ -23,7 +23,7 @@ struct Plan {
     is_time: bool,
     min_calls: u64,
     open: u64,
-    open_most: u64,
+    max_open: u64,
     probes: u32,
     lease: u64,
 }
@@ -47,7 +47,7 @@ impl Plan {
             is_time,
             min_calls: 1 + random.below(if is_time { 8 } else { window }),
             open,
-            open_most: open * (1 + random.below(6)),
+            max_open: open * (1 + random.below(6)),
             probes: 1 + random.below(3) as u32,
             lease: 1 + random.below(100),
         }
@@ -58,7 +58,7 @@ impl Plan {
         let mut builder = CircuitBreaker::builder()
             .min_calls(self.min_calls)
             .open_for(micros(self.open))
-            .open_at_most(micros(self.open_most))
+            .open_at_most(micros(self.max_open))
             .probes(self.probes)
             .probe_lease(micros(self.lease));
 
@@ -129,7 +129,7 @@ impl Model {
             self.state == State::Closed && self.interval.is_some_and(|last| now - self.closed_at >= last);
 
         let interval = match self.interval {
-            Some(last) if !has_recovered => (last * 2).min(self.plan.open_most),
+            Some(last) if !has_recovered => (last * 2).min(self.plan.max_open),
             _ => self.plan.open,
         };
 
@@ -228,11 +228,11 @@ impl Model {
 
     fn counts(&self, now: u64) -> (u64, u64, u64) {
         let bucket = self.plan.window.div_ceil(10);
-        let is_inside = |(place, call): &(usize, &Call)| {
+        let is_inside = |(index, call): &(usize, &Call)| {
             if self.plan.is_time {
                 call.at / bucket + 10 > now / bucket
             } else {
-                (self.calls.len() - place) as u64 <= self.plan.window
+                (self.calls.len() - index) as u64 <= self.plan.window
             }
         };
 
@@ -305,7 +305,8 @@ fn history(seed: u64) -> Result<(), String> {
                 (Ok(permit), Ok(leave)) if permit.is_probe() == leave.is_probe => {
                     under_way.push((permit, leave));
                 }
-                (Err(rejection), Err(rest)) if rejection.retry_after == Duration::from_micros(rest) => {}
+                (Err(rejection), Err(remaining))
+                    if rejection.retry_after == Duration::from_micros(remaining) => {}
                 (got, expected) => {
                     return Err(format!(
                         "step {step} at {now}: {got:?}, expected {expected:?}: {model:#?}"

@@ -164,10 +164,10 @@ fn intervals(breaker: &CircuitBreaker<ManualClock>, clock: &ManualClock, times: 
 
     (0..times)
         .map(|_| {
-            let rest = breaker.try_acquire().unwrap_err().retry_after;
-            clock.advance(rest);
+            let remaining = breaker.try_acquire().unwrap_err().retry_after;
+            clock.advance(remaining);
             end(breaker, 1, Outcome::Failure);
-            rest
+            remaining
         })
         .collect()
 }

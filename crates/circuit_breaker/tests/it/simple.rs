@@ -197,20 +197,20 @@ async fn an_asynchronous_call_is_not_begun_while_it_is_open() {
 fn callers_say_what_counts() {
     let (breaker, _) = build(CircuitBreaker::builder().consecutive_failures(2));
     // A mistake of the caller says nothing about the service.
-    let judge = |result: &Result<(), u16>| match result {
+    let classify = |result: &Result<(), u16>| match result {
         Err(400..500) => Outcome::Ignored,
         other => Outcome::of(other),
     };
 
     for status in [503, 404, 404, 404] {
         assert_eq!(
-            breaker.call_with(judge, || Err(status)),
+            breaker.call_with(classify, || Err(status)),
             Err(CallError::Failed(status))
         );
     }
 
     assert_eq!(breaker.state(), State::Closed);
-    let _ = breaker.call_with(judge, || Err(500));
+    let _ = breaker.call_with(classify, || Err(500));
 
     assert_eq!(
         breaker.state(),

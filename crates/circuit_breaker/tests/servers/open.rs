@@ -35,7 +35,7 @@ async fn opens(text: &str) -> Result<(), Failed> {
 
     let is_open = async |name: &str| {
         let store = circuit_breaker::open(&backend, name).await?;
-        Ok::<_, Failed>(store.ask("payments", &rules, 1, SyncRequest::Look).await?.state == State::Open)
+        Ok::<_, Failed>(store.sync("payments", &rules, 1, SyncRequest::Read).await?.state == State::Open)
     };
 
     let breaker = CircuitBreaker::new(1, Duration::from_secs(2));
@@ -73,9 +73,9 @@ async fn names(text: &str) -> Result<(), Failed> {
 
     let visit = async |name: &str| {
         let store = circuit_breaker::open(&backend, name).await?;
-        let found = store.ask("payments", &rules, 1, SyncRequest::Look).await?;
+        let found = store.sync("payments", &rules, 1, SyncRequest::Read).await?;
         store
-            .ask("payments", &rules, 1, SyncRequest::Open { epoch: found.epoch })
+            .sync("payments", &rules, 1, SyncRequest::Open { epoch: found.epoch })
             .await?;
         Ok(u64::from(found.state == State::Open))
     };

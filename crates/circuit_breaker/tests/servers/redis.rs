@@ -78,7 +78,7 @@ async fn compare(seed: u64, redis: Redis, name: &str) -> Result<(), Failed> {
             0..3 => SyncRequest::Open { epoch },
             3..6 => SyncRequest::Probe,
             6..9 => SyncRequest::Ended { epoch, outcome },
-            _ => SyncRequest::Look,
+            _ => SyncRequest::Read,
         };
 
         let model = answer(&memory, &rules, process, ask).await?;
@@ -98,22 +98,22 @@ async fn answer(
     ask: impl Fn(u64) -> SyncRequest,
 ) -> Result<(State, bool, u64), Failed> {
     let before = store
-        .ask("payments", rules, process, SyncRequest::Look)
+        .sync("payments", rules, process, SyncRequest::Read)
         .await?
         .epoch;
-    let mut answer = store.ask("payments", rules, process, ask(before)).await?;
+    let mut answer = store.sync("payments", rules, process, ask(before)).await?;
     if let SyncRequest::Open { .. } = ask(before)
         && (answer.state, answer.epoch == before) == (State::Closed, false)
     {
         // The circuit was deleted between the two requests.
-        answer = store.ask("payments", rules, process, ask(answer.epoch)).await?;
+        answer = store.sync("payments", rules, process, ask(answer.epoch)).await?;
     }
 
     let SharedState {
         state,
         is_probe,
-        rest,
+        remaining,
         ..
     } = answer;
-    Ok((state, is_probe, rest))
+    Ok((state, is_probe, remaining))
 }

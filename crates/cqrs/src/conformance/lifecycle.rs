@@ -52,8 +52,11 @@ async fn after_the_end_nothing_is_taken(fixture: Fixture) {
 
 async fn closing_reaches_waiting_callers(fixture: Fixture) {
     let store = Arc::clone(&fixture.store);
-    let mut waiting =
-        tokio::spawn(async move { store.news(&Checkpoint::default(), Polling::default()).await });
+    let mut waiting = tokio::spawn(async move {
+        store
+            .wait_for_events(&Checkpoint::default(), Polling::default())
+            .await
+    });
     // The store is empty, so the call is still waiting when the store is closed.
     assert!(
         tokio::time::timeout(Duration::from_millis(10), &mut waiting)

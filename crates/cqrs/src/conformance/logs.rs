@@ -217,21 +217,29 @@ async fn an_append_that_is_held_open_is_missed_by_no_reader(fixture: Fixture) {
     assert_eq!(expect_ok(with_timeout("the reader", reader).await).total(), 43);
 }
 
-/// `news` waits until the store has events behind the given checkpoint.
+/// `wait_for_events` waits until the store has events behind the given checkpoint.
 async fn news_come_at_once_when_there_are_any(fixture: Fixture) {
     let first = fixture.append("a", 0, &["1"]).await.position;
     expect_ok(
         with_timeout(
             "news",
-            fixture.store.news(&Checkpoint::default(), Polling::default()),
+            fixture
+                .store
+                .wait_for_events(&Checkpoint::default(), Polling::default()),
         )
         .await,
     );
     let last = fixture.append("a", 1, &["2"]).await.position;
-    expect_ok(with_timeout("news", fixture.store.news(&first.into(), Polling::default())).await);
+    expect_ok(
+        with_timeout(
+            "news",
+            fixture.store.wait_for_events(&first.into(), Polling::default()),
+        )
+        .await,
+    );
     let none = tokio::time::timeout(
         Duration::from_millis(20),
-        fixture.store.news(&last.into(), Polling::default()),
+        fixture.store.wait_for_events(&last.into(), Polling::default()),
     )
     .await;
     assert!(none.is_err(), "there are no new events");
@@ -244,7 +252,7 @@ async fn assert_append_wakes_reader(fixture: &Fixture, writer: &Arc<dyn DynStore
         let store = Arc::clone(&fixture.store);
         let before = seen.clone();
         // The yield lets the reader begin to wait before the append.
-        let waiting = tokio::spawn(async move { store.news(&before, Polling::default()).await });
+        let waiting = tokio::spawn(async move { store.wait_for_events(&before, Polling::default()).await });
         tokio::task::yield_now().await;
 
         // Five streams take turns, so each is at version `round / 5`.

@@ -170,8 +170,8 @@ async fn a_stream_whose_reaction_fails_holds_up_no_other(fixture: Fixture) {
             assert!(
                 reactor
                     .status()
-                    .trouble
-                    .is_some_and(|trouble| trouble.contains("counter-away"))
+                    .last_error
+                    .is_some_and(|last_error| last_error.contains("counter-away"))
             );
             expect_ok(with_timeout("closing", reactor.close()).await);
         } else {

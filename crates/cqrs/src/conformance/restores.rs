@@ -352,7 +352,7 @@ impl Feed for Restorable {
         Ok(batch.build(true))
     }
 
-    async fn news(&self, _: &Checkpoint, _: Polling) -> Result<()> {
+    async fn wait_for_events(&self, _: &Checkpoint, _: Polling) -> Result<()> {
         // A wait on one of the stores would miss the switch.
         tokio::time::sleep(TIMEOUT / 1_000).await;
         Ok(())

@@ -62,7 +62,11 @@ impl Inner {
 
             // An idle reader costs nothing.
             if lag == 0 {
-                select(pin!(self.news(&ends, true)), pin!(self.signals.gauges.notified())).await;
+                select(
+                    pin!(self.new_events(&ends, true)),
+                    pin!(self.signals.gauges.notified()),
+                )
+                .await;
             }
         }
     }

@@ -17,7 +17,7 @@ const LINGER: Duration = Duration::from_millis(1);
 const AWAITED_STANDBY_POLL: Duration = Duration::from_millis(50);
 const STANDBY_POLL: Duration = Duration::from_secs(1);
 
-/// How often [`Feed::news`](crate::Feed::news) asks a server for the events of other processes.
+/// How often [`Feed::new_events`](crate::Feed::new_events) asks a server for the events of other processes.
 ///
 /// The default is every 50 ms. A view or reactor that has been idle for a while may ask less often, up to its
 /// [`idle_poll_interval`](crate::View::idle_poll_interval).
@@ -66,21 +66,21 @@ impl Inner {
         );
         let other_work = select(self.sink.work_ready(), Box::pin(self.sleep_until_caller_waits()));
 
-        let news = self.news(&seen, !self.signals.callers.is_awaited());
-        match select(pin!(news), select(other_work, timers)).await {
+        let new_events = self.new_events(&seen, !self.signals.callers.is_awaited());
+        match select(pin!(new_events), select(other_work, timers)).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => Ok(()),
         }
     }
 
     /// Waits for events after `seen`, and polls less often the longer the reader `may_be_idle`.
-    pub(super) async fn news(&self, seen: &Checkpoint, may_be_idle: bool) -> Result<()> {
+    pub(super) async fn new_events(&self, seen: &Checkpoint, may_be_idle: bool) -> Result<()> {
         let polling = if may_be_idle {
             *self.polling.lock()
         } else {
             Polling::default()
         };
-        self.feed.news(seen, polling).await
+        self.feed.wait_for_events(seen, polling).await
     }
 
     /// Returns when a caller starts to wait for a reader that polls less often than usual.

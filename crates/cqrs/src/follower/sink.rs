@@ -71,7 +71,7 @@ pub(crate) trait EventSink: Send + Sync + 'static {
     }
 
     /// What keeps the sink from applying any event, although no pass has failed.
-    fn trouble(&self) -> Option<String> {
+    fn last_error(&self) -> Option<String> {
         None
     }
 

@@ -21,8 +21,7 @@ pub struct Status {
     /// [temporarily blocked](Follower::waiting), and those that were being handled when it last saved its progress.
     pub waiting: usize,
     /// The error that is currently delaying the reader or one of its streams, if any.
-    #[doc(alias = "last_error")]
-    pub trouble: Option<Arc<str>>,
+    pub last_error: Option<Arc<str>>,
 }
 
 impl Follower {
@@ -38,7 +37,7 @@ impl Follower {
                 seen: self.shared.report_seen(progress),
                 parked,
                 waiting,
-                trouble: last_error.clone(),
+                last_error: last_error.clone(),
             }
         })
     }

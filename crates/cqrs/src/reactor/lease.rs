@@ -85,7 +85,7 @@ impl Lease {
     }
 
     /// Returns why this instance can neither handle events nor take over.
-    pub(super) fn trouble(&self) -> Option<String> {
+    pub(super) fn last_error(&self) -> Option<String> {
         let state = self.state();
         match &state.error {
             _ if state.valid_term(Instant::now()).is_some() => None,

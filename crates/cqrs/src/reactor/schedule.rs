@@ -37,7 +37,7 @@ const MAX_QUEUED_BYTES: usize = 8 << 20;
 const MIN_EVENT_BYTES: usize = 2 << 10;
 /// A lane may always hold this many events.
 const SHORT_LANE: usize = 16;
-/// A call that delays this many events of its stream shows up in `Status::trouble`.
+/// A call that delays this many events of its stream shows up in `Status::last_error`.
 const LONG_LANE: usize = 100;
 /// A stream with this many queued events is busy.
 const BUSY_STREAM: usize = 32;

@@ -292,7 +292,7 @@ impl EventSink for ReactorState {
         self.running_term().map(|_| Ok(()))
     }
 
-    fn trouble(&self) -> Option<String> {
+    fn last_error(&self) -> Option<String> {
         let context = &*self.context;
         if let Err(error) = context.writes.check() {
             return Some(format!("cannot save the reactor's progress: {error}"));
@@ -306,7 +306,7 @@ impl EventSink for ReactorState {
             .is_some_and(|term| term.state.lock().schedule.is_stuck());
         let no_room =
             || "too many streams are parked or waiting; retry or skip some of their events".to_owned();
-        context.lease.trouble().or_else(|| is_stuck.then(no_room))
+        context.lease.last_error().or_else(|| is_stuck.then(no_room))
     }
 
     fn health(&self) -> Result<()> {

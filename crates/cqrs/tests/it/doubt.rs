@@ -42,8 +42,8 @@ impl Feed for Doubtful {
         self.store.read_shard(shard, after, limit).await
     }
 
-    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
-        self.store.news(seen, polling).await
+    async fn wait_for_events(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
+        self.store.wait_for_events(seen, polling).await
     }
 
     fn known_end(&self, _: u32) -> Option<u64> {

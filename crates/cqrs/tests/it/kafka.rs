@@ -22,7 +22,7 @@ async fn a_feed_reports_an_outage_for_as_long_as_it_lasts() {
 
     brokers.broker_down(1).unwrap();
     for _ in 0..4 {
-        let news = timeout(TIMEOUT, feed.news(&start, Polling::default()))
+        let news = timeout(TIMEOUT, feed.wait_for_events(&start, Polling::default()))
             .await
             .unwrap();
         assert_eq!(news.unwrap_err().kind(), ErrorKind::Unavailable);
@@ -31,9 +31,12 @@ async fn a_feed_reports_an_outage_for_as_long_as_it_lasts() {
     // There are no events, so a call that reports nothing keeps waiting.
     brokers.broker_up(1).unwrap();
     let silence = async {
-        while timeout(Duration::from_secs(2), feed.news(&start, Polling::default()))
-            .await
-            .is_ok()
+        while timeout(
+            Duration::from_secs(2),
+            feed.wait_for_events(&start, Polling::default()),
+        )
+        .await
+        .is_ok()
         {}
     };
     timeout(TIMEOUT, silence).await.unwrap();

@@ -138,8 +138,8 @@ impl Feed for Link {
         Ok(self.hide_stamps(shard, batch))
     }
 
-    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
-        self.store().news(seen, polling).await
+    async fn wait_for_events(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
+        self.store().wait_for_events(seen, polling).await
     }
 
     fn known_end(&self, _: u32) -> Option<u64> {

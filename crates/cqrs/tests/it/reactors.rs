@@ -232,23 +232,23 @@ async fn the_next_release_goes_on_with_what_the_last_one_has_parked() {
 #[derive(Clone, Default)]
 struct Hooks {
     taken: Arc<Mutex<HashMap<String, Vec<u64>>>>,
-    down: Arc<Mutex<HashMap<String, Trouble>>>,
+    down: Arc<Mutex<HashMap<String, Disruption>>>,
 }
 
 #[derive(Clone, Copy)]
-enum Trouble {
+enum Disruption {
     Refused,
     Hangs,
 }
 
 impl EventHandler for Hooks {
     async fn handle(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
-        let trouble = self.down.lock().get(event.key()).copied();
-        match trouble {
-            Some(Trouble::Refused) => {
+        let disruption = self.down.lock().get(event.key()).copied();
+        match disruption {
+            Some(Disruption::Refused) => {
                 return Err(Error::new(ErrorKind::Unavailable, "hook", "post", "connection refused").into());
             }
-            Some(Trouble::Hangs) => {
+            Some(Disruption::Hangs) => {
                 tokio::time::sleep(Duration::from_secs(60)).await;
                 return Err(Error::new(ErrorKind::Timeout, "hook", "post", "no answer").into());
             }
@@ -271,10 +271,10 @@ async fn a_stream_that_fails_holds_up_no_other() {
     let accounts = Aggregates::<Account, _>::new(&store);
     let hooks = Hooks::default();
 
-    for (round, trouble) in (1..).zip([Trouble::Refused, Trouble::Hangs]) {
+    for (round, disruption) in (1..).zip([Disruption::Refused, Disruption::Hangs]) {
         let customers = 200;
         let acme = format!("acme-{round}");
-        hooks.down.lock().insert(acme.clone(), trouble);
+        hooks.down.lock().insert(acme.clone(), disruption);
 
         let reactor = Reactor::builder("hooks")
             .start(&store, &store, hooks.clone())
@@ -298,8 +298,11 @@ async fn a_stream_that_fails_holds_up_no_other() {
         let status = reactor.status();
         assert_eq!((status.parked, status.waiting), (0, 1));
 
-        let trouble = status.trouble.unwrap();
-        assert!(trouble.contains(&acme) && (trouble.contains("refused") || trouble.contains("no answer")));
+        let disruption = status.last_error.unwrap();
+        assert!(
+            disruption.contains(&acme)
+                && (disruption.contains("refused") || disruption.contains("no answer"))
+        );
 
         let error = reactor.wait(first, Duration::from_secs(1)).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Timeout);
@@ -331,7 +334,7 @@ async fn a_stream_that_fails_holds_up_no_other() {
         }
 
         let status = reactor.status();
-        assert_eq!((status.waiting, status.trouble), (0, None));
+        assert_eq!((status.waiting, status.last_error), (0, None));
     }
 }
 

@@ -118,7 +118,7 @@ async fn follow(store: PostgresStore, count: usize) -> Result<Vec<(String, u64)>
     let mut seen = Checkpoint::default();
     let mut events = Vec::new();
     while events.len() < count {
-        if store.news(&seen, Polling::default()).await.is_err() {
+        if store.wait_for_events(&seen, Polling::default()).await.is_err() {
             continue;
         }
 
@@ -280,7 +280,10 @@ async fn a_read_model_in_tables_counts_each_event_once(
                 if checkpoint.total() == STREAMS * EACH {
                     return;
                 }
-                store.news(&checkpoint, Polling::default()).await.unwrap();
+                store
+                    .wait_for_events(&checkpoint, Polling::default())
+                    .await
+                    .unwrap();
             }
         });
     }
@@ -634,7 +637,7 @@ async fn survive_faults<P: Payments>(program: &str, connect: fn(&Postgres, &str)
 
     let each = "SELECT count(*), min(count), max(count) FROM (SELECT count(*) FROM payments GROUP BY writer) payments";
     let rows = direct.query("count", each, &[]).await?;
-    let number = |place| column::<i64>("count", &rows[0], place).map(i64::cast_unsigned);
+    let number = |index| column::<i64>("count", &rows[0], index).map(i64::cast_unsigned);
 
     assert_eq!(
         (number(0)?, number(1)?, number(2)?),

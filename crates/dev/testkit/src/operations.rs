@@ -13,15 +13,15 @@
 //! - After clean stops alone, nothing is handled twice.
 //! - A call that an orderly stop interrupts is neither a failure nor a crash.
 //!
-//! A history of [`Steady`] traffic meets a lasting [`Trouble`]. The model also checks it against the
+//! A history of [`Steady`] traffic meets a lasting [`Disruption`]. The model also checks it against the
 //! [`Limits`] of the service:
 //!
-//! - **Progress**: an accepted item has an outcome within a stated time, once no trouble blocks it. A failing
+//! - **Progress**: an accepted item has an outcome within a stated time, once no disruption blocks it. A failing
 //!   key blocks no other.
 //! - **Bounds**: the server and the process keep at most twice the items that wait, or have just ended.
 //! - **Honest health**: if progress stops, the health check fails and names the cause. It passes while work
 //!   moves, while nothing that has failed is left, and while a single key fails among others, unless the server
-//!   is in trouble or the alarm [states a fact](Service::states_fact).
+//!   is in disruption or the alarm [states a fact](Service::states_fact).
 //!
 //! A *dead letter* is an item that the service has given up. A *trial* is the test that runs a series of
 //! histories.
@@ -56,7 +56,7 @@ pub use liveness::{Limits, Observation};
 pub use model::Guarantees;
 pub use process::{Process, RequestError};
 use runner::Runner;
-pub use steady::{HANDLER_FAILURE, Steady, Trouble};
+pub use steady::{Disruption, HANDLER_FAILURE, Steady};
 use trace::Trace;
 pub use trace::{DeadLetter, Receipt};
 
@@ -135,7 +135,7 @@ pub trait Service {
         alarm.contains("parked") || alarm.contains("lost")
     }
 
-    /// Makes a backup of the storage, for [`Trouble::Restore`].
+    /// Makes a backup of the storage, for [`Disruption::Restore`].
     fn back_up(&mut self) {}
 
     /// Replaces the storage by its backup.
@@ -152,13 +152,13 @@ pub trait Service {
         Vec::new()
     }
 
-    /// Does what an operator has to do for all work to end, such as a replay. Called after a trouble, and
+    /// Does what an operator has to do for all work to end, such as a replay. Called after a disruption, and
     /// repeatedly at the end of a history.
     ///
     /// # Errors
     ///
     /// If that is refused, which fails the history.
-    async fn tend(&mut self, _instance: &Self::Instance) -> Result<(), Failed> {
+    async fn maintain(&mut self, _instance: &Self::Instance) -> Result<(), Failed> {
         Ok(())
     }
 

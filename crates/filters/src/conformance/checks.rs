@@ -190,7 +190,7 @@ async fn after_close_everything_is_closed(fixture: Fixture) {
         assert!(
             absent_keys()
                 .into_iter()
-                .all(|hash| filter.look(hash) != Some(Answer::Absent))
+                .all(|hash| filter.try_check(hash) != Some(Answer::Absent))
         );
 
         assert_eq!(kind_of(filter.announce(&keys(1, 1)).await), ErrorKind::Closed);

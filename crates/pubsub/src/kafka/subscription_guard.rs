@@ -61,7 +61,7 @@ impl SubscriptionHook for SubscriptionGuard {
     }
 
     /// Moves past the message at `position`, which packs a partition number and an offset.
-    fn pass(&mut self, position: u64) {
+    fn advance(&mut self, position: u64) {
         self.next_offsets
             .insert(partition_number_of(position), offset_of(position) + 1);
     }

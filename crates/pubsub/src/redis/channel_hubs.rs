@@ -254,7 +254,7 @@ impl SubscriptionHook for ChannelGuard {
         None
     }
 
-    fn pass(&mut self, _position: u64) {}
+    fn advance(&mut self, _position: u64) {}
 }
 
 impl Drop for ChannelGuard {

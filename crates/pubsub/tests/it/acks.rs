@@ -12,12 +12,12 @@ use pubsub::{
 struct Log(Mutex<Vec<u64>>);
 
 impl Acknowledge for Log {
-    fn take(&self, _position: u64) -> bool {
+    fn claim(&self, _position: u64) -> bool {
         true
     }
 
-    fn acknowledge(&self, place: u64) {
-        self.0.lock().unwrap().push(place);
+    fn acknowledge(&self, position: u64) {
+        self.0.lock().unwrap().push(position);
     }
 }
 
@@ -29,7 +29,7 @@ impl SubscriptionHook for Kept {
         None
     }
 
-    fn pass(&mut self, _position: u64) {}
+    fn advance(&mut self, _position: u64) {}
 }
 
 /// Messages that are dropped for lack of room are acknowledged automatically. Messages that a subscriber
@@ -44,10 +44,10 @@ fn only_undelivered_messages_are_acknowledged_automatically() {
             .subscribe(&"a".parse().unwrap(), &options, Some(Box::new(Kept)))
             .unwrap();
 
-        let deliver = |place| {
+        let deliver = |position| {
             let receipt = Receipt {
                 log: Some(log.clone()),
-                place,
+                position,
             };
             let message = MessageBuilder::new("a".parse().unwrap(), Bytes::new(), Origin::default());
             hub.try_deliver(message.receipt(receipt).build(), &mut DeliveryBatch::default())
@@ -89,10 +89,10 @@ fn the_oldest_messages_of_a_full_group_are_acknowledged_when_they_are_dropped() 
         .overflow(Overflow::DropOldest);
     let _member = hub.subscribe(&"a".parse().unwrap(), &options, None).unwrap();
 
-    for place in 0..5 {
+    for position in 0..5 {
         let log = Some(log.clone() as _);
         let message = MessageBuilder::new("a".parse().unwrap(), Bytes::new(), Origin::default());
-        let message = message.receipt(Receipt { log, place }).build();
+        let message = message.receipt(Receipt { log, position }).build();
         hub.try_deliver(message, &mut DeliveryBatch::default()).unwrap();
     }
 
@@ -105,7 +105,7 @@ fn a_message_that_is_passed_on_is_not_acknowledged_there() {
     let log = Arc::new(Log::default());
     let receipt = Receipt {
         log: Some(log.clone()),
-        place: 1,
+        position: 1,
     };
     let origin = Origin {
         publisher: 1,

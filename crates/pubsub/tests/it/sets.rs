@@ -18,9 +18,9 @@ const VALUES: u64 = 3;
 
 fn text(random: &mut SplitMix64, is_pattern: bool) -> String {
     let depth = 1 + random.below(DEPTH);
-    let token = |place| match random.below(8) {
+    let token = |index| match random.below(8) {
         0 | 1 if is_pattern => "*",
-        2 if is_pattern && place + 1 == depth => ">",
+        2 if is_pattern && index + 1 == depth => ">",
         _ => random.of(&TOKENS),
     };
 
@@ -51,14 +51,14 @@ fn set(seed: u64) {
 
         let value = random.below(VALUES);
         if random.below(5) < 2 {
-            let place = all.iter().position(|own| *own == (pattern.clone(), value));
+            let index = all.iter().position(|own| *own == (pattern.clone(), value));
             assert_eq!(
                 trie.remove(&pattern, &value),
-                place.is_some(),
+                index.is_some(),
                 "seed {seed}: removal of {pattern}"
             );
 
-            place.map(|place| all.swap_remove(place));
+            index.map(|index| all.swap_remove(index));
         } else {
             trie.insert(&pattern, value);
             all.push((pattern, value));

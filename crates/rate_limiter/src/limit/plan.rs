@@ -124,7 +124,7 @@ impl Limit {
                 if part.role != Role::Counted {
                     // The raised bucket of a former plan is full.
                     *state = AnyState::Fresh;
-                } else if upgraded.whole_at < state.fresh_at() {
+                } else if upgraded.whole_at < state.expires_at() {
                     *state = AnyState::Bucket(upgraded);
                 }
             }
@@ -134,9 +134,9 @@ impl Limit {
     /// The microseconds in which a quota of this `rank` refills the tokens that the other markers of its
     /// period have counted. `None` if there are no such markers, or if one of them is not smaller.
     fn refill_after_upgrade(&self, period: u64, rank: u64, slots: &[Slot], now: u64) -> Option<u64> {
-        let others = slots
-            .iter()
-            .filter(|slot| slot.id.period == period && slot.state.fresh_at() > now && !self.uses_slot(slot));
+        let others = slots.iter().filter(|slot| {
+            slot.id.period == period && slot.state.expires_at() > now && !self.uses_slot(slot)
+        });
 
         let mut total: Option<u64> = None;
         for slot in others {
@@ -147,7 +147,7 @@ impl Limit {
                 return None;
             }
 
-            let micros = u128::from(slot.state.fresh_at() - now);
+            let micros = u128::from(slot.state.expires_at() - now);
             let at_new_rate = micros * tokens_of_rank(other_rank) / tokens_of_rank(rank);
             total = Some(total.unwrap_or(0).saturating_add(at_new_rate as u64));
         }

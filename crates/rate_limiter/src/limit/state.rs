@@ -88,15 +88,19 @@ impl AnyState {
     }
 
     /// The time in microseconds from which the key has its full quota again.
-    pub(super) fn fresh_at(&self) -> u64 {
+    pub(super) fn expires_at(&self) -> u64 {
         match self {
             Self::Fresh => 0,
-            Self::Bucket(state) => state.fresh_at(),
-            Self::Window(state) => state.fresh_at(),
-            Self::Counter(state) => state.fresh_at(),
-            Self::Log(state) => state.fresh_at(),
-            Self::All(states) => states.iter().map(Self::fresh_at).max().unwrap_or(0),
-            Self::Slots(slots) => slots.iter().map(|slot| slot.state.fresh_at()).max().unwrap_or(0),
+            Self::Bucket(state) => state.expires_at(),
+            Self::Window(state) => state.expires_at(),
+            Self::Counter(state) => state.expires_at(),
+            Self::Log(state) => state.expires_at(),
+            Self::All(states) => states.iter().map(Self::expires_at).max().unwrap_or(0),
+            Self::Slots(slots) => slots
+                .iter()
+                .map(|slot| slot.state.expires_at())
+                .max()
+                .unwrap_or(0),
         }
     }
 }
@@ -114,8 +118,8 @@ impl LimitState {
 
 impl State for LimitState {
     #[inline]
-    fn fresh_at(&self) -> u64 {
-        self.0.fresh_at()
+    fn expires_at(&self) -> u64 {
+        self.0.expires_at()
     }
 
     #[inline]
@@ -146,7 +150,7 @@ impl State for LimitState {
         if word < bucket::PACKED_END {
             BucketState::packed_fresh_at(word)
         } else {
-            Self::unpack(word).fresh_at()
+            Self::unpack(word).expires_at()
         }
     }
 }

@@ -185,7 +185,7 @@ impl Limit {
         change: impl FnOnce(&mut LimitState) -> T,
     ) -> T {
         if !self.has_slots() {
-            self.mend(stored, now);
+            self.repair(stored, now);
             return change(stored);
         }
 
@@ -196,7 +196,7 @@ impl Limit {
             _ => AnyState::All(before.clone().into()),
         });
 
-        self.mend(&mut state, now);
+        self.repair(&mut state, now);
         let result = change(&mut state);
 
         let after = match state.0 {
@@ -285,7 +285,7 @@ impl Limit {
         if let AnyState::Slots(stored) = stored {
             let others = stored
                 .into_iter()
-                .filter(|slot| !self.uses_slot(slot) && slot.state.fresh_at() > now);
+                .filter(|slot| !self.uses_slot(slot) && slot.state.expires_at() > now);
             slots.extend(others.take(MAX_FOREIGN_SLOTS));
         }
 

@@ -218,7 +218,7 @@ impl<S: BatchStore> Under<'_, S> {
                 .iter()
                 .map(|key| (key.as_ref(), Request::Take(cost)))
                 .collect();
-            let responses = limiter.store.ask_many(stored, &requests).await;
+            let responses = limiter.store.decide_many(stored, &requests).await;
             let backend = limiter.store.capability().backend;
 
             let mut decisions = Vec::with_capacity(keys.len());

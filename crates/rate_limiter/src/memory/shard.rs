@@ -2,7 +2,7 @@
 //!
 //! A key is identified by its hash. If its state can be packed into a 64-bit word, it is in
 //! the shard's ring, an open-addressing table that other threads use without the lock. Otherwise it is in an
-//! ordinary table. A key expires at `fresh_at`, when its quota is full again; only then may it be evicted.
+//! ordinary table. A key expires at `expires_at`, when its quota is full again; only then may it be evicted.
 
 use hashbrown::HashTable;
 
@@ -159,7 +159,7 @@ impl<S: State> Shard<S> {
         let now = change.read_clock();
         if let Some((_, state)) = self.unpacked.find_mut(hash.get(), |(other, _)| *other == hash) {
             let result = change.apply(state, now);
-            context.lower_next_expiry(state.fresh_at());
+            context.lower_next_expiry(state.expires_at());
             return Ok(result);
         }
 
@@ -179,7 +179,7 @@ impl<S: State> Shard<S> {
         let result = change.apply(&mut state, now);
 
         // A key with its full quota is the same as an unknown key, and needs no slot.
-        if state.fresh_at() <= now {
+        if state.expires_at() <= now {
             return Ok(result);
         }
 
@@ -252,7 +252,7 @@ impl<S: State> Shard<S> {
         };
 
         ring.put(slot, hash, word);
-        context.lower_next_expiry(S::unpack(word).fresh_at());
+        context.lower_next_expiry(S::unpack(word).expires_at());
         true
     }
 
@@ -276,7 +276,7 @@ impl<S: State> Shard<S> {
     }
 
     fn put_unpacked(&mut self, context: &Context<'_>, hash: KeyHash, state: S) {
-        context.lower_next_expiry(state.fresh_at());
+        context.lower_next_expiry(state.expires_at());
 
         if self.unpacked.len() == self.unpacked.capacity() {
             // Grow it here: by itself, a table full of removed entries would double beyond `shard_capacity`.
@@ -322,14 +322,14 @@ impl<S: State> Shard<S> {
         let mut check_key = |state: &mut S| {
             if let Keep::InUse(request) = keep {
                 if is_set_back {
-                    request.rule.mend(state, request.now);
+                    request.rule.repair(state, request.now);
                 }
-                if state.fresh_at() <= request.now {
+                if state.expires_at() <= request.now {
                     return false;
                 }
             }
 
-            earliest_expiry = earliest_expiry.min(state.fresh_at());
+            earliest_expiry = earliest_expiry.min(state.expires_at());
             true
         };
 

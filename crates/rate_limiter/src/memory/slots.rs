@@ -160,10 +160,10 @@ impl Slot {
             {
                 Ok(_) => {
                     // The time at which the quota of the key is full again.
-                    let fresh_at = |word| R::State::packed_fresh_at(word & !GENERATION);
+                    let expires_at = |word| R::State::packed_fresh_at(word & !GENERATION);
                     return Some(Changed {
                         result,
-                        expires_sooner: fresh_at(next) < fresh_at(current),
+                        expires_sooner: expires_at(next) < expires_at(current),
                     });
                 }
                 Err(other) => current = other,

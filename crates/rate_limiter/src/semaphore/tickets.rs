@@ -208,11 +208,11 @@ impl Tickets {
         };
 
         let result = match reply.as_deref() {
-            Ok([holders, places @ ..]) if places.len() == changes.len() => {
+            Ok([holders, positions @ ..]) if positions.len() == changes.len() => {
                 self.failures = 0;
-                self.note_front(changes, places);
-                for (change, place) in changes.iter().zip(places) {
-                    let holds = (1..=*holders).contains(place);
+                self.note_front(changes, positions);
+                for (change, position) in changes.iter().zip(positions) {
+                    let holds = (1..=*holders).contains(position);
                     self.settle(change, holds.then_some(request.sent_at), backend, epoch);
                 }
                 Ok(*holders)
@@ -297,12 +297,12 @@ impl Tickets {
         maps.into_iter().find_map(|entries| entries.remove(&id))
     }
 
-    fn note_front(&mut self, changes: &[Change], places: &[u32]) {
+    fn note_front(&mut self, changes: &[Change], positions: &[u32]) {
         let first = changes
             .iter()
-            .zip(places)
+            .zip(positions)
             .find(|(change, _)| change.action == Action::Join);
-        let front = first.map(|(change, place)| (change.id, *place));
+        let front = first.map(|(change, position)| (change.id, *position));
 
         if front != self.front.map(|(front, _)| front) {
             self.front = front.map(|front| (front, Instant::now()));

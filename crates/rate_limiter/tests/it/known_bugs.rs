@@ -72,12 +72,12 @@ fn a_large_burst_at_a_low_rate_does_not_wrap() {
 fn a_rate_above_the_resolution_of_the_clock_still_limits() {
     for algorithm in Algorithm::ALL {
         let (limiter, _clock) = limiter(algorithm, "5000000/s");
-        let answer = limiter
+        let response = limiter
             .store()
             .try_decide("k", limiter.limit(), Request::TakeUpTo(u32::MAX))
             .unwrap();
 
-        assert_eq!(answer.taken, 5_000_000, "{algorithm}");
+        assert_eq!(response.taken, 5_000_000, "{algorithm}");
         assert!(!limiter.try_allow("k").unwrap(), "{algorithm}");
     }
 }

@@ -211,8 +211,8 @@ async fn dropped_requests_lose_no_permits() {
         let mut ask = Box::pin(process.decide(b"k", &limit, Request::Take(1), None));
         // Polled once, and dropped if it has to wait.
         let polled = std::future::poll_fn(|context| std::task::Poll::Ready(ask.as_mut().poll(context))).await;
-        if let std::task::Poll::Ready(answer) = polled {
-            admitted += u64::from(answer.unwrap().decision.is_allowed());
+        if let std::task::Poll::Ready(response) = polled {
+            admitted += u64::from(response.unwrap().decision.is_allowed());
         }
 
         if turn % 16 == 0 {
@@ -248,10 +248,10 @@ impl Store for Slow {
         request: Request,
         parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Response> {
-        let answer = self.memory.decide(key, limit, request, parts).await;
+        let response = self.memory.decide(key, limit, request, parts).await;
         self.asked.add_permits(1);
         self.answers.acquire().await.unwrap().forget();
-        answer
+        response
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {
@@ -364,12 +364,12 @@ async fn a_late_refund_reaches_the_other_processes() {
     process.refund(b"k", &limit, 1, taken.at).await.unwrap();
 
     // After a denial, the source is not queried again before permits can have flowed in.
-    let answer = other
+    let response = other
         .source()
         .decide(b"k", &limit, Request::Take(1), None)
         .await
         .unwrap();
-    assert!(answer.decision.is_allowed());
+    assert!(response.decision.is_allowed());
 }
 
 #[tokio::test]

@@ -199,7 +199,7 @@ fn agrees<R: Rule, M: Model>(
         }
 
         // A key that may be evicted decides like a new one.
-        let fresh = state.fresh_at().max(now);
+        let fresh = state.expires_at().max(now);
         prop_assert_eq!(
             rule.available(&state, fresh),
             rule.available(&R::State::default(), fresh)
@@ -301,14 +301,14 @@ fn refunds<R: Rule + Debug>(
     let mut state = R::State::default();
 
     let mut now = start;
-    for (place, (pause, cost)) in requests.iter().enumerate() {
+    for (index, (pause, cost)) in requests.iter().enumerate() {
         // The state without this request.
         let untouched = state.clone();
         let available = rule.available(&state, now);
 
         if rule.take(&mut state, now, *cost).is_allowed() {
             let taken_at = now;
-            if place % 2 == 0 {
+            if index % 2 == 0 {
                 now += (pause * period) as u64;
                 rule.refund(&mut state, now, taken_at, *cost);
 
@@ -337,7 +337,7 @@ fn packs<R: Rule>(rule: &R, start: u64, pauses: &[(f64, u32)], period: f64) -> R
 
         if let Some(word) = state.pack() {
             prop_assert_eq!(R::State::unpack(word), state.clone());
-            prop_assert_eq!(R::State::packed_fresh_at(word), state.fresh_at());
+            prop_assert_eq!(R::State::packed_fresh_at(word), state.expires_at());
 
             for cost in [1, *cost] {
                 let mut next = state.clone();

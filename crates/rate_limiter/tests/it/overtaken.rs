@@ -42,8 +42,8 @@ impl Late {
     /// Returns how often `ask` reads the clock, and its result.
     fn readings<T>(&self, ask: impl FnOnce() -> T) -> (u64, T) {
         let before = self.readings.load(Ordering::Relaxed);
-        let answer = ask();
-        (self.readings.load(Ordering::Relaxed) - before, answer)
+        let response = ask();
+        (self.readings.load(Ordering::Relaxed) - before, response)
     }
 }
 
@@ -90,9 +90,13 @@ fn ways(limit: &Limit, clock: &Arc<Late>) -> Vec<(&'static str, Way)> {
         let clock = Arc::clone(clock);
 
         Box::new(move |cost| {
-            let answer = store.try_decide(&1, &limit, ask(cost)).unwrap();
-            assert_eq!(answer.at, clock.clock.now().as_micros(), "the time that was used");
-            answer.taken == cost
+            let response = store.try_decide(&1, &limit, ask(cost)).unwrap();
+            assert_eq!(
+                response.at,
+                clock.clock.now().as_micros(),
+                "the time that was used"
+            );
+            response.taken == cost
         })
     };
 
@@ -182,9 +186,9 @@ fn a_peek_and_a_refund_read_the_clock_again_too() {
 
             let now = clock.clock.now().as_micros();
             clock.hold_up(behind);
-            let answer = store.try_decide(&1, &limit, Request::Peek(1)).unwrap();
+            let response = store.try_decide(&1, &limit, Request::Peek(1)).unwrap();
             assert!(
-                answer.decision.is_allowed() && answer.at == now,
+                response.decision.is_allowed() && response.at == now,
                 "{limit:?}, {behind:?} behind"
             );
             assert!(store.try_allow(&1, &limit).unwrap());

@@ -195,10 +195,10 @@ fn several_keys_are_reserved_or_none() {
     held.into_iter().for_each(rate_limiter::Reservation::commit);
 
     for (key, expected) in [("a", 400), ("b", 1_000), ("k", 400)] {
-        let answer = limiter
+        let response = limiter
             .store()
             .try_decide(key, limiter.limit(), Request::TakeUpTo(u32::MAX))
             .unwrap();
-        assert_eq!(answer.taken, expected, "{key}");
+        assert_eq!(response.taken, expected, "{key}");
     }
 }

@@ -104,8 +104,8 @@ impl Stack {
     }
 
     fn on(shape: Shape, clock: ManualClock, server: Server) -> Self {
-        let leased_if = |place, store: Arc<dyn DynStore>| -> Arc<dyn DynStore> {
-            if shape.lease != Some(place) {
+        let leased_if = |index, store: Arc<dyn DynStore>| -> Arc<dyn DynStore> {
+            if shape.lease != Some(index) {
                 return store;
             }
             let builder = Leased::builder().lease_duration(LEASE);

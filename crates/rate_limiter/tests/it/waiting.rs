@@ -23,25 +23,25 @@ async fn waiting_requests_are_served_in_order() {
     let (served, mut order) = mpsc::channel(16);
     let start = Instant::now();
 
-    for place in 0..10 {
+    for index in 0..10 {
         let limiter = Arc::clone(&limiter);
         let served = served.clone();
         tokio::spawn(async move {
             limiter.wait("k", 1, LONG).await.unwrap();
-            served.send((place, start.elapsed())).await.unwrap();
+            served.send((index, start.elapsed())).await.unwrap();
         });
         tokio::task::yield_now().await;
     }
 
-    for place in 0..10 {
+    for index in 0..10 {
         let (next, after) = order.recv().await.unwrap();
-        assert_eq!(next, place);
+        assert_eq!(next, index);
 
         // Tokio's timers have a resolution of a millisecond.
-        let due = place * Duration::from_millis(100);
+        let due = index * Duration::from_millis(100);
         assert!(
             after >= due && after <= due + Duration::from_millis(20),
-            "{place} after {after:?}"
+            "{index} after {after:?}"
         );
     }
 }
@@ -147,13 +147,13 @@ async fn a_queue_lets_its_callers_go_one_by_one() {
     let limiter = queue();
     let start = Instant::now();
 
-    for place in 0..5 {
+    for index in 0..5 {
         limiter.wait("k", 1, LONG).await.unwrap();
-        let due = place * Duration::from_millis(200);
+        let due = index * Duration::from_millis(200);
         let after = start.elapsed();
         assert!(
             after >= due && after <= due + Duration::from_millis(20),
-            "{place} after {after:?}"
+            "{index} after {after:?}"
         );
     }
 }

@@ -136,7 +136,7 @@ mod cases {
                     let mut granted = 0;
                     for _ in 0..6 {
                         match store.decide(b"k", &limit, Request::Take(1), None).await {
-                            Ok(answer) => granted += answer.taken,
+                            Ok(response) => granted += response.taken,
                             // Other transactions came first too often, or it is unknown whether the write was
                             // applied.
                             Err(error) => assert_matches!(

@@ -36,7 +36,7 @@ async fn an_interrupt_just_before_the_end_parks_the_saga(fixture: Fixture) {
 
     let history = order.history().await.unwrap();
     assert_eq!(history.steps[1], ("ship".to_owned(), StepState::Parked));
-    assert_eq!(history.entries.last().unwrap().why, "it hangs");
+    assert_eq!(history.entries.last().unwrap().reason, "it hangs");
     let parked = order.operator.list(ListFilter::Parked, None, 10).await.unwrap();
     assert_eq!(parked, [history.head]);
 

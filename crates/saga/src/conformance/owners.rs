@@ -201,7 +201,7 @@ async fn a_cancel_keeps_a_record_from_ending_the_saga(fixture: Fixture) {
 
     let append = Append {
         record: None,
-        place: 2,
+        index: 2,
         ..end
     };
     fixture.log.append(&saga, append).await.unwrap();

@@ -288,7 +288,7 @@ impl Shop {
             "{history:?}"
         );
         assert!(
-            history.entries.last().unwrap().why.contains(reason),
+            history.entries.last().unwrap().reason.contains(reason),
             "{history:?}"
         );
 

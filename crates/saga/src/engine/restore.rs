@@ -71,11 +71,11 @@ pub(super) async fn restore<T, S, L: SagaLog>(
     }
 
     // The log has the first record by now.
-    for (place, record) in records.iter().enumerate().skip(kept.max(1)) {
+    for (index, record) in records.iter().enumerate().skip(kept.max(1)) {
         let at = engine.now();
         let append = Append {
             epoch,
-            place: place as u64,
+            index: index as u64,
             record: Some(record),
             phase: Phase::Running,
             until: Some(at + engine.lease_micros),

@@ -229,7 +229,7 @@ impl<'a> Command<'a> {
 
 fn put_append(out: &mut Vec<u8>, append: &Append<'_>) {
     put_number(out, append.epoch);
-    put_number(out, append.place);
+    put_number(out, append.index);
     out.push(append.phase.number());
     put_number(out, append.at);
 
@@ -246,7 +246,7 @@ fn put_append(out: &mut Vec<u8>, append: &Append<'_>) {
 
 fn read_append<'a>(reader: &mut Reader<'a>, kind: u8) -> Option<Append<'a>> {
     let epoch = reader.number()?;
-    let place = reader.number()?;
+    let index = reader.number()?;
     let phase = read_phase(reader)?;
     let at = reader.number()?;
 
@@ -263,7 +263,7 @@ fn read_append<'a>(reader: &mut Reader<'a>, kind: u8) -> Option<Append<'a>> {
 
     Some(Append {
         epoch,
-        place,
+        index,
         record,
         phase,
         until,
@@ -314,7 +314,7 @@ mod tests {
 
         let append = Append {
             epoch: 2,
-            place: 200,
+            index: 200,
             record: Some(b"r"),
             phase: Phase::Ended,
             until: Some(0),

@@ -171,7 +171,7 @@ mod tests {
                 let record = vec![index as u8; *length];
                 let append = Append {
                     epoch: 1,
-                    place: index,
+                    index,
                     record: Some(&record),
                     phase: Phase::Parked,
                     until: None,

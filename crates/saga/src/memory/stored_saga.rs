@@ -2,7 +2,7 @@
 //! and must get the same result in every release. So a change of the rule needs a new version of that format.
 //!
 //! A saga is a *head* and a list of opaque *records*. The *epoch* in the head grows with each new owner, and
-//! only appends of the current epoch are accepted. An append names its `place`, the number of records before
+//! only appends of the current epoch are accepted. An append names its `index`, the number of records before
 //! it.
 
 use crate::{
@@ -49,7 +49,7 @@ impl StoredSaga {
     pub(crate) fn append(&mut self, append: Append<'_>) -> Option<bool> {
         let Append {
             epoch,
-            place: index,
+            index,
             record,
             until,
             at,

@@ -49,7 +49,7 @@ pub(super) struct Write {
     owner: Option<Box<str>>,
     epoch: i64,
     /// The index of the new record.
-    place: i64,
+    index: i64,
     /// In an append, `None` here or in `until` leaves that part unchanged.
     record: Option<Vec<u8>>,
     phase: i16,
@@ -88,7 +88,7 @@ impl Write {
             saga: saga.clone(),
             owner: Some(Box::from(&*lease.owner)),
             epoch: 0,
-            place: 0,
+            index: 0,
             record: Some(record.to_vec()),
             phase: 0,
             until: Some(sql_int(lease.until)),
@@ -101,7 +101,7 @@ impl Write {
             saga: saga.clone(),
             owner: None,
             epoch: sql_int(append.epoch),
-            place: sql_int(append.place),
+            index: sql_int(append.index),
             record: append.record.map(<[u8]>::to_vec),
             phase: append.phase.number().into(),
             until: append.until.map(sql_int),
@@ -152,7 +152,7 @@ impl Writer {
         let sagas: Vec<&str> = each().map(|write| write.saga.as_str()).collect();
         let owners: Vec<Option<&str>> = each().map(|write| write.owner.as_deref()).collect();
         let epochs: Vec<i64> = each().map(|write| write.epoch).collect();
-        let places: Vec<i64> = each().map(|write| write.place).collect();
+        let places: Vec<i64> = each().map(|write| write.index).collect();
         let records: Vec<Option<&[u8]>> = each().map(|write| write.record.as_deref()).collect();
         let phases: Vec<i16> = each().map(|write| write.phase).collect();
         let lease_ends: Vec<Option<i64>> = each().map(|write| write.until).collect();

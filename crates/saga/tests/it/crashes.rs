@@ -17,13 +17,13 @@ struct Machine {
 }
 
 impl Machine {
-    fn process(&self, end: Option<u64>, is_mended: bool) -> (Process, Arc<Fate>) {
+    fn process(&self, end: Option<u64>, is_repaired: bool) -> (Process, Arc<Fate>) {
         let fate = Fate::after(end, false);
         let world = World {
             participants: Arc::clone(&self.participants),
             fate: Arc::clone(&fate),
             log: Arc::new(self.log.clone()),
-            is_mended,
+            is_repaired,
         };
 
         (

@@ -78,7 +78,7 @@ impl<L: SagaLog> SagaLog for Leaves<L> {
     }
 
     async fn append(&self, saga: &SagaId, append: Append<'_>) -> Result<bool> {
-        if append.place >= self.max_records.load(Ordering::Relaxed) {
+        if append.index >= self.max_records.load(Ordering::Relaxed) {
             return Err(Error::new(
                 ErrorKind::Closed,
                 "test",

@@ -12,8 +12,8 @@ use saga::{
 use testkit::{
     Failed,
     operations::{
-        DeadLetter, Fault, Guarantees, HANDLER_FAILURE, Histories, History, Item, Limits, Observation,
-        Outcome, Process, Profile, Receipt, Service, Steady, Time, Trouble,
+        DeadLetter, Disruption, Fault, Guarantees, HANDLER_FAILURE, Histories, History, Item, Limits,
+        Observation, Outcome, Process, Profile, Receipt, Service, Steady, Time,
     },
 };
 use tokio::{runtime::Handle, time::timeout};
@@ -38,9 +38,9 @@ fn stops_kills_and_outages_leave_each_saga_completed_or_undone() -> Result<(), F
 
 testkit::steady_tests!(keeps_going);
 
-fn keeps_going(trouble: Trouble) -> Result<(), Failed> {
+fn keeps_going(disruption: Disruption) -> Result<(), Failed> {
     let tick = Duration::from_secs(20);
-    Histories::steady(Profile::new(Time::Paused), Steady::new(trouble, tick))
+    Histories::steady(Profile::new(Time::Paused), Steady::new(disruption, tick))
         .run(async |history| Ok(Shop::new(history, tick / 2)))
 }
 
@@ -60,7 +60,7 @@ struct Shop {
     log: Server,
     /// The other times of the engines are multiples of it.
     lease: Duration,
-    trouble: Option<Trouble>,
+    disruption: Option<Disruption>,
     /// Whether the new release says so. If not, it parks the sagas that it cannot undo.
     declares_rename: bool,
     clock: TokioClock,
@@ -92,7 +92,7 @@ impl Shop {
         let mut random = history.random();
         let first_pause = Duration::from_millis(random.of(&[50, 3_000]));
         // With one attempt, no saga would be in flight when a release comes.
-        let max_attempts = Some(if history.trouble().is_some() {
+        let max_attempts = Some(if history.disruption().is_some() {
             4
         } else {
             random.of(&[1, 2, 4])
@@ -101,7 +101,7 @@ impl Shop {
         Self {
             log: Server::new(history),
             lease,
-            trouble: history.trouble(),
+            disruption: history.disruption(),
             declares_rename: history.seed().is_multiple_of(2),
             clock: TokioClock::starting_at(saga::Time::ZERO),
             running_processes: 0,
@@ -158,7 +158,7 @@ impl Service for Shop {
     }
 
     async fn start(&mut self, process: Process) -> Result<Self::Instance, Failed> {
-        if self.running_processes == 0 && self.trouble.is_none() {
+        if self.running_processes == 0 && self.disruption.is_none() {
             self.roll_out().await?;
         }
         self.running_processes += 1;
@@ -188,7 +188,7 @@ impl Service for Shop {
 
         let log = self.log.connect(&process);
         // Only histories of steady traffic look at ended sagas in time.
-        let retention = if self.trouble.is_some() {
+        let retention = if self.disruption.is_some() {
             self.lease * 4
         } else {
             Duration::from_hours(7 * 24)
@@ -293,7 +293,7 @@ impl Service for Shop {
                     self.undone.insert(id);
                     letters.push(DeadLetter { id, attempts: None });
                 }
-                Some("parked") if self.trouble == Some(Trouble::Release) && !self.declares_rename => {
+                Some("parked") if self.disruption == Some(Disruption::Release) && !self.declares_rename => {
                     self.parked += 1;
                     letters.push(DeadLetter { id, attempts: None });
                 }

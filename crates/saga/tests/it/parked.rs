@@ -87,7 +87,7 @@ async fn a_compensation_that_keeps_failing_parks_the_saga_until_it_is_retried() 
     let history = operator.show(&id).await.unwrap().unwrap();
     assert_eq!((history.outcome(), history.value.as_str()), ("undone", "0"));
 
-    let what: Vec<_> = history.entries.iter().map(|entry| entry.what).collect();
+    let kinds: Vec<_> = history.entries.iter().map(|entry| entry.kind).collect();
     let end = [
         EntryKind::Parked,
         EntryKind::Retried,
@@ -97,7 +97,7 @@ async fn a_compensation_that_keeps_failing_parks_the_saga_until_it_is_retried() 
         EntryKind::Undone,
     ];
 
-    assert!(what.ends_with(&end), "{what:?}");
+    assert!(kinds.ends_with(&end), "{kinds:?}");
     assert_eq!(operator.retry(&id).await.unwrap_err().kind(), ErrorKind::Invalid);
 }
 
@@ -114,7 +114,12 @@ async fn what_was_done_by_hand_is_not_done_again() {
 
     let history = operator.show(&id).await.unwrap().unwrap();
     assert_eq!((history.head.phase, history.outcome()), (Phase::Ended, "undone"));
-    assert!(history.entries.iter().any(|entry| entry.why == "sent a cheque"));
+    assert!(
+        history
+            .entries
+            .iter()
+            .any(|entry| entry.reason == "sent a cheque")
+    );
 
     let error = operator
         .resolve(&"nobody".into(), "charge", "")

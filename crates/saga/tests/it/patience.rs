@@ -16,16 +16,16 @@ const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_mins(1);
 const HOUR: Duration = Duration::from_hours(1);
 
-/// Has each of its `troubles` until that much time has passed, and then works.
+/// Has each of its `disruptions` until that much time has passed, and then works.
 struct Bank {
     start: Instant,
-    troubles: Vec<(Trouble, Duration)>,
+    disruptions: Vec<(Disruption, Duration)>,
     /// The time of each call since `start`.
     calls: Mutex<Vec<Duration>>,
 }
 
 #[derive(Clone, Copy)]
-enum Trouble {
+enum Disruption {
     Fails,
     Hangs,
     Refuses,
@@ -41,8 +41,8 @@ struct Run {
 
 #[tokio::test(start_paused = true)]
 async fn a_call_that_cannot_be_given_up_outlasts_an_outage_of_hours() {
-    for trouble in [Trouble::Fails, Trouble::Hangs] {
-        let outage = [(trouble, 230 * MINUTE)];
+    for disruption in [Disruption::Fails, Disruption::Hangs] {
+        let outage = [(disruption, 230 * MINUTE)];
         assert_eq!(run(refund(), &outage).await.outcome, "undone");
         assert_eq!(run(shipment(), &outage).await.outcome, "completed");
     }
@@ -50,9 +50,9 @@ async fn a_call_that_cannot_be_given_up_outlasts_an_outage_of_hours() {
 
 #[tokio::test(start_paused = true)]
 async fn it_is_parked_after_four_hours_even_if_each_attempt_times_out() {
-    for trouble in [Trouble::Fails, Trouble::Hangs] {
+    for disruption in [Disruption::Fails, Disruption::Hangs] {
         for saga in [refund(), shipment()] {
-            let Run { outcome, minutes, .. } = run(saga, &[(trouble, Duration::MAX)]).await;
+            let Run { outcome, minutes, .. } = run(saga, &[(disruption, Duration::MAX)]).await;
             assert_eq!(outcome, "parked");
             assert!((235..=251).contains(&minutes), "{minutes}");
         }
@@ -61,21 +61,24 @@ async fn it_is_parked_after_four_hours_even_if_each_attempt_times_out() {
 
 #[tokio::test(start_paused = true)]
 async fn postponements_do_not_use_up_the_four_hours() {
-    let troubles = [
-        (Trouble::Fails, HOUR),
-        (Trouble::Postpones, 6 * HOUR),
-        (Trouble::Fails, 7 * HOUR),
+    let disruptions = [
+        (Disruption::Fails, HOUR),
+        (Disruption::Postpones, 6 * HOUR),
+        (Disruption::Fails, 7 * HOUR),
     ];
-    assert_eq!(run(refund(), &troubles).await.outcome, "undone");
+    assert_eq!(run(refund(), &disruptions).await.outcome, "undone");
 }
 
 #[tokio::test(start_paused = true)]
 async fn ten_refusals_park_it_but_earlier_failures_do_not_count_as_such() {
     for saga in [refund(), shipment()] {
-        let refused = run(saga.clone(), &[(Trouble::Refuses, Duration::MAX)]).await;
+        let refused = run(saga.clone(), &[(Disruption::Refuses, Duration::MAX)]).await;
         assert_eq!((refused.outcome, refused.calls), ("parked", 10));
 
-        let restart = [(Trouble::Fails, HOUR), (Trouble::Refuses, HOUR + 30 * SECOND)];
+        let restart = [
+            (Disruption::Fails, HOUR),
+            (Disruption::Refuses, HOUR + 30 * SECOND),
+        ];
         assert_ne!(run(saga, &restart).await.outcome, "parked");
     }
 }
@@ -84,18 +87,18 @@ async fn ten_refusals_park_it_but_earlier_failures_do_not_count_as_such() {
 async fn a_backoff_of_its_own_replaces_both_limits() {
     let refund = |backoff| Saga::new([charge().retry_undo(backoff), Step::new("seat", refuse)]);
 
-    let few = run(refund(Backoff::times(3)), &[(Trouble::Fails, HOUR)]).await;
+    let few = run(refund(Backoff::times(3)), &[(Disruption::Fails, HOUR)]).await;
     assert_eq!((few.outcome, few.calls), ("parked", 3));
 
     let for_a_day = refund(Backoff::lasting(24 * HOUR));
-    let patient = run(for_a_day, &[(Trouble::Refuses, 6 * HOUR)]).await;
+    let patient = run(for_a_day, &[(Disruption::Refuses, 6 * HOUR)]).await;
     assert_eq!(patient.outcome, "undone");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_step_has_five_minutes_unless_a_timeout_or_a_deadline_applies() {
     let step = || Step::new("render", call_bank);
-    let hangs = [(Trouble::Hangs, Duration::MAX)];
+    let hangs = [(Disruption::Hangs, Duration::MAX)];
 
     for (saga, expected) in [
         (Saga::new([step()]), 5),
@@ -113,7 +116,7 @@ async fn a_step_has_five_minutes_unless_a_timeout_or_a_deadline_applies() {
 #[tokio::test(start_paused = true)]
 async fn a_deadline_does_not_lift_the_timeout_of_a_call_that_it_cannot_interrupt() {
     for saga in [refund(), shipment()] {
-        let Run { minutes, calls, .. } = run(saga.deadline(HOUR), &[(Trouble::Hangs, MINUTE)]).await;
+        let Run { minutes, calls, .. } = run(saga.deadline(HOUR), &[(Disruption::Hangs, MINUTE)]).await;
         assert_eq!((minutes, calls), (5, 2));
     }
 }
@@ -121,7 +124,7 @@ async fn a_deadline_does_not_lift_the_timeout_of_a_call_that_it_cannot_interrupt
 #[tokio::test(start_paused = true)]
 async fn sagas_that_fail_together_retry_at_different_times() {
     let saga = Saga::new([Step::new("charge", call_bank).retry(Backoff::times(2).first(SECOND))]);
-    let engine = engine(saga, &[(Trouble::Fails, SECOND)]);
+    let engine = engine(saga, &[(Disruption::Fails, SECOND)]);
 
     let mut sagas = JoinSet::new();
     for id in 0..100 {
@@ -168,8 +171,8 @@ fn charge() -> Step<(), Bank> {
     Step::new("charge", succeed).undo(call_bank)
 }
 
-async fn run(saga: Saga<(), Bank>, troubles: &[(Trouble, Duration)]) -> Run {
-    let engine = engine(saga, troubles);
+async fn run(saga: Saga<(), Bank>, disruptions: &[(Disruption, Duration)]) -> Run {
+    let engine = engine(saga, disruptions);
     let outcome = timeout(24 * HOUR, engine.execute("x", ())).await;
     let bank = engine.services();
 
@@ -184,15 +187,15 @@ async fn run(saga: Saga<(), Bank>, troubles: &[(Trouble, Duration)]) -> Run {
     }
 }
 
-fn engine(saga: Saga<(), Bank>, troubles: &[(Trouble, Duration)]) -> Engine<(), Bank> {
-    let builder = Engine::builder(saga, bank(troubles), Memory::new());
+fn engine(saga: Saga<(), Bank>, disruptions: &[(Disruption, Duration)]) -> Engine<(), Bank> {
+    let builder = Engine::builder(saga, bank(disruptions), Memory::new());
     builder.clock(TokioClock::new()).build().unwrap()
 }
 
-fn bank(troubles: &[(Trouble, Duration)]) -> Bank {
+fn bank(disruptions: &[(Disruption, Duration)]) -> Bank {
     Bank {
         start: Instant::now(),
-        troubles: troubles.to_vec(),
+        disruptions: disruptions.to_vec(),
         calls: Mutex::default(),
     }
 }
@@ -201,11 +204,11 @@ async fn call_bank((): &mut (), bank: &Call<Bank>) -> HandlerResult {
     let now = bank.start.elapsed();
     bank.calls.lock().push(now);
 
-    match bank.troubles.iter().find(|(_, until)| now < *until) {
-        Some((Trouble::Fails, _)) => Err(HandlerError::transient("503")),
-        Some((Trouble::Hangs, _)) => pending().await,
-        Some((Trouble::Refuses, _)) => Err(HandlerError::permanent("404")),
-        Some((Trouble::Postpones, _)) => Err(Error::transient("429").with_retry_after(MINUTE).into()),
+    match bank.disruptions.iter().find(|(_, until)| now < *until) {
+        Some((Disruption::Fails, _)) => Err(HandlerError::transient("503")),
+        Some((Disruption::Hangs, _)) => pending().await,
+        Some((Disruption::Refuses, _)) => Err(HandlerError::permanent("404")),
+        Some((Disruption::Postpones, _)) => Err(Error::transient("429").with_retry_after(MINUTE).into()),
         None => Ok(()),
     }
 }

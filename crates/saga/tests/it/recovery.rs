@@ -430,8 +430,8 @@ fn a_participant_has_each_effect_once_in_whatever_order_it_is_asked() {
             let net = std::cell::Cell::new(0);
 
             let mut last_undone = false;
-            for place in 0..length {
-                if order >> place & 1 == 1 {
+            for index in 0..length {
+                if order >> index & 1 == 1 {
                     let undo = |(): &()| {
                         net.set(net.get() - 1);
                         Ok(())

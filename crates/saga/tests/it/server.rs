@@ -89,17 +89,17 @@ impl Server {
         let Stored { head, records } = self.load(&id).await.unwrap().unwrap();
         let replica = Memory::new();
 
-        for (place, record) in records[..kept].iter().enumerate() {
+        for (index, record) in records[..kept].iter().enumerate() {
             let append = Append {
                 epoch: 1,
-                place: place as u64,
+                index: index as u64,
                 record: Some(record),
                 phase: head.phase,
                 until: None,
                 at: head.changed,
             };
 
-            if place == 0 {
+            if index == 0 {
                 replica
                     .begin(&id, &head.lease, record, head.changed)
                     .await

@@ -169,7 +169,7 @@ pub(crate) struct World<P> {
     pub(crate) fate: Arc<Fate>,
     pub(crate) log: Arc<dyn DynSagaLog>,
     /// Whether the broken compensations work again.
-    pub(crate) is_mended: bool,
+    pub(crate) is_repaired: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -334,7 +334,7 @@ async fn undo<P: Participants>(trip: &mut Trip, world: &Call<World<P>>) -> Handl
     let step = number(world);
     world.fate.goes_on()?;
 
-    if world.attempt() <= trip.plot.stubborn || trip.plot.broken == Some(step) && !world.is_mended {
+    if world.attempt() <= trip.plot.stubborn || trip.plot.broken == Some(step) && !world.is_repaired {
         return Err(HandlerError::transient(LOST));
     }
 

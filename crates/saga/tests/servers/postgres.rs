@@ -181,7 +181,7 @@ async fn a_repeated_write_waits_for_the_standby(program: &str) -> Result<(), Fai
     };
     let append = saga::backend::Append {
         epoch: 1,
-        place: 1,
+        index: 1,
         record: Some(b"second"),
         phase: saga::Phase::Running,
         until: None,

@@ -64,7 +64,7 @@ fn process<L: SagaLog + Clone>(
     shape: usize,
     participants: &Arc<InMemory>,
     end: Option<u64>,
-    is_mended: bool,
+    is_repaired: bool,
 ) -> Result<Process<L>, Failed> {
     let fate = Fate::after(end, false);
     let participants = Arc::clone(participants);
@@ -73,7 +73,7 @@ fn process<L: SagaLog + Clone>(
         participants,
         fate: Arc::clone(&fate),
         log: Arc::new(log.clone()),
-        is_mended,
+        is_repaired,
     };
 
     Ok((

@@ -66,10 +66,10 @@ fn lease(until: u64) -> Lease {
     }
 }
 
-const fn record(place: u64, record: &[u8]) -> Append<'_> {
+const fn record(index: u64, record: &[u8]) -> Append<'_> {
     Append {
         epoch: 1,
-        place,
+        index,
         record: Some(record),
         phase: Phase::Running,
         until: None,
@@ -209,7 +209,7 @@ async fn killed(program: String) -> Result<(), Failed> {
         // If a response was lost, the record may be stored or not. After the repetition, it is stored once.
         log.append(&id, record(length, length.to_string().as_bytes()))
             .await?;
-        let expected: Vec<_> = (0..=length).map(|place| place.to_string().into_bytes()).collect();
+        let expected: Vec<_> = (0..=length).map(|index| index.to_string().into_bytes()).collect();
         assert_eq!(log.load(&id).await?.unwrap().records, expected);
     }
 

@@ -84,8 +84,8 @@ impl Assignor {
             .map(|(partition, _)| partition)
             .collect();
         // The member is asked to give up its highest partitions.
-        let leaving = partitions[partitions.len() - surplus..].to_vec();
-        Assignment { partitions, leaving }
+        let revoked = partitions[partitions.len() - surplus..].to_vec();
+        Assignment { partitions, revoked }
     }
 
     /// Frees the partitions that `member` has given up, and those of members whose leases have expired.
@@ -192,17 +192,17 @@ mod tests {
     /// Sends ten rounds of heartbeats, in which each member gives up at once what it was asked to. That is
     /// enough for the assignment to settle. Returns how many partitions each member has.
     fn settle(assignor: &mut Assignor, now: u64, members: &[u64]) -> Vec<usize> {
-        let mut leaving = vec![Vec::new(); members.len()];
+        let mut revoked = vec![Vec::new(); members.len()];
         let mut counts = vec![0; members.len()];
         for _ in 0..10 {
             for (index, member) in members.iter().enumerate() {
-                let assignment = assignor.heartbeat(now, *member, 10, &leaving[index]);
-                counts[index] = assignment.partitions.len() - assignment.leaving.len();
-                leaving[index] = assignment.leaving;
+                let assignment = assignor.heartbeat(now, *member, 10, &revoked[index]);
+                counts[index] = assignment.partitions.len() - assignment.revoked.len();
+                revoked[index] = assignment.revoked;
             }
         }
 
-        assert!(leaving.iter().all(Vec::is_empty), "{leaving:?}");
+        assert!(revoked.iter().all(Vec::is_empty), "{revoked:?}");
         counts
     }
 

@@ -127,9 +127,9 @@ impl Attempts {
         }
     }
 
-    /// The value for [`Entry::tries`](crate::backend::Entry::tries), which is 0 only for a new record. A
+    /// The value for [`Entry::deliveries`](crate::backend::Entry::deliveries), which is 0 only for a new record. A
     /// record that was only postponed has a count of 0, and gets 1.
-    pub(crate) fn tries(&self) -> u32 {
+    pub(crate) fn deliveries(&self) -> u32 {
         if self.is_new() { 0 } else { self.count.max(1) }
     }
 

@@ -191,11 +191,11 @@ impl Progress {
     }
 
     /// How often an entry may have been delivered: the value for
-    /// [`Entry::tries`](crate::backend::Entry::tries). Without stored attempts, it is 1 for an entry before
+    /// [`Entry::deliveries`](crate::backend::Entry::deliveries). Without stored attempts, it is 1 for an entry before
     /// `delivered_end`, and otherwise 0.
-    pub(crate) fn tries(&self, offset: u64) -> u32 {
+    pub(crate) fn deliveries(&self, offset: u64) -> u32 {
         match self.attempts(offset) {
-            Some(attempts) => attempts.tries(),
+            Some(attempts) => attempts.deliveries(),
             None => u32::from(offset < self.delivered_end),
         }
     }
@@ -216,13 +216,13 @@ impl Progress {
         }
     }
 
-    /// Notes that the entry is delivered for the `tries`-th time, unless its attempts say so already.
-    pub(crate) fn record_redelivery(&mut self, offset: u64, tries: u32) {
+    /// Notes that the entry is delivered for the `deliveries`-th time, unless its attempts say so already.
+    pub(crate) fn record_redelivery(&mut self, offset: u64, deliveries: u32) {
         let is_recorded = self
             .attempts(offset)
-            .is_some_and(|attempts| attempts.count() == tries);
+            .is_some_and(|attempts| attempts.count() == deliveries);
         if !is_recorded {
-            self.set_attempts(offset, Attempts::from_deliveries(tries));
+            self.set_attempts(offset, Attempts::from_deliveries(deliveries));
         }
     }
 
@@ -286,7 +286,7 @@ mod tests {
         // The next owner fetches more entries, but stops cleanly.
         next.mark_delivered(500);
         next.release();
-        assert_eq!([9, 10].map(|offset| stored(&next).tries(offset)), [1, 0]);
+        assert_eq!([9, 10].map(|offset| stored(&next).deliveries(offset)), [1, 0]);
     }
 
     #[test]
@@ -356,7 +356,7 @@ mod tests {
     fn the_stored_form_of_0_1_0_is_read() {
         let read = Progress::decode(&[HEADER_AND_BITMAP, DELIVERY_RUN].concat()).unwrap();
         assert_eq!((read.low_watermark(), read.is_done(65)), (64, true));
-        assert_eq!([64, 66].map(|offset| read.tries(offset)), [1, 0]);
+        assert_eq!([64, 66].map(|offset| read.deliveries(offset)), [1, 0]);
     }
 
     #[test]
@@ -467,7 +467,7 @@ mod tests {
             [100, 102, 103, 300].map(|offset| progress.is_done(offset)),
             [false, true, false, false]
         );
-        assert_eq!((progress.tries(101), progress.tries(103)), (1, 0));
+        assert_eq!((progress.deliveries(101), progress.deliveries(103)), (1, 0));
         progress.truncate(5);
         assert_eq!(
             (progress.low_watermark(), progress.is_done(4), progress.is_done(5)),
@@ -480,16 +480,16 @@ mod tests {
         let mut progress = Progress::new(0);
         progress.mark_delivered(10);
         progress.record_redelivery(3, 4);
-        assert_eq!([3, 4, 10].map(|offset| progress.tries(offset)), [4, 1, 0]);
+        assert_eq!([3, 4, 10].map(|offset| progress.deliveries(offset)), [4, 1, 0]);
 
         let stored = Progress::decode(&progress.encode()).unwrap();
         // Without a release, the reader assumes a crash: entry 4 is a suspect, but 5,000 is too far ahead.
-        assert_eq!([3, 4, 5_000].map(|offset| stored.tries(offset)), [4, 1, 0]);
+        assert_eq!([3, 4, 5_000].map(|offset| stored.deliveries(offset)), [4, 1, 0]);
         progress.release();
 
         let stored = Progress::decode(&progress.encode()).unwrap();
         // After a release, only the recorded deliveries count.
-        assert_eq!([3, 4, 10].map(|offset| stored.tries(offset)), [4, 0, 0]);
+        assert_eq!([3, 4, 10].map(|offset| stored.deliveries(offset)), [4, 0, 0]);
     }
 
     proptest! {

@@ -42,16 +42,16 @@ async fn a_late_acknowledgement_of_a_former_owner_loses_no_copy(fixture: Fixture
     let job = Record::new("0").with_key("k0");
     expect_ok(fixture.stream.append_one(job.clone()).await);
     let read = FetchRequest {
-        room: 1_000,
+        max_entries: 1_000,
         ..FetchRequest::default()
     };
 
     let mut former = expect_ok(Stream::join(&fixture.stream, "g", Duration::from_millis(300)).await);
     let mut ticks = interval(Duration::from_millis(20));
     let handled = loop {
-        expect_ok(former.beat(&[]).await);
-        if let Some(entry) = expect_ok(former.exchange(&read).await).entries.pop() {
-            break entry.place;
+        expect_ok(former.heartbeat(&[]).await);
+        if let Some(entry) = expect_ok(former.fetch(&read).await).entries.pop() {
+            break entry.id;
         }
         ticks.tick().await;
     };
@@ -69,12 +69,12 @@ async fn a_late_acknowledgement_of_a_former_owner_loses_no_copy(fixture: Fixture
     expect_ok(owner.close().await);
 
     let ack = FetchRequest {
-        done: vec![handled],
+        acks: vec![handled],
         flush: true,
         ..FetchRequest::default()
     };
     // The backend may reject the calls of a member whose lease has ended.
-    let _ = former.exchange(&ack).await;
+    let _ = former.fetch(&ack).await;
     let _ = former.leave().await;
 
     let next = fixture.join("g").await;

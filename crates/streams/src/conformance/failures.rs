@@ -59,8 +59,8 @@ async fn what_fails_comes_again_and_holds_up_its_own_key_alone(fixture: Fixture)
     );
     let rank = |wanted: usize| order.iter().position(|number| *number == wanted);
     assert!(rank(7) < rank(0), "the other key had to wait: {order:?}");
-    // `again` counts the redeliveries.
-    assert_eq!((consumer.stats().failed, consumer.stats().again), (3, 3));
+    // `redelivered` counts the redeliveries.
+    assert_eq!((consumer.stats().failed, consumer.stats().redelivered), (3, 3));
 }
 
 /// An entry that always fails becomes a dead letter after its attempts, and a redrive delivers it again.
@@ -77,11 +77,11 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
     let mut handled = Vec::new();
 
     // Entry 13 always fails. Entry 23 has the same key, so the loop ends only after 13 is given up.
-    let mut tries = 0;
+    let mut deliveries = 0;
     while handled.len() < 29 {
         for delivery in take(&consumer, 30).await {
             if number(&delivery) == 13 {
-                tries += 1;
+                deliveries += 1;
                 consumer.fail(&delivery, "it is the thirteenth");
             } else {
                 handled.push(number(&delivery));
@@ -90,7 +90,7 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
         }
     }
 
-    assert_eq!(tries, 3);
+    assert_eq!(deliveries, 3);
     let inspector = expect_ok(Consumer::join(&fixture.dead, "inspector", options()).await);
     let letter = take_one(&inspector).await;
     // The origin of a dead letter says where and why its entry failed.
@@ -99,7 +99,7 @@ async fn poison_goes_to_the_dead_letters_and_comes_back_when_asked(fixture: Fixt
     let expected_origin = Origin {
         stream: fixture.stream.name().to_owned(),
         group: "billing".to_owned(),
-        place: ids[13],
+        id: ids[13],
         attempts: 3,
         reason: "it is the thirteenth".to_owned(),
     };

@@ -106,7 +106,7 @@ async fn a_short_list_has_the_oldest_records_of_each_partition(fixture: Fixture)
     // Looking has used no attempt.
     let consumer = fixture.join("g").await;
     assert_eq!(handle(&consumer, COUNT).await, expected(COUNT, 100));
-    assert_eq!(consumer.stats().again, 0);
+    assert_eq!(consumer.stats().redelivered, 0);
 }
 
 async fn a_list_of_large_records_ends_at_its_size_limit(fixture: Fixture) {

@@ -156,8 +156,11 @@ async fn a_postponed_record_comes_in_time_with_all_its_attempts(fixture: Fixture
     expect_ok(first.close().await);
 
     let next = fixture.join_with("g", options()).await;
-    let again = take_one(&next).await;
-    assert_eq!((number(&again), again.attempt(), first.stats().failed), (0, 1, 0));
+    let redelivered = take_one(&next).await;
+    assert_eq!(
+        (number(&redelivered), redelivered.attempt(), first.stats().failed),
+        (0, 1, 0)
+    );
 
     assert!(
         postponed.elapsed() >= DELAY,

@@ -116,8 +116,8 @@ impl<'a> Reader<'a> {
 
         while !self.is_at_end && page.len() < PAGE_ENTRIES && bytes < PAGE_BYTES {
             let entries = self
-                .exchange(FetchRequest {
-                    room: FETCH_ENTRIES,
+                .fetch(FetchRequest {
+                    max_entries: FETCH_ENTRIES,
                     ..FetchRequest::default()
                 })
                 .await?;
@@ -149,8 +149,8 @@ impl<'a> Reader<'a> {
     pub(super) async fn remove(&mut self, ids: Vec<EntryId>) -> Result<()> {
         self.removed_count += ids.len() as u64;
 
-        self.exchange(FetchRequest {
-            done: ids,
+        self.fetch(FetchRequest {
+            acks: ids,
             flush: true,
             ..FetchRequest::default()
         })
@@ -188,19 +188,19 @@ impl<'a> Reader<'a> {
     }
 
     /// Repeats a request until all of it is done, and keeps the lease meanwhile.
-    async fn exchange(&mut self, mut request: FetchRequest) -> Result<Vec<Entry>> {
+    async fn fetch(&mut self, mut request: FetchRequest) -> Result<Vec<Entry>> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             if Instant::now() >= self.next_heartbeat {
                 self.keep_all_partitions().await?;
             }
 
-            let error = match self.member.exchange(&request).await {
-                Ok(fetched) if fetched.unsettled.is_empty() => return Ok(fetched.entries),
-                // `unsettled` has the acknowledgements that were not stored. Only these are
+            let error = match self.member.fetch(&request).await {
+                Ok(fetched) if fetched.unstored_acks.is_empty() => return Ok(fetched.entries),
+                // `unstored_acks` has the acknowledgements that were not stored. Only these are
                 // repeated.
                 Ok(fetched) => {
-                    request.done = fetched.unsettled;
+                    request.acks = fetched.unstored_acks;
                     let text = "failed to remove some letters from the dead-letter stream";
 
                     Error::new(
@@ -233,10 +233,10 @@ impl<'a> Reader<'a> {
         loop {
             // There are ten heartbeats in a lease, so a few may be late.
             self.next_heartbeat = Instant::now() + LEASE / 10;
-            match self.member.beat(&[]).await {
+            match self.member.heartbeat(&[]).await {
                 Ok(assignment) => {
-                    // `leaving` has the partitions that the group wants this member to hand over.
-                    self.is_contested = !assignment.leaving.is_empty();
+                    // `revoked` has the partitions that the group wants this member to hand over.
+                    self.is_contested = !assignment.revoked.is_empty();
                     return Ok(assignment.partitions.len());
                 }
                 Err(error) => pause_or_fail(error, deadline).await?,

@@ -3,9 +3,6 @@
 //! The stream has one partition, so one member of a group owns it, and the others stand by. The group's
 //! progress, which says what is handled, is in memory. The owner changes it there, and writes it to SQLite
 //! before it reads further records.
-//!
-//! In a [`FetchRequest`], `done` has the acknowledgements, `again` the retries that are about to start,
-//! `room` the number of entries to fetch, and `leaving` the partitions that the member is about to give up.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -94,7 +91,7 @@ impl DiskMember {
     }
 
     /// Reads the next entries, if there are any.
-    async fn fetch(&self, max_entries: usize) -> Result<Vec<Entry>> {
+    async fn read_entries(&self, max_entries: usize) -> Result<Vec<Entry>> {
         // Repeats while all records of a read turn out to be done already.
         loop {
             let from = {
@@ -126,11 +123,11 @@ impl DiskMember {
                 group.next_position = position + 1;
 
                 if !group.progress.is_done(position) {
-                    let tries = group.progress.tries(position);
+                    let deliveries = group.progress.deliveries(position);
                     entries.push(Entry {
-                        place: EntryId::at_offset(0, position),
+                        id: EntryId::at_offset(0, position),
                         record,
-                        tries,
+                        deliveries,
                     });
                 }
             }
@@ -146,7 +143,7 @@ impl DiskMember {
 impl Member for DiskMember {
     /// Renews the lease, and returns the partitions of this member. `given_up` are those that it has stopped
     /// reading.
-    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
+    fn heartbeat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
         Box::pin(async move {
             self.shared.check_open("beat")?;
             self.reclaim().await;
@@ -194,30 +191,30 @@ impl Member for DiskMember {
     }
 
     /// Stores the acknowledgements and retries of `request`, and then fetches new entries.
-    fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
+    fn fetch<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async move {
             {
                 let progress = &mut self.shared.groups.lock()[self.group].progress;
-                for id in &request.done {
+                for id in &request.acks {
                     progress.mark_done(id.offset());
                 }
-                for (id, tries) in &request.again {
-                    progress.record_redelivery(id.offset(), *tries);
+                for (id, deliveries) in &request.retries {
+                    progress.record_redelivery(id.offset(), *deliveries);
                 }
             }
 
             // The progress is stored before the check for a closed stream, so that these acknowledgements are
             // kept.
-            self.is_dirty |= !request.done.is_empty() || !request.again.is_empty();
+            self.is_dirty |= !request.acks.is_empty() || !request.retries.is_empty();
             self.save().await?;
             self.shared.check_open("take")?;
             self.seen_notifications = self.shared.notifier.count();
 
             // The stream has one partition, so any revoked partition is that one.
-            let is_revoked = !request.leaving.is_empty();
-            let max_entries = request.room;
+            let is_revoked = !request.revoked.is_empty();
+            let max_entries = request.max_entries;
             let entries = if max_entries > 0 && !is_revoked {
-                self.fetch(max_entries).await?
+                self.read_entries(max_entries).await?
             } else {
                 Vec::new()
             };

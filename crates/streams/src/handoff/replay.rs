@@ -114,7 +114,7 @@ pub(super) async fn replay<T: Target>(shared: Arc<Inner<T>>, consumer: Consumer)
                 replay.settle(ended).await;
             }
             letters = shared.written_letters.take() => replay.release(&letters).await,
-            taken = take(&consumer, replay.room(is_down, now)) => match taken {
+            taken = take(&consumer, replay.capacity(is_down, now)) => match taken {
                 Ok(hints) => replay.hold(hints),
                 // The consumer was closed.
                 Err(_) => return,
@@ -156,11 +156,11 @@ impl<'a, T: Target> Replay<'a, T> {
     }
 
     /// How many hints to take from the consumer. In an outage that is all, so that the newest one can probe.
-    fn room(&self, is_down: bool, now: Instant) -> usize {
+    fn capacity(&self, is_down: bool, now: Instant) -> usize {
         if is_down {
-            self.schedule.room()
+            self.schedule.capacity()
         } else if self.may_start_batch(now) && !self.schedule.has_untried() {
-            self.schedule.room().min(self.throttle.batch())
+            self.schedule.capacity().min(self.throttle.batch())
         } else {
             0
         }
@@ -237,7 +237,7 @@ impl<'a, T: Target> Replay<'a, T> {
     /// Releases the hints that are done, schedules those that have failed, and judges the target.
     async fn settle(&mut self, ended: Vec<Ended>) {
         let now = Instant::now();
-        self.judge_target(&ended, now);
+        self.classify_target(&ended, now);
 
         let mut done = Vec::with_capacity(ended.len());
         for Ended {
@@ -282,7 +282,7 @@ impl<'a, T: Target> Replay<'a, T> {
 
     /// Any answer shows that the target is up. It is down if a witness has failed, and nothing else has been
     /// answered since that attempt began.
-    fn judge_target(&mut self, ended: &[Ended], now: Instant) {
+    fn classify_target(&mut self, ended: &[Ended], now: Instant) {
         let answered = self.shared.answered();
         let shows_outage = |ended: &Ended| {
             ended.outcome == Outcome::Failed && ended.attempt.is_witness && ended.answered == answered

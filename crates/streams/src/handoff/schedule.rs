@@ -101,13 +101,13 @@ impl Schedule {
     }
 
     /// How many more hints may be held.
-    pub(super) fn room(&self) -> usize {
+    pub(super) fn capacity(&self) -> usize {
         let running: usize = self.running.iter().sum();
         MAX_HELD.saturating_sub(self.untried.len() + self.failed.len() + running)
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.room() == MAX_HELD
+        self.capacity() == MAX_HELD
     }
 
     pub(super) fn has_untried(&self) -> bool {

@@ -98,12 +98,12 @@ async fn member_with_entry(stream: &KafkaStream) -> (Box<dyn Member>, EntryId) {
     let mut member = stream.join("billing", TIMEOUT).await.unwrap();
 
     let request = FetchRequest {
-        room: 1,
+        max_entries: 1,
         ..FetchRequest::default()
     };
     loop {
-        member.beat(&[]).await.unwrap();
-        if !member.exchange(&request).await.unwrap().entries.is_empty() {
+        member.heartbeat(&[]).await.unwrap();
+        if !member.fetch(&request).await.unwrap().entries.is_empty() {
             return (member, id);
         }
         member.wait().await;
@@ -128,20 +128,20 @@ async fn a_flush_fails_until_the_acknowledgements_are_committed() {
     member.wait().await;
     member.wait().await;
     let ack = FetchRequest {
-        done: vec![id],
+        acks: vec![id],
         ..FetchRequest::default()
     };
-    member.exchange(&ack).await.unwrap();
+    member.fetch(&ack).await.unwrap();
 
     let flush = FetchRequest {
         flush: true,
         ..FetchRequest::default()
     };
-    member.exchange(&flush).await.unwrap_err();
+    member.fetch(&flush).await.unwrap_err();
     assert_eq!(stream.waiting("billing").await.unwrap(), 1);
 
     brokers.clear_request_errors(RDKafkaApiKey::OffsetCommit);
-    member.exchange(&flush).await.unwrap();
+    member.fetch(&flush).await.unwrap();
     assert_eq!(stream.waiting("billing").await.unwrap(), 0);
 }
 
@@ -189,11 +189,11 @@ async fn a_flush_waits_for_the_coordinator() {
     let loading = [RDKafkaRespErr::RD_KAFKA_RESP_ERR_COORDINATOR_LOAD_IN_PROGRESS; 3];
     brokers.request_errors(RDKafkaApiKey::OffsetCommit, &loading);
     let flush = FetchRequest {
-        done: vec![id],
+        acks: vec![id],
         flush: true,
         ..FetchRequest::default()
     };
-    member.exchange(&flush).await.unwrap();
+    member.fetch(&flush).await.unwrap();
     assert_eq!(stream.waiting("billing").await.unwrap(), 0);
 }
 
@@ -231,7 +231,7 @@ async fn a_member_that_the_group_has_removed_loses_its_partitions_at_once() {
     brokers.request_errors(RDKafkaApiKey::Heartbeat, &removed);
 
     let loss = async {
-        while !member.beat(&[]).await.unwrap().partitions.is_empty() {
+        while !member.heartbeat(&[]).await.unwrap().partitions.is_empty() {
             member.wait().await;
         }
     };

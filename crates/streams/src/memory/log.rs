@@ -103,9 +103,9 @@ impl Log {
 
             if !cursor.progress.is_done(offset) {
                 entries.push(Entry {
-                    place: EntryId::at_offset(partition, offset),
+                    id: EntryId::at_offset(partition, offset),
                     record: record.clone(),
-                    tries: cursor.progress.tries(offset),
+                    deliveries: cursor.progress.deliveries(offset),
                 });
             }
         }

@@ -137,7 +137,7 @@ impl AttemptHash {
             let is_released = released.iter().any(|name| name.as_bytes() == consumer);
             // After a clean release, a first delivery without saved attempts never reached a handler.
             if is_released && deliveries <= 1 {
-                return self.tries(position);
+                return self.deliveries(position);
             }
         }
 
@@ -145,7 +145,7 @@ impl AttemptHash {
         if !self.current.contains_key(&position) {
             self.set(position, Attempts::from_deliveries(deliveries.max(1)));
         }
-        self.tries(position)
+        self.deliveries(position)
     }
 
     /// Notes that all pending entries are claimed, and marks the remaining inherited fields for deletion.
@@ -172,8 +172,8 @@ impl AttemptHash {
     }
 
     /// How often the entry may have reached a handler; 0 if it has no recorded attempts.
-    pub(super) fn tries(&self, position: Position) -> u32 {
-        self.get(position).map_or(0, |attempts| attempts.tries())
+    pub(super) fn deliveries(&self, position: Position) -> u32 {
+        self.get(position).map_or(0, |attempts| attempts.deliveries())
     }
 
     pub(super) fn set(&mut self, position: Position, attempts: Attempts) {

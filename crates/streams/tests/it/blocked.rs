@@ -305,12 +305,12 @@ impl Member for Counted<SharedMember> {
         take_cleanup_error, fetch_error, has_unstored_attempts,
     }
 
-    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
-        self.inner.get_mut().beat(given_up)
+    fn heartbeat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
+        self.inner.get_mut().heartbeat(given_up)
     }
 
-    fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
-        self.inner.get_mut().exchange(request)
+    fn fetch<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
+        self.inner.get_mut().fetch(request)
     }
 
     fn wait(&mut self) -> BoxFuture<'_, ()> {

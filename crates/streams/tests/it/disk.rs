@@ -26,10 +26,9 @@ async fn a_stream_is_as_it_was_when_it_is_opened_again() {
         let stream = DiskStream::open(disk.clone(), "s").await.unwrap();
 
         if round == 0 {
-            let places = stream.append(records.clone()).await;
+            let ids = stream.append(records.clone()).await;
             assert!(
-                places
-                    .iter()
+                ids.iter()
                     .enumerate()
                     .all(|(n, it)| *it.as_ref().unwrap() == EntryId::at_offset(0, n as u64))
             );
@@ -60,8 +59,8 @@ async fn a_stream_is_as_it_was_when_it_is_opened_again() {
     // Handled records are deleted, and their positions are not reused.
     let disk = Disk::open(scratch.path()).await.unwrap();
     let stream = DiskStream::open(disk, "s").await.unwrap();
-    let place = stream.append_one(Record::new("next")).await.unwrap();
-    assert_eq!(place, EntryId::at_offset(0, 200));
+    let index = stream.append_one(Record::new("next")).await.unwrap();
+    assert_eq!(index, EntryId::at_offset(0, 200));
 }
 
 /// Nothing but the directory survives from one consumer to the next.
@@ -170,9 +169,9 @@ async fn a_stream_belongs_to_one_process_at_a_time() {
     // Handles within one process share the stream.
     let first = opened.unwrap();
     let second = DiskStream::open(disk, "s").await.unwrap();
-    for (stream, place) in [&first, &second, &first].into_iter().zip(0..) {
+    for (stream, index) in [&first, &second, &first].into_iter().zip(0..) {
         let appended = stream.append_one(Record::new("x")).await.unwrap();
-        assert_eq!(appended, EntryId::at_offset(0, place));
+        assert_eq!(appended, EntryId::at_offset(0, index));
     }
 
     assert_eq!(second.waiting("g").await.unwrap(), 3);
@@ -184,8 +183,8 @@ async fn places_are_not_given_again_after_the_last_group_was_removed() {
     for round in 0..3 {
         let disk = Disk::open(scratch.path()).await.unwrap();
         let stream = DiskStream::open(disk.clone(), "s").await.unwrap();
-        let place = stream.append_one(Record::new("x")).await.unwrap();
-        assert_eq!(place, EntryId::at_offset(0, round));
+        let index = stream.append_one(Record::new("x")).await.unwrap();
+        assert_eq!(index, EntryId::at_offset(0, round));
 
         let consumer = Consumer::join(&stream, "g", Options::new()).await.unwrap();
         consumer.ack_all(&consumer.take(1).await.unwrap());
@@ -236,13 +235,13 @@ async fn positions_of_deleted_records_are_not_used_again_after_a_restart() {
     let stream = open().await;
     stream.append(vec![Record::new("old"); 5]).await.all().unwrap();
     let mut member = stream.join("g", Duration::from_secs(60)).await.unwrap();
-    member.beat(&[]).await.unwrap();
+    member.heartbeat(&[]).await.unwrap();
 
     let request = streams::backend::FetchRequest {
-        done: (1..5).map(|position| EntryId::at_offset(0, position)).collect(),
+        acks: (1..5).map(|position| EntryId::at_offset(0, position)).collect(),
         ..Default::default()
     };
-    member.exchange(&request).await.unwrap();
+    member.fetch(&request).await.unwrap();
     member.leave().await.unwrap();
     assert_eq!(stream.waiting("nobody").await.unwrap(), 1);
     drop((member, stream));

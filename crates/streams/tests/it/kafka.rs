@@ -27,7 +27,7 @@ async fn a_member_that_is_removed_during_a_handover_ends_the_handover() {
     );
 
     for assignment in [removed, deleted] {
-        assert!(assignment.leaving.is_empty(), "{assignment:?}");
+        assert!(assignment.revoked.is_empty(), "{assignment:?}");
         assert!(assignment.partitions.len() < 2, "{assignment:?}");
     }
 }
@@ -41,7 +41,7 @@ async fn a_member_that_is_still_in_its_group_keeps_a_revoked_partition_if_a_comm
     );
 
     for assignment in [rebalancing, denied] {
-        assert_eq!((assignment.partitions.len(), assignment.leaving.len()), (2, 1));
+        assert_eq!((assignment.partitions.len(), assignment.revoked.len()), (2, 1));
     }
 }
 
@@ -229,7 +229,7 @@ mod extended {
 
         timeout(TIMEOUT, consumer.take(1)).await.unwrap().unwrap();
         consumer.health().await.unwrap();
-        assert_eq!(consumer.stats().troubles, 0);
+        assert_eq!(consumer.stats().errors, 0);
     }
 }
 
@@ -281,19 +281,19 @@ async fn refuse_retry_in_handover(refusal: RDKafkaRespErr) -> Assignment {
 
     let mut member = stream.join("billing", TIMEOUT).await.unwrap();
     let fetch = FetchRequest {
-        room: 1,
+        max_entries: 1,
         ..FetchRequest::default()
     };
     let begin_handover = async {
-        while member.exchange(&fetch).await.unwrap().entries.is_empty() {
-            member.beat(&[]).await.unwrap();
+        while member.fetch(&fetch).await.unwrap().entries.is_empty() {
+            member.heartbeat(&[]).await.unwrap();
             member.wait().await;
         }
 
         let mut other = stream.join("billing", TIMEOUT).await.unwrap();
-        while member.beat(&[]).await.unwrap().leaving.is_empty() {
-            other.beat(&[]).await.unwrap();
-            member.exchange(&fetch).await.unwrap();
+        while member.heartbeat(&[]).await.unwrap().revoked.is_empty() {
+            other.heartbeat(&[]).await.unwrap();
+            member.fetch(&fetch).await.unwrap();
             member.wait().await;
         }
         other
@@ -302,9 +302,9 @@ async fn refuse_retry_in_handover(refusal: RDKafkaRespErr) -> Assignment {
 
     brokers.request_errors(RDKafkaApiKey::OffsetCommit, &[refusal; 1_000]);
     let retry = FetchRequest {
-        again: vec![(id, 2)],
+        retries: vec![(id, 2)],
         ..FetchRequest::default()
     };
-    member.exchange(&retry).await.unwrap_err();
-    member.beat(&[]).await.unwrap()
+    member.fetch(&retry).await.unwrap_err();
+    member.heartbeat(&[]).await.unwrap()
 }

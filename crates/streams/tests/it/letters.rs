@@ -32,7 +32,7 @@ impl Stream for Letters {
             pass(WRITE_TIME).await;
         }
 
-        let mut places = Vec::new();
+        let mut ids = Vec::new();
         for record in records {
             if record.payload() == "hangs" {
                 std::future::pending::<()>().await;
@@ -41,18 +41,18 @@ impl Stream for Letters {
             if record.payload() == "large" {
                 self.refusals.add_permits(1);
 
-                places.push(Err(Error::new(
+                ids.push(Err(Error::new(
                     ErrorKind::Invalid,
                     "test",
                     "append",
                     "it is too large",
                 )));
             } else {
-                places.extend(Stream::append(&self.letters, vec![record]).await);
+                ids.extend(Stream::append(&self.letters, vec![record]).await);
             }
         }
 
-        places.into()
+        ids.into()
     }
 }
 
@@ -254,15 +254,15 @@ impl Member for Slow<Box<dyn Member>> {
         take_cleanup_error, fetch_error, has_unstored_attempts, rereader, watchlist,
     }
 
-    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
-        self.0.beat(given_up)
+    fn heartbeat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
+        self.0.heartbeat(given_up)
     }
 
-    fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
+    fn fetch<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async {
             // The paused clock moves only when all other tasks wait.
             let _ = timeout(Duration::from_millis(1), std::future::pending::<()>()).await;
-            self.0.exchange(request).await
+            self.0.fetch(request).await
         })
     }
 }

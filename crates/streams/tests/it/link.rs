@@ -111,16 +111,16 @@ impl Member for LinkedMember {
         take_cleanup_error, fetch_error, has_unstored_attempts, rereader, watchlist,
     }
 
-    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
+    fn heartbeat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
         Box::pin(async move {
             self.link.check_up()?;
-            let assignment = self.inner.beat(given_up).await;
+            let assignment = self.inner.heartbeat(given_up).await;
             pass(self.link.faults(|faults| faults.heartbeat_delay)).await;
             assignment
         })
     }
 
-    fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
+    fn fetch<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async move {
             self.link.check_up()?;
             self.link.faults(|faults| faults.exchanges += 1);
@@ -128,29 +128,34 @@ impl Member for LinkedMember {
 
             let mut request = request.clone();
             if let Some((max_entries, result)) = self.link.faults(|faults| faults.times_out_above)
-                && request.room > max_entries
+                && request.max_entries > max_entries
             {
                 pass(Duration::from_secs(5)).await;
                 result.map_err(|kind| Error::new(kind, "link", "take", "no reply"))?;
-                request.room = 0;
+                request.max_entries = 0;
             }
 
             let mut rejected = Vec::new();
             if self.link.faults(|faults| faults.rejects_acks) {
-                rejected = mem::take(&mut request.done);
+                rejected = mem::take(&mut request.acks);
             }
 
-            let mut response = self.inner.exchange(&request).await?;
+            let mut response = self.inner.fetch(&request).await?;
             let transfer_time = self.link.faults(|faults| faults.entry_delay) * response.entries.len() as u32;
             if !transfer_time.is_zero() {
                 pass(transfer_time).await;
             }
 
-            response.unsettled.extend(rejected);
+            response.unstored_acks.extend(rejected);
             self.fetched.extend(response.entries.clone());
             if self.link.faults(|faults| mem::take(&mut faults.redelivers_once)) {
-                let again = self.fetched.iter().cloned();
-                response.entries = again.map(|entry| Entry { tries: 1, ..entry }).collect();
+                let redelivered = self.fetched.iter().cloned();
+                response.entries = redelivered
+                    .map(|entry| Entry {
+                        deliveries: 1,
+                        ..entry
+                    })
+                    .collect();
             }
             Ok(response)
         })

@@ -110,21 +110,21 @@ async fn a_record_that_is_fetched_again_while_it_is_handled_or_acknowledged_is_n
 async fn a_member_that_was_replaced_reads_nothing_and_stores_no_attempts() {
     let orders = orders().await;
     let fetch = FetchRequest {
-        room: 10,
+        max_entries: 10,
         ..FetchRequest::default()
     };
 
     let mut former = orders.join("g", SECOND).await.unwrap();
-    former.beat(&[]).await.unwrap();
-    let id = former.exchange(&fetch).await.unwrap().entries[0].place;
+    former.heartbeat(&[]).await.unwrap();
+    let id = former.fetch(&fetch).await.unwrap().entries[0].id;
 
     pass(2 * SECOND).await;
     let mut successor = orders.join("g", HOUR).await.unwrap();
-    successor.beat(&[]).await.unwrap();
+    successor.heartbeat(&[]).await.unwrap();
     let inherited = successor.attempts(id);
 
     former.save_attempts(&[(id, Attempts::default())]);
-    assert_eq!(former.exchange(&fetch).await.unwrap().entries, []);
-    assert_eq!(successor.exchange(&fetch).await.unwrap().entries.len(), 2);
+    assert_eq!(former.fetch(&fetch).await.unwrap().entries, []);
+    assert_eq!(successor.fetch(&fetch).await.unwrap().entries.len(), 2);
     assert_eq!(successor.attempts(id), inherited);
 }

@@ -520,11 +520,11 @@ async fn a_handler_may_extend_its_time_and_a_dropped_loop_returns_its_record() {
     assert!(timeout(Duration::from_secs(20), run).await.is_err());
     assert_eq!(consumer.stats().delivered, 1);
 
-    let again = timeout(Duration::from_secs(20), consumer.take(1))
+    let redelivered = timeout(Duration::from_secs(20), consumer.take(1))
         .await
         .unwrap()
         .unwrap();
-    assert_eq!(again[0].attempt(), 2);
+    assert_eq!(redelivered[0].attempt(), 2);
 }
 
 #[tokio::test(start_paused = true)]

@@ -85,7 +85,7 @@ async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
         assert_eq!(levels, ["WARN", "WARN", "INFO"], "{log}");
     }
 
-    let failures = billing.stats().troubles;
+    let failures = billing.stats().errors;
     assert!(
         failures > 100 && log.contains(&format!("failures={failures}")),
         "{log}"
@@ -250,9 +250,9 @@ async fn a_record_that_was_refused_is_counted_as_failed() {
     let orders = Memory::with_capacity("orders", 1, 3);
 
     orders.try_append(Record::new("paid")).unwrap();
-    let places = orders.append(vec![Record::new("paid"); 3]).await;
+    let ids = orders.append(vec![Record::new("paid"); 3]).await;
     assert_eq!(
-        places.iter().map(Result::is_ok).collect::<Vec<_>>(),
+        ids.iter().map(Result::is_ok).collect::<Vec<_>>(),
         [true, true, false]
     );
     orders.try_append(Record::new("paid")).unwrap_err();

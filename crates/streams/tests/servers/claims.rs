@@ -25,7 +25,7 @@ pub(crate) fn trials() -> Trials {
 async fn short_pages_after_a_lost_reply_count_only_a_crash_as_an_attempt(
     program: &str,
 ) -> Result<(), Failed> {
-    for (has_crashed, tries) in [(true, 1), (false, 0)] {
+    for (has_crashed, deliveries) in [(true, 1), (false, 0)] {
         let server = RedisServer::builder(program).start()?;
         let proxy = FaultProxy::start(server.addr())?;
         let mut member = take_over(&format!("redis://{}", proxy.addr()), has_crashed).await?;
@@ -38,7 +38,7 @@ async fn short_pages_after_a_lost_reply_count_only_a_crash_as_an_attempt(
             proxy.heal();
         };
         assert!(tokio::join!(fetch(&mut *member, 512), cut).0.is_err());
-        while member.beat(&[]).await.is_err() {
+        while member.heartbeat(&[]).await.is_err() {
             yield_now().await;
         }
 
@@ -46,7 +46,7 @@ async fn short_pages_after_a_lost_reply_count_only_a_crash_as_an_attempt(
             let entries = fetch(&mut *member, 8).await?;
             assert_eq!(entries.len(), 8);
             for (number, entry) in (first..).zip(entries) {
-                assert_eq!((entry.record, entry.tries), (job(number), tries));
+                assert_eq!((entry.record, entry.deliveries), (job(number), deliveries));
             }
         }
         assert_eq!(fetch(&mut *member, 8).await?, []);
@@ -71,11 +71,11 @@ async fn short_pages_grow_again_only_if_the_records_are_small(program: &str) -> 
 
         // This request fetches nothing, but compared to it, the next one is so small that a page has one entry.
         let large_request = FetchRequest {
-            room: 4_096,
-            leaving: vec![0],
+            max_entries: 4_096,
+            revoked: vec![0],
             ..FetchRequest::default()
         };
-        assert_eq!(member.exchange(&large_request).await?.entries, []);
+        assert_eq!(member.fetch(&large_request).await?.entries, []);
 
         server.command(&["CONFIG", "RESETSTAT"])?;
         assert_eq!(fetch(&mut *member, 4).await?.len(), 4);
@@ -100,14 +100,14 @@ async fn take_over_records(
     stream.append(records).await.all()?;
 
     let mut former = stream.join("workers", Duration::from_millis(20)).await?;
-    former.beat(&[]).await?;
+    former.heartbeat(&[]).await?;
     assert_eq!(fetch(&mut *former, count).await?.len(), count);
     if !has_crashed {
         former.leave().await?;
     }
 
     let mut successor = stream.join("workers", LONG).await?;
-    while successor.beat(&[]).await?.partitions.is_empty() {}
+    while successor.heartbeat(&[]).await?.partitions.is_empty() {}
     Ok(successor)
 }
 
@@ -115,10 +115,10 @@ fn job(number: usize) -> Record {
     Record::new(format!("job {number}"))
 }
 
-async fn fetch(member: &mut dyn Member, room: usize) -> Result<Vec<Entry>> {
+async fn fetch(member: &mut dyn Member, max_entries: usize) -> Result<Vec<Entry>> {
     let request = FetchRequest {
-        room,
+        max_entries,
         ..FetchRequest::default()
     };
-    Ok(member.exchange(&request).await?.entries)
+    Ok(member.fetch(&request).await?.entries)
 }

@@ -20,7 +20,7 @@ async fn a_full_server_gives_no_partition_a_second_owner(program: &str) -> Resul
     let server = RedisServer::builder(program).start()?;
     let (mut owner, mut spare) = (join(&server).await?, join(&server).await?);
     set_expiry(&server)?;
-    assert_eq!(owner.beat(&[]).await?.partitions, [0]);
+    assert_eq!(owner.heartbeat(&[]).await?.partitions, [0]);
 
     server.command(&[
         "CONFIG",
@@ -30,8 +30,8 @@ async fn a_full_server_gives_no_partition_a_second_owner(program: &str) -> Resul
         "maxmemory",
         "1",
     ])?;
-    assert!(spare.beat(&[]).await?.partitions.is_empty());
-    assert_eq!(owner.beat(&[]).await?.partitions, [0]);
+    assert!(spare.heartbeat(&[]).await?.partitions.is_empty());
+    assert_eq!(owner.heartbeat(&[]).await?.partitions, [0]);
     Ok(())
 }
 
@@ -49,7 +49,7 @@ async fn without_persist_a_heartbeat_renews_the_expiry_of_an_earlier_release(
         let mut owner = join(&server).await?;
         let key = set_expiry(&server)?;
 
-        assert_eq!(owner.beat(&[]).await?.partitions, [0]);
+        assert_eq!(owner.heartbeat(&[]).await?.partitions, [0]);
         let seconds = server.command(&["TTL", &key])?.integer();
         assert!(seconds > Some(LEASE.as_secs().cast_signed()), "{seconds:?}");
     }
@@ -60,7 +60,7 @@ async fn join(server: &RedisServer) -> Result<Box<dyn Member>, Failed> {
     let redis = Redis::connect(&Config::parse(&server.url())?).await?;
     let stream = RedisStream::open_with_partitions(redis, "jobs", 1).await?;
     let mut member = stream.join("workers", LEASE).await?;
-    member.beat(&[]).await?;
+    member.heartbeat(&[]).await?;
     Ok(member)
 }
 

@@ -404,9 +404,9 @@ impl Pair {
     /// Waits for enough errors that a whole attempt to store has begun and ended after this call.
     fn wait_for_errors(&self) {
         for consumer in &self.consumers {
-            let enough = consumer.stats().troubles + 3;
+            let enough = consumer.stats().errors + 3;
             block_in_place(|| {
-                testkit::eventually(TIMEOUT, "calls fail", || consumer.stats().troubles >= enough);
+                testkit::eventually(TIMEOUT, "calls fail", || consumer.stats().errors >= enough);
             });
         }
     }

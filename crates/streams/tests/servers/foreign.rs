@@ -122,14 +122,14 @@ async fn entries_of_a_former_member_are_claimed_at_once(program: &str) -> Result
     stream.append_one(Record::new("paid")).await?;
 
     let request = FetchRequest {
-        room: 10,
+        max_entries: 10,
         ..FetchRequest::default()
     };
     for _ in 0..2 {
         let mut member = stream.join("billing", HOUR).await?;
         member.set_ack_timeout(HOUR);
-        member.beat(&[]).await?;
-        assert_eq!(member.exchange(&request).await?.entries.len(), 1);
+        member.heartbeat(&[]).await?;
+        assert_eq!(member.fetch(&request).await?.entries.len(), 1);
         member.leave().await?;
     }
     Ok(())

@@ -71,7 +71,7 @@ impl Owner {
         let config = Config::parse(&server.url())?.request_timeout(10 * MINUTE);
         let stream = RedisStream::open_with_partitions(Redis::connect(&config).await?, "orders", 1).await?;
         let mut member = stream.join("g", 10 * MINUTE).await?;
-        member.beat(&[]).await?;
+        member.heartbeat(&[]).await?;
 
         let mut owner = Self { member, server };
         owner.append(1)?;
@@ -83,13 +83,13 @@ impl Owner {
     async fn fetch(&mut self) -> Result<Vec<u64>, Failed> {
         fast_forward(advance(Duration::from_secs(1))).await;
         let request = FetchRequest {
-            room: 10,
+            max_entries: 10,
             ..FetchRequest::default()
         };
 
-        let entries = self.member.exchange(&request).await?.entries;
-        assert!(entries.iter().all(|entry| entry.tries == 0), "{entries:?}");
-        Ok(entries.iter().map(|entry| entry.place.position.0).collect())
+        let entries = self.member.fetch(&request).await?.entries;
+        assert!(entries.iter().all(|entry| entry.deliveries == 0), "{entries:?}");
+        Ok(entries.iter().map(|entry| entry.id.position.0).collect())
     }
 
     fn append(&self, id: u64) -> Result<(), Failed> {

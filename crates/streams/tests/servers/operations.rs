@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use testkit::{
     Backend, Failed, KafkaServer, PostgresServer, RedisServer, Scratch, Setup, Suite, Trials,
-    operations::{Fault, Histories, Profile, Steady, Time, Trouble},
+    operations::{Disruption, Fault, Histories, Profile, Steady, Time},
 };
 
 mod consumers;
@@ -137,7 +137,7 @@ fn with_failing_key() -> Histories {
     let steady = Steady {
         // Each of the 16 partitions has to get many records.
         items_per_tick: 24,
-        ..Steady::new(Trouble::FailingKey, Duration::from_millis(1))
+        ..Steady::new(Disruption::FailingKey, Duration::from_millis(1))
     };
     Histories::new(
         Profile {

@@ -116,18 +116,18 @@ async fn open(url: &str) -> Result<PostgresStream, Failed> {
 
 async fn join(jobs: &PostgresStream) -> Result<Box<dyn Member>, Failed> {
     let mut member = jobs.join("workers", Duration::from_secs(600)).await?;
-    member.beat(&[]).await?;
+    member.heartbeat(&[]).await?;
     Ok(member)
 }
 
-/// Acknowledges `done`, and fetches.
-async fn fetch(member: &mut dyn Member, done: &[Entry]) -> Result<Vec<Entry>, Failed> {
+/// Acknowledges `acks`, and fetches.
+async fn fetch(member: &mut dyn Member, acks: &[Entry]) -> Result<Vec<Entry>, Failed> {
     let request = FetchRequest {
-        done: done.iter().map(|entry| entry.place).collect(),
-        room: 4_096,
+        acks: acks.iter().map(|entry| entry.id).collect(),
+        max_entries: 4_096,
         ..FetchRequest::default()
     };
-    Ok(member.exchange(&request).await?.entries)
+    Ok(member.fetch(&request).await?.entries)
 }
 
 /// Fetches until nothing is left, and checks the order in each partition. Returns the number of records.
@@ -139,7 +139,7 @@ async fn drain(member: &mut dyn Member) -> Result<usize, Failed> {
     while !entries.is_empty() {
         for entry in &entries {
             let number = str::from_utf8(entry.record.payload())?.parse()?;
-            let latest = &mut latest[entry.place.partition as usize];
+            let latest = &mut latest[entry.id.partition as usize];
             assert!(*latest < number, "{number} came after {latest}");
             *latest = number;
         }

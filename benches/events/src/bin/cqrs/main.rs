@@ -81,13 +81,13 @@ fn measure(args: &Args) -> Result<ExitStatus, Error> {
     let mut nanos = vec![Vec::new(); subjects.len()];
     for round in 0..args.rounds as usize {
         for turn in 0..subjects.len() {
-            let place = (round + turn) % subjects.len();
-            let numbers = [("--turn", place as u64), ("--commands", args.commands)];
+            let index = (round + turn) % subjects.len();
+            let numbers = [("--turn", index as u64), ("--commands", args.commands)];
             let flags = numbers
                 .iter()
                 .flat_map(|(name, number)| [(*name).to_owned(), number.to_string()]);
             let said = Command::new(env::current_exe()?).args(flags).output()?;
-            nanos[place].push(String::from_utf8_lossy(&said.stdout).parse::<f64>()?);
+            nanos[index].push(String::from_utf8_lossy(&said.stdout).parse::<f64>()?);
         }
     }
     let mut text = format!(

@@ -18,7 +18,7 @@ struct Fields {
 
 /// Has a number in each kind of place that serde knows.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-enum Place {
+enum Position {
     Plain(f64),
     Single(f32),
     Optional(Option<f64>),
@@ -38,20 +38,20 @@ enum Place {
     },
 }
 
-fn places(number: f64) -> [Place; 12] {
+fn positions(number: f64) -> [Position; 12] {
     [
-        Place::Plain(number),
-        Place::Single(number as f32),
-        Place::Optional(Some(number)),
-        Place::Newtype(Newtype(number)),
-        Place::List(vec![1.0, number]),
-        Place::Tuple((u128::MAX, number)),
-        Place::Pair(Pair(1, number)),
-        Place::Map([(-1, number)].into()),
-        Place::Fields(Fields { number }),
-        Place::TupleVariant('"', number),
-        Place::StructVariant { number },
-        Place::Flattened {
+        Position::Plain(number),
+        Position::Single(number as f32),
+        Position::Optional(Some(number)),
+        Position::Newtype(Newtype(number)),
+        Position::List(vec![1.0, number]),
+        Position::Tuple((u128::MAX, number)),
+        Position::Pair(Pair(1, number)),
+        Position::Map([(-1, number)].into()),
+        Position::Fields(Fields { number }),
+        Position::TupleVariant('"', number),
+        Position::StructVariant { number },
+        Position::Flattened {
             fields: Fields { number },
         },
     ]
@@ -59,20 +59,20 @@ fn places(number: f64) -> [Place; 12] {
 
 #[test]
 fn ordinary_values_have_the_text_of_serde_json() {
-    for place in places(0.1) {
-        let json = to_vec_checked(&place).unwrap();
+    for index in positions(0.1) {
+        let json = to_vec_checked(&index).unwrap();
 
-        assert_eq!(json, serde_json::to_vec(&place).unwrap());
-        assert_eq!(from_slice::<Place>(&json).unwrap(), place);
+        assert_eq!(json, serde_json::to_vec(&index).unwrap());
+        assert_eq!(from_slice::<Position>(&json).unwrap(), index);
     }
 }
 
 #[test]
 fn a_number_that_json_lacks_is_refused_wherever_it_stands() {
     for number in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
-        for place in places(number) {
+        for index in positions(number) {
             let mut out = b"head".to_vec();
-            let error = write(&mut out, &place).unwrap_err();
+            let error = write(&mut out, &index).unwrap_err();
 
             assert_eq!(error.to_string(), format!("json has no number {number}"));
             assert_eq!(out, b"head");

@@ -1,7 +1,7 @@
 //! The queue between a Redis pub/sub connection, which must be read continuously, and a reader that may be
 //! slow.
 //!
-//! When it is full, messages are dropped. The reader sees each gap as `Lost`, followed by `Linked` once no
+//! When it is full, messages are dropped. The reader sees each gap as `Lost`, followed by `Subscribed` once no
 //! more messages are missed. A channel is *linked* while its subscription on the server is active.
 
 use std::{
@@ -18,13 +18,13 @@ use crate::{Error, ErrorKind};
 /// Maximum total size of the payloads that wait, in bytes.
 const MAX_BYTES: usize = 64 << 20;
 
-/// An event from a subscription. After `Linked`, you receive every message until the next `Lost`. After `Lost`,
-/// you may miss any number of messages until the next `Linked`.
+/// An event from a subscription. After `Subscribed`, you receive every message until the next `Lost`. After `Lost`,
+/// you may miss any number of messages until the next `Subscribed`.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum SubscriptionEvent {
     /// The subscription is active, so every message arrives from now on.
-    Linked,
+    Subscribed,
     /// A message was published.
     #[non_exhaustive]
     Message {
@@ -48,7 +48,7 @@ pub(super) struct Inbox {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// The events that the reader has not taken yet. Neither `Linked` nor `Lost` is queued twice in a row, so
+    /// The events that the reader has not taken yet. Neither `Subscribed` nor `Lost` is queued twice in a row, so
     /// there are at most twice as many of them as messages, plus two.
     events: VecDeque<SubscriptionEvent>,
     /// Number of messages in `events`.
@@ -71,11 +71,11 @@ struct Queue {
 enum Reported {
     #[default]
     Nothing,
-    Linked,
+    Subscribed,
     Lost,
 }
 
-/// Fills the inbox with what the connection receives. It reports `Linked` only when every channel is linked.
+/// Fills the inbox with what the connection receives. It reports `Subscribed` only when every channel is linked.
 pub(super) struct InboxWriter {
     inbox: Arc<Inbox>,
     /// The number of a channel is its index.
@@ -172,9 +172,9 @@ impl Inbox {
         let mut queue = self.queue();
         queue.is_linked = true;
 
-        // After an overflow, messages are still dropped. `pop` queues `Linked` once the reader has caught up.
+        // After an overflow, messages are still dropped. `pop` queues `Subscribed` once the reader has caught up.
         if !queue.is_full {
-            queue.events.push_back(SubscriptionEvent::Linked);
+            queue.events.push_back(SubscriptionEvent::Subscribed);
         }
 
         drop(queue);
@@ -194,7 +194,7 @@ impl Inbox {
     pub(super) fn push_message(&self, backend: &'static str, channel: &Arc<str>, payload: Vec<u8>) {
         let mut queue = self.queue();
         if !queue.is_linked {
-            // Messages before `Linked` have no meaning for the reader.
+            // Messages before `Subscribed` have no meaning for the reader.
             return;
         }
 
@@ -254,8 +254,8 @@ impl Inbox {
 impl Queue {
     /// Queues `Lost`, unless that is already the last thing that the reader will have seen.
     fn push_lost(&mut self, cause: impl FnOnce() -> Error) {
-        if matches!(self.events.back(), Some(SubscriptionEvent::Linked)) {
-            // The reader has not seen this `Linked` yet, so it is withdrawn.
+        if matches!(self.events.back(), Some(SubscriptionEvent::Subscribed)) {
+            // The reader has not seen this `Subscribed` yet, so it is withdrawn.
             self.events.pop_back();
         }
 
@@ -282,7 +282,7 @@ impl Queue {
         if self.events.is_empty() && self.is_full {
             self.is_full = false;
             if self.is_linked {
-                self.events.push_back(SubscriptionEvent::Linked);
+                self.events.push_back(SubscriptionEvent::Subscribed);
             }
         }
 
@@ -290,11 +290,11 @@ impl Queue {
     }
 }
 
-/// The state that the reader knows after it has seen `event`. A message implies `Linked`.
+/// The state that the reader knows after it has seen `event`. A message implies `Subscribed`.
 fn state_after(event: &SubscriptionEvent) -> Reported {
     match event {
         SubscriptionEvent::Lost(_) => Reported::Lost,
-        SubscriptionEvent::Linked | SubscriptionEvent::Message { .. } => Reported::Linked,
+        SubscriptionEvent::Subscribed | SubscriptionEvent::Message { .. } => Reported::Subscribed,
     }
 }
 
@@ -313,7 +313,7 @@ mod tests {
     /// The waiting events: `+` for a link, `-` for a loss, `!` for a loss by a slow reader, and messages.
     fn read(inbox: &Inbox, max: usize) -> String {
         let event = |event| match event {
-            SubscriptionEvent::Linked => "+".to_owned(),
+            SubscriptionEvent::Subscribed => "+".to_owned(),
             SubscriptionEvent::Lost(error) if error.kind() == ErrorKind::Overloaded => "!".to_owned(),
             SubscriptionEvent::Lost(_) => "-".to_owned(),
             SubscriptionEvent::Message { payload, .. } => String::from_utf8(payload).unwrap(),
@@ -357,7 +357,7 @@ mod tests {
 
     #[test]
     fn linked_follows_an_overflow_only_after_reconnecting_and_catching_up() {
-        // Twice, the connection breaks during an overflow. `Linked` needs both a connection and a reader that
+        // Twice, the connection breaks during an overflow. `Subscribed` needs both a connection and a reader that
         // has caught up. In the first case the connection returns last, and in the second the reader catches
         // up last.
         let inbox = Inbox::new(1);

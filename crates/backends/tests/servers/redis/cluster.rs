@@ -400,7 +400,7 @@ pub(crate) async fn a_subscription_leaves_a_node_that_has_lost_its_cluster(
 }
 
 async fn until_linked(subscription: &mut Subscription) -> Result<(), Failed> {
-    let events = async { while !matches!(subscription.next().await, Some(SubscriptionEvent::Linked)) {} };
+    let events = async { while !matches!(subscription.next().await, Some(SubscriptionEvent::Subscribed)) {} };
     Ok(timeout(LONG, events).await?)
 }
 

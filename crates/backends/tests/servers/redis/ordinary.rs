@@ -126,7 +126,7 @@ pub(crate) async fn a_socket_serves_as_a_port_does(program: &str) -> Result<(), 
     assert_eq!(redis.memory().await?[0].node, socket);
 
     let mut subscription = redis.subscribe(&["c"], 10)?;
-    assert_matches!(subscription.next().await, Some(SubscriptionEvent::Linked));
+    assert_matches!(subscription.next().await, Some(SubscriptionEvent::Subscribed));
 
     let by_port = connect(&format!("valkey://{}/2", server.addr())).await?;
     assert_eq!(increment(&mut by_port.connection()?, "n").await?, 2);
@@ -157,7 +157,7 @@ pub(crate) async fn connections_have_a_name(program: &str) -> Result<(), Failed>
         let redis = connect(&format!("redis://{login}{}?client_name=orders", server.addr())).await?;
         redis.health().await?;
         let mut subscription = redis.subscribe(&["c"], 10)?;
-        assert_matches!(subscription.next().await, Some(SubscriptionEvent::Linked));
+        assert_matches!(subscription.next().await, Some(SubscriptionEvent::Subscribed));
 
         let clients: String = cmd("CLIENT")
             .arg("LIST")
@@ -207,7 +207,7 @@ pub(crate) async fn a_login_is_renewed_while_connected(program: &str) -> Result<
     admin(&["ACL", "SETUSER", "app", "on", ">one", "~*", "&*", "+@all"]).await?;
     let redis = connect(&format!("redis://app:one@{}", server.addr())).await?;
     let mut subscription = redis.subscribe(&["c"], 10)?;
-    assert_matches!(subscription.next().await, Some(SubscriptionEvent::Linked));
+    assert_matches!(subscription.next().await, Some(SubscriptionEvent::Subscribed));
     increment(&mut redis.connection()?, "n").await?;
 
     admin(&["ACL", "SETUSER", "app", "resetpass", ">two"]).await?;
@@ -244,7 +244,7 @@ pub(crate) async fn a_login_is_renewed_while_connected(program: &str) -> Result<
 
     while !matches!(
         timeout(LONG, subscription.next()).await?,
-        Some(SubscriptionEvent::Linked)
+        Some(SubscriptionEvent::Subscribed)
     ) {}
     Ok(())
 }

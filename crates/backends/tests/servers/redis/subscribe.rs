@@ -24,7 +24,7 @@ async fn next(subscription: &mut Subscription) -> Result<SubscriptionEvent, Fail
 
 pub(super) async fn linked(subscription: &mut Subscription) -> Result<(), Failed> {
     match next(subscription).await? {
-        SubscriptionEvent::Linked => Ok(()),
+        SubscriptionEvent::Subscribed => Ok(()),
         other => Err(format!("{other:?}").into()),
     }
 }
@@ -123,7 +123,7 @@ pub(crate) async fn a_subscription_is_restored_in_time(program: &str) -> Result<
         assert!(back.elapsed() < IN_TIME, "linked after {:?}", back.elapsed());
 
         until(|| redis.health()).await?;
-        // After `Linked`, messages of every channel arrive.
+        // After `Subscribed`, messages of every channel arrive.
         for channel in ["c", "d"] {
             assert_eq!(publish(&redis, channel, b"x").await?, 1);
             assert_eq!(message(&mut subscription).await?.0, channel);

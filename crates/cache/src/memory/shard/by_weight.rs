@@ -53,7 +53,7 @@ impl<K: Eq, T: Expires, L: Default> Shard<K, T, L> {
             }
 
             let back = self.table.back(queue).filter(|index| Some(*index) != spared);
-            let own_oldest = back.map(|index| (self.table.extra(index).place, own_index));
+            let own_oldest = back.map(|index| (self.table.extra(index).position, own_index));
             *oldest = oldest.iter().copied().chain(own_oldest).min();
         }
     }

@@ -16,8 +16,8 @@ struct Lru {
 
 impl Lru {
     fn read(&mut self, key: u64) -> bool {
-        let place = self.keys.iter().position(|other| *other == key);
-        let key = place.and_then(|place| self.keys.remove(place));
+        let index = self.keys.iter().position(|other| *other == key);
+        let key = index.and_then(|index| self.keys.remove(index));
         key.map(|key| self.keys.push_front(key)).is_some()
     }
 
@@ -66,8 +66,8 @@ impl S3Fifo {
         }
 
         match self.ghost.iter_mut().find(|other| **other == Some(key)) {
-            Some(place) => {
-                *place = None;
+            Some(index) => {
+                *index = None;
                 self.main.push_front((key, 0));
             }
             None if !self.has_evicted && self.small.len() >= (capacity / 10).max(1) => {

@@ -141,36 +141,36 @@ impl Run {
     }
 
     async fn go(mut self, steps: u64) -> [u64; COUNTED.len()] {
-        let mut place = 0;
+        let mut index = 0;
         for _ in 0..steps {
             // Several operations on one key at the same time are needed to test the exact ends.
             if self.random.below(2) == 0 {
-                place = usize::try_from(self.random.below(KEYS as u64)).unwrap();
+                index = usize::try_from(self.random.below(KEYS as u64)).unwrap();
             }
 
             if self.random.below(3) == 0 {
-                self.pass(place);
+                self.pass(index);
             }
 
-            self.step(place).await;
+            self.step(index).await;
 
             match self.random.below(8) {
                 0 => self.check_all().await,
-                1..3 => self.check_life(place).await,
-                _ => self.check(place).await,
+                1..3 => self.check_life(index).await,
+                _ => self.check(index).await,
             }
         }
 
         self.counts
     }
 
-    fn pass(&mut self, place: usize) {
+    fn pass(&mut self, index: usize) {
         let now = self.now();
-        let slot = &self.keys[place].slot;
+        let slot = &self.keys[index].slot;
 
         // Advance to the time at which something of the key ends, or to just before it.
         let expires_at = slot.get(now).map_or(0, |content| content.expires_at);
-        let ends = [expires_at, slot.ends_at(), self.keys[place].floor_until];
+        let ends = [expires_at, slot.ends_at(), self.keys[index].floor_until];
         let ends = ends.map(|end| end.saturating_sub(now));
         let end = self.random.of(&ends);
         let used = self.random.of(&self.used);
@@ -259,22 +259,22 @@ impl Run {
     }
 
     /// Returns a token, in most cases the latest one.
-    fn token(&mut self, place: usize) -> Option<LeaseToken> {
+    fn token(&mut self, index: usize) -> Option<LeaseToken> {
         let back = self.random.of(&[1, 1, 1, 1, 1, 2, 3]);
-        let tokens = &self.keys[place].tokens;
+        let tokens = &self.keys[index].tokens;
         tokens.len().checked_sub(back).map(|at| tokens[at])
     }
 
-    async fn step(&mut self, place: usize) {
+    async fn step(&mut self, index: usize) {
         let now = self.now();
-        let key = self.keys[place].name.clone();
+        let key = self.keys[index].name.clone();
 
         match self.random.below(32) {
-            0..11 => self.lease(place).await,
+            0..11 => self.lease(index).await,
             11..22 => {
-                let Some(token) = self.token(place) else { return };
+                let Some(token) = self.token(index) else { return };
                 let (fill, content) = self.fill();
-                let subject = &mut self.keys[place];
+                let subject = &mut self.keys[index];
                 subject.log.push(format!("{now} fill {token:?} {content:?}"));
 
                 let expected = subject.slot.fill(now, token, content);
@@ -286,15 +286,15 @@ impl Run {
                 }] += 1;
 
                 let filled = self.redis.fill(&key, token, fill).await.unwrap();
-                assert_eq!(filled, expected, "{:#?}", self.keys[place].log);
+                assert_eq!(filled, expected, "{:#?}", self.keys[index].log);
             }
             22 => {
-                let (Some(token), ms) = (self.token(place), self.duration()) else {
+                let (Some(token), ms) = (self.token(index), self.duration()) else {
                     return;
                 };
 
-                self.keys[place].log.push(format!("{now} renew {token:?} {ms}"));
-                let expected = self.keys[place].slot.renew(now, token, ms);
+                self.keys[index].log.push(format!("{now} renew {token:?} {ms}"));
+                let expected = self.keys[index].slot.renew(now, token, ms);
                 self.counts[if expected { 10 } else { 11 }] += 1;
 
                 let renewed = self
@@ -302,12 +302,12 @@ impl Run {
                     .renew(&key, token, Duration::from_millis(ms))
                     .await
                     .unwrap();
-                assert_eq!(renewed, expected, "{:#?}", self.keys[place].log);
+                assert_eq!(renewed, expected, "{:#?}", self.keys[index].log);
             }
             23 => {
-                let Some(token) = self.token(place) else { return };
-                self.keys[place].log.push(format!("{now} release {token:?}"));
-                self.keys[place].slot.release(token);
+                let Some(token) = self.token(index) else { return };
+                self.keys[index].log.push(format!("{now} release {token:?}"));
+                self.keys[index].slot.release(token);
                 self.redis.release(&key, token).await.unwrap();
             }
             24..30 => {
@@ -320,7 +320,7 @@ impl Run {
                     Floor::below(version)
                 };
 
-                let subject = &mut self.keys[place];
+                let subject = &mut self.keys[index];
                 subject.log.push(format!("{now} invalidate {floor:?} {keep}"));
                 subject.slot.invalidate(now, floor, keep);
                 subject.floor_until = now + keep;
@@ -330,29 +330,29 @@ impl Run {
             }
             30 => {
                 let (fill, content) = self.fill();
-                let subject = &mut self.keys[place];
+                let subject = &mut self.keys[index];
                 subject.log.push(format!("{now} put {content:?}"));
                 subject.slot.put(content);
                 self.redis.put(&key, fill).await.unwrap();
             }
             _ => {
-                self.keys[place].log.clear();
-                self.keys[place].slot = Slot::default();
+                self.keys[index].log.clear();
+                self.keys[index].slot = Slot::default();
                 self.redis.remove(&key).await.unwrap();
             }
         }
 
-        let slot = &self.keys[place].slot;
+        let slot = &self.keys[index].slot;
         if let Some(content) = slot.get(now) {
             let fresh_until = content.fresh_until;
-            let seen = &mut self.keys[place].seen;
+            let seen = &mut self.keys[index].seen;
             if seen.last() != Some(&fresh_until) {
                 seen.push(fresh_until);
             }
         }
     }
 
-    async fn lease(&mut self, place: usize) {
+    async fn lease(&mut self, index: usize) {
         let now = self.now();
         let ms = self.duration();
 
@@ -363,19 +363,19 @@ impl Run {
         };
 
         let token = LeaseToken(NonZeroU64::new(token).unwrap_or(NonZeroU64::MIN));
-        let latest = self.keys[place].seen.last().copied();
+        let latest = self.keys[index].seen.last().copied();
 
         let seen = match self.random.below(8) {
             0 => None,
             1 => Some(self.random.bits()),
-            2 if !self.keys[place].seen.is_empty() => {
-                let seen = self.keys[place].seen.clone();
+            2 if !self.keys[index].seen.is_empty() => {
+                let seen = self.keys[index].seen.clone();
                 Some(self.random.of(&seen))
             }
             _ => latest,
         };
 
-        let subject = &mut self.keys[place];
+        let subject = &mut self.keys[index];
         subject.log.push(format!("{now} lease {token:?} {ms} {seen:?}"));
 
         let expected = match subject.slot.lease(now, token, ms, seen) {
@@ -401,16 +401,16 @@ impl Run {
 
         let leased = self
             .redis
-            .lease(&self.keys[place].name.clone(), request)
+            .lease(&self.keys[index].name.clone(), request)
             .await
             .unwrap();
-        assert_eq!(leased, expected, "{:#?}", self.keys[place].log);
+        assert_eq!(leased, expected, "{:#?}", self.keys[index].log);
     }
 
     /// Compares the entry that is served.
-    async fn check(&mut self, place: usize) {
+    async fn check(&mut self, index: usize) {
         let now = self.now();
-        let subject = &self.keys[place];
+        let subject = &self.keys[index];
 
         let expected = subject.slot.get(now).map(|content| entry(content, now));
         self.counts[match &expected {
@@ -436,8 +436,8 @@ impl Run {
     }
 
     /// Checks how long the server will keep the key.
-    async fn check_life(&self, place: usize) {
-        let subject = &self.keys[place];
+    async fn check_life(&self, index: usize) {
+        let subject = &self.keys[index];
         let mut pttl = redis::cmd("PTTL");
         pttl.arg(format!("{}:{}", self.prefix, subject.name));
 

@@ -13,8 +13,7 @@ pub enum Event {
     /// A trade.
     Trade(Trade),
     /// The response to a command; it follows the trades that the command caused.
-    #[doc(alias = "Response")]
-    Answer(Response),
+    Response(Response),
 }
 
 impl Event {
@@ -22,7 +21,7 @@ impl Event {
     pub fn write(&self, out: &mut Vec<u8>) {
         match self {
             Self::Trade(trade) => trade.write(out),
-            Self::Answer(response) => response.write(out),
+            Self::Response(response) => response.write(out),
         }
     }
 }

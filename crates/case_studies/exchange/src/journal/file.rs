@@ -37,7 +37,7 @@ pub(crate) mod snapshot;
 /// # let path = directory.path().join("x.journal");
 /// use exchange::{Action, Command, Kind, Order, Reply, Setup, Side, journal::JournalFile, journal::append_command};
 ///
-/// let setup = Setup { traders: 2, symbols: vec!["ACME".into()], highest: 1_000, cash: 10_000, shares: 100 };
+/// let setup = Setup { traders: 2, symbols: vec!["ACME".into()], max_price: 1_000, cash: 10_000, shares: 100 };
 /// let (mut journal, market) = JournalFile::open(&path, &setup, |_| {})?;
 /// let mut exchange = market.into_exchange();
 /// let order = Order { side: Side::Buy, kind: Kind::Limit, price: 99, quantity: 5 };

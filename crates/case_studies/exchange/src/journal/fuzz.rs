@@ -83,7 +83,7 @@ fn trade(exchange: &mut Exchange, side: Side) {
         side,
         kind: Kind::Limit,
         price: if side == Side::Buy {
-            exchange.setup().highest
+            exchange.setup().max_price
         } else {
             1
         },
@@ -134,7 +134,7 @@ fn setup() -> Setup {
     Setup {
         traders: 2,
         symbols: vec!["OAK".to_owned()],
-        highest: 200,
+        max_price: 200,
         cash: 10_000,
         shares: 100,
     }

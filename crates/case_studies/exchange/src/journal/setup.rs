@@ -13,7 +13,7 @@ const MAGIC: &[u8] = b"exchange journal 1\n";
 pub fn header(setup: &Setup) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     setup.traders.write(&mut out);
-    setup.highest.write(&mut out);
+    setup.max_price.write(&mut out);
     setup.cash.write(&mut out);
     setup.shares.write(&mut out);
     (setup.symbols.len() as u64).write(&mut out);
@@ -34,7 +34,7 @@ pub(super) fn read_header(input: &mut &[u8]) -> Result<Setup, DecodeError> {
 
     *input = input.get(MAGIC.len()..).ok_or(DecodeError::Truncated)?;
     let traders = u32::read(input)?;
-    let highest = u32::read(input)?;
+    let max_price = u32::read(input)?;
     let cash = u64::read(input)?;
     let shares = u64::read(input)?;
     let symbols = (0..u64::read(input)?).map(|_| read_text(input).map(str::to_owned));
@@ -42,7 +42,7 @@ pub(super) fn read_header(input: &mut &[u8]) -> Result<Setup, DecodeError> {
     Ok(Setup {
         symbols: symbols.collect::<Result<_, _>>()?,
         traders,
-        highest,
+        max_price,
         cash,
         shares,
     })

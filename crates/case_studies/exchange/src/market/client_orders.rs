@@ -96,7 +96,7 @@ impl ClientOrders {
     /// Updates a resting order that an incoming one has matched.
     pub(super) fn on_match(&mut self, symbol: u32, event: MatchEvent) {
         // `Own` is a match with an order of the same trader, which cancels the resting one without a trade.
-        let (MatchEvent::Trade { order: resting, .. } | MatchEvent::Own { order: resting, .. }) = event;
+        let (MatchEvent::Trade { order: resting, .. } | MatchEvent::SelfTrade { order: resting, .. }) = event;
         self.update(symbol, resting, |order| match event {
             MatchEvent::Trade { price, quantity, .. } => {
                 order.filled += quantity;
@@ -105,7 +105,7 @@ impl ClientOrders {
                     order.status = Status::Filled;
                 }
             }
-            MatchEvent::Own { .. } => order.cancel(CancelReason::SelfTrade),
+            MatchEvent::SelfTrade { .. } => order.cancel(CancelReason::SelfTrade),
         });
     }
 

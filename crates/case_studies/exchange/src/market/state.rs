@@ -206,7 +206,7 @@ mod tests {
         let setup = Setup {
             traders: 1,
             symbols,
-            highest: 200,
+            max_price: 200,
             cash: 10_000_000,
             shares: 100_000,
         };

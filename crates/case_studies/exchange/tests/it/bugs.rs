@@ -14,7 +14,7 @@ fn a_maker_that_is_partly_filled_keeps_its_place() {
 
     let left: Vec<_> = book
         .orders(Sell)
-        .map(|(id, owner, order)| (id == first, owner, order.left))
+        .map(|(id, owner, order)| (id == first, owner, order.remaining))
         .collect();
     assert_eq!(left, [(true, 1, 6), (false, 2, 10)]);
 }
@@ -45,7 +45,7 @@ fn fill_or_kill_that_cannot_be_filled_trades_nothing() {
     rest(&mut book, 9, Sell, 101, 5);
     let before: Vec<_> = book.orders(Sell).collect();
     let killed = place(&mut book, 9, order(Buy, Kind::FillOrKill, 101, 11));
-    assert_eq!(killed, (Err(Refusal::NotWhole), vec![]));
+    assert_eq!(killed, (Err(Refusal::NotFillable), vec![]));
     assert_eq!(book.orders(Sell).collect::<Vec<_>>(), before);
 
     let filled = place(&mut book, 9, order(Buy, Kind::FillOrKill, 101, 10));
@@ -94,7 +94,7 @@ fn a_replaced_order_counts_what_it_has_traded() {
 
     // The new total is 80, of which 40 have traded.
     book.replace(1, bid, 90, 80, |_| {}).unwrap();
-    assert_eq!(book.order(1, bid).unwrap().left, 40);
+    assert_eq!(book.order(1, bid).unwrap().remaining, 40);
     assert_eq!(book.replace(1, bid, 95, 30, |_| {}).unwrap(), Placed::default());
     assert_eq!((book.order(1, bid), book.best(Buy)), (None, None));
 }
@@ -127,7 +127,7 @@ fn nothing_of_an_immediate_order_rests() {
 fn the_name_of_an_order_that_is_gone_names_no_other() {
     let mut book = Book::new(1_000);
     let gone = rest(&mut book, 1, Buy, 90, 10);
-    assert_eq!(book.cancel(1, gone).map(|order| order.left), Some(10));
+    assert_eq!(book.cancel(1, gone).map(|order| order.remaining), Some(10));
 
     // This order reuses the slot.
     let next = rest(&mut book, 1, Buy, 91, 10);
@@ -187,7 +187,7 @@ fn a_post_only_order_never_trades_first() {
     // The same holds for a replacement, which leaves the order unchanged.
     assert_eq!(book.replace(2, bid, 100, 5, |_| {}), Err(Refusal::WouldTrade));
     assert_eq!(
-        book.order(2, bid).map(|order| (order.price, order.left)),
+        book.order(2, bid).map(|order| (order.price, order.remaining)),
         Some((99, 5))
     );
 }

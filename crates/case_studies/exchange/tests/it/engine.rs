@@ -15,7 +15,7 @@ pub(super) fn setup(traders: u32) -> Setup {
     Setup {
         traders,
         symbols,
-        highest: 2_000,
+        max_price: 2_000,
         cash: 400_000,
         shares: 300,
     }
@@ -76,7 +76,7 @@ fn cash_and_shares_are_conserved_and_the_journal_gives_the_same_bytes() {
             panic!("{command:?}: {reply:?}")
         };
 
-        Event::Answer(response).write(&mut events);
+        Event::Response(response).write(&mut events);
         append_command(&command, &mut journal);
 
         match response.outcome {
@@ -98,7 +98,7 @@ fn cash_and_shares_are_conserved_and_the_journal_gives_the_same_bytes() {
         Refusal::Quantity,
         Refusal::Funds,
         Refusal::WouldTrade,
-        Refusal::NotWhole,
+        Refusal::NotFillable,
         Refusal::Unknown,
     ] {
         assert!(refused[refusal as usize] > 0, "{refusal}");
@@ -248,7 +248,7 @@ fn what_makes_no_exchange_or_no_journal_is_refused() {
             ..good.clone()
         },
         Setup {
-            highest: 0,
+            max_price: 0,
             ..good.clone()
         },
         Setup {

@@ -58,7 +58,7 @@ fn every_fill_is_that_of_the_reference_book() {
                     quantity,
                     ..
                 } => (order, price, quantity),
-                MatchEvent::Own { order, price, .. } => (order, price, 0),
+                MatchEvent::SelfTrade { order, price, .. } => (order, price, 0),
             };
 
             fills.push((names[&order], price, quantity));
@@ -67,7 +67,7 @@ fn every_fill_is_that_of_the_reference_book() {
         let (expected, placed, who): (Option<Vec<Fill>>, _, _) = match (random.below(100), pick) {
             (0..30, Some(Known { name, owner, id })) => {
                 assert_eq!(
-                    book.cancel(owner, id).map(|order| order.left),
+                    book.cancel(owner, id).map(|order| order.remaining),
                     reference.cancel(name)
                 );
                 continue;
@@ -140,14 +140,14 @@ fn same(book: &Book, reference: &Reference) {
     for side in [Side::Buy, Side::Sell] {
         let ours = book
             .orders(side)
-            .map(|(_, owner, order)| (owner, order.price, order.left));
+            .map(|(_, owner, order)| (owner, order.price, order.remaining));
         assert!(ours.eq(reference.side(side)), "{side:?}");
 
         let mut depth: Vec<(u32, u64)> = Vec::new();
-        for (_, price, left) in reference.side(side) {
+        for (_, price, remaining) in reference.side(side) {
             match depth.last_mut().filter(|level| level.0 == price) {
-                Some(level) => level.1 += u64::from(left),
-                None => depth.push((price, left.into())),
+                Some(level) => level.1 += u64::from(remaining),
+                None => depth.push((price, remaining.into())),
             }
         }
 

@@ -41,7 +41,7 @@ fn setup() -> Setup {
     Setup {
         traders: 1,
         symbols,
-        highest: 100_000,
+        max_price: 100_000,
         cash: 1_000_000,
         shares: 500,
     }

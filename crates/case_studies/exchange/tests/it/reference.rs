@@ -19,7 +19,7 @@ pub(super) struct Reference {
 struct Rest {
     name: u64,
     owner: u32,
-    left: u32,
+    remaining: u32,
     whole: u32,
     kind: Kind,
 }
@@ -59,7 +59,7 @@ impl Reference {
         let others = || {
             reach()
                 .filter(|maker| maker.owner != owner)
-                .map(|maker| u64::from(maker.left))
+                .map(|maker| u64::from(maker.remaining))
                 .sum()
         };
 
@@ -69,9 +69,9 @@ impl Reference {
             return None;
         }
 
-        let mut left = quantity;
+        let mut remaining = quantity;
         let mut fills = Vec::new();
-        while left > 0
+        while remaining > 0
             && let Some(mut first) = makers.first_entry().filter(|first| first.key().0 <= limit)
         {
             let price = first.key().0.unsigned_abs() as u32;
@@ -79,18 +79,18 @@ impl Reference {
             let traded = if maker.owner == owner {
                 0
             } else {
-                left.min(maker.left)
+                remaining.min(maker.remaining)
             };
 
-            (left, maker.left) = (left - traded, maker.left - traded);
+            (remaining, maker.remaining) = (remaining - traded, maker.remaining - traded);
             fills.push((maker.name, price, traded));
 
-            if traded == 0 || maker.left == 0 {
+            if traded == 0 || maker.remaining == 0 {
                 self.places.remove(&first.remove().name);
             }
         }
 
-        if left > 0 && [Kind::Limit, Kind::PostOnly].contains(&kind) {
+        if remaining > 0 && [Kind::Limit, Kind::PostOnly].contains(&kind) {
             self.time += 1;
             let key = (rank(side, price), self.time);
             self.places.insert(name, (side, key));
@@ -100,7 +100,7 @@ impl Reference {
                 Rest {
                     name,
                     owner,
-                    left,
+                    remaining,
                     whole: quantity,
                     kind,
                 },
@@ -113,7 +113,7 @@ impl Reference {
     /// Returns the quantity that was left.
     pub(super) fn cancel(&mut self, name: u64) -> Option<u32> {
         let (side, key) = self.places.remove(&name)?;
-        self.sides[side as usize].remove(&key).map(|rest| rest.left)
+        self.sides[side as usize].remove(&key).map(|rest| rest.remaining)
     }
 
     pub(super) fn replace(&mut self, name: u64, price: u32, quantity: u32) -> Option<Vec<Fill>> {
@@ -121,17 +121,17 @@ impl Reference {
         let rest = self.sides[side as usize].get_mut(&key)?;
         let owner = rest.owner;
         let kind = rest.kind;
-        let traded = rest.whole - rest.left;
+        let traded = rest.whole - rest.remaining;
 
-        let left = quantity.saturating_sub(traded);
-        if key.0 == rank(side, price) && (1..=rest.left).contains(&left) {
-            rest.left = left;
+        let remaining = quantity.saturating_sub(traded);
+        if key.0 == rank(side, price) && (1..=rest.remaining).contains(&remaining) {
+            rest.remaining = remaining;
             rest.whole = quantity;
             return Some(Vec::new());
         }
 
         let best = self.sides[side.opposite() as usize].keys().next();
-        if left > 0
+        if remaining > 0
             && kind == Kind::PostOnly
             && best.is_some_and(|best| best.0 <= rank(side.opposite(), price))
         {
@@ -140,7 +140,7 @@ impl Reference {
 
         self.cancel(name);
 
-        let fills = if left > 0 {
+        let fills = if remaining > 0 {
             self.place(
                 name,
                 owner,
@@ -148,7 +148,7 @@ impl Reference {
                     side,
                     kind,
                     price,
-                    quantity: left,
+                    quantity: remaining,
                 },
             )?
         } else {
@@ -165,6 +165,6 @@ impl Reference {
     pub(super) fn side(&self, side: Side) -> impl Iterator<Item = (u32, u32, u32)> {
         self.sides[side as usize]
             .iter()
-            .map(|(key, rest)| (rest.owner, key.0.unsigned_abs() as u32, rest.left))
+            .map(|(key, rest)| (rest.owner, key.0.unsigned_abs() as u32, rest.remaining))
     }
 }

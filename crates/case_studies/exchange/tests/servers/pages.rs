@@ -26,7 +26,7 @@ fn exchange(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     let setup = Setup {
         traders: 50,
         symbols,
-        highest: 1 << 20,
+        max_price: 1 << 20,
         cash: 10_000_000_000,
         shares: 100_000,
     };
@@ -388,7 +388,7 @@ fn exchange_below_a_path(tokens: &str) -> Result<String, Failed> {
     let setup = Setup {
         traders: 1,
         symbols,
-        highest: 1 << 20,
+        max_price: 1 << 20,
         cash: 10_000_000,
         shares: 1_000,
     };

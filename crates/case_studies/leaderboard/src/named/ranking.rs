@@ -43,7 +43,7 @@ impl Ranking {
     pub(crate) const fn numbering(self, offset: u64, with_more_merit: u64) -> Numbering {
         Numbering {
             ties: self.ties,
-            place: offset,
+            position: offset,
             rank: with_more_merit + 1,
             merit: None,
         }
@@ -54,7 +54,7 @@ impl Ranking {
 pub(crate) struct Numbering {
     ties: Ties,
     /// The place of the previous row.
-    place: u64,
+    position: u64,
     /// The rank of the previous row. Before the first row, the rank that this one has if ties are shared.
     rank: u64,
     /// The merit of the previous row; `None` before the first.
@@ -64,15 +64,15 @@ pub(crate) struct Numbering {
 impl Numbering {
     /// The place and the rank of the next row.
     pub(crate) fn next(&mut self, merit: i64) -> (u64, u64) {
-        self.place += 1;
+        self.position += 1;
 
         let previous = self.merit.replace(merit);
         let has_new_merit = previous.is_some_and(|previous| previous != merit);
         if has_new_merit || self.ties == Ties::Earlier {
-            self.rank = self.place;
+            self.rank = self.position;
         }
 
-        (self.place, self.rank)
+        (self.position, self.rank)
     }
 }
 

@@ -509,11 +509,11 @@ impl Inner {
             // The score is a float, but parses as an integer: Redis writes whole numbers up to 2^53 without
             // an exponent.
             let merit = self.parse::<i64>(op, score)?.saturating_neg();
-            let (place, rank) = numbering.next(merit);
+            let (position, rank) = numbering.next(merit);
             let name: String = self.parse(op, name)?;
 
             rows.push(Row {
-                place,
+                position,
                 rank,
                 id: self.parse::<String>(op, id)?.into(),
                 name: (!name.is_empty()).then(|| name.into()),

@@ -64,7 +64,7 @@ pub(crate) async fn find(
             if rows.len() == max {
                 return Ok(Matches {
                     rows,
-                    next: Some(row.place - 1),
+                    next: Some(row.position - 1),
                 });
             }
             rows.push(row);

@@ -43,8 +43,7 @@ pub enum Seasons {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     /// The position in the table, from 1. Each occurs once; [`Ties`](crate::Ties) orders equal points.
-    #[doc(alias = "position")]
-    pub place: u64,
+    pub position: u64,
     /// One more than the number of participants who are ahead. By default, equal points share a rank: 1, 2,
     /// 2, 4.
     pub rank: u64,

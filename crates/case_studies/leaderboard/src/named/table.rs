@@ -172,14 +172,14 @@ impl Table {
 
         let mut rows = Vec::new();
         for key in keys {
-            let (place, rank) = numbering.next(key.merit);
+            let (position, rank) = numbering.next(key.merit);
             let participant = &self.participants[key.index as usize];
             if !is_wanted(participant) {
                 continue;
             }
 
             rows.push(Row {
-                place,
+                position,
                 rank,
                 id: participant.id.as_str().into(),
                 name: participant.name.clone(),

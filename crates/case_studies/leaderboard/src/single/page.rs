@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use service::page::{Live, document, script, style};
 
-use crate::{Board, Place, Podium, Score, Standing};
+use crate::{Board, Podium, Rank, Score, Standing};
 
 /// The content of the page. Clones share it.
 #[derive(Clone)]
@@ -80,10 +80,10 @@ impl Page {
         let inner = &*self.0;
         let _updating = inner.update_lock.lock();
 
-        let places = leaders
-            .iter()
-            .enumerate()
-            .map(|(place, score)| Place { place, score: *score });
+        let places = leaders.iter().enumerate().map(|(place, score)| Rank {
+            rank: place,
+            score: *score,
+        });
         let state = self.snapshot(places, figures);
         let changed_places = inner.podium.show(leaders);
         let change = self.snapshot(changed_places, figures);
@@ -92,8 +92,8 @@ impl Page {
         inner.live.advance(&state, &change)
     }
 
-    fn snapshot<'a>(&self, places: impl IntoIterator<Item = Place>, figures: &'a [Figure]) -> Snapshot<'a> {
-        let entries = places.into_iter().map(|Place { place, score }| Leader {
+    fn snapshot<'a>(&self, places: impl IntoIterator<Item = Rank>, figures: &'a [Figure]) -> Snapshot<'a> {
+        let entries = places.into_iter().map(|Rank { rank: place, score }| Leader {
             place,
             participant: score.participant,
             name: (self.0.name_of)(score.participant),

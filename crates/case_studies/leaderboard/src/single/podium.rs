@@ -10,7 +10,7 @@ use crate::Score;
 /// # let runtime = tokio::runtime::Builder::new_current_thread().build()?;
 /// # runtime.block_on(async {
 /// use service::Update;
-/// use leaderboard::{Place, Podium, Score};
+/// use leaderboard::{Rank, Podium, Score};
 ///
 /// let one = Score { participant: 1, points: 10 };
 /// let two = Score { participant: 2, points: 20 };
@@ -19,21 +19,19 @@ use crate::Score;
 /// podium.show(vec![one]);
 /// assert_eq!(follower.next().await, Some(Update::State(vec![one].into())));
 /// podium.show(vec![two, one]);
-/// let places = vec![Place { place: 0, score: two }, Place { place: 1, score: one }];
-/// assert_eq!(follower.next().await, Some(Update::Change(places.into())));
+/// let ranks = vec![Rank { rank: 0, score: two }, Rank { rank: 1, score: one }];
+/// assert_eq!(follower.next().await, Some(Update::Change(ranks.into())));
 /// # });
 /// # Ok::<(), std::io::Error>(())
 /// ```
 #[derive(Clone, Debug, Default)]
-pub struct Podium(Followed<Vec<Score>, Vec<Place>>);
+pub struct Podium(Followed<Vec<Score>, Vec<Rank>>);
 
 /// A place on the board, and the score that has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(alias = "Rank")]
-pub struct Place {
+pub struct Rank {
     /// The index in the list of leaders, from 0.
-    #[doc(alias = "rank")]
-    pub place: usize,
+    pub rank: usize,
     /// The participant there, with the points.
     pub score: Score,
 }
@@ -42,25 +40,25 @@ impl Podium {
     /// Sends the leaders to all followers if they changed; returns the places that changed.
     ///
     /// The list may be longer than the previous one, but not shorter, as on a [`Board`](crate::Board).
-    pub fn show(&self, leaders: Vec<Score>) -> Vec<Place> {
+    pub fn show(&self, leaders: Vec<Score>) -> Vec<Rank> {
         let before = self.0.state().unwrap_or_default();
 
-        let mut places = Vec::new();
-        for (place, score) in leaders.iter().copied().enumerate() {
-            if before.get(place) != Some(&score) {
-                places.push(Place { place, score });
+        let mut ranks = Vec::new();
+        for (index, score) in leaders.iter().copied().enumerate() {
+            if before.get(index) != Some(&score) {
+                ranks.push(Rank { rank: index, score });
             }
         }
 
-        if !places.is_empty() {
-            self.0.advance(leaders, places.clone());
+        if !ranks.is_empty() {
+            self.0.advance(leaders, ranks.clone());
         }
-        places
+        ranks
     }
 
     /// Adds a follower, which gets all leaders first.
     #[must_use]
-    pub fn follow(&self) -> Follower<Vec<Score>, Vec<Place>> {
+    pub fn follow(&self) -> Follower<Vec<Score>, Vec<Rank>> {
         self.0.follow()
     }
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, thread};
 
 use backends::ErrorKind;
-use leaderboard::{BusBoard, Leaderboard, Limits, Place, Podium, Score, Standing};
+use leaderboard::{BusBoard, Leaderboard, Limits, Podium, Rank, Score, Standing};
 use service::Update;
 use testkit::SplitMix64;
 
@@ -40,9 +40,9 @@ impl Oracle {
         assert_eq!(board.ranked(), sorted.len() as u64);
 
         let mut rank = 0;
-        for (place, score) in sorted.iter().enumerate() {
-            if place == 0 || sorted[place - 1].points > score.points {
-                rank = place as u64 + 1;
+        for (index, score) in sorted.iter().enumerate() {
+            if index == 0 || sorted[index - 1].points > score.points {
+                rank = index as u64 + 1;
             }
 
             assert_eq!(
@@ -190,14 +190,14 @@ async fn a_follower_of_the_podium_has_the_same_leaders_at_any_pace() {
     let mut of_eager = Vec::new();
     let mut of_slow = Vec::new();
 
-    let take = |news: Update<Vec<Score>, Vec<Place>>, leaders: &mut Vec<Score>| match news {
+    let take = |news: Update<Vec<Score>, Vec<Rank>>, leaders: &mut Vec<Score>| match news {
         Update::State(state) => *leaders = Vec::clone(&state),
         Update::Change(places) => {
-            for place in places.iter() {
-                if place.place == leaders.len() {
-                    leaders.push(place.score);
+            for index in places.iter() {
+                if index.rank == leaders.len() {
+                    leaders.push(index.score);
                 } else {
-                    leaders[place.place] = place.score;
+                    leaders[index.rank] = index.score;
                 }
             }
         }

@@ -61,10 +61,10 @@ impl Model {
             (Reverse(sign * total), is_earlier_ahead.then_some(*reached), *id)
         });
 
-        let rows = sorted.iter().zip(1..).map(|((id, (total, _)), place)| {
+        let rows = sorted.iter().zip(1..).map(|((id, (total, _)), position)| {
             let better = sorted.partition_point(|(_, (other, _))| sign * other > sign * total) as u64;
-            let rank = if is_earlier_ahead { place } else { better + 1 };
-            (place, rank, id.as_str(), *total)
+            let rank = if is_earlier_ahead { position } else { better + 1 };
+            (position, rank, id.as_str(), *total)
         });
         rows.collect()
     }
@@ -232,11 +232,11 @@ pub(crate) async fn searched(boards: &Boards) -> Result<()> {
         .save_with_options("game", &Settings::default(), &Options::default(), at(0))
         .await?;
     let mut points = Batch::default();
-    for place in 1..=2_100 {
-        let name = (place % 1_000 == 1).then_some("Jürgen Groß");
+    for position in 1..=2_100 {
+        let name = (position % 1_000 == 1).then_some("Jürgen Groß");
         points.push(Entry {
-            id: &format!("p{place}"),
-            points: -place,
+            id: &format!("p{position}"),
+            points: -position,
             name,
         })?;
     }
@@ -250,7 +250,7 @@ pub(crate) async fn searched(boards: &Boards) -> Result<()> {
         ("ann", 0, 9, &[], None),
     ] {
         let matches = search(&**boards, "game", 1, text, after, max).await?;
-        let found: Vec<u64> = matches.rows.iter().map(|row| row.place).collect();
+        let found: Vec<u64> = matches.rows.iter().map(|row| row.position).collect();
         assert_eq!((&found[..], matches.next), (places, next), "{text}");
     }
 

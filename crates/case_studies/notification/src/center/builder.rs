@@ -182,16 +182,14 @@ fn worker_configs(
     providers: &[Box<[GuardedProvider]>; 3],
 ) -> Result<[WorkerConfig; 3]> {
     let configs = Channel::ALL.map(|channel| {
-        // Every channel has a provider by now, if only the default one. `staff` returns the workers that it
+        // Every channel has a provider by now, if only the default one. `workers` returns the workers that it
         // requests.
         let first_provider = &providers[channel as usize][0].provider;
-        configured[channel as usize].unwrap_or_else(|| first_provider.staff())
+        configured[channel as usize].unwrap_or_else(|| first_provider.workers())
     });
 
     for WorkerConfig {
-        general,
-        lot: batch_size,
-        ..
+        general, batch_size, ..
     } in configs
     {
         if general == 0 || batch_size == 0 {
@@ -236,11 +234,11 @@ impl Provider for NoProvider {
         false
     }
 
-    fn staff(&self) -> WorkerConfig {
+    fn workers(&self) -> WorkerConfig {
         WorkerConfig {
             general: 1,
             reserved: 0,
-            lot: 64,
+            batch_size: 64,
         }
     }
 

@@ -70,7 +70,7 @@ impl DeliveryQueue {
                 // An earlier attempt may have arrived too, so the recipient may have the message twice.
                 self.counts.repeated[index] += u64::from(delivery.may_have_arrived);
             }
-            Verdict::Again {
+            Verdict::Retry {
                 at,
                 failed,
                 doubt: may_have_arrived,

@@ -47,7 +47,7 @@ impl DeliveryQueue {
                     to: entry.to,
                     attempts: entry.deliveries[channel as usize].attempts,
                     at: dead.at,
-                    why: dead.reason.clone(),
+                    reason: dead.reason.clone(),
                     content: entry.content.clone(),
                 })
             })

@@ -432,7 +432,7 @@ fn read_recipient(row: &Row<'_>) -> Result<RecipientRecord> {
         name: row.get::<_, String>("name")?.into(),
         profile: stored_profile::decode(texts),
         // The opt-outs and the addresses that are gone, as bits.
-        choices: unsigned(row.get("choices")?),
+        preferences: unsigned(row.get("choices")?),
     })
 }
 
@@ -445,7 +445,7 @@ pub(super) fn save_recipient(connection: &Connection, record: &RecipientRecord) 
     let values = params![
         record.person.0,
         &*record.name,
-        record.choices as i64,
+        record.preferences as i64,
         zone,
         quiet,
         email,

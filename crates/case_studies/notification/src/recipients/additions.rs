@@ -152,7 +152,7 @@ impl Recipients {
                 person: id,
                 name: Arc::clone(name),
                 profile: profile.clone(),
-                choices: 0,
+                preferences: 0,
             });
             Ok(Some(id))
         };

@@ -86,7 +86,7 @@ impl CategoryNames {
                 (Some(position @ 1..), true) => format!("+{position}"),
                 (Some(position), _) => position.to_string(),
             };
-            let mark = if category.binding { '!' } else { '.' };
+            let mark = if category.mandatory { '!' } else { '.' };
             let name = category.name.replace('%', "%25").replace('\n', "%0A");
             lines.push(format!("{position} {mark} {name}"));
         }
@@ -166,7 +166,7 @@ impl Slot {
         };
         let category = Category {
             name: name.replace("%0A", "\n").replace("%25", "%").into(),
-            binding: mark == "!",
+            mandatory: mark == "!",
         };
         Some(Self { category, position })
     }

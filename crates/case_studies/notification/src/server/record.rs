@@ -145,8 +145,8 @@ pub(crate) fn decode_key_claim(bytes: &[u8]) -> Option<Claim> {
 }
 
 pub(crate) fn encode_recipient(record: &RecipientRecord) -> Vec<u8> {
-    // `choices` has the opt-outs and the addresses that are gone, as bits.
-    let mut bytes = record.choices.to_le_bytes().to_vec();
+    // `preferences` has the opt-outs and the addresses that are gone, as bits.
+    let mut bytes = record.preferences.to_le_bytes().to_vec();
     push_text(&mut bytes, Some(&record.name));
     for text in stored_profile::encode(&record.profile) {
         push_text(&mut bytes, text.as_deref());
@@ -156,7 +156,7 @@ pub(crate) fn encode_recipient(record: &RecipientRecord) -> Vec<u8> {
 
 pub(crate) fn decode_recipient(id: RecipientId, bytes: &[u8]) -> Option<RecipientRecord> {
     let mut decoder = Decoder(bytes);
-    let choices = decoder.u64()?;
+    let preferences = decoder.u64()?;
     // A missing name counts as damage, too.
     let name = decoder.text().flatten()?.into();
 
@@ -171,7 +171,7 @@ pub(crate) fn decode_recipient(id: RecipientId, bytes: &[u8]) -> Option<Recipien
         person: id,
         name,
         profile: stored_profile::decode(texts),
-        choices,
+        preferences,
     })
 }
 

@@ -278,10 +278,10 @@ fn diff_opt_outs(
 }
 
 impl OptOutChange {
-    /// Refuses an opt-out of a mandatory (`binding`) category.
+    /// Refuses an opt-out of a mandatory category.
     fn check(self, recipients: &Recipients) -> Result<()> {
         let category = &recipients.categories()[usize::from(self.category)];
-        if self.is_opted_out && category.binding {
+        if self.is_opted_out && category.mandatory {
             return Err(invalid(
                 "opt out",
                 format!("recipients cannot opt out of {}", category.name),

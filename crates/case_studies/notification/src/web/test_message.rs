@@ -61,12 +61,12 @@ pub(super) async fn send(
 }
 
 async fn send_to(app: &AppState, to: RecipientId, channel: Channel) -> Result<TestResult> {
-    // No opt-out can stop a message of a mandatory (`binding`) category, so one is used if there is any.
+    // No opt-out can stop a message of a mandatory category, so one is used if there is any.
     let mandatory = app
         .recipients()
         .categories()
         .iter()
-        .position(|category| category.binding);
+        .position(|category| category.mandatory);
     let category = mandatory.unwrap_or(0) as u8;
 
     let content = Content::message("Test message", "The notification service can reach you.");

@@ -115,7 +115,7 @@ impl Row for DeadLetterView {
             to: name(center.recipients(), letter.to),
             attempts: letter.attempts,
             at: millis(letter.at),
-            why: letter.why,
+            why: letter.reason,
             subject: letter.content.as_deref().map(title),
         });
         Ok(views.collect())
@@ -202,8 +202,8 @@ impl EventView {
         let outcome = match &event.verdict {
             Verdict::Sent if center.is_recording(event.channel) => "recorded, not sent",
             Verdict::Sent => "sent",
-            Verdict::Again { failed: true, .. } => "failed, tried again later",
-            Verdict::Again { failed: false, .. } => "put off",
+            Verdict::Retry { failed: true, .. } => "failed, tried again later",
+            Verdict::Retry { failed: false, .. } => "put off",
             Verdict::Dead(_) => "given up",
             Verdict::Dropped(DropReason::Unreachable) if is_blocked => "not sent, address blocked",
             Verdict::Dropped(reason) => reason.as_str(),

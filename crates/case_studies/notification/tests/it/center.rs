@@ -116,11 +116,11 @@ impl Provider for Watch {
         "watch"
     }
 
-    fn staff(&self) -> WorkerConfig {
+    fn workers(&self) -> WorkerConfig {
         WorkerConfig {
             general: 2,
             reserved: 0,
-            lot: 64,
+            batch_size: 64,
         }
     }
 
@@ -138,7 +138,7 @@ impl Provider for Watch {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn once_an_opt_out_is_confirmed_nothing_leaves_any_more() {
-    const LOTS: u64 = 400;
+    const BATCHES: u64 = 400;
 
     let watch = Arc::new(Watch::default());
     let mut center = Center::builder(recipients());
@@ -151,9 +151,9 @@ async fn once_an_opt_out_is_confirmed_nothing_leaves_any_more() {
 
     let sending = tokio::spawn(async move {
         let notifications: Vec<Notification> = (0..100)
-            .map(|place| Notification::new(RecipientId(place % 8)))
+            .map(|index| Notification::new(RecipientId(index % 8)))
             .collect();
-        for _ in 0..LOTS {
+        for _ in 0..BATCHES {
             sender.send_all(&notifications).await.unwrap();
             tokio::task::yield_now().await;
         }
@@ -192,7 +192,7 @@ async fn once_an_opt_out_is_confirmed_nothing_leaves_any_more() {
         .sum();
 
     assert_eq!(watch.wrong.load(Ordering::Relaxed), 0, "after {flips} flips");
-    assert_eq!(watch.sent.load(Ordering::Relaxed) + dropped, LOTS * 100 * 3);
+    assert_eq!(watch.sent.load(Ordering::Relaxed) + dropped, BATCHES * 100 * 3);
     assert!(flips > 10 && dropped > 0, "{flips} flips, {dropped} dropped");
 }
 
@@ -274,7 +274,7 @@ async fn with_errors_and_hangs_everything_ends_without_needless_attempts() {
         WorkerConfig {
             general: 64,
             reserved: 1,
-            lot: 1,
+            batch_size: 1,
         },
         move |message| faults.try_send(message),
     );
@@ -481,7 +481,7 @@ async fn a_worker_that_is_aborted_within_a_batch_counts_what_it_has_sent() {
     let workers = WorkerConfig {
         general: 1,
         reserved: 0,
-        lot: 3,
+        batch_size: 3,
     };
     let builder = Center::builder(recipients()).provider(Email, provider, vec![]);
     let center = builder.workers(Email, workers).start().unwrap();
@@ -563,7 +563,7 @@ async fn a_guard_that_panics_leaves_no_message_with_a_worker() {
         WorkerConfig {
             general: 1,
             reserved: 0,
-            lot: 1,
+            batch_size: 1,
         },
         |_| Some(Outcome::Sent),
     );
@@ -646,7 +646,7 @@ async fn a_provider_that_is_down_is_left_alone_until_it_is_up() {
         WorkerConfig {
             general: 1,
             reserved: 0,
-            lot: 8,
+            batch_size: 8,
         },
         move |_| {
             Some(if calls.fetch_add(1, Ordering::SeqCst) < FAILURES {
@@ -684,7 +684,7 @@ async fn what_cannot_work_is_refused() {
     let without_provider = Center::builder(recipients()).start().unwrap_err();
     assert!(without_provider.to_string().contains("no channel has a provider"));
 
-    let staff = |general, lot| {
+    let workers = |general, batch_size| {
         Center::builder(recipients())
             .provider(Sms, Arc::new(Recording::new()), vec![])
             .workers(
@@ -692,14 +692,14 @@ async fn what_cannot_work_is_refused() {
                 WorkerConfig {
                     general,
                     reserved: 0,
-                    lot,
+                    batch_size,
                 },
             )
             .start()
     };
 
-    assert!(staff(0, 1).is_err() && staff(1, 0).is_err() && staff(300, 1).is_err());
-    let center = staff(1, 1).unwrap();
+    assert!(workers(0, 1).is_err() && workers(1, 0).is_err() && workers(300, 1).is_err());
+    let center = workers(1, 1).unwrap();
     assert!(center.send(only(Email).category(2)).await.is_err());
     center.close(LONG).await;
     assert!(center.send(only(Email)).await.is_err());

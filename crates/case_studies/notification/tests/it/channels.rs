@@ -145,9 +145,9 @@ async fn all_mails_arrive_at_a_server_that_refuses_one_in_ten_for_now() {
         .route(Route::all(Email.into()))
         .content(Content::message("Hello", "Ada"));
 
-    for lot in (0..count).collect::<Vec<_>>().chunks(1_000) {
+    for batch_size in (0..count).collect::<Vec<_>>().chunks(1_000) {
         center
-            .send_all(&vec![notification.clone(); lot.len()])
+            .send_all(&vec![notification.clone(); batch_size.len()])
             .await
             .unwrap();
     }

@@ -48,7 +48,7 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 
 /// Lets a queue check its timers once.
 pub(crate) async fn look(queue: &dyn Queue) {
-    let mut tending = queue.tend();
+    let mut tending = queue.run_timers();
     poll_fn(|context| Poll::Ready(tending.as_mut().poll(context).is_ready())).await;
 }
 
@@ -80,7 +80,7 @@ type Answer = dyn Fn(&OutgoingMessage) -> Option<Outcome> + Send + Sync;
 /// A provider whose responses the test gives. Without a response, it never returns.
 pub(crate) struct Scripted {
     answer: Box<Answer>,
-    staff: WorkerConfig,
+    workers: WorkerConfig,
     /// All messages that were handed over.
     pub(crate) messages: Mutex<Vec<OutgoingMessage>>,
     /// Messages that the provider is sending now.
@@ -95,20 +95,20 @@ impl Scripted {
             WorkerConfig {
                 general: 4,
                 reserved: 1,
-                lot: 1,
+                batch_size: 1,
             },
             answer,
         )
     }
 
     pub(crate) fn with(
-        staff: WorkerConfig,
+        workers: WorkerConfig,
         answer: impl Fn(&OutgoingMessage) -> Option<Outcome> + Send + Sync + 'static,
     ) -> Arc<Self> {
         let (messages, under_way) = Default::default();
         Arc::new(Self {
             answer: Box::new(answer),
-            staff,
+            workers,
             messages,
             under_way,
         })
@@ -139,8 +139,8 @@ impl Provider for Scripted {
         "scripted"
     }
 
-    fn staff(&self) -> WorkerConfig {
-        self.staff
+    fn workers(&self) -> WorkerConfig {
+        self.workers
     }
 
     fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {

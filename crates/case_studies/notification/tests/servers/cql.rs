@@ -98,7 +98,7 @@ async fn the_last_process_that_opened_the_register_has_all_recipients_and_alone_
             person: RecipientId(number),
             name,
             profile: Profile::default(),
-            choices: u64::MAX,
+            preferences: u64::MAX,
         };
         others.save(vec![record]).await.unwrap();
     }
@@ -106,7 +106,7 @@ async fn the_last_process_that_opened_the_register_has_all_recipients_and_alone_
     let found = others.load(RecipientId(9_999), 2).await.unwrap();
     let seen: Vec<_> = found
         .iter()
-        .map(|record| (record.person.0, &*record.name, record.choices))
+        .map(|record| (record.person.0, &*record.name, record.preferences))
         .collect();
 
     assert_eq!(seen, [(9_999, "9999", u64::MAX), (10_000, "10000", u64::MAX)]);

@@ -8,20 +8,20 @@ use testkit::Trials;
 use tokio::task::JoinSet;
 
 use super::{
-    places::{Place, on_each_place},
+    locations::{Location, on_each_location},
     world::{ADA, LONG, noon, recipients},
 };
 
 pub(crate) fn trials() -> Trials {
-    on_each_place![true;
+    on_each_location![true;
         named_values_and_recipients_that_were_added_together_outlive_the_process,
         recipients_without_a_store_are_refused,
     ]
     .into()
 }
 
-async fn named_values_and_recipients_that_were_added_together_outlive_the_process(place: &Place) {
-    let before = place.open(Settings::default(), &noon()).await;
+async fn named_values_and_recipients_that_were_added_together_outlive_the_process(location: &Location) {
+    let before = location.open(Settings::default(), &noon()).await;
     assert_eq!(*before.get_or_insert("kept", b"first").await.unwrap(), *b"first");
     assert_eq!(*before.get_or_insert("empty", b"").await.unwrap(), *b"");
     before.set("changed", b"old").await.unwrap();
@@ -37,7 +37,7 @@ async fn named_values_and_recipients_that_were_added_together_outlive_the_proces
     let added = adding.join_all().await;
     drop((recipients, before));
 
-    let after = place.open(Settings::default(), &noon()).await;
+    let after = location.open(Settings::default(), &noon()).await;
     for (name, value) in [("kept", &b"first"[..]), ("empty", b""), ("changed", &[0, 255])] {
         assert_eq!(
             *after.get_or_insert(name, b"second").await.unwrap(),
@@ -54,8 +54,8 @@ async fn named_values_and_recipients_that_were_added_together_outlive_the_proces
     }
 }
 
-async fn recipients_without_a_store_are_refused(place: &Place) {
-    let queue = place.open(Settings::default(), &noon()).await.into_queue();
+async fn recipients_without_a_store_are_refused(location: &Location) {
+    let queue = location.open(Settings::default(), &noon()).await.into_queue();
 
     let added_before = recipients();
     added_before.find_or_add("ada").await.unwrap();

@@ -10,12 +10,12 @@ use testkit::Trials;
 mod cql;
 #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
 mod durable;
+#[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
+mod locations;
 #[cfg(all(feature = "kafka", feature = "redis"))]
 mod open;
 #[cfg(feature = "http")]
 mod pages;
-#[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
-mod places;
 mod queue;
 #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
 mod restart;

@@ -43,18 +43,18 @@ macro_rules! cases {
         }
 
         #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
-        mod in_places {
+        mod in_locations {
             use super::*;
-            use crate::places::{Place, on_each_place};
+            use crate::locations::{Location, on_each_location};
 
-            $(async fn $name(place: &Place) {
+            $(async fn $name(location: &Location) {
                 let clock = noon();
-                let opened = place.open(settings(stringify!($name)), &clock).await;
+                let opened = location.open(settings(stringify!($name)), &clock).await;
                 Box::pin(super::$name(&*opened, &clock)).await;
             })+
 
             pub(super) fn suite() -> Suite<Test> {
-                on_each_place![true; $($name),+]
+                on_each_location![true; $($name),+]
             }
         }
     };
@@ -64,7 +64,7 @@ pub(crate) fn trials() -> Trials {
     let large = tests![|test, _| block_on(test()); a_hundred_thousand_reminders_due_in_one_second_all_leave];
     let suite = in_memory::suite().and(large.on(Backend::Memory, Test::setup()));
     #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
-    let suite = suite.and(in_places::suite());
+    let suite = suite.and(in_locations::suite());
     suite.into()
 }
 
@@ -87,7 +87,7 @@ fn dead() -> Verdict {
 }
 
 fn again(clock: &ManualClock, after: Duration) -> Verdict {
-    Verdict::Again {
+    Verdict::Retry {
         at: clock.now() + after,
         failed: true,
         doubt: false,
@@ -198,7 +198,7 @@ cases! {
         let sms = take(queue, Sms).await.remove(0);
         settle(queue, &sms, dead()).await;
         let messages = queue.dead_letters(None, 9).await.unwrap();
-        assert_eq!((messages.len(), messages[0].id, messages[0].channel, &*messages[0].why), (1, id, Sms, "refused"));
+        assert_eq!((messages.len(), messages[0].id, messages[0].channel, &*messages[0].reason), (1, id, Sms, "refused"));
         clock.advance(LONG);
         assert_eq!(queue.send_again(&[(id, Sms)]).await.unwrap(), 1);
         assert_eq!(queue.send_again(&[(id, Sms)]).await.unwrap(), 0);
@@ -248,7 +248,7 @@ cases! {
                 settle(queue, message, SENT).await;
             }
         };
-        tokio::join!(queue.room(), settling);
+        tokio::join!(queue.wait_for_capacity(), settling);
         queue.put(&four, &[]).await.unwrap();
     }
 
@@ -257,7 +257,7 @@ cases! {
         queue.put(&four[..1], &[]).await.unwrap();
         let retrying = async {
             while queue.put(&four, &[]).await.is_err() {
-                queue.room().await;
+                queue.wait_for_capacity().await;
             }
         };
         let settling = async { settle(queue, &take(queue, Email).await[0], SENT).await };
@@ -350,8 +350,8 @@ cases! {
         let content = messages[0].content.as_deref().unwrap();
         assert_eq!(content.field("subject"), Some("one (+2)"));
         let texts = content.field("text").unwrap();
-        let places: Vec<_> = ["one", "two", "three"].map(|part| texts.find(part)).to_vec();
-        assert!(places[0].is_some() && places.is_sorted() && !texts.contains("cancelled"), "{texts}");
+        let locations: Vec<_> = ["one", "two", "three"].map(|part| texts.find(part)).to_vec();
+        assert!(locations[0].is_some() && locations.is_sorted() && !texts.contains("cancelled"), "{texts}");
         assert_eq!(messages[1].content.as_deref().unwrap().field("subject"), Some("other"));
         settle(queue, &messages[0], SENT).await;
         for id in ids.into_iter().chain([last]) {
@@ -399,9 +399,12 @@ async fn a_hundred_thousand_reminders_due_in_one_second_all_leave() {
     let queue = Memory::with(Settings::default(), Arc::new(clock.clone()));
     let start = clock.now();
 
-    for lot in 0..COUNT / 1_000 {
-        let due = |place: u64| Schedule::at(start + LONG + Duration::from_micros(lot * 1_000 + place) * 10);
-        let notifications: Vec<Notification> = (0..1_000).map(|place| only(Push).at(due(place))).collect();
+    for batch_size in 0..COUNT / 1_000 {
+        let due = |location: u64| {
+            Schedule::at(start + LONG + Duration::from_micros(batch_size * 1_000 + location) * 10)
+        };
+        let notifications: Vec<Notification> =
+            (0..1_000).map(|location| only(Push).at(due(location))).collect();
         queue.put(&notifications, &[]).await.unwrap();
     }
 
@@ -421,7 +424,7 @@ async fn a_hundred_thousand_reminders_due_in_one_second_all_leave() {
     };
 
     tokio::select! {
-        () = queue.tend() => {}
+        () = queue.run_timers() => {}
         taken = tokio::time::timeout(LONG, taking) => taken.unwrap(),
     }
     assert!(taken.is_sorted(), "the oldest come first");

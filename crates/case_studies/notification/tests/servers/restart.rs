@@ -13,12 +13,12 @@ use notification::{
 use testkit::Trials;
 
 use super::{
-    places::{Opened, Place, on_each_place},
+    locations::{Location, Opened, on_each_location},
     world::{ADA, LONG, SECOND, look, noon, settle, take},
 };
 
 pub(crate) fn trials() -> Trials {
-    let suite = on_each_place![true;
+    let suite = on_each_location![true;
         nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked,
         what_became_due_meanwhile_comes_once_and_the_oldest_first,
         dead_letters_keys_and_people_are_still_known,
@@ -43,17 +43,17 @@ pub(crate) fn trials() -> Trials {
 }
 
 /// Opens the place like a new process. The previous queue was dropped, not closed.
-async fn open(place: &Place, clock: &ManualClock) -> Opened {
-    place.open(Settings::default(), clock).await
+async fn open(location: &Location, clock: &ManualClock) -> Opened {
+    location.open(Settings::default(), clock).await
 }
 
 fn only(channel: Channel) -> Notification {
     Notification::new(ADA).route(Route::all(channel.into()))
 }
 
-async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(place: &Place) {
+async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(location: &Location) {
     let clock = noon();
-    let before = open(place, &clock).await;
+    let before = open(location, &clock).await;
     let hello = Content::message("Hello", "Ada");
     let receipts = before
         .put(&vec![only(Email).content(hello.clone()); 5], &[])
@@ -63,24 +63,24 @@ async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(
 
     settle(&*before, &first[0], Verdict::Sent).await;
 
-    let again = Verdict::Again {
+    let retry = Verdict::Retry {
         at: clock.now() + SECOND,
         failed: true,
         doubt: false,
     };
 
-    settle(&*before, &first[1], again).await;
+    settle(&*before, &first[1], retry).await;
     let holder = format!("are with another process: process {}", std::process::id());
-    assert!(place.refusal().await.contains(&holder));
+    assert!(location.refusal().await.contains(&holder));
     drop(before);
 
-    let after = open(place, &clock).await;
+    let after = open(location, &clock).await;
     let messages = take(&*after, Email).await;
     let seen: Vec<_> = messages
         .iter()
         .map(|message| (message.id, message.repeat))
         .collect();
-    let id = |place: usize| receipts[place].id;
+    let id = |location: usize| receipts[location].id;
     assert_eq!(seen.len(), 3);
 
     for expected in [(id(2), true), (id(3), false), (id(4), false)] {
@@ -110,9 +110,9 @@ async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(
     assert!(after.put(&[only(Email)], &[]).await.unwrap()[0].id > id(4));
 }
 
-async fn what_became_due_meanwhile_comes_once_and_the_oldest_first(place: &Place) {
+async fn what_became_due_meanwhile_comes_once_and_the_oldest_first(location: &Location) {
     let clock = noon();
-    let before = open(place, &clock).await;
+    let before = open(location, &clock).await;
     let at = |seconds: u32| Schedule::at(clock.now() + seconds * SECOND);
     let notifications = [9, 3, 6, 40].map(|seconds| only(Push).at(at(seconds)));
     let receipts = before.put(&notifications, &[]).await.unwrap();
@@ -121,7 +121,7 @@ async fn what_became_due_meanwhile_comes_once_and_the_oldest_first(place: &Place
     clock.advance(LONG);
     drop(before);
 
-    let after = open(place, &clock).await;
+    let after = open(location, &clock).await;
     let ids: Vec<u64> = take(&*after, Push)
         .await
         .iter()
@@ -132,10 +132,10 @@ async fn what_became_due_meanwhile_comes_once_and_the_oldest_first(place: &Place
     assert!(take(&*after, Push).await.is_empty());
 }
 
-async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
+async fn dead_letters_keys_and_people_are_still_known(location: &Location) {
     let clock = noon();
     let categories = || [Category::new("news"), Category::new("offers")];
-    let before = open(place, &clock).await;
+    let before = open(location, &clock).await;
     let recipients = Recipients::open(categories(), before.store()).await.unwrap();
     let ada = recipients.find_or_add("ada").await.unwrap();
     let bert = recipients.find_or_add("bert").await.unwrap();
@@ -167,7 +167,7 @@ async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
     assert_eq!(before.secret([1; 32]).await.unwrap(), [1; 32]);
     drop((recipients, before));
 
-    let after = open(place, &clock).await;
+    let after = open(location, &clock).await;
     let recipients = Recipients::open(categories(), after.store()).await.unwrap();
     assert_eq!(
         (recipients.find("ada"), recipients.profile(ada)),
@@ -183,24 +183,24 @@ async fn dead_letters_keys_and_people_are_still_known(place: &Place) {
     );
     assert_eq!(recipients.find_or_add("cora").await.unwrap().0, 2);
 
-    let again = after.put(&[only(Email).key("k")], &[]).await.unwrap()[0];
-    assert_eq!((again.id, again.known), (id, true));
+    let retry = after.put(&[only(Email).key("k")], &[]).await.unwrap()[0];
+    assert_eq!((retry.id, retry.known), (id, true));
 
     let messages = after.dead_letters(None, 9).await.unwrap();
-    assert_eq!((messages.len(), &*messages[0].why), (1, "552 too large"));
+    assert_eq!((messages.len(), &*messages[0].reason), (1, "552 too large"));
     assert_eq!(after.send_again(&[(id, Email)]).await.unwrap(), 1);
     assert_eq!(take(&*after, Email).await[0].round, 1);
     assert_eq!(after.secret([2; 32]).await.unwrap(), [1; 32]);
     drop((recipients, after));
 
-    let last = open(place, &clock).await;
+    let last = open(location, &clock).await;
     assert!(last.dead_letters(None, 9).await.unwrap().is_empty());
     assert!(take(&*last, Email).await[0].repeat);
 }
 
-async fn a_key_keeps_its_fingerprint_until_it_expires(place: &Place) {
+async fn a_key_keeps_its_fingerprint_until_it_expires(location: &Location) {
     let clock = noon();
-    let before = open(place, &clock).await;
+    let before = open(location, &clock).await;
     before.put(&[only(Email).key("plain")], &[]).await.unwrap();
     for fingerprint in [u64::MAX, 7] {
         let notifications = [only(Email).key("k")];
@@ -208,7 +208,7 @@ async fn a_key_keeps_its_fingerprint_until_it_expires(place: &Place) {
     }
     drop(before);
 
-    let after = open(place, &clock).await;
+    let after = open(location, &clock).await;
     let keys = ["k", "plain", "unknown"].map(Box::from);
     assert_eq!(
         after.fingerprints(&keys).await.unwrap(),
@@ -219,9 +219,9 @@ async fn a_key_keeps_its_fingerprint_until_it_expires(place: &Place) {
     assert_eq!(after.fingerprints(&keys).await.unwrap(), [None; 3]);
 }
 
-async fn a_category_keeps_its_index_when_the_list_changes(place: &Place) {
+async fn a_category_keeps_its_index_when_the_list_changes(location: &Location) {
     let clock = noon();
-    let before = open(place, &clock).await;
+    let before = open(location, &clock).await;
     let categories = ["news", "50% off\n"].map(Category::new);
     drop(
         Recipients::open_by_name(categories, &[], before.store())
@@ -230,7 +230,7 @@ async fn a_category_keeps_its_index_when_the_list_changes(place: &Place) {
     );
     drop(before);
 
-    let after = open(place, &clock).await;
+    let after = open(location, &clock).await;
     let categories = ["billing", "news"].map(Category::new);
     let recipients = Recipients::open_by_name(categories, &[], after.store())
         .await
@@ -241,7 +241,7 @@ async fn a_category_keeps_its_index_when_the_list_changes(place: &Place) {
     );
 }
 
-async fn a_key_has_any_length_and_any_characters(place: &Place) {
+async fn a_key_has_any_length_and_any_characters(location: &Location) {
     let clock = noon();
     let settings = Settings {
         keys_for: 10 * SECOND,
@@ -262,26 +262,26 @@ async fn a_key_has_any_length_and_any_characters(place: &Place) {
         receipts.iter().map(|receipt| receipt.known).collect::<Vec<_>>()
     };
 
-    let before = place.open(settings, &clock).await;
+    let before = location.open(settings, &clock).await;
     assert_eq!(known(&before, &notifications[..1]).await, [false]);
     clock.advance(5 * SECOND);
     assert_eq!(known(&before, &notifications).await, [true, false, false, false]);
     drop(before);
 
-    let after = place.open(settings, &clock).await;
+    let after = location.open(settings, &clock).await;
     assert_eq!(known(&after, &notifications).await, [true; 4]);
     clock.advance(7 * SECOND);
     assert_eq!(known(&after, &[only(Email).key("another")]).await, [false]);
     drop(after);
 
-    let last = place.open(settings, &clock).await;
+    let last = location.open(settings, &clock).await;
     assert_eq!(known(&last, &notifications[1..]).await, [true; 3]);
     assert_eq!(known(&last, &notifications[..1]).await, [false], "it is too old");
 }
 
-async fn a_notice_that_was_replaced_stays_replaced(place: &Place) {
+async fn a_notice_that_was_replaced_stays_replaced(location: &Location) {
     let clock = noon();
-    let before = open(place, &clock).await;
+    let before = open(location, &clock).await;
     let at = |seconds: u32| Schedule::at(clock.now() + seconds * SECOND);
 
     let id = before
@@ -295,7 +295,7 @@ async fn a_notice_that_was_replaced_stays_replaced(place: &Place) {
     clock.advance(10 * SECOND);
     drop(before);
 
-    let after = open(place, &clock).await;
+    let after = open(location, &clock).await;
     assert!(take(&*after, Email).await.is_empty());
 
     let messages = take(&*after, Sms).await;
@@ -308,14 +308,14 @@ async fn a_notice_that_was_replaced_stays_replaced(place: &Place) {
     );
 }
 
-async fn what_was_sent_just_before_is_still_known(place: &Place) {
+async fn what_was_sent_just_before_is_still_known(location: &Location) {
     let clock = noon();
     let settings = Settings {
         remembered: 2,
         ..Settings::default()
     };
 
-    let before = place.open(settings, &clock).await;
+    let before = location.open(settings, &clock).await;
     let ids: Vec<u64> = before
         .put(&vec![only(Email); 4], &[])
         .await
@@ -333,7 +333,7 @@ async fn what_was_sent_just_before_is_still_known(place: &Place) {
     drop(before);
 
     for _ in 0..2 {
-        let after = place.open(settings, &clock).await;
+        let after = location.open(settings, &clock).await;
         assert_eq!(after.status(ids[0]).await.unwrap(), None, "there is room for two");
 
         for (id, state, attempts) in [
@@ -347,14 +347,14 @@ async fn what_was_sent_just_before_is_still_known(place: &Place) {
     }
 }
 
-async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(place: &Place) {
+async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(location: &Location) {
     const HOUR: Duration = Duration::from_hours(1);
 
     let berlin = Zone::named("Europe/Berlin").unwrap();
     // At noon, UTC. On the next day, the clocks of Berlin skip from 2 to 3, and show 9 at 7, UTC.
     let saturday = Schedule::parse("2027-03-27T12:00:00Z", Zone::UTC).unwrap().time();
     let clock = ManualClock::at(saturday);
-    let before = open(place, &clock).await;
+    let before = open(location, &clock).await;
     let daily = Schedule::recurring("daily 09:00".parse().unwrap(), berlin, saturday).unwrap();
     let skipped = Schedule::parse("2027-03-28T02:30", berlin).unwrap();
 
@@ -369,7 +369,7 @@ async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(pla
     before.put(&notifications, &[]).await.unwrap();
     drop(before);
 
-    let after = open(place, &clock).await;
+    let after = open(location, &clock).await;
     for (minutes, channel) in [(810, Push), (19 * 60, Sms), (24 * 60, Email), (43 * 60, Sms)] {
         clock.set(saturday + Duration::from_secs(minutes * 60 - 1));
         look(&*after).await;
@@ -386,11 +386,11 @@ async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(pla
     }
 }
 
-async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
+async fn recurring_notices_and_digests_go_on_after_a_restart(location: &Location) {
     const HOUR: Duration = Duration::from_hours(1);
 
     let clock = noon();
-    let before = open(place, &clock).await;
+    let before = open(location, &clock).await;
     let recurrence: Recurrence = "every 2h".parse().unwrap();
     let every = Schedule::recurring(recurrence, Zone::UTC, clock.now() + HOUR).unwrap();
     let repeated = only(Sms).at(every).content(Content::message("", "again"));
@@ -411,14 +411,14 @@ async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
 
     drop(before);
 
-    let after = open(place, &clock).await;
+    let after = open(location, &clock).await;
     let last = after.put(&[digest("three")], &[]).await.unwrap()[0].id;
     clock.advance(HOUR);
     look(&*after).await;
 
     // The copy and the digest are made, and no worker has them yet.
     drop(after);
-    let after = open(place, &clock).await;
+    let after = open(location, &clock).await;
     look(&*after).await;
 
     let copies = take(&*after, Sms).await;
@@ -432,15 +432,15 @@ async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
     drop(after);
 
     // A worker had the digest.
-    let after = open(place, &clock).await;
+    let after = open(location, &clock).await;
     look(&*after).await;
-    let again = take(&*after, Email).await;
+    let retry = take(&*after, Email).await;
     assert_eq!(
-        (again.len(), again[0].repeat, again[0].name()),
+        (retry.len(), retry[0].repeat, retry[0].name()),
         (1, true, digests[0].name())
     );
-    assert_eq!(again[0].content, digests[0].content);
-    settle(&*after, &again[0], Verdict::Sent).await;
+    assert_eq!(retry[0].content, digests[0].content);
+    settle(&*after, &retry[0], Verdict::Sent).await;
 
     for id in [ids[1], ids[2], last] {
         assert_eq!(
@@ -462,9 +462,9 @@ async fn recurring_notices_and_digests_go_on_after_a_restart(place: &Place) {
     assert!(next.len() == 1 && next[0].id != copies[0].id && next[0].content == copies[0].content);
 }
 
-async fn what_was_only_recorded_stays_so(place: &Place) {
+async fn what_was_only_recorded_stays_so(location: &Location) {
     let clock = noon();
-    let before = open(place, &clock).await;
+    let before = open(location, &clock).await;
     let id = before.put(&[Notification::new(ADA)], &[]).await.unwrap()[0].id;
 
     for channel in [Email, Sms, Push] {
@@ -483,20 +483,20 @@ async fn what_was_only_recorded_stays_so(place: &Place) {
     }
     drop(before);
 
-    let after = open(place, &clock).await;
+    let after = open(location, &clock).await;
     assert_eq!(
         after.status(id).await.unwrap().unwrap().was_recorded,
         [Some(true), Some(false), Some(true)]
     );
 }
 
-async fn a_move_to_another_zone_holds_and_leaves_fixed_zones_alone(place: &Place) {
+async fn a_move_to_another_zone_holds_and_leaves_fixed_zones_alone(location: &Location) {
     let clock = noon();
     let [tokyo, lima] = ["Asia/Tokyo", "America/Lima"].map(|name| Zone::named(name).unwrap());
     let fixed = Schedule::recurring("daily 09:00".parse().unwrap(), Zone::UTC, clock.now()).unwrap();
     let following = fixed.clone().following_recipient();
 
-    let queue = open(place, &clock).await;
+    let queue = open(location, &clock).await;
     queue
         .put(&[only(Sms).at(fixed.clone()), only(Sms).at(following)], &[])
         .await
@@ -504,14 +504,14 @@ async fn a_move_to_another_zone_holds_and_leaves_fixed_zones_alone(place: &Place
     drop(queue);
 
     for (old, new) in [(Zone::UTC, tokyo), (tokyo, lima)] {
-        open(place, &clock)
+        open(location, &clock)
             .await
             .change_zone(ADA, old, new)
             .await
             .unwrap();
     }
 
-    let listed = open(place, &clock).await.recurring(None, 9).await.unwrap();
+    let listed = open(location, &clock).await.recurring(None, 9).await.unwrap();
     let listed: Vec<_> = listed.iter().map(|one| (one.zone, one.next)).collect();
     assert_eq!(
         listed,
@@ -522,8 +522,8 @@ async fn a_move_to_another_zone_holds_and_leaves_fixed_zones_alone(place: &Place
     );
 }
 
-async fn an_opt_out_still_holds_for_another_spelling(place: &Place) {
-    let queue = open(place, &noon()).await;
+async fn an_opt_out_still_holds_for_another_spelling(location: &Location) {
+    let queue = open(location, &noon()).await;
     let before = Recipients::open([Category::new("news")], queue.store())
         .await
         .unwrap();
@@ -566,8 +566,8 @@ const FIRST: &str = "
 #[cfg(feature = "disk")]
 async fn a_folder_of_the_first_release_opens_whole(url: &str) {
     let clock = noon();
-    let place = Place::new(url);
-    let Place::Folder(scratch) = &place else {
+    let location = Location::new(url);
+    let Location::Folder(scratch) = &location else {
         panic!("no directory")
     };
 
@@ -576,7 +576,7 @@ async fn a_folder_of_the_first_release_opens_whole(url: &str) {
     folder.close().await;
 
     for _ in 0..2 {
-        let queue = open(&place, &clock).await;
+        let queue = open(&location, &clock).await;
         look(&*queue).await;
         let mut messages = take(&*queue, Email).await;
         messages.sort_unstable_by_key(|message| message.id);

@@ -6,17 +6,17 @@ use notification::{Center, Channel::Email, Notification, Outcome, Route, Setting
 use testkit::Trials;
 
 use super::{
-    places::{Place, on_each_place},
+    locations::{Location, on_each_location},
     world::{ADA, Scripted, noon, recipients, until},
 };
 
 pub(crate) fn trials() -> Trials {
-    on_each_place![true; one_free_worker_sends_the_backlog_while_the_others_hang].into()
+    on_each_location![true; one_free_worker_sends_the_backlog_while_the_others_hang].into()
 }
 
-async fn one_free_worker_sends_the_backlog_while_the_others_hang(place: &Place) {
+async fn one_free_worker_sends_the_backlog_while_the_others_hang(location: &Location) {
     let clock = noon();
-    let queue = place.open(Settings::default(), &clock).await.into_queue();
+    let queue = location.open(Settings::default(), &clock).await.into_queue();
     let mail = Notification::new(ADA).route(Route::all(Email.into()));
     let receipts = queue.put(&vec![mail; 10], &[]).await.unwrap();
 

@@ -22,12 +22,12 @@ use notification::{
 use testkit::Trials;
 
 use super::{
-    places::{Place, on_each_place},
+    locations::{Location, on_each_location},
     world::{ADA, LONG, settle, take, until},
 };
 
 pub(crate) fn trials() -> Trials {
-    let suite = on_each_place![false;
+    let suite = on_each_location![false;
         a_process_that_was_frozen_sends_nothing_more_and_changes_nothing,
         a_process_that_drops_its_center_can_open_the_queue_anew,
     ];
@@ -71,11 +71,11 @@ impl Provider for Freezing {
         "freezing"
     }
 
-    fn staff(&self) -> WorkerConfig {
+    fn workers(&self) -> WorkerConfig {
         WorkerConfig {
             general: 1,
             reserved: 0,
-            lot: 5,
+            batch_size: 5,
         }
     }
 
@@ -92,7 +92,7 @@ impl Provider for Freezing {
     }
 }
 
-async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place: &Place) {
+async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(location: &Location) {
     let (is_frozen, frozen) = sync_channel(1);
     let (thaw, thawed) = sync_channel(1);
 
@@ -103,11 +103,11 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place:
     });
 
     let freezing = Arc::clone(&provider);
-    let same_place = Place::Server(place.server().clone());
+    let same_location = Location::Server(location.server().clone());
 
     let process = async move {
         // Its connections have to run on its own runtime, and freeze with it.
-        let queue = same_place.options().await.lease(LEASE).open().await.unwrap();
+        let queue = same_location.options().await.lease(LEASE).open().await.unwrap();
         let recipients = Arc::new(
             Recipients::open(categories(), Arc::new(queue.clone()))
                 .await
@@ -137,7 +137,7 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place:
 
     frozen.recv_timeout(LONG).unwrap();
 
-    let second = place.options().await.lease(LEASE).stand_by().await.unwrap();
+    let second = location.options().await.lease(LEASE).stand_by().await.unwrap();
     let recipients = Recipients::open(categories(), Arc::new(second.clone()))
         .await
         .unwrap();
@@ -165,7 +165,7 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place:
 
     drop((recipients, second));
 
-    let third = place.options().await.stand_by().await.unwrap();
+    let third = location.options().await.stand_by().await.unwrap();
     assert_eq!(third.counts().await.unwrap().open, 0);
 
     let recipients = Recipients::open(categories(), Arc::new(third)).await.unwrap();
@@ -173,10 +173,10 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(place:
 }
 
 /// Simulates a service that starts anew after an error.
-async fn a_process_that_drops_its_center_can_open_the_queue_anew(place: &Place) {
+async fn a_process_that_drops_its_center_can_open_the_queue_anew(location: &Location) {
     for round in 0..2 {
         // Nothing here waits for the end of this lease.
-        let options = place.options().await.lease(10 * LONG);
+        let options = location.options().await.lease(10 * LONG);
         let queue = tokio::time::timeout(LONG, options.stand_by())
             .await
             .unwrap()
@@ -201,7 +201,7 @@ async fn a_process_that_drops_its_center_can_open_the_queue_anew(place: &Place) 
         // A process that waits is told which one owns the queue.
         let here = format!("process {}", std::process::id());
         assert!(
-            place
+            location
                 .options()
                 .await
                 .holder()

@@ -294,7 +294,7 @@ async fn links_are_found_by_any_part_page_by_page(store: Arc<dyn DynStore>) {
     assert_eq!(all("", 10).await, codes);
     assert_eq!(
         all("page-1", 4).await,
-        [5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 23].map(|place| codes[place])
+        [5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 23].map(|index| codes[index])
     );
     assert_eq!(all("X=1", 30).await.len(), 12);
     assert_eq!(all("summer-s", 30).await, [codes[20]]);

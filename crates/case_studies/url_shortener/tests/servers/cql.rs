@@ -92,15 +92,15 @@ impl Keyspace {
     /// Drops the keyspace if this was its last user.
     pub(crate) async fn leave(self) {
         let mut keyspaces = KEYSPACES.lock().await;
-        let place = keyspaces
+        let index = keyspaces
             .iter()
             .position(|(server, ..)| *server == self.server)
             .unwrap();
 
-        keyspaces[place].2 -= 1;
+        keyspaces[index].2 -= 1;
 
-        if keyspaces[place].2 == 0 {
-            let (_, name, _) = keyspaces.remove(place);
+        if keyspaces[index].2 == 0 {
+            let (_, name, _) = keyspaces.remove(index);
             let session = connect(&self.url).await.session().unwrap();
             session
                 .query_unpaged(format!("DROP KEYSPACE {name}"), ())

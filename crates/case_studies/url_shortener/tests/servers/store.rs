@@ -216,9 +216,9 @@ async fn many_codes_at_once_lead_where_each_does() {
         .collect();
 
     let mut codes: Vec<Code> = (urls.iter().enumerate())
-        .map(|(place, url)| {
+        .map(|(index, url)| {
             let target = Target::new(url).unwrap();
-            let (alias, expires) = match place {
+            let (alias, expires) = match index {
                 7 => (Code::new("an-alias"), None),
                 90 => (None, Some(at(NOW + 1))),
                 _ => (None, None),
@@ -248,13 +248,13 @@ async fn many_codes_at_once_lead_where_each_does() {
     // Codes of numbers without a link, or whose link has an alias.
     codes.extend(["zzzzzzz", "0000007", "nobody"].map(|code| Code::new(code).unwrap()));
     let mut told = Vec::new();
-    store.resolve_each(&codes, at(NOW + 2), |place, url| told.push((place, url)));
+    store.resolve_each(&codes, at(NOW + 2), |index, url| told.push((index, url)));
 
-    let expected = (0..153).map(|place| {
+    let expected = (0..153).map(|index| {
         (
-            place,
-            urls.get(place)
-                .filter(|_| ![20, 90].contains(&place))
+            index,
+            urls.get(index)
+                .filter(|_| ![20, 90].contains(&index))
                 .map(String::as_str),
         )
     });

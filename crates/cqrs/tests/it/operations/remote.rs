@@ -10,7 +10,7 @@ use cqrs::{
 use parking_lot::Mutex;
 use testkit::{
     Failed,
-    operations::{History, Process, RequestError, Trouble},
+    operations::{Disruption, History, Process, RequestError},
 };
 use tokio::sync::Notify;
 
@@ -43,7 +43,7 @@ impl Server {
     pub(super) fn new(history: &History) -> Self {
         let state = State {
             store: Memory::new(),
-            mirror: (history.trouble() == Some(Trouble::Restore)).then(Memory::new),
+            mirror: (history.disruption() == Some(Disruption::Restore)).then(Memory::new),
             backup: None,
             registers: BTreeSet::new(),
         };
@@ -116,8 +116,8 @@ impl Feed for Server {
         self.current().read_shard(shard, after, limit).await
     }
 
-    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
-        self.current().news(seen, polling).await
+    async fn wait_for_events(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
+        self.current().wait_for_events(seen, polling).await
     }
 
     fn known_end(&self, _: u32) -> Option<u64> {
@@ -169,12 +169,12 @@ impl Feed for Remote {
         self.process.request(read).await.map_err(error)?
     }
 
-    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
+    async fn wait_for_events(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
         let restored = self.server.restored.notified();
         let store = self.server.current();
 
         tokio::select! {
-            news = self.process.request(store.news(seen, polling)) => news.map_err(error)?,
+            news = self.process.request(store.wait_for_events(seen, polling)) => news.map_err(error)?,
             () = restored => Err(error(RequestError::Unavailable)),
         }
     }

@@ -26,7 +26,7 @@ use crate::{
 #[derive(Clone, Default)]
 struct Mailer {
     calls: Arc<Mutex<Vec<(String, u64, Instant)>>>,
-    is_mended: Arc<AtomicBool>,
+    is_repaired: Arc<AtomicBool>,
 }
 
 impl EventHandler for Mailer {
@@ -34,7 +34,7 @@ impl EventHandler for Mailer {
         self.calls
             .lock()
             .push((event.key().to_owned(), event.version(), Instant::now()));
-        if self.is_mended.load(Ordering::Relaxed) {
+        if self.is_repaired.load(Ordering::Relaxed) {
             return Ok(());
         }
 
@@ -92,7 +92,7 @@ async fn thousands_of_failing_streams_stop_no_other() {
     assert_eq!((reactor.parked().len(), reactor.waiting().len()), (1_100, 1_100));
 
     // The stored progress shrinks again with the work that waits.
-    mailer.is_mended.store(true, Ordering::Relaxed);
+    mailer.is_repaired.store(true, Ordering::Relaxed);
     sleep(2 * MINUTE).await;
     assert_eq!(reactor.replay().await.unwrap(), 0);
     let stored = link.load("reactor/mails").await.unwrap().unwrap();
@@ -132,7 +132,7 @@ async fn the_error_of_a_handler_decides_what_becomes_of_its_event() {
     assert_eq!(mailer.versions("busy"), [1, 1]);
 
     // An operator retries single streams.
-    mailer.is_mended.store(true, Ordering::Relaxed);
+    mailer.is_repaired.store(true, Ordering::Relaxed);
     for stream in ["account-busy", "account-gone"] {
         assert!(reactor.retry(stream).await.unwrap());
     }
@@ -289,7 +289,7 @@ async fn calls_that_hang_delay_others_once_and_can_be_skipped() {
     // A call that is still running has not failed.
     sleep(MINUTE).await;
     reactor.health().await.unwrap();
-    assert!(reactor.status().trouble.unwrap().contains("no answer"));
+    assert!(reactor.status().last_error.unwrap().contains("no answer"));
 
     for (stream, position) in hung {
         assert!(reactor.skip(&stream, position).await.unwrap());
@@ -314,7 +314,7 @@ async fn health_names_a_stream_that_makes_no_progress() {
         "{cause}"
     );
 
-    mailer.is_mended.store(true, Ordering::Relaxed);
+    mailer.is_repaired.store(true, Ordering::Relaxed);
     reactor.wait(position, SOON).await.unwrap();
     reactor.health().await.unwrap();
 
@@ -514,7 +514,7 @@ async fn closing_reports_the_calls_that_it_aborts() {
     let error = old.close().await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
 
-    mailer.is_mended.store(true, Ordering::Relaxed);
+    mailer.is_repaired.store(true, Ordering::Relaxed);
     mailer.start(&link).await.wait(written, MINUTE).await.unwrap();
     assert_eq!(mailer.versions("hung"), [1, 1]);
 }

@@ -172,7 +172,7 @@ async fn the_next_instance_keeps_to_the_concurrency_after_a_deployment() {
     let old = service.start(&link, 16).await;
     sleep(700 * MILLISECOND).await;
     old.close().await.unwrap();
-    assert!(old.status().waiting > 4 && old.status().trouble.is_none());
+    assert!(old.status().waiting > 4 && old.status().last_error.is_none());
 
     service.calls.lock().max_running = 0;
     service.start(&link, 4).await.wait(written, MINUTE).await.unwrap();
@@ -275,7 +275,7 @@ async fn ready_waits_for_quick_calls_and_counts_slow_ones() {
 
     // A call that is running has not failed.
     assert_eq!(
-        (reactor.replay().await.unwrap(), reactor.status().trouble),
+        (reactor.replay().await.unwrap(), reactor.status().last_error),
         (0, None)
     );
     assert_eq!(service.calls.lock().running, 0);
@@ -347,7 +347,7 @@ async fn a_backlog_that_takes_turns_is_neither_ready_nor_trouble() {
     let reactor = service.start(&link, 1).await;
     let error = reactor.ready(20 * SECOND).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Timeout);
-    assert_eq!(reactor.status().trouble, None);
+    assert_eq!(reactor.status().last_error, None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -154,7 +154,7 @@ impl Feed for OneEvent {
         Ok(batch.build(true))
     }
 
-    async fn news(&self, _: &Checkpoint, _: Polling) -> Result<()> {
+    async fn wait_for_events(&self, _: &Checkpoint, _: Polling) -> Result<()> {
         std::future::pending().await
     }
 

@@ -41,9 +41,9 @@ impl Feed for Log {
         Ok(batch.build(is_end))
     }
 
-    async fn news(&self, seen: &Checkpoint, _: Polling) -> cqrs::Result<()> {
-        let has_news = |stamps: &Vec<u64>| stamps.len() as u64 > seen.at(0);
-        let _ = self.stamps.subscribe().wait_for(has_news).await;
+    async fn wait_for_events(&self, seen: &Checkpoint, _: Polling) -> cqrs::Result<()> {
+        let has_new_events = |stamps: &Vec<u64>| stamps.len() as u64 > seen.at(0);
+        let _ = self.stamps.subscribe().wait_for(has_new_events).await;
         Ok(())
     }
 

@@ -112,13 +112,13 @@ impl Feed for Relayed {
     /// Waits until the relay has copied the stored events.
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {
         if let Some(before) = self.nearly_all(shard).await? {
-            self.feed.news(&before, Polling::default()).await?;
+            self.feed.wait_for_events(&before, Polling::default()).await?;
         }
         self.feed.read_shard(shard, after, limit).await
     }
 
-    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
-        self.feed.news(seen, polling).await
+    async fn wait_for_events(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
+        self.feed.wait_for_events(seen, polling).await
     }
 
     fn known_end(&self, _: u32) -> Option<u64> {

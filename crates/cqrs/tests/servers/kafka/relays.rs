@@ -77,8 +77,8 @@ impl Feed for Source {
         self.store.read_shard(shard, after, limit.min(5)).await
     }
 
-    async fn news(&self, seen: &Checkpoint, polling: Polling) -> cqrs::Result<()> {
-        self.store.news(seen, polling).await
+    async fn wait_for_events(&self, seen: &Checkpoint, polling: Polling) -> cqrs::Result<()> {
+        self.store.wait_for_events(seen, polling).await
     }
 
     fn known_end(&self, _: u32) -> Option<u64> {

@@ -86,8 +86,8 @@ impl<P: Pool> Feed for InTransaction<P> {
         self.store.read_shard(shard, after, limit).await
     }
 
-    async fn news(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
-        self.store.news(seen, polling).await
+    async fn wait_for_events(&self, seen: &Checkpoint, polling: Polling) -> Result<()> {
+        self.store.wait_for_events(seen, polling).await
     }
 
     fn known_end(&self, _: u32) -> Option<u64> {

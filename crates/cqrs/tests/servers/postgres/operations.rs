@@ -157,8 +157,8 @@ pub(super) async fn readers_notice_lost_events_in_a_longer_log(program: &str) ->
 
     let has_stopped = || {
         view.status()
-            .trouble
-            .is_some_and(|trouble| trouble.contains("has other events"))
+            .last_error
+            .is_some_and(|last_error| last_error.contains("has other events"))
     };
 
     block_in_place(|| eventually(SOON, "the view reports the loss", has_stopped));

@@ -227,8 +227,8 @@ pub(crate) async fn events_that_a_server_has_lost_are_noticed(program: &str) -> 
 
     let says_so = || {
         view.status()
-            .trouble
-            .is_some_and(|trouble| trouble.contains("the server has lost events"))
+            .last_error
+            .is_some_and(|last_error| last_error.contains("the server has lost events"))
     };
 
     block_in_place(|| eventually(SOON, "the reader says what is wrong", says_so));

@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use stored_data::Release;
 
-use crate::{Result, site::Place};
+use crate::{Result, site::Location};
 
 /// Where data are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Medium {
 }
 
 /// A writer or a check.
-pub(crate) type Step = Box<dyn Fn(&Place) -> Pin<Box<dyn Future<Output = Result> + '_>> + Send + Sync>;
+pub(crate) type Step = Box<dyn Fn(&Location) -> Pin<Box<dyn Future<Output = Result> + '_>> + Send + Sync>;
 
 pub(crate) struct Kind {
     pub(crate) name: String,
@@ -66,7 +66,7 @@ impl Kind {
         name: &str,
         since: &'static str,
         media: &'static [Medium],
-        check: impl AsyncFn(&Place) -> Result + Copy + Send + Sync + 'static,
+        check: impl AsyncFn(&Location) -> Result + Copy + Send + Sync + 'static,
     ) -> Self {
         Self {
             name: name.to_owned(),
@@ -82,7 +82,7 @@ impl Kind {
     /// Sets the writer. Its tasks are dropped when it returns, which leaves their work unfinished.
     pub(crate) fn written_by(
         mut self,
-        write: impl AsyncFn(&Place) -> Result + Copy + Send + Sync + 'static,
+        write: impl AsyncFn(&Location) -> Result + Copy + Send + Sync + 'static,
     ) -> Self {
         self.write = Some(boxed(write));
         self
@@ -109,6 +109,6 @@ impl Kind {
     }
 }
 
-fn boxed(step: impl AsyncFn(&Place) -> Result + Copy + Send + Sync + 'static) -> Step {
-    Box::new(move |place| Box::pin(async move { step(place).await }))
+fn boxed(step: impl AsyncFn(&Location) -> Result + Copy + Send + Sync + 'static) -> Step {
+    Box::new(move |location| Box::pin(async move { step(location).await }))
 }

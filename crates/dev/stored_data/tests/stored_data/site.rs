@@ -24,7 +24,7 @@ pub(crate) struct Site {
     _copy: Box<dyn Any>,
 }
 
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub(crate) release: Release,
     pub(crate) medium: Medium,
     pub(crate) backend: Backend,
@@ -59,7 +59,7 @@ impl Site {
         Ok(Self::owning(release, Medium::Postgres, database.url(), database))
     }
 
-    /// Makes [`Place::assert_recorded`] record its lines, for a new archive.
+    /// Makes [`Location::assert_recorded`] record its lines, for a new archive.
     pub(crate) fn recording(mut self) -> Self {
         self.is_recording = true;
         self
@@ -68,15 +68,15 @@ impl Site {
     /// Runs a step on a runtime of its own, so that its tasks end with it, as they would with a process.
     pub(crate) fn run(&self, step: &Step) -> Result {
         block_on_threads(2, async {
-            let place = Place {
+            let location = Location {
                 release: self.release.clone(),
                 medium: self.medium,
                 backend: Backend::open(&self.address).await?,
                 is_recording: self.is_recording,
             };
 
-            step(&place).await?;
-            Ok(place.backend.close().await?)
+            step(&location).await?;
+            Ok(location.backend.close().await?)
         })
     }
 
@@ -91,7 +91,7 @@ impl Site {
     }
 }
 
-impl Place {
+impl Location {
     /// Returns the path of a file of the archive. A check must not change it, because all trials share it.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.release.directory.join(name)

@@ -6,7 +6,7 @@
 
 use std::{ops::Range, time::Duration};
 
-use super::steady::{Steady, Trouble};
+use super::steady::{Disruption, Steady};
 use crate::SplitMix64;
 
 /// The number of operations that are drawn for a history.
@@ -111,8 +111,8 @@ pub(super) enum Operation {
     Wait(Duration),
     Inject(Fault),
     Heal(Fault),
-    Begin(Trouble),
-    End(Trouble),
+    Begin(Disruption),
+    End(Disruption),
     BackUp,
     /// Checks progress, bounds and health.
     Observe,
@@ -238,11 +238,11 @@ impl History {
         self.seed
     }
 
-    /// The trouble of a history of steady traffic.
+    /// The disruption of a history of steady traffic.
     #[must_use]
-    pub fn trouble(&self) -> Option<Trouble> {
+    pub fn disruption(&self) -> Option<Disruption> {
         self.operations.iter().find_map(|operation| match operation {
-            Operation::Begin(trouble) => Some(*trouble),
+            Operation::Begin(disruption) => Some(*disruption),
             _ => None,
         })
     }

@@ -1,12 +1,12 @@
 //! Checks that a service keeps going: its progress, its bounds, and the honesty of its health check.
 //!
-//! An item *waits* from its acceptance to its *outcome*: it is handled, or becomes a dead letter. A trouble
+//! An item *waits* from its acceptance to its *outcome*: it is handled, or becomes a dead letter. A disruption
 //! *blocks* the items that it may delay: those of the failing keys, or all. The properties are checked at each
 //! observation of the service. All times count from the start of the history.
 //!
 //! Consumers, handoffs, reactors and sagas are held to these properties:
 //!
-//! - *Progress:* once a trouble is over, accepted work reaches an outcome in bounded time, and a failing key
+//! - *Progress:* once a disruption is over, accepted work reaches an outcome in bounded time, and a failing key
 //!   blocks no other. The bound is 100 s for a consumer that backs off for up to 40 s, 30 s for a handoff or
 //!   a reactor, and 70 s for a saga with a lease of 10 s.
 //! - *Bounds:* the server and the process each hold at most twice the waiting and recently finished work,
@@ -22,7 +22,7 @@ use std::{
 
 use super::{
     history::{Item, Outcome},
-    steady::Trouble,
+    steady::Disruption,
     trace::{Event, Receipt},
 };
 
@@ -32,7 +32,7 @@ const SUCCESS_TIME: Duration = Duration::from_secs(30);
 /// The times and the sizes that a service states for its settings.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
-    /// An item that no trouble blocks has its outcome within this time. A restart begins it anew.
+    /// An item that no disruption blocks has its outcome within this time. A restart begins it anew.
     pub progress: Duration,
     /// The health check fails once items have waited for this time, and none has had an outcome.
     pub alarm: Duration,
@@ -71,9 +71,9 @@ pub(super) struct Liveness {
     started_at: Duration,
     /// The times of the crashes, the oldest first.
     crashes: Vec<Duration>,
-    trouble: Option<Trouble>,
-    /// The trouble that has ended, and when.
-    past_trouble: Option<(Trouble, Duration)>,
+    disruption: Option<Disruption>,
+    /// The disruption that has ended, and when.
+    past_disruption: Option<(Disruption, Duration)>,
     /// The number of items at the time of the backup.
     backed_up: usize,
     last_success_at: Option<Duration>,
@@ -123,18 +123,18 @@ impl Liveness {
             }
             Event::Killed { .. } => self.crashes.push(at),
             Event::BackedUp => self.backed_up = self.keys.len(),
-            Event::Began(trouble) => {
-                self.trouble = Some(trouble);
-                if trouble == Trouble::Restore {
+            Event::Began(disruption) => {
+                self.disruption = Some(disruption);
+                if disruption == Disruption::Restore {
                     // Later items are lost. Earlier ones may be stored again.
                     self.waiting.retain(|id, _| *id < self.backed_up);
                     self.recent_outcomes.extend((0..self.backed_up).map(|_| at));
                 }
             }
-            Event::Ended(trouble) => {
-                self.trouble = None;
-                self.past_trouble = Some((trouble, at));
-                if trouble == Trouble::Outage {
+            Event::Ended(disruption) => {
+                self.disruption = None;
+                self.past_disruption = Some((disruption, at));
+                if disruption == Disruption::Outage {
                     // The time for deleting them begins only now.
                     self.recent_outcomes
                         .iter_mut()
@@ -171,9 +171,11 @@ impl Liveness {
     /// Checks that a failed health check, which states no fact, has a reason. If the service keeps no order,
     /// each item counts as a key of its own.
     pub(super) fn check_alarm(&self, now: Duration, alarm: &str, is_ordered: bool) -> Result<(), String> {
-        // `check_health` bounds how long an alarm may outlast a trouble of the server.
-        let trouble = self.trouble.or(self.past_trouble.map(|(trouble, _)| trouble));
-        if trouble.is_some_and(Trouble::is_of_server) {
+        // `check_health` bounds how long an alarm may outlast a disruption of the server.
+        let disruption = self
+            .disruption
+            .or(self.past_disruption.map(|(disruption, _)| disruption));
+        if disruption.is_some_and(Disruption::is_of_server) {
             return Ok(());
         }
 
@@ -218,20 +220,21 @@ impl Liveness {
     ) -> Result<(), String> {
         // A restore blocks nothing, unless the service reports that it has lost data.
         let reports_loss =
-            matches!(&observation.health, Err(text) if text.contains(Trouble::Restore.cause()));
-        let trouble = self
-            .trouble
-            .filter(|trouble| *trouble != Trouble::Restore || reports_loss);
+            matches!(&observation.health, Err(text) if text.contains(Disruption::Restore.cause()));
+        let disruption = self
+            .disruption
+            .filter(|disruption| *disruption != Disruption::Restore || reports_loss);
 
         for (&id, &accepted_at) in &self.waiting {
-            let is_blocked_by = |trouble: Trouble| !trouble.is_of_keys() || trouble.fails(self.keys[id]);
+            let is_blocked_by =
+                |disruption: Disruption| !disruption.is_of_keys() || disruption.fails(self.keys[id]);
 
-            let due_since = match (trouble, self.past_trouble) {
-                (Some(trouble), _) if is_blocked_by(trouble) => match max_age {
-                    Some(max_age) if trouble.is_of_keys() => accepted_at + max_age,
+            let due_since = match (disruption, self.past_disruption) {
+                (Some(disruption), _) if is_blocked_by(disruption) => match max_age {
+                    Some(max_age) if disruption.is_of_keys() => accepted_at + max_age,
                     _ => continue,
                 },
-                (_, Some((trouble, ended_at))) if is_blocked_by(trouble) => accepted_at.max(ended_at),
+                (_, Some((disruption, ended_at))) if is_blocked_by(disruption) => accepted_at.max(ended_at),
                 _ => accepted_at,
             };
 
@@ -251,7 +254,7 @@ impl Liveness {
         limits: &Limits,
     ) -> Result<(), String> {
         // Nothing can be deleted while the server is down.
-        if self.trouble != Some(Trouble::Outage) {
+        if self.disruption != Some(Disruption::Outage) {
             self.recent_outcomes
                 .retain(|at| clean_up_deadline(*at, &self.crashes, limits) >= now);
         }
@@ -272,9 +275,9 @@ impl Liveness {
     }
 
     fn check_health(&self, now: Duration, observation: &Observation, limits: &Limits) -> Result<(), String> {
-        let Some(trouble) = self.trouble else {
+        let Some(disruption) = self.disruption else {
             // A check that always fails would say nothing.
-            let calm_since = self.past_trouble.map(|(_, ended_at)| ended_at);
+            let calm_since = self.past_disruption.map(|(_, ended_at)| ended_at);
             let has_recovered =
                 calm_since.is_none_or(|since| now >= since + limits.progress.max(limits.alarm));
             return match &observation.health {
@@ -292,7 +295,7 @@ impl Liveness {
             None => self.started_at,
         };
         let stalled_for = now.saturating_sub(oldest.max(self.last_outcome_at).max(owned_since));
-        if trouble.is_of_keys() || trouble == Trouble::Postponement || stalled_for <= limits.alarm {
+        if disruption.is_of_keys() || disruption == Disruption::Postponement || stalled_for <= limits.alarm {
             return Ok(());
         }
 
@@ -300,8 +303,8 @@ impl Liveness {
             Ok(()) => Err(format!(
                 "silent stall: nothing has had an outcome for {stalled_for:?}"
             )),
-            Err(text) if !text.contains(trouble.cause()) => {
-                Err(format!("unnamed cause: {text:?} lacks {:?}", trouble.cause()))
+            Err(text) if !text.contains(disruption.cause()) => {
+                Err(format!("unnamed cause: {text:?} lacks {:?}", disruption.cause()))
             }
             Err(_) => Ok(()),
         }
@@ -334,7 +337,7 @@ mod tests {
 
     /// The state and the time after these events. `a` accepts an item of the failing key and `b` one of
     /// another; `a+` and `b+` handle them, `a-` and `b-` fail, and `a>` is postponed; `key`, `all`, `down` and
-    /// `restore` begin troubles, and `end` ends them; `kill` is a crash; `.` is ten seconds.
+    /// `restore` begin disruptions, and `end` ends them; `kill` is a crash; `.` is ten seconds.
     fn replay(text: &str) -> (Liveness, Duration) {
         let mut liveness = Liveness::default();
         let mut now = Duration::ZERO;
@@ -364,12 +367,12 @@ mod tests {
                     process: 0,
                     outcome: Some(Outcome::Deferred(Duration::ZERO)),
                 },
-                "key" => Event::Began(Trouble::FailingKey),
-                "all" => Event::Began(Trouble::FailingHandler),
-                "down" => Event::Began(Trouble::Outage),
-                "restore" => Event::Began(Trouble::Restore),
+                "key" => Event::Began(Disruption::FailingKey),
+                "all" => Event::Began(Disruption::FailingHandler),
+                "down" => Event::Began(Disruption::Outage),
+                "restore" => Event::Began(Disruption::Restore),
                 "kill" => Event::Killed { process: 0 },
-                "end" => Event::Ended(liveness.trouble.unwrap()),
+                "end" => Event::Ended(liveness.disruption.unwrap()),
                 _ => {
                     now += Duration::from_secs(10);
                     continue;

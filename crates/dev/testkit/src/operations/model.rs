@@ -15,7 +15,7 @@ use std::{
 
 use super::{
     history::{Outcome, Time},
-    steady::Trouble,
+    steady::Disruption,
     trace::{DeadLetter, Event, Receipt},
 };
 
@@ -52,7 +52,7 @@ pub(super) fn check(events: &[(Duration, Event)], guarantees: &Guarantees, time:
         has_faults: events.iter().any(|(_, event)| {
             matches!(
                 event,
-                Event::Injected(_) | Event::Began(Trouble::FullServer | Trouble::Restore)
+                Event::Injected(_) | Event::Began(Disruption::FullServer | Disruption::Restore)
             )
         }),
         has_crashed: false,
@@ -105,7 +105,7 @@ fn accepted_ids(events: &[(Duration, Event)]) -> BTreeSet<usize> {
                 receipt: Receipt::Accepted,
             } => _ = accepted.insert(*id),
             Event::BackedUp => backup.clone_from(&accepted),
-            Event::Began(Trouble::Restore) => accepted.clone_from(&backup),
+            Event::Began(Disruption::Restore) => accepted.clone_from(&backup),
             _ => {}
         }
     }
@@ -215,9 +215,11 @@ impl Model<'_> {
             }
             Event::Injected(_)
             | Event::Healed(_)
-            | Event::Began(Trouble::FullServer)
-            | Event::Ended(Trouble::FullServer) => self.add_slack(1),
-            Event::Began(Trouble::Restore) | Event::Ended(Trouble::Release) => self.add_slack(ANY_SLACK),
+            | Event::Began(Disruption::FullServer)
+            | Event::Ended(Disruption::FullServer) => self.add_slack(1),
+            Event::Began(Disruption::Restore) | Event::Ended(Disruption::Release) => {
+                self.add_slack(ANY_SLACK);
+            }
             Event::Acknowledged { .. }
             | Event::Started { .. }
             | Event::Stopping { .. }

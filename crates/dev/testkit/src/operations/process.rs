@@ -16,7 +16,7 @@ use tokio::time::{advance, sleep};
 
 use super::{
     history::{Call, Fault, LONG_CALL, Outcome, Time, Work},
-    steady::Trouble,
+    steady::Disruption,
     trace::{Event, Trace},
 };
 
@@ -62,7 +62,7 @@ impl Process {
         }
     }
 
-    /// Whether the process runs the release that has ended a [`Trouble::Release`].
+    /// Whether the process runs the release that has ended a [`Disruption::Release`].
     #[must_use]
     pub fn is_new_release(&self) -> bool {
         self.is_new_release
@@ -139,7 +139,7 @@ impl Process {
     /// During a fault, and while the server is full.
     pub async fn write<T>(&self, request: impl Future<Output = T>) -> Result<T, RequestError> {
         let write = async {
-            if self.trace.lock().trouble == Some(Trouble::FullServer) {
+            if self.trace.lock().disruption == Some(Disruption::FullServer) {
                 return Err(RequestError::Full);
             }
             Ok(request.await)

@@ -11,7 +11,7 @@ use libtest_mimic::Failed;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    Limits, Process, Service, Trouble,
+    Disruption, Limits, Process, Service,
     history::{History, Item, Operation, Time},
     model,
     trace::{Event, Trace},
@@ -91,16 +91,16 @@ impl<'a, S: Service> Runner<'a, S> {
                 self.service.heal(fault).await?;
                 self.trace.record(Event::Healed(fault));
             }
-            Operation::Begin(trouble) => {
-                self.trace.record(Event::Began(trouble));
-                if trouble == Trouble::Restore {
+            Operation::Begin(disruption) => {
+                self.trace.record(Event::Began(disruption));
+                if disruption == Disruption::Restore {
                     self.service.restore()?;
                 }
             }
-            Operation::End(trouble) => {
-                self.trace.record(Event::Ended(trouble));
+            Operation::End(disruption) => {
+                self.trace.record(Event::Ended(disruption));
                 for (_, instance) in &self.running {
-                    self.service.tend(instance).await?;
+                    self.service.maintain(instance).await?;
                 }
             }
             Operation::BackUp => {
@@ -205,9 +205,9 @@ impl<'a, S: Service> Runner<'a, S> {
         let deadline = Instant::now() + time_limit;
 
         loop {
-            // `tend` does the work of an operator, such as a replay.
+            // `maintain` does the work of an operator, such as a replay.
             for (_, instance) in &self.running {
-                timeout(time_limit, self.service.tend(instance)).await??;
+                timeout(time_limit, self.service.maintain(instance)).await??;
             }
 
             self.record_dead_letters().await;

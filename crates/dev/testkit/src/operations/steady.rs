@@ -1,10 +1,10 @@
-//! Generates histories of steady traffic that meets one lasting trouble.
+//! Generates histories of steady traffic that meets one lasting disruption.
 //!
-//! Such a history is a series of *ticks*. Each submits some items, waits, and observes the service. The trouble
+//! Such a history is a series of *ticks*. Each submits some items, waits, and observes the service. The disruption
 //! begins after a few ticks. The last `CALM_TICKS` have none, so that the service has to recover while traffic
 //! goes on.
 //!
-//! The troubles are one failing key, 1,200 failing keys, a handler that always fails, an outage, a full
+//! The disruptions are one failing key, 1,200 failing keys, a handler that always fails, an outage, a full
 //! server, a restore and a deployment.
 
 use std::time::Duration;
@@ -21,20 +21,20 @@ const HEALTHY_KEYS: u64 = 64;
 /// How many items of one such key fail once, among the latest [`RECENT_ITEMS`]. A key's items wait for each other, so
 /// the pauses before more retries would add up to more than the time that a service has to catch up.
 const MAX_FAILURES_PER_KEY: usize = 3;
-/// More items than pile up during a trouble.
+/// More items than pile up during a disruption.
 const RECENT_ITEMS: usize = 500;
-/// The key of [`Trouble::FailingKey`].
+/// The key of [`Disruption::FailingKey`].
 const FAILING_KEY: u64 = 0;
-/// The keys of [`Trouble::FailingKeys`]. They are more than a fixed table or a batch is likely to hold.
+/// The keys of [`Disruption::FailingKeys`]. They are more than a fixed table or a batch is likely to hold.
 const FAILING_KEYS: std::ops::Range<u64> = 1_000..2_200;
 /// For how many ticks an old release meets items that only the new one knows.
 const RELEASE_TICKS: u64 = 2;
-/// The keys of [`Trouble::Backlog`].
+/// The keys of [`Disruption::Backlog`].
 const BACKLOG_KEYS: std::ops::Range<u64> = 3_000..3_800;
 
 /// Something that lasts until an operator steps in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum Disruption {
     /// Every call for one key fails. Few items have that key.
     FailingKey,
     /// Every call for 1,200 keys fails. Each has one item.
@@ -61,7 +61,7 @@ pub enum Trouble {
 #[derive(Clone, Copy, Debug)]
 pub struct Steady {
     /// What goes wrong.
-    pub trouble: Trouble,
+    pub disruption: Disruption,
     /// The time between two submissions.
     pub tick: Duration,
     /// The number of submissions; at least 40.
@@ -70,8 +70,8 @@ pub struct Steady {
     pub items_per_tick: u64,
 }
 
-/// Declares a test for each [`Trouble`] that every service can meet, or for those listed after a colon. Each
-/// calls `$run`: a `fn(Trouble) -> Result<(), Failed>`.
+/// Declares a test for each [`Disruption`] that every service can meet, or for those listed after a colon. Each
+/// calls `$run`: a `fn(Disruption) -> Result<(), Failed>`.
 #[macro_export]
 macro_rules! steady_tests {
     ($run:ident) => {
@@ -88,23 +88,23 @@ macro_rules! steady_tests {
             }
         }
     };
-    ($run:ident: $($test:ident $trouble:ident),+) => {
+    ($run:ident: $($test:ident $disruption:ident),+) => {
         $(
             #[test]
             fn $test() -> Result<(), $crate::Failed> {
-                super::$run($crate::operations::Trouble::$trouble)
+                super::$run($crate::operations::Disruption::$disruption)
             }
         )+
     };
 }
 
-impl Trouble {
-    /// Whether the trouble concerns only some keys, so that all others have to go on.
+impl Disruption {
+    /// Whether the disruption concerns only some keys, so that all others have to go on.
     pub(super) fn is_of_keys(self) -> bool {
         matches!(self, Self::FailingKey | Self::FailingKeys)
     }
 
-    /// Whether it is a trouble of the server, which a health check may report while work moves.
+    /// Whether it is a disruption of the server, which a health check may report while work moves.
     pub(super) fn is_of_server(self) -> bool {
         matches!(self, Self::Outage | Self::FullServer | Self::Restore)
     }
@@ -133,9 +133,9 @@ impl Trouble {
 impl Steady {
     /// Sixty ticks of eight items.
     #[must_use]
-    pub fn new(trouble: Trouble, tick: Duration) -> Self {
+    pub fn new(disruption: Disruption, tick: Duration) -> Self {
         Self {
-            trouble,
+            disruption,
             tick,
             ticks: 60,
             items_per_tick: 8,
@@ -148,7 +148,7 @@ impl Steady {
         Self {
             ticks: 30 * 24,
             items_per_tick: 4,
-            ..Self::new(Trouble::FailingKey, Duration::from_hours(1))
+            ..Self::new(Disruption::FailingKey, Duration::from_hours(1))
         }
     }
 
@@ -162,25 +162,26 @@ impl Steady {
         };
 
         let begin = 5 + generator.random.below(5);
-        let end = match self.trouble {
-            Trouble::Release => begin + RELEASE_TICKS,
+        let end = match self.disruption {
+            Disruption::Release => begin + RELEASE_TICKS,
             _ => self.ticks - CALM_TICKS,
         };
-        // No process starts without its server. Other troubles meet a crash in every second history.
-        let may_crash = seed % 2 == 1 && !matches!(self.trouble, Trouble::Outage | Trouble::FullServer);
+        // No process starts without its server. Other disruptions meet a crash in every second history.
+        let may_crash =
+            seed % 2 == 1 && !matches!(self.disruption, Disruption::Outage | Disruption::FullServer);
         let crash = may_crash.then(|| begin + generator.random.below(end - begin));
 
         generator.push(Operation::Start);
         for tick in 0..self.ticks {
-            if tick == begin - 3 && self.trouble == Trouble::Restore {
+            if tick == begin - 3 && self.disruption == Disruption::Restore {
                 generator.add_backlog();
                 generator.push(Operation::BackUp);
             }
             if tick == begin {
-                generator.begin_trouble();
+                generator.begin_disruption();
             }
             if tick == end {
-                generator.end_trouble();
+                generator.end_disruption();
             }
             if Some(tick) == crash {
                 generator.push(Operation::Kill(0));
@@ -206,19 +207,19 @@ struct Generator<'a> {
 }
 
 impl Generator<'_> {
-    fn begin_trouble(&mut self) {
-        let trouble = self.steady.trouble;
-        match trouble {
-            Trouble::Outage | Trouble::FullServer => self.add_work_in_progress(),
-            Trouble::Restore => self.add_backlog(),
+    fn begin_disruption(&mut self) {
+        let disruption = self.steady.disruption;
+        match disruption {
+            Disruption::Outage | Disruption::FullServer => self.add_work_in_progress(),
+            Disruption::Restore => self.add_backlog(),
             _ => {}
         }
 
-        self.push(Operation::Begin(trouble));
-        match trouble {
-            Trouble::Outage => self.push(Operation::Inject(Fault::Restart)),
-            Trouble::FailingKeys => self.add_append(FAILING_KEYS.map(|key| (key, Vec::new())).collect()),
-            Trouble::Backlog => {
+        self.push(Operation::Begin(disruption));
+        match disruption {
+            Disruption::Outage => self.push(Operation::Inject(Fault::Restart)),
+            Disruption::FailingKeys => self.add_append(FAILING_KEYS.map(|key| (key, Vec::new())).collect()),
+            Disruption::Backlog => {
                 let call = Call {
                     work: Work::Sleep(self.steady.tick / 4),
                     ..Call::DONE
@@ -229,19 +230,19 @@ impl Generator<'_> {
         }
     }
 
-    fn end_trouble(&mut self) {
-        let trouble = self.steady.trouble;
-        match trouble {
-            Trouble::Outage => self.push(Operation::Heal(Fault::Restart)),
-            Trouble::Release => self.add_work_in_progress(),
+    fn end_disruption(&mut self) {
+        let disruption = self.steady.disruption;
+        match disruption {
+            Disruption::Outage => self.push(Operation::Heal(Fault::Restart)),
+            Disruption::Release => self.add_work_in_progress(),
             _ => {}
         }
 
-        let needs_restart = matches!(trouble, Trouble::Restore | Trouble::Release);
+        let needs_restart = matches!(disruption, Disruption::Restore | Disruption::Release);
         if needs_restart {
             self.push(Operation::Kill(0));
         }
-        self.push(Operation::End(trouble));
+        self.push(Operation::End(disruption));
         if needs_restart {
             self.push(Operation::Start);
         }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::{
     history::{Call, Fault, History, Item, Outcome, Time},
     liveness::{Liveness, Observation},
-    steady::Trouble,
+    steady::Disruption,
 };
 use crate::SplitMix64;
 
@@ -67,8 +67,8 @@ pub(super) enum Event {
     Injected(Fault),
     /// It ended.
     Healed(Fault),
-    Began(Trouble),
-    Ended(Trouble),
+    Began(Disruption),
+    Ended(Disruption),
     BackedUp,
     Observed(Observation),
     /// A call of the handler began. `attempt` is the number that the service stated for it, from 1.
@@ -105,7 +105,7 @@ pub(super) struct State {
     pub(super) ended_processes: HashSet<usize>,
     /// The current fault of the server.
     pub(super) fault: Option<Fault>,
-    pub(super) trouble: Option<Trouble>,
+    pub(super) disruption: Option<Disruption>,
     /// Whether processes that start now are of the new release.
     pub(super) is_released: bool,
     pub(super) liveness: Liveness,
@@ -129,7 +129,7 @@ impl Trace {
             events: Vec::new(),
             ended_processes: HashSet::new(),
             fault: None,
-            trouble: None,
+            disruption: None,
             is_released: false,
             liveness: Liveness::default(),
             items: history.items.clone(),
@@ -156,10 +156,10 @@ impl State {
             }
             Event::Injected(fault) => self.fault = Some(fault),
             Event::Healed(_) => self.fault = None,
-            Event::Began(trouble) => self.trouble = Some(trouble),
-            Event::Ended(trouble) => {
-                self.trouble = None;
-                self.is_released |= trouble == Trouble::Release;
+            Event::Began(disruption) => self.disruption = Some(disruption),
+            Event::Ended(disruption) => {
+                self.disruption = None;
+                self.is_released |= disruption == Disruption::Release;
             }
             _ => {}
         }
@@ -177,14 +177,14 @@ impl State {
     /// What the next call of the handler does for an item. After the end of its script, every call succeeds.
     pub(super) fn take_next_call(&mut self, id: usize) -> Call {
         let key = self.items.get(id).and_then(|item| item.key);
-        if self.trouble.is_some_and(|trouble| trouble.fails(key)) {
+        if self.disruption.is_some_and(|disruption| disruption.fails(key)) {
             return Call {
                 outcome: Outcome::Failed,
                 ..Call::DONE
             };
         }
 
-        if self.trouble == Some(Trouble::Postponement) {
+        if self.disruption == Some(Disruption::Postponement) {
             return Call {
                 outcome: Outcome::Deferred(Duration::from_secs(10)),
                 ..Call::DONE

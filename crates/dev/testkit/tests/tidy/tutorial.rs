@@ -70,7 +70,7 @@ fn follow(page: &str) -> Result<Files, String> {
 
 fn apply(project: &mut Files, instruction: &str, block: String) -> Result<(), String> {
     let spans: Vec<_> = instruction.split('`').skip(1).step_by(2).collect();
-    let place = *spans
+    let location = *spans
         .last()
         .ok_or_else(|| format!("say where this block goes: {block}"))?;
 
@@ -79,13 +79,13 @@ fn apply(project: &mut Files, instruction: &str, block: String) -> Result<(), St
         main.insert_str(0, &format!("{module}\n"));
     }
 
-    if place.starts_with("//") {
+    if location.starts_with("//") {
         let offset = main
-            .find(place)
-            .ok_or_else(|| format!("{MAIN} has no comment `{place}`"))?;
+            .find(location)
+            .ok_or_else(|| format!("{MAIN} has no comment `{location}`"))?;
         main.insert_str(offset, &format!("{block}\n"));
     } else {
-        project.insert(place.to_owned(), block);
+        project.insert(location.to_owned(), block);
     }
     Ok(())
 }

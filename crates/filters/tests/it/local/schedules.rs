@@ -10,7 +10,7 @@ use super::{KINDS, plan};
 use crate::common::hash;
 
 /// The number of batches in a scan.
-const LOTS: u64 = 10;
+const BATCHES: u64 = 10;
 
 /// A database that applies some writes late, with a filter in front of it.
 struct World {
@@ -136,7 +136,7 @@ impl Scan for Reading<'_> {
                 return Ok(false);
             }
 
-            let end = self.from + most.div_ceil(LOTS);
+            let end = self.from + most.div_ceil(BATCHES);
             hashes.extend(self.world.rows.range(self.from..end).map(|(row, ())| hash(*row)));
 
             // A batch without rows would end the scan, so add an absent key, which does no harm.

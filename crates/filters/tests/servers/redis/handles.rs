@@ -729,10 +729,10 @@ pub(crate) async fn only_a_configured_hasher_rules_out_others(own: &Own) -> Resu
     let [ours, other] = [7, 8].map(|seed| fingerprint(&Xxh3::seeded(seed)));
 
     let filter = own.with(|builder| builder.hasher(ours)).await?;
-    filter.asked_with(ours)?;
-    assert_eq!(filter.asked_with(other).unwrap_err().kind(), ErrorKind::Config);
+    filter.check_hasher(ours)?;
+    assert_eq!(filter.check_hasher(other).unwrap_err().kind(), ErrorKind::Config);
 
     // A stored filter has the default fingerprint, whichever hasher its users have agreed on.
-    own.handle().await?.asked_with(other)?;
+    own.handle().await?.check_hasher(other)?;
     Ok(())
 }

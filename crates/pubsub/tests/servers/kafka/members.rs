@@ -131,18 +131,18 @@ impl Drop for Member {
 pub(crate) async fn a_group_begins_once(url: &str) -> Result<(), Failed> {
     let prefix = format!("{}.", unique("members"));
     let bus = connect(url, builder(&prefix)).await?;
-    let mut place = TopicPartitionList::new();
-    place.add_partition_offset(&format!("{prefix}numbers"), 0, Offset::Offset(7))?;
+    let mut position = TopicPartitionList::new();
+    position.add_partition_offset(&format!("{prefix}numbers"), 0, Offset::Offset(7))?;
 
     // This consumer has no subscription, like one that is about to be the first member.
     let other: BaseConsumer = client(url)
         .set("group.id", format!("{prefix}workers/numbers.*"))
         .create()?;
     publish(&bus, 0).await?;
-    block_in_place(|| other.committed_offsets(place.clone(), TIMEOUT))?;
+    block_in_place(|| other.committed_offsets(position.clone(), TIMEOUT))?;
 
     let member = join(&bus).await?;
-    assert!(block_in_place(|| other.commit(&place, CommitMode::Sync)).is_err());
+    assert!(block_in_place(|| other.commit(&position, CommitMode::Sync)).is_err());
     drop(member);
     bus.close().await?;
     clean(url, &prefix).await
@@ -191,10 +191,10 @@ pub(crate) async fn a_group_has_offsets_from_its_first_message_on(url: &str) -> 
 
     publish(&bus, 0).await?;
     receive(&mut member).await?;
-    let mut place = TopicPartitionList::new();
-    place.add_partition(&format!("{prefix}numbers"), 0);
+    let mut position = TopicPartitionList::new();
+    position.add_partition(&format!("{prefix}numbers"), 0);
 
-    let committed = block_in_place(|| other.committed_offsets(place, TIMEOUT))?;
+    let committed = block_in_place(|| other.committed_offsets(position, TIMEOUT))?;
     assert_ne!(committed.elements()[0].offset(), Offset::Invalid);
     drop(member);
     bus.close().await?;

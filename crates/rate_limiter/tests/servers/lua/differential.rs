@@ -122,7 +122,7 @@ impl Step {
         }
 
         let replied = replied.integers();
-        let expected: Option<Vec<_>> = expected.into_iter().map(|expected| expected.answer).collect();
+        let expected: Option<Vec<_>> = expected.into_iter().map(|expected| expected.response).collect();
         match expected {
             None => {
                 outcomes[3] += 1;
@@ -132,14 +132,14 @@ impl Step {
                 let answers = if is_for_many {
                     script::parse_responses(&replied)
                 } else {
-                    script::parse_response(&replied).map(|answer| vec![answer])
+                    script::parse_response(&replied).map(|response| vec![response])
                 };
 
                 let answers = answers.unwrap_or_else(|error| panic!("{error}\n{shown}"));
                 assert_eq!(answers, expected, "{shown}");
 
-                for answer in answers {
-                    outcomes[match answer.decision {
+                for response in answers {
+                    outcomes[match response.decision {
                         Decision::Denied { .. } => 0,
                         Decision::Allowed { .. } => 1,
                         Decision::NeverFits { .. } => 2,
@@ -211,14 +211,14 @@ fn sequence(
             .collect();
         let expected: Vec<_> = asked
             .iter()
-            .map(|place| states[*place].call(limit, request, now))
+            .map(|position| states[*position].call(limit, request, now))
             .collect();
 
-        for answer in expected.iter().zip(&asked).filter_map(|(expected, place)| {
+        for response in expected.iter().zip(&asked).filter_map(|(expected, position)| {
             // Only the first key gets refunds.
-            expected.answer.filter(|_| *place == 0)
+            expected.response.filter(|_| *position == 0)
         }) {
-            match answer.decision {
+            match response.decision {
                 Decision::Denied { retry_after } => waits.push(retry_after.as_micros() as u64),
                 Decision::Allowed {
                     reset_after, delay, ..
@@ -231,8 +231,8 @@ fn sequence(
             let oldest = waits.len().saturating_sub(4);
             waits.drain(..oldest);
 
-            if answer.taken > 0 {
-                taken_at.push_back((now, answer.taken));
+            if response.taken > 0 {
+                taken_at.push_back((now, response.taken));
                 if taken_at.len() > 6 {
                     taken_at.pop_front();
                 }
@@ -245,7 +245,7 @@ fn sequence(
             .unwrap()];
         let sha = &shas[usize::from(is_for_many)];
         let mut command = vec!["EVALSHA".to_owned(), sha.clone(), asked.len().to_string()];
-        command.extend(asked.iter().map(|place| keys[*place].clone()));
+        command.extend(asked.iter().map(|position| keys[*position].clone()));
         command.extend(arguments.iter().map(u64::to_string));
         server.push(&command);
 
@@ -550,8 +550,8 @@ fn with_ring<'a>(state: State, header: &[u8], rest: &'a [u8]) -> (State, &'a [u8
         [&header[18..22], &header[22..26], &header[26..30]].map(|n| number(n) as usize);
     let (ring, rest) = rest.split_at(places * 8);
 
-    let entry = |place: usize| {
-        let bytes = &ring[place % places * 8..][..8];
+    let entry = |index: usize| {
+        let bytes = &ring[index % places * 8..][..8];
         let ago = (last.wrapping_sub(number(&bytes[..6]))) % (1 << 48);
         (last - ago, number(&bytes[6..]) as u32 + 1)
     };

@@ -175,7 +175,7 @@ impl Own {
     }
 
     fn take(&mut self, now: u64, cost: u32) {
-        self.mend(now);
+        self.repair(now);
         let decision = with_rule!(self, |rule, state| rule.take(state, now, cost));
         assert!(decision.is_allowed());
 
@@ -208,7 +208,7 @@ impl Own {
             _ => 0,
         };
 
-        self.mend(now);
+        self.repair(now);
 
         if old >= PASSED {
             let _ = with_rule!(self, |rule, state| rule.take(state, now, cost));
@@ -221,8 +221,8 @@ impl Own {
         old >= PASSED
     }
 
-    fn mend(&mut self, now: u64) {
-        with_rule!(self, |rule, state| rule.mend(state, now));
+    fn repair(&mut self, now: u64) {
+        with_rule!(self, |rule, state| rule.repair(state, now));
         if let Self::Log(_, log, period) = self
             && log.entries.back().is_some_and(|last| last.0 > now + *period)
         {
@@ -289,7 +289,7 @@ pub(crate) struct Key {
 
 /// The expected reply of a call, and how long the key is kept.
 pub(crate) struct Expected {
-    pub(crate) answer: Option<Response>,
+    pub(crate) response: Option<Response>,
     pub(crate) fresh_in: Option<u64>,
 }
 
@@ -344,7 +344,7 @@ impl Key {
                 }
 
                 return Expected {
-                    answer: None,
+                    response: None,
                     fresh_in: self.fresh_in,
                 };
             }
@@ -382,7 +382,7 @@ impl Key {
                 {
                     if known {
                         if decision.is_allowed() {
-                            own.mend(now);
+                            own.repair(now);
                         } else if own.deny(now, cost) {
                             self.limit = None;
                             forgot = true;
@@ -401,7 +401,7 @@ impl Key {
         }
 
         Expected {
-            answer: Some(Response {
+            response: Some(Response {
                 decision: told(decision),
                 taken,
                 at: now,
@@ -425,7 +425,7 @@ impl Key {
         if !decision.is_allowed() {
             *state = before;
             if let Decision::Denied { .. } = decision {
-                limit.mend(state, now);
+                limit.repair(state, now);
             }
         }
     }

@@ -94,8 +94,8 @@ pub(crate) async fn a_flushed_script_is_not_noticed(program: &str) -> Outcome {
             .await?;
 
         let keys = [&b"a"[..], b"b", b"c"].map(|key| (key, Request::Take(1)));
-        for answer in store.ask_many(&limit, &keys).await {
-            assert!(answer?.decision.is_allowed());
+        for response in store.decide_many(&limit, &keys).await {
+            assert!(response?.decision.is_allowed());
         }
         load.until(|load| load.granted() > round * 50).await;
     }
@@ -107,7 +107,7 @@ pub(crate) async fn a_flushed_script_is_not_noticed(program: &str) -> Outcome {
 pub(crate) async fn many_decisions_at_once_are_exact(program: &str) -> Outcome {
     let server = &start(program)?;
     let limiter = RateLimiter::new(connect(&server.url()).await?, limit("1/day burst 3"));
-    let keys: Vec<String> = (0..5_000).map(|place| format!("{{}}{}", place % 1_000)).collect();
+    let keys: Vec<String> = (0..5_000).map(|index| format!("{{}}{}", index % 1_000)).collect();
     let decisions = limiter.acquire_many(&keys, 1).await;
     let allowed: Vec<bool> = decisions
         .into_iter()
@@ -140,10 +140,10 @@ pub(crate) async fn many_decisions_at_once_are_exact(program: &str) -> Outcome {
     ];
 
     let asks = asks.map(|(key, cost)| (key, Request::Take(cost)));
-    let answers = store.ask_many(&limit("1/day burst 3"), &asks).await;
+    let answers = store.decide_many(&limit("1/day burst 3"), &asks).await;
     let taken: Vec<_> = answers
         .iter()
-        .map(|answer| answer.as_ref().ok().map(|answer| answer.taken))
+        .map(|response| response.as_ref().ok().map(|response| response.taken))
         .collect();
 
     assert_eq!(taken[..2], [Some(1); 2]);
@@ -185,9 +185,9 @@ async fn goes_on(url: &str, fault: impl FnOnce() -> std::io::Result<()>, on_erro
     let mut allowed = 0;
     for _ in 0..2_000 {
         let start = Instant::now();
-        let answer = store.decide(b"during", &limit, Request::Take(1), None).await?;
+        let response = store.decide(b"during", &limit, Request::Take(1), None).await?;
         longest = longest.max(start.elapsed());
-        allowed += u64::from(answer.decision.is_allowed());
+        allowed += u64::from(response.decision.is_allowed());
     }
 
     let expected = match on_error {

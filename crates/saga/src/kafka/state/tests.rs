@@ -139,7 +139,7 @@ impl History {
 
                 let append = Append {
                     epoch,
-                    place: index,
+                    index,
                     record,
                     phase,
                     until,
@@ -380,7 +380,7 @@ fn compaction_is_due_only_when_most_of_the_topic_is_obsolete() {
     for n in 0..50 {
         let end = Append {
             epoch: 1,
-            place: 1,
+            index: 1,
             record: None,
             phase: Phase::Ended,
             until: None,

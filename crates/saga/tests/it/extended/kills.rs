@@ -95,15 +95,15 @@ impl Clock for Ahead {
 
 type Process = Engine<Trip, World<OnDisk>, Mortal<DiskLog>>;
 
-async fn process(disk: &Disk, shape: usize, fate: &Arc<Fate>, is_mended: bool) -> Process {
-    builder(disk, shape, fate, is_mended).await.build().unwrap()
+async fn process(disk: &Disk, shape: usize, fate: &Arc<Fate>, is_repaired: bool) -> Process {
+    builder(disk, shape, fate, is_repaired).await.build().unwrap()
 }
 
 async fn builder(
     disk: &Disk,
     shape: usize,
     fate: &Arc<Fate>,
-    is_mended: bool,
+    is_repaired: bool,
 ) -> EngineBuilder<Trip, World<OnDisk>, Mortal<DiskLog>> {
     let log = DiskLog::open(disk.clone(), &format!("shape-{shape}"))
         .await
@@ -115,7 +115,7 @@ async fn builder(
         participants,
         fate: Arc::clone(&fate),
         log: Arc::new(log.clone()),
-        is_mended,
+        is_repaired,
     };
     Engine::builder(saga(shape), world, Mortal(log, fate)).manual_recovery()
 }

@@ -9,7 +9,7 @@ use saga::{
 };
 use testkit::{
     Failed,
-    operations::{History, Process, RequestError, Trouble},
+    operations::{Disruption, History, Process, RequestError},
 };
 
 /// Clones are the same server.
@@ -35,7 +35,7 @@ impl Server {
     pub(super) fn new(history: &History) -> Self {
         Self(Arc::new(Mutex::new(State {
             log: Memory::new(),
-            mirror: (history.trouble() == Some(Trouble::Restore)).then(Memory::new),
+            mirror: (history.disruption() == Some(Disruption::Restore)).then(Memory::new),
             backup: None,
         })))
     }

@@ -64,7 +64,7 @@ async fn ends_at(
     let participants = Arc::<InMemory>::default();
     let about = format!("shape {shape}, {trip:?}, ended after {end}");
 
-    let process = |log: &CqlLog, end, is_mended| {
+    let process = |log: &CqlLog, end, is_repaired| {
         let fate = Fate::after(end, false);
         let participants = Arc::clone(&participants);
         let log = log.clone();
@@ -73,7 +73,7 @@ async fn ends_at(
             participants,
             fate: Arc::clone(&fate),
             log: Arc::new(log.clone()),
-            is_mended,
+            is_repaired,
         };
         Engine::builder(saga(shape), world, Mortal(log, Arc::clone(&fate)))
             .manual_recovery()
@@ -226,13 +226,13 @@ pub(crate) async fn died(url: String) -> std::result::Result<(), Failed> {
                 .head;
 
             let epoch = claimed.epoch;
-            let place = claimed.length;
+            let index = claimed.length;
 
             log.append(
                 &id,
                 Append {
                     epoch,
-                    place,
+                    index,
                     phase: Phase::Ended,
                     ..SECOND
                 },
@@ -254,7 +254,7 @@ pub(crate) async fn died(url: String) -> std::result::Result<(), Failed> {
 
 const SECOND: Append<'_> = Append {
     epoch: 1,
-    place: 1,
+    index: 1,
     record: Some(b"second"),
     phase: Phase::Running,
     until: None,
@@ -279,7 +279,7 @@ async fn live(log: CqlLog, id: &SagaId) -> Result<()> {
     log.append(
         id,
         Append {
-            place: 2,
+            index: 2,
             phase: Phase::Ended,
             ..SECOND
         },
@@ -316,7 +316,7 @@ pub(crate) async fn reused(url: String) -> std::result::Result<(), Failed> {
                         .append(
                             &id,
                             Append {
-                                place: 1,
+                                index: 1,
                                 phase: Phase::Ended,
                                 ..SECOND
                             },

@@ -71,7 +71,7 @@ pub(crate) async fn killed(jars: String) -> Result<(), Failed> {
         let (id, length) = saga?;
         // If a response was lost, the record may be stored or not. After the repetition, it is stored once.
         append(&log, &id, length).await?;
-        let expected: Vec<_> = (0..=length).map(|place| place.to_string().into_bytes()).collect();
+        let expected: Vec<_> = (0..=length).map(|index| index.to_string().into_bytes()).collect();
         assert_eq!(log.load(&id).await?.unwrap().records, expected);
         assert_eq!(other.load(&id).await?.unwrap().records, expected);
     }
@@ -122,7 +122,7 @@ async fn narrow(url: &str, broker: &KafkaServer) -> Result<(), Failed> {
 
     let end = Append {
         epoch: 1,
-        place: 1,
+        index: 1,
         record: Some(b"1"),
         phase: Phase::Ended,
         until: None,
@@ -166,7 +166,7 @@ async fn compacted(url: &str, broker: &mut KafkaServer) -> Result<(Vec<Stored>, 
 
         let append = Append {
             epoch: 1,
-            place: 1,
+            index: 1,
             record: Some(b"2"),
             phase,
             until: None,
@@ -182,11 +182,11 @@ async fn compacted(url: &str, broker: &mut KafkaServer) -> Result<(Vec<Stored>, 
     Ok((all(&log).await?, first_offset(url, "trips").await?))
 }
 
-async fn append(log: &impl SagaLog, id: &SagaId, place: u64) -> saga::Result<bool> {
-    let record = place.to_string().into_bytes();
+async fn append(log: &impl SagaLog, id: &SagaId, index: u64) -> saga::Result<bool> {
+    let record = index.to_string().into_bytes();
     let append = Append {
         epoch: 1,
-        place,
+        index,
         record: Some(&record),
         phase: Phase::Running,
         until: None,

@@ -51,7 +51,7 @@ pub(crate) async fn compacted(url: String) -> Result<(), Failed> {
             let phase = [Phase::Running, Phase::Parked, Phase::Ended, Phase::Ended][n as usize % 4];
             let append = Append {
                 epoch: 1,
-                place: 1,
+                index: 1,
                 record: Some(b"2nd"),
                 phase,
                 until: None,
@@ -82,7 +82,7 @@ pub(crate) async fn compacted(url: String) -> Result<(), Failed> {
 
         let late = Append {
             epoch: 1,
-            place: 2,
+            index: 2,
             record: Some(b"3rd"),
             phase: Phase::Running,
             until: None,

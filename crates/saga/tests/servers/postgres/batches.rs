@@ -11,7 +11,7 @@ use super::{Bank, schema};
 
 const APPEND: Append<'static> = Append {
     epoch: 1,
-    place: 1,
+    index: 1,
     record: Some(b"second"),
     phase: Phase::Running,
     until: None,

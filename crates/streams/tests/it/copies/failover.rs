@@ -45,7 +45,7 @@ impl Worker {
     async fn fail_briefly(&self) {
         self.link.faults(|faults| faults.is_down = true);
         pass(LEASE / 3).await;
-        assert!(self.consumer.stats().troubles > 0);
+        assert!(self.consumer.stats().errors > 0);
 
         self.link.faults(|faults| faults.is_down = false);
         pass(LEASE / 5).await;
@@ -55,13 +55,13 @@ impl Worker {
     async fn lose(&self, id: EntryId) {
         assert_eq!(self.consumer.stats().skipped, 1);
         let request = FetchRequest {
-            done: vec![id],
+            acks: vec![id],
             ..FetchRequest::default()
         };
 
         let mut other: Box<dyn Member> = self.jobs.join("indexers", LEASE).await.unwrap();
-        other.beat(&[]).await.unwrap();
-        other.exchange(&request).await.unwrap();
+        other.heartbeat(&[]).await.unwrap();
+        other.fetch(&request).await.unwrap();
         other.leave().await.unwrap();
     }
 }
@@ -102,7 +102,7 @@ async fn a_job_survives_a_stall_that_loses_its_copy() {
         .faults(|faults| faults.exchange_delay = Duration::ZERO);
 
     assert_eq!(handle_all(&worker.consumer).await, "a");
-    assert_eq!(worker.consumer.stats().troubles, 0);
+    assert_eq!(worker.consumer.stats().errors, 0);
 }
 
 #[tokio::test(start_paused = true)]

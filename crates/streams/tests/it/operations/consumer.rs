@@ -9,8 +9,8 @@ use streams::{
 use testkit::{
     Failed,
     operations::{
-        DeadLetter, Guarantees, HANDLER_FAILURE, Histories, History, Item, Limits, Observation, Outcome,
-        Process, Profile, Receipt, Service, Steady, Time, Trouble,
+        DeadLetter, Disruption, Guarantees, HANDLER_FAILURE, Histories, History, Item, Limits, Observation,
+        Outcome, Process, Profile, Receipt, Service, Steady, Time,
     },
 };
 use tokio::{task::JoinHandle, time::timeout};
@@ -32,14 +32,14 @@ mod stays_healthy {
     testkit::steady_tests!(keeps_going: while_calls_are_postponed Postponement, while_a_backlog_drains Backlog);
 }
 
-fn keeps_going(trouble: Trouble) -> Result<(), Failed> {
+fn keeps_going(disruption: Disruption) -> Result<(), Failed> {
     let profile = Profile {
         refusals: true,
         ..Profile::new(Time::Paused)
     };
     let tick = Duration::from_secs(20);
 
-    Histories::steady(profile, Steady::new(trouble, tick))
+    Histories::steady(profile, Steady::new(disruption, tick))
         .run(async |history| Sender::open(history, tick, None).await)
 }
 
@@ -65,7 +65,7 @@ struct Sender {
     /// The times of the consumers are multiples of it.
     tick: Duration,
     max_age: Option<Duration>,
-    trouble: Option<Trouble>,
+    disruption: Option<Disruption>,
     /// Each payload that exists anywhere has a clone.
     payloads: Arc<()>,
 }
@@ -97,7 +97,7 @@ impl Sender {
             producer: None,
             tick,
             max_age,
-            trouble: history.trouble(),
+            disruption: history.disruption(),
             payloads: Arc::default(),
         })
     }
@@ -135,8 +135,8 @@ impl Service for Sender {
         Limits {
             // The longest pause, another after one more failure, and a lease or the first pauses of its key.
             progress: self.tick * 5,
-            alarm: Duration::from_secs(match self.trouble {
-                Some(Trouble::Outage | Trouble::FullServer | Trouble::Restore) => 10,
+            alarm: Duration::from_secs(match self.disruption {
+                Some(Disruption::Outage | Disruption::FullServer | Disruption::Restore) => 10,
                 // The longest pause, and 30 s of failures.
                 _ => 70,
             }),

@@ -6,8 +6,8 @@ use streams::{Error, Handoff, Record, Result, Stream, handoff::Target};
 use testkit::{
     Failed,
     operations::{
-        Fault, Guarantees, HANDLER_FAILURE, Histories, History, Item, Limits, Observation, Outcome, Process,
-        Profile, Receipt, Service, Steady, Time, Trouble,
+        Disruption, Fault, Guarantees, HANDLER_FAILURE, Histories, History, Item, Limits, Observation,
+        Outcome, Process, Profile, Receipt, Service, Steady, Time,
     },
 };
 use tokio::time::timeout;
@@ -31,8 +31,8 @@ fn restarts_and_outages_lose_no_message_and_keep_order() -> Result<(), Failed> {
 
 testkit::steady_tests!(keeps_going);
 
-fn keeps_going(trouble: Trouble) -> Result<(), Failed> {
-    let steady = Steady::new(trouble, Duration::from_secs(10));
+fn keeps_going(disruption: Disruption) -> Result<(), Failed> {
+    let steady = Steady::new(disruption, Duration::from_secs(10));
     Histories::steady(Profile::new(Time::Paused), steady).run(async |history| Ok(Sender::new(history)))
 }
 
@@ -46,7 +46,7 @@ impl Sender {
     fn new(history: &History) -> Self {
         Self {
             hints: Server::new("hints", history),
-            is_impatient: history.has_faults() && history.trouble().is_none(),
+            is_impatient: history.has_faults() && history.disruption().is_none(),
         }
     }
 }

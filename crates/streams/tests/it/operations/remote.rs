@@ -11,7 +11,7 @@ use streams::{
 };
 use testkit::{
     Failed,
-    operations::{History, Process, RequestError, Trouble},
+    operations::{Disruption, History, Process, RequestError},
 };
 
 pub(super) const REMOTE: &str = "remote";
@@ -50,12 +50,12 @@ struct RemoteMember {
 impl Server {
     pub(super) fn new(name: &str, history: &History) -> Self {
         // With few partitions, many records are stored behind each waiting one.
-        let partitions = if history.trouble().is_some() { 2 } else { 16 };
+        let partitions = if history.disruption().is_some() { 2 } else { 16 };
         let stream = || Memory::with_capacity(name, partitions, 1 << 20);
 
         Self(Arc::new(Mutex::new(State {
             stream: stream(),
-            mirror: (history.trouble() == Some(Trouble::Restore)).then(stream),
+            mirror: (history.disruption() == Some(Disruption::Restore)).then(stream),
             backup: None,
             is_restored: false,
         })))
@@ -161,7 +161,7 @@ impl Member for RemoteMember {
         take_cleanup_error, fetch_error, has_unstored_attempts, rereader, watchlist,
     }
 
-    fn beat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
+    fn heartbeat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
         Box::pin(async {
             let Remote { server, process, .. } = &self.remote;
             if server.is_restored() && !self.is_restored {
@@ -171,15 +171,18 @@ impl Member for RemoteMember {
                 return Ok(Assignment::default());
             }
 
-            process.request(self.inner.beat(given_up)).await.map_err(error)?
+            process
+                .request(self.inner.heartbeat(given_up))
+                .await
+                .map_err(error)?
         })
     }
 
-    fn exchange<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
+    fn fetch<'a>(&'a mut self, request: &'a FetchRequest) -> BoxFuture<'a, Result<FetchResponse>> {
         Box::pin(async {
             // A member in memory does not fetch entries again whose reply was lost, so the fault comes first.
             self.remote.process.request(async {}).await.map_err(error)?;
-            self.inner.exchange(request).await
+            self.inner.fetch(request).await
         })
     }
 

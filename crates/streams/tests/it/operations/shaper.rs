@@ -12,8 +12,8 @@ use streams::{
 use testkit::{
     Failed,
     operations::{
-        Guarantees, HANDLER_FAILURE, Histories, History, Item, Limits, Observation, Outcome, Process,
-        Profile, Receipt, Service, Steady, Time, Trouble,
+        Disruption, Guarantees, HANDLER_FAILURE, Histories, History, Item, Limits, Observation, Outcome,
+        Process, Profile, Receipt, Service, Steady, Time,
     },
 };
 use tokio::time::sleep;
@@ -42,7 +42,7 @@ fn a_failing_key_delays_no_other_and_keeps_no_departed_record() -> Result<(), Fa
         max_latency: Duration::ZERO,
         ..Profile::new(Time::Real)
     };
-    let steady = Steady::new(Trouble::FailingKey, Duration::from_millis(5));
+    let steady = Steady::new(Disruption::FailingKey, Duration::from_millis(5));
 
     Histories::steady(profile, steady)
         .concurrency(2)

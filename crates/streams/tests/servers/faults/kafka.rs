@@ -265,7 +265,7 @@ async fn join_and_leave(stream: &KafkaStream) -> Result<(), Failed> {
     let mut member = stream.join(GROUP, TIMEOUT).await?;
     let has_partitions = || {
         Handle::current()
-            .block_on(member.beat(&[]))
+            .block_on(member.heartbeat(&[]))
             .is_ok_and(|assignment| !assignment.partitions.is_empty())
     };
 
@@ -426,7 +426,7 @@ async fn replaced(jars: String) -> Result<(), Failed> {
     consumer.flush().await?;
 
     assert!(
-        consumer.stats().troubles > 0,
+        consumer.stats().errors > 0,
         "nothing was told: {:?}",
         consumer.stats()
     );

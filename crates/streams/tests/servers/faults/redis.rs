@@ -169,8 +169,8 @@ async fn outage(program: String) -> Result<(), Failed> {
     proxy.refuse();
     proxy.cut();
 
-    let troubles = consumer.stats().troubles;
-    eventually("the lease ends", || consumer.stats().troubles > troubles + 10);
+    let errors = consumer.stats().errors;
+    eventually("the lease ends", || consumer.stats().errors > errors + 10);
     assert!(consumer.ack(&taken[0]), "no other consumer has it");
     assert!(consumer.try_take(1).is_empty(), "others may have the rest");
     proxy.heal();
@@ -228,25 +228,25 @@ async fn revoked_after_failure(program: String) -> Result<(), Failed> {
     let stream = open(&server.url(), TIMEOUT).await?;
     append(&stream, ["paid".to_owned()]).await?;
     let mut request = FetchRequest {
-        room: 10,
+        max_entries: 10,
         ..FetchRequest::default()
     };
 
     let mut first = stream.join("billing", TIMEOUT).await?;
-    first.beat(&[]).await?;
-    assert_eq!(first.exchange(&request).await?.entries.len(), 1);
+    first.heartbeat(&[]).await?;
+    assert_eq!(first.fetch(&request).await?.entries.len(), 1);
     first.leave().await?;
 
     let mut second = stream.join("billing", TIMEOUT).await?;
-    second.beat(&[]).await?;
+    second.heartbeat(&[]).await?;
     // This call loads the attempts. The next one claims the record, and then all its other commands fail.
-    second.exchange(&FetchRequest::default()).await?;
+    second.fetch(&FetchRequest::default()).await?;
     server.command(&["ACL", "SETUSER", "default", "-xreadgroup", "-hdel"])?;
-    second.exchange(&request).await.expect_err("the read is refused");
+    second.fetch(&request).await.expect_err("the read is refused");
     server.command(&["ACL", "SETUSER", "default", "+xreadgroup", "+hdel"])?;
 
-    request.leaving = vec![0];
-    assert_eq!(second.exchange(&request).await?.entries, []);
+    request.revoked = vec![0];
+    assert_eq!(second.fetch(&request).await?.entries, []);
     second.leave().await?;
 
     let next = Consumer::join(&stream, "billing", Options::new()).await?;
@@ -359,9 +359,9 @@ async fn restored(program: String) -> Result<(), Failed> {
 
     server.kill()?;
     server.restart()?;
-    let again = tokio::time::timeout(TIMEOUT, consumer.take(1)).await??.remove(0);
-    assert_eq!(again.id(), paid.id());
-    consumer.ack(&again);
+    let redelivered = tokio::time::timeout(TIMEOUT, consumer.take(1)).await??.remove(0);
+    assert_eq!(redelivered.id(), paid.id());
+    consumer.ack(&redelivered);
 
     append(&stream, ["shipped".to_owned()]).await?;
     expect_first_attempt(&consumer, "shipped").await?;
@@ -379,7 +379,7 @@ async fn without_xdel(program: String) -> Result<(), Failed> {
     let _held = tokio::time::timeout(TIMEOUT, consumer.take(1)).await??;
     append(&stream, ["paid".to_owned()]).await?;
     expect_first_attempt(&consumer, "paid").await?;
-    eventually("the failure is counted", || consumer.stats().troubles > 0);
+    eventually("the failure is counted", || consumer.stats().errors > 0);
 
     append(&stream, ["shipped".to_owned()]).await?;
     expect_first_attempt(&consumer, "shipped").await
@@ -491,11 +491,11 @@ async fn shares(program: String) -> Result<(), Failed> {
                 expected.extend(
                     hold.partitions
                         .iter()
-                        .chain(&hold.leaving)
+                        .chain(&hold.revoked)
                         .map(|it| u64::from(*it)),
                 );
 
-                given_up[member as usize] = hold.leaving;
+                given_up[member as usize] = hold.revoked;
             }
 
             assert_eq!(reply, expected, "seed {seed}, step {step}");

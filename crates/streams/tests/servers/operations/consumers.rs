@@ -78,7 +78,7 @@ impl<S: Server> Consumers<S> {
         let first_pause = Duration::from_millis(random.of(&pauses));
         let max_pause = first_pause * 3;
         // A failing key has to stay, so that later records are stored behind it.
-        let max_attempts = if history.trouble().is_some() {
+        let max_attempts = if history.disruption().is_some() {
             1 << 20
         } else {
             random.of(&[1, 2, 3, 4])

@@ -43,7 +43,7 @@ async fn handle_ten(jobs: &PostgresStream) -> Result<(), Failed> {
 /// Starts a consumer of `g`, and waits until it has set its group back.
 async fn repair(jobs: &PostgresStream) -> Result<Consumer, Failed> {
     let consumer = join(jobs).await?;
-    let has_noticed = || consumer.stats().troubles > 0;
+    let has_noticed = || consumer.stats().errors > 0;
     block_in_place(|| eventually(Duration::from_secs(30), "the consumer notices it", has_noticed));
     Ok(consumer)
 }
@@ -150,7 +150,7 @@ pub(super) async fn a_running_consumer_repairs_an_emptied_queue(queue: &Queue) -
     append(&queue.jobs, 1, 10).await?;
     let consumer = join(&queue.jobs).await?;
     expect(&consumer, 1, 10).await?;
-    assert_eq!(consumer.stats().troubles, 0);
+    assert_eq!(consumer.stats().errors, 0);
 
     // The new records are there before the next trim, to which they look like handled ones.
     queue
@@ -167,7 +167,7 @@ pub(super) async fn a_running_consumer_repairs_an_emptied_queue(queue: &Queue) -
     open_again(queue).await?.health().await?;
 
     expect(&consumer, 2, 3).await?;
-    assert!(consumer.stats().troubles > 0);
+    assert!(consumer.stats().errors > 0);
     Ok(consumer.close().await?)
 }
 

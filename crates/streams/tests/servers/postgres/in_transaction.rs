@@ -81,15 +81,15 @@ impl Pool for Postgres {
             .await
             .map_err(|error| postgres_error("begin", Phase::Statement, error))?;
 
-        let places = stream.append_in(&tx, records).await?;
-        if places.iter().any(EntryId::is_pending) {
+        let ids = stream.append_in(&tx, records).await?;
+        if ids.iter().any(EntryId::is_pending) {
             return Ok(None);
         }
 
         tx.commit()
             .await
             .map_err(|error| postgres_error("commit", Phase::Statement, error))?;
-        Ok(Some(places))
+        Ok(Some(ids))
     }
 }
 
@@ -120,7 +120,7 @@ impl<P: Pool> Stream for InTransaction<P> {
     async fn append(&self, records: Vec<Record>) -> Outcomes<EntryId> {
         loop {
             match self.pool.try_append(&self.stream, &records).await {
-                Ok(Some(places)) => return places.into_iter().map(Ok).collect(),
+                Ok(Some(ids)) => return ids.into_iter().map(Ok).collect(),
                 Err(error) if error.kind() != ErrorKind::Conflict => {
                     return records.iter().map(|_| Err(error.clone())).collect();
                 }

@@ -111,15 +111,15 @@ pub(super) async fn a_purge_deletes_all_behind_a_record_that_another_group_needs
 ) -> Result<(), Failed> {
     queue.append_pending(BACKLOG).await?;
     let mut audit = queue.jobs.join("audit", Duration::from_secs(600)).await?;
-    audit.beat(&[]).await?;
+    audit.heartbeat(&[]).await?;
 
     let mut request = FetchRequest {
-        room: 4_096,
+        max_entries: 4_096,
         ..FetchRequest::default()
     };
     while queue.jobs.waiting("audit").await? > 1 {
-        let ids = audit.exchange(&request).await?.entries.into_iter();
-        request.done = ids.map(|it| it.place).filter(|id| id.position.1 > 0).collect();
+        let ids = audit.fetch(&request).await?.entries.into_iter();
+        request.acks = ids.map(|it| it.id).filter(|id| id.position.1 > 0).collect();
     }
 
     purge(&queue.jobs, "g").await?;

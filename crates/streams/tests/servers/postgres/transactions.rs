@@ -150,7 +150,7 @@ pub(super) async fn places_are_final_without_other_writers(url: &str) -> Result<
     let postgres = Postgres::connect(&Config::parse(&format!("{url}{separator}schema={schema}"))?).await?;
     let stream = &PostgresStream::open_with_partitions(postgres.clone(), "orders", 4).await?;
 
-    let mut places = Vec::new();
+    let mut ids = Vec::new();
     for level in [
         IsolationLevel::ReadCommitted,
         IsolationLevel::RepeatableRead,
@@ -164,22 +164,22 @@ pub(super) async fn places_are_final_without_other_writers(url: &str) -> Result<
             .await?;
 
         for key in two_keys() {
-            places.extend(stream.append_in(&tx, &[record(key, 0), record(key, 1)]).await?);
+            ids.extend(stream.append_in(&tx, &[record(key, 0), record(key, 1)]).await?);
         }
         tx.commit().await?;
     }
 
     let consumer = join(stream).await?;
     let mut delivered = Vec::new();
-    while delivered.len() < places.len() {
+    while delivered.len() < ids.len() {
         let deliveries = consumer.take(100).await?;
         delivered.extend(deliveries.iter().map(Delivery::id));
         consumer.ack_all(&deliveries);
     }
 
-    places.sort();
+    ids.sort();
     delivered.sort();
-    assert_eq!(places, delivered);
+    assert_eq!(ids, delivered);
     consumer.close().await?;
 
     Ok(postgres
@@ -215,7 +215,7 @@ pub(super) async fn an_open_transaction_delays_only_its_partition(
     let positions: Result<Vec<u64>, _> = mixed
         .into_iter()
         .chain(later)
-        .map(|place| place.map(|place| place.position.1))
+        .map(|index| index.map(|index| index.position.1))
         .collect();
 
     let mut positions = positions?;

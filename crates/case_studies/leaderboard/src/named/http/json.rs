@@ -101,7 +101,7 @@ impl<'a> RowJson<'a> {
         let points = plain_points(row.points, board.options.decimals);
 
         Self {
-            place: row.place,
+            place: row.position,
             rank: row.rank,
             id: &row.id,
             name: row.name.as_deref(),

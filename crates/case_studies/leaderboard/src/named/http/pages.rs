@@ -208,7 +208,7 @@ pub(super) async fn board(
         text: &listing.text,
         has_previous: listing.has_previous,
         shown: Some(listing.rows.len()),
-        next: listing.next.map(|place| place.to_string()),
+        next: listing.next.map(|position| position.to_string()),
         total: listing.total,
     };
     let table = html::table(

@@ -91,7 +91,7 @@ async fn a_message_that_expires_between_two_processes_becomes_a_dead_letter() {
     // The text message is still queued, the push is with a worker, and the mail waits for a retry.
     let before = open().await.unwrap();
     let id = before.put(&[Notification::new(ADA)], &[]).await.unwrap()[0].id;
-    let retry = Verdict::Again {
+    let retry = Verdict::Retry {
         at: clock.now() + (24 * HOUR - MINUTE),
         failed: true,
         doubt: false,

@@ -100,7 +100,7 @@ impl Provider for SmsGateway {
 
 async fn start(guard: Arc<dyn Guard>, batch_size: usize) -> Center {
     let workers = WorkerConfig {
-        lot: batch_size,
+        batch_size,
         ..WorkerConfig::default()
     };
     Center::builder(people().await)

@@ -172,8 +172,8 @@ impl Queue for SlowQueue {
         self.memory.recurring(after, max)
     }
 
-    fn room(&self) -> BoxFuture<'_, ()> {
-        self.memory.room()
+    fn wait_for_capacity(&self) -> BoxFuture<'_, ()> {
+        self.memory.wait_for_capacity()
     }
 
     fn may_send(&self) -> bool {
@@ -220,8 +220,8 @@ impl Queue for SlowQueue {
         self.memory.set(name, value)
     }
 
-    fn tend(&self) -> BoxFuture<'_, ()> {
-        self.memory.tend()
+    fn run_timers(&self) -> BoxFuture<'_, ()> {
+        self.memory.run_timers()
     }
 
     fn close(&self) {

@@ -49,13 +49,13 @@ async fn a_text_message_is_posted_until_the_gateway_takes_it_and_always_with_one
         serde_json::json!({ "id": key, "to": "+491234", "text": "Code \"1\"" })
     );
 
-    for (place, (headers, body)) in asked.iter().enumerate() {
+    for (index, (headers, body)) in asked.iter().enumerate() {
         assert!(headers["idempotency-key"] == key && body == first_body);
         assert!(headers["authorization"] == "Bearer 314159" && headers["content-type"] == "application/json");
         assert!(headers.contains_key("user-agent"));
 
         // After the 500, it is unknown whether the gateway has sent the message.
-        assert_eq!(headers.contains_key("x-possible-repeat"), place >= 7);
+        assert_eq!(headers.contains_key("x-possible-repeat"), index >= 7);
     }
 }
 
@@ -70,7 +70,7 @@ async fn what_a_gateway_refuses_goes_to_the_dead_letters() {
         assert_eq!(end(&center, Sms, notification).await, State::Dead, "{status}");
 
         let letters = center.queue().dead_letters(None, 1).await.unwrap();
-        assert_eq!(*letters[0].why, format!("HTTP {status}: as the test wants it"));
+        assert_eq!(*letters[0].reason, format!("HTTP {status}: as the test wants it"));
         assert_eq!(asked.lock().unwrap().len(), 1);
         center.close(LONG).await;
     }

@@ -231,8 +231,8 @@ impl State {
             return format!("{code} {detail} as the test wants it");
         }
 
-        let place = self.recipients.fetch_add(1, Ordering::SeqCst);
-        if self.refuses > 0 && place.is_multiple_of(self.refuses) {
+        let index = self.recipients.fetch_add(1, Ordering::SeqCst);
+        if self.refuses > 0 && index.is_multiple_of(self.refuses) {
             self.refused.fetch_add(1, Ordering::SeqCst);
             return "451 4.2.0 try again later".to_owned();
         }

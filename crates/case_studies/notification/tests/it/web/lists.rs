@@ -53,12 +53,12 @@ impl Service {
 
 /// Refuses each message, with its recipient's number in the reason.
 fn refuses() -> Arc<Scripted> {
-    let staff = WorkerConfig {
+    let workers = WorkerConfig {
         general: 1,
         reserved: 0,
-        lot: 256,
+        batch_size: 256,
     };
-    Scripted::with(staff, |message| {
+    Scripted::with(workers, |message| {
         Some(Outcome::Refused {
             why: format!("554 rule {}", message.to.0).into(),
         })

@@ -67,7 +67,7 @@ async fn create<'a>(shortener: &Shortener, links: &'a [PlannedLink]) -> Result<V
 fn to_imported(link: &PlannedLink, now: Time) -> Result<ImportedLink<'_>, CreateError> {
     Ok(ImportedLink {
         owner: &link.owner,
-        target: Target::new(&link.url).map_err(CreateError::Unfit)?,
+        target: Target::new(&link.url).map_err(CreateError::InvalidUrl)?,
         alias: link.name,
         created: link.created.unwrap_or(now),
         expires: link.expires,

@@ -6,7 +6,7 @@ use saga::{HandlerError, HandlerResult, Key, PostgresBarrier, rusqlite_0_39::Dis
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
 };
 
 const DONE: [&str; 2] = ["charged", "refunded"];
@@ -38,8 +38,8 @@ fn assert_refused<T: std::fmt::Debug>(saga: &str, result: &HandlerResult<T>) {
     );
 }
 
-async fn write_on_disk(place: &Place) -> Result {
-    let barrier = DiskBarrier::open(place.disk(), "bank").await?;
+async fn write_on_disk(location: &Location) -> Result {
+    let barrier = DiskBarrier::open(location.disk(), "bank").await?;
     for saga in DONE {
         let charge = barrier.act(key(saga), move |_| Ok(Ok(format!("payment of {saga}"))));
         charge.await.unwrap();
@@ -50,8 +50,8 @@ async fn write_on_disk(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_on_disk(place: &Place) -> Result {
-    let barrier = DiskBarrier::open(place.disk(), "bank").await?;
+async fn check_on_disk(location: &Location) -> Result {
+    let barrier = DiskBarrier::open(location.disk(), "bank").await?;
     let charge = async |saga| {
         barrier
             .act(key(saga), |_| Ok(Ok("a new payment".to_owned())))
@@ -71,9 +71,9 @@ async fn check_on_disk(place: &Place) -> Result {
     Ok(())
 }
 
-async fn write_on_postgres(place: &Place) -> Result {
-    let barrier = PostgresBarrier::open(place.postgres(), "bank").await?;
-    let mut connection = place.postgres().connection().await?;
+async fn write_on_postgres(location: &Location) -> Result {
+    let barrier = PostgresBarrier::open(location.postgres(), "bank").await?;
+    let mut connection = location.postgres().connection().await?;
     let tx = connection.transaction().await?;
 
     for saga in DONE {
@@ -86,9 +86,9 @@ async fn write_on_postgres(place: &Place) -> Result {
     Ok(tx.commit().await?)
 }
 
-async fn check_on_postgres(place: &Place) -> Result {
-    let barrier = PostgresBarrier::open(place.postgres(), "bank").await?;
-    let connection = place.postgres().connection().await?;
+async fn check_on_postgres(location: &Location) -> Result {
+    let barrier = PostgresBarrier::open(location.postgres(), "bank").await?;
+    let connection = location.postgres().connection().await?;
     let charge = async |saga| barrier.act_in(&*connection, key(saga), async { Ok(8) }).await;
 
     assert_eq!(charge("charged").await.unwrap(), 7, "the stored result");
@@ -99,7 +99,7 @@ async fn check_on_postgres(place: &Place) -> Result {
 }
 
 /// Other services store this text as their idempotency key.
-async fn check_key_text(_: &Place) -> Result {
+async fn check_key_text(_: &Location) -> Result {
     let undo = Key {
         is_undo: true,
         ..key("order-17")

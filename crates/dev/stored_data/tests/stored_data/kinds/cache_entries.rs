@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{HOUR, MILLENNIUM},
 };
 
@@ -56,11 +56,11 @@ fn token(number: u64) -> LeaseToken {
     LeaseToken(number.try_into().unwrap())
 }
 
-fn profiles(place: &Place) -> RedisStore<String, Profile, Json> {
+fn profiles(location: &Location) -> RedisStore<String, Profile, Json> {
     Texts::builder()
         .prefix("profiles")
         .codec(Json::named("profile", 1))
-        .build(place.redis())
+        .build(location.redis())
 }
 
 /// A row of version 7, or an absent one.
@@ -98,8 +98,8 @@ async fn entry(store: &Texts, name: &str) -> Result<Entry<String>> {
     Ok(entry.ok_or_else(|| format!("the entry {name:?} is missing"))?)
 }
 
-async fn write(place: &Place) -> Result {
-    let store = Texts::new(place.redis());
+async fn write(location: &Location) -> Result {
+    let store = Texts::new(location.redis());
     for (name, value, fresh) in [
         ("value", Some("Ann"), MILLENNIUM),
         ("absent", None, MILLENNIUM),
@@ -118,15 +118,15 @@ async fn write(place: &Place) -> Result {
         assert_eq!(lease(&store, name, OLD_TOKEN).await?, LeaseResponse::Granted);
     }
 
-    let bytes = RedisStore::<u64, Vec<u8>>::new(place.redis());
+    let bytes = RedisStore::<u64, Vec<u8>>::new(location.redis());
     bytes.put(&7, row(Some(vec![0, 255]), MILLENNIUM)).await?;
     let ann = row(Some(Profile::ann(7)), MILLENNIUM);
-    profiles(place).put(&key("ann"), ann).await?;
+    profiles(location).put(&key("ann"), ann).await?;
     Ok(())
 }
 
-async fn check(place: &Place) -> Result {
-    let store = Texts::new(place.redis());
+async fn check(location: &Location) -> Result {
+    let store = Texts::new(location.redis());
     check_values(&store).await?;
     check_leases(&store).await?;
     check_floors(&store).await?;
@@ -136,9 +136,9 @@ async fn check(place: &Place) -> Result {
     assert_eq!(cache.get(&key("absent")).await?, None);
     assert_eq!(cache.get(&key("stale")).await?.as_deref(), Some("new"));
 
-    let bytes = RedisStore::<u64, Vec<u8>>::new(place.redis()).get(&7).await?;
+    let bytes = RedisStore::<u64, Vec<u8>>::new(location.redis()).get(&7).await?;
     assert_eq!(bytes.and_then(|entry| entry.value), Some(vec![0, 255]));
-    let ann = profiles(place).get(&key("ann")).await?;
+    let ann = profiles(location).get(&key("ann")).await?;
     assert_eq!(ann.and_then(|entry| entry.value), Some(Profile::ann(7)));
     Ok(())
 }

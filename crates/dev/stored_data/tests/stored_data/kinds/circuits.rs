@@ -8,7 +8,7 @@ use circuit_breaker::{
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::CENTURY,
 };
 
@@ -18,31 +18,31 @@ pub(super) fn kinds() -> Vec<Kind> {
     vec![Kind::new("circuits", "fb60be5", &[Medium::Redis], check).written_by(write)]
 }
 
-async fn sync(place: &Place, circuit: &str, process: u64, request: SyncRequest) -> Result<SharedState> {
-    let store = RedisStore::new(place.redis(), "shop")?;
+async fn sync(location: &Location, circuit: &str, process: u64, request: SyncRequest) -> Result<SharedState> {
+    let store = RedisStore::new(location.redis(), "shop")?;
     let rules = FleetRules::new(2, CENTURY);
-    Ok(store.ask(circuit, &rules, process, request).await?)
+    Ok(store.sync(circuit, &rules, process, request).await?)
 }
 
-async fn write(place: &Place) -> Result {
+async fn write(location: &Location) -> Result {
     for (circuit, process) in [("payments", 1), ("payments", 2), ("mails", 1)] {
-        sync(place, circuit, process, OPEN).await?;
+        sync(location, circuit, process, OPEN).await?;
     }
     Ok(())
 }
 
-async fn check(place: &Place) -> Result {
-    let open = sync(place, "payments", 3, SyncRequest::Look).await?;
+async fn check(location: &Location) -> Result {
+    let open = sync(location, "payments", 3, SyncRequest::Read).await?;
     assert_eq!(open.state, State::Open);
-    assert!(open.rest > 0);
+    assert!(open.remaining > 0);
 
-    assert!(!sync(place, "payments", 3, SyncRequest::Probe).await?.is_probe);
+    assert!(!sync(location, "payments", 3, SyncRequest::Probe).await?.is_probe);
     assert_eq!(
-        sync(place, "payments", 3, SyncRequest::Look).await?.epoch,
+        sync(location, "payments", 3, SyncRequest::Read).await?.epoch,
         open.epoch
     );
 
-    let state = sync(place, "mails", 2, OPEN).await?.state;
+    let state = sync(location, "mails", 2, OPEN).await?.state;
     assert_eq!(state, State::Open, "the stored vote was not counted");
     Ok(())
 }

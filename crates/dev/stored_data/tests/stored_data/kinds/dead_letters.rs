@@ -9,7 +9,7 @@ use super::stream_groups::{Mailer, take_one, text};
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{HOUR, SECOND, until},
 };
 
@@ -26,9 +26,9 @@ fn names() -> [String; 2] {
     ["parcels".to_owned(), "p".repeat(200)]
 }
 
-async fn write_default(place: &Place) -> Result {
+async fn write_default(location: &Location) -> Result {
     for name in names() {
-        let stream = streams::open(&place.backend, &name).await?;
+        let stream = streams::open(&location.backend, &name).await?;
         let couriers = Consumer::join(&stream, "couriers", Options::new()).await?;
         stream.append_one(Record::new("parcel").with_key("a")).await?;
 
@@ -39,9 +39,9 @@ async fn write_default(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_default(place: &Place) -> Result {
+async fn check_default(location: &Location) -> Result {
     for name in names() {
-        let stream = streams::open(&place.backend, &name).await?;
+        let stream = streams::open(&location.backend, &name).await?;
         let dead = stream.dead_letters().await?;
         let letters = DeadLetters::new(&dead, &stream);
 
@@ -50,7 +50,7 @@ async fn check_default(place: &Place) -> Result {
         };
         let origin = &letter.origin;
         assert_eq!((&*origin.group, &*origin.reason), ("couriers", "no such street"));
-        place.assert_recorded(&format!("letter-time-{}", name.len()), &[millis(letter.time)])?;
+        location.assert_recorded(&format!("letter-time-{}", name.len()), &[millis(letter.time)])?;
 
         assert_eq!(letters.redrive(|_| true).await?.back, 1);
         let couriers = Consumer::join(&stream, "couriers", Options::new()).await?;
@@ -68,8 +68,8 @@ fn millis(time: Option<SystemTime>) -> String {
 }
 
 /// Leaves the letter of a hint that expired in 1970.
-async fn write_hint(place: &Place) -> Result {
-    let hints = streams::open(&place.backend, "faxes.hints").await?;
+async fn write_hint(location: &Location) -> Result {
+    let hints = streams::open(&location.backend, "faxes.hints").await?;
     let clock = ManualClock::at(Time::ZERO + 1_000 * SECOND);
     let builder = Handoff::builder().expiry(HOUR).clock(clock.clone());
     let handoff = builder.build(Mailer::default(), Arc::clone(&hints)).await?;
@@ -84,8 +84,8 @@ async fn write_hint(place: &Place) -> Result {
 }
 
 /// The letter is recognized as a hint, so it does not expire again when it is sent back.
-async fn check_hint(place: &Place) -> Result {
-    let hints = streams::open(&place.backend, "faxes.hints").await?;
+async fn check_hint(location: &Location) -> Result {
+    let hints = streams::open(&location.backend, "faxes.hints").await?;
     let dead = hints.dead_letters().await?;
     assert_eq!(streams::redrive(&dead, &hints).await?.back, 1);
 

@@ -10,7 +10,7 @@ use super::event_stores::Store;
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
 };
 
 /// The names of the stores.
@@ -59,19 +59,19 @@ fn metadata() -> [Metadata; 3] {
     [several, Metadata::new(), large]
 }
 
-async fn write_metadata(place: &Place) -> Result {
+async fn write_metadata(location: &Location) -> Result {
     let mut events = NewEvents::new();
     for (number, metadata) in (0..).zip(metadata()) {
         events.add_with_metadata(&[Door::Opened { number }], None, &metadata)?;
     }
 
-    let store = cqrs::open(&place.backend, DOORS).await?;
+    let store = cqrs::open(&location.backend, DOORS).await?;
     store.append(&StreamId::new("door", "front")?, 0, &events).await?;
     Ok(())
 }
 
-async fn check_metadata(place: &Place) -> Result {
-    let store = cqrs::open(&place.backend, DOORS).await?;
+async fn check_metadata(location: &Location) -> Result {
+    let store = cqrs::open(&location.backend, DOORS).await?;
     let by_stream = store.read(&StreamId::new("door", "front")?, 0, 10).await?;
     let shard = by_stream.get(0).ok_or("the stream is empty")?.position().shard;
     let by_shard = store.read_shard(shard, 0, 10).await?;
@@ -99,8 +99,8 @@ async fn stamped_events(store: &Store) -> Result<Batch> {
 }
 
 /// Also saves the stamp in a register, from which the check learns it.
-async fn write_stamp(place: &Place) -> Result {
-    let store = cqrs::open(&place.backend, BELLS).await?;
+async fn write_stamp(location: &Location) -> Result {
+    let store = cqrs::open(&location.backend, BELLS).await?;
     ring(&store, "before").await?;
 
     let stamp = stamped_events(&store).await?.get(0).unwrap().stamp().unwrap();
@@ -108,8 +108,8 @@ async fn write_stamp(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_stamp(place: &Place) -> Result {
-    let store = cqrs::open(&place.backend, BELLS).await?;
+async fn check_stamp(location: &Location) -> Result {
+    let store = cqrs::open(&location.backend, BELLS).await?;
     let events = stamped_events(&store).await?;
     let event = events.get(0).ok_or("the stream is empty")?;
     assert_eq!(

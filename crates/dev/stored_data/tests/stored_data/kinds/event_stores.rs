@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{DEADLINE, until},
 };
 
@@ -94,11 +94,11 @@ pub(super) fn kinds() -> Vec<Kind> {
     ]
 }
 
-async fn open(place: &Place) -> Result<Store> {
-    Ok(match place.medium {
-        Medium::Redis => Arc::new(RedisStore::open(place.redis(), "bank").await?),
-        Medium::Postgres => Arc::new(PostgresStore::open(place.postgres(), "bank").await?),
-        _ => Arc::new(DiskStore::open(&place.disk(), "bank").await?),
+async fn open(location: &Location) -> Result<Store> {
+    Ok(match location.medium {
+        Medium::Redis => Arc::new(RedisStore::open(location.redis(), "bank").await?),
+        Medium::Postgres => Arc::new(PostgresStore::open(location.postgres(), "bank").await?),
+        _ => Arc::new(DiskStore::open(&location.disk(), "bank").await?),
     })
 }
 
@@ -121,8 +121,8 @@ async fn end_of(store: &Store) -> Result<Checkpoint> {
     Ok(end)
 }
 
-async fn write(place: &Place) -> Result {
-    let store = open(place).await?;
+async fn write(location: &Location) -> Result {
+    let store = open(location).await?;
     let accounts = accounts(&store);
     for number in 1..=6 {
         let deposit = Command::Deposit(i64::from(number) * 100);
@@ -164,15 +164,15 @@ async fn write(place: &Place) -> Result {
     assert_eq!(reactor.status().parked, 1);
     reactor.close().await?;
 
-    if place.medium == Medium::Disk {
-        tables::write(&place.disk(), &end_of(&store).await?).await?;
+    if location.medium == Medium::Disk {
+        tables::write(&location.disk(), &end_of(&store).await?).await?;
     }
     Ok(())
 }
 
-async fn check(place: &Place) -> Result {
-    let store = open(place).await?;
-    place.assert_recorded("events", &describe(&store).await?)?;
+async fn check(location: &Location) -> Result {
+    let store = open(location).await?;
+    location.assert_recorded("events", &describe(&store).await?)?;
 
     // A client passes its checkpoint as text.
     let end: Checkpoint = end_of(&store).await?.to_string().parse()?;
@@ -187,8 +187,8 @@ async fn check(place: &Place) -> Result {
     assert_eq!(store.save("mine", 2, Vec::new()).await?, 3);
     check_reactor(&store, appended).await?;
 
-    if place.medium == Medium::Disk {
-        tables::check(&place.disk()).await?;
+    if location.medium == Medium::Disk {
+        tables::check(&location.disk()).await?;
     }
     Ok(())
 }
@@ -250,7 +250,7 @@ async fn check_reactor(store: &Store, appended: Position) -> Result {
 }
 
 /// Stores keep these ids. With other ones, a command would take effect a second time.
-async fn check_command_ids(_: &Place) -> Result {
+async fn check_command_ids(_: &Location) -> Result {
     assert_eq!(
         payment(7),
         CommandId(39_936_602_033_448_348_700_802_045_864_148_663_907)

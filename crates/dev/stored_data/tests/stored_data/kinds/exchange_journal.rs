@@ -9,7 +9,7 @@ use testkit::SplitMix64;
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
 };
 
 const FILE: &str = "exchange.journal";
@@ -20,11 +20,11 @@ pub(super) fn kinds() -> Vec<Kind> {
     vec![Kind::new("exchange_journal", "fb60be5", &[Medium::Files], check).written_by(write)]
 }
 
-async fn write(place: &Place) -> Result {
+async fn write(location: &Location) -> Result {
     let setup = Setup {
         traders: TRADERS,
         symbols: vec!["ACME".to_owned(), "OAK-2".to_owned()],
-        highest: 1_000,
+        max_price: 1_000,
         cash: 100_000,
         shares: 500,
     };
@@ -53,7 +53,7 @@ async fn write(place: &Place) -> Result {
         }
         journal::append_command(&command, &mut bytes);
     }
-    place.write(FILE, bytes)
+    location.write(FILE, bytes)
 }
 
 /// Returns a command of any kind. The traders take turns.
@@ -86,13 +86,13 @@ fn random_command(index: u32, random: &mut SplitMix64) -> Command {
     }
 }
 
-async fn check(place: &Place) -> Result {
-    let bytes = place.read(FILE)?;
+async fn check(location: &Location) -> Result {
+    let bytes = location.read(FILE)?;
     let mut replay = Replay::default();
     let (mut trades, mut refused) = (Vec::new(), 0);
     let rest = replay.read(&bytes, |event| match event {
         Event::Trade(trade) => trades.push(trade),
-        Event::Answer(answer) => refused += u64::from(matches!(answer.outcome, Outcome::Refused(_))),
+        Event::Response(answer) => refused += u64::from(matches!(answer.outcome, Outcome::Refused(_))),
     })?;
     assert_eq!(rest.len(), 0, "bytes at the end of the journal were not read");
 
@@ -113,7 +113,7 @@ async fn check(place: &Place) -> Result {
     for symbol in [0, 1] {
         lines.extend([Side::Buy, Side::Sell].map(|side| describe_book(&exchange, symbol, side)));
     }
-    place.assert_recorded("exchange", &lines)
+    location.assert_recorded("exchange", &lines)
 }
 
 fn describe_trader(exchange: &Exchange, trader: u32) -> String {
@@ -137,7 +137,7 @@ fn describe_book(exchange: &Exchange, symbol: u32, side: Side) -> String {
         .map(|(id, owner, order)| {
             format!(
                 "{:x} of {owner}: {} of {} at {}",
-                id.0, order.left, order.whole, order.price
+                id.0, order.remaining, order.quantity, order.price
             )
         });
     orders.collect::<Vec<_>>().join("; ")

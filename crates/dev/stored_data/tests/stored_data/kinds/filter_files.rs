@@ -12,7 +12,7 @@ use testkit::Scratch;
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
 };
 
 /// The number of [`keys`].
@@ -60,7 +60,7 @@ fn numbers(range: Range<u64>) -> Vec<Vec<u8>> {
     range.map(|number| number.to_be_bytes().to_vec()).collect()
 }
 
-fn filter_kinds(place: &Place) -> Vec<FilterKind> {
+fn filter_kinds(location: &Location) -> Vec<FilterKind> {
     let mut kinds = vec![
         FilterKind::Bloom,
         FilterKind::Blocked,
@@ -70,30 +70,30 @@ fn filter_kinds(place: &Place) -> Vec<FilterKind> {
         FilterKind::Ribbon,
         FilterKind::RFilter,
     ];
-    if place.release.has_format_of("b49eeb1d") {
+    if location.release.has_format_of("b49eeb1d") {
         kinds.push(FilterKind::Split);
     }
     kinds
 }
 
-async fn write_encoded(place: &Place) -> Result {
-    for kind in filter_kinds(place) {
+async fn write_encoded(location: &Location) -> Result {
+    for kind in filter_kinds(location) {
         for seed in SEEDS {
             let hasher = Xxh3::seeded(seed);
             let filter = AnyFilter::build(kind, Plan::for_bits(KEYS, 10.0)?, &hashes(hasher, &keys()))?;
             let bytes = Keyed::new(filter, hasher).encode();
-            place.write(&format!("filters/{kind}-{seed}.bin"), bytes)?;
+            location.write(&format!("filters/{kind}-{seed}.bin"), bytes)?;
         }
     }
     Ok(())
 }
 
-async fn check_encoded(place: &Place) -> Result {
+async fn check_encoded(location: &Location) -> Result {
     let (keys, other_keys) = (keys(), other_keys());
-    for kind in filter_kinds(place) {
+    for kind in filter_kinds(location) {
         for seed in SEEDS {
             let file = format!("filters/{kind}-{seed}.bin");
-            let bytes = place.read(&file)?;
+            let bytes = location.read(&file)?;
             let filter =
                 Keyed::decode(&bytes, Xxh3::seeded(seed)).map_err(|error| format!("{file}: {error}"))?;
             assert_eq!((filter.filter().kind(), filter.filter().planned()), (kind, KEYS));
@@ -132,7 +132,7 @@ fn open_directory(name: &str, kind: FilterKind, directory: &Path) -> Result<Loca
 }
 
 #[expect(clippy::mem_forget, reason = "a killed process runs no destructors")]
-async fn write_directories(place: &Place) -> Result {
+async fn write_directories(location: &Location) -> Result {
     let hasher = Xxh3::default();
     for (name, kind) in DIRECTORIES {
         let scratch = Scratch::new()?;
@@ -153,15 +153,15 @@ async fn write_directories(place: &Place) -> Result {
         if name.starts_with("local-closed") {
             filter.close().await?;
         }
-        copy_directory(scratch.path(), &place.path(name))?;
+        copy_directory(scratch.path(), &location.path(name))?;
     }
     Ok(())
 }
 
-async fn check_directories(place: &Place) -> Result {
+async fn check_directories(location: &Location) -> Result {
     for (name, kind) in DIRECTORIES {
         let copy = Scratch::new()?;
-        copy_directory(&place.path(name), copy.path())?;
+        copy_directory(&location.path(name), copy.path())?;
         let filter = open_directory(name, kind, copy.path())?;
         let count = |keys: Vec<Vec<u8>>, answer| {
             let hashes = hashes(Xxh3::default(), &keys).into_iter();
@@ -194,18 +194,18 @@ async fn check_directories(place: &Place) -> Result {
     Ok(())
 }
 
-async fn write_json(place: &Place) -> Result {
+async fn write_json(location: &Location) -> Result {
     let filter = BloomFilter::with_seed(300, 0.01, 42)?;
     for number in 0..100_u8 {
         filter.insert(u64::from(number));
         filter.insert(format!("user:{number}").as_str());
         filter.insert(&[0, 255, number][..]);
     }
-    place.write(JSON_FILE, serde_json::to_string(&filter)?)
+    location.write(JSON_FILE, serde_json::to_string(&filter)?)
 }
 
-async fn check_json(place: &Place) -> Result {
-    let filter: BloomFilter = serde_json::from_slice(&place.read(JSON_FILE)?)?;
+async fn check_json(location: &Location) -> Result {
+    let filter: BloomFilter = serde_json::from_slice(&location.read(JSON_FILE)?)?;
     for number in 0..100_u8 {
         assert!(filter.contains(u64::from(number)), "the number {number}");
         assert!(

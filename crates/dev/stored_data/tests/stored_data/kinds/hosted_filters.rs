@@ -9,7 +9,7 @@ use super::filter_files::{KEYS, hashes, keys, other_keys};
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
 };
 
 /// Announced to the default filter after its rebuild.
@@ -26,21 +26,21 @@ pub(super) fn kinds() -> Vec<Kind> {
     ]
 }
 
-fn open(place: &Place) -> Result<[(HostedBloom, Xxh3); 2]> {
+fn open(location: &Location) -> Result<[(HostedBloom, Xxh3); 2]> {
     let seeded = Xxh3::seeded(42);
     let custom = HostedBloom::builder()
         .prefix("users")
         .segments(2)
         .hasher(fingerprint(&seeded))
-        .build(place.redis())?;
+        .build(location.redis())?;
     Ok([
-        (HostedBloom::new(place.redis(), "filter")?, Xxh3::default()),
+        (HostedBloom::new(location.redis(), "filter")?, Xxh3::default()),
         (custom, seeded),
     ])
 }
 
-async fn write(place: &Place) -> Result {
-    let filters = open(place)?;
+async fn write(location: &Location) -> Result {
+    let filters = open(location)?;
     let plans = [Plan::for_rate(KEYS, 0.01)?, Plan::for_bits(KEYS, 12.0)?];
     for ((filter, hasher), plan) in filters.iter().zip(plans) {
         filter
@@ -53,12 +53,12 @@ async fn write(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check(place: &Place) -> Result {
-    let filters = open(place)?;
+async fn check(location: &Location) -> Result {
+    let filters = open(location)?;
 
     // A handle that relies on acknowledgements reads the stored bits, wherever they were built.
     let trusting = HostedBloom::builder().prefix("filter").ack(Ack::Replicas(1));
-    let trusting = trusting.build(place.redis())?;
+    let trusting = trusting.build(location.redis())?;
     let hasher = Xxh3::default();
     assert_eq!(trusting.check(&[hasher.hash(LATE_KEY)]).await?, [Answer::Maybe]);
     assert!(
@@ -107,15 +107,15 @@ async fn check(place: &Place) -> Result {
     Ok(())
 }
 
-async fn write_history(place: &Place) -> Result {
-    place.write(HISTORY_FILE, history(place).await?)
+async fn write_history(location: &Location) -> Result {
+    location.write(HISTORY_FILE, history(location).await?)
 }
 
 /// On a server that has run since they were built, the filters rule out keys without a rebuild.
-async fn check_origins(place: &Place) -> Result {
-    adopt_history(place).await?;
+async fn check_origins(location: &Location) -> Result {
+    adopt_history(location).await?;
 
-    for (filter, hasher) in open(place)? {
+    for (filter, hasher) in open(location)? {
         let answers = filter.check(&hashes(hasher, &other_keys())).await?;
         let absent = answers.iter().filter(|answer| **answer == Answer::Absent).count();
         assert!(absent > 9_500, "only {absent} keys are ruled out");
@@ -129,9 +129,9 @@ async fn check_origins(place: &Place) -> Result {
 }
 
 /// Makes this server look like the one that built the filters. Its history cannot be set, so the stored one is replaced.
-async fn adopt_history(place: &Place) -> Result {
-    let (stored, own) = (place.read(HISTORY_FILE)?, history(place).await?);
-    let mut connection = place.redis().connection()?;
+async fn adopt_history(location: &Location) -> Result {
+    let (stored, own) = (location.read(HISTORY_FILE)?, history(location).await?);
+    let mut connection = location.redis().connection()?;
     let keys: Vec<Vec<u8>> = redis::cmd("KEYS").arg("*").query_async(&mut connection).await?;
     let values: Vec<Option<Vec<u8>>> = redis::cmd("MGET").arg(&keys).query_async(&mut connection).await?;
 
@@ -145,8 +145,8 @@ async fn adopt_history(place: &Place) -> Result {
     Ok(())
 }
 
-async fn history(place: &Place) -> Result<String> {
-    let mut connection = place.redis().connection()?;
+async fn history(location: &Location) -> Result<String> {
+    let mut connection = location.redis().connection()?;
     let mut info = redis::cmd("INFO");
     let text: String = info.arg("replication").query_async(&mut connection).await?;
 

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{CENTURY, DEADLINE, SECOND},
 };
 
@@ -51,21 +51,21 @@ async fn runs(inbox: &Inbox<impl InboxStore>, id: Id) -> Result<bool> {
     Ok(result.is_some())
 }
 
-async fn open_ledger(place: &Place) -> Result<Inbox<DiskLedger>> {
-    let ledger = DiskLedger::open(place.disk(), "payments").await?;
+async fn open_ledger(location: &Location) -> Result<Inbox<DiskLedger>> {
+    let ledger = DiskLedger::open(location.disk(), "payments").await?;
     Ok(Inbox::open_exclusive(Plan::for_rate(1_000, 0.01)?, ledger).await?)
 }
 
-async fn write_ledger(place: &Place) -> Result {
-    let inbox = open_ledger(place).await?;
+async fn write_ledger(location: &Location) -> Result {
+    let inbox = open_ledger(location).await?;
     for id in IN_LEDGER {
         assert!(runs(&inbox, id).await?);
     }
     Ok(())
 }
 
-async fn check_ledger(place: &Place) -> Result {
-    let inbox = open_ledger(place).await?;
+async fn check_ledger(location: &Location) -> Result {
+    let inbox = open_ledger(location).await?;
     assert_eq!(inbox.store().count().await?, 3);
 
     for id in IN_LEDGER {
@@ -75,8 +75,8 @@ async fn check_ledger(place: &Place) -> Result {
     Ok(())
 }
 
-async fn write_shared(place: &Place) -> Result {
-    let store = SharedInboxStore::open(&place.backend, "billing", CENTURY).await?;
+async fn write_shared(location: &Location) -> Result {
+    let store = SharedInboxStore::open(&location.backend, "billing", CENTURY).await?;
     assert_eq!(store.claim(CLAIMED, OWNER, CENTURY).await?, Claim::Acquired);
 
     let inbox = Inbox::new(store);
@@ -86,8 +86,8 @@ async fn write_shared(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_shared(place: &Place) -> Result {
-    let store = SharedInboxStore::open(&place.backend, "billing", CENTURY).await?;
+async fn check_shared(location: &Location) -> Result {
+    let store = SharedInboxStore::open(&location.backend, "billing", CENTURY).await?;
     let mut handled = Vec::new();
     store.each(&mut |id| handled.push(id)).await?;
     assert_eq!(handled, [HANDLED]);
@@ -107,15 +107,15 @@ async fn check_shared(place: &Place) -> Result {
     Ok(())
 }
 
-async fn write_leases(place: &Place) -> Result {
-    let store = SharedInboxStore::open(&place.backend, "leases", CENTURY).await?;
+async fn write_leases(location: &Location) -> Result {
+    let store = SharedInboxStore::open(&location.backend, "leases", CENTURY).await?;
     assert_eq!(store.claim(CLAIMED, OWNER, CENTURY).await?, Claim::Acquired);
     Ok(())
 }
 
 /// A claim that is stored with its lease still belongs to its owner.
-async fn check_leases(place: &Place) -> Result {
-    let store = SharedInboxStore::open(&place.backend, "leases", CENTURY).await?;
+async fn check_leases(location: &Location) -> Result {
+    let store = SharedInboxStore::open(&location.backend, "leases", CENTURY).await?;
     assert_eq!(store.claim(CLAIMED, 1, SECOND).await?, Claim::Busy);
     assert_eq!(store.claim(CLAIMED, OWNER, CENTURY).await?, Claim::Acquired);
 
@@ -126,8 +126,8 @@ async fn check_leases(place: &Place) -> Result {
 
 /// Each line has a text, how often it is repeated, and its id. The texts cover each range of lengths that XXH3
 /// treats differently.
-async fn check_ids_from_text(place: &Place) -> Result {
-    for line in place.read_text("text-ids")?.lines() {
+async fn check_ids_from_text(location: &Location) -> Result {
+    for line in location.read_text("text-ids")?.lines() {
         let (text, times, publisher, sequence): (String, usize, u64, u64) = serde_json::from_str(line)?;
         let computed = Id::from_text(&text.repeat(times));
         assert_eq!(computed, id(publisher, sequence), "{times} times {text:?}");

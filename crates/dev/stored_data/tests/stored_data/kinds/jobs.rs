@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{CENTURY, START, until},
 };
 
@@ -46,8 +46,8 @@ async fn counts(jobs: &Jobs) -> [u64; 3] {
     [counts.scheduled, counts.waiting, counts.dead]
 }
 
-async fn write(place: &Place) -> Result {
-    let jobs = Jobs::open(&place.backend, "agenda").await?;
+async fn write(location: &Location) -> Result {
+    let jobs = Jobs::open(&location.backend, "agenda").await?;
     jobs.push(&remind(0)).after(Duration::ZERO).await?;
 
     let reject = async |_: Remind, _| Err(HandlerError::permanent("no such user"));
@@ -72,11 +72,11 @@ async fn write(place: &Place) -> Result {
     Ok(jobs.push(&remind(5)).after(CENTURY).await?)
 }
 
-async fn check(place: &Place) -> Result {
-    let jobs = Jobs::open(&place.backend, "agenda").await?;
+async fn check(location: &Location) -> Result {
+    let jobs = Jobs::open(&location.backend, "agenda").await?;
     assert_eq!(counts(&jobs).await, [4, 2, 1]);
 
-    let timers = list_scheduled(&place.backend, "agenda.remind", 10)
+    let timers = list_scheduled(&location.backend, "agenda.remind", 10)
         .await?
         .unwrap()
         .records;
@@ -92,9 +92,9 @@ async fn check(place: &Place) -> Result {
             format!("{micros} {key} {}", timer.record.payload().escape_ascii())
         })
         .collect();
-    place.assert_recorded("jobs", &lines)?;
+    location.assert_recorded("jobs", &lines)?;
 
-    let stream = streams::open(&place.backend, "agenda.remind").await?;
+    let stream = streams::open(&location.backend, "agenda.remind").await?;
     let dead = stream.dead_letters().await?;
     let letters = DeadLetters::new(&dead, &stream);
     let letter = letters.list(1, |_| true).await?.remove(0);

@@ -6,7 +6,7 @@ use pubsub::{Bus, Memory, Message, Topic};
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
 };
 
 pub(super) fn kinds() -> Vec<Kind> {
@@ -16,15 +16,15 @@ pub(super) fn kinds() -> Vec<Kind> {
     ]
 }
 
-fn open(place: &Place) -> Result<RedisBoard> {
-    Ok(RedisBoard::new(place.redis(), "season-7", 3)?)
+fn open(location: &Location) -> Result<RedisBoard> {
+    Ok(RedisBoard::new(location.redis(), "season-7", 3)?)
 }
 
 const fn score(participant: u32, points: u32) -> Score {
     Score { points, participant }
 }
 
-async fn write(place: &Place) -> Result {
+async fn write(location: &Location) -> Result {
     let scores = [
         score(7, 300),
         score(8, 500),
@@ -32,12 +32,12 @@ async fn write(place: &Place) -> Result {
         score(u32::MAX, u32::MAX),
         score(10, 1),
     ];
-    open(place)?.report(&scores).await?;
+    open(location)?.report(&scores).await?;
     Ok(())
 }
 
-async fn check(place: &Place) -> Result {
-    let board = open(place)?;
+async fn check(location: &Location) -> Result {
+    let board = open(location)?;
     let leaders = [score(u32::MAX, u32::MAX), score(9, 500), score(8, 500)];
     assert_eq!(board.leaders().await?[..], leaders);
     assert_eq!(board.ranked().await?, 5);
@@ -53,7 +53,7 @@ async fn check(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_message(_: &Place) -> Result {
+async fn check_message(_: &Location) -> Result {
     let (bus, topic) = (Memory::new(), "scores".parse::<Topic>()?);
     let limits = Limits {
         participants: 100,

@@ -9,7 +9,7 @@ use rate_limiter::{
 use crate::{
     Result, expiry,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{CENTURY, DAY, START, YEAR, unix_seconds, years_since},
 };
 
@@ -56,10 +56,10 @@ impl HalfUsed {
             Self::Of(algorithm) => format!("limit_{}", algorithm.to_string().replace('-', "_")),
             Self::TwoParts => "limit_with_two_parts".to_owned(),
         };
-        let kind = Kind::new(&name, "760baa3", &[Medium::Redis], async move |place| {
-            self.check(place).await
+        let kind = Kind::new(&name, "760baa3", &[Medium::Redis], async move |location| {
+            self.check(location).await
         })
-        .written_by(async move |place| self.write(place).await);
+        .written_by(async move |location| self.write(location).await);
 
         if self.has_window() {
             // Windows are aligned to 1970, and not to the first request.
@@ -81,7 +81,7 @@ impl HalfUsed {
     }
 
     /// Returns the limiter and the key.
-    fn open(self, place: &Place) -> Result<(RateLimiter<RedisStore>, String)> {
+    fn open(self, location: &Location) -> Result<(RateLimiter<RedisStore>, String)> {
         let limit_of = |algorithm: Algorithm| -> Result<Limit> {
             let quota = if algorithm.is_windowed() {
                 "100/365day"
@@ -101,25 +101,25 @@ impl HalfUsed {
                 (Limit::all_of(parts)?, "all".to_owned())
             }
         };
-        Ok((RateLimiter::new(RedisStore::new(place.redis()), limit), key))
+        Ok((RateLimiter::new(RedisStore::new(location.redis()), limit), key))
     }
 
-    async fn write(self, place: &Place) -> Result {
-        let (limiter, key) = self.open(place)?;
+    async fn write(self, location: &Location) -> Result {
+        let (limiter, key) = self.open(location)?;
         assert!(limiter.acquire(&key, self.half()).await?.is_allowed());
         Ok(())
     }
 
-    async fn check(self, place: &Place) -> Result {
+    async fn check(self, location: &Location) -> Result {
         // The state was stored within a day of this time.
-        let written = expiry::written(&place.release);
+        let written = expiry::written(&location.release);
         let left_since = |time| {
             let refilled = if self.has_window() { 0 } else { years_since(time) };
             self.half() + u32::try_from(refilled).unwrap()
         };
         let left = left_since(written + DAY.as_secs())..=left_since(written - DAY.as_secs());
 
-        let (limiter, key) = self.open(place)?;
+        let (limiter, key) = self.open(location)?;
         let Decision::Allowed { remaining, delay, .. } = limiter.peek(&key, 1).await? else {
             panic!("no token is left");
         };
@@ -169,16 +169,16 @@ fn clients() -> [String; 2] {
     ["ann".to_owned(), (1..200).map(noise).collect()]
 }
 
-async fn write_named(place: &Place) -> Result {
-    let limiter = RateLimiter::open(&place.backend, "logins", SLOW_BUCKET).await?;
+async fn write_named(location: &Location) -> Result {
+    let limiter = RateLimiter::open(&location.backend, "logins", SLOW_BUCKET).await?;
     for client in clients() {
         assert!(limiter.acquire(&client, 100).await?.is_allowed());
     }
     Ok(())
 }
 
-async fn check_named(place: &Place) -> Result {
-    let limiter = RateLimiter::open(&place.backend, "logins", SLOW_BUCKET).await?;
+async fn check_named(location: &Location) -> Result {
+    let limiter = RateLimiter::open(&location.backend, "logins", SLOW_BUCKET).await?;
     for client in clients() {
         assert_left(limiter.acquire_up_to(&client, 200).await?.taken, 100, 1);
     }
@@ -186,8 +186,8 @@ async fn check_named(place: &Place) -> Result {
 }
 
 /// Opens a limiter on the store `name`, with the limit of 100 a month.
-pub(super) async fn open(place: &Place, name: &str) -> Result<SharedLimiter> {
-    Ok(monthly(rate_limiter::open(&place.backend, name).await?))
+pub(super) async fn open(location: &Location, name: &str) -> Result<SharedLimiter> {
+    Ok(monthly(rate_limiter::open(&location.backend, name).await?))
 }
 
 fn monthly(store: Arc<dyn DynStore>) -> SharedLimiter {
@@ -197,44 +197,46 @@ fn monthly(store: Arc<dyn DynStore>) -> SharedLimiter {
 /// Runs `write` on the store [`MONTHS`] with a clock in the next century. Until then, the usage counts in the
 /// present month.
 pub(super) async fn write_in_next_century(
-    place: &Place,
+    location: &Location,
     write: impl AsyncFn(&SharedLimiter) -> Result,
 ) -> Result {
     let micros = || (unix_seconds() + CENTURY.as_secs()) * 1_000_000;
-    if place.medium == Medium::Postgres {
-        let store = PostgresStore::open(place.postgres(), MONTHS).await?.time(micros);
+    if location.medium == Medium::Postgres {
+        let store = PostgresStore::open(location.postgres(), MONTHS)
+            .await?
+            .time(micros);
         return write(&monthly(Arc::new(store))).await;
     }
 
     let store = RedisStore::builder()
         .prefix(MONTHS)
         .time(micros)
-        .build(place.redis());
+        .build(location.redis());
     write(&monthly(Arc::new(store))).await?;
 
     // Redis counts the lifetime of a key by its own clock.
-    let mut connection = place.redis().connection()?;
+    let mut connection = location.redis().connection()?;
     let mut list = redis::cmd("KEYS");
     let keys: Vec<Vec<u8>> = list
         .arg(format!("{MONTHS}*"))
         .query_async(&mut connection)
         .await?;
     for key in keys {
-        place.keep_forever(&key).await?;
+        location.keep_forever(&key).await?;
     }
     Ok(())
 }
 
-async fn write_month(place: &Place) -> Result {
-    write_in_next_century(place, async |limiter| {
+async fn write_month(location: &Location) -> Result {
+    write_in_next_century(location, async |limiter| {
         assert!(limiter.acquire("ann", 60).await?.is_allowed());
         Ok(())
     })
     .await
 }
 
-async fn check_month(place: &Place) -> Result {
-    let limiter = open(place, MONTHS).await?;
+async fn check_month(location: &Location) -> Result {
+    let limiter = open(location, MONTHS).await?;
     assert_eq!(limiter.acquire_up_to("ann", 100).await?.taken, 40);
     Ok(())
 }

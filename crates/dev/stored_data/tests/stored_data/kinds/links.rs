@@ -12,7 +12,7 @@ use url_shortener::{
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{DAY, HOUR, START, manual_clock},
 };
 
@@ -40,16 +40,16 @@ pub(super) fn kinds() -> Vec<Kind> {
     ]
 }
 
-async fn open(place: &Place) -> Result<Links> {
-    open_named(place, "short").await
+async fn open(location: &Location) -> Result<Links> {
+    open_named(location, "short").await
 }
 
 /// A directory has only one store, whatever the name.
-async fn open_named(place: &Place, name: &str) -> Result<Links> {
-    Ok(match place.medium {
-        Medium::Redis => Arc::new(RedisStore::open(place.redis(), name).await?),
-        Medium::Postgres => Arc::new(PostgresStore::open(place.postgres(), name).await?),
-        _ => Arc::new(DiskStore::open(place.disk()).await?),
+async fn open_named(location: &Location, name: &str) -> Result<Links> {
+    Ok(match location.medium {
+        Medium::Redis => Arc::new(RedisStore::open(location.redis(), name).await?),
+        Medium::Postgres => Arc::new(PostgresStore::open(location.postgres(), name).await?),
+        _ => Arc::new(DiskStore::open(location.disk()).await?),
     })
 }
 
@@ -116,8 +116,8 @@ fn first_batch(writer: u64) -> Batch {
     }
 }
 
-async fn write(place: &Place) -> Result {
-    let store = open(place).await?;
+async fn write(location: &Location) -> Result {
+    let store = open(location).await?;
     let shortener = shortener(&store);
     let expiring = CreateRequest {
         lifetime: Some(30 * DAY),
@@ -143,9 +143,9 @@ async fn write(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check(place: &Place) -> Result {
-    let store = open(place).await?;
-    place.assert_recorded("links", &describe(&store).await?)?;
+async fn check(location: &Location) -> Result {
+    let store = open(location).await?;
+    location.assert_recorded("links", &describe(&store).await?)?;
 
     let stored = store.list("ann", None, 100).await?;
     assert_eq!(stored.len(), 5);
@@ -186,8 +186,8 @@ async fn check(place: &Place) -> Result {
 }
 
 /// A request or a batch that [`write`] has sent has no effect if it is sent again.
-async fn check_idempotency(place: &Place) -> Result {
-    let store = open(place).await?;
+async fn check_idempotency(location: &Location) -> Result {
+    let store = open(location).await?;
     let shortener = shortener(&store);
 
     let repeated = shortener.create(idempotent(u64::MAX)).await?;
@@ -208,29 +208,29 @@ async fn check_idempotency(place: &Place) -> Result {
 }
 
 /// No call sets the counter or the key, so this does it on the server. The store then advances the counter.
-async fn write_counter(place: &Place) -> Result {
-    open_named(place, "ahead").await?;
-    if place.medium == Medium::Redis {
+async fn write_counter(location: &Location) -> Result {
+    open_named(location, "ahead").await?;
+    if location.medium == Medium::Redis {
         let mut set = redis::cmd("HSET");
         set.arg("{ahead}:links1")
             .arg(("key", &KEY[..]))
             .arg(("next", AHEAD));
-        set.exec_async(&mut place.redis().connection()?).await?;
+        set.exec_async(&mut location.redis().connection()?).await?;
     } else {
         let update = "UPDATE patterns.short_stores1 SET key = $1, next = $2 WHERE name = 'ahead'";
-        let connection = place.postgres().connection().await?;
+        let connection = location.postgres().connection().await?;
         connection
             .execute(update, &[&&KEY[..], &AHEAD.cast_signed()])
             .await?;
     }
 
-    let store = open_named(place, "ahead").await?;
+    let store = open_named(location, "ahead").await?;
     assert_matches!(shortener(&store).create(unique()).await?, Created::New(_));
     Ok(())
 }
 
-async fn check_counter(place: &Place) -> Result {
-    let store = open_named(place, "ahead").await?;
+async fn check_counter(location: &Location) -> Result {
+    let store = open_named(location, "ahead").await?;
     let [stored] = &store.list("ann", None, 100).await?[..] else {
         panic!("expected one link");
     };

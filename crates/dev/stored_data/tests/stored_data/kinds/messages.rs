@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{DEADLINE, MILLENNIUM, until},
 };
 
@@ -55,23 +55,23 @@ fn encode(message: &Message) -> Vec<u8> {
     bytes
 }
 
-async fn write_frames(place: &Place) -> Result {
+async fn write_frames(location: &Location) -> Result {
     // A message gets its origin when it is published.
     let bus = Memory::new();
     let mut subscription = bus.subscribe(&">".parse()?, Options::new()).await?;
     for (name, message) in ["full", "plain"].into_iter().zip(messages()?) {
         bus.publish(message).await?;
         let message = next_message(&mut subscription).await?;
-        place.write(&format!("frames/{name}.frame"), encode(&message))?;
-        place.write(&format!("frames/{name}.headers"), message.headers().encoded())?;
+        location.write(&format!("frames/{name}.frame"), encode(&message))?;
+        location.write(&format!("frames/{name}.headers"), message.headers().encoded())?;
     }
 
     let position: Position = OFFSETS.into_iter().collect();
-    place.write("frames/position", position.to_string())
+    location.write("frames/position", position.to_string())
 }
 
-fn read_frame(place: &Place, name: &str) -> Result<Message> {
-    let bytes = Bytes::from(place.read(&format!("frames/{name}.frame"))?);
+fn read_frame(location: &Location, name: &str) -> Result<Message> {
+    let bytes = Bytes::from(location.read(&format!("frames/{name}.frame"))?);
     let message = frame::decode(bytes.clone()).ok_or_else(|| format!("the frame {name} is unreadable"))?;
     assert_eq!(
         encode(&message),
@@ -79,13 +79,13 @@ fn read_frame(place: &Place, name: &str) -> Result<Message> {
         "that release may not read the frame {name}"
     );
 
-    let headers = Headers::decode(place.read(&format!("frames/{name}.headers"))?.into());
+    let headers = Headers::decode(location.read(&format!("frames/{name}.headers"))?.into());
     assert_eq!(headers.as_ref(), Some(message.headers()), "{name}");
     Ok(message)
 }
 
-async fn check_frames(place: &Place) -> Result {
-    let full = read_frame(place, "full")?;
+async fn check_frames(location: &Location) -> Result {
+    let full = read_frame(location, "full")?;
     assert_eq!(full.topic().as_str(), "orders.eu.created");
     assert_eq!(full.payload(), PAYLOADS[0]);
     assert_eq!(full.key().map(|key| &key[..]), Some(&b"order-7"[..]));
@@ -94,7 +94,7 @@ async fn check_frames(place: &Place) -> Result {
     assert_eq!(full.header("trace"), Some(&[0, 255][..]));
     assert_eq!(full.headers().iter().count(), 2);
 
-    let plain = read_frame(place, "plain")?;
+    let plain = read_frame(location, "plain")?;
     assert_eq!(plain.payload(), PAYLOADS[1]);
     assert!(plain.key().is_none() && plain.headers().is_empty());
 
@@ -102,7 +102,7 @@ async fn check_frames(place: &Place) -> Result {
     assert!(first.publisher != 0 && first.publisher == second.publisher);
     assert_eq!((first.sequence, second.sequence), (1, 2));
 
-    let position: Position = place.read_text("frames/position")?.parse()?;
+    let position: Position = location.read_text("frames/position")?.parse()?;
     assert_eq!(position.iter().collect::<Vec<_>>(), OFFSETS);
     Ok(())
 }
@@ -125,12 +125,12 @@ impl ChannelSink for Recorder {
     fn linked(&mut self, _numbers: &[u64]) {}
 }
 
-async fn write_published(place: &Place) -> Result {
+async fn write_published(location: &Location) -> Result {
     let recorder = Recorder::default();
-    let channels = place.redis().channels(recorder.clone())?;
+    let channels = location.redis().channels(recorder.clone())?;
     channels.subscribe(vec![(Channel::pattern("*"), 1)]).await?;
 
-    let store = RedisStore::<String, String>::new(place.redis());
+    let store = RedisStore::<String, String>::new(location.redis());
     let floor = Floor::at(Version::new(9).unwrap());
     for key in INVALIDATED {
         store
@@ -138,7 +138,7 @@ async fn write_published(place: &Place) -> Result {
             .await?;
     }
 
-    let bus = RedisBus::new(place.redis())?;
+    let bus = RedisBus::new(location.redis())?;
     for message in messages()? {
         bus.publish(message).await?;
     }
@@ -148,11 +148,11 @@ async fn write_published(place: &Place) -> Result {
         recorded().ends_with(PAYLOADS[1].as_bytes())
     })
     .await?;
-    place.write(PUBLISHED_FILE, recorded())
+    location.write(PUBLISHED_FILE, recorded())
 }
 
-async fn check_published(place: &Place) -> Result {
-    let file = place.read(PUBLISHED_FILE)?;
+async fn check_published(location: &Location) -> Result {
+    let file = location.read(PUBLISHED_FILE)?;
     let (mut rest, mut parts) = (&file[..], Vec::new());
     while let Some((length, after)) = rest.split_first_chunk() {
         let (part, after) = after.split_at(u32::from_be_bytes(*length) as usize);
@@ -160,9 +160,9 @@ async fn check_published(place: &Place) -> Result {
         rest = after;
     }
 
-    let bus = RedisBus::new(place.redis())?;
+    let bus = RedisBus::new(location.redis())?;
     let mut orders = bus.subscribe(&"orders.>".parse()?, Options::new()).await?;
-    let mut connection = place.redis().connection()?;
+    let mut connection = location.redis().connection()?;
 
     let (mut invalidated, mut payloads) = (Vec::new(), Vec::new());
     for pair in parts.chunks(2) {

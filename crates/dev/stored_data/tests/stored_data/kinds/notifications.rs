@@ -14,7 +14,7 @@ use notification::{
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{DAY, SECOND, START, YEAR, manual_clock},
 };
 
@@ -63,8 +63,8 @@ fn email(text: &str) -> Notification {
         .within(YEAR)
 }
 
-async fn write(place: &Place) -> Result {
-    let opened = Opened::open(place, SECRET).await?;
+async fn write(location: &Location) -> Result {
+    let opened = Opened::open(location, SECRET).await?;
     write_recipients(&opened.recipients().await?).await?;
     write_attempted(&*opened.queue, opened.clock.now()).await?;
     write_waiting(&*opened.queue, opened.clock.now()).await?;
@@ -105,7 +105,7 @@ async fn write_recipients(recipients: &Recipients) -> Result {
 }
 
 async fn write_attempted(queue: &dyn Queue, now: Time) -> Result {
-    let retry = Verdict::Again {
+    let retry = Verdict::Retry {
         at: now + DAY,
         failed: true,
         doubt: true,
@@ -158,12 +158,12 @@ async fn write_waiting(queue: &dyn Queue, now: Time) -> Result {
     Ok(())
 }
 
-async fn check(place: &Place) -> Result {
-    let opened = Opened::open(place, [1; 32]).await?;
-    place.assert_recorded("notifications", &opened.describe().await?)?;
+async fn check(location: &Location) -> Result {
+    let opened = Opened::open(location, [1; 32]).await?;
+    location.assert_recorded("notifications", &opened.describe().await?)?;
 
     assert_eq!(opened.secret, SECRET);
-    if let (Medium::Redis, Some(server)) = (place.medium, &opened.server) {
+    if let (Medium::Redis, Some(server)) = (location.medium, &opened.server) {
         assert_eq!(&*server.get_or_insert("other", &[1]).await?, [0, 255]);
     }
 
@@ -256,7 +256,7 @@ async fn check_scheduled(opened: &Opened) -> Result {
 }
 
 /// Links like this one are in emails that have been sent.
-async fn check_unsubscribe_link(_: &Place) -> Result {
+async fn check_unsubscribe_link(_: &Location) -> Result {
     let links = Links::new("https://example.com", SECRET);
     let recipients = Recipients::new([Category::new("news")])?;
     let read = links.read(
@@ -268,7 +268,7 @@ async fn check_unsubscribe_link(_: &Place) -> Result {
 }
 
 /// The link is valid only while its number belongs to Ada.
-async fn check_named_link(_: &Place) -> Result {
+async fn check_named_link(_: &Location) -> Result {
     let links = Links::new("https://example.com", SECRET);
     let link = "AQAAAAAAABEdVZnColhtLYh-Mz6KvxMvOANjHR2FkdUkUOAhHTxg?to=uBE3RfE_z9io";
 
@@ -280,8 +280,8 @@ async fn check_named_link(_: &Place) -> Result {
     Ok(())
 }
 
-async fn write_values(place: &Place) -> Result {
-    let opened = Opened::open(place, SECRET).await?;
+async fn write_values(location: &Location) -> Result {
+    let opened = Opened::open(location, SECRET).await?;
     opened.queue.set("usage", &[1]).await?;
     opened.queue.set("usage", &[0, 255]).await?;
 
@@ -291,8 +291,8 @@ async fn write_values(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_values(place: &Place) -> Result {
-    let opened = Opened::open(place, SECRET).await?;
+async fn check_values(location: &Location) -> Result {
+    let opened = Opened::open(location, SECRET).await?;
     assert_eq!(&*opened.queue.get_or_insert("usage", &[1]).await?, [0, 255]);
 
     opened.queue.set("usage", &[2]).await?;
@@ -302,15 +302,15 @@ async fn check_values(place: &Place) -> Result {
 
 impl Opened {
     /// `new_secret` becomes the secret of a queue that has none yet.
-    async fn open(place: &Place, new_secret: [u8; 32]) -> Result<Self> {
+    async fn open(location: &Location, new_secret: [u8; 32]) -> Result<Self> {
         let clock = manual_clock();
         let shared_clock = Arc::new(clock.clone());
 
-        let options = match place.medium {
-            Medium::Redis => ServerQueue::redis(place.redis(), "main")?,
-            Medium::Postgres => ServerQueue::postgres(place.postgres(), "kept")?,
+        let options = match location.medium {
+            Medium::Redis => ServerQueue::redis(location.redis(), "main")?,
+            Medium::Postgres => ServerQueue::postgres(location.postgres(), "kept")?,
             _ => {
-                let queue = Disk::open(place.disk(), Default::default(), shared_clock).await?;
+                let queue = Disk::open(location.disk(), Default::default(), shared_clock).await?;
                 return Ok(Self {
                     secret: queue.secret(new_secret).await?,
                     queue: Arc::new(queue.clone()),
@@ -360,7 +360,7 @@ impl Opened {
         self.clock.set(time);
 
         // The background task of a queue reads the clock when it is polled.
-        let mut background = self.queue.tend();
+        let mut background = self.queue.run_timers();
         poll_fn(|context| Poll::Ready(background.as_mut().poll(context).is_ready())).await;
         drop(background);
 
@@ -388,7 +388,7 @@ impl Opened {
             let (id, channel, to, at) = (dead.id, dead.channel, dead.to.0, dead.at.as_nanos());
             lines.push(format!(
                 "{id} {channel} to {to}: {} {at} {}",
-                dead.attempts, dead.why
+                dead.attempts, dead.reason
             ));
         }
 
@@ -397,7 +397,7 @@ impl Opened {
                 person,
                 name,
                 profile,
-                choices,
+                preferences: choices,
             } = record;
             let Profile {
                 email,

@@ -19,7 +19,7 @@ use super::limits::{self, MONTHS, SLOW_BUCKET, assert_left, write_in_next_centur
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
 };
 
 /// The limits of the plans `free` and `pro`, which have 200 and 400 tokens.
@@ -60,9 +60,9 @@ fn edited(limit: &str) -> Result<Limit> {
 
 /// Sends requests through the middleware, and returns how many it admits. The plan counts under the name that
 /// the plan `pro` had for its only limit, so it finds that usage without a migration.
-async fn admitted(place: &Place, limit: Limit, requests: u64) -> Result<u64> {
+async fn admitted(location: &Location, limit: Limit, requests: u64) -> Result<u64> {
     let plan = Plan::counting("plan:pro", "pro", limit)?;
-    let limiter = limits::open(place, "plans").await?;
+    let limiter = limits::open(location, "plans").await?;
     let mut service = RateLimitLayer::builder(limiter, |_: &Request<()>| Some("ann"))
         .plan_by(move |_: &Request<()>| Some(plan.clone()))
         .build()?
@@ -75,13 +75,13 @@ async fn admitted(place: &Place, limit: Limit, requests: u64) -> Result<u64> {
     Ok(admitted)
 }
 
-async fn write_middleware(place: &Place) -> Result {
-    assert_eq!(admitted(place, SLOW_BUCKET.parse()?, 100).await?, 100);
+async fn write_middleware(location: &Location) -> Result {
+    assert_eq!(admitted(location, SLOW_BUCKET.parse()?, 100).await?, 100);
     Ok(())
 }
 
-async fn check_middleware(place: &Place) -> Result {
-    assert_left(admitted(place, edited(SLOW_BUCKET)?, 200).await?, 100, 1);
+async fn check_middleware(location: &Location) -> Result {
+    assert_left(admitted(location, edited(SLOW_BUCKET)?, 200).await?, 100, 1);
     Ok(())
 }
 
@@ -102,8 +102,8 @@ async fn migrate(
     Ok(limiter.under(&plan).acquire_up_to(customer, 200).await?.taken)
 }
 
-async fn check_one_limit(place: &Place) -> Result {
-    let limiter = limits::open(place, "plans").await?;
+async fn check_one_limit(location: &Location) -> Result {
+    let limiter = limits::open(location, "plans").await?;
     for (counted, former) in [
         ("unchanged", SLOW_BUCKET.parse()?),
         ("edited", edited(SLOW_BUCKET)?),
@@ -117,20 +117,20 @@ async fn check_one_limit(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_several_limits(place: &Place) -> Result {
+async fn check_several_limits(location: &Location) -> Result {
     for (store, counted, limit, left, yearly_refill) in [
         ("slots", "searches", SLOW_BUCKET, 100, 1),
         ("slots", "exports", "1/365day burst 10", 7, 1),
         (MONTHS, "searches", "100/month", 40, 0),
         (MONTHS, "exports", "5/month", 3, 0),
     ] {
-        let limiter = limits::open(place, store).await?;
+        let limiter = limits::open(location, store).await?;
         let tokens = migrate(&limiter, "bob", counted, &edited(limit)?, limit).await?;
         assert_left(tokens, left, yearly_refill);
     }
 
     // A limit with a name of its own kept its usage under that name.
-    let limiter = limits::open(place, "slots").await?;
+    let limiter = limits::open(location, "slots").await?;
     let named = edited(SLOW_BUCKET)?.named("calls");
     assert_left(
         migrate(&limiter, "bob", "calls", &named, SLOW_BUCKET).await?,
@@ -140,9 +140,9 @@ async fn check_several_limits(place: &Place) -> Result {
     Ok(())
 }
 
-async fn write_counted(place: &Place) -> Result {
-    use_free_plan(&limits::open(place, "counted").await?, BUCKETS[0]).await?;
-    write_in_next_century(place, async |limiter| use_free_plan(limiter, WINDOWS[0]).await).await
+async fn write_counted(location: &Location) -> Result {
+    use_free_plan(&limits::open(location, "counted").await?, BUCKETS[0]).await?;
+    write_in_next_century(location, async |limiter| use_free_plan(limiter, WINDOWS[0]).await).await
 }
 
 async fn use_free_plan(limiter: &SharedLimiter, limit: &str) -> Result {
@@ -154,9 +154,9 @@ async fn use_free_plan(limiter: &SharedLimiter, limit: &str) -> Result {
 }
 
 /// The usage counts under the same plan, and after an upgrade to a larger one.
-async fn check_counted(place: &Place) -> Result {
+async fn check_counted(location: &Location) -> Result {
     for (store, [free, pro], yearly_refill) in [("counted", BUCKETS, 2), (MONTHS, WINDOWS, 0)] {
-        let limiter = limits::open(place, store).await?;
+        let limiter = limits::open(location, store).await?;
         for (counted, used) in USED {
             let free = Plan::counting(counted, "free", free.parse()?)?;
             let tokens = limiter.under(&free).remaining("cora").await?.tokens;
@@ -223,22 +223,22 @@ impl Migrated {
     }
 }
 
-async fn write_receipts(place: &Place) -> Result {
-    let limiter = limits::open(place, "receipts").await?;
+async fn write_receipts(location: &Location) -> Result {
+    let limiter = limits::open(location, "receipts").await?;
     Migrated::with_bucket()?.write(&limiter).await?;
-    write_in_next_century(place, async |limiter| {
+    write_in_next_century(location, async |limiter| {
         Migrated::with_window()?.write(limiter).await
     })
     .await
 }
 
 /// Another migration adds only what the former plan has counted since.
-async fn check_receipts(place: &Place) -> Result {
+async fn check_receipts(location: &Location) -> Result {
     for (store, customer, yearly_refill) in [
         ("receipts", Migrated::with_bucket()?, 1),
         (MONTHS, Migrated::with_window()?, 0),
     ] {
-        let limiter = limits::open(place, store).await?;
+        let limiter = limits::open(location, store).await?;
         assert_left(customer.left(&limiter).await?, 110, yearly_refill);
         customer.migrate(&limiter).await?;
         assert_left(customer.left(&limiter).await?, 110, yearly_refill);

@@ -24,7 +24,7 @@ use super::{
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{DEADLINE, until},
 };
 
@@ -88,35 +88,35 @@ pub(super) async fn append(store: &Store, key: &str, count: u8) -> Result<Positi
 }
 
 /// On PostgreSQL, appends an event through the function for other drivers, which leaves the stamp to the table.
-async fn append_by_sql(place: &Place, key: &str) -> Result {
-    if place.medium != Medium::Postgres {
+async fn append_by_sql(location: &Location, key: &str) -> Result {
+    if location.medium != Medium::Postgres {
         return Ok(());
     }
 
     let payload = r#"convert_to('{"Struck":{"times":0}}', 'UTF8')"#;
     let arguments =
         format!("'chimes', 'chime-{key}', 0, ARRAY['struck'], ARRAY[1::bigint], ARRAY[{payload}]");
-    let connection = place.postgres().connection().await?;
+    let connection = location.postgres().connection().await?;
     let statement = format!("SELECT patterns.event_append1({arguments})");
     Ok(connection.batch_execute(&statement).await?)
 }
 
-fn ids_file(place: &Place) -> String {
-    format!("ids/{}", place.medium.name())
+fn ids_file(location: &Location) -> String {
+    format!("ids/{}", location.medium.name())
 }
 
 fn lines<'a>(calls: impl IntoIterator<Item = &'a Call>) -> Vec<String> {
     calls.into_iter().map(Call::to_string).collect()
 }
 
-async fn check_by_position(place: &Place) -> Result {
+async fn check_by_position(location: &Location) -> Result {
     let mut names = vec![DOORS];
-    if place.release.has_format_of("fb6b33f9") {
+    if location.release.has_format_of("fb6b33f9") {
         names.push(BELLS);
     }
 
     for name in names {
-        let store = cqrs::open(&place.backend, name).await?;
+        let store = cqrs::open(&location.backend, name).await?;
         let calls = IdRecorder::new(FRESH).run_from_start(&store).await?;
         assert!(!calls.is_empty(), "{name} has no events");
         assert!(calls.iter().all(Call::has_ids_by_position), "{name}: {calls:#?}");
@@ -124,8 +124,8 @@ async fn check_by_position(place: &Place) -> Result {
     Ok(())
 }
 
-async fn write(place: &Place) -> Result {
-    let store = cqrs::open(&place.backend, "chimes").await?;
+async fn write(location: &Location) -> Result {
+    let store = cqrs::open(&location.backend, "chimes").await?;
 
     // The progress that 0.1.2 stores after this event: the format, the round, and the checkpoint.
     let checkpoint = append(&store, "seen", 1).await?.to_string();
@@ -146,17 +146,17 @@ async fn write(place: &Place) -> Result {
     for key in 0..8 {
         append(&store, &key.to_string(), 1).await?;
     }
-    append_by_sql(place, "by-sql").await?;
+    append_by_sql(location, "by-sql").await?;
     let of_fresh = IdRecorder::new(FRESH).parking().run(&store, &store).await?;
     assert!(of_fresh.len() >= 14 && !of_fresh.iter().any(Call::has_ids_by_position));
 
     let lines = lines(of_upgraded.iter().chain(&of_fresh));
-    place.write(&ids_file(place), lines.join("\n") + "\n")
+    location.write(&ids_file(location), lines.join("\n") + "\n")
 }
 
-async fn check(place: &Place) -> Result {
-    let store = cqrs::open(&place.backend, "chimes").await?;
-    let file = place.read_text(&ids_file(place))?;
+async fn check(location: &Location) -> Result {
+    let store = cqrs::open(&location.backend, "chimes").await?;
+    let file = location.read_text(&ids_file(location))?;
     let recorded = |reactor: &str, key_prefix: &str| -> Vec<&str> {
         let start = format!("{reactor} {key_prefix}");
         file.lines().filter(|line| line.starts_with(&start)).collect()
@@ -181,7 +181,7 @@ async fn check(place: &Place) -> Result {
     assert_eq!(lines(retried), recorded(UPGRADED, ""), "the ids after an upgrade");
 
     append(&store, "new", 1).await?;
-    append_by_sql(place, "new-by-sql").await?;
+    append_by_sql(location, "new-by-sql").await?;
     let new = IdRecorder::new(FRESH).run(&store, &store).await?;
     assert!(!new.is_empty());
     for call in new {

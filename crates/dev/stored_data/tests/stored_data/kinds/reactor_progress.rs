@@ -18,7 +18,7 @@ use super::{
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{CENTURY, DAY, DEADLINE, QUIET_PERIOD, SECOND, holds_within, let_pass, until},
 };
 
@@ -57,8 +57,8 @@ pub(super) fn kinds() -> Vec<Kind> {
     ]
 }
 
-async fn write_waiting(place: &Place) -> Result {
-    let store = cqrs::open(&place.backend, BELLS).await?;
+async fn write_waiting(location: &Location) -> Result {
+    let store = cqrs::open(&location.backend, BELLS).await?;
     let handler = Handler::new(|key, _| match key {
         "postponed" => Response::Postpone(CENTURY),
         "parked" => Response::Park,
@@ -79,8 +79,8 @@ async fn write_waiting(place: &Place) -> Result {
     Ok(reactor.close().await?)
 }
 
-async fn check_waiting(place: &Place) -> Result {
-    let store = cqrs::open(&place.backend, BELLS).await?;
+async fn check_waiting(location: &Location) -> Result {
+    let store = cqrs::open(&location.backend, BELLS).await?;
     let handler = Handler::succeeding();
     let reactor = Reactor::builder("ears")
         .start(&store, &store, handler.clone())
@@ -104,8 +104,8 @@ async fn check_waiting(place: &Place) -> Result {
 }
 
 #[expect(clippy::mem_forget, reason = "a killed process runs no destructors")]
-async fn write_lease(place: &Place) -> Result {
-    let store = cqrs::open(&place.backend, BELLS).await?;
+async fn write_lease(location: &Location) -> Result {
+    let store = cqrs::open(&location.backend, BELLS).await?;
     let builder = Reactor::builder("owned").start_at_end().lease(DAY);
     let owner = builder.start(&store, &store, Handler::succeeding()).await?;
 
@@ -114,13 +114,13 @@ async fn write_lease(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_lease(place: &Place) -> Result {
-    assert_stands_by(&cqrs::open(&place.backend, BELLS).await?, "owned").await
+async fn check_lease(location: &Location) -> Result {
+    assert_stands_by(&cqrs::open(&location.backend, BELLS).await?, "owned").await
 }
 
 #[expect(clippy::mem_forget, reason = "a killed process runs no destructors")]
-async fn write_busy_lease(place: &Place) -> Result {
-    let store = cqrs::open(&place.backend, "knocks").await?;
+async fn write_busy_lease(location: &Location) -> Result {
+    let store = cqrs::open(&location.backend, "knocks").await?;
     append(&store, "once", 1).await?;
 
     let handler = Handler::new(|_, _| Response::Hang);
@@ -142,8 +142,8 @@ async fn write_busy_lease(place: &Place) -> Result {
     .await
 }
 
-async fn check_busy_lease(place: &Place) -> Result {
-    assert_stands_by(&cqrs::open(&place.backend, "knocks").await?, "busy").await
+async fn check_busy_lease(location: &Location) -> Result {
+    assert_stands_by(&cqrs::open(&location.backend, "knocks").await?, "busy").await
 }
 
 /// A standby has to watch a lease for its whole duration before it takes over. The stored ones last a day.
@@ -160,13 +160,13 @@ async fn assert_stands_by(store: &Store, name: &str) -> Result {
 }
 
 /// Returns a store, and one that stands for it after a restore: it has an equal event at the same position.
-async fn original_and_restored(place: &Place) -> Result<(Store, Store)> {
-    let original = cqrs::open(&place.backend, "gongs").await?;
-    Ok((original, cqrs::open(&place.backend, "gongs-restored").await?))
+async fn original_and_restored(location: &Location) -> Result<(Store, Store)> {
+    let original = cqrs::open(&location.backend, "gongs").await?;
+    Ok((original, cqrs::open(&location.backend, "gongs-restored").await?))
 }
 
-async fn write_postponements(place: &Place) -> Result {
-    let (store, restored) = original_and_restored(place).await?;
+async fn write_postponements(location: &Location) -> Result {
+    let (store, restored) = original_and_restored(location).await?;
     assert_eq!(
         append(&store, "once", 1).await?,
         append(&restored, "once", 1).await?
@@ -185,8 +185,8 @@ async fn write_postponements(place: &Place) -> Result {
     Ok(reactor.close().await?)
 }
 
-async fn check_postponements(place: &Place) -> Result {
-    let (store, restored) = original_and_restored(place).await?;
+async fn check_postponements(location: &Location) -> Result {
+    let (store, restored) = original_and_restored(location).await?;
     check_restore_is_noticed(&store, &restored).await?;
 
     let handler = Handler::new(|_, _| Response::Postpone(SECOND / 100));
@@ -229,8 +229,8 @@ async fn check_restore_is_noticed(store: &Store, restored: &Store) -> Result {
     Ok(())
 }
 
-async fn write_interrupted(place: &Place) -> Result {
-    let store = cqrs::open(&place.backend, "peals").await?;
+async fn write_interrupted(location: &Location) -> Result {
+    let store = cqrs::open(&location.backend, "peals").await?;
     for (key, length) in INTERRUPTED {
         append(&store, key, length).await?;
     }
@@ -253,8 +253,8 @@ async fn write_interrupted(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_interrupted(place: &Place) -> Result {
-    let store = cqrs::open(&place.backend, "peals").await?;
+async fn check_interrupted(location: &Location) -> Result {
+    let store = cqrs::open(&location.backend, "peals").await?;
     let handler = Handler::succeeding();
     let reactor = Reactor::builder("ringer")
         .start(&store, &store, handler.clone())

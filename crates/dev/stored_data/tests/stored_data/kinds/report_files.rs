@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
 };
 
 pub(super) fn kinds() -> Vec<Kind> {
@@ -19,9 +19,9 @@ pub(super) fn kinds() -> Vec<Kind> {
     ]
 }
 
-async fn check(place: &Place) -> Result {
+async fn check(location: &Location) -> Result {
     let mut names = Vec::new();
-    for entry in fs::read_dir(place.path("reports"))? {
+    for entry in fs::read_dir(location.path("reports"))? {
         let file = entry?.file_name().into_string().unwrap();
         names.extend(file.strip_suffix(".json").map(str::to_owned));
     }
@@ -30,7 +30,7 @@ async fn check(place: &Place) -> Result {
     for name in names {
         let file = format!("reports/{name}.json");
         let report: Report =
-            serde_json::from_slice(&place.read(&file)?).map_err(|error| format!("{file}: {error}"))?;
+            serde_json::from_slice(&location.read(&file)?).map_err(|error| format!("{file}: {error}"))?;
         assert_eq!((report.schema, &report.benchmark), (1, &name));
 
         let classified: u64 = report.classes.iter().map(|class| class.count).sum();
@@ -49,9 +49,9 @@ async fn check(place: &Place) -> Result {
 }
 
 /// A report that lacks these members is read without an error, so they are compared with its JSON.
-async fn check_headlines(place: &Place) -> Result {
+async fn check_headlines(location: &Location) -> Result {
     for name in ["cache", "rate-limiter", "saga"] {
-        let (report, json) = read(place, name)?;
+        let (report, json) = read(location, name)?;
         let subject = serde_json::to_value(&report.subject)?;
         for (member, stored) in json["subject"].as_object().ok_or("no subject")? {
             assert_eq!(&subject[member], stored, "{member} of {name}");
@@ -74,8 +74,8 @@ async fn check_headlines(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_example(place: &Place) -> Result {
-    let (report, json) = read(place, "saga")?;
+async fn check_example(location: &Location) -> Result {
+    let (report, json) = read(location, "saga")?;
     let (example, stored) = (report.example.as_ref().ok_or("no example")?, &json["example"]);
     assert_eq!(example.title, text(stored, "title"));
     assert_eq!(example.introduction, text(stored, "introduction"));
@@ -91,8 +91,8 @@ async fn check_example(place: &Place) -> Result {
     Ok(())
 }
 
-fn read(place: &Place, name: &str) -> Result<(Report, Value)> {
-    let bytes = place.read(&format!("reports/{name}.json"))?;
+fn read(location: &Location, name: &str) -> Result<(Report, Value)> {
+    let bytes = location.read(&format!("reports/{name}.json"))?;
     Ok((serde_json::from_slice(&bytes)?, serde_json::from_slice(&bytes)?))
 }
 

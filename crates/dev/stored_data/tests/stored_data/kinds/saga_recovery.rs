@@ -15,7 +15,7 @@ use super::sagas::Log;
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{DAY, HOUR, SECOND, manual_clock, until},
 };
 
@@ -80,8 +80,8 @@ fn parcel_saga(second_step: &str) -> Saga<Parcel, Services> {
     ])
 }
 
-async fn write_parked(place: &Place) -> Result {
-    let log = saga::open(&place.backend, "parcels").await?;
+async fn write_parked(location: &Location) -> Result {
+    let log = saga::open(&location.backend, "parcels").await?;
     // This clock is in the past, so the operator sees leases that have ended.
     let engine = Engine::builder(parcel_saga("weigh"), Services::new(true), Arc::clone(&log))
         .clock(manual_clock())
@@ -105,8 +105,8 @@ async fn write_parked(place: &Place) -> Result {
         .await?)
 }
 
-async fn check_parked(place: &Place) -> Result {
-    let log = saga::open(&place.backend, "parcels").await?;
+async fn check_parked(location: &Location) -> Result {
+    let log = saga::open(&location.backend, "parcels").await?;
     let operator = Operator::new(Arc::clone(&log));
     for id in ["retried", "undone", "abandoned"] {
         assert_eq!(outcome(&log, id).await?, "parked", "{id}");
@@ -186,8 +186,8 @@ async fn run_until_it_hangs(engine: &Engine<u32, Services, Log>, id: Option<&'st
 
 /// Another program has parked two sagas, one for lack of its step and one because it cannot read its value.
 /// It lacks the step of a third one too, but waits for an engine that has it.
-async fn write_foreign(place: &Place) -> Result {
-    let log = saga::open(&place.backend, "letters").await?;
+async fn write_foreign(location: &Location) -> Result {
+    let log = saga::open(&location.backend, "letters").await?;
     let owner = engine_on_day(&log, 0, "stamp", true).build()?;
 
     run_until_it_hangs(&owner, Some("lacking")).await?;
@@ -204,8 +204,8 @@ async fn write_foreign(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_foreign(place: &Place) -> Result {
-    let log = saga::open(&place.backend, "letters").await?;
+async fn check_foreign(location: &Location) -> Result {
+    let log = saga::open(&location.backend, "letters").await?;
     let waiting = Operator::new(Arc::clone(&log)).show(&"waiting".into()).await?;
     assert_eq!(&*waiting.ok_or("the saga is missing")?.head.lease.owner, "day-0");
 
@@ -225,9 +225,9 @@ async fn check_foreign(place: &Place) -> Result {
 }
 
 /// Each log has a saga whose call was cut off five times: the last time by a crash, or by an orderly stop.
-async fn write_crashes(place: &Place) -> Result {
+async fn write_crashes(location: &Location) -> Result {
     for name in ["crashed", "stopped"] {
-        let log = saga::open(&place.backend, name).await?;
+        let log = saga::open(&location.backend, name).await?;
         for day in 0..5 {
             let engine = engine_on_day(&log, day, "stamp", true)
                 .drain(SECOND / 100)
@@ -241,9 +241,9 @@ async fn write_crashes(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_crashes(place: &Place) -> Result {
+async fn check_crashes(location: &Location) -> Result {
     for (name, expected, calls) in [("crashed", "parked", 0), ("stopped", "completed", 1)] {
-        let log = saga::open(&place.backend, name).await?;
+        let log = saga::open(&location.backend, name).await?;
         let engine = engine_on_day::<u32>(&log, 5, "stamp", false).build()?;
         let _ = engine.recover().await?;
 

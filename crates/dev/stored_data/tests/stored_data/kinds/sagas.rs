@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{CENTURY, SECOND, until},
 };
 
@@ -40,16 +40,16 @@ pub(super) fn kinds() -> Vec<Kind> {
     vec![Kind::new("sagas", "fb60be5", Medium::BACKENDS, check).written_by(write)]
 }
 
-async fn open(place: &Place) -> Result<Log> {
-    Ok(match place.medium {
-        Medium::Redis => Arc::new(RedisLog::open(place.redis(), "trips")?),
-        Medium::Postgres => Arc::new(PostgresLog::open(place.postgres(), "trips")?),
-        _ => Arc::new(DiskLog::open(place.disk(), "trips").await?),
+async fn open(location: &Location) -> Result<Log> {
+    Ok(match location.medium {
+        Medium::Redis => Arc::new(RedisLog::open(location.redis(), "trips")?),
+        Medium::Postgres => Arc::new(PostgresLog::open(location.postgres(), "trips")?),
+        _ => Arc::new(DiskLog::open(location.disk(), "trips").await?),
     })
 }
 
-async fn write(place: &Place) -> Result {
-    let log = open(place).await?;
+async fn write(location: &Location) -> Result {
+    let log = open(location).await?;
     let engine_for = |saga| {
         let builder = Engine::builder(saga, Agency { has_outage: true }, Arc::clone(&log));
         builder.owner("of before").lease(SECOND).manual_recovery().build()
@@ -94,9 +94,9 @@ async fn write(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check(place: &Place) -> Result {
-    let log = open(place).await?;
-    place.assert_recorded("sagas", &describe(&log).await?)?;
+async fn check(location: &Location) -> Result {
+    let log = open(location).await?;
+    location.assert_recorded("sagas", &describe(&log).await?)?;
 
     let saga = trip_saga(CENTURY, Some(Step::new("points", succeed)));
     let engine = Engine::builder(saga, Agency { has_outage: false }, Arc::clone(&log))
@@ -207,8 +207,8 @@ async fn describe(log: &Log) -> Result<Vec<String>> {
         ]);
 
         for entry in history.entries {
-            let what = entry.what.as_str();
-            lines.push(format!("  {} {what} {:?} {}", entry.at, entry.step, entry.why));
+            let what = entry.kind.as_str();
+            lines.push(format!("  {} {what} {:?} {}", entry.at, entry.step, entry.reason));
         }
     }
     Ok(lines)

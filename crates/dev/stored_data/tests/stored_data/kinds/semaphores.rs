@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::CENTURY,
 };
 
@@ -19,8 +19,8 @@ pub(super) fn kinds() -> Vec<Kind> {
 }
 
 #[expect(clippy::mem_forget, reason = "the tickets have to stay, as after a crash")]
-async fn write(place: &Place) -> Result {
-    let calls = Semaphore::open(&place.backend, "upstream", 2)
+async fn write(location: &Location) -> Result {
+    let calls = Semaphore::open(&location.backend, "upstream", 2)
         .await?
         .lease(CENTURY)?;
     for key in [KEY, KEY, "tenant-8"] {
@@ -36,8 +36,8 @@ async fn write(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check(place: &Place) -> Result {
-    let calls = Semaphore::open(&place.backend, "upstream", 2).await?;
+async fn check(location: &Location) -> Result {
+    let calls = Semaphore::open(&location.backend, "upstream", 2).await?;
     assert_eq!((calls.held(KEY).await?, calls.held("tenant-8").await?), (2, 1));
 
     let permit = calls.try_acquire("tenant-8").await?;
@@ -45,7 +45,7 @@ async fn check(place: &Place) -> Result {
     permit.release().await?;
     assert_eq!(calls.held("tenant-8").await?, 1);
 
-    let larger = Semaphore::open(&place.backend, "upstream", 10).await?;
+    let larger = Semaphore::open(&location.backend, "upstream", 10).await?;
     let overtaking = larger.try_acquire(KEY).await;
     assert_matches!(
         overtaking,

@@ -10,7 +10,7 @@ use super::cache_entries::Profile;
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{CENTURY, MILLENNIUM, QUIET_PERIOD, SECOND, YEAR},
 };
 
@@ -37,26 +37,26 @@ pub(super) fn kinds() -> Vec<Kind> {
     ]
 }
 
-async fn squares(place: &Place) -> Result<SimpleCache<u64, u64>> {
+async fn squares(location: &Location) -> Result<SimpleCache<u64, u64>> {
     let builder = SimpleCache::builder().time_to_live(MILLENNIUM);
-    Ok(builder.open(&place.backend, "squares").await?)
+    Ok(builder.open(&location.backend, "squares").await?)
 }
 
-async fn people(place: &Place) -> Result<SimpleCache<String, Option<Profile>>> {
+async fn people(location: &Location) -> Result<SimpleCache<String, Option<Profile>>> {
     let builder = SimpleCache::builder()
         .time_to_live(MILLENNIUM)
         .time_to_idle(CENTURY);
     let codec = Json::named("profile", 1);
-    Ok(builder.open_with(&place.backend, "people", codec).await?)
+    Ok(builder.open_with(&location.backend, "people", codec).await?)
 }
 
-async fn write_values(place: &Place) -> Result {
-    let squares = squares(place).await?;
+async fn write_values(location: &Location) -> Result {
+    let squares = squares(location).await?;
     squares.insert(7, 49).await?;
     squares.insert(8, 64).await?;
     squares.invalidate(&8).await?;
 
-    let people = people(place).await?;
+    let people = people(location).await?;
     people
         .get_or_insert_with("ann", async { Some(Profile::ann(7)) })
         .await;
@@ -64,12 +64,12 @@ async fn write_values(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_values(place: &Place) -> Result {
-    let squares = squares(place).await?;
+async fn check_values(location: &Location) -> Result {
+    let squares = squares(location).await?;
     assert_eq!(squares.get(&7).await, Some(49));
     assert_eq!(squares.get(&8).await, None);
 
-    let people = people(place).await?;
+    let people = people(location).await?;
     assert_eq!(people.get("ann").await, Some(Some(Profile::ann(7))));
     assert_eq!(people.get("nobody").await, Some(None));
 
@@ -80,60 +80,60 @@ async fn check_values(place: &Place) -> Result {
 }
 
 /// A cache whose keys are JSON, and its one key.
-async fn searches(place: &Place) -> Result<(SimpleCache<JsonKey<Search>, u64>, JsonKey<Search>)> {
+async fn searches(location: &Location) -> Result<(SimpleCache<JsonKey<Search>, u64>, JsonKey<Search>)> {
     let key = JsonKey::new(Search {
         text: "tea: \"grün\"".to_owned(),
         page: 2,
     })?;
     let builder = SimpleCache::builder().time_to_live(MILLENNIUM);
-    Ok((builder.open(&place.backend, "searches").await?, key))
+    Ok((builder.open(&location.backend, "searches").await?, key))
 }
 
 /// A cache whose keys are tuples, and its one key.
-async fn seats(place: &Place) -> Result<(SimpleCache<(usize, String), u64>, (usize, String))> {
+async fn seats(location: &Location) -> Result<(SimpleCache<(usize, String), u64>, (usize, String))> {
     let key = (7, "a,b:c%".to_owned());
     let builder = SimpleCache::builder().time_to_live(MILLENNIUM);
-    Ok((builder.open(&place.backend, "seats").await?, key))
+    Ok((builder.open(&location.backend, "seats").await?, key))
 }
 
-async fn write_keys(place: &Place) -> Result {
-    let (searches, search) = searches(place).await?;
+async fn write_keys(location: &Location) -> Result {
+    let (searches, search) = searches(location).await?;
     searches.insert(search, 1).await?;
 
-    let (seats, seat) = seats(place).await?;
+    let (seats, seat) = seats(location).await?;
     Ok(seats.insert(seat, 2).await?)
 }
 
-async fn check_keys(place: &Place) -> Result {
-    let (searches, search) = searches(place).await?;
+async fn check_keys(location: &Location) -> Result {
+    let (searches, search) = searches(location).await?;
     assert_eq!(searches.get(&search).await, Some(1));
 
-    let (seats, seat) = seats(place).await?;
+    let (seats, seat) = seats(location).await?;
     assert_eq!(seats.get(&seat).await, Some(2));
     Ok(())
 }
 
 /// A cache in which each value is its own lifetime in milliseconds.
-async fn rates(place: &Place) -> Result<SimpleCache<u64, u64>> {
+async fn rates(location: &Location) -> Result<SimpleCache<u64, u64>> {
     let builder = SimpleCache::builder()
         .expire_after(|_, millis| Duration::from_millis(*millis))
         .stale_if_error(MILLENNIUM);
-    Ok(builder.open(&place.backend, "rates").await?)
+    Ok(builder.open(&location.backend, "rates").await?)
 }
 
 #[expect(clippy::mem_forget, reason = "a load that is dropped releases its lease")]
-async fn write_lease(place: &Place) -> Result {
-    let rates = rates(place).await?;
+async fn write_lease(location: &Location) -> Result {
+    let rates = rates(location).await?;
     rates.insert(1, LASTING).await?;
 
     let mut load = Box::pin(async move { rates.get_or_insert_with(&3, pending()).await });
     assert!(timeout(SECOND / 2, &mut load).await.is_err());
     std::mem::forget(load);
-    place.keep_forever(b"rates/cache:3").await
+    location.keep_forever(b"rates/cache:3").await
 }
 
-async fn check_lease(place: &Place) -> Result {
-    let rates = rates(place).await?;
+async fn check_lease(location: &Location) -> Result {
+    let rates = rates(location).await?;
     assert_eq!(rates.get(&1).await, Some(LASTING));
 
     let load = || rates.get_or_insert_with(&3, async { LASTING });
@@ -146,12 +146,12 @@ async fn check_lease(place: &Place) -> Result {
     Ok(())
 }
 
-async fn write_stale(place: &Place) -> Result {
-    Ok(rates(place).await?.insert(2, 1).await?)
+async fn write_stale(location: &Location) -> Result {
+    Ok(rates(location).await?.insert(2, 1).await?)
 }
 
-async fn check_stale(place: &Place) -> Result {
-    let rates = rates(place).await?;
+async fn check_stale(location: &Location) -> Result {
+    let rates = rates(location).await?;
     assert_eq!(rates.get(&2).await, None);
     assert_eq!(
         rates.get_with(&2, async { Err("the database is down") }).await,
@@ -195,23 +195,23 @@ fn account() -> Account {
     }
 }
 
-async fn accounts<V>(place: &Place) -> Result<SimpleCache<u64, V>>
+async fn accounts<V>(location: &Location) -> Result<SimpleCache<u64, V>>
 where
     V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
 {
     let builder = SimpleCache::builder().time_to_live(MILLENNIUM);
     let codec = Json::named("account", 1);
-    Ok(builder.open_with(&place.backend, "accounts", codec).await?)
+    Ok(builder.open_with(&location.backend, "accounts", codec).await?)
 }
 
-async fn write_skipped(place: &Place) -> Result {
-    Ok(accounts(place).await?.insert(7, account()).await?)
+async fn write_skipped(location: &Location) -> Result {
+    Ok(accounts(location).await?.insert(7, account()).await?)
 }
 
-async fn check_skipped(place: &Place) -> Result {
-    assert_eq!(accounts(place).await?.get(&7).await, Some(account()));
+async fn check_skipped(location: &Location) -> Result {
+    assert_eq!(accounts(location).await?.get(&7).await, Some(account()));
 
-    let later = accounts(place).await?;
+    let later = accounts(location).await?;
     let closed = LaterAccount { closed_at: Some(1) };
     assert_eq!(
         later.get_or_insert_with(&7, async { closed.clone() }).await,

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{CENTURY, DEADLINE, HOUR, SECOND, until},
 };
 
@@ -47,11 +47,11 @@ pub(super) fn kinds() -> Vec<Kind> {
     ]
 }
 
-async fn open_stream(place: &Place, name: &str) -> Result<SharedStream> {
-    Ok(match place.medium {
-        Medium::Redis => Arc::new(RedisStream::open(place.redis(), name).await?),
-        Medium::Postgres => Arc::new(PostgresStream::open(place.postgres(), name).await?),
-        _ => Arc::new(DiskStream::open(place.disk(), name).await?),
+async fn open_stream(location: &Location, name: &str) -> Result<SharedStream> {
+    Ok(match location.medium {
+        Medium::Redis => Arc::new(RedisStream::open(location.redis(), name).await?),
+        Medium::Postgres => Arc::new(PostgresStream::open(location.postgres(), name).await?),
+        _ => Arc::new(DiskStream::open(location.disk(), name).await?),
     })
 }
 
@@ -64,8 +64,8 @@ pub(super) async fn take_one(consumer: &Consumer) -> Result<Delivery> {
     Ok(taken.map_err(|_| "no record has arrived")??.remove(0))
 }
 
-async fn write(place: &Place) -> Result {
-    let streams = Streams::open(place).await?;
+async fn write(location: &Location) -> Result {
+    let streams = Streams::open(location).await?;
     let orders = (0..12).map(|number| {
         Record::new(format!("order {number}"))
             .with_key(format!("customer-{}", number % 3))
@@ -120,9 +120,9 @@ async fn write_hints(hints: &SharedStream) -> Result {
     Ok(())
 }
 
-async fn check(place: &Place) -> Result {
-    let streams = Streams::open(place).await?;
-    place.assert_recorded("streams", &streams.describe().await?)?;
+async fn check(location: &Location) -> Result {
+    let streams = Streams::open(location).await?;
+    location.assert_recorded("streams", &streams.describe().await?)?;
 
     check_groups(&streams).await?;
     check_dead_letter(&streams).await?;
@@ -199,14 +199,14 @@ async fn check_hints(hints: &SharedStream) -> Result {
 }
 
 /// The second record is appended in a transaction that cannot see the first, so it has no position yet.
-async fn write_outbox(place: &Place) -> Result {
-    let outbox = PostgresStream::open(place.postgres(), "outbox").await?;
+async fn write_outbox(location: &Location) -> Result {
+    let outbox = PostgresStream::open(location.postgres(), "outbox").await?;
     Consumer::join(&outbox, "relay", Options::new())
         .await?
         .close()
         .await?;
 
-    let connection = place.postgres().connection().await?;
+    let connection = location.postgres().connection().await?;
     let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM patterns.streams1";
     connection.batch_execute(begin).await?;
     outbox.append_one(Record::new("first").with_key("a")).await?;
@@ -218,8 +218,8 @@ async fn write_outbox(place: &Place) -> Result {
     Ok(connection.batch_execute("COMMIT").await?)
 }
 
-async fn check_outbox(place: &Place) -> Result {
-    let outbox = PostgresStream::open(place.postgres(), "outbox").await?;
+async fn check_outbox(location: &Location) -> Result {
+    let outbox = PostgresStream::open(location.postgres(), "outbox").await?;
     let relay = Consumer::join(&outbox, "relay", Options::new()).await?;
     for payload in ["first", "second"] {
         let delivery = take_one(&relay).await?;
@@ -249,11 +249,11 @@ fn by_key(deliveries: &[Delivery]) -> Vec<String> {
 }
 
 impl Streams {
-    async fn open(place: &Place) -> Result<Self> {
+    async fn open(location: &Location) -> Result<Self> {
         Ok(Self {
-            orders: open_stream(place, "orders").await?,
-            dead: open_stream(place, "orders.dead").await?,
-            hints: open_stream(place, "mails.hints").await?,
+            orders: open_stream(location, "orders").await?,
+            dead: open_stream(location, "orders.dead").await?,
+            hints: open_stream(location, "mails.hints").await?,
         })
     }
 

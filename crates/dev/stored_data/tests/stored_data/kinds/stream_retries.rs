@@ -11,7 +11,7 @@ use super::stream_groups::{take_one, text};
 use crate::{
     Result,
     kind::{Kind, Medium},
-    site::Place,
+    site::Location,
     time::{CENTURY, DAY, QUIET_PERIOD, SECOND, holds_within, let_pass, until},
 };
 
@@ -41,8 +41,8 @@ async fn join_with_retries(queue: &Queue, group: &str) -> Result<Consumer> {
     Ok(Consumer::join(&queue.stream, group, options).await?)
 }
 
-async fn write_attempts(place: &Place) -> Result {
-    let queue = Queue::open(place, "hooks").await?;
+async fn write_attempts(location: &Location) -> Result {
+    let queue = Queue::open(location, "hooks").await?;
     let audit = join_with_retries(&queue, "audit").await?;
     let senders = join_with_retries(&queue, "senders").await?;
     for (key, payload) in [
@@ -88,8 +88,8 @@ async fn write_attempts(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_attempts(place: &Place) -> Result {
-    let queue = Queue::open(place, "hooks").await?;
+async fn check_attempts(location: &Location) -> Result {
+    let queue = Queue::open(location, "hooks").await?;
 
     // One record pauses, and another waits behind it.
     let senders = join_with_retries(&queue, "senders").await?;
@@ -123,8 +123,8 @@ async fn check_attempts(place: &Place) -> Result {
     Ok(())
 }
 
-async fn write_blocked(place: &Place) -> Result {
-    let queue = Queue::open(place, "calls").await?;
+async fn write_blocked(location: &Location) -> Result {
+    let queue = Queue::open(location, "calls").await?;
     let stream = &queue.stream;
     let callers = Consumer::join(stream, "callers", queue.options()).await?;
     for key in BLOCKED {
@@ -167,8 +167,8 @@ async fn write_blocked(place: &Place) -> Result {
     Ok(())
 }
 
-async fn check_blocked(place: &Place) -> Result {
-    let queue = Queue::open(place, "calls").await?;
+async fn check_blocked(location: &Location) -> Result {
+    let queue = Queue::open(location, "calls").await?;
     assert_eq!(queue.blocked_keys("callers").await?, BLOCKED);
 
     let callers = Consumer::join(&queue.stream, "callers", queue.options()).await?;
@@ -190,8 +190,8 @@ async fn check_blocked(place: &Place) -> Result {
 }
 
 /// A group began at the end of the stream, and an orderly stop has cut off its first attempt at a record.
-async fn write_stop(place: &Place) -> Result {
-    let stream = streams::open(&place.backend, "jobs").await?;
+async fn write_stop(location: &Location) -> Result {
+    let stream = streams::open(&location.backend, "jobs").await?;
     stream.append_one(Record::new("too early").with_key("a")).await?;
 
     let options = Options::new().lease(SECOND).start_at_end().drain(SECOND / 10);
@@ -205,8 +205,8 @@ async fn write_stop(place: &Place) -> Result {
 }
 
 /// The record is delivered again although it may have only one attempt, because the stop was not its fault.
-async fn check_stop(place: &Place) -> Result {
-    let queue = Queue::open(place, "jobs").await?;
+async fn check_stop(location: &Location) -> Result {
+    let queue = Queue::open(location, "jobs").await?;
     let options = queue.options().start_at_end().retry(Backoff::times(1));
     let workers = Consumer::join(&queue.stream, "workers", options).await?;
 
@@ -220,10 +220,10 @@ async fn check_stop(place: &Place) -> Result {
 }
 
 impl Queue {
-    async fn open(place: &Place, name: &str) -> Result<Self> {
+    async fn open(location: &Location, name: &str) -> Result<Self> {
         Ok(Self {
-            stream: streams::open(&place.backend, name).await?,
-            dead: streams::open(&place.backend, &format!("{name}.dead")).await?,
+            stream: streams::open(&location.backend, name).await?,
+            dead: streams::open(&location.backend, &format!("{name}.dead")).await?,
         })
     }
 

@@ -163,7 +163,7 @@ fn runtime() -> std::io::Result<Runtime> {
 async fn probed_store(url: &str) -> Result<Arc<RedisStore>, Failed> {
     let store = connect(url).await?;
     let requests = [(&b"probe"[..], Request::Peek(1)); 2];
-    for result in store.ask_many(&limit("1/s"), &requests).await {
+    for result in store.decide_many(&limit("1/s"), &requests).await {
         let _ = result?;
     }
     Ok(Arc::new(store))

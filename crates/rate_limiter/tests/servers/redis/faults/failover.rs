@@ -117,8 +117,8 @@ impl Doomed {
             .collect();
 
         let mut known = 0;
-        for answer in store.ask_many(limit, &asks).await {
-            known += usize::from(!answer?.decision.is_allowed());
+        for response in store.decide_many(limit, &asks).await {
+            known += usize::from(!response?.decision.is_allowed());
         }
         Ok(known)
     }
@@ -249,7 +249,7 @@ pub(crate) async fn what_no_replica_has_acknowledged_may_be_lost(program: &str) 
     let told = waiting
         .decide_acknowledged(b"{key}told", &limit, Request::Take(7), 1, WAIT)
         .await?;
-    assert!(told.answer.decision.is_allowed() && told.answer.taken == 7);
+    assert!(told.response.decision.is_allowed() && told.response.taken == 7);
     assert_eq!(told.replicas, 0, "no replica has it");
     doomed.fail_over(&[]).await?;
 

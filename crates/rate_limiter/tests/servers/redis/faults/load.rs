@@ -126,19 +126,19 @@ pub(crate) struct Totals {
 }
 
 impl Counts {
-    fn count(&self, answer: &Result<Response, backends::Error>) -> &AtomicU64 {
-        match answer {
-            Ok(answer) if answer.decision.is_allowed() => &self.granted,
+    fn count(&self, response: &Result<Response, backends::Error>) -> &AtomicU64 {
+        match response {
+            Ok(response) if response.decision.is_allowed() => &self.granted,
             Ok(_) => &self.denied,
             Err(error) if error.retry() == Retry::Ambiguous => &self.ambiguous,
             Err(_) => &self.failed,
         }
     }
 
-    fn tell(&self, key: String, answer: &Result<Response, backends::Error>) {
+    fn tell(&self, key: String, response: &Result<Response, backends::Error>) {
         let mut told = self.told.lock().unwrap();
-        match answer {
-            Ok(answer) if answer.decision.is_allowed() => told.granted.push(key),
+        match response {
+            Ok(response) if response.decision.is_allowed() => told.granted.push(key),
             Err(error) if error.retry() == Retry::Safe => told.untouched.push(key),
             Ok(_) | Err(_) => {}
         }
@@ -175,18 +175,18 @@ impl Load {
                         Way::Distinct => format!("{key}:{}", counts.asked.fetch_add(1, Ordering::Relaxed)),
                     };
 
-                    let answer = store.decide(key.as_bytes(), &limit, Request::Take(1), None).await;
-                    counts.count(&answer).fetch_add(1, Ordering::Relaxed);
+                    let response = store.decide(key.as_bytes(), &limit, Request::Take(1), None).await;
+                    counts.count(&response).fetch_add(1, Ordering::Relaxed);
 
                     if way == Way::Distinct {
-                        counts.tell(key, &answer);
+                        counts.tell(key, &response);
                     }
 
-                    if answer.is_err() && way == Way::UntilItFails {
+                    if response.is_err() && way == Way::UntilItFails {
                         return;
                     }
 
-                    if answer.is_err() {
+                    if response.is_err() {
                         moment().await;
                     }
                 }

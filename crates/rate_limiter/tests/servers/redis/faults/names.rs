@@ -90,7 +90,7 @@ async fn taken_over_in_one_call(store: &impl BatchStore) -> Outcome {
 
         let requests = keys.each_ref().map(|key| (key.as_bytes(), Request::TakeUpTo(10)));
         let mut taken = Vec::new();
-        for result in store.ask_many(new, &requests).await {
+        for result in store.decide_many(new, &requests).await {
             taken.push(result?.taken);
         }
         assert_eq!(taken, [10, 10, 6], "release {index}");
@@ -147,9 +147,9 @@ pub(crate) async fn a_user_with_the_rights_of_a_limiter_needs_no_others(program:
 
     limits.push(Limit::all_of([limit("3/day"), limit("2/h")])?);
 
-    for (place, limit) in limits.into_iter().enumerate() {
-        let key = format!("k{place}");
-        let other = format!("other{place}");
+    for (index, limit) in limits.into_iter().enumerate() {
+        let key = format!("k{index}");
+        let other = format!("other{index}");
         let taken = store
             .decide(key.as_bytes(), &limit, Request::TakeUpTo(2), None)
             .await?;
@@ -165,8 +165,8 @@ pub(crate) async fn a_user_with_the_rights_of_a_limiter_needs_no_others(program:
         );
 
         let both = [&key, &other].map(|key| (key.as_bytes(), Request::Take(1)));
-        for answer in store.ask_many(&limit, &both).await {
-            assert!(answer?.decision.is_allowed(), "{limit:?}");
+        for response in store.decide_many(&limit, &both).await {
+            assert!(response?.decision.is_allowed(), "{limit:?}");
         }
     }
 

@@ -45,13 +45,13 @@ impl Key {
         }
     }
 
-    fn decided(&self, answer: Response) {
+    fn decided(&self, response: Response) {
         let Key { name, granted, .. } = self;
-        match answer.decision {
+        match response.decision {
             Decision::Allowed { remaining, .. } => {
                 let token = usize::try_from(remaining)
                     .ok()
-                    .and_then(|place| self.tokens.get(place));
+                    .and_then(|index| self.tokens.get(index));
                 let twice = token.is_none_or(|token| token.swap(true, Ordering::SeqCst));
                 assert!(
                     !twice,
@@ -89,8 +89,8 @@ async fn ask(
                 .map(|key| (key.name.as_bytes(), Request::Take(1)))
                 .collect();
 
-            for (key, answer) in keys.iter().zip(store.ask_many(limit, &asks).await) {
-                key.decided(answer?);
+            for (key, response) in keys.iter().zip(store.decide_many(limit, &asks).await) {
+                key.decided(response?);
             }
         } else {
             for key in keys {
@@ -207,10 +207,10 @@ pub(crate) async fn a_slot_moves_while_its_limits_are_asked_for(program: &str) -
     assert!(asked > 0 && moved > 0);
 
     for key in &*keys {
-        let answer = plain
+        let response = plain
             .decide(key.name.as_bytes(), &limit, Request::Take(1), None)
             .await?;
-        assert!(!answer.decision.is_allowed(), "{} has forgotten", key.name);
+        assert!(!response.decision.is_allowed(), "{} has forgotten", key.name);
     }
     Ok(())
 }
@@ -253,10 +253,10 @@ pub(crate) async fn a_node_that_joins_learns_the_script(program: &str) -> Outcom
             .map(|name| (name.as_bytes(), Request::Take(1)))
             .collect();
         store
-            .ask_many(&limit, &asks)
+            .decide_many(&limit, &asks)
             .await
             .into_iter()
-            .map(|answer| Ok(answer?.taken))
+            .map(|response| Ok(response?.taken))
             .collect()
     };
 

@@ -82,7 +82,7 @@ pub(crate) async fn a_wait_that_stalls_delays_no_other_decision(program: &str) -
 
     while let Some(acknowledged) = waiting.join_next().await {
         let acknowledged = acknowledged??;
-        assert!(acknowledged.answer.decision.is_allowed() && acknowledged.replicas == 1);
+        assert!(acknowledged.response.decision.is_allowed() && acknowledged.replicas == 1);
     }
     Ok(())
 }
@@ -126,8 +126,8 @@ async fn load(store: &Arc<RedisStore>, limit: &Limit) -> Result<[Duration; 2], t
             let mut took = Vec::new();
             for _ in 0..REQUESTS / TASKS / BATCH {
                 let start = Instant::now();
-                for answer in store.ask_many(&limit, &asks).await {
-                    assert!(answer.unwrap().decision.is_allowed());
+                for response in store.decide_many(&limit, &asks).await {
+                    assert!(response.unwrap().decision.is_allowed());
                 }
                 took.push(start.elapsed());
             }

@@ -7,7 +7,7 @@ use notification::{Queue, Settings, backend::RecipientStore};
 use testkit::{Backend, Suite, Test};
 
 /// The place of one queue.
-pub(crate) enum Place {
+pub(crate) enum Location {
     #[cfg(feature = "disk")]
     Folder(testkit::Scratch),
     #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
@@ -31,7 +31,7 @@ pub(crate) enum Opened {
     Server(notification::ServerQueue),
 }
 
-impl Place {
+impl Location {
     /// A new place on the backend with this URL.
     pub(crate) fn new(url: &str) -> Self {
         match url {
@@ -166,33 +166,33 @@ impl Opened {
 }
 
 /// Runs `case` in a new place.
-pub(crate) async fn in_place(url: &str, case: impl AsyncFnOnce(&Place)) {
-    let place = Place::new(url);
-    Box::pin(case(&place)).await;
-    place.remove().await;
+pub(crate) async fn in_place(url: &str, case: impl AsyncFnOnce(&Location)) {
+    let location = Location::new(url);
+    Box::pin(case(&location)).await;
+    location.remove().await;
 }
 
 /// Makes a suite in which each of these functions gets a new place on every server, and in a directory if
 /// `$has_folder`.
-macro_rules! on_each_place {
+macro_rules! on_each_location {
     ($has_folder:expr; $($name:ident),+ $(,)?) => {{
-        use $crate::places::{in_place, on_places};
+        use $crate::locations::{in_place, on_locations};
 
         async fn every_case(url: &str) {
             tokio::join!($(in_place(url, $name)),+);
         }
 
-        on_places(
+        on_locations(
             testkit::tests![|test, url| testkit::block_on(in_place(url, test)); $($name),+],
             testkit::tests![|test, url| testkit::block_on(test(url)); every_case],
             $has_folder,
         )
     }};
 }
-pub(crate) use on_each_place;
+pub(crate) use on_each_location;
 
 /// Opening a place on Kafka takes seconds, so all cases run at once there, as `together`.
-pub(crate) fn on_places(each: Suite<Test>, together: Suite<Test>, has_folder: bool) -> Suite<Test> {
+pub(crate) fn on_locations(each: Suite<Test>, together: Suite<Test>, has_folder: bool) -> Suite<Test> {
     let mut suite = each.on_postgres("", || Test::setup_if(cfg!(feature = "postgres"), "postgres"));
     for backend in [Backend::Redis, Backend::Valkey, Backend::RedisCluster] {
         suite = suite.on(backend, Test::setup_if(cfg!(feature = "redis"), "redis"));
