@@ -7,7 +7,7 @@ use std::{hint::black_box, time::Duration};
 use allocation_counter::measure;
 use clock::ManualClock;
 use rate_limiter::{
-    Algorithm, Direct, Limit, Memory, Quota, RateLimiter, backend::Rule, token_bucket::TokenBucket,
+    __private::TokenBucket, Algorithm, Direct, Limit, Memory, Quota, RateLimiter, backend::Rule,
 };
 
 const KEYS: u64 = 1_000;

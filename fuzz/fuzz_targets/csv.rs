@@ -2,7 +2,7 @@
 
 #![no_main]
 
-#[path = "../../crates/case_studies/table/tests/it/properties.rs"]
+#[path = "../../crates/table/tests/it/properties.rs"]
 mod properties;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {

@@ -1,6 +1,6 @@
 use std::fmt;
 
-use bench::format::quantity;
+use bench::__private::format::quantity;
 
 /// The minimum, median and maximum of several rounds.
 #[derive(Clone, Copy, Debug)]

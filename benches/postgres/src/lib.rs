@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use backends::Postgres;
-use bench::{ExitStatus, format::quantity};
+use bench::{__private::format::quantity, ExitStatus};
 use clap::Parser;
 
 /// Any error.

@@ -71,10 +71,10 @@ struct NoopArgs {
     #[command(flatten)]
     run: RunArgs,
     /// Make one operation stall for this long
-    #[arg(long, value_name = "TIME", value_parser = bench::format::parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = bench::__private::format::parse_duration)]
     stall: Option<Duration>,
     /// The number of the operation that stalls
-    #[arg(long, value_name = "INDEX", default_value = "5000", value_parser = bench::format::parse_count, requires = "stall")]
+    #[arg(long, value_name = "INDEX", default_value = "5000", value_parser = bench::__private::format::parse_count, requires = "stall")]
     stall_at: u64,
 }
 

@@ -8,11 +8,13 @@ use std::{
 
 use anyhow::{Context, bail};
 use bench::{
+    __private::{
+        compare::{Comparison, in_common_unit},
+        format::nanos,
+        significance::Criterion,
+    },
     Amount, Config, ExitStatus, Pacing, Progress, Report, SCHEMA_VERSION, Usage, calibrate as calibration,
-    compare::{Comparison, in_common_unit},
-    format::nanos,
     html,
-    significance::Criterion,
 };
 use clock::PreciseClock;
 

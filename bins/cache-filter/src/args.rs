@@ -7,8 +7,8 @@
 use std::{path::PathBuf, time::Duration};
 
 use bench::{
+    __private::format::{parse_duration, parse_share, percentage, seconds},
     ExitStatus, KeyDistribution, Report, RunArgs,
-    format::{parse_duration, parse_share, percentage, seconds},
 };
 use binkit::{Backend, GivenFlags, LoadTest, Location, Setup, Target, TextArgs, count_in, servers};
 use cachekit::{DatabaseArgs, EntryArgs, SizeArgs, parse_positive};

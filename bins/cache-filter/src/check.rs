@@ -3,7 +3,7 @@
 //! The filter *denies* a key if it answers that the key is absent, which must never happen for an existing
 //! row. The filter is asked for all rows, and a sample of them is read through the cache.
 
-use bench::{Check, Label, format::grouped};
+use bench::{__private::format::grouped, Check, Label};
 use binkit::{count_or_no, part_of, wait_on};
 use bytes::Bytes;
 use cache::{Result, Store};

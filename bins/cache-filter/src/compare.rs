@@ -2,7 +2,10 @@
 
 use std::hint::black_box;
 
-use bench::{BoxError, ExitStatus, Output, Rng, Usage, format::grouped, html};
+use bench::{
+    __private::{format::grouped, html},
+    BoxError, ExitStatus, Output, Rng, Usage,
+};
 use binkit::table::{FixedColumn, fixed_line};
 use clap::CommandFactory;
 use clock::{Clock, PreciseClock};

@@ -8,7 +8,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-use bench::{Check, Label, format::grouped};
+use bench::{__private::format::grouped, Check, Label};
 use binkit::{count_or_no, part_of};
 use bytes::Bytes;
 use cache::{Result, Stats};

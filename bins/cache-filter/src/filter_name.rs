@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
-use bench::format::is_name;
+use bench::__private::format::is_name;
 use filters::Kind;
 
 /// The filter in front of the cache.

@@ -11,8 +11,8 @@ use std::{
 };
 
 use bench::{
+    __private::format::{bytes, grouped, nanos},
     Fact, Label,
-    format::{bytes, grouped, nanos},
 };
 use clock::{Clock, PreciseClock};
 use filters::Rebuilt;

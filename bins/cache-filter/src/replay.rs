@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bench::{
+    __private::format::{bytes, grouped, percentage, seconds},
     ExitStatus, Rng, Usage,
-    format::{bytes, grouped, percentage, seconds},
 };
 use cachekit::ReplayCache;
 use clap::CommandFactory;

@@ -4,8 +4,8 @@
 //! the database. An absent key that it does not deny is a false positive.
 
 use bench::{
+    __private::format::{bytes, grouped, nanos},
     Fact, Highlight, Label, Latency, Report,
-    format::{bytes, grouped, nanos},
 };
 use bytes::Bytes;
 use cache::Store;

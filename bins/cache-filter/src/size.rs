@@ -1,7 +1,7 @@
 //! Turns the flags for the size of the filter (bits, false-positive rate or memory) into a `Plan`: the number
 //! of keys, the bits for each, and the *positions* that a key sets, one for each hash function.
 
-use bench::format::{grouped, parse_count};
+use bench::__private::format::{grouped, parse_count};
 use filters::{Kind, MAX_BITS, Plan};
 
 use crate::{Args, filter_name::FilterName};

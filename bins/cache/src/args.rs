@@ -7,8 +7,8 @@ use std::{path::PathBuf, str::FromStr, time::Duration};
 
 use backends::Scheme;
 use bench::{
+    __private::format::{parse_count, parse_duration, parse_share, percentage, seconds},
     ExitStatus, KeyDistribution, Report, RunArgs,
-    format::{parse_count, parse_duration, parse_share, percentage, seconds},
 };
 use binkit::{Backend, GivenFlags, LoadTest, Location, Setup, Target, TextArgs, count_in, servers};
 use cache::{Ack, Protocol};

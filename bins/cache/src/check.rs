@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bench::{Check, Label, format::grouped};
+use bench::{__private::format::grouped, Check, Label};
 use cache::{Cache, DynStore, Result, Retry, Store};
 use cachekit::{TimedStore, settled};
 use clock::{Clock, PreciseClock};

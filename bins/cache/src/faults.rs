@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use bench::{Fact, Keys, Label, Rng, format::grouped};
+use bench::{__private::format::grouped, Fact, Keys, Label, Rng};
 use cache::Store;
 use parking_lot::Mutex;
 use tokio::{

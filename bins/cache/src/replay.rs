@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use bench::{
+    __private::{
+        format::{grouped, seconds},
+        html::{Axis, Line, LinePlot},
+    },
     ExitStatus, Usage,
-    format::{grouped, seconds},
-    html::{Axis, Line, LinePlot},
 };
 use cache::Policy;
 use cachekit::ReplayCache;

@@ -1,8 +1,8 @@
 //! Adds the counters of the cache to the report, as *facts*: lines with a name and a text.
 
 use bench::{
+    __private::format::{grouped, percent},
     Highlight, Label, Report,
-    format::{grouped, percent},
 };
 use cache::{Stats, Store};
 

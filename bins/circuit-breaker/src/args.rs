@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bench::{
+    __private::format::{parse_count, parse_duration},
     ExitStatus, Report, RunArgs, Usage,
-    format::{parse_count, parse_duration},
 };
 use binkit::{Backend, GivenFlags, LoadTest, Location, Setup, Target, TextArgs, count_in, servers};
 use circuit_breaker::{Builder, CircuitBreaker, Dropped, Mode};

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use bench::{Check, Label, RunFacts, Stage, format::grouped};
+use bench::{__private::format::grouped, Check, Label, RunFacts, Stage};
 use binkit::part_of;
 use circuit_breaker::{CircuitBreaker, Event, Mode, State};
 use hdrhistogram::Histogram;

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use bench::{
+    __private::format::{grouped, percent},
     Highlight, Label, Latency, Measurement, Report, Sample, Script, ScriptPhase, StageReport,
-    format::{grouped, percent},
 };
 use circuit_breaker::{Cause, CircuitBreaker, Event, State};
 use hdrhistogram::Histogram;

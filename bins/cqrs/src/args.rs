@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use backends::Scheme;
-use bench::{ExitStatus, KeyDistribution, Report, RunArgs, format::seconds};
+use bench::{__private::format::seconds, ExitStatus, KeyDistribution, Report, RunArgs};
 use binkit::{
     Backend, GivenFlags, Keyspace, LoadTest, Location, Setup, Target, TextArgs, count_in, positive,
 };

@@ -1,8 +1,8 @@
 //! The facts of the report.
 
 use bench::{
+    __private::format::{grouped, nanos, percent, quantity},
     Highlight, Label, Report,
-    format::{grouped, nanos, percent, quantity},
 };
 
 use crate::{

@@ -10,8 +10,8 @@ use std::{
 };
 
 use bench::{
-    BoxError, Check, Class, Completion, Durability, Keys, Label, Measurement, Outcome, Rng, RunFacts, Stage,
-    Unit, Workload, format::grouped,
+    __private::format::grouped, BoxError, Check, Class, Completion, Durability, Keys, Label, Measurement,
+    Outcome, Rng, RunFacts, Stage, Unit, Workload,
 };
 use clock::{Clock, PreciseClock};
 use cqrs::{Aggregates, CommandError, CommandResult, Error, EventStore, Follower, View};

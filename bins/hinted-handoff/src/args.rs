@@ -7,8 +7,8 @@ use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use backends::Scheme;
 use bench::{
+    __private::format::{parse_duration, seconds},
     ExitStatus, Report, RunArgs,
-    format::{parse_duration, seconds},
 };
 use binkit::{Backend, KAFKA_TIMEOUT, LoadTest, Location, Setup, Target, TextArgs, count_in, servers};
 use clap::Parser;

@@ -2,8 +2,8 @@
 //! finds duplicates, and the latency of *live* requests, which are delivered at once.
 
 use bench::{
+    __private::format::{bytes, grouped},
     Highlight, Label, Report, StageReport,
-    format::{bytes, grouped},
 };
 use filters::{Plan, rate};
 use streams::Handoff;

@@ -4,8 +4,8 @@
 use std::sync::atomic::Ordering;
 
 use bench::{
+    __private::format::{grouped, nanos, quantity},
     Highlight, Label, Latency, Report, StageReport,
-    format::{grouped, nanos, quantity},
 };
 
 use crate::{Args, check::DepartureStats};

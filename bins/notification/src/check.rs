@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use bench::{Check, Label, RunFacts, format::grouped};
+use bench::{__private::format::grouped, Check, Label, RunFacts};
 use binkit::count_or_no;
 use notification::Counts;
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use bench::{Check, Label, format::grouped};
+use bench::{__private::format::grouped, Check, Label};
 use clock::{Clock, PreciseClock};
 use notification::{Notification, Queue, RecipientId, Schedule, ServerQueue};
 

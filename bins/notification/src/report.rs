@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use bench::{
+    __private::format::{grouped, quantity},
     Highlight, Label, Report,
-    format::{grouped, quantity},
 };
 use binkit::count_or_no;
 

@@ -7,8 +7,8 @@ use std::{process::Child, thread};
 
 use anyhow::{Context, bail, ensure};
 use bench::{
+    __private::format::{grouped, nanos, quantity},
     ExitStatus, Output, Report,
-    format::{grouped, nanos, quantity},
 };
 use clap::{Arg, ArgAction, ArgMatches, Command};
 

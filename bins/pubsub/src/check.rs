@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bench::{Check, Label, format::grouped};
+use bench::{__private::format::grouped, Check, Label};
 use binkit::{count_or_no, part_of};
 
 use crate::{delivery_check::Tally, ledger::Bounds};

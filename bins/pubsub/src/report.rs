@@ -1,8 +1,8 @@
 //! The facts of the report: how many messages were published, delivered and lost, and how long delivery took.
 
 use bench::{
+    __private::format::{grouped, quantity},
     Fact, Highlight, Label, Report,
-    format::{grouped, quantity},
 };
 
 use crate::{check::FinalState, state::RunState};

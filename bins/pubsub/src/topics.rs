@@ -23,7 +23,7 @@ impl FromStr for Patterns {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if let Ok(count) = bench::format::parse_count(text) {
+        if let Ok(count) = bench::__private::format::parse_count(text) {
             if !(1..=MAX_PATTERNS).contains(&count) {
                 return Err(format!("{count} patterns: use 1 to {MAX_PATTERNS}"));
             }

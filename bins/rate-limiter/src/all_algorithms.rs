@@ -3,8 +3,8 @@
 use std::str::FromStr;
 
 use bench::{
+    __private::format::{grouped, nanos, quantity},
     ClassReport, ExitStatus, Report, Run,
-    format::{grouped, nanos, quantity},
 };
 use binkit::table::{FixedColumn, fixed_line};
 use rate_limiter::{Algorithm, Limit, UnknownAlgorithm};

@@ -6,7 +6,7 @@
 use std::{cmp::Reverse, collections::BTreeSet, net::IpAddr};
 
 use anyhow::{bail, ensure};
-use bench::{ExitStatus, Usage, format::grouped};
+use bench::{__private::format::grouped, ExitStatus, Usage};
 use clap::CommandFactory;
 use rate_limiter::{
     Decision, Limit, Quota,

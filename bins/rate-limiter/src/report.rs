@@ -1,8 +1,8 @@
 //! The results that lead the report.
 
 use bench::{
+    __private::format::{grouped, percent},
     Highlight, Report,
-    format::{grouped, percent},
 };
 
 use crate::Args;

@@ -4,8 +4,8 @@ use std::{net::SocketAddr, time::Duration};
 
 use backends::Scheme;
 use bench::{
+    __private::format::{parse_duration, parse_share, seconds},
     ExitStatus, KeyDistribution, Report, RunArgs,
-    format::{parse_duration, parse_share, seconds},
 };
 use binkit::{
     Backend, Compare, GivenFlags, KAFKA_TIMEOUT, LoadTest, Location, Setup, Target, TextArgs, count_in,

@@ -7,7 +7,7 @@
 use std::{mem, time::Duration};
 
 use backends::Result;
-use bench::{Check, Label, format::grouped};
+use bench::{__private::format::grouped, Check, Label};
 use leaderboard::{Board, Score, Standing};
 use tokio::time::{sleep, timeout};
 

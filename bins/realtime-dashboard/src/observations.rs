@@ -1,7 +1,7 @@
 //! What the watcher of a load test has seen: how many lists of leaders (*boards*) it has shown, and whether
 //! each was equal to a recount of all points.
 
-use bench::{Check, Label, format::grouped};
+use bench::{__private::format::grouped, Check, Label};
 use leaderboard::Score;
 
 #[derive(Clone, Debug, Default)]

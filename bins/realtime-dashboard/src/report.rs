@@ -1,6 +1,6 @@
 //! The figures of the load test of a single board.
 
-use bench::{Highlight, Label, Report, format::grouped};
+use bench::{__private::format::grouped, Highlight, Label, Report};
 use leaderboard::Score;
 
 use crate::{names, state::RunState};

@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::{Error, ErrorKind, Result};
-use bench::format::{grouped, quantity};
+use bench::__private::format::{grouped, quantity};
 use clock::{Clock, PreciseClock, Time};
 use leaderboard::{Board, Replica, Score, page::Page};
 use tokio::{

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bench::{
+    __private::format::{parse_count, parse_share, percentage},
     ExitStatus, Report, RunArgs,
-    format::{parse_count, parse_share, percentage},
 };
 use binkit::{Backend, Keyspace, LoadTest, Location, Setup, Target, TextArgs, count_in};
 use clap::Parser;

@@ -105,7 +105,11 @@ pub(crate) fn invariants<L>(
 pub(crate) fn money(cents: i64) -> String {
     let sign = if cents < 0 { "-" } else { "" };
     let cents = cents.unsigned_abs();
-    format!("{sign}{}.{:02}", bench::format::grouped(cents / 100), cents % 100)
+    format!(
+        "{sign}{}.{:02}",
+        bench::__private::format::grouped(cents / 100),
+        cents % 100
+    )
 }
 
 #[test]

@@ -7,8 +7,8 @@
 use anyhow::{Context, bail};
 use backends::__private::excerpt;
 use bench::{
+    __private::format::{grouped, nanos, parse_count},
     ExitStatus, Usage,
-    format::{grouped, nanos, parse_count},
 };
 use binkit::{Location, Target};
 use clap::{Args, Subcommand};

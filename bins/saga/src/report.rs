@@ -1,8 +1,8 @@
 //! The figures of the report, and the timeline on its page.
 
 use bench::{
+    __private::format::{grouped, percent},
     Highlight, Label, Report,
-    format::{grouped, percent},
 };
 use binkit::Runtime;
 use saga::{History, Recovered, SagaLog};

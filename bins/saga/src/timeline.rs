@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use bench::{Example, ExampleEvent, format::nanos};
+use bench::{__private::format::nanos, Example, ExampleEvent};
 use saga::{Entry, History};
 
 /// The history as text, for a terminal.

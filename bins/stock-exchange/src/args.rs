@@ -12,8 +12,8 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use backends::Scheme;
 use bench::{
+    __private::format::{parse_duration, seconds},
     Durability, ExitStatus, Report, RunArgs, Survives,
-    format::{parse_duration, seconds},
 };
 use binkit::{Backend, KAFKA_TIMEOUT, LoadTest, Location, Setup, Target, TextArgs, count_in, servers};
 use clap::{Parser, Subcommand};

@@ -12,8 +12,8 @@ use std::{
 
 use anyhow::Context;
 use bench::{
-    BoxError, Check, Class, ExitStatus, Label, Outcome, Report, Rng, RunArgs, RunFacts, Usage, Workload,
-    format::grouped,
+    __private::format::grouped, BoxError, Check, Class, ExitStatus, Label, Outcome, Report, Rng, RunArgs,
+    RunFacts, Usage, Workload,
 };
 use binkit::{Runtime, TextArgs};
 use parking_lot::Mutex;

@@ -12,7 +12,7 @@ use std::{
 };
 
 use backends::Storage;
-use bench::{ExitStatus, Highlight, Report, Usage, format::grouped};
+use bench::{__private::format::grouped, ExitStatus, Highlight, Report, Usage};
 use binkit::LoadRun;
 use exchange::{Exchange, Gateway, Prices, Venue, page::Page};
 use parking_lot::Mutex;

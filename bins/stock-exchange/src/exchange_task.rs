@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
-use bench::format::{grouped, quantity};
+use bench::__private::format::{grouped, quantity};
 use clock::{Clock, PreciseClock, Time};
 use exchange::{Exchange, Outcome, Quote, Trade, Venue, journal::Event, page::Page};
 use parking_lot::Mutex;

@@ -1,6 +1,6 @@
 //! The figures of the load run.
 
-use bench::{Label, Report, format::grouped};
+use bench::{__private::format::grouped, Label, Report};
 
 use crate::{prices::Pace, workload::RunState};
 

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Context;
 use backends::__private::Address;
-use bench::{ExitStatus, Usage, format::parse_count};
+use bench::{__private::format::parse_count, ExitStatus, Usage};
 use binkit::{Runtime, count_in};
 use exchange::{Market, Setup, http::Service as ExchangeService, journal::JournalFile};
 use servicekit::{Server, Service, ServiceArgs};

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use bench::format::parse_count;
+use bench::__private::format::parse_count;
 
 /// The symbols that are traded.
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 
 use std::slice;
 
-use bench::{Check, Label, format::grouped};
+use bench::{__private::format::grouped, Check, Label};
 use binkit::part_of;
 use clock::Time;
 

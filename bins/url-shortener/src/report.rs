@@ -1,8 +1,8 @@
 //! The facts that the load test computes after a run.
 
 use bench::{
+    __private::format::{bytes, quantity},
     Fact, Label, Report,
-    format::{bytes, quantity},
 };
 
 use crate::ledger::{Ledger, URL_LEN};

@@ -1,7 +1,7 @@
 //! The report as a single HTML page, without external files, which is readable without scripts.
 //!
 //! This file assembles the page and writes its header. Each submodule with a function `section` renders one
-//! part. [`page`], [`table`] and [`LinePlot`] build other pages in the same style.
+//! part.
 
 use crate::{ExitStatus, Report};
 
@@ -9,21 +9,19 @@ mod axis;
 mod example;
 mod figures;
 mod latency_table;
-mod line_plot;
+pub(crate) mod line_plot;
 mod markup;
+pub(crate) mod other_pages;
 mod outcomes;
 mod percentiles;
 mod plot;
-mod scale;
+pub(crate) mod scale;
 mod tables;
-mod text;
+pub(crate) mod text;
 mod timeline;
 
-pub use line_plot::{Line, LinePlot};
-pub use scale::Axis;
-pub use text::escape;
 pub(crate) use text::quantile_name;
-use text::{percent, shortened};
+use text::{escape, percent, shortened};
 
 /// Renders `report` as a page that needs no other files.
 ///
@@ -64,33 +62,6 @@ pub fn render(report: &Report) -> String {
     document(&title, &body, &footer)
 }
 
-/// Renders a page in the style of the reports, for results that are no [`Report`]. `title` is plain text.
-/// `body` is HTML, such as `<section>` elements with a [`table`] or a [`LinePlot`].
-#[must_use]
-pub fn page(title: &str, body: &str) -> String {
-    let title = escape(title);
-    document(&title, &format!("<h1>{title}</h1>\n{body}"), "")
-}
-
-/// Renders a table of plain texts, which scrolls if it is too wide. The first cell of a row is its header.
-/// `label` names the table for screen readers.
-#[must_use]
-pub fn table(label: &str, headings: &[&str], rows: &[Vec<String>]) -> String {
-    let headings: Vec<_> = headings.iter().copied().map(escape).collect();
-    let headings: Vec<_> = headings.iter().map(String::as_str).collect();
-
-    let mut body = String::new();
-    for (header, cells) in rows.iter().filter_map(|row| row.split_first()) {
-        body += &format!("<tr><th scope=\"row\">{}</th>", escape(header));
-        for cell in cells {
-            body += &format!("<td>{}</td>", escape(cell));
-        }
-        body += "</tr>\n";
-    }
-
-    markup::table(&escape(label), "", &markup::header_cells(&headings), &body)
-}
-
 /// All arguments are HTML.
 fn document(title: &str, body: &str, footer: &str) -> String {
     format!(
@@ -101,7 +72,7 @@ fn document(title: &str, body: &str, footer: &str) -> String {
          <title>{title}</title>\n<style>\n{STYLE}{plot_style}</style>\n</head>\n\
          <body>\n<main>\n{body}</main>\n{footer}\
          <script>\n{READ_OUT_SCRIPT}</script>\n</body>\n</html>\n",
-        plot_style = LinePlot::STYLE,
+        plot_style = line_plot::LinePlot::STYLE,
     )
 }
 

@@ -1,18 +1,20 @@
 #![doc = include_str!("../README.md")]
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
+#[doc(hidden)]
+pub mod __private;
 mod args;
 pub mod calibrate;
-pub mod compare;
+mod compare;
 mod completed;
 mod config;
 mod disk;
 mod durability;
 mod exit;
-pub mod format;
+mod format;
 mod go_flags;
 mod help;
-pub mod hgrm;
+mod hgrm;
 mod highlight;
 pub mod html;
 mod interrupt;
@@ -24,14 +26,14 @@ mod plan;
 mod process;
 mod recorder;
 mod report;
-pub mod resp;
+mod resp;
 mod rng;
 mod runner;
 mod sampler;
 mod screen;
 mod secret;
 mod short_flags;
-pub mod significance;
+mod significance;
 mod stage;
 mod step;
 mod subcommands;

@@ -63,9 +63,6 @@ pub(crate) const BACKEND: &str = "memory";
 /// under that lock, so wrap large values in an [`Arc`](std::sync::Arc). The `Clone`, `Eq`, `Hash` and `Drop`
 /// implementations of keys and values must not use the cache that contains them.
 ///
-/// The `*_now` methods are synchronous, infallible versions of the [`Store`] methods. They keep working after
-/// [`close`](Store::close), which clears the store.
-///
 /// ```
 /// use cache::{Memory, Policy};
 ///
@@ -155,6 +152,8 @@ pub struct Stats {
     pub weight: u64,
 }
 
+/// Synchronous, infallible versions of the [`Store`] methods, for tests and benchmarks. They keep working after `close`.
+#[doc(hidden)]
 impl<K, V, C: Clock> Memory<K, V, C>
 where
     K: Clone + Eq + Hash,
@@ -262,7 +261,13 @@ where
         let _removed = shard.find(&lookup).and_then(|index| shard.remove(index));
         drop(shard);
     }
+}
 
+impl<K, V, C: Clock> Memory<K, V, C>
+where
+    K: Clone + Eq + Hash,
+    V: Clone,
+{
     /// Removes all cached values and revokes all [leases](crate::slot). The store still remembers recent
     /// invalidations, so it keeps rejecting row versions that a recent write made stale.
     ///

@@ -17,23 +17,43 @@ use backends::{__private::excerpt, RetryClass};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Algorithm {
-    /// A bucket refills with tokens at a steady rate, and each request takes its cost from it. See
-    /// [`token_bucket`](crate::token_bucket).
+    /// A bucket refills with tokens at a steady rate, and each request takes its cost from it.
+    ///
+    /// **Bound.** As long as the clock does not go backwards, a key gets at most `burst + rate * t` tokens in any
+    /// window of length t. For example, it can get `2 * burst` within `burst / rate`. A client that starts with a
+    /// full bucket and sends constantly gets at least `burst + rate * t - 1`.
+    ///
+    /// A refund returns its tokens in full, up to the burst. Within a window, a key can therefore get more than this bound, by
+    /// the tokens that are refunded in it. Its rate in the long run stays the same.
     TokenBucket,
-    /// The generic cell rate algorithm. See [`gcra`](crate::gcra).
+    /// The generic cell rate algorithm. It admits exactly the same requests as the token bucket.
     Gcra,
-    /// Requests fill a bucket that drains at a steady rate. See [`leaky_bucket`](crate::leaky_bucket).
+    /// Requests fill a bucket that drains at a steady rate. It admits exactly the same requests as the token bucket.
     LeakyBucket,
-    /// A leaky bucket that queues requests, and delays each one so that they go ahead at a steady rate. See
-    /// [`leaky_bucket`](crate::leaky_bucket).
+    /// A leaky bucket that queues requests, and delays each one so that they go ahead at a steady rate.
+    ///
+    /// **Bound.** It admits at most `burst + rate * t` tokens in any window of length t. It releases at most `rate * t`
+    /// plus one request, as long as callers wait out their delays. Refunds in the window can add to both.
     LeakyBucketQueue,
-    /// The quota resets at the start of each period. See [`fixed_window`](crate::fixed_window).
+    /// The quota resets at the start of each period.
+    ///
+    /// **Bound.** A key gets at most `tokens` in each window. By sending at the end of one window and the start
+    /// of the next, it can get `2 * tokens` within one period. A client that sends constantly gets all `tokens`
+    /// in every window.
     FixedWindow,
-    /// Estimates a sliding window from the counts of the current and the previous fixed window. See
-    /// [`sliding_window_counter`](crate::sliding_window_counter).
+    /// Estimates a sliding window from the counts of the current and the previous fixed window.
+    ///
+    /// **Bound.** A key gets at most `tokens` in each fixed window. It can get up to `2 * tokens` within one
+    /// period if all of the previous window's requests came at its very end. A new key that sends constantly gets
+    /// all `tokens` in its first window.
+    ///
+    /// **Accuracy.** Bursty traffic gets up to 20 % less than the quota, and a quota of one or two tokens admits
+    /// only half of its rate.
     SlidingWindowCounter,
-    /// Records the time of every allowed request, for an exact sliding window. See
-    /// [`sliding_window_log`](crate::sliding_window_log).
+    /// Records the time of every allowed request, for an exact sliding window.
+    ///
+    /// **Bound.** A key gets at most `tokens` in any window of one period, wherever it starts. A new key that
+    /// sends constantly gets all of them.
     SlidingWindowLog,
 }
 

@@ -5,10 +5,6 @@
 //!
 //! This is the simplest algorithm, and the least strict. The windows of all keys start at the same time.
 //!
-//! **Bound.** A key gets at most `tokens` in each window. By sending at the end of one window and the start
-//! of the next, it can get `2 * tokens` within one period. A client that sends constantly gets all `tokens`
-//! in every window.
-//!
 //! Times are microseconds. A *packed* state is one 64-bit word, which a store can change by compare-and-swap.
 
 use std::time::Duration;

@@ -9,10 +9,6 @@
 //!   overflow is denied. It admits exactly the same requests as a [token bucket](crate::token_bucket).
 //! - As a **queue**, requests wait in the bucket and leave it one after the other, which smooths a burst to
 //!   the rate. The decision says *when* an admitted request may go ahead. The bucket holds `burst` tokens.
-//!
-//! **Bound.** Like the token bucket, the meter admits at most `burst + rate * t` in any window of length t.
-//! The queue releases at most `rate * t` plus one request, as long as callers wait out their delays. Both
-//! can exceed their bound by the tokens that are refunded in the window.
 
 use crate::{
     BucketState, Decision, Quota, QuotaError, Rule,

@@ -7,7 +7,7 @@
 //!
 //! [`RateLimiter`] passes the key and its [`Limit`] to a store. [`Memory`] looks up the key's state, applies
 //! the algorithm, and writes the new state with a compare-and-swap. Each algorithm is a pure function, called
-//! a rule. See [`token_bucket`] for an example.
+//! a rule. [`Algorithm`] describes them.
 //!
 //! The asynchronous calls go through the trait [`Store`]. Redis runs the same rule as a Lua script.
 //! `CqlStore` and `PostgresStore` run it between a read and a conditional write. On Redis and PostgreSQL,
@@ -38,12 +38,12 @@ mod direct;
 mod encoding;
 #[cfg(feature = "fallback")]
 pub mod fallback;
-pub mod fixed_window;
+mod fixed_window;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-pub mod gcra;
+mod gcra;
 mod keyed;
-pub mod leaky_bucket;
+mod leaky_bucket;
 #[cfg(feature = "lease")]
 pub mod lease;
 mod limit;
@@ -73,13 +73,13 @@ pub mod scylla;
     expect(dead_code, reason = "only servers need a keeper")
 )]
 mod semaphore;
-pub mod sliding_window_counter;
-pub mod sliding_window_log;
+mod sliding_window_counter;
+mod sliding_window_log;
 mod store;
 mod sync;
 mod tally;
 mod telemetry;
-pub mod token_bucket;
+mod token_bucket;
 #[cfg(feature = "tower")]
 pub mod tower;
 #[cfg(feature = "wait")]

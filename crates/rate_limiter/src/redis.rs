@@ -38,7 +38,7 @@ mod client;
 mod coalesce;
 mod many;
 mod proxy;
-pub mod script;
+pub(crate) mod script;
 
 /// A store on Redis, Valkey, or a cluster of either.
 ///

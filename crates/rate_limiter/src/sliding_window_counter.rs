@@ -8,13 +8,6 @@
 //! weighting comes from Cloudflare ("How we built rate limiting capable of scaling to millions of domains",
 //! 2017), but is computed here without rounding.
 //!
-//! **Bound.** A key gets at most `tokens` in each fixed window. It can get up to `2 * tokens` within one
-//! period if all of the previous window's requests came at its very end. A new key that sends constantly gets
-//! all `tokens` in its first window.
-//!
-//! **Accuracy.** Bursty traffic gets up to 20 % less than the quota, and a quota of one or two tokens admits
-//! only half of its rate.
-//!
 //! Times are microseconds. A *packed* state is one 64-bit word, which a store can change by compare-and-swap.
 
 use std::time::Duration;

@@ -6,9 +6,6 @@
 //! This is the only algorithm that is exact for trailing windows, and the only one whose state grows with the
 //! quota. It stores 8 bytes for each distinct microsecond in which tokens were taken, and at most `tokens` such
 //! entries per key.
-//!
-//! **Bound.** A key gets at most `tokens` in any window of one period, wherever it starts. A new key that
-//! sends constantly gets all of them.
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -12,13 +12,6 @@
 //!
 //! J. Turner, "New directions in communications", IEEE Communications Magazine 24(10), 1986.
 //!
-//! **Bound.** As long as the clock does not go backwards, a key gets at most `burst + rate * t` tokens in any
-//! window of length t. For example, it can get `2 * burst` within `burst / rate`. A client that starts with a
-//! full bucket and sends constantly gets at least `burst + rate * t - 1`.
-//!
-//! A refund returns its tokens in full, up to the burst. Within a window, a key can therefore get more than this bound, by
-//! the tokens that are refunded in it. Its rate in the long run stays the same.
-//!
 //! The arithmetic is in `bucket.rs`. Times are microseconds. A `word` is a state that is packed into 64 bits.
 
 use std::time::Duration;

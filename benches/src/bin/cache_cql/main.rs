@@ -8,7 +8,7 @@ use std::{
 };
 
 use backends::{__private::cql, Config, Cql};
-use bench::{BoxError, Machine, format};
+use bench::{__private::format, BoxError, Machine};
 use bytes::Bytes;
 use cache::{CqlSource, Source};
 use clap::Parser;

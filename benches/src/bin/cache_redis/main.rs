@@ -7,7 +7,7 @@
 use std::process::ExitCode;
 
 use backends::{Config, Redis};
-use bench::{BoxError, Machine, format};
+use bench::{__private::format, BoxError, Machine};
 use bytes::Bytes;
 use cache::{Cache, Floor, Reads, RedisStore, Row, Source, SourceError, Version};
 use clap::Parser;

@@ -30,7 +30,7 @@ struct Args {
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
     /// Orders and cancellations in a round, of which the last three quarters are timed
-    #[arg(long, value_name = "N", default_value = "400k", value_parser = bench::format::parse_count)]
+    #[arg(long, value_name = "N", default_value = "400k", value_parser = bench::__private::format::parse_count)]
     steps: u64,
     /// Only the mixes whose name contains this
     #[arg(long, value_name = "TEXT", default_value = "")]

@@ -6,7 +6,7 @@
 use std::{process::ExitCode, sync::Arc};
 
 use backends::{Config, Redis};
-use bench::{BoxError, Machine, Rng, format};
+use bench::{__private::format, BoxError, Machine, Rng};
 use clap::Parser;
 use leaderboard::{Board, RedisBoard, Score};
 use peers::server::{self, in_flight, redis_benchmark, row, timed};

@@ -7,7 +7,7 @@
 use std::{process::ExitCode, sync::Arc, time::Duration};
 
 use backends::{Config, Kafka};
-use bench::{BoxError, Machine, format};
+use bench::{__private::format, BoxError, Machine};
 use clap::Parser;
 use peers::server::{self, median};
 use pubsub::{Bus, KafkaBus, Message, Topic};

@@ -3,7 +3,7 @@
 use std::{process::ExitCode, sync::Arc};
 
 use backends::{Config, Redis};
-use bench::{BoxError, Machine, format};
+use bench::{__private::format, BoxError, Machine};
 use bytes::Bytes;
 use clap::Parser;
 use peers::server::{self, in_flight, redis_benchmark, row, timed};

@@ -7,7 +7,7 @@ use clock::{Clock, PreciseClock};
 use governor::{RateLimiter as Governor, clock::Clock as GovernorClock};
 use parking_lot::Mutex;
 use peers::{Case, CaseReport, Effort, Inputs, Outcome, Role, Subject};
-use rate_limiter::{Limit, Memory, RateLimiter, token_bucket::TokenBucket};
+use rate_limiter::{__private::TokenBucket, Limit, Memory, RateLimiter};
 use throttlecrab::{PeriodicStore, RateLimiter as Throttlecrab};
 
 use crate::{

@@ -4,7 +4,7 @@
 
 use std::{fs, process::ExitCode};
 
-use bench::{BoxError, Machine, format};
+use bench::{__private::format, BoxError, Machine};
 use clap::Parser;
 use clock::{Clock, PreciseClock};
 use hdrhistogram::Histogram;

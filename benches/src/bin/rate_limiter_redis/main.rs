@@ -4,14 +4,14 @@
 use std::{fmt::Write as _, process::ExitCode, sync::Arc, time::Duration};
 
 use backends::{Config, Redis};
-use bench::{BoxError, Machine, format};
+use bench::{__private::format, BoxError, Machine};
 use clap::Parser;
 use clock::{Clock, PreciseClock};
 use peers::server::{self, in_flight, median, redis_benchmark};
 use rate_limiter::{
+    __private::script::{self, Operation, Script},
     Algorithm, Limit, Quota, RateLimiter, RedisStore,
     backend::Request,
-    redis::script::{self, Operation, Script},
 };
 use rustix::time::{ClockId, clock_gettime};
 

@@ -5,7 +5,7 @@
 
 use std::{fs, path::PathBuf, process::ExitCode, sync::Arc};
 
-use bench::{BoxError, Machine, Rng, format};
+use bench::{__private::format, BoxError, Machine, Rng};
 use clap::Parser;
 use peers::server::{self, row, timed};
 use tokio::{

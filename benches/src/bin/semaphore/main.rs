@@ -5,7 +5,7 @@
 
 use std::{collections::HashMap, hint::black_box, process::ExitCode, sync::Arc};
 
-use bench::{BoxError, Machine, format};
+use bench::{__private::format, BoxError, Machine};
 use clap::Parser;
 use parking_lot::Mutex;
 use peers::server::{self, in_flight, timed};

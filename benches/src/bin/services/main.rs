@@ -6,7 +6,7 @@
 
 use std::{path::PathBuf, process::ExitCode};
 
-use bench::{BoxError, format};
+use bench::{__private::format, BoxError};
 use clap::Parser;
 use peers::server::row;
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use backends::{Config, Redis, Scheme};
-use bench::{BoxError, Machine, format};
+use bench::{__private::format, BoxError, Machine};
 use clap::Parser;
 use peers::server::{self, compare};
 

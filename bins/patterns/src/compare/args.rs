@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::Context;
-use bench::{ExitStatus, Screen, Survives, format::parse_duration, positive_duration};
+use bench::{__private::format::parse_duration, ExitStatus, Screen, Survives, positive_duration};
 use clap::value_parser;
 use tracekit::TraceArgs;
 

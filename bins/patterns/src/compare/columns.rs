@@ -3,7 +3,7 @@
 //! A [`Row`] is one choice of a pattern on one backend. It runs once in each *round*, and its [`Figures`] are
 //! the medians over the rounds. A *measure* is a number that a report lists by an id, such as `hit_rate`.
 
-use bench::format::{bytes, grouped, nanos, quantity};
+use bench::__private::format::{bytes, grouped, nanos, quantity};
 
 use super::{
     backend::Kind,

@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 
-use bench::{
+use bench::__private::{
     format::{nanos, quantity},
     html::{self, Line, LinePlot, escape},
 };

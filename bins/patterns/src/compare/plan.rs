@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use bench::{
+    __private::format::{command_line, seconds},
     Survives, Usage,
-    format::{command_line, seconds},
 };
 
 use super::{

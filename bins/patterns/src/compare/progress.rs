@@ -7,8 +7,8 @@ use std::{
 };
 
 use bench::{
+    __private::format::{quantity, unwrapped},
     Progress as Style,
-    format::{quantity, unwrapped},
 };
 use clock::{Clock, PreciseClock, Time};
 

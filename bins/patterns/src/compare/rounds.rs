@@ -6,7 +6,7 @@
 //!
 //! Each case has its own private servers, so no case meets the data of another.
 
-use bench::{Report, Survives, format::command_line};
+use bench::{__private::format::command_line, Report, Survives};
 
 use super::{
     case::{RunningCase, Shared},

@@ -6,8 +6,8 @@
 use std::{str::FromStr, time::Duration};
 
 use bench::{
+    __private::format::{nanos, parse_duration},
     Report,
-    format::{nanos, parse_duration},
 };
 use serde::Serialize;
 

@@ -8,7 +8,7 @@
 use std::{ffi::OsString, fs, io, path::Path, process::Stdio};
 
 use anyhow::ensure;
-use bench::{ExitStatus, Usage, format::grouped};
+use bench::{__private::format::grouped, ExitStatus, Usage};
 use binkit::table::{Column, Role};
 use serde_json::Value;
 

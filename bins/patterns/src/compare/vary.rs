@@ -3,7 +3,7 @@
 //! The plan has a case for each value, variant and backend. Each value goes to the command as the user wrote
 //! it. We also read it as a number, but only to plot it, to export it and to find duplicates.
 
-use bench::format::{parse_count, parse_duration, parse_share};
+use bench::__private::format::{parse_count, parse_duration, parse_share};
 use clap::{Arg, Command};
 use serde::Serialize;
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use bench::{Rng, format::percent};
+use bench::{__private::format::percent, Rng};
 use testkit::{Trials, tests};
 
 use self::short_report::{ShortReport, numbers_in};

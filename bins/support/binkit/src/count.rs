@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use bench::format::parse_count;
+use bench::__private::format::parse_count;
 
 /// Parses a count within a range, like `10M`, for flags: `value_parser = count_in::<u32>(1..=1_000)`.
 #[must_use = "this only makes a parser"]

@@ -1,6 +1,6 @@
 //! Prints the report of a binary, in its short form unless `--details` is given.
 
-use bench::{ExitStatus, Highlight, Output, Report, format::grouped};
+use bench::{__private::format::grouped, ExitStatus, Highlight, Output, Report};
 
 use crate::Measured;
 

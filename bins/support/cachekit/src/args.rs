@@ -7,8 +7,8 @@ use std::{str::FromStr, sync::Arc, time::Duration};
 
 use anyhow::Context;
 use bench::{
+    __private::format::{parse_count, parse_duration, parse_share, seconds},
     Fact, Label, Report,
-    format::{parse_count, parse_duration, parse_share, seconds},
 };
 use binkit::{Backend, count_in};
 use cache::{Builder, Cache, Memory, MemoryStats, Policy};

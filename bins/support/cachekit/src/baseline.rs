@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bench::{
+    __private::format::{nanos, quantity},
     Amount, BoxError, Class, Config, Fact, Label, Machine, Measurement, MeasurementUnit, Outcome, Pacing,
     Report, Rng, Workload,
-    format::{nanos, quantity},
 };
 
 /// The baseline takes a tenth of the time of the run, within these bounds.

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use bench::format::unwrapped;
+use bench::__private::format::unwrapped;
 
 /// Returns to the start of the line, and erases it.
 const ERASE_LINE: &str = "\r\x1b[K";

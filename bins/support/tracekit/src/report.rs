@@ -1,8 +1,8 @@
 //! The results of a replay: as text, as JSON, and as a page.
 
 use bench::{
+    __private::html::{self, escape},
     Output, Screen,
-    html::{self, escape},
 };
 use binkit::table::{self, Column, Role};
 use serde::Serialize;

@@ -1,6 +1,6 @@
 //! What was read from a trace, and what was left out.
 
-use bench::format::grouped;
+use bench::__private::format::grouped;
 use serde::{Serialize, Serializer};
 use table::__private::Line;
 

@@ -1,7 +1,7 @@
 //! Shows the text of a trace. Whoever sent the requests has chosen it, so none of it may reach a terminal as a
 //! command.
 
-use bench::format::grouped;
+use bench::__private::format::grouped;
 
 /// The most characters of a key or a line that are shown.
 const MAX_SHOWN: usize = 60;

@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use bench::{RunArgs, format::grouped};
+use bench::{__private::format::grouped, RunArgs};
 use table::__private::{Cells, Format, Line, Log};
 
 use crate::{

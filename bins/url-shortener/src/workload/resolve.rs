@@ -12,8 +12,8 @@ use std::{
 };
 
 use bench::{
-    BoxError, Check, Class, Durability, Keys, Label, Measurement, Outcome, Rng, RunFacts, Workload,
-    format::grouped,
+    __private::format::grouped, BoxError, Check, Class, Durability, Keys, Label, Measurement, Outcome, Rng,
+    RunFacts, Workload,
 };
 use url_shortener::{ClickTotals, Code, Shortener};
 

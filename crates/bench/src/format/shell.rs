@@ -5,7 +5,8 @@
 ///
 /// ```
 /// let words = ["--url", "redis://ann:secret@host", "--quota", "10/s burst 5"];
-/// assert_eq!(bench::format::command_line(&words), "--url redis://host --quota '10/s burst 5'");
+/// let line = bench::__private::format::command_line(&words);
+/// assert_eq!(line, "--url redis://host --quota '10/s burst 5'");
 /// ```
 #[must_use]
 pub fn command_line(words: &[impl AsRef<str>]) -> String {

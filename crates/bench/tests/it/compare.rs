@@ -1,11 +1,13 @@
 //! Comparisons between reports.
 
 use bench::{
+    __private::{
+        compare::{Comparison, Measure, Verdict, in_common_unit},
+        significance::Criterion,
+    },
     Amount, Config, ExitStatus, Machine, Pacing, Progress, Report, Unit,
     calibrate::Noop,
-    compare::{Comparison, Measure, Verdict, in_common_unit},
     run,
-    significance::Criterion,
 };
 use clock::PreciseClock;
 

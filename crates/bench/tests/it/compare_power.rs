@@ -4,11 +4,9 @@
 //! Equal runs are called different in 0.23 % of the cases. A difference of 5 % is found in 96 % by CPU time
 //! over 20 s, and in 100 % by throughput over 60 s. `--nocapture` prints these shares.
 
-use std::fs;
-use std::path::Path;
-use std::thread;
+use std::{fs, path::Path, thread};
 
-use bench::significance::{Criterion, Difference, Finding, Reason, Samples, difference};
+use bench::__private::significance::{Criterion, Difference, Finding, Reason, Samples, difference};
 use testkit::SplitMix64;
 
 /// Of 10,000 pairs drawn from the same recording, at most 1 % may be reported as different.

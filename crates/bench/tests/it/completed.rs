@@ -6,8 +6,8 @@ use std::{
 };
 
 use bench::{
-    BoxError, Class, Completion, ExitStatus, Invariant, Outcome, Report, Rng, RunArgs, RunFacts, Stage, Unit,
-    Workload, compare::in_common_unit,
+    __private::compare::in_common_unit, BoxError, Class, Completion, ExitStatus, Invariant, Outcome, Report,
+    Rng, RunArgs, RunFacts, Stage, Unit, Workload,
 };
 use clap::Parser;
 

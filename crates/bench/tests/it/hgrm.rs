@@ -1,9 +1,11 @@
 //! Compares `write_hgrm` with golden files of the Java class.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
-use bench::hgrm::write_hgrm;
+use bench::__private::hgrm::write_hgrm;
 use hdrhistogram::Histogram;
 use testkit::SplitMix64;
 

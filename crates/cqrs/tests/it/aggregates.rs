@@ -6,8 +6,8 @@ use std::{
 };
 
 use cqrs::{
-    Aggregate, Aggregates, CommandError, CommandId, ErrorKind, EventError, Memory, NewEvents, Scenario,
-    Snapshot, StreamId, backend::CheckpointStore,
+    Aggregate, Aggregates, CommandError, CommandId, ErrorKind, EventError, EventStore as _, Memory,
+    NewEvents, Scenario, Snapshot, StreamId, backend::CheckpointStore,
 };
 
 use crate::{
@@ -226,7 +226,8 @@ async fn direct_writes_to_the_store_are_seen() {
         .add(&[Happened::Deposited(10)], Some(CommandId::from_text("bonus")))
         .unwrap();
     store
-        .append_now(&StreamId::new("account", "a").unwrap(), 1, &events)
+        .append(&StreamId::new("account", "a").unwrap(), 1, &events)
+        .await
         .unwrap();
     assert_eq!(
         accounts

@@ -82,7 +82,7 @@ async fn events_of_every_release_are_read() {
 
     events.add(&old, None).unwrap();
     events.add(&[Paid(42)], None).unwrap();
-    store.append_now(&stream, 0, &events).unwrap();
+    store.append(&stream, 0, &events).await.unwrap();
 
     let batch = store.read(&stream, 0, 10).await.unwrap();
     let read: Vec<_> = batch.iter().map(|event| event.decode::<Paid>()).collect();

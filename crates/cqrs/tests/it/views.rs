@@ -9,9 +9,10 @@ use std::{
 };
 
 use cqrs::{
-    Aggregates, Checkpoint, ErrorKind, EventError, Feed, Memory, NewEvents, Position, Projection, Recorded,
-    StreamId, View,
+    Aggregates, Checkpoint, ErrorKind, EventError, EventStore as _, Feed, Memory, NewEvents, Position,
+    Projection, Recorded, StreamId, View,
 };
+use futures_util::FutureExt as _;
 
 use crate::{
     bank::{Account, Balances, BankCommand, Happened, SOON},
@@ -214,7 +215,13 @@ async fn a_model_is_rebuilt_while_others_read_and_write() {
 
     let all: Checkpoint = (0..Memory::SHARDS)
         .map(|shard| {
-            let batch = |after| store.read_shard_now(shard, after, 10_000).unwrap();
+            let batch = |after| {
+                store
+                    .read_shard(shard, after, 10_000)
+                    .now_or_never()
+                    .unwrap()
+                    .unwrap()
+            };
             let mut last = Position { shard, number: 0 };
             while let Some(event) = batch(last.number).last() {
                 last = event.position();
@@ -245,7 +252,12 @@ impl Projection for Endless {
                 .add(&[Happened::Deposited(1), Happened::Deposited(1)], None)
                 .unwrap();
             let stream = StreamId::new("account", "a").unwrap();
-            self.version = store.append_now(&stream, self.version, &events).unwrap().version;
+            self.version = store
+                .append(&stream, self.version, &events)
+                .now_or_never()
+                .unwrap()
+                .unwrap()
+                .version;
         } else {
             (0..50).try_for_each(|_| event.decode::<Happened>().map(drop))?;
         }
@@ -383,13 +395,21 @@ async fn read_after_waits_for_the_history_of_other_streams() {
     let mut history = NewEvents::new();
     history.add(&vec![Happened::Deposited(1); 5_000], None).unwrap();
     let bob = StreamId::new("account", "bob").unwrap();
-    let old = link.store().append_now(&bob, 0, &history).unwrap().position;
+    let old = link
+        .store()
+        .append(&bob, 0, &history)
+        .now_or_never()
+        .unwrap()
+        .unwrap()
+        .position;
 
     // Each process assigns names to shards in its own way.
     let shard_of = |key: &String| {
         let stream = StreamId::new("account", key).unwrap();
         Memory::new()
-            .append_now(&stream, 0, &history)
+            .append(&stream, 0, &history)
+            .now_or_never()
+            .unwrap()
             .unwrap()
             .position
             .shard

@@ -5,13 +5,9 @@ use std::{fmt::Debug, time::Duration};
 
 use proptest::prelude::*;
 use rate_limiter::{
+    __private::{FixedWindow, LeakyBucketQueue, SlidingWindowCounter, SlidingWindowLog, TokenBucket},
     Decision, Quota,
     backend::{Rule, State},
-    fixed_window::FixedWindow,
-    leaky_bucket::LeakyBucketQueue,
-    sliding_window_counter::SlidingWindowCounter,
-    sliding_window_log::SlidingWindowLog,
-    token_bucket::TokenBucket,
 };
 
 /// The decision on a request of `cost` according to the definition.

@@ -57,7 +57,10 @@ fn measure(args: &Args) -> Result<ExitStatus, Error> {
             if *subject == "SQLite" && ratio.median < BAR {
                 status = ExitStatus::Threshold;
             }
-            text += &format!(" {}/s; {ratio} |", bench::format::quantity(Spread::of(of).median));
+            text += &format!(
+                " {}/s; {ratio} |",
+                bench::__private::format::quantity(Spread::of(of).median)
+            );
         }
         text += "\n";
     }

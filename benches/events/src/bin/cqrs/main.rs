@@ -28,7 +28,7 @@ struct Args {
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u64).range(1..))]
     rounds: u64,
     /// Commands in a measurement
-    #[arg(long, value_name = "N", default_value = "200k", value_parser = bench::format::parse_count)]
+    #[arg(long, value_name = "N", default_value = "200k", value_parser = bench::__private::format::parse_count)]
     commands: u64,
     /// Run only this measurement. Each one runs in a separate process, because its data would slow down the
     /// next one

@@ -10,7 +10,7 @@ use std::{
 };
 
 use backends::Disk;
-use bench::{ExitStatus, format::parse_count};
+use bench::{__private::format::parse_count, ExitStatus};
 use clap::Parser;
 use clock::{Clock, PreciseClock};
 use event_peers::{Error, OnDisk, Spread};

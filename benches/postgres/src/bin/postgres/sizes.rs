@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use backends::Postgres;
-use bench::format::quantity;
+use bench::__private::format::quantity;
 use streams::{Consumer, Options, PostgresStream, Record, Stream as _};
 use tokio::{sync::Semaphore, time::Instant};
 

@@ -3,8 +3,8 @@
 use std::{fmt, fs};
 
 use bench::{
+    __private::format::{grouped, nanos, percent, quantity},
     Latency, Report,
-    format::{grouped, nanos, percent, quantity},
 };
 use clock::{Clock, PreciseClock};
 use testkit::Scratch;

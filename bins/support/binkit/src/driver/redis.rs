@@ -34,7 +34,7 @@ impl Driver for RedisDriver {
         const PAYLOAD: usize = 16;
 
         let in_flight = run.concurrency.saturating_mul(batch);
-        let measured = bench::resp::gets(target.server()?, PAYLOAD, in_flight, batch);
+        let measured = bench::__private::resp::gets(target.server()?, PAYLOAD, in_flight, batch);
         Ok(ceiling_or_note(measured))
     }
 }

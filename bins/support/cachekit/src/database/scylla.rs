@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use backends::Cql;
-use bench::format::grouped;
+use bench::__private::format::grouped;
 use bytes::Bytes;
 use cache::{
     Source,

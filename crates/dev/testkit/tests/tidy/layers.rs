@@ -33,7 +33,7 @@ fn layer(directory: &str) -> Layer {
     match directory {
         "crates/clock" | "crates/backends" => Layer::Base,
         "crates/filters" => Layer::Filters,
-        "crates/case_studies/table" => Layer::Table,
+        "crates/table" => Layer::Table,
         "crates/case_studies/service" => Layer::Service,
         "crates/case_studies" => Layer::Facade,
         _ if directory.starts_with("crates/case_studies/") => Layer::CaseStudy,
@@ -162,7 +162,7 @@ fn services_import_what_they_share_but_not_each_other() {
     let exchange = ("exchange", "crates/case_studies/exchange");
     let leaderboard = ("leaderboard", "crates/case_studies/leaderboard");
     let service = ("service", "crates/case_studies/service");
-    let table = ("table", "crates/case_studies/table");
+    let table = ("table", "crates/table");
     let tracekit = ("tracekit", "bins/support/tracekit");
     let servicekit = ("servicekit", "bins/support/servicekit");
     let cache = ("cache", "crates/cache");

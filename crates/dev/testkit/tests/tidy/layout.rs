@@ -13,7 +13,7 @@ use crate::{
 const MAX_LINES: usize = 800;
 
 /// Crates that are neither a pattern nor a case study.
-const OTHERS: [&str; 5] = ["clock", "backends", "filters", "bench", "launcher"];
+const OTHERS: [&str; 6] = ["clock", "backends", "filters", "bench", "launcher", "table"];
 
 /// The files that every pattern crate has, so that all crates are organised alike.
 const PATTERN_FILES: [&str; 8] = [

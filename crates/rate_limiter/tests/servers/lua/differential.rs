@@ -5,10 +5,12 @@
 use std::{collections::VecDeque, env, io, time::Duration};
 
 use rate_limiter::{
+    __private::{
+        WindowState,
+        script::{self, Operation, Script},
+    },
     Algorithm, Decision, Limit, Quota,
     backend::{BucketState, Request},
-    fixed_window::WindowState,
-    redis::script::{self, Operation, Script},
 };
 use testkit::SplitMix64;
 

@@ -5,14 +5,12 @@
 use std::{collections::VecDeque, time::Duration};
 
 use rate_limiter::{
+    __private::{
+        CounterState, FixedWindow, LeakyBucketQueue, LogState, SlidingWindowCounter, SlidingWindowLog,
+        TokenBucket, WindowState, script::Operation,
+    },
     Algorithm, Decision, Limit, Part,
     backend::{BucketState, LimitState, Request, Response, Rule},
-    fixed_window::{FixedWindow, WindowState},
-    leaky_bucket::LeakyBucketQueue,
-    redis::script::Operation,
-    sliding_window_counter::{CounterState, SlidingWindowCounter},
-    sliding_window_log::{LogState, SlidingWindowLog},
-    token_bucket::TokenBucket,
 };
 
 /// The value of a key.
