@@ -95,7 +95,7 @@ impl Limiter {
     }
 
     /// Takes the tokens that earlier owners of `queue` have used.
-    pub(crate) async fn restore(&self, queue: &dyn Queue) -> backends::Result<()> {
+    pub(crate) async fn restore(&self, queue: &Queue) -> backends::Result<()> {
         let names: Vec<_> = self.parts.lock().iter().map(|part| part.name.clone()).collect();
 
         for (index, name) in names.iter().enumerate() {
@@ -108,7 +108,7 @@ impl Limiter {
     }
 
     /// Stores the usage that has changed. Cancel safe.
-    async fn save(&self, queue: &dyn Queue) -> backends::Result<()> {
+    async fn save(&self, queue: &Queue) -> backends::Result<()> {
         let unsaved: Vec<_> = {
             let parts = self.parts.lock();
             let parts = parts.iter().enumerate();
@@ -157,7 +157,7 @@ impl Guard for Limiter {
 }
 
 /// Stores the usage of `limiters`.
-pub(crate) async fn save(limiters: &[Arc<Limiter>], queue: &dyn Queue) -> backends::Result<()> {
+pub(crate) async fn save(limiters: &[Arc<Limiter>], queue: &Queue) -> backends::Result<()> {
     for limiter in limiters {
         limiter.save(queue).await?;
     }
@@ -165,7 +165,7 @@ pub(crate) async fn save(limiters: &[Arc<Limiter>], queue: &dyn Queue) -> backen
 }
 
 /// Stores the usage of `limiters` until the future is dropped.
-pub(crate) async fn keep_saving(limiters: &[Arc<Limiter>], queue: &dyn Queue) {
+pub(crate) async fn keep_saving(limiters: &[Arc<Limiter>], queue: &Queue) {
     let mut ticks = interval(SAVE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
@@ -304,7 +304,6 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use clock::{ManualClock, Time};
-    use notification::Memory;
 
     use super::*;
 
@@ -312,14 +311,14 @@ mod tests {
 
     /// The owners of one queue, one after the other. The clock starts at noon of 1 July 2026, in UTC.
     struct Owners {
-        queue: Memory,
+        queue: Queue,
         clock: ManualClock,
     }
 
     impl Owners {
         fn new() -> Self {
             Self {
-                queue: Memory::new(),
+                queue: Queue::default(),
                 clock: ManualClock::at(Time::ZERO + Duration::from_secs(1_782_907_200)),
             }
         }

@@ -16,7 +16,7 @@ use crate::remote_queue::RemoteQueue;
 pub(crate) const COUNT: u64 = 16;
 
 /// Adds the probes to a new queue.
-pub(crate) async fn add(queue: &ServerQueue) -> backends::Result<()> {
+pub(crate) async fn add(queue: &Queue) -> backends::Result<()> {
     /// Twice the longest run.
     const DELAY: Duration = Duration::from_hours(60 * 24);
 
@@ -50,7 +50,7 @@ async fn take_over(server: &RemoteQueue, queue: &ServerQueue) -> anyhow::Result<
 
     let options = server.options()?.clock(std::sync::Arc::new(PreciseClock::new()));
     let successor = options.open().await?;
-    let counts = successor.counts().await;
+    let counts = successor.queue().counts().await;
     successor.hand_over().await;
     Ok(counts?.open)
 }

@@ -15,8 +15,8 @@ use binkit::Runtime;
 use clap::Args;
 use clock::{Clock, WallClock};
 use notification::{
-    Category, Center, Channel, Disk, Links, Memory, Queue, RecipientId, Recipients, ServerQueue, Settings,
-    Templates, VapidKey, backend::RecipientStore, web::Site,
+    Category, Center, Channel, Disk, Links, Queue, RecipientId, Recipients, ServerQueue, Settings, Templates,
+    VapidKey, backend::RecipientStore, web::Site,
 };
 use service::PublicUrl;
 use servicekit::{Server, Service, ServiceArgs};
@@ -217,7 +217,7 @@ impl Running {
 
 /// The data of the service.
 struct ServiceData {
-    queue: Arc<dyn Queue>,
+    queue: Queue,
     recipients: Arc<Recipients>,
 }
 
@@ -244,9 +244,12 @@ impl OpenQueue {
         let key = match self {
             Self::Memory => VapidKey::from_pkcs8(&VapidKey::generate()?)?,
             Self::Disk(_, disk) => load_or_create_push_key(disk.directory())?,
-            Self::Server(queue) => {
+            Self::Server(server) => {
                 // The new key is stored only if the queue has none yet, so all processes use the same one.
-                let stored = queue.get_or_insert("vapid", &VapidKey::generate()?).await?;
+                let stored = server
+                    .queue()
+                    .get_or_insert("vapid", &VapidKey::generate()?)
+                    .await?;
                 VapidKey::from_pkcs8(&stored)?
             }
         };
@@ -362,26 +365,26 @@ impl ServeArgs {
     async fn load_data(&self, open_queue: &OpenQueue, clock: &Arc<dyn Clock>) -> anyhow::Result<ServiceData> {
         let (categories, renames) = self.parse_categories();
 
-        let queue: Arc<dyn Queue>;
+        let queue: Queue;
         let mut store: Arc<dyn RecipientStore>;
         match open_queue {
             OpenQueue::Memory => {
                 return Ok(ServiceData {
-                    queue: Arc::new(Memory::with(self.settings(), Arc::clone(clock))),
+                    queue: Queue::in_memory(self.settings(), Arc::clone(clock)),
                     recipients: Arc::new(Recipients::new(categories)?),
                 });
             }
             OpenQueue::Disk(disk, _) => {
-                queue = Arc::new(disk.clone());
+                queue = disk.queue().clone();
                 store = Arc::new(disk.clone());
             }
             OpenQueue::Server(remote) => {
-                queue = Arc::new(remote.clone());
+                queue = remote.queue().clone();
                 store = Arc::new(remote.clone());
             }
         }
 
-        self.channels.check_servers(&*queue).await?;
+        self.channels.check_servers(&queue).await?;
         let mut has_had_recipients = queue.counts().await.map(|counts| counts.open + counts.dead > 0)?;
 
         // `--people-url` moves the recipients to a database of their own. It is opened last, since that
@@ -418,7 +421,7 @@ impl ServeArgs {
         let public_url = server.access().public_url();
         let links = Links::open(public_url.as_str(), &queue).await?;
         let builder = Center::builder(Arc::clone(&recipients))
-            .queue(Arc::clone(&queue))
+            .queue(queue.clone())
             .clock(clock);
 
         let channels = if self.demo {
@@ -435,7 +438,7 @@ impl ServeArgs {
 
         let limiters = channels.limiters();
         let builder = channels.add_providers(builder, &recipients, templates, &links, push_key, &limiters)?;
-        channels.save_servers(&*queue).await?;
+        channels.save_servers(&queue).await?;
 
         // Messages that are only recorded use up no quota of a server.
         let sending = Channel::ALL.into_iter().zip(limiters);
@@ -443,7 +446,7 @@ impl ServeArgs {
             .filter_map(|(channel, limiter)| limiter.filter(|_| channels.has_server(channel)))
             .collect();
         for limiter in &limiters {
-            limiter.restore(&*queue).await?;
+            limiter.restore(&queue).await?;
         }
 
         let center = builder.start()?;

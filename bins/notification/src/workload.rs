@@ -57,7 +57,7 @@ pub(crate) struct NotifyWorkload {
 pub(crate) struct RunState {
     pub(crate) load: Load,
     pub(crate) ledger: Arc<Ledger>,
-    queue: Arc<dyn Queue>,
+    queue: Queue,
     /// The same queue, if it is on a server.
     remote: Option<Remote>,
     recipients: Arc<Recipients>,
@@ -140,7 +140,7 @@ impl Load {
 impl RunState {
     pub(crate) fn new(
         load: Load,
-        queue: Arc<dyn Queue>,
+        queue: Queue,
         remote: Option<Remote>,
         ledger: Ledger,
     ) -> backends::Result<Self> {
@@ -171,7 +171,7 @@ impl RunState {
         }
 
         let mut builder = Center::builder(Arc::clone(&self.recipients))
-            .queue(Arc::clone(&self.queue))
+            .queue(self.queue.clone())
             .clock(Arc::new(PreciseClock::new()))
             .timeout(Duration::from_millis(200))
             .backoff(
@@ -392,7 +392,7 @@ impl Workload for NotifyWorkload {
                 }
                 // While the queue is full, `room` waits for free capacity.
                 Err(error) if error.kind() == ErrorKind::Overloaded => {
-                    center.queue().wait_for_capacity().await
+                    center.queue().wait_for_capacity().await;
                 }
                 Err(error) => return Err(error),
             }
@@ -454,7 +454,7 @@ impl Workload for NotifyWorkload {
 
 #[cfg(test)]
 mod tests {
-    use notification::{Faults, Memory, Settings};
+    use notification::{Faults, Settings};
 
     use super::*;
     use crate::ledger::Timed;
@@ -468,7 +468,7 @@ mod tests {
                 backlog,
                 reminders: false,
             };
-            let queue = Arc::new(Memory::with(Settings::default(), Arc::new(PreciseClock::new())));
+            let queue = Queue::in_memory(Settings::default(), Arc::new(PreciseClock::new()));
             let ledger = Ledger::new(1_000, Faults::default(), Timed::Critical);
             let state = Arc::new(RunState::new(load, queue, None, ledger).unwrap());
 

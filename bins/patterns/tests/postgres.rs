@@ -7,7 +7,7 @@ use std::{assert_matches, fs, process::ExitCode};
 use backends::{Config, Postgres, tokio_postgres_0_7::tokio_postgres::Client};
 use cache::{PostgresSource, Source as _};
 use cqrs::{EventStore as _, NewEvents, StreamId};
-use notification::{Queue, ServerQueue};
+use notification::ServerQueue;
 use rate_limiter::{Limit, RateLimiter};
 use saga::{Engine, HandlerResult, Key, PostgresBarrier, PostgresLog, Saga, SagaLog as _, SagaOutcome, Step};
 use streams::{Consumer, Options, PostgresStream, Record, Stream as _};
@@ -84,7 +84,7 @@ async fn run(program: &str) -> Result<(), Failed> {
     assert!(!streams::inbox::InboxStore::contains(&inbox, id).await?);
 
     let queue = ServerQueue::postgres(app.clone(), "main")?.open().await?;
-    assert_eq!(*queue.get_or_insert("key", b"secret").await?, *b"secret");
+    assert_eq!(*queue.queue().get_or_insert("key", b"secret").await?, *b"secret");
     queue.remove().await?;
 
     let links = Shortener::builder(Links::open(app.clone(), "short").await?).build();

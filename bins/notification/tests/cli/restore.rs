@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use notification::{Category, Channel, Disk, Links, Queue, RecipientId, Recipients, Settings};
+use notification::{Category, Channel, Disk, Links, RecipientId, Recipients, Settings};
 use serde_json::{Value, json};
 use testkit::{Backend, Scratch, Test, Trials, block_on, manual, tests};
 
@@ -68,8 +68,8 @@ fn the_link_of_a_lost_recipient_unsubscribes_nobody_else() {
 
 async fn links(directory: &Path) -> Links {
     let disk = backends::Disk::open(directory).await.unwrap();
-    let queue = Disk::open(disk, Settings::default(), Arc::new(clock::WallClock))
+    let disk = Disk::open(disk, Settings::default(), Arc::new(clock::WallClock))
         .await
         .unwrap();
-    Links::new("", queue.secret([7; 32]).await.unwrap())
+    Links::new("", disk.queue().secret([7; 32]).await.unwrap())
 }

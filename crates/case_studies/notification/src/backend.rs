@@ -1,8 +1,7 @@
-//! What the author of another storage implements, and the [`Wait`] of a provider.
+//! What the author of another store of recipients implements, the types with which a worker takes and settles
+//! the messages of a [`Queue`](crate::Queue), and the [`Wait`] of a provider.
 //!
-//! A [`Queue`](crate::Queue) keeps notifications until their delivery has ended, and a [`RecipientStore`] keeps
-//! recipients. [`Builder::queue`](crate::Builder::queue) and [`Recipients::open`](crate::Recipients::open)
-//! take them.
+//! A [`RecipientStore`] keeps recipients. [`Recipients::open`](crate::Recipients::open) takes one.
 
 pub use crate::{
     provider::Wait,

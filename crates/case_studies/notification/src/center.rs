@@ -24,6 +24,8 @@ use crate::{
 mod builder;
 mod dispatcher;
 mod recent;
+#[cfg(test)]
+mod slow_writes;
 mod throttle;
 mod worker;
 
@@ -271,8 +273,8 @@ impl Center {
 
     /// The queue, for everything that is done with a notification after it was accepted.
     #[must_use]
-    pub fn queue(&self) -> &dyn Queue {
-        &*self.0.dispatcher.queue
+    pub fn queue(&self) -> &Queue {
+        &self.0.dispatcher.queue
     }
 
     /// The recipients.

@@ -1,7 +1,6 @@
 //! A queue in a directory of this machine. It is stored in SQLite; `rows` has the tables.
 //!
-//! `JournaledQueue` runs the queue in memory, and passes each change to a `Journal`. This file has the
-//! journal for SQLite.
+//! A `Queue` runs in memory, and passes each change to a `Journal`. This file has the journal for SQLite.
 
 use std::{fs::File, sync::Arc};
 
@@ -11,10 +10,10 @@ use service::ownership;
 
 use crate::{
     delivery_queue::{Change, Entry},
-    journaled_queue::{Inserted, Journal, JournaledQueue, NewEntry, PendingWrite, RETRY_DELAY},
+    journal::{Inserted, Journal, NewEntry, PendingWrite, RETRY_DELAY},
     notification::RecipientId,
     provider::BoxFuture,
-    queue::Settings,
+    queue::{Queue, Settings},
     recipient_store::{RecipientRecord, RecipientStore},
 };
 
@@ -40,16 +39,18 @@ pub(super) const LOCK: &str = "notification.lock";
 /// let directory = backends::Disk::open("./data").await?;
 /// let disk = Arc::new(Disk::open(directory, Settings::default(), Arc::new(clock::WallClock)).await?);
 /// let recipients = Recipients::open([Category::new("news")], disk.clone()).await?;
-/// let builder = Center::builder(Arc::new(recipients)).queue(disk);
+/// let builder = Center::builder(Arc::new(recipients)).queue(disk.queue().clone());
 /// # Ok(())
 /// # }
 /// ```
 #[derive(Clone, Debug)]
-pub struct Disk(pub(super) JournaledQueue<DiskJournal>);
+pub struct Disk {
+    queue: Queue,
+    directory: backends::Disk,
+}
 
 /// Writes the changes of the queue in memory to SQLite.
-#[derive(Debug)]
-pub(super) struct DiskJournal {
+struct DiskJournal {
     directory: backends::Disk,
     /// The lock file, which keeps other processes from opening the queue. The system releases the lock when
     /// the file is closed, even if the process dies.
@@ -75,14 +76,17 @@ impl Disk {
         let stored = directory.read("open", rows::load).await?;
 
         let journal = DiskJournal {
-            directory,
+            directory: directory.clone(),
             _lock: lock,
         };
-        Ok(Self(JournaledQueue::new(journal, settings, clock, stored)))
+        let queue = Queue::durable(Arc::new(journal), settings, clock, stored);
+        Ok(Self { queue, directory })
     }
 
-    fn directory(&self) -> &backends::Disk {
-        &self.0.journal.directory
+    /// The queue, for [`Builder::queue`](crate::Builder::queue). A clone of it keeps the lock of the directory.
+    #[must_use]
+    pub fn queue(&self) -> &Queue {
+        &self.queue
     }
 }
 
@@ -165,7 +169,7 @@ async fn store_with_retries(directory: backends::Disk, op: &'static str, changes
 impl RecipientStore for Disk {
     fn load(&self, from: RecipientId, max: usize) -> BoxFuture<'_, Result<Vec<RecipientRecord>>> {
         Box::pin(async move {
-            self.directory()
+            self.directory
                 .read("load", move |connection| {
                     rows::load_recipients(connection, from, max)
                 })
@@ -179,15 +183,15 @@ impl RecipientStore for Disk {
                 .iter()
                 .try_for_each(|record| rows::save_recipient(connection, record))
         };
-        Box::pin(self.directory().write("save", save))
+        Box::pin(self.directory.write("save", save))
     }
 
     fn load_category_names(&self) -> BoxFuture<'_, Result<Option<String>>> {
-        Box::pin(self.directory().read("load", rows::load_category_names))
+        Box::pin(self.directory.read("load", rows::load_category_names))
     }
 
     fn save_category_names(&self, names: String) -> BoxFuture<'_, Result<()>> {
         let save = move |connection: &_| rows::save_category_names(connection, &names);
-        Box::pin(self.directory().write("save", save))
+        Box::pin(self.directory.write("save", save))
     }
 }

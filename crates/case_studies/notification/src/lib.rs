@@ -48,11 +48,13 @@ mod http_client;
 mod idempotency;
 #[cfg(feature = "http")]
 mod idn;
-#[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
-mod journaled_queue;
+#[cfg_attr(
+    not(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres")),
+    allow(dead_code, reason = "only durable queues use it")
+)]
+mod journal;
 #[cfg(feature = "http")]
 mod link;
-mod memory;
 mod named;
 mod notification;
 mod open;
@@ -102,7 +104,6 @@ pub use disk::Disk;
 pub use email::Email;
 #[cfg(feature = "http")]
 pub use link::Links;
-pub use memory::Memory;
 pub use notification::{Channel, Channels, Notification, Priority, RecipientId, Route};
 pub use open::open;
 pub use preferences::Preferences;

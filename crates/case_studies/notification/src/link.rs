@@ -9,8 +9,6 @@
 //! A recipient may have moved to another address by the time a link is used. So the parameter `via` has the address
 //! to which the link was sent, encrypted.
 
-use std::sync::Arc;
-
 use backends::Result;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use ring::{hmac, rand::SystemRandom};
@@ -68,7 +66,7 @@ impl Links {
     ///
     /// [`Invalid`](backends::ErrorKind::Invalid) if the system cannot provide random numbers; those of
     /// [`Queue::secret`].
-    pub async fn open(base: &str, queue: &Arc<dyn Queue>) -> Result<Self> {
+    pub async fn open(base: &str, queue: &Queue) -> Result<Self> {
         let new = ring::rand::generate(&SystemRandom::new())
             .map_err(|_| invalid("make a secret", "the system cannot provide random numbers"))?;
         Ok(Self::new(base, queue.secret(new.expose()).await?))

@@ -8,12 +8,12 @@ use backends::{
 };
 use parking_lot::Mutex;
 
-#[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
-use crate::ServerQueue;
 use crate::{
-    BoxFuture, Memory, Queue, RecipientId,
+    BoxFuture, Queue, RecipientId,
     backend::{RecipientRecord, RecipientStore},
 };
+#[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
+use crate::{ServerQueue, ServerQueueOptions};
 
 /// Opens the queue `name` and its recipients where `backend` says: in memory, in a directory, on Redis, Kafka
 /// or PostgreSQL.
@@ -57,18 +57,18 @@ use crate::{
 /// # Cancel safety
 ///
 /// After a dropped call, other processes may have to wait for the end of the lease.
-pub async fn open(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>, Arc<dyn RecipientStore>)> {
+pub async fn open(backend: &Backend, name: &str) -> Result<(Queue, Arc<dyn RecipientStore>)> {
     open_boxed(backend, name).await
 }
 
 fn open_boxed(
     backend: &Backend,
     name: &str,
-) -> impl Future<Output = Result<(Arc<dyn Queue>, Arc<dyn RecipientStore>)>> {
+) -> impl Future<Output = Result<(Queue, Arc<dyn RecipientStore>)>> {
     compile_once(choose_and_open(backend, name))
 }
 
-async fn choose_and_open(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>, Arc<dyn RecipientStore>)> {
+async fn choose_and_open(backend: &Backend, name: &str) -> Result<(Queue, Arc<dyn RecipientStore>)> {
     let storage = backend
         .choose("notifications", &["memory", "disk", "redis", "kafka", "postgres"])
         .await?;
@@ -78,35 +78,24 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => {
             service::ownership::claim_name(backend, "notifications", name).await?;
-            stand_by(disk, name).await.map(as_queue_and_store)
+            let disk = stand_by(disk, name).await?;
+            Ok((disk.queue().clone(), Arc::new(disk)))
         }
         #[cfg(feature = "redis")]
-        Storage::Redis(redis) => ServerQueue::redis(redis.clone(), name)?
-            .stand_by()
-            .await
-            .map(as_queue_and_store),
+        Storage::Redis(redis) => open_on_server(ServerQueue::redis(redis.clone(), name)?).await,
         #[cfg(feature = "kafka")]
-        Storage::Kafka(kafka) => ServerQueue::kafka(kafka.clone(), name)?
-            .stand_by()
-            .await
-            .map(as_queue_and_store),
+        Storage::Kafka(kafka) => open_on_server(ServerQueue::kafka(kafka.clone(), name)?).await,
         #[cfg(feature = "postgres")]
-        Storage::Postgres(postgres) => ServerQueue::postgres(postgres.clone(), name)?
-            .stand_by()
-            .await
-            .map(as_queue_and_store),
+        Storage::Postgres(postgres) => open_on_server(ServerQueue::postgres(postgres.clone(), name)?).await,
         other => Err(other.not_compiled("notification")),
     }
 }
 
 /// Returns the queue and the store that `backend` keeps under `name`, so that all callers share them. A queue
 /// that was closed fails an empty `put`, and is then replaced by a new one.
-async fn open_in_memory(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>, Arc<dyn RecipientStore>)> {
-    let check_queue = async |queue: Arc<dyn Queue>| queue.put(&[], &[]).await.map(drop);
-    let queue = in_memory(backend, name, check_queue, || {
-        Ok(Arc::new(Memory::new()) as Arc<dyn Queue>)
-    })
-    .await?;
+async fn open_in_memory(backend: &Backend, name: &str) -> Result<(Queue, Arc<dyn RecipientStore>)> {
+    let check_queue = async |queue: Queue| queue.put(&[], &[]).await.map(drop);
+    let queue = in_memory(backend, name, check_queue, || Ok(Queue::default())).await?;
 
     // The store of recipients cannot be closed, so it is never replaced.
     let check_store = async |_: Arc<MemoryRecipientStore>| Ok(());
@@ -118,11 +107,11 @@ async fn open_in_memory(backend: &Backend, name: &str) -> Result<(Arc<dyn Queue>
     Ok((queue, store))
 }
 
-/// The queue also stores its recipients.
-#[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
-fn as_queue_and_store(queue: impl Queue + RecipientStore) -> (Arc<dyn Queue>, Arc<dyn RecipientStore>) {
-    let queue = Arc::new(queue);
-    (queue.clone(), queue)
+/// Waits until no other process owns the queue, which also stores its recipients.
+#[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
+async fn open_on_server(options: ServerQueueOptions) -> Result<(Queue, Arc<dyn RecipientStore>)> {
+    let server = options.stand_by().await?;
+    Ok((server.queue().clone(), Arc::new(server)))
 }
 
 /// Waits until no other queue is open in the directory.

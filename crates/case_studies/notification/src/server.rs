@@ -31,10 +31,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     idempotency::IdempotencyKeys,
-    journaled_queue::{Journal, JournaledQueue},
+    journal::Journal,
     notification::RecipientId,
     provider::BoxFuture,
-    queue::{Queue as _, Settings},
+    queue::{Queue, Settings},
     recipient_store::{RecipientRecord, RecipientStore},
     telemetry,
 };
@@ -98,8 +98,11 @@ const CATEGORY_NAMES: &str = "category names";
 /// - A worker records each message before sending it. On Kafka, that is a transaction of tens of
 ///   milliseconds, which limits throughput unless your provider is much slower. Add
 ///   [workers](crate::WorkerConfig::general) to make up for it.
-#[derive(Clone, Debug)]
-pub struct ServerQueue(pub(super) JournaledQueue<ServerJournal>);
+#[derive(Clone)]
+pub struct ServerQueue {
+    queue: Queue,
+    journal: Arc<ServerJournal>,
+}
 
 /// The options with which a [`ServerQueue`] is opened.
 #[must_use = "the queue is not opened until you call `open`"]
@@ -179,6 +182,12 @@ impl ServerQueue {
         PostgresStorage::migration(schema)
     }
 
+    /// The queue, for [`Builder::queue`](crate::Builder::queue). A clone of it keeps the lease.
+    #[must_use]
+    pub fn queue(&self) -> &Queue {
+        &self.queue
+    }
+
     /// Waits until another process has taken over, since the lease of this one expired. This queue can then
     /// do nothing more, and the process may stand by again.
     ///
@@ -186,7 +195,7 @@ impl ServerQueue {
     ///
     /// Cancel safe.
     pub async fn lost(&self) {
-        if self.journal().writer.ownership_end().await == OwnershipEnd::Released {
+        if self.journal.writer.ownership_end().await == OwnershipEnd::Released {
             std::future::pending::<()>().await;
         }
     }
@@ -197,8 +206,8 @@ impl ServerQueue {
     ///
     /// After a dropped call, this happens in the background.
     pub async fn hand_over(&self) {
-        self.close();
-        self.journal().writer.release().await;
+        self.queue.close();
+        self.journal.writer.release().await;
     }
 
     /// Deletes the queue with all its notifications and recipients, after tests and trials. No process may
@@ -213,11 +222,7 @@ impl ServerQueue {
     /// A dropped call may leave some of the queue.
     pub async fn remove(&self) -> Result<()> {
         self.hand_over().await;
-        self.journal().writer.storage().remove().await
-    }
-
-    fn journal(&self) -> &ServerJournal {
-        &self.0.journal
+        self.journal.writer.storage().remove().await
     }
 }
 
@@ -380,16 +385,16 @@ impl ServerQueueOptions {
         };
 
         let stored = loaded.take_queue();
-        let journal = ServerJournal {
+        let journal = Arc::new(ServerJournal {
             writer,
             idempotency_keys: Mutex::new(IdempotencyKeys::restore(loaded.idempotency_keys)),
             recipients: Mutex::new(loaded.recipients),
             secrets: Mutex::new(loaded.secrets),
             last_id: AtomicU64::new(stored.last_id),
-        };
+        });
 
         let ownership_end = journal.writer.ownership_end();
-        let queue = JournaledQueue::new(journal, self.settings, Arc::clone(&self.clock), stored);
+        let queue = Queue::durable(journal.clone(), self.settings, Arc::clone(&self.clock), stored);
         let close = queue.closer();
         let name = self.name.clone();
 
@@ -401,16 +406,20 @@ impl ServerQueueOptions {
             close();
         });
 
-        Ok(Some(ServerQueue(queue)))
+        Ok(Some(ServerQueue { queue, journal }))
     }
 }
 
+backends::impl_debug!(ServerQueue {
+    queue,
+    writer: journal.writer
+});
 backends::impl_debug!(ServerQueueOptions { storage, name });
 
 impl RecipientStore for ServerQueue {
     fn load(&self, from: RecipientId, max: usize) -> BoxFuture<'_, Result<Vec<RecipientRecord>>> {
         Box::pin(async move {
-            let journal = self.journal();
+            let journal = &self.journal;
             journal.check_ownership("load")?;
 
             let recipients = journal.recipients.lock();
@@ -426,7 +435,7 @@ impl RecipientStore for ServerQueue {
 
     fn save(&self, records: Vec<RecipientRecord>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let journal = self.journal();
+            let journal = &self.journal;
             let mut encoded = Vec::with_capacity(records.len());
             for record in &records {
                 let bytes = record::encode_recipient(record);
@@ -453,7 +462,7 @@ impl RecipientStore for ServerQueue {
 
     fn load_category_names(&self) -> BoxFuture<'_, Result<Option<String>>> {
         Box::pin(async move {
-            let journal = self.journal();
+            let journal = &self.journal;
             journal.check_ownership("load")?;
 
             let bytes = journal.secrets.lock().get(CATEGORY_NAMES).cloned();
@@ -466,6 +475,6 @@ impl RecipientStore for ServerQueue {
     }
 
     fn save_category_names(&self, names: String) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move { self.set(CATEGORY_NAMES, names.as_bytes()).await })
+        Box::pin(async move { self.queue.set(CATEGORY_NAMES, names.as_bytes()).await })
     }
 }

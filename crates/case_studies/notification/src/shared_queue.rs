@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use backends::Result;
+use backends::{Error, ErrorKind, Result};
 use clock::{Clock, Time};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, task::yield_now, time::timeout};
@@ -18,7 +18,7 @@ use crate::{
     delivery_queue::{Change, DeliveryQueue},
     notification::Channel,
     provider::OutgoingMessage,
-    queue::{Settings, Throttle, closed},
+    queue::{Settings, Throttle},
     telemetry,
 };
 
@@ -45,7 +45,6 @@ impl SharedQueue {
 
     /// Creates a queue that collects its changes, for the caller to store. `last_id` is the last id that an
     /// earlier process has assigned.
-    #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
     pub(crate) fn durable(
         settings: Settings,
         clock: Arc<dyn Clock>,
@@ -233,6 +232,10 @@ impl SharedQueue {
 /// earlier processes even if nothing was stored, and receivers do not take a new message for a duplicate.
 fn first_id(clock: &dyn Clock, last_id: u64) -> u64 {
     clock.now().as_micros().max(last_id) + 1
+}
+
+fn closed(backend: &'static str, op: &'static str) -> Error {
+    Error::new(ErrorKind::Closed, backend, op, "the queue was closed")
 }
 
 backends::impl_debug!(SharedQueue { backend });

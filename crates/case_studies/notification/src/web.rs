@@ -67,7 +67,7 @@ const MAX_BODY_BYTES: usize = 64 << 10;
 ///
 /// ```no_run
 /// # use std::sync::Arc;
-/// # async fn example(center: notification::Center, queue: Arc<dyn notification::Queue>) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn example(center: notification::Center, queue: notification::Queue) -> Result<(), Box<dyn std::error::Error>> {
 /// use notification::{Links, Templates, web::Site};
 /// use service::{Access, PublicUrl};
 ///

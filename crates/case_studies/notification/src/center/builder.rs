@@ -14,7 +14,6 @@ use super::{
 };
 use crate::{
     Backoff, backoff, invalid,
-    memory::Memory,
     notification::Channel,
     preferences::MAX_WORKERS,
     profile::Profile,
@@ -31,7 +30,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Builder {
     recipients: Arc<Recipients>,
-    queue: Option<Arc<dyn Queue>>,
+    queue: Option<Queue>,
     clock: Arc<dyn Clock>,
     /// By channel, in the order in which they are tried.
     providers: [Vec<GuardedProvider>; 3],
@@ -56,7 +55,7 @@ impl Builder {
 
     /// Sets the queue. The default is one in memory.
     #[must_use]
-    pub fn queue(self, queue: Arc<dyn Queue>) -> Self {
+    pub fn queue(self, queue: Queue) -> Self {
         Self {
             queue: Some(queue),
             ..self
@@ -148,7 +147,7 @@ impl Builder {
 
         let queue = self
             .queue
-            .unwrap_or_else(|| Arc::new(Memory::with(Default::default(), Arc::clone(&self.clock))));
+            .unwrap_or_else(|| Queue::in_memory(Default::default(), Arc::clone(&self.clock)));
         if queue.is_durable() {
             self.recipients.require_store()?;
         }

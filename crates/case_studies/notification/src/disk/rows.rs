@@ -24,7 +24,7 @@ use clock::Time;
 use crate::{
     content::Content,
     delivery_queue::{Change, Delivery, Entry, Progress},
-    journaled_queue::{NewEntry, StoredDeadLetter, StoredQueue},
+    journal::{NewEntry, StoredDeadLetter, StoredQueue},
     notification::{Channel, Priority, RecipientId, Route},
     queue::{LINK_SECRET, Receipt},
     recipient_store::RecipientRecord,

@@ -26,15 +26,14 @@ use super::{
 use crate::{
     delivery_queue::{Change, Entry},
     idempotency::{Claim, IdempotencyKeys},
-    journaled_queue::{Inserted, Journal, NewEntry, PendingWrite},
+    journal::{Inserted, Journal, NewEntry, PendingWrite},
     provider::BoxFuture,
     queue::{Receipt, Settings},
 };
 
 /// The writer to the server, and copies of the values that are looked up: the owner of a queue reads from
 /// the server only once, when it takes over.
-#[derive(Debug)]
-pub(crate) struct ServerJournal {
+pub(super) struct ServerJournal {
     pub(super) writer: LeasedWriter,
     /// The keys of recently accepted notifications, by which duplicates are recognized.
     pub(super) idempotency_keys: Mutex<IdempotencyKeys>,
@@ -266,8 +265,8 @@ impl Journal for ServerJournal {
         self.writer.check_writable(op)
     }
 
-    fn failure(&self, op: &'static str) -> impl Future<Output = Error> + Send {
-        self.writer.failure(op)
+    fn failure(&self, op: &'static str) -> BoxFuture<'_, Error> {
+        Box::pin(self.writer.failure(op))
     }
 
     fn has_valid_lease(&self) -> bool {

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     delivery_queue::Progress,
     idempotency::Claim,
-    journaled_queue::{StoredDeadLetter, StoredQueue},
+    journal::{StoredDeadLetter, StoredQueue},
     notification::Channel,
 };
 

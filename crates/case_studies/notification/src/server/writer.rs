@@ -25,7 +25,7 @@ use super::{
     batch::WriteBatch,
     storage::{Ownership, QueueStorage},
 };
-use crate::journaled_queue::{PendingWrite, RETRY_DELAY};
+use crate::journal::{PendingWrite, RETRY_DELAY};
 
 /// Writes what is left when it is dropped, and then releases the queue.
 #[derive(Debug)]

@@ -13,8 +13,8 @@ use clock::{Clock, ManualClock};
 use notification::{
     AttemptCallback, Backoff, Center,
     Channel::{Email, Push, Sms},
-    Channels, DropReason, Faults, Guard, Memory, Notification, Outcome, OutgoingMessage, Priority, Profile,
-    Provider, Queue, Quiet, RecipientId, Recording, Route, Schedule, Settings, State, WorkerConfig, Zone,
+    Channels, DropReason, Faults, Guard, Notification, Outcome, OutgoingMessage, Priority, Profile, Provider,
+    Queue, Quiet, RecipientId, Recording, Route, Schedule, Settings, State, WorkerConfig, Zone,
 };
 use rate_limiter::{Direct, Limit};
 
@@ -24,11 +24,17 @@ mod expiry;
 mod log;
 mod outcomes;
 mod skipped;
-mod slots;
 mod waiting;
 
 fn only(channel: notification::Channel) -> Notification {
     Notification::new(ADA).route(Route::all(channel.into()))
+}
+
+/// Lets `time` pass on a paused clock.
+async fn pass(time: Duration) {
+    tokio::time::timeout(time, std::future::pending::<()>())
+        .await
+        .unwrap_err();
 }
 
 /// Short pauses between attempts.
@@ -67,7 +73,7 @@ async fn end(center: &Center, id: u64) -> State {
 
 /// A center on a clock that the test moves.
 fn on(clock: &ManualClock, provider: &Arc<Scripted>) -> Center {
-    let queue = Arc::new(Memory::with(Settings::default(), Arc::new(clock.clone())));
+    let queue = Queue::in_memory(Settings::default(), Arc::new(clock.clone()));
     let center = Center::builder(recipients())
         .queue(queue)
         .clock(Arc::new(clock.clone()));
@@ -501,10 +507,10 @@ async fn a_worker_that_is_aborted_within_a_batch_counts_what_it_has_sent() {
 async fn a_center_that_is_dropped_ends_its_workers_and_leaves_the_queue_to_the_next() {
     let provider = Scripted::new(|message| (message.priority != Priority::Low).then_some(Outcome::Sent));
     let recipients = recipients();
-    let queue = Arc::new(Memory::new());
+    let queue = Queue::default();
 
     let start = || {
-        let center = Center::builder(Arc::clone(&recipients)).queue(Arc::clone(&queue) as Arc<dyn Queue>);
+        let center = Center::builder(Arc::clone(&recipients)).queue(queue.clone());
         let center = center.provider(Email, Arc::clone(&provider) as Arc<dyn Provider>, vec![]);
         center
             .timeout(Duration::from_millis(50))

@@ -7,7 +7,7 @@ use clock::ManualClock;
 use notification::{
     Category, Center,
     Channel::{Email, Sms},
-    Content, Links, Memory, Outcome, OutgoingMessage, Profile, Provider, Recipients, Settings, Templates,
+    Content, Links, Outcome, OutgoingMessage, Profile, Provider, Queue, Recipients, Settings, Templates,
     web::Site,
 };
 use serde_json::{Value, json};
@@ -40,10 +40,7 @@ async fn serve(provider: Arc<dyn Provider>) -> Service {
 async fn serve_as(provider: Arc<dyn Provider>, router: impl FnOnce(Site, Access) -> Router) -> Service {
     let clock = noon();
     let center = Center::builder(recipients())
-        .queue(Arc::new(Memory::with(
-            Settings::default(),
-            Arc::new(clock.clone()),
-        )))
+        .queue(Queue::in_memory(Settings::default(), Arc::new(clock.clone())))
         .clock(Arc::new(clock.clone()))
         .provider(Email, provider, vec![])
         .start()

@@ -47,13 +47,13 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Lets a queue check its timers once.
-pub(crate) async fn look(queue: &dyn Queue) {
+pub(crate) async fn look(queue: &Queue) {
     let mut tending = queue.run_timers();
     poll_fn(|context| Poll::Ready(tending.as_mut().poll(context).is_ready())).await;
 }
 
 /// Takes all messages that are due now.
-pub(crate) async fn take(queue: &dyn Queue, channel: Channel) -> Vec<OutgoingMessage> {
+pub(crate) async fn take(queue: &Queue, channel: Channel) -> Vec<OutgoingMessage> {
     let queued: u64 = queue.counts().await.unwrap().queued[channel as usize]
         .iter()
         .sum();
@@ -66,7 +66,7 @@ pub(crate) async fn take(queue: &dyn Queue, channel: Channel) -> Vec<OutgoingMes
 }
 
 /// Settles a letter with `verdict`.
-pub(crate) async fn settle(queue: &dyn Queue, message: &OutgoingMessage, verdict: Verdict) {
+pub(crate) async fn settle(queue: &Queue, message: &OutgoingMessage, verdict: Verdict) {
     let settled = Settled {
         handle: message.handle,
         channel: message.channel,

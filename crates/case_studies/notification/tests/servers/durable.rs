@@ -73,8 +73,8 @@ async fn recipients_without_a_store_are_refused(location: &Location) {
     center.close(LONG).await;
 }
 
-fn start(queue: &Arc<dyn Queue>, recipients: Arc<Recipients>) -> Result<Center> {
-    let builder = Center::builder(recipients).queue(Arc::clone(queue));
+fn start(queue: &Queue, recipients: Arc<Recipients>) -> Result<Center> {
+    let builder = Center::builder(recipients).queue(queue.clone());
     builder
         .provider(Email, Arc::new(Recording::new()), vec![])
         .start()

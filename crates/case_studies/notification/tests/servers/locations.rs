@@ -133,26 +133,21 @@ impl Location {
 }
 
 impl std::ops::Deref for Opened {
-    type Target = dyn Queue;
+    type Target = Queue;
 
-    fn deref(&self) -> &dyn Queue {
+    fn deref(&self) -> &Queue {
         match self {
             #[cfg(feature = "disk")]
-            Self::Disk(disk) => disk,
+            Self::Disk(disk) => disk.queue(),
             #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
-            Self::Server(queue) => queue,
+            Self::Server(server) => server.queue(),
         }
     }
 }
 
 impl Opened {
-    pub(crate) fn into_queue(self) -> Arc<dyn Queue> {
-        match self {
-            #[cfg(feature = "disk")]
-            Self::Disk(disk) => Arc::new(disk),
-            #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
-            Self::Server(queue) => Arc::new(queue),
-        }
+    pub(crate) fn into_queue(self) -> Queue {
+        Queue::clone(&self)
     }
 
     pub(crate) fn store(&self) -> Arc<dyn RecipientStore> {

@@ -6,8 +6,8 @@ use clock::{Clock, ManualClock, Time};
 use notification::{
     Channel,
     Channel::{Email, Push, Sms},
-    Channels, Content, DropReason, Memory, Notification, Priority, Queue, RecipientId, Recurrence, Route,
-    Schedule, Settings, State, Verdict, Zone,
+    Channels, Content, DropReason, Notification, Priority, Queue, RecipientId, Recurrence, Route, Schedule,
+    Settings, State, Verdict, Zone,
 };
 use testkit::{Backend, Suite, Test, Trials, block_on, tests};
 
@@ -19,7 +19,7 @@ const DAY: Duration = Duration::from_hours(24);
 /// Runs a case on the queue in memory, and in each place where one outlives its process.
 macro_rules! cases {
     ($(async fn $name:ident($queue:ident, $clock:ident) $(with $settings:expr)? => $case:block)+) => {
-        $(async fn $name($queue: &dyn Queue, $clock: &ManualClock) $case)+
+        $(async fn $name($queue: &Queue, $clock: &ManualClock) $case)+
 
         /// The settings of the case with this name.
         fn settings(name: &str) -> Settings {
@@ -34,7 +34,7 @@ macro_rules! cases {
 
             $(async fn $name() {
                 let clock = noon();
-                super::$name(&Memory::with(settings(stringify!($name)), Arc::new(clock.clone())), &clock).await;
+                super::$name(&Queue::in_memory(settings(stringify!($name)), Arc::new(clock.clone())), &clock).await;
             })+
 
             pub(super) fn suite() -> Suite<Test> {
@@ -72,11 +72,11 @@ fn only(channel: Channel) -> Notification {
     Notification::new(ADA).route(Route::all(channel.into()))
 }
 
-async fn put(queue: &dyn Queue, notification: Notification) -> u64 {
+async fn put(queue: &Queue, notification: Notification) -> u64 {
     queue.put(&[notification], &[]).await.unwrap()[0].id
 }
 
-async fn state(queue: &dyn Queue, id: u64) -> [State; 3] {
+async fn state(queue: &Queue, id: u64) -> [State; 3] {
     queue.status(id).await.unwrap().unwrap().states
 }
 
@@ -396,7 +396,7 @@ async fn a_hundred_thousand_reminders_due_in_one_second_all_leave() {
     const COUNT: u64 = 100_000;
 
     let clock = noon();
-    let queue = Memory::with(Settings::default(), Arc::new(clock.clone()));
+    let queue = Queue::in_memory(Settings::default(), Arc::new(clock.clone()));
     let start = clock.now();
 
     for batch_size in 0..COUNT / 1_000 {

@@ -61,7 +61,7 @@ async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(
         .unwrap();
     let first = before.take(Email, false, 3, None).await.unwrap();
 
-    settle(&*before, &first[0], Verdict::Sent).await;
+    settle(&before, &first[0], Verdict::Sent).await;
 
     let retry = Verdict::Retry {
         at: clock.now() + SECOND,
@@ -69,13 +69,13 @@ async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(
         doubt: false,
     };
 
-    settle(&*before, &first[1], retry).await;
+    settle(&before, &first[1], retry).await;
     let holder = format!("are with another process: process {}", std::process::id());
     assert!(location.refusal().await.contains(&holder));
     drop(before);
 
     let after = open(location, &clock).await;
-    let messages = take(&*after, Email).await;
+    let messages = take(&after, Email).await;
     let seen: Vec<_> = messages
         .iter()
         .map(|message| (message.id, message.repeat))
@@ -98,9 +98,9 @@ async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(
         first[2].name()
     );
     clock.advance(SECOND);
-    look(&*after).await;
+    look(&after).await;
 
-    let messages = take(&*after, Email).await;
+    let messages = take(&after, Email).await;
     assert_eq!(
         (messages[0].id, messages[0].attempt, messages[0].repeat),
         (id(1), 2, false)
@@ -122,14 +122,14 @@ async fn what_became_due_meanwhile_comes_once_and_the_oldest_first(location: &Lo
     drop(before);
 
     let after = open(location, &clock).await;
-    let ids: Vec<u64> = take(&*after, Push)
+    let ids: Vec<u64> = take(&after, Push)
         .await
         .iter()
         .map(|message| message.id)
         .collect();
     assert_eq!(ids, [receipts[1].id, receipts[2].id, receipts[0].id]);
-    look(&*after).await;
-    assert!(take(&*after, Push).await.is_empty());
+    look(&after).await;
+    assert!(take(&after, Push).await.is_empty());
 }
 
 async fn dead_letters_keys_and_people_are_still_known(location: &Location) {
@@ -158,8 +158,8 @@ async fn dead_letters_keys_and_people_are_still_known(location: &Location) {
     let id = before.put(&[only(Email).key("k")], &[]).await.unwrap()[0].id;
 
     settle(
-        &*before,
-        &take(&*before, Email).await[0],
+        &before,
+        &take(&before, Email).await[0],
         Verdict::Dead("552 too large".into()),
     )
     .await;
@@ -189,13 +189,13 @@ async fn dead_letters_keys_and_people_are_still_known(location: &Location) {
     let messages = after.dead_letters(None, 9).await.unwrap();
     assert_eq!((messages.len(), &*messages[0].reason), (1, "552 too large"));
     assert_eq!(after.send_again(&[(id, Email)]).await.unwrap(), 1);
-    assert_eq!(take(&*after, Email).await[0].round, 1);
+    assert_eq!(take(&after, Email).await[0].round, 1);
     assert_eq!(after.secret([2; 32]).await.unwrap(), [1; 32]);
     drop((recipients, after));
 
     let last = open(location, &clock).await;
     assert!(last.dead_letters(None, 9).await.unwrap().is_empty());
-    assert!(take(&*last, Email).await[0].repeat);
+    assert!(take(&last, Email).await[0].repeat);
 }
 
 async fn a_key_keeps_its_fingerprint_until_it_expires(location: &Location) {
@@ -296,9 +296,9 @@ async fn a_notice_that_was_replaced_stays_replaced(location: &Location) {
     drop(before);
 
     let after = open(location, &clock).await;
-    assert!(take(&*after, Email).await.is_empty());
+    assert!(take(&after, Email).await.is_empty());
 
-    let messages = take(&*after, Sms).await;
+    let messages = take(&after, Sms).await;
     assert_eq!(
         (
             messages[0].id,
@@ -325,11 +325,11 @@ async fn what_was_sent_just_before_is_still_known(location: &Location) {
         .collect();
 
     for message in before.take(Email, false, 3, None).await.unwrap() {
-        settle(&*before, &message, Verdict::Sent).await;
+        settle(&before, &message, Verdict::Sent).await;
     }
 
     // This message may have been sent, too.
-    assert_eq!(take(&*before, Email).await.len(), 1);
+    assert_eq!(take(&before, Email).await.len(), 1);
     drop(before);
 
     for _ in 0..2 {
@@ -372,17 +372,17 @@ async fn local_times_and_digests_hold_over_a_restart_while_the_clocks_change(loc
     let after = open(location, &clock).await;
     for (minutes, channel) in [(810, Push), (19 * 60, Sms), (24 * 60, Email), (43 * 60, Sms)] {
         clock.set(saturday + Duration::from_secs(minutes * 60 - 1));
-        look(&*after).await;
+        look(&after).await;
         assert!(
-            take(&*after, channel).await.is_empty(),
+            take(&after, channel).await.is_empty(),
             "{channel} comes too early"
         );
         clock.advance(SECOND);
-        look(&*after).await;
+        look(&after).await;
 
-        let messages = take(&*after, channel).await;
+        let messages = take(&after, channel).await;
         assert_eq!(messages.len(), 1, "{channel} after {minutes} minutes");
-        settle(&*after, &messages[0], Verdict::Sent).await;
+        settle(&after, &messages[0], Verdict::Sent).await;
     }
 }
 
@@ -414,33 +414,33 @@ async fn recurring_notices_and_digests_go_on_after_a_restart(location: &Location
     let after = open(location, &clock).await;
     let last = after.put(&[digest("three")], &[]).await.unwrap()[0].id;
     clock.advance(HOUR);
-    look(&*after).await;
+    look(&after).await;
 
     // The copy and the digest are made, and no worker has them yet.
     drop(after);
     let after = open(location, &clock).await;
-    look(&*after).await;
+    look(&after).await;
 
-    let copies = take(&*after, Sms).await;
-    let digests = take(&*after, Email).await;
+    let copies = take(&after, Sms).await;
+    let digests = take(&after, Email).await;
     assert_eq!((copies.len(), digests.len()), (1, 1));
     assert_eq!(
         digests[0].content.as_ref().unwrap().field("subject"),
         Some("one (+2)")
     );
-    settle(&*after, &copies[0], Verdict::Sent).await;
+    settle(&after, &copies[0], Verdict::Sent).await;
     drop(after);
 
     // A worker had the digest.
     let after = open(location, &clock).await;
-    look(&*after).await;
-    let retry = take(&*after, Email).await;
+    look(&after).await;
+    let retry = take(&after, Email).await;
     assert_eq!(
         (retry.len(), retry[0].repeat, retry[0].name()),
         (1, true, digests[0].name())
     );
     assert_eq!(retry[0].content, digests[0].content);
-    settle(&*after, &retry[0], Verdict::Sent).await;
+    settle(&after, &retry[0], Verdict::Sent).await;
 
     for id in [ids[1], ids[2], last] {
         assert_eq!(
@@ -449,16 +449,16 @@ async fn recurring_notices_and_digests_go_on_after_a_restart(location: &Location
         );
     }
 
-    assert!(take(&*after, Sms).await.is_empty());
+    assert!(take(&after, Sms).await.is_empty());
     let recurring = after.recurring(None, 9).await.unwrap();
     assert_eq!(
         (recurring.len(), recurring[0].id, recurring[0].recurrence),
         (1, ids[0], recurrence)
     );
     clock.advance(2 * HOUR);
-    look(&*after).await;
+    look(&after).await;
 
-    let next = take(&*after, Sms).await;
+    let next = take(&after, Sms).await;
     assert!(next.len() == 1 && next[0].id != copies[0].id && next[0].content == copies[0].content);
 }
 
@@ -468,7 +468,7 @@ async fn what_was_only_recorded_stays_so(location: &Location) {
     let id = before.put(&[Notification::new(ADA)], &[]).await.unwrap()[0].id;
 
     for channel in [Email, Sms, Push] {
-        let handle = take(&*before, channel).await[0].handle;
+        let handle = take(&before, channel).await[0].handle;
         let settled = vec![Settled {
             handle,
             channel,
@@ -577,8 +577,8 @@ async fn a_folder_of_the_first_release_opens_whole(url: &str) {
 
     for _ in 0..2 {
         let queue = open(&location, &clock).await;
-        look(&*queue).await;
-        let mut messages = take(&*queue, Email).await;
+        look(&queue).await;
+        let mut messages = take(&queue, Email).await;
         messages.sort_unstable_by_key(|message| message.id);
 
         let seen: Vec<_> = messages

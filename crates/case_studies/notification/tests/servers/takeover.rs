@@ -15,7 +15,7 @@ use backends::ErrorKind;
 use notification::{
     BoxFuture, Category, Center,
     Channel::Email,
-    Notification, Outcome, OutgoingMessage, Provider, Queue, Recipients, Recording, Route, ServerQueue,
+    Notification, Outcome, OutgoingMessage, Provider, Recipients, Recording, Route, ServerQueue,
     ServerQueueOptions, Verdict, WorkerConfig,
     backend::{ProviderKind, Settled},
 };
@@ -107,23 +107,28 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(locati
 
     let process = async move {
         // Its connections have to run on its own runtime, and freeze with it.
-        let queue = same_location.options().await.lease(LEASE).open().await.unwrap();
+        let owner = same_location.options().await.lease(LEASE).open().await.unwrap();
         let recipients = Arc::new(
-            Recipients::open(categories(), Arc::new(queue.clone()))
+            Recipients::open(categories(), Arc::new(owner.clone()))
                 .await
                 .unwrap(),
         );
         let ada = recipients.find_or_add("ada").await.unwrap();
-        let center = Center::builder(Arc::clone(&recipients)).queue(Arc::new(queue.clone()));
+        let center = Center::builder(Arc::clone(&recipients)).queue(owner.queue().clone());
         let center = center.provider(Email, freezing, vec![]).start().unwrap();
         center.send_all(&mails(5)).await.unwrap();
-        tokio::time::timeout(LONG, queue.lost()).await.unwrap();
+        tokio::time::timeout(LONG, owner.lost()).await.unwrap();
 
         let kinds = [
             recipients.opt_in(ada, 0, Email.into()).await.unwrap_err().kind(),
             center.send_all(&mails(1)).await.unwrap_err().kind(),
-            queue.counts().await.unwrap_err().kind(),
-            queue.take(Email, false, 1, None).await.unwrap_err().kind(),
+            owner.queue().counts().await.unwrap_err().kind(),
+            owner
+                .queue()
+                .take(Email, false, 1, None)
+                .await
+                .unwrap_err()
+                .kind(),
         ];
         assert_eq!(kinds, [ErrorKind::Closed; 4]);
     };
@@ -144,14 +149,14 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(locati
     let ada = recipients.find("ada").unwrap();
     recipients.opt_out(ada, 0, Email.into()).await.unwrap();
 
-    let messages = take(&second, Email).await;
+    let messages = take(second.queue(), Email).await;
     assert!(
         messages.len() == 5 && messages.iter().all(|message| message.repeat),
         "{messages:?}"
     );
 
     for message in &messages {
-        settle(&second, message, Verdict::Sent).await;
+        settle(second.queue(), message, Verdict::Sent).await;
     }
 
     thaw.send(()).unwrap();
@@ -166,7 +171,7 @@ async fn a_process_that_was_frozen_sends_nothing_more_and_changes_nothing(locati
     drop((recipients, second));
 
     let third = location.options().await.stand_by().await.unwrap();
-    assert_eq!(third.counts().await.unwrap().open, 0);
+    assert_eq!(third.queue().counts().await.unwrap().open, 0);
 
     let recipients = Recipients::open(categories(), Arc::new(third)).await.unwrap();
     assert!(recipients.preferences().has_opted_out(ada, 0, Email));
@@ -177,19 +182,19 @@ async fn a_process_that_drops_its_center_can_open_the_queue_anew(location: &Loca
     for round in 0..2 {
         // Nothing here waits for the end of this lease.
         let options = location.options().await.lease(10 * LONG);
-        let queue = tokio::time::timeout(LONG, options.stand_by())
+        let owner = tokio::time::timeout(LONG, options.stand_by())
             .await
             .unwrap()
             .unwrap();
 
-        assert_eq!(queue.counts().await.unwrap().open, 0, "round {round}");
+        assert_eq!(owner.queue().counts().await.unwrap().open, 0, "round {round}");
         let recipients = Arc::new(
-            Recipients::open(categories(), Arc::new(queue.clone()))
+            Recipients::open(categories(), Arc::new(owner.clone()))
                 .await
                 .unwrap(),
         );
         let recording = Arc::new(Recording::new().keep_last(1));
-        let center = Center::builder(recipients).queue(Arc::new(queue));
+        let center = Center::builder(recipients).queue(owner.queue().clone());
         let center = center
             .provider(Email, Arc::clone(&recording) as Arc<dyn Provider>, vec![])
             .start()
@@ -213,28 +218,28 @@ async fn a_process_that_drops_its_center_can_open_the_queue_anew(location: &Loca
     }
 }
 
-/// Restarts the server of `queue` while a message is with a worker. `stop` kills the server, and returns what
+/// Restarts the server of `owner` while a message is with a worker. `stop` kills the server, and returns what
 /// starts it again.
-async fn goes_on_after_a_restart<S, R>(queue: ServerQueue, stop: impl FnOnce() -> R) -> S
+async fn goes_on_after_a_restart<S, R>(owner: ServerQueue, stop: impl FnOnce() -> R) -> S
 where
     S: Send + 'static,
     R: FnOnce() -> S + Send + 'static,
 {
-    queue.put(&mails(3), &[]).await.unwrap();
-    let message = queue.take(Email, false, 1, None).await.unwrap().remove(0);
+    owner.queue().put(&mails(3), &[]).await.unwrap();
+    let message = owner.queue().take(Email, false, 1, None).await.unwrap().remove(0);
     let restart = stop();
-    until("the owner of the queue is unknown", || !queue.may_send()).await;
+    until("the owner of the queue is unknown", || !owner.queue().may_send()).await;
 
     let restarting = tokio::task::spawn_blocking(restart);
-    let (server, ()) = tokio::join!(restarting, settle(&queue, &message, Verdict::Sent));
-    until("the lease is renewed", || queue.may_send()).await;
-    queue.put(&mails(1), &[]).await.unwrap();
+    let (server, ()) = tokio::join!(restarting, settle(owner.queue(), &message, Verdict::Sent));
+    until("the lease is renewed", || owner.queue().may_send()).await;
+    owner.queue().put(&mails(1), &[]).await.unwrap();
     server.unwrap()
 }
 
 async fn only_the_last_three_are_left(options: ServerQueueOptions) {
-    let queue = options.stand_by().await.unwrap();
-    let messages = take(&queue, Email).await;
+    let owner = options.stand_by().await.unwrap();
+    let messages = take(owner.queue(), Email).await;
     assert!(
         messages.len() == 3 && messages.iter().all(|message| !message.repeat),
         "{messages:?}"
@@ -267,7 +272,7 @@ mod own_postgres {
     async fn while_the_server_is_down_nothing_leaves_and_then_all_goes_on(program: &str) {
         let mut server = PostgresServer::start(program, &[], "host all all 127.0.0.1/32 trust").unwrap();
         let address = server.addr();
-        let queue = open(address).await.open().await.unwrap();
+        let owner = open(address).await.open().await.unwrap();
 
         let stop = || {
             server.kill().unwrap();
@@ -277,7 +282,7 @@ mod own_postgres {
             }
         };
 
-        let _server = goes_on_after_a_restart(queue, stop).await;
+        let _server = goes_on_after_a_restart(owner, stop).await;
         only_the_last_three_are_left(open(address).await).await;
     }
 }
@@ -323,11 +328,11 @@ mod own_redis {
         let server = start(program);
         let proxy = FaultProxy::start(server.addr()).unwrap();
         let first = open(proxy.addr()).await.open().await.unwrap();
-        let ids = first.put(&mails(3), &[]).await.unwrap();
-        let message = first.take(Email, false, 1, None).await.unwrap().remove(0);
+        let ids = first.queue().put(&mails(3), &[]).await.unwrap();
+        let message = first.queue().take(Email, false, 1, None).await.unwrap().remove(0);
 
         proxy.accept_only();
-        let error = first.put(&mails(1), &[]).await.unwrap_err();
+        let error = first.queue().put(&mails(1), &[]).await.unwrap_err();
 
         assert_eq!(
             (error.kind(), error.retry()),
@@ -335,7 +340,7 @@ mod own_redis {
             "{error}"
         );
 
-        let error = first.put(&mails(1), &[]).await.unwrap_err();
+        let error = first.queue().put(&mails(1), &[]).await.unwrap_err();
         assert_eq!(
             (error.kind(), error.retry()),
             (ErrorKind::Unavailable, Retry::Safe),
@@ -343,8 +348,8 @@ mod own_redis {
         );
 
         let second = open(server.addr()).await.stand_by().await.unwrap();
-        assert!(!first.may_send());
-        until("the second process may send", || second.may_send()).await;
+        assert!(!first.queue().may_send());
+        until("the second process may send", || second.queue().may_send()).await;
         proxy.heal();
         tokio::time::timeout(LONG, first.lost()).await.unwrap();
 
@@ -356,6 +361,7 @@ mod own_redis {
 
         assert_eq!(
             first
+                .queue()
                 .settle(vec![settled], ProviderKind::Sending)
                 .await
                 .unwrap_err()
@@ -363,7 +369,7 @@ mod own_redis {
             ErrorKind::Closed
         );
 
-        let messages = take(&second, Email).await;
+        let messages = take(second.queue(), Email).await;
         let mut seen: Vec<_> = messages
             .iter()
             .map(|message| (message.id, message.repeat))
@@ -386,19 +392,19 @@ mod own_redis {
 
         let second = open(server.addr()).await.stand_by();
         let second = tokio::time::timeout(LONG, second).await.unwrap().unwrap();
-        until("the second process may send", || second.may_send()).await;
-        assert!(!first.may_send());
+        until("the second process may send", || second.queue().may_send()).await;
+        assert!(!first.queue().may_send());
     }
 
     async fn a_repeated_cancel_waits_until_the_server_has_the_first(program: &str) {
         let server = start(program);
         let proxy = FaultProxy::start(server.addr()).unwrap();
-        let queue = open(proxy.addr()).await.open().await.unwrap();
-        let id = queue.put(&mails(1), &[]).await.unwrap()[0].id;
+        let owner = open(proxy.addr()).await.open().await.unwrap();
+        let id = owner.queue().put(&mails(1), &[]).await.unwrap()[0].id;
 
         proxy.delay(Direction::ToServer, LONG);
         for _ in 0..2 {
-            let cancel = tokio::time::timeout(Duration::from_millis(100), queue.cancel(id)).await;
+            let cancel = tokio::time::timeout(Duration::from_millis(100), owner.queue().cancel(id)).await;
             assert!(!matches!(cancel, Ok(Ok(_))), "{cancel:?}");
         }
     }
@@ -406,19 +412,19 @@ mod own_redis {
     async fn a_notice_whose_answer_was_lost_comes_once_and_without_a_restart(program: &str) {
         let server = start(program);
         let proxy = FaultProxy::start(server.addr()).unwrap();
-        let queue = open(proxy.addr()).await.open().await.unwrap();
+        let owner = open(proxy.addr()).await.open().await.unwrap();
         proxy.drop_bytes(Direction::ToClient);
 
-        let error = queue.put(&mails(1), &[]).await.unwrap_err();
+        let error = owner.queue().put(&mails(1), &[]).await.unwrap_err();
         assert_eq!(error.retry(), Retry::Ambiguous, "{error}");
         proxy.heal();
 
-        let messages = tokio::time::timeout(LONG, queue.take(Email, false, 9, None))
+        let messages = tokio::time::timeout(LONG, owner.queue().take(Email, false, 9, None))
             .await
             .unwrap()
             .unwrap();
         assert_eq!((messages.len(), messages[0].repeat), (1, false));
-        assert_eq!(queue.counts().await.unwrap().accepted, 1);
+        assert_eq!(owner.queue().counts().await.unwrap().accepted, 1);
     }
 
     async fn while_the_server_is_down_nothing_leaves_and_then_all_goes_on(program: &str) {
@@ -428,7 +434,7 @@ mod own_redis {
             .fold(RedisServer::builder(program), RedisBuilder::arg);
         let mut server = server.start().unwrap();
         let address = server.addr();
-        let queue = open(address).await.open().await.unwrap();
+        let owner = open(address).await.open().await.unwrap();
 
         let stop = || {
             server.kill().unwrap();
@@ -438,7 +444,7 @@ mod own_redis {
             }
         };
 
-        let _server = goes_on_after_a_restart(queue, stop).await;
+        let _server = goes_on_after_a_restart(owner, stop).await;
         only_the_last_three_are_left(open(address).await).await;
     }
 
@@ -456,27 +462,27 @@ mod own_redis {
         let address = format!("app:secret@{}", server.addr());
 
         // A lease without an end is released all the same.
-        let queue = open(&address).await.lease(Duration::MAX).open().await.unwrap();
-        let recipients = Recipients::open(categories(), Arc::new(queue.clone()))
+        let owner = open(&address).await.lease(Duration::MAX).open().await.unwrap();
+        let recipients = Recipients::open(categories(), Arc::new(owner.clone()))
             .await
             .unwrap();
         recipients.find_or_add("ada").await.unwrap();
-        queue.put(&mails(2), &[]).await.unwrap();
+        owner.queue().put(&mails(2), &[]).await.unwrap();
 
-        for (message, verdict) in take(&queue, Email)
+        for (message, verdict) in take(owner.queue(), Email)
             .await
             .iter()
             .zip([Verdict::Sent, Verdict::Dead("no".into())])
         {
-            settle(&queue, message, verdict).await;
+            settle(owner.queue(), message, verdict).await;
         }
 
-        queue.secret([1; 32]).await.unwrap();
-        queue.hand_over().await;
-        let queue = open(&address).await.open().await.unwrap();
-        assert_eq!(queue.dead_letters(None, 9).await.unwrap().len(), 1);
+        owner.queue().secret([1; 32]).await.unwrap();
+        owner.hand_over().await;
+        let owner = open(&address).await.open().await.unwrap();
+        assert_eq!(owner.queue().dead_letters(None, 9).await.unwrap().len(), 1);
         server.command(&["ACL", "SETUSER", "app", "+unlink"]).unwrap();
-        queue.remove().await.unwrap();
+        owner.remove().await.unwrap();
 
         assert_eq!(
             server.command(&["DBSIZE"]).unwrap().integer(),
@@ -511,32 +517,32 @@ mod own_kafka {
         let mut broker = KafkaServer::start(program, ALONE, &[]).unwrap();
         let config = Config::parse(&format!("kafka://{}?timeout=3s", broker.addr())).unwrap();
         let options = ServerQueue::kafka(Kafka::connect_later(&config).unwrap(), "main").unwrap();
-        let queue = options.lease(Duration::from_secs(3)).stand_by().await.unwrap();
-        queue.put(&mails(3), &[]).await.unwrap();
+        let owner = options.lease(Duration::from_secs(3)).stand_by().await.unwrap();
+        owner.queue().put(&mails(3), &[]).await.unwrap();
         broker.server().freeze().unwrap();
 
-        let error = queue.put(&mails(1), &[]).await.unwrap_err();
+        let error = owner.queue().put(&mails(1), &[]).await.unwrap_err();
         assert_eq!(
             (error.kind(), error.retry()),
             (ErrorKind::Unavailable, Retry::Ambiguous),
             "{error}"
         );
 
-        until("the owner of the queue is unknown", || !queue.may_send()).await;
+        until("the owner of the queue is unknown", || !owner.queue().may_send()).await;
         broker.server().thaw().unwrap();
 
         // The first write that succeeds contains everything that was waiting.
-        let first = tokio::time::timeout(LONG, queue.take(Email, false, 1, None))
+        let first = tokio::time::timeout(LONG, owner.queue().take(Email, false, 1, None))
             .await
             .unwrap()
             .unwrap();
-        settle(&queue, &first[0], Verdict::Sent).await;
+        settle(owner.queue(), &first[0], Verdict::Sent).await;
 
-        let messages = take(&queue, Email).await;
+        let messages = take(owner.queue(), Email).await;
         assert!(
             messages.len() == 3 && messages.iter().all(|message| !message.repeat),
             "{messages:?}"
         );
-        until("the lease is renewed", || queue.may_send()).await;
+        until("the lease is renewed", || owner.queue().may_send()).await;
     }
 }

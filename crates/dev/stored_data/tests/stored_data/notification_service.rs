@@ -26,7 +26,7 @@ pub(crate) fn write(patterns: &Path, release: &Release) -> Result {
     block_on(async {
         let backend = Backend::open(&directory.display().to_string()).await?;
         let (queue, store) = notification::open(&backend, "main").await?;
-        use_sliding_window(&*queue).await?;
+        use_sliding_window(&queue).await?;
 
         let categories = [Category::new("news")];
         let recipients = Recipients::open_by_name(categories, &[], store).await?;
@@ -62,7 +62,7 @@ fn use_bucket(patterns: &Path, directory: &Path) -> Result {
 
 /// Stores seven tokens as a service would whose clock is in the next century. Until then, they count as taken just
 /// now. The command has no clock to set, and what it stores today would expire within a year.
-async fn use_sliding_window(queue: &dyn Queue) -> Result {
+async fn use_sliding_window(queue: &Queue) -> Result {
     let micros = |days: u64| (START + CENTURY.as_secs() + days * DAY.as_secs()) * 1_000_000;
     let usage = format!("{} 3\n{} 4", micros(0), micros(10));
 

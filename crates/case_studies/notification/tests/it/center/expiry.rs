@@ -9,8 +9,7 @@ use notification::{
 };
 
 use super::{
-    only,
-    slots::latency as pass,
+    only, pass,
     waiting::{clock, limit},
 };
 use crate::world::{ADA, SECOND, Scripted, recipients};
@@ -80,7 +79,7 @@ async fn after_a_long_pause_only_channels_with_a_provider_have_dead_letters() {
 #[tokio::test]
 async fn a_message_that_expires_between_two_processes_becomes_a_dead_letter() {
     use clock::Clock;
-    use notification::{Channel::Push, Disk, Notification, Queue, Settings, Verdict};
+    use notification::{Channel::Push, Disk, Notification, Settings, Verdict};
 
     use crate::world::{LONG, noon, settle, take};
 
@@ -89,7 +88,7 @@ async fn a_message_that_expires_between_two_processes_becomes_a_dead_letter() {
     let open = || Disk::open(directory.clone(), Settings::default(), Arc::new(clock.clone()));
 
     // The text message is still queued, the push is with a worker, and the mail waits for a retry.
-    let before = open().await.unwrap();
+    let before = open().await.unwrap().queue().clone();
     let id = before.put(&[Notification::new(ADA)], &[]).await.unwrap()[0].id;
     let retry = Verdict::Retry {
         at: clock.now() + (24 * HOUR - MINUTE),
@@ -104,7 +103,7 @@ async fn a_message_that_expires_between_two_processes_becomes_a_dead_letter() {
     drop(before);
     clock.advance(48 * HOUR);
 
-    let queue = Arc::new(open().await.unwrap());
+    let queue = open().await.unwrap().queue().clone();
     let mut builder = Center::builder(recipients()).clock(Arc::new(clock.clone()));
     for channel in [Email, Sms, Push] {
         builder = builder.provider(channel, Scripted::new(|_| Some(Outcome::Sent)), vec![]);

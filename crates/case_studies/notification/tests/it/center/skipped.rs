@@ -8,7 +8,7 @@ use notification::{
 };
 
 use super::{
-    slots::latency as pass,
+    pass,
     waiting::{clock, limit, open_circuit},
 };
 use crate::world::{SECOND, recipients};

@@ -8,19 +8,13 @@ use std::{
 use circuit_breaker::CircuitBreaker;
 use clock::{Clock, TokioClock};
 use notification::{
-    Center, Channel::Email, Guard, Memory, Notification, Outcome, Priority, RecipientId, Route, Schedule,
-    Settings, State, WorkerConfig, Zone,
+    Center, Channel::Email, Guard, Notification, Outcome, Priority, RecipientId, Route, Schedule, State,
+    WorkerConfig, Zone,
 };
 use rate_limiter::{Direct, Limit};
 
-use super::{
-    Closed, only,
-    slots::{SlowQueue, latency as pass},
-    state,
-};
+use super::{Closed, only, pass, state};
 use crate::world::{ADA, SECOND, Scripted, later, noon, recipients};
-
-const WRITE_TIME: Duration = Duration::from_millis(30);
 
 #[tokio::test(start_paused = true)]
 async fn the_next_permit_goes_to_the_most_urgent_message() {
@@ -160,24 +154,6 @@ async fn close_sends_what_only_waits_for_the_next_permits_in_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_limit_is_reached_despite_slow_writes_and_holds_when_shared_or_after_a_pause() {
-    for center_count in [1, 2] {
-        let provider = working();
-        let shared = limit("100/s burst 1");
-        let centers: Vec<_> = (0..center_count)
-            .map(|_| start(&provider, vec![shared.clone()]))
-            .collect();
-        pass(10 * SECOND).await;
-
-        for center in &centers {
-            send_newsletter(center, 300).await;
-        }
-        pass(2 * SECOND).await;
-        assert!((190..=201).contains(&provider.count()), "{}", provider.count());
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_limit_recovers_when_its_clock_is_set_back() {
     let clock = noon();
     let limit = Direct::with_clock(
@@ -294,12 +270,7 @@ async fn occurrences_behind_a_backlog_that_moves_are_all_sent() {
 }
 
 fn start(provider: &Arc<Scripted>, guards: Vec<Arc<dyn Guard>>) -> Center {
-    let clock = Arc::new(clock());
-    let queue = SlowQueue {
-        memory: Memory::with(Settings::default(), clock.clone()),
-        write_time: WRITE_TIME,
-    };
-    let builder = Center::builder(recipients()).queue(Arc::new(queue)).clock(clock);
+    let builder = Center::builder(recipients()).clock(Arc::new(clock()));
     builder.provider(Email, provider.clone(), guards).start().unwrap()
 }
 

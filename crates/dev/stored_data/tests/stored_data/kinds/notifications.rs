@@ -28,7 +28,7 @@ const TOKYO_MORNING: u64 = 1_811_808_000;
 
 /// An open queue, which is also the store of its recipients.
 struct Opened {
-    queue: Arc<dyn Queue>,
+    queue: Queue,
     recipients: Arc<dyn RecipientStore>,
     /// The same queue, if it is on a server.
     server: Option<ServerQueue>,
@@ -66,11 +66,11 @@ fn email(text: &str) -> Notification {
 async fn write(location: &Location) -> Result {
     let opened = Opened::open(location, SECRET).await?;
     write_recipients(&opened.recipients().await?).await?;
-    write_attempted(&*opened.queue, opened.clock.now()).await?;
-    write_waiting(&*opened.queue, opened.clock.now()).await?;
+    write_attempted(&opened.queue, opened.clock.now()).await?;
+    write_waiting(&opened.queue, opened.clock.now()).await?;
 
     if let Some(server) = opened.server {
-        server.get_or_insert("other", &[0, 255]).await?;
+        server.queue().get_or_insert("other", &[0, 255]).await?;
         server.hand_over().await;
     }
     Ok(())
@@ -104,7 +104,7 @@ async fn write_recipients(recipients: &Recipients) -> Result {
     Ok(())
 }
 
-async fn write_attempted(queue: &dyn Queue, now: Time) -> Result {
+async fn write_attempted(queue: &Queue, now: Time) -> Result {
     let retry = Verdict::Retry {
         at: now + DAY,
         failed: true,
@@ -131,7 +131,7 @@ async fn write_attempted(queue: &dyn Queue, now: Time) -> Result {
     Ok(())
 }
 
-async fn write_waiting(queue: &dyn Queue, now: Time) -> Result {
+async fn write_waiting(queue: &Queue, now: Time) -> Result {
     let in_two_days = || email("scheduled").at(Schedule::at(now + 2 * DAY));
     let in_tokyo = Schedule::from_local_time("2027-06-01T09:00", Zone::named("Asia/Tokyo")?)?;
     let with_fallback = Route::first(&[Channel::Push, Channel::Sms], Duration::from_secs(60));
@@ -164,7 +164,7 @@ async fn check(location: &Location) -> Result {
 
     assert_eq!(opened.secret, SECRET);
     if let (Medium::Redis, Some(server)) = (location.medium, &opened.server) {
-        assert_eq!(&*server.get_or_insert("other", &[1]).await?, [0, 255]);
+        assert_eq!(&*server.queue().get_or_insert("other", &[1]).await?, [0, 255]);
     }
 
     check_recipients(&opened.recipients().await?).await?;
@@ -310,23 +310,23 @@ impl Opened {
             Medium::Redis => ServerQueue::redis(location.redis(), "main")?,
             Medium::Postgres => ServerQueue::postgres(location.postgres(), "kept")?,
             _ => {
-                let queue = Disk::open(location.disk(), Default::default(), shared_clock).await?;
+                let disk = Disk::open(location.disk(), Default::default(), shared_clock).await?;
                 return Ok(Self {
-                    secret: queue.secret(new_secret).await?,
-                    queue: Arc::new(queue.clone()),
-                    recipients: Arc::new(queue),
+                    secret: disk.queue().secret(new_secret).await?,
+                    queue: disk.queue().clone(),
+                    recipients: Arc::new(disk),
                     server: None,
                     clock,
                 });
             }
         };
 
-        let queue = options.clock(shared_clock).open().await?;
+        let server = options.clock(shared_clock).open().await?;
         Ok(Self {
-            secret: queue.secret(new_secret).await?,
-            queue: Arc::new(queue.clone()),
-            recipients: Arc::new(queue.clone()),
-            server: Some(queue),
+            secret: server.queue().secret(new_secret).await?,
+            queue: server.queue().clone(),
+            recipients: Arc::new(server.clone()),
+            server: Some(server),
             clock,
         })
     }
