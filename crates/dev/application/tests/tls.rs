@@ -2,6 +2,8 @@
 //!
 //! The provider belongs to the process, so this program has only one test.
 
+#![allow(deprecated, reason = "applications still call these")]
+
 use std::sync::Arc;
 
 use backends::Backend;
