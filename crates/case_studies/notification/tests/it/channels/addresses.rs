@@ -15,6 +15,8 @@ async fn unusual_addresses_get_their_mail() {
         ("ben@mail_host.example", "ben@mail_host.example"),
         ("ben@[192.0.2.1]", "ben@[192.0.2.1]"),
         ("ben@[x400:gateway]", "ben@[x400:gateway]"),
+        ("ben@[192.0.2.01]", "ben@[192.0.2.01]"),
+        ("ben@[mail.example]", "ben@[mail.example]"),
         ("mailto:\u{a0}ben@example.com", "ben@example.com"),
         ("jörg@example.com", "jörg@example.com"),
         ("o\u{2019}neil@example.com", "o\u{2019}neil@example.com"),
