@@ -1,5 +1,6 @@
-//! Tests that slow writes and slow providers keep the workers busy, as Little's law says they can. Real I/O
-//! cannot run on a paused clock, so the journal here only lets time pass.
+//! Tests that slow writes and slow providers keep the workers busy, as Little's law says they can, and that slow
+//! writes keep the order of messages that wait for a guard. Real I/O cannot run on a paused clock, so the journal
+//! here only lets time pass.
 
 use std::{
     sync::{Arc, Mutex},
@@ -7,6 +8,7 @@ use std::{
 };
 
 use backends::Result;
+use circuit_breaker::CircuitBreaker;
 use clock::{Time, TokioClock};
 use rate_limiter::{Direct, Limit};
 use tokio::{
@@ -18,13 +20,14 @@ use crate::{
     BoxFuture, Category, Center,
     Channel::Email,
     Guard, Notification, Outcome, OutgoingMessage, Priority, Provider, Queue, Receipt, RecipientId,
-    Recipients, Route, Settings, WorkerConfig,
+    Recipients, Route, Settings, State, WorkerConfig,
     delivery_queue::{Change, Entry},
     journal::{Inserted, Journal, NewEntry, PendingWrite, StoredQueue},
 };
 
 const MILLISECOND: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
+const SLOW_WRITE: Duration = Duration::from_millis(30);
 
 #[tokio::test(start_paused = true)]
 async fn a_backlog_keeps_nine_in_ten_workers_busy() {
@@ -62,23 +65,76 @@ async fn at_half_load_no_message_waits_for_a_worker() {
 async fn a_limit_is_reached_despite_slow_writes_and_holds_when_shared_or_after_a_pause() {
     for center_count in [1, 2] {
         let provider = SlowProvider::new(|_| Duration::ZERO);
-        let limit = Limit::token_bucket("100/s burst 1".parse().unwrap()).unwrap();
-        let shared: Arc<dyn Guard> = Arc::new(Direct::with_clock(limit, clock()));
+        let shared = limit("100/s burst 1");
         let centers: Vec<_> = (0..center_count)
-            .map(|_| start(30 * MILLISECOND, &provider, vec![shared.clone()]))
+            .map(|_| start(SLOW_WRITE, &provider, vec![shared.clone()]))
             .collect();
         latency(10 * SECOND).await;
 
         for center in &centers {
-            center
-                .send_all(&vec![mail().priority(Priority::Low); 300])
-                .await
-                .unwrap();
+            send_newsletter(center, 300).await;
         }
         latency(2 * SECOND).await;
         let count = provider.calls.lock().unwrap().len();
         assert!((190..=201).contains(&count), "{count}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_permit_goes_to_the_most_urgent_message() {
+    for (quota, seconds) in [("30/min burst 1", 2), ("30/min burst 1", 60), ("1/s", 2)] {
+        let provider = SlowProvider::new(|_| Duration::ZERO);
+        let center = start(SLOW_WRITE, &provider, vec![limit(quota)]);
+        send_newsletter(&center, 100).await;
+        latency(seconds * SECOND + SECOND / 2).await;
+
+        // No message was taken in vain, which would have cost a write.
+        let counts = center.queue().counts().await.unwrap();
+        assert_eq!((counts.sending[0], counts.waiting[0]), (0, 0), "{quota}");
+
+        let before = provider.ids().len();
+        let high = center.send(mail().priority(Priority::High)).await.unwrap();
+        let critical = center.send(mail().priority(Priority::Critical)).await.unwrap();
+        latency(4 * SECOND).await;
+        assert_eq!(provider.ids()[before..][..2], [critical, high], "{quota}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_circuit_uses_no_permits_and_probes_with_the_most_urgent_message() {
+    let breaker = CircuitBreaker::builder()
+        .consecutive_failures(1)
+        .open_for(10 * SECOND);
+    let breaker = breaker.clock(clock()).build().unwrap();
+    breaker.call(|| Err::<(), _>("down")).unwrap_err();
+
+    let provider = SlowProvider::new(|_| Duration::ZERO);
+    let center = start(SLOW_WRITE, &provider, vec![limit("51/day"), Arc::new(breaker)]);
+    send_newsletter(&center, 50).await;
+    latency(5 * SECOND).await;
+    let critical = center.send(mail().priority(Priority::Critical)).await.unwrap();
+
+    latency(7 * SECOND).await;
+    let ids = provider.ids();
+    assert_eq!((ids[0], ids.len()), (critical, 51));
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_behind_a_limit_end_without_waiting_for_their_turn() {
+    let provider = SlowProvider::new(|_| Duration::ZERO);
+    let center = start(SLOW_WRITE, &provider, vec![limit("1/s")]);
+    send_newsletter(&center, 100).await;
+
+    let low = mail().priority(Priority::Low);
+    let cancelled = center.send(low.clone()).await.unwrap();
+    let expired = center.send(low.within(SECOND)).await.unwrap();
+    latency(5 * SECOND / 2).await;
+    assert!(center.queue().cancel(cancelled).await.unwrap().contains(Email));
+
+    latency(2 * SECOND).await;
+    let status = center.queue().status(expired).await.unwrap().unwrap();
+    assert_eq!(status.states[Email as usize], State::Expired);
+    assert_eq!(provider.ids().len(), 5);
 }
 
 /// A center whose queue takes `write_time` to store a change. If that is zero, the queue is in memory.
@@ -110,6 +166,16 @@ fn mail() -> Notification {
     Notification::new(RecipientId(0)).route(Route::all(Email.into()))
 }
 
+async fn send_newsletter(center: &Center, count: usize) {
+    let mails = vec![mail().priority(Priority::Low); count];
+    center.send_all(&mails).await.unwrap();
+}
+
+fn limit(quota: &str) -> Arc<dyn Guard> {
+    let limit = Limit::token_bucket(quota.parse().unwrap()).unwrap();
+    Arc::new(Direct::with_clock(limit, clock()))
+}
+
 /// 100 ms on average. Every tenth message takes eleven times as long as the others.
 fn uneven(id: u64) -> Duration {
     MILLISECOND * if id.is_multiple_of(10) { 550 } else { 50 }
@@ -128,6 +194,8 @@ struct SlowProvider {
     send_time: fn(u64) -> Duration,
     /// The start and the duration of each call.
     calls: Mutex<Vec<(Instant, Duration)>>,
+    /// The notification of each call.
+    ids: Mutex<Vec<u64>>,
     /// Gets a permit for each call.
     started: Semaphore,
 }
@@ -137,8 +205,13 @@ impl SlowProvider {
         Arc::new(Self {
             send_time,
             calls: Mutex::default(),
+            ids: Mutex::default(),
             started: Semaphore::new(0),
         })
+    }
+
+    fn ids(&self) -> Vec<u64> {
+        self.ids.lock().unwrap().clone()
     }
 
     /// Waits until `count` calls have started, and removes them from the list.
@@ -157,6 +230,7 @@ impl Provider for SlowProvider {
     fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
         let time = (self.send_time)(message.id);
         self.calls.lock().unwrap().push((Instant::now(), time));
+        self.ids.lock().unwrap().push(message.id);
         self.started.add_permits(1);
 
         Box::pin(async move {
