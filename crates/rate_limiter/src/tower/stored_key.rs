@@ -51,6 +51,12 @@ stored_as_bytes!(str, String, [u8], Vec<u8>, HeaderValue);
 stored_as_text!(IpAddr, i16, i32, i64, i128, u16, u32, u64, u128, usize);
 stored_as_target!(&K, Box<K>, Arc<K>);
 
+impl<K: StoredKey + ToOwned + ?Sized> StoredKey for Cow<'_, K> {
+    fn to_bytes(&self) -> Cow<'_, [u8]> {
+        K::to_bytes(self)
+    }
+}
+
 impl<const N: usize> StoredKey for [u8; N] {
     fn to_bytes(&self) -> Cow<'_, [u8]> {
         Cow::Borrowed(self)

@@ -1,6 +1,7 @@
 //! Determines the client address, regardless of what a client writes into its request.
 
 use std::{
+    borrow::Cow,
     net::{IpAddr, SocketAddr},
     sync::Arc,
 };
@@ -311,11 +312,12 @@ async fn an_address_is_stored_as_text() {
 
 #[test]
 fn other_keys_are_stored_as_their_text_or_bytes() {
-    let keys: [&dyn StoredKey; 6] = [
+    let keys: [&dyn StoredKey; 7] = [
         &42_u64,
         &42_i32,
         &"42",
         &Arc::<str>::from("42"),
+        &Cow::from("42"),
         b"42",
         &HeaderValue::from(42),
     ];
