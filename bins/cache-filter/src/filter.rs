@@ -1,7 +1,7 @@
 //! Opens the filter in front of the cache, fills it with the keys of all rows, and times its calls.
 //!
 //! A filter is *local* (in memory, and optionally stored in a directory) or *hosted* on a Redis server.
-//! `Membership` is the interface of both: `look` answers without waiting if it can, `check` may take a round
+//! `Membership` is the interface of both: `try_check` answers without waiting if it can, `check` may take a round
 //! trip, and `announce` adds keys. Each answer is also noted in the `Trace` of the current operation.
 
 use std::{
@@ -56,7 +56,7 @@ pub(crate) enum InitialFilter {
 
 impl TimedFilter {
     fn new(inner: Arc<dyn filters::DynMembership>, hosted: Option<Arc<HostedBloom>>) -> Self {
-        // Only a filter in memory answers `look`, whatever the hash.
+        // Only a filter in memory answers `try_check`, whatever the hash.
         let is_local = inner.try_check(0).is_some();
         let sampling_interval = cachekit::timed_every(is_local);
 

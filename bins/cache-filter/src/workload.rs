@@ -169,7 +169,7 @@ impl<T: Store<u64, Bytes>> RunState<T> {
         let written = self.cache.write(&key, value(key, self.rows.size.payload)).await;
 
         // With these two errors, the database has the row. Only the invalidation of its cache entry has
-        // failed, or is less durable than requested (`Under`).
+        // failed, or is less durable than requested (`UnderReplicated`).
         if matches!(
             written,
             Ok(_) | Err(WriteError::NotInvalidated { .. } | WriteError::UnderReplicated { .. })

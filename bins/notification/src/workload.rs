@@ -390,7 +390,7 @@ impl Workload for NotifyWorkload {
                     state.accepted.fetch_add(receipts.len() as u64, Ordering::Relaxed);
                     return Ok(());
                 }
-                // While the queue is full, `room` waits for free capacity.
+                // This waits only while the queue is full.
                 Err(error) if error.kind() == ErrorKind::Overloaded => {
                     center.queue().wait_for_capacity().await;
                 }

@@ -75,7 +75,7 @@ impl Backoff {
         }
     }
 
-    /// Sets the delay before the first retry.
+    /// Sets the delay before the first retry. For more than 10 s, raise [`max_delay`](Self::max_delay) too.
     #[must_use]
     pub const fn first(self, first: Duration) -> Self {
         Self { first, ..self }

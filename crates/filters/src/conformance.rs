@@ -69,7 +69,7 @@ impl Fixture {
 
         for (hash, answer) in hashes.iter().zip(&answers) {
             if let Some(sync_answer) = self.filter.try_check(*hash) {
-                assert_eq!(sync_answer, *answer, "`look` and `check` disagree");
+                assert_eq!(sync_answer, *answer, "`try_check` and `check` disagree");
             }
         }
 

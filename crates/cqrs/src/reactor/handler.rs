@@ -39,7 +39,7 @@ pub trait EventHandler: Send + Sync + 'static {
     /// |---|---|
     /// | returns an error [with a delay](HandlerError::with_retry_after) | is retried after the delay, even across restarts, [up to an optional limit](crate::ReactorBuilder::max_postponements) |
     /// | returns a [permanent](HandlerError::permanent) error, a rejected command or an [`EventError`](crate::EventError), or panics | [parks](crate::Parked) its stream |
-    /// | returns any other error, or times out | is retried until it succeeds, with a backoff of up to 5 s |
+    /// | returns any other error, or times out | is [retried](crate::ReactorBuilder::retry), by default until it succeeds |
     fn handle(&self, event: &Recorded<'_>, ids: CommandIds<'_>)
     -> impl Future<Output = HandlerResult> + Send;
 }

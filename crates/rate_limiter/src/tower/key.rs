@@ -23,9 +23,8 @@ pub trait KeyFn<B> {
     /// Returns a message for the operator that explains which misconfiguration can leave a request without a
     /// key.
     ///
-    /// The layer logs the message as a warning the first time that it rejects a
-    /// request without a key. [`ProblemJson`](super::ProblemJson) includes the message in the response to every
-    /// such request.
+    /// The layer logs the message as a warning the first time that it rejects a request without a key.
+    /// [`ProblemJson`](super::ProblemJson) includes the message in the response to every such request.
     fn missing(&self) -> Option<&'static str> {
         None
     }

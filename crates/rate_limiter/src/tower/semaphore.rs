@@ -37,9 +37,9 @@ use crate::{Error, Permit, Refusal, Semaphore, plan::check_name};
 /// ```
 ///
 /// The key comes from a [`KeyFn`], such as [`ClientIp`], and is a [`StoredKey`].
-/// A request holds one permit until the body of its
-/// response has ended or is dropped, unless its [cost](KeyFn::cost) is zero. A WebSocket holds none after the upgrade.
-/// A request whose permit is [lost](Permit::lost) runs to its end.
+///
+/// A request holds one permit until the body of its response has ended or is dropped, unless its [cost](KeyFn::cost) is
+/// zero. A WebSocket holds none after the upgrade. A request whose permit is [lost](Permit::lost) runs to its end.
 ///
 /// | request | status |
 /// |---|---|

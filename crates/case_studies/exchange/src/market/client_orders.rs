@@ -95,7 +95,7 @@ impl ClientOrders {
 
     /// Updates a resting order that an incoming one has matched.
     pub(super) fn on_match(&mut self, symbol: u32, event: MatchEvent) {
-        // `Own` is a match with an order of the same trader, which cancels the resting one without a trade.
+        // `SelfTrade` is a match with an order of the same trader, which cancels the resting one without a trade.
         let (MatchEvent::Trade { order: resting, .. } | MatchEvent::SelfTrade { order: resting, .. }) = event;
         self.update(symbol, resting, |order| match event {
             MatchEvent::Trade { price, quantity, .. } => {
