@@ -264,17 +264,16 @@ async fn is_other_server(session: &Session, node: &Node) -> bool {
     row.is_some_and(|(host_id,): (CqlValue,)| host_id.as_uuid() != Some(node.host_id))
 }
 
-/// Tries the name as it is written, and then in lower case, which is how CQL stores a name that was created
-/// without quotes.
+/// Uses the name as it is written, unless it exists only in lower case, which is how CQL stores a name that was
+/// created without quotes. We cannot try both, because the driver closes the connections on which `USE` has failed.
 async fn use_keyspace(session: &Session, keyspace: &str) -> Result<(), UseKeyspaceError> {
-    let is_case_sensitive = true;
-    let result = session.use_keyspace(keyspace, is_case_sensitive).await;
+    let cluster = session.get_cluster_state();
+    let lower_case = keyspace.to_lowercase();
+    let mut spellings = [keyspace, &lower_case].into_iter();
+    let existing = spellings.find(|name| cluster.get_keyspace(name).is_some());
 
-    let has_upper_case = keyspace.bytes().any(|byte| byte.is_ascii_uppercase());
-    if result.is_err() && has_upper_case {
-        return session
-            .use_keyspace(keyspace.to_lowercase(), is_case_sensitive)
-            .await;
-    }
-    result
+    let is_case_sensitive = true;
+    session
+        .use_keyspace(existing.unwrap_or(keyspace), is_case_sensitive)
+        .await
 }
