@@ -32,9 +32,9 @@ backends::contract! {
     /// let store = Memory::new();
     /// // Two processes have to agree.
     /// let rules = FleetRules::new(2, Duration::from_secs(30));
-    /// let first = store.ask("payments", &rules, 1, SyncRequest::Open { epoch: 0 }).await?;
+    /// let first = store.sync("payments", &rules, 1, SyncRequest::Open { epoch: 0 }).await?;
     /// assert_eq!(first.state, State::Closed);
-    /// let second = store.ask("payments", &rules, 2, SyncRequest::Open { epoch: 0 }).await?;
+    /// let second = store.sync("payments", &rules, 2, SyncRequest::Open { epoch: 0 }).await?;
     /// assert_eq!(second.state, State::Open);
     /// # Ok(())
     /// # }

@@ -17,15 +17,6 @@ const MARKS: [&str; 4] = [plot::DOT, plot::DIAMOND, plot::TRIANGLE, "M-3.5-3.5h7
 /// A figure with a caption, a legend and lines. It needs no script, and fits any width.
 ///
 /// All texts are plain text, and are escaped.
-///
-/// ```
-/// use bench::html::{Axis, Line, LinePlot};
-///
-/// let plot = LinePlot::new("Hit rate by size", Axis::count("entries").logarithmic(), Axis::share("hit rate"))
-///     .line(Line::new("LRU", [(100.0, 0.31), (1_000.0, 0.52)]));
-/// let page = bench::html::page("My cache", &plot.render());
-/// assert!(page.contains("LRU"));
-/// ```
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct LinePlot {

@@ -32,7 +32,7 @@
 //! use exchange::{Setup, http::Service, journal::JournalFile};
 //! use service::{Access, PublicUrl};
 //!
-//! let setup = Setup { traders: 1, symbols: vec!["ACME".into()], highest: 1_000_000, cash: 1_000_000, shares: 100 };
+//! let setup = Setup { traders: 1, symbols: vec!["ACME".into()], max_price: 1_000_000, cash: 1_000_000, shares: 100 };
 //! let (journal, market) = JournalFile::open("exchange.journal", &setup, |_| {})?;
 //! let access = Access::new(PublicUrl::parse("http://127.0.0.1:8090")?, "exchange-token");
 //! let service = Service::start(market, Some(journal), access)?;

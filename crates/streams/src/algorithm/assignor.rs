@@ -17,7 +17,7 @@ use crate::backend::Assignment;
 ///
 /// // A second member joins, and the first one is told to release half of its partitions.
 /// assignor.heartbeat(10, 2, 5_000, &[]);
-/// assert_eq!(assignor.heartbeat(20, 1, 5_000, &[]).leaving, [2, 3]);
+/// assert_eq!(assignor.heartbeat(20, 1, 5_000, &[]).revoked, [2, 3]);
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assignor {

@@ -10,7 +10,7 @@ mod sea_orm_adapter;
 mod shop;
 
 use backends::{Config, HandlerResult, Postgres};
-use sqlx::{ConnectOptions, PgPool};
+use sqlx::{AssertSqlSafe, ConnectOptions, PgPool};
 
 /// Returns the URL of a test's database.
 fn url(pool: &PgPool) -> String {
@@ -24,5 +24,5 @@ async fn connect(pool: &PgPool) -> HandlerResult<Postgres> {
 
 /// Runs a query that returns one number.
 async fn number(pool: &PgPool, sql: &str) -> HandlerResult<i64> {
-    Ok(sqlx::query_scalar(sql).fetch_one(pool).await?)
+    Ok(sqlx::query_scalar(AssertSqlSafe(sql)).fetch_one(pool).await?)
 }

@@ -136,7 +136,7 @@ async fn a_job_that_waits_for_a_locked_table_frees_its_connection_before_its_ret
     // If each attempt kept a connection, the worker would soon have the whole pool.
     shop.wait_for_log("billing order=1 attempt=2").await?;
     let first_attempt = format!("{BLOCKED} AND query_start < $1::timestamptz");
-    let still_blocked = sqlx::query_scalar::<_, i64>(&first_attempt).bind(blocked_at);
+    let still_blocked = sqlx::query_scalar::<_, i64>(sqlx::AssertSqlSafe(first_attempt)).bind(blocked_at);
     assert_eq!(still_blocked.fetch_one(&pool).await?, 0);
     assert_eq!(shop.status("/products").await?, 200);
     assert_eq!(shop.status("/readyz").await?, 200);
