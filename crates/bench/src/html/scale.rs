@@ -11,7 +11,7 @@ const MAX_VALUE: f64 = 1e18;
 /// A narrow screen has room for this many labels of a horizontal axis.
 const MAX_NARROW_LABELS: usize = 5;
 
-/// An axis of a [`LinePlot`](super::LinePlot). It is linear and starts at zero, unless it is made
+/// An axis of a [`LinePlot`](super::line_plot::LinePlot). It is linear and starts at zero, unless it is made
 /// [`logarithmic`](Self::logarithmic).
 #[derive(Clone, Debug)]
 #[must_use]

@@ -17,7 +17,7 @@ const LINGER: Duration = Duration::from_millis(1);
 const AWAITED_STANDBY_POLL: Duration = Duration::from_millis(50);
 const STANDBY_POLL: Duration = Duration::from_secs(1);
 
-/// How often [`Feed::new_events`](crate::Feed::new_events) asks a server for the events of other processes.
+/// How often [`Feed::wait_for_events`](crate::Feed::wait_for_events) asks a server for the events of other processes.
 ///
 /// The default is every 50 ms. A view or reactor that has been idle for a while may ask less often, up to its
 /// [`idle_poll_interval`](crate::View::idle_poll_interval).
