@@ -84,7 +84,7 @@ pub struct Cql {
 impl Cql {
     /// Connects to all nodes of the cluster. Needs a Tokio runtime with I/O and time.
     ///
-    /// If `config` names a keyspace, the name is tried as written and then in lower case, which is how CQL
+    /// If `config` names a keyspace, the name is looked up as written and then in lower case, which is how CQL
     /// treats unquoted names. If it names a datacenter, other datacenters are used only while none of its nodes
     /// is available. An unknown datacenter logs a warning.
     ///

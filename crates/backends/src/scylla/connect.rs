@@ -5,7 +5,7 @@ use std::{future::pending, net::SocketAddr, sync::Arc, time::Duration};
 use scylla::{
     client::{execution_profile::ExecutionProfile, session::Session, session_builder::SessionBuilder},
     cluster::Node,
-    errors::{ConnectionPoolError, ExecutionError, NewSessionError, UseKeyspaceError},
+    errors::{ConnectionPoolError, ExecutionError, NewSessionError},
     policies::load_balancing::DefaultPolicy,
     value::CqlValue,
 };
@@ -18,6 +18,7 @@ use tokio::{
 use super::tls::Tls;
 use super::{
     error::{classify_connection, connect_error, session_error},
+    statement::rows,
     translate::{Translator, resolve},
 };
 use crate::{__private::warning::warn, Config, Error, ErrorKind, Result, Scheme, reach};
@@ -36,6 +37,7 @@ const MIN_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(6);
 const OPTIONS_FRAME: &[u8] = &[4, 0, 0, 0, 5, 0, 0, 0, 0];
 
 const SELECT_HOST_ID: &str = "SELECT host_id FROM system.local WHERE key = 'local'";
+const SELECT_KEYSPACE: &str = "SELECT keyspace_name FROM system_schema.keyspaces WHERE keyspace_name = ?";
 
 /// What each attempt to connect needs.
 #[derive(Clone)]
@@ -117,8 +119,7 @@ impl Connector {
         self.check_datacenter(&session);
 
         if let Some(keyspace) = self.config.path() {
-            let used = use_keyspace(&session, keyspace).await;
-            used.map_err(|error| session_error(NewSessionError::UseKeyspaceError(error)))?;
+            use_keyspace(&session, keyspace).await?;
         }
         Ok(session)
     }
@@ -264,16 +265,19 @@ async fn is_other_server(session: &Session, node: &Node) -> bool {
     row.is_some_and(|(host_id,): (CqlValue,)| host_id.as_uuid() != Some(node.host_id))
 }
 
-/// Uses the name as it is written, unless it exists only in lower case, which is how CQL stores a name that was
-/// created without quotes. We cannot try both, because the driver closes the connections on which `USE` has failed.
-async fn use_keyspace(session: &Session, keyspace: &str) -> Result<(), UseKeyspaceError> {
-    let cluster = session.get_cluster_state();
-    let lower_case = keyspace.to_lowercase();
-    let mut spellings = [keyspace, &lower_case].into_iter();
-    let existing = spellings.find(|name| cluster.get_keyspace(name).is_some());
+/// Uses the name as it is written if that keyspace exists. Otherwise it uses lower case, which is how CQL stores a
+/// name that was created without quotes.
+async fn use_keyspace(session: &Session, written: &str) -> Result<()> {
+    let mut name = written.to_lowercase();
+    // We cannot try both names, because the driver closes the connections on which `USE` has failed.
+    if name != written {
+        let reply = session.query_unpaged(SELECT_KEYSPACE, (written,)).await;
+        if let Some((stored,)) = rows::<(String,)>("connect", reply)?.pop() {
+            name = stored;
+        }
+    }
 
     let is_case_sensitive = true;
-    session
-        .use_keyspace(existing.unwrap_or(keyspace), is_case_sensitive)
-        .await
+    let result = session.use_keyspace(name, is_case_sensitive).await;
+    result.map_err(|error| session_error(NewSessionError::UseKeyspaceError(error)))
 }
