@@ -105,6 +105,10 @@
 //! counted. A stream or a body of any length also counts as one request. To charge for body size, let
 //! [`cost`](RateLimitBuilder::cost) return a number based on `Content-Length`.
 
+// Only the semaphore's layer uses it, but Cargo cannot enable a dependency for a pair of features.
+#[cfg(not(feature = "semaphore"))]
+use http_body as _;
+
 use std::{fmt, sync::Arc};
 
 use tower_layer::Layer;
