@@ -33,6 +33,22 @@ pub mod enabled {
         }
     }
 
+    /// A histogram with prebuilt labels.
+    #[derive(Clone, Debug)]
+    pub struct Histogram(Key);
+
+    impl Histogram {
+        /// Creates a histogram, which is exported from its first value on.
+        pub fn new(metric: &'static str, labels: &[(&'static str, &str)]) -> Self {
+            Self(key(metric, labels, str::to_owned))
+        }
+
+        /// Adds a value to the histogram.
+        pub fn record(&self, value: f64) {
+            with_recorder(|recorder| recorder.register_histogram(&self.0, &METADATA).record(value));
+        }
+    }
+
     /// Adds `count` to a counter. Adding zero registers the counter, so that it is exported.
     pub fn count(metric: &'static str, labels: &[(&'static str, &str)], count: u64) {
         Counter(key(metric, labels, str::to_owned)).add(count);
@@ -57,6 +73,11 @@ pub mod enabled {
     /// Sets a gauge's help text.
     pub fn describe_gauge(metric: &'static str, help: &'static str) {
         metrics::describe_gauge!(metric, help);
+    }
+
+    /// Sets a histogram's help text.
+    pub fn describe_histogram(metric: &'static str, help: &'static str) {
+        metrics::describe_histogram!(metric, help);
     }
 
     fn key<'a, V: Into<SharedString>>(
@@ -90,6 +111,19 @@ pub mod disabled {
         pub fn add(&self, _: u64) {}
     }
 
+    #[derive(Clone, Debug)]
+    pub struct Histogram;
+
+    impl Histogram {
+        #[inline]
+        pub fn new(_: &'static str, _: &[(&'static str, &str)]) -> Self {
+            Self
+        }
+
+        #[inline]
+        pub fn record(&self, _: f64) {}
+    }
+
     #[inline]
     pub fn count(_: &'static str, _: &[(&'static str, &str)], _: u64) {}
 
@@ -104,4 +138,7 @@ pub mod disabled {
 
     #[inline]
     pub fn describe_gauge(_: &'static str, _: &'static str) {}
+
+    #[inline]
+    pub fn describe_histogram(_: &'static str, _: &'static str) {}
 }

@@ -4,7 +4,11 @@ pub use tokio_postgres;
 use tokio_postgres::{Row, error::SqlState};
 
 pub use super::{
-    Connection, Phase, Value, batches, column, migration, postgres_error, sequence::catch_up_sequence,
+    Connection, Phase, Value, batches, column,
+    listen::{Listening, listen},
+    migration, postgres_error,
+    reserve::Reserve,
+    sequence::catch_up_sequence,
     shard_of,
 };
 use super::{Planning, Postgres};
@@ -25,15 +29,50 @@ pub async fn query_prepared(
     sql: &str,
     values: &[Value<'_>],
 ) -> Result<Vec<Row>> {
-    let planning = if postgres.may_prepare() {
+    postgres
+        .pool(op)?
+        .query(op, &postgres.with_schema(sql), values, planning(postgres))
+        .await
+}
+
+/// Like [`query_prepared`], for the `CALL` of a procedure that commits by itself and leaves the session as it was. The
+/// procedure has to choose its own isolation level and [`synchronous_commit`](accepts_early_commits). If the call
+/// `is_urgent`, it may use the pool's [`Reserve`].
+///
+/// # Errors
+///
+/// As for [`Postgres::query`], except that the call is not repeated, and a timeout is always ambiguous.
+pub async fn call(
+    postgres: &Postgres,
+    op: &'static str,
+    sql: &str,
+    values: &[Value<'_>],
+    is_urgent: bool,
+) -> Result<Vec<Row>> {
+    postgres
+        .pool(op)?
+        .call(
+            op,
+            &postgres.with_schema(sql),
+            values,
+            planning(postgres),
+            is_urgent,
+        )
+        .await
+}
+
+/// Returns whether a commit need not wait for the disk on a server with `synchronous_commit = off`.
+#[must_use]
+pub fn accepts_early_commits(postgres: &Postgres) -> bool {
+    super::connect::accepts_early_commits(&postgres.config)
+}
+
+fn planning(postgres: &Postgres) -> Planning {
+    if postgres.may_prepare() {
         Planning::Prepared
     } else {
         Planning::Plain
-    };
-    postgres
-        .pool(op)?
-        .query(op, &postgres.with_schema(sql), values, planning)
-        .await
+    }
 }
 
 /// Returns how many more connections could be taken now without waiting for another caller.
