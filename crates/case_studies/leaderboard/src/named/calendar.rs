@@ -5,7 +5,7 @@ use clock::Time;
 use jiff::{
     Timestamp, ToSpan,
     civil::{Date, date},
-    tz::TimeZone,
+    tz::{TimeZone, TimeZoneDatabase},
 };
 use service::quote;
 
@@ -41,7 +41,8 @@ impl Calendar {
     ///
     /// [`Invalid`](backends::ErrorKind::Invalid) if the IANA database has no such zone.
     pub fn new(period: Period, time_zone: &str) -> Result<Self> {
-        let zone = TimeZone::get(time_zone).ok();
+        // The machine's own zones may be older than those of another process, or lack a stored name.
+        let zone = TimeZoneDatabase::bundled().get(time_zone).ok();
         // A calendar has to tell the name of its zone, so a zone without an IANA name is refused.
         let Some(zone) = zone.filter(|zone| zone.iana_name().is_some()) else {
             let message = format!(
@@ -64,6 +65,11 @@ impl Calendar {
     #[must_use]
     pub fn time_zone(&self) -> &str {
         self.zone.iana_name().unwrap_or("UTC")
+    }
+
+    #[cfg(feature = "http")]
+    pub(crate) fn zone(&self) -> TimeZone {
+        self.zone.clone()
     }
 
     /// The index of the period that contains `time`. Consecutive periods have consecutive indexes.

@@ -40,8 +40,12 @@ pub(super) fn season_end(board: &BoardInfo) -> String {
         return "never".to_owned();
     };
 
-    let zone = board.options.calendar.as_ref().map_or("UTC", Calendar::time_zone);
-    let ends = whole_seconds(ends).to_zoned_datetime(TimeZone::get(zone).unwrap_or(TimeZone::UTC));
+    let zone = board
+        .options
+        .calendar
+        .as_ref()
+        .map_or(TimeZone::UTC, Calendar::zone);
+    let ends = whole_seconds(ends).to_zoned_datetime(zone);
     ends.strftime("%-d %b %Y, %H:%M %Z").to_string()
 }
 
