@@ -1,4 +1,4 @@
-//! Typed background jobs, which can be delayed, repeated and cancelled. Requires the `jobs` feature.
+//! Typed background jobs, with delays, schedules, priorities and a status. Requires the `jobs` feature.
 //!
 //! ```
 //! use std::time::Duration;
@@ -34,66 +34,73 @@
 //! # }
 //! ```
 //!
-//! Each kind of job has its own [stream](crate::Stream), `NAME.KIND`, which the group `workers` handles. So it has its own
-//! options and [dead letters](crate::DeadLetters), and a kind that no worker knows just waits. **A job runs at least
-//! once**, so make its handler idempotent.
+//! A job is a row that any worker with a free slot can claim. Each kind has its own options, and a kind that no worker
+//! knows just waits. **A job runs at least once**, so make its handler idempotent.
 //!
-//! # Jobs that are not due
+//! Times are those of the server's clock. On `memory:`, the clock is that of Tokio, so a test can pause it. A failover that
+//! loses writes can lose a job, or bring a cancelled one back.
 //!
-//! Such a job is stored beside its stream, and costs a worker nothing. Once it is due by the server's clock, a worker moves
-//! it to the stream in one atomic step, normally within a second. On `memory:`, the clock is that of Tokio, so a test can
-//! pause it.
+//! # Kafka
 //!
-//! A failover that loses writes can lose such a job, or bring a cancelled one back. Kafka has only plain and
-//! [ordered](Push::ordered_by) jobs.
+//! On Kafka, a kind is the [stream](crate::Stream) `NAME.KIND`, which the group `workers` handles, and dead jobs are its
+//! [dead letters](crate::DeadLetters). It has only plain and [ordered](Push::ordered_by) jobs, and they have no status.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Weak},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
-use backends::{__private::quote, Backend, BoxFuture, Error, ErrorKind, Name, Result, Storage};
+use backends::{__private::quote, Backend, BoxFuture, Error, ErrorKind, Name, Result};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::OnceCell;
 
-#[cfg(feature = "postgres")]
-use crate::postgres::NamedStream;
-use crate::{Consumer, Record, SharedStream, Stream, dead, timers::TimedStream};
+use crate::{Record, dead};
 
+pub(crate) mod attempt;
 #[cfg(feature = "cron")]
 mod cron;
+mod handle;
+pub(crate) mod import;
+pub(crate) mod lane;
+pub(crate) mod local;
 mod push;
+pub(crate) mod queue;
+pub(crate) mod rule;
 mod schedule;
+pub(crate) mod status;
+pub(crate) mod store;
+pub(crate) mod time;
 mod worker;
 
+pub use handle::JobHandle;
 pub use push::Push;
+use queue::{Queue, Site};
 pub use schedule::Schedule;
+pub use status::{JobId, State, Status};
+use store::Command;
 pub use worker::Worker;
 
-/// The consumer group of all workers.
-const GROUP: &str = "workers";
-/// PostgreSQL cannot index a much longer key.
+/// The name of the workers in metrics, and their consumer group where a kind is a stream.
+pub(crate) const GROUP: &str = "workers";
 const MAX_KEY_BYTES: usize = 1_024;
 
 /// The arguments of a job, which are stored as JSON.
 ///
-/// A job that a worker cannot parse becomes a dead letter. So give a new field a default, and deploy workers first.
+/// A job that no worker can parse for a quarter of an hour is dead. So give a new field a default.
 pub trait Job: Serialize + DeserializeOwned + Send + 'static {
     /// The name of this kind of job, such as `"remind"`. Stored jobs are found by it, so do not change it. It must not be
     /// empty or `"dead"`, nor end in `".dead"`.
     const KIND: &'static str;
 }
 
-/// A queue of jobs. Clones are cheap, and share their streams. See the [module](self) for an example.
+/// A queue of jobs. Clones are cheap, and share their state. See the [module](self) for an example.
 ///
 /// # Coming from apalis or pgmq
 ///
 /// | you need | use |
 /// |---|---|
 /// | a visibility timeout | [`Options::ack_timeout`](crate::Options::ack_timeout) |
-/// | one run after many requests | a `unique` job with a delay, or [`Options::skip_copies`](crate::Options::skip_copies) on a stream |
-/// | an archive | a second group on the kind's stream that copies the records, but cannot see their results |
+/// | one run after many requests | a [`unique`](Push::unique) job |
+/// | an archive | [`Options::keep`](crate::Options::keep), and on PostgreSQL the view `patterns.jobs` |
 #[derive(Clone)]
 pub struct Jobs(Arc<Inner>);
 
@@ -101,53 +108,23 @@ struct Inner {
     backend: Backend,
     /// The kind of storage, for errors.
     storage: &'static str,
-    #[cfg(feature = "postgres")]
-    postgres: Option<backends::Postgres>,
+    site: Site,
     name: Box<str>,
     /// Each kind is opened at its first use.
-    kinds: Mutex<BTreeMap<&'static str, Arc<Kind>>>,
-}
-
-#[derive(Default)]
-struct Kind {
-    stream: OnceCell<Arc<TimedStream>>,
-    letters: OnceCell<SharedStream>,
-    /// Set by the first push in a transaction.
-    #[cfg(feature = "postgres")]
-    named: std::sync::OnceLock<Arc<NamedStream>>,
-    /// Those of this handle's workers.
-    consumers: Mutex<Vec<Weak<Consumer>>>,
-}
-
-impl Kind {
-    fn add_consumer(&self, consumer: &Arc<Consumer>) {
-        let mut consumers = self.consumers.lock();
-        consumers.retain(|known| known.strong_count() > 0);
-        consumers.push(Arc::downgrade(consumer));
-    }
-
-    /// A worker that is shutting down is no fault.
-    async fn check_consumers(&self) -> Result<()> {
-        let consumers: Vec<_> = self.consumers.lock().iter().filter_map(Weak::upgrade).collect();
-        for consumer in consumers {
-            match consumer.health().await {
-                Err(error) if error.kind() == ErrorKind::Closed => {}
-                health => health?,
-            }
-        }
-        Ok(())
-    }
+    queues: Mutex<BTreeMap<&'static str, Arc<OnceCell<Arc<Queue>>>>>,
 }
 
 /// The numbers of jobs of one kind, as returned by [`Jobs::counts`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Counts {
-    /// The jobs that are not due yet, including the next run of each schedule.
+    /// The jobs that are not due yet. The run of a schedule is a job only from its time on.
     pub scheduled: u64,
-    /// The jobs that are due and not done, including those that are running or waiting for a retry.
+    /// The jobs that are due and have not ended, including those that are running or waiting for a retry.
     pub waiting: u64,
-    /// The dead letters in `NAME.KIND.dead`.
+    /// The jobs that a living worker has claimed. Always 0 on Kafka.
+    pub running: u64,
+    /// The jobs that have failed for good.
     pub dead: u64,
 }
 
@@ -166,43 +143,107 @@ impl Jobs {
         Self::open_boxed(backend, name).await
     }
 
-    /// Returns the SQL that creates the tables and functions of jobs and their streams in `schema`, for use in your own
+    /// Returns the SQL that creates the tables, the functions and the view of jobs in `schema`, for use in your own
     /// migrations. The default schema is `patterns`. Requires the `postgres` feature.
     #[cfg(feature = "postgres")]
     #[must_use]
     pub fn postgres_migration(schema: &str) -> String {
-        crate::postgres::PostgresTimers::migration(schema)
+        crate::postgres::JobDatabase::migration(schema)
     }
 
     /// Queues a job when you await the result, whose methods can delay it, order it, or add it to your transaction.
     /// Concurrent pushes share round trips.
     pub fn push<J: Job>(&self, job: &J) -> Push<'_> {
-        Push::new(self, J::KIND, Record::from_json(job))
+        let records = Record::from_json(job).map(|record| vec![record]);
+        Push::new(self, J::KIND, records, |ids| ids.first().copied())
     }
 
-    /// Deletes the scheduled job of this kind that was pushed with the [`unique`](Push::unique) key `key`.
+    /// Queues several jobs with the same options when you await the result, and returns their ids in order.
     ///
-    /// If this returns `true`, the job never runs. `false` means that there is none, or that it was due and a worker has
-    /// already queued it, even if its handler has not started.
+    /// Up to 10,000 jobs take one request, and are queued all or not at all. If only a part of a larger batch was queued,
+    /// or on Kafka of any batch, the error is [`Ambiguous`](crate::Retry::Ambiguous).
+    pub fn push_all<'j, J: Job>(&self, jobs: impl IntoIterator<Item = &'j J>) -> Push<'_, Vec<JobId>> {
+        Push::new(
+            self,
+            J::KIND,
+            jobs.into_iter().map(Record::from_json).collect(),
+            Some,
+        )
+    }
+
+    /// Returns the job of this kind that has the id, to read its status or change it.
+    #[must_use]
+    pub fn job<J: Job>(&self, id: JobId) -> JobHandle<'_> {
+        JobHandle {
+            jobs: self,
+            kind: J::KIND,
+            id,
+        }
+    }
+
+    /// Cancels the jobs of this kind that were pushed with the [`unique`](Push::unique) key `key`, and have not started.
+    ///
+    /// If this returns `true`, they never run. `false` means that there is none, or that a worker has claimed it. To stop a
+    /// running job, [cancel it by its id](JobHandle::cancel).
     ///
     /// # Errors
     ///
     /// [`Unsupported`](ErrorKind::Unsupported) on Kafka, and [`Invalid`](ErrorKind::Invalid) for a key or a kind that
     /// [`push`](Self::push) refuses. After an [`Ambiguous`](crate::Retry::Ambiguous) error of the backend, the job may
-    /// have been deleted.
+    /// have been cancelled.
     ///
     /// # Cancel safety
     ///
-    /// A dropped call may have deleted the job.
+    /// A dropped call may have cancelled the job.
     pub async fn cancel<J: Job>(&self, key: &str) -> Result<bool> {
-        self.check_key("cancel", key, MAX_KEY_BYTES)?;
-        self.stream(J::KIND).await?.timers("cancel")?.cancel(key).await
+        self.check_text("cancel", "key", key, MAX_KEY_BYTES)?;
+        let key = Bytes::copy_from_slice(key.as_bytes());
+        self.change(J::KIND, Command::CancelKey(key)).await
+    }
+
+    /// Returns up to `limit` jobs of this kind in a state, and at most 10,000. Cancel safe.
+    ///
+    /// Of the jobs that have ended, the latest come first. Waiting ones are sorted by priority, and the others by their due
+    /// times. Jobs that 0.2 has stored are listed once a worker has imported them.
+    ///
+    /// # Errors
+    ///
+    /// The same as for a [`JobHandle`].
+    pub async fn list<J: Job>(&self, state: State, limit: usize) -> Result<Vec<Status>> {
+        self.list_boxed(J::KIND, state, limit).await
+    }
+
+    /// Stops all workers from starting jobs of this kind, until you [`resume`](Self::resume) it. Running jobs go on, and
+    /// pushes still succeed.
+    ///
+    /// # Errors
+    ///
+    /// The same as for a [`JobHandle`].
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call may have paused the kind.
+    pub async fn pause<J: Job>(&self) -> Result<()> {
+        self.change(J::KIND, Command::Pause).await.map(drop)
+    }
+
+    /// Ends a [`pause`](Self::pause).
+    ///
+    /// # Errors
+    ///
+    /// The same as for a [`JobHandle`].
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped call may have resumed the kind.
+    pub async fn resume<J: Job>(&self) -> Result<()> {
+        self.change(J::KIND, Command::Resume).await.map(drop)
     }
 
     /// Counts the jobs of this kind, whether or not a worker has ever run. Cancel safe.
     ///
-    /// The numbers are read one after the other, so a job that moves on meanwhile can be counted twice. On PostgreSQL and on
-    /// disk, the call takes time in proportion to the number of scheduled jobs.
+    /// Except on Redis and Kafka, the call takes time in proportion to the numbers. A job that is being imported from 0.2
+    /// can be counted twice.
     ///
     /// # Errors
     ///
@@ -216,14 +257,22 @@ impl Jobs {
         Worker::new(self.clone())
     }
 
-    /// Checks the backend, and each kind of job that this handle or a clone has used. Cancel safe.
+    /// Checks the backend, and each kind of job that this handle or a clone has used. It also sets their gauges. Cancel
+    /// safe.
+    ///
+    /// Jobs that are not due, that are paused, or that wait because all workers are busy cause no error, however many
+    /// there are.
     ///
     /// # Errors
     ///
-    /// [`Unavailable`](ErrorKind::Unavailable) if a scheduled job has been due for a minute and no worker has queued it.
-    /// Also returns the errors of [`Stream::health`], and those of [`Consumer::health`] for each running worker of this
-    /// handle, for example if no job of a kind has succeeded for 30 s. Jobs that are not due cause no error, however many
-    /// there are.
+    /// [`Overloaded`](ErrorKind::Overloaded) if the backend is full, and [`Unavailable`](ErrorKind::Unavailable) if:
+    ///
+    /// - a job has been due for a minute, although no worker was at work, or one of this handle had a free slot
+    /// - in a worker of this handle, jobs have kept failing for 30 s without a success, or its latest request has failed
+    /// - a worker of this handle waits for workers of release 0.2 to stop
+    ///
+    /// On Kafka, returns the errors of [`Stream::health`](crate::Stream::health) and of
+    /// [`Consumer::health`](crate::Consumer::health) instead.
     pub async fn health(&self) -> Result<()> {
         self.check_health().await
     }
@@ -234,65 +283,72 @@ impl Jobs {
         Box::pin(async move {
             Name::new(name)?;
             let storage = backend.choose("streams", crate::open::STORAGES).await?;
-            match storage {
-                Storage::Memory => {}
-                #[cfg(feature = "disk")]
-                Storage::Disk(disk) => crate::disk::DiskTimers::migrate(disk).await?,
-                #[cfg(feature = "redis")]
-                Storage::Redis(_) => {}
-                #[cfg(feature = "kafka")]
-                Storage::Kafka(_) => {}
-                #[cfg(feature = "postgres")]
-                Storage::Postgres(postgres) => crate::postgres::PostgresTimers::migrate(postgres).await?,
-                other => return Err(other.not_compiled("streams")),
-            }
 
             Ok(Self(Arc::new(Inner {
-                backend: match storage.name() {
-                    // Each kind has a topic with its own settings.
-                    "kafka" => backend.clone(),
-                    // The server has passed the check. Refusing it at the first use of a kind would only lose jobs.
-                    _ => backend.clone().unchecked(),
-                },
+                site: Site::open(storage).await?,
+                backend: backend.clone(),
                 storage: storage.name(),
-                #[cfg(feature = "postgres")]
-                postgres: match storage {
-                    Storage::Postgres(postgres) => Some(postgres.clone()),
-                    _ => None,
-                },
                 name: name.into(),
-                kinds: Mutex::default(),
+                queues: Mutex::default(),
             })))
         })
     }
 
-    /// Returns the stream of a kind, which the first call opens.
-    fn stream(&self, kind: &'static str) -> BoxFuture<'_, Result<Arc<TimedStream>>> {
+    /// Returns the queue of a kind, which the first call opens.
+    fn queue(&self, kind: &'static str) -> BoxFuture<'_, Result<Arc<Queue>>> {
         let open = async move || {
-            let name = self.stream_name(kind)?;
+            let name = self.queue_name(kind)?;
             // Boxed, because this large future would otherwise be a part of every push.
-            Box::pin(TimedStream::open(&self.0.backend, &name))
-                .await
-                .map(Arc::new)
-        };
-        Box::pin(async move { self.kind(kind).stream.get_or_try_init(open).await.cloned() })
-    }
-
-    /// Returns the stream of a kind for a transaction, without opening it.
-    #[cfg(feature = "postgres")]
-    fn named_stream(&self, kind: &'static str) -> Result<Arc<NamedStream>> {
-        let Some(postgres) = &self.0.postgres else {
-            let text = "a job can join a transaction only on PostgreSQL: open the jobs on that database, or push after the commit";
-            return Err(self.error(ErrorKind::Unsupported, "push", text));
+            Box::pin(Queue::open_at(
+                &self.0.site,
+                &self.0.backend,
+                self.0.storage,
+                &name,
+            ))
+            .await
+            .map(Arc::new)
         };
 
-        let name = self.stream_name(kind)?;
-        let name = Name::new(&name)?.portable();
-        let new = || Arc::new(NamedStream::new(postgres.clone(), name.into()));
-        Ok(Arc::clone(self.kind(kind).named.get_or_init(new)))
+        let queue = Arc::clone(self.0.queues.lock().entry(kind).or_default());
+        Box::pin(async move { queue.get_or_try_init(open).await.cloned() })
     }
 
-    fn stream_name(&self, kind: &str) -> Result<String> {
+    fn change(&self, kind: &'static str, command: Command) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move { self.queue(kind).await?.change(command).await })
+    }
+
+    fn list_boxed(
+        &self,
+        kind: &'static str,
+        state: State,
+        limit: usize,
+    ) -> BoxFuture<'_, Result<Vec<Status>>> {
+        Box::pin(async move { self.queue(kind).await?.list(state, limit).await })
+    }
+
+    fn count(&self, kind: &'static str) -> BoxFuture<'_, Result<Counts>> {
+        Box::pin(async move { self.queue(kind).await?.counts().await })
+    }
+
+    fn check_health(&self) -> BoxFuture<'_, Result<()>> {
+        let queues = self.0.queues.lock();
+        let queues: Vec<_> = queues.values().filter_map(|queue| queue.get().cloned()).collect();
+
+        Box::pin(async move {
+            if queues.is_empty() {
+                return self.0.backend.health().await;
+            }
+
+            // A kind that fails must not keep the gauges of the others from being set.
+            let mut result = Ok(());
+            for queue in queues {
+                result = result.and(queue.health().await);
+            }
+            result
+        })
+    }
+
+    fn queue_name(&self, kind: &str) -> Result<String> {
         let name = format!("{}.{kind}", self.0.name);
         if kind.is_empty() || name.ends_with(dead::SUFFIX) {
             let text = format!(
@@ -304,73 +360,16 @@ impl Jobs {
         Ok(name)
     }
 
-    fn count(&self, kind: &'static str) -> BoxFuture<'_, Result<Counts>> {
-        Box::pin(async move {
-            // In the order in which a job travels, so that none is missed.
-            let timed = self.stream(kind).await?;
-            let timers = timed.count_timers().await?;
-            let waiting = timed.stream.waiting(GROUP).await?;
-
-            // In memory and on disk, whoever reads the letters shares their handle, and may close it.
-            let open_letters = || timed.stream.dead_letters().into_future();
-            let letters = if timed.stream.capability().shared {
-                self.kind(kind)
-                    .letters
-                    .get_or_try_init(open_letters)
-                    .await?
-                    .clone()
-            } else {
-                open_letters().await?
-            };
-
-            Ok(Counts {
-                scheduled: timers.all.saturating_sub(timers.due),
-                waiting: waiting.saturating_add(timers.due),
-                dead: letters.waiting(dead::GROUP).await?,
-            })
-        })
-    }
-
-    fn check_health(&self) -> BoxFuture<'_, Result<()>> {
-        let kinds = self.0.kinds.lock().clone();
-
-        Box::pin(async move {
-            // A kind that was pushed only in transactions is not open yet.
-            #[cfg(feature = "postgres")]
-            for (name, kind) in &kinds {
-                if kind.named.get().is_some() {
-                    self.stream(name).await?;
-                }
+    /// An empty key or tenant would be taken for none, which would silently lose the order or the fairness.
+    fn check_text(&self, op: &'static str, noun: &str, text: &str, max_bytes: usize) -> Result<()> {
+        let message = match text.len() {
+            0 => format!("the {noun} of a job is empty"),
+            length if length > max_bytes => {
+                format!("the {noun} {} has more than {max_bytes} bytes", quote(text))
             }
-
-            let streams: Vec<_> = kinds.values().filter_map(|kind| kind.stream.get()).collect();
-            if streams.is_empty() {
-                return self.0.backend.health().await;
-            }
-
-            for timed in streams {
-                timed.check_overdue().await?;
-                timed.stream.health().await?;
-            }
-            for kind in kinds.values() {
-                kind.check_consumers().await?;
-            }
-            Ok(())
-        })
-    }
-
-    fn kind(&self, kind: &'static str) -> Arc<Kind> {
-        Arc::clone(self.0.kinds.lock().entry(kind).or_default())
-    }
-
-    /// A stream takes an empty key for none, which would silently lose the order.
-    fn check_key(&self, op: &'static str, key: &str, max_bytes: usize) -> Result<()> {
-        let text = match key.len() {
-            0 => "the key of a job is empty".to_owned(),
-            length if length > max_bytes => format!("the key {} has more than {max_bytes} bytes", quote(key)),
             _ => return Ok(()),
         };
-        Err(self.error(ErrorKind::Invalid, op, text))
+        Err(self.error(ErrorKind::Invalid, op, message))
     }
 
     fn error(&self, kind: ErrorKind, op: &'static str, text: impl Into<Box<str>>) -> Error {

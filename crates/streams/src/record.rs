@@ -14,7 +14,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 #[cfg(feature = "kafka")]
 pub(crate) mod batch;
-#[cfg(any(test, fuzzing, feature = "disk", feature = "postgres"))]
+#[cfg(any(
+    test,
+    fuzzing,
+    feature = "disk",
+    feature = "postgres",
+    all(feature = "jobs", feature = "redis")
+))]
 pub(crate) mod headers;
 
 /// The [`Record::key_hash`] of a record without a key.

@@ -56,9 +56,14 @@ impl Assignor {
     /// Returns how many members have a valid lease.
     #[must_use]
     pub fn count_members(&self, now: u64) -> usize {
+        self.lease_lengths(now).count()
+    }
+
+    /// The length of each lease that is valid at `now`.
+    pub(crate) fn lease_lengths(&self, now: u64) -> impl Iterator<Item = u64> {
         // A lease lasts for at most its length from now, even if the clock was set back.
-        let is_valid = |lease: &&Lease| lease.end.min(now.saturating_add(lease.length)) > now;
-        self.members.values().filter(is_valid).count()
+        let is_valid = move |lease: &&Lease| lease.end.min(now.saturating_add(lease.length)) > now;
+        self.members.values().filter(is_valid).map(|lease| lease.length)
     }
 
     /// Renews a member's lease, frees the partitions that it has given up, and returns its new assignment.

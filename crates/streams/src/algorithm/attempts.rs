@@ -76,6 +76,13 @@ pub(crate) enum Outcome {
 const VERSION: u8 = 1;
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
+impl RetryPolicy {
+    /// Whether the attempt after this many failures is the last.
+    pub(crate) const fn is_last(&self, failures: u32) -> bool {
+        failures.saturating_add(1) >= self.max_attempts && self.max_attempts != u32::MAX
+    }
+}
+
 impl Attempts {
     /// Serializes the retry state for storage.
     ///
@@ -135,6 +142,15 @@ impl Attempts {
 
     pub(crate) fn count(&self) -> u32 {
         self.count
+    }
+
+    pub(crate) fn failures(&self) -> u32 {
+        self.failures
+    }
+
+    #[cfg(feature = "jobs")]
+    pub(crate) fn is_rejected(&self) -> bool {
+        self.status == Status::Rejected
     }
 
     /// The number of the next attempt.

@@ -7,9 +7,12 @@ use backends::{
     Error, ErrorKind, Result,
 };
 use croner::parser::{CronParser, FixedTimeRule};
-use jiff::{Timestamp, tz::TimeZone};
+use jiff::{
+    Timestamp,
+    tz::{TimeZone, TimeZoneDatabase},
+};
 
-use crate::timers::wall_time;
+use super::time::wall_time;
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
 
@@ -23,25 +26,24 @@ impl Cron {
     pub(super) fn parse(expression: &str, zone: &str) -> Result<Self> {
         let refuse = |cause: &dyn Display| {
             invalid(format!(
-                "{} is not a valid cron expression: {}",
-                quote(expression),
-                excerpt(cause)
+                "{} is not a valid cron expression: {cause}",
+                quote(expression)
             ))
         };
 
-        let fields: Vec<_> = expression.split_whitespace().collect();
-        let ([_, _, _, _, weekdays] | [_, _, _, _, _, weekdays]) = fields[..] else {
-            return Err(refuse(&"it needs five fields, or six with the second in front"));
-        };
-        if has_numbered_day(weekdays) {
-            return Err(refuse(&"write weekdays as names, such as MON-FRI"));
-        }
+        check_days(expression).map_err(|cause| refuse(&cause))?;
 
         // With this rule, only a time without a wildcard is made up or left out when summer time begins or ends.
-        let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard);
+        let parser = CronParser::builder()
+            .fixed_time_rule(FixedTimeRule::NoWildcard)
+            .sloppy_ranges(true);
         let cron = Self {
-            pattern: parser.build().parse(expression).map_err(|error| refuse(&error))?,
-            zone: TimeZone::get(zone).map_err(|_| {
+            pattern: parser
+                .build()
+                .parse(expression)
+                .map_err(|error| refuse(&excerpt(error)))?,
+            // The machine's own zones may be older than those of another process.
+            zone: TimeZoneDatabase::bundled().get(zone).map_err(|_| {
                 invalid(format!(
                     "{} is not a time zone: use a name such as Europe/Berlin or UTC",
                     quote(zone)
@@ -67,11 +69,32 @@ impl Cron {
     }
 }
 
-/// Whether a list of weekdays has a number as a day. Those after `#` and `/` are no days.
+/// Refuses the days that other schedulers read differently.
+fn check_days(expression: &str) -> Result<(), &'static str> {
+    let fields: Vec<_> = expression.split_whitespace().collect();
+    let (days, weekdays) = match fields[..] {
+        [nickname] if nickname.starts_with('@') => return Ok(()),
+        [_, _, days, _, weekdays] | [_, _, _, days, _, weekdays] => (days, weekdays),
+        _ => return Err("it needs five fields, or six with the second in front"),
+    };
+
+    let is_restricted = |field| !matches!(field, "*" | "?");
+    if weekdays.contains('/') {
+        Err("a weekday cannot have a step: list the days, such as MON,WED,FRI")
+    } else if has_numbered_day(weekdays) {
+        Err("write weekdays as names, such as MON-FRI")
+    } else if is_restricted(days) && is_restricted(weekdays) && !weekdays.starts_with('+') {
+        Err(
+            "it restricts both kinds of day: for days that match both, write +MON or MON#1, and for either, call `repeat` twice",
+        )
+    } else {
+        Ok(())
+    }
+}
+
+/// Whether a list of weekdays has a number as a day. One after `#` is no day.
 fn has_numbered_day(weekdays: &str) -> bool {
-    let mut days = weekdays
-        .split(',')
-        .filter_map(|item| item.split(['#', '/']).next());
+    let mut days = weekdays.split(',').filter_map(|item| item.split('#').next());
     days.any(|day| day.contains(|c: char| c.is_ascii_digit()))
 }
 
@@ -86,7 +109,7 @@ mod tests {
     /// The next three times after `start`, in UTC.
     fn runs(expression: &str, start: &str) -> [String; 3] {
         let cron = Cron::parse(expression, "Europe/Berlin").unwrap();
-        // A mover asks a moment after the whole second.
+        // A scheduler asks a moment after the whole second.
         let mut now = start.parse::<Timestamp>().unwrap().as_second() as u64 * MICROS_PER_SECOND;
         [(); 3].map(|()| {
             now = cron.next_after(now + 1_500).unwrap();

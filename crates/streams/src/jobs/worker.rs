@@ -1,33 +1,46 @@
-//! [`Worker`]: runs a [`Consumer`] and a [`Mover`] for each kind of job, each in its own task.
+//! [`Worker`]: runs the handlers and the schedules of some kinds of job.
+//!
+//! For each kind, it has a [claimer] and a [runner] that share a [desk], a [scheduler], and an
+//! [importer](super::import). On [Kafka](kafka), it has a consumer instead.
 
 use std::{collections::BTreeMap, fmt, panic::resume_unwind, pin::pin, sync::Arc, time::Duration};
 
 use backends::{__private::quote, BoxFuture, Error, ErrorKind, HandlerResult, Result};
-use serde_json::Value;
 use tokio::{select, sync::watch, task::JoinSet};
-use xxhash_rust::xxh3::xxh3_128;
 
-use super::{GROUP, Job, Jobs, Schedule};
-use crate::{
-    Consumer, Delivery, Options, Record, Stream, telemetry,
-    timers::{Mover, Repeat, SCHEDULE, TimedStream},
+use super::{
+    GROUP, Job, Jobs, Schedule,
+    import::{Gate, Importer},
+    queue::{Engine, Queue},
+    store::{BATCH, Bells},
+    time::YEAR,
 };
+use crate::{Consumer, Delivery, Options, algorithm::attempts::RetryPolicy};
+
+mod claimer;
+mod desk;
+mod kafka;
+mod runner;
+mod scheduler;
+
+use claimer::Claimer;
+pub(super) use desk::Desk;
+use runner::Runner;
+use scheduler::{Repeat, Scheduler};
 
 const PARALLEL: usize = 16;
 const ACK_TIMEOUT: Duration = Duration::from_mins(5);
-/// A worker has a consumer for each kind, so each of them asks less of an idle server than one would by default.
-const SERVER_LEASE: Duration = Duration::from_secs(10);
-const POSTGRES_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Redis announces new jobs.
-const REDIS_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const LEASE: Duration = Duration::from_secs(10);
 
 /// Parses a job, and calls its handler.
-type Handler = Box<dyn Fn(Delivery) -> BoxFuture<'static, HandlerResult> + Send + Sync>;
+type Handler = Box<dyn Fn(Delivery) -> Result<BoxFuture<'static, HandlerResult>> + Send + Sync>;
+/// A part of a worker that is ready to run. It gets the signal to stop, which is the drop of its sender.
+type Part = Box<dyn FnOnce(watch::Receiver<()>) -> BoxFuture<'static, Result<()>> + Send>;
 
-/// Runs jobs, and queues those that have become due. [`Jobs::worker`] returns it.
+/// Runs jobs, and queues those of its schedules. [`Jobs::worker`] returns it.
 ///
-/// Any number of processes can run workers with the same handlers and schedules. They divide the jobs of each kind among
-/// up to 16 of them. On disk, only one works.
+/// Any number of processes can run workers with the same handlers and schedules, and whichever has a free slot takes the
+/// next job. On disk, only one process can.
 ///
 /// ```
 /// # use std::time::Duration;
@@ -49,6 +62,12 @@ type Handler = Box<dyn Fn(Delivery) -> BoxFuture<'static, HandlerResult> + Send 
 ///     .await
 /// # }
 /// ```
+///
+/// # Connections
+///
+/// On PostgreSQL, the workers of a pool take two of its connections for themselves: one listens for new jobs, and one is
+/// kept free for their leases. A pool of fewer than four gives up none. Its workers poll, as they do behind a pooler, and
+/// lose their leases if the handlers take all connections.
 #[must_use = "a worker does nothing until you await `run_until`"]
 pub struct Worker {
     jobs: Jobs,
@@ -64,11 +83,18 @@ struct Plan {
     repeats: Vec<Repeat>,
 }
 
-/// The tasks of a worker. Dropping this aborts them.
-struct Running {
-    tasks: JoinSet<Result<()>>,
-    /// The tasks stop gracefully when this is dropped.
-    stop: watch::Sender<()>,
+/// The [`Options`] that apply to a kind whose jobs are rows.
+struct Settings {
+    parallel: usize,
+    max_ahead: usize,
+    ack_timeout: Duration,
+    retry: RetryPolicy,
+    lease: Duration,
+    /// `None` for that of the backend.
+    poll_interval: Option<Duration>,
+    drain: Duration,
+    keep: Duration,
+    is_in_memory: bool,
 }
 
 impl Worker {
@@ -84,7 +110,9 @@ impl Worker {
     /// [`Consumer::process`].
     ///
     /// Up to 16 jobs of the kind run at once, and each has five minutes. A job that fails is retried for about seven
-    /// hours, and then becomes a dead letter. The handlers of a kind share one task, so move long computations to
+    /// hours, and is then dead. One that cannot be parsed is retried for a quarter of an hour, without using an attempt.
+    ///
+    /// The handlers of a kind share one thread, or in memory and on Kafka one task. So move long computations to
     /// `tokio::task::spawn_blocking`.
     pub fn on<J, Fut>(self, handler: impl Fn(J, Delivery) -> Fut + Send + Sync + 'static) -> Self
     where
@@ -96,12 +124,21 @@ impl Worker {
 
     /// Like [`on`](Self::on), with your own options. Those that you leave unset keep the defaults for jobs:
     ///
-    /// | option | default for jobs |
+    /// | option | for jobs |
     /// |---|---|
     /// | [`parallel`](Options::parallel) | 16 |
     /// | [`ack_timeout`](Options::ack_timeout) | 5 minutes |
-    /// | [`lease`](Options::lease) | 10 s on Redis and PostgreSQL. In memory, it does not expire |
-    /// | [`idle_poll_interval`](Options::idle_poll_interval) | 500 ms on PostgreSQL, and 2 s on Redis |
+    /// | [`lease`](Options::lease) | 10 s. In memory, it never ends |
+    /// | [`prefetch`](Options::prefetch) | limits the jobs that are claimed ahead: as many as finish in 50 ms, and at most 1,000 |
+    /// | [`idle_poll_interval`](Options::idle_poll_interval) | 1 s on PostgreSQL, but 100 ms behind a pooler, and 2 s on Redis |
+    /// | [`retry`](Options::retry), [`drain`](Options::drain), [`keep`](Options::keep) | as described there |
+    /// | `linger`, `max_buffered`, `max_buffered_bytes` | have no effect |
+    /// | `dead_letters`, `start_at_end`, `skip_copies`, `max_in_flight_per_key` | are refused |
+    ///
+    /// On Kafka, all options but `keep` work as they do for a [`Consumer`].
+    ///
+    /// After a crash, nobody knows whether a job that was claimed ahead had started. Its next
+    /// [attempt](Delivery::attempt) has at least the number 2, but it has used up nothing.
     pub fn on_with<J, Fut>(
         mut self,
         options: Options,
@@ -111,10 +148,7 @@ impl Worker {
         J: Job,
         Fut: Future<Output = HandlerResult> + Send + 'static,
     {
-        let handler: Handler = Box::new(move |delivery| {
-            let handled = delivery.json().map(|job| handler(job, delivery.clone()));
-            Box::pin(async move { handled?.await })
-        });
+        let handler: Handler = Box::new(move |delivery| Ok(Box::pin(handler(delivery.json()?, delivery))));
 
         let plan = self.kinds.entry(J::KIND).or_default();
         if plan.handler.replace((options, handler)).is_some() {
@@ -126,14 +160,15 @@ impl Worker {
         self
     }
 
-    /// Queues `job` at each time of `schedule`, once for all processes. Its handler can be in this worker or in another.
-    /// Runs of the same job never overlap, so they queue up behind a slow one.
+    /// Queues `job` at each time of `schedule`, once for all processes, for as long as one of them has this schedule. Its
+    /// handler can be in this worker or in another.
     ///
-    /// Processes recognize a repeated job by its kind and its JSON. So it has to be the same in all of them: leave out the
-    /// current time, and use no `HashSet`. [`Delivery::due`] tells the handler which run it has.
+    /// Runs of the same job never overlap, and at most one waits: while it has not started, further times are skipped.
+    /// After a time without workers, the first missed run is made up. [`Delivery::due`] tells the handler which run it has.
     ///
-    /// Only the next run is stored. After a time without workers, that run is made up, and the other missed ones are
-    /// skipped. If you change or remove a schedule or its job, the stored run may still take place.
+    /// Processes recognize a repeated job by its kind and its JSON, so leave the current time out of it. If a release
+    /// changes that JSON, it is a new schedule, whose missed run is not made up. Both schedules run at a time at which both
+    /// releases are up.
     #[expect(clippy::needless_pass_by_value, reason = "the worker keeps the job, as JSON")]
     pub fn repeat<J: Job>(mut self, schedule: Schedule, job: J) -> Self {
         if schedule.has_zero_period() {
@@ -143,7 +178,7 @@ impl Worker {
             ));
         }
 
-        match Record::from_json(&job).and_then(|record| repeat(schedule, record)) {
+        match Repeat::new(schedule, &job) {
             Ok(repeat) => self.kinds.entry(J::KIND).or_default().repeats.push(repeat),
             Err(error) => _ = self.mistake.get_or_insert(error),
         }
@@ -152,27 +187,25 @@ impl Worker {
 
     /// Runs until `stop` completes, and then shuts down gracefully. The future can be spawned if `stop` can.
     ///
-    /// Running jobs get 5 s to finish ([`Options::drain`]). One that needs longer is cancelled and starts over on the next
-    /// worker, which is no error. Once the worker has started, it outlasts failures of its backend, and logs them.
+    /// Jobs that have not started go back at once, and running ones get 5 s to finish ([`Options::drain`]). One that needs
+    /// longer is cancelled and starts over on the next worker, which is no error. Once the worker has started, it outlasts
+    /// failures of its backend, and logs them.
     ///
     /// # Errors
     ///
     /// At the start, [`Invalid`](ErrorKind::Invalid) if a kind is not allowed or has two handlers, a period is zero, or a
-    /// repeated job cannot be written as JSON. [`Unsupported`](ErrorKind::Unsupported) for a schedule on Kafka. Also returns
-    /// the errors of [`open`](crate::open()) and [`Consumer::join`].
+    /// repeated job cannot be written as JSON or has a `HashSet`. [`Config`](ErrorKind::Config) for an
+    /// [option](Self::on_with) that is refused, and [`Unsupported`](ErrorKind::Unsupported) for a schedule on Kafka. On
+    /// disk and on Kafka, also the errors of [`open`](crate::open()) and [`Consumer::join`].
     ///
-    /// Later, [`Closed`](ErrorKind::Closed) if the stream of a kind is closed, or its group is removed. The other kinds
-    /// then shut down too.
+    /// Later, [`Closed`](ErrorKind::Closed) if the backend is closed. The other kinds then shut down too.
     ///
     /// # Cancel safety
     ///
-    /// Dropping the call cancels the running handlers, and their jobs use up an attempt.
+    /// Dropping the call cancels the running handlers, which counts as a crash of their jobs.
     pub async fn run_until(self, stop: impl Future) -> Result<()> {
         let mut stop = pin!(async move { _ = stop.await });
-        let Running {
-            mut tasks,
-            stop: sender,
-        } = select! {
+        let (mut tasks, sender) = select! {
             biased;
             running = self.start() => running?,
             () = &mut stop => return Ok(()),
@@ -201,52 +234,23 @@ impl Worker {
         self.mistake.get_or_insert(error);
     }
 
-    /// Boxed, so that the tasks are compiled in this crate, and not again in each caller.
-    fn start(self) -> BoxFuture<'static, Result<Running>> {
+    /// Returns the tasks, which stop gracefully when the sender is dropped. Boxed, so that they are compiled in this crate,
+    /// and not again in each caller.
+    fn start(self) -> BoxFuture<'static, Result<(JoinSet<Result<()>>, watch::Sender<()>)>> {
         Box::pin(async move {
             self.mistake.map_or(Ok(()), Err)?;
 
             // No job runs until every kind is ready, so an error interrupts none.
-            let mut ready = Vec::new();
-            for (kind, Plan { handler, repeats }) in self.kinds {
-                let timed = self.jobs.stream(kind).await?;
-                if !repeats.is_empty() {
-                    timed.timers("repeat")?;
-                }
-
-                let consumer = match handler {
-                    Some((options, handler)) => {
-                        let consumer = Arc::new(join(&timed, options).await?);
-                        self.jobs.kind(kind).add_consumer(&consumer);
-                        Some((consumer, handler))
-                    }
-                    None => None,
-                };
-                ready.push((timed, consumer, repeats));
+            let mut parts = Vec::new();
+            for (kind, plan) in self.kinds {
+                parts.extend(plan.prepare(self.jobs.queue(kind).await?).await?);
             }
 
             let (stop, stopped) = watch::channel(());
-            let mut tasks = JoinSet::new();
-
-            #[cfg(feature = "postgres")]
-            if self.jobs.0.storage == "postgres" && !ready.is_empty() {
-                let timers = ready.iter().filter_map(|(timed, ..)| timed.postgres.clone());
-                let poll = crate::postgres::PostgresTimers::poll(timers.collect());
-                let mut stopped = stopped.clone();
-                tasks.spawn(async move {
-                    select! { () = poll => Ok(()), _ = stopped.changed() => Ok(()) }
-                });
-            }
-
-            for (timed, consumer, repeats) in ready {
-                if let Some((consumer, handler)) = consumer {
-                    tasks.spawn(process(consumer, handler, stopped.clone()));
-                }
-                if let Some(timers) = timed.timers.clone() {
-                    tasks.spawn(Mover::new(timed, timers, repeats).run(stopped.clone()));
-                }
-            }
-            Ok(Running { tasks, stop })
+            Ok((
+                parts.into_iter().map(|part| part(stopped.clone())).collect(),
+                stop,
+            ))
         })
     }
 }
@@ -260,69 +264,156 @@ impl fmt::Debug for Worker {
     }
 }
 
-/// Joins the workers of a kind, with the defaults for jobs in place of what the user has left unset.
-async fn join(timed: &TimedStream, mut options: Options) -> Result<Consumer> {
-    let capability = timed.stream.capability();
-    let chosen = options.chosen;
+impl Plan {
+    async fn prepare(mut self, queue: Arc<Queue>) -> Result<Vec<Part>> {
+        if let Engine::Stream(stream) = &queue.engine
+            && self.repeats.is_empty()
+            && let Some((options, handler)) = self.handler.take()
+        {
+            let consumer = Arc::new(Consumer::join(stream, GROUP, with_defaults(options)).await?);
+            queue.add_consumer(&consumer);
+            return Ok(vec![part(|stop| kafka::process(consumer, handler, stop))]);
+        }
 
-    if !chosen.parallel {
+        let store = Arc::clone(queue.store("repeat")?);
+        let bells = Arc::<Bells>::default();
+        let mut parts = Vec::new();
+
+        let (gate_sender, gate) = watch::channel(Gate::ALWAYS_OPEN);
+        if store.legacy().is_some() {
+            gate_sender.send_replace(Gate::Importing);
+            let has_handler = self.handler.is_some();
+            let importer = Importer::new(
+                Arc::clone(&queue),
+                Arc::clone(&store),
+                Arc::clone(&bells),
+                gate_sender,
+                has_handler,
+            );
+            parts.push(part(|stop| importer.run(stop)));
+        }
+
+        if !self.repeats.is_empty() {
+            let scheduler = Scheduler {
+                queue: Arc::clone(&queue),
+                store: Arc::clone(&store),
+                repeats: self.repeats,
+                gate: gate.clone(),
+            };
+            parts.push(part(async |mut stop| {
+                select! {
+                    biased;
+                    _ = stop.changed() => Ok(()),
+                    result = scheduler.run() => result,
+                }
+            }));
+        }
+
+        if let Some((options, handler)) = self.handler {
+            let settings = Settings::new(&queue, &with_defaults(options))?;
+            let desk = Arc::new(Desk::new(Arc::clone(&queue), store, settings, gate));
+            queue.add_desk(&desk);
+            parts.push(handle_jobs(desk, bells, handler)?);
+        }
+        Ok(parts)
+    }
+}
+
+impl Settings {
+    fn new(queue: &Queue, options: &Options) -> Result<Self> {
+        let refused = [
+            (
+                options.dead_letters.is_some(),
+                "`dead_letters`: find dead jobs with `Jobs::list`",
+            ),
+            (options.starts_at_end, "`start_at_end`: every job is meant to run"),
+            (
+                options.rules.skips_copies,
+                "`skip_copies`: push them as `unique` instead",
+            ),
+            (
+                options.rules.max_in_flight_per_key > 1,
+                "`max_in_flight_per_key`: the jobs of a key run one at a time",
+            ),
+        ];
+        if let Some((_, advice)) = refused.iter().find(|(is_set, _)| *is_set) {
+            return Err(queue.error(
+                ErrorKind::Config,
+                "run",
+                format!("jobs cannot have the option {advice}"),
+            ));
+        }
+        options.check_ack_timeout(queue.storage)?;
+
+        // In memory, no worker can vanish, and a claim is too cheap to be made ahead.
+        let is_in_memory = queue.storage == "memory";
+        let lease = if options.chosen.lease {
+            options.lease
+        } else {
+            LEASE
+        };
+        Ok(Self {
+            parallel: options.parallel,
+            max_ahead: if is_in_memory {
+                0
+            } else {
+                options.rules.prefetch.min(BATCH)
+            },
+            ack_timeout: options.rules.ack_timeout,
+            retry: options.rules.retry,
+            lease: if is_in_memory { 100 * YEAR } else { lease },
+            poll_interval: options.idle_poll_interval.filter(|_| !is_in_memory),
+            drain: options.drain,
+            keep: options.keep,
+            is_in_memory,
+        })
+    }
+}
+
+/// Returns the part that claims and runs the jobs of a desk.
+fn handle_jobs(desk: Arc<Desk>, bells: Arc<Bells>, handler: Handler) -> Result<Part> {
+    let runner = Runner {
+        desk: Arc::clone(&desk),
+        handler,
+    };
+    let claimer = Claimer {
+        subscription: desk.store.subscribe(desk.worker, Arc::clone(&bells))?,
+        desk,
+        bells,
+    };
+
+    // A paused clock would not wait for another thread, and in memory there is no lease to keep.
+    if claimer.desk.settings.is_in_memory {
+        return Ok(part(async move |stop| {
+            select! {
+                biased;
+                result = claimer.run(stop) => result,
+                () = runner.run() => Ok(()),
+            }
+        }));
+    }
+
+    let thread = runner.spawn_thread()?;
+    Ok(part(async move |stop| {
+        let _thread = thread;
+        claimer.run(stop).await
+    }))
+}
+
+fn part<F>(start: impl FnOnce(watch::Receiver<()>) -> F + Send + 'static) -> Part
+where
+    F: Future<Output = Result<()>> + Send + 'static,
+{
+    Box::new(|stop| Box::pin(start(stop)))
+}
+
+/// Puts the defaults for jobs in place of what the user has left unset.
+fn with_defaults(mut options: Options) -> Options {
+    if !options.chosen.parallel {
         options = options.parallel(PARALLEL);
     }
-    if !chosen.ack_timeout {
+    if !options.chosen.ack_timeout {
         options = options.ack_timeout(ACK_TIMEOUT);
     }
-
-    // Kafka has neither leases nor polls.
-    if capability.shared && capability.leases {
-        if !chosen.lease {
-            options = options.lease(SERVER_LEASE);
-        }
-        options
-            .idle_poll_interval
-            .get_or_insert(match capability.backend {
-                "postgres" => POSTGRES_POLL_INTERVAL,
-                _ => REDIS_POLL_INTERVAL,
-            });
-    } else if !capability.durable && !chosen.lease {
-        options = options.lease(Duration::MAX);
-        options.sleeps_while_idle = true;
-    }
-
-    Consumer::join(&timed.stream, GROUP, options).await
-}
-
-async fn process(consumer: Arc<Consumer>, handler: Handler, mut stopped: watch::Receiver<()>) -> Result<()> {
-    match consumer.process_until(stopped.changed(), handler).await {
-        // That is normal in a deployment: the next worker gets the unfinished jobs.
-        Err(error) if error.kind() == ErrorKind::Timeout => {
-            telemetry::jobs_interrupted(&consumer.shared.stream);
-            Ok(())
-        }
-        result => result,
-    }
-}
-
-/// Gives a repeated job the id and the key that all processes derive from its JSON. They are stored, so this cannot change.
-fn repeat(schedule: Schedule, record: Record) -> Result<Repeat> {
-    let hash = format!("{:032x}", xxh3_128(canonical(&record.json()?).as_bytes()));
-    Ok(Repeat {
-        id: [&[SCHEDULE], hash.as_bytes()].concat(),
-        schedule,
-        record: record.with_key(format!("schedule-{hash}")),
-    })
-}
-
-/// Describes a value with the members of its objects sorted, because each process writes a `HashMap` in another order.
-fn canonical(value: &Value) -> String {
-    match value {
-        Value::Array(items) => format!("[{}]", items.iter().map(canonical).collect::<Vec<_>>().join(",")),
-        Value::Object(members) => {
-            let describe =
-                |(name, value): (&String, _)| format!("{}:{}", Value::from(&**name), canonical(value));
-            let mut members: Vec<_> = members.iter().map(describe).collect();
-            members.sort_unstable();
-            format!("{{{}}}", members.join(","))
-        }
-        other => other.to_string(),
-    }
+    options
 }

@@ -175,33 +175,8 @@ impl Inner {
             .run_on_each_partition("health", &self.scripts.eviction, "")
             .await?;
 
-        for (key, reply) in self.partition_keys.iter().zip(replies) {
-            // The reply has the eviction policy, the milliseconds until the key expires (-1 for never), and 1
-            // for a full server.
-            let Value::Array(parts) = reply else { continue };
-            let [Value::BulkString(policy), Value::Int(expiry), Value::Int(is_full)] = &parts[..] else {
-                continue;
-            };
-
-            if *is_full == 1 {
-                let text = "the server is full, and rejects records and dead letters: raise its maxmemory";
-                return Err(Error::new(ErrorKind::Overloaded, self.backend(), "health", text));
-            }
-
-            // The `allkeys-*` policies evict any key. The others evict only keys with an expiry, or none.
-            let text = if policy.starts_with(b"allkeys") {
-                let policy = String::from_utf8_lossy(policy);
-                format!("the server may evict records: set its maxmemory-policy to noeviction, not {policy}")
-            } else if *expiry >= 0 {
-                format!("the key {key} expires in {expiry} ms, with all its records: call PERSIST on it")
-            } else {
-                continue;
-            };
-
-            return Err(Error::new(ErrorKind::Config, self.backend(), "health", text));
-        }
-
-        Ok(())
+        let mut checks = self.partition_keys.iter().zip(&replies);
+        checks.try_for_each(|(key, reply)| check_key(self.backend(), key, reply))
     }
 
     /// Two commands for each partition, which return its length and its groups.
@@ -250,4 +225,29 @@ impl Inner {
             .collect();
         run_each(&self.redis, op, script, &calls).await
     }
+}
+
+/// Returns an error if the `reply` of `eviction.lua` shows that the server is full, or may evict or expire `key`.
+pub(super) fn check_key(backend: &'static str, key: &str, reply: &Value) -> Result<()> {
+    // The reply has the eviction policy, the milliseconds until the key expires (-1 for never), and 1 for a full server.
+    let Value::Array(parts) = reply else { return Ok(()) };
+    let [Value::BulkString(policy), Value::Int(expiry), Value::Int(is_full)] = &parts[..] else {
+        return Ok(());
+    };
+
+    if *is_full == 1 {
+        let text = "the server is full, and rejects records and dead letters: raise its maxmemory";
+        return Err(Error::new(ErrorKind::Overloaded, backend, "health", text));
+    }
+
+    // The `allkeys-*` policies evict any key. The others evict only keys with an expiry, or none.
+    let text = if policy.starts_with(b"allkeys") {
+        let policy = String::from_utf8_lossy(policy);
+        format!("the server may evict records: set its maxmemory-policy to noeviction, not {policy}")
+    } else if *expiry >= 0 {
+        format!("the key {key} expires in {expiry} ms, with all its records: call PERSIST on it")
+    } else {
+        return Ok(());
+    };
+    Err(Error::new(ErrorKind::Config, backend, "health", text))
 }

@@ -58,18 +58,6 @@ impl StreamTelemetry {
         }
     }
 
-    /// Counts the records that a move of timers has appended.
-    #[cfg(all(
-        feature = "jobs",
-        any(feature = "disk", feature = "postgres", feature = "redis")
-    ))]
-    pub(crate) fn count_appended(&self, records: u64) {
-        drop(Append {
-            telemetry: self,
-            counts: [records as usize, 0, 0],
-        });
-    }
-
     /// Sets the gauges of a group's backlog, and returns the number of its records.
     pub(crate) fn waiting(&self, group: &str, backlog: &Backlog) -> u64 {
         if metrics::IS_ENABLED {
@@ -94,6 +82,12 @@ impl Append<'_> {
     pub(crate) fn finish(self, results: Vec<Result<EntryId>>) -> Outcomes<EntryId> {
         self.count(&results);
         results.into()
+    }
+
+    /// Counts a call whose records all had the same result.
+    #[cfg(feature = "jobs")]
+    pub(crate) fn count_all(mut self, has_succeeded: bool) {
+        self.counts.swap(2, usize::from(!has_succeeded));
     }
 
     pub(crate) fn count(mut self, results: &[Result<EntryId>]) {

@@ -23,7 +23,7 @@ impl DeliveryQueue {
                 let Some(item) = lane.pop_early(self.rules.max_in_flight_per_key, self.now) else {
                     break;
                 };
-                taken.push(self.in_flight.deliver(item, batch));
+                taken.push(self.in_flight.deliver(item, batch, &self.rules.retry));
             }
 
             self.enqueue_early_key(key);

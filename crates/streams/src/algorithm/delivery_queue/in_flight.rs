@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use clock::Time;
 
 use super::QueuedEntry;
-use crate::{Delivery, EntryId, delivery::Ticket};
+use crate::{Delivery, EntryId, algorithm::attempts::RetryPolicy, delivery::Ticket};
 
 /// Entries that are being handled.
 ///
@@ -119,7 +119,7 @@ impl InFlight {
     }
 
     /// Delivers an entry as part of a batch.
-    pub(super) fn deliver(&mut self, item: QueuedEntry, batch: u32) -> Delivery {
+    pub(super) fn deliver(&mut self, item: QueuedEntry, batch: u32, policy: &RetryPolicy) -> Delivery {
         let slot_index = self.free_slots.pop().unwrap_or_else(|| {
             self.slots.push(Slot::default());
             self.slots.len() as u32 - 1
@@ -142,6 +142,9 @@ impl InFlight {
             id: item.id,
             attempt: item.attempts.next_number(),
             postponements: item.postponements,
+            is_last_attempt: policy.is_last(item.attempts.failures()),
+            #[cfg(feature = "jobs")]
+            job: None,
             ticket: Ticket {
                 slot: slot_index,
                 generation: slot.generation,
