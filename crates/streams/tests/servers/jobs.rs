@@ -13,7 +13,6 @@ use streams::{
 };
 use testkit::{
     Backend as Storage, Failed, PostgresServer, Scratch, Setup, Test, Trials, block_on_cores, tests, unique,
-    with_postgres_user,
 };
 use tokio::{
     sync::{mpsc, oneshot},
@@ -22,6 +21,7 @@ use tokio::{
 };
 
 mod conformance;
+mod import;
 mod kafka;
 mod kills;
 mod operators;
@@ -60,53 +60,23 @@ pub(crate) fn trials() -> Trials {
 
     let on_disk = tests![|test, path| block_on_cores(test(path))?; operators::streams_on_disk_are_listed];
     let on_kafka = tests![|test, url| block_on_cores(test(url))?; kafka::only_plain_and_ordered_jobs_work];
-    let on_postgres = tests![|test, url| block_on_cores(test(&with_postgres_user(url)))?;
-        postgres::jobs_are_committed_with_their_transaction,
-        postgres::the_first_job_of_a_kind_can_be_in_a_transaction_with_a_snapshot,
-        postgres::a_transaction_can_hold_the_last_connection,
-        postgres::an_open_transaction_holds_back_only_its_own_key,
-        postgres::a_locked_partition_does_not_hold_up_a_move,
-    ];
-    let on_own_postgres = tests![|test, program| block_on_cores(test(program))?;
-        operators::streams_in_postgres_are_listed,
-        postgres::a_transaction_on_another_database_is_refused,
-        postgres::concurrent_pushes_share_statements,
-        postgres::the_printed_migration_is_all_that_jobs_need,
-    ];
-    let on_own_redis = tests![|test, program| block_on_cores(test(program))?;
-        operators::streams_on_redis_are_listed,
-        redis::a_full_server_refuses_new_jobs_and_drains,
-        redis::only_open_refuses_a_server_that_loses_writes,
-        redis::a_missing_permission_neither_loses_nor_repeats_a_job,
-    ];
-    let with_paused_clock = tests![|test, program| testkit::block_on(test(program))?;
-        redis::a_job_that_was_not_announced_is_found_soon_after_one_that_was,
-    ];
-    let idle_postgres = tests![|test, program| block_on_cores(test(program))?;
-        postgres::an_idle_worker_makes_few_transactions,
-    ];
-    let idle_redis =
-        tests![|test, program| block_on_cores(test(program))?; redis::an_idle_worker_sends_few_commands];
-    let killed_postgres = tests![|test, program| block_on_cores(test(program))?;
-        kills::kills_on_postgres_lose_and_double_no_job,
-    ];
-    let killed_redis =
-        tests![|test, program| block_on_cores(test(program))?; kills::kills_on_redis_lose_and_double_no_job];
+    let on_own_postgres =
+        tests![|test, program| block_on_cores(test(program))?; operators::streams_in_postgres_are_listed];
+    let on_own_redis = tests![|test, program| block_on_cores(test(program))?; operators::streams_on_redis_are_listed];
 
-    let own_postgres = || Test::setup().at(PostgresServer::find());
-    everywhere
+    let mut trials: Trials = everywhere
         .and(on_disk.on(Storage::Disk, in_directory()))
         .and(on_kafka.on(Storage::Kafka, Test::setup()))
-        .and(on_postgres.on(Storage::Postgres, Test::setup()))
-        .and(on_own_postgres.on(Storage::Postgres, own_postgres()))
+        .and(on_own_postgres.on(Storage::Postgres, Test::setup().at(PostgresServer::find())))
         .and(on_own_redis.on_own_redis(Test::setup))
-        .and(with_paused_clock.on_own_redis(Test::setup))
-        .and(idle_postgres.extended().on(Storage::Postgres, own_postgres()))
-        .and(idle_redis.extended().on_own_redis(Test::setup))
-        .and(killed_postgres.extended().on(Storage::Postgres, own_postgres()))
-        .and(killed_redis.extended().on_own_redis(Test::setup))
         .deadline(HOUR / 6)
-        .into()
+        .into();
+
+    trials.add("postgres", postgres::trials());
+    trials.add("redis", redis::trials());
+    trials.add("kills", kills::trials());
+    trials.add("import", import::trials());
+    trials
 }
 
 fn in_directory() -> Setup<Test> {
