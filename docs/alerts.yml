@@ -22,7 +22,7 @@ groups:
             or sum by (job, name, group) (increase(patterns_streams_entries{outcome="dead"}[5m])) > 0
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.group }} gave up records of {{ $labels.name }}. Fix the cause, and run `patterns streams redrive`."
+          summary: "{{ $labels.group }} gave up records or jobs of {{ $labels.name }}. Fix the cause, and run `patterns streams redrive` or `patterns jobs retry`."
 
       - alert: EventStreamParked
         expr: max by (job, reader) (patterns_cqrs_parked_now) > 0
@@ -74,13 +74,13 @@ groups:
         expr: max by (job, name, group) (patterns_streams_oldest_waiting_seconds{group!="redrive",group!=""}) > 900
         labels: { severity: warning }
         annotations:
-          summary: "A record of {{ $labels.name }} has waited for {{ $labels.group }} for more than 15 minutes."
+          summary: "A record or a job of {{ $labels.name }} has waited for {{ $labels.group }} for more than 15 minutes."
 
       - alert: ScheduledJobsAreOverdue
         expr: max by (job, name) (patterns_streams_overdue_seconds) > 60
         labels: { severity: warning }
         annotations:
-          summary: "A scheduled job of {{ $labels.name }} is over a minute late. Start a worker for its kind, or see the workers' logs."
+          summary: "A job of {{ $labels.name }} has been due for over a minute, and no worker takes it. Start a worker for its kind, or see the workers' logs."
 
       - alert: EventStreamWaits
         expr: max by (job, reader) (patterns_cqrs_oldest_waiting_seconds) > 900
@@ -100,7 +100,7 @@ groups:
         expr: sum by (job, name) (increase(patterns_streams_entries{outcome="append_failed"}[5m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "Appends to {{ $labels.name }} fail. Its server is down or full."
+          summary: "Appends or pushes to {{ $labels.name }} fail. Its server is down or full."
 
       - alert: BackendCallsFail
         expr: |

@@ -76,6 +76,8 @@ impl Incident {
         match self.alert {
             // The hint that expires is also a dead letter.
             "StreamRecordsLost" => vec![self.alert, "DeadLetters"],
+            // A job that no worker takes also becomes old.
+            "ScheduledJobsAreOverdue" => vec![self.alert, "StreamBacklogIsOld"],
             alert => vec![alert],
         }
     }
