@@ -131,7 +131,7 @@ async fn stream(backend: &Backend) -> Outcome {
 }
 
 async fn jobs(backend: &Backend) -> Outcome {
-    use streams::jobs::{Job, Jobs, Schedule};
+    use streams::jobs::{Job, Jobs, Schedule, State};
 
     #[derive(serde::Serialize, serde::Deserialize)]
     struct Remind(u64);
@@ -143,9 +143,14 @@ async fn jobs(backend: &Backend) -> Outcome {
     let moment = Duration::from_millis(100);
     let jobs = Jobs::open(backend, NAME).await?;
     jobs.push(&Remind(0)).ordered_by("ann").await?;
-    jobs.push(&Remind(1)).after(moment).await?;
-    jobs.push(&Remind(3)).unique("trial").after(LONG).await?;
+    jobs.push(&Remind(1)).fair_by("acme").after(moment).await?;
+    let id = jobs.push(&Remind(3)).unique("trial").after(LONG).await?;
     assert!(jobs.cancel::<Remind>("trial").await?);
+    assert_eq!(jobs.list::<Remind>(State::Cancelled, 10).await?.len(), 1);
+    assert!(jobs.job::<Remind>(id).discard().await?);
+    assert_eq!(jobs.job::<Remind>(id).status().await?, None);
+    jobs.pause::<Remind>().await?;
+    jobs.resume::<Remind>().await?;
 
     let (sender, mut seen) = tokio::sync::watch::channel([false; 3]);
     let worker = jobs.worker().on(move |Remind(number), _| {

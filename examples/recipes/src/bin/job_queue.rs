@@ -59,7 +59,7 @@ async fn main() -> anyhow::Result<()> {
 
 /// Stands in for your mail provider. A crash repeats a job, so pass it an idempotency key.
 async fn remind(Remind(email): Remind, _: Delivery) -> HandlerResult {
-    // This makes a dead letter at once. Other errors are retried.
+    // After this error, the job is dead at once. Other errors are retried.
     if !email.contains('@') {
         return Err(HandlerError::permanent("not an email address"));
     }

@@ -96,7 +96,7 @@ async fn main() -> anyhow::Result<()> {
     let slots = Slots::default();
     let handler = |delivery| send(&client, &endpoints, &slots, delivery);
 
-    // A `Timeout` is normal in a deployment: the next worker gets the unfinished jobs.
+    // A `Timeout` is normal in a deployment: the next worker gets the unfinished records.
     match sender.process_until(stop, handler).await {
         Err(error) if error.kind() == ErrorKind::Timeout => tracing::warn!("the worker stopped: {error}"),
         result => result?,

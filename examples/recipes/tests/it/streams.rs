@@ -21,7 +21,7 @@ use crate::process::{DEADLINE, Process, run};
 const LEAP_DAYS: &str = "'30 2 29 2 *'";
 
 #[test]
-fn many_edits_cause_one_job_and_a_bad_job_becomes_a_dead_letter() {
+fn many_edits_cause_one_job_and_a_bad_job_is_dead() {
     let worker = Process::start(
         env!("CARGO_BIN_EXE_job_queue"),
         &format!("memory: 600 {LEAP_DAYS}"),

@@ -1,15 +1,15 @@
 //! Checks what the tutorial promises of its service.
 
 use backends::HandlerResult;
+use serde::{Deserialize, Serialize};
 use sqlx::{PgPool, PgTransaction, raw_sql};
-use streams::{PostgresStream, Record, Stream};
+use streams::jobs::{Job, Jobs};
 
 use crate::{
     connect, number,
     process::{Shop, eventually, response},
 };
 
-const STREAM: &str = "shop.bill";
 const ORDER: &str = "POST /products/1/orders";
 const PRICE: &str = "GET /products/1/price";
 const INVOICES: &str = "SELECT count(*) FROM invoices";
@@ -60,9 +60,6 @@ async fn a_cached_price_changes_after_a_write_and_expires_in_other_processes(poo
 #[sqlx::test(migrations = false)]
 async fn an_order_that_rolls_back_queues_nothing(pool: PgPool) -> HandlerResult {
     let mut shop = Shop::start(&pool).await?;
-    let jobs = jobs(&pool).await?;
-    // This group handles nothing, so it keeps every job.
-    jobs.create_group_at_end("audit").await?;
 
     // A deferred constraint fails at the commit, when the job has been enqueued.
     let constraint = "ALTER TABLE orders ADD UNIQUE (product_id) DEFERRABLE INITIALLY DEFERRED";
@@ -71,11 +68,9 @@ async fn an_order_that_rolls_back_queues_nothing(pool: PgPool) -> HandlerResult 
     assert_eq!(shop.request(ORDER, "").await?, (500, String::new()));
     assert_eq!(shop.request("POST /products/2/orders", "").await?.0, 404);
 
-    // A list can miss a job while a worker fetches it.
     shop.wait_for_log("billing order=1").await?;
-    let queued = jobs.waiting_records("audit", 10).await?.records;
-    let payloads: Vec<_> = queued.iter().map(|job| job.record.payload()).collect();
-    assert_eq!(payloads, [r#"{"order":1}"#]);
+    let queued = sqlx::query_scalar::<_, i64>("SELECT (payload->>'order')::int8 FROM patterns.jobs");
+    assert_eq!(queued.fetch_all(&pool).await?, [1]);
     Ok(())
 }
 
@@ -89,10 +84,10 @@ async fn a_job_takes_effect_once_if_killed_before_and_after_its_commit(pool: PgP
     lock.rollback().await?;
     assert_eq!(number(&pool, INVOICES).await?, 0);
 
-    // The second dies after its commit, before it can store the acknowledgement.
+    // The second dies after its commit, before it can report that the job is done.
     let mut shop = Shop::start(&pool).await?;
     shop.wait_for_log("billing order=1").await?;
-    let lock = hold(&pool, "LOCK patterns.stream_progress1 IN EXCLUSIVE MODE").await?;
+    let lock = hold(&pool, "LOCK patterns.job_rows1 IN EXCLUSIVE MODE").await?;
     assert_eq!(shop.wait_for_log("billed order=1 ").await?, "is_new=true");
     shop.stop("KILL").await?;
     end_blocked_sessions(&pool).await?;
@@ -119,8 +114,8 @@ async fn sigterm_during_a_long_job_exits_with_0_and_hands_the_job_on(pool: PgPoo
     shop.wait_for_log("billing order=1").await?;
     assert_eq!(shop.stop("TERM").await?.code(), Some(0));
     assert_eq!(number(&pool, INVOICES).await?, 1);
-    let waiting = jobs(&pool).await?.waiting_records("workers", 10).await?;
-    assert_eq!(waiting.records, []);
+    let done = "SELECT count(*) FROM patterns.jobs WHERE state = 'done'";
+    assert_eq!(number(&pool, done).await?, 1);
     Ok(())
 }
 
@@ -165,39 +160,49 @@ async fn a_peer_that_is_frozen_before_its_commit_blocks_no_other_order(pool: PgP
     .await?;
     peer.signal("STOP").await?;
 
-    // It takes 21 jobs to reach all 16 partitions, including that of the peer's job.
-    for _ in 0..21 {
+    for _ in 0..3 {
         eventually("the quota allows an order", async || {
             Ok(healthy.request(ORDER, "").await?.0 == 200)
         })
         .await?;
     }
     eventually("the later orders are billed", async || {
-        Ok(number(&pool, INVOICES).await? == 21)
+        Ok(number(&pool, INVOICES).await? == 3)
     })
     .await?;
 
-    // The peer's job commits after a later job of its partition was handled, and must not be skipped.
+    // The peer's job commits after later jobs were handled, and must not be skipped.
     lock.rollback().await?;
     peer.signal("CONT").await?;
     assert_eq!(response(stalled).await?, (200, "1".into()));
     eventually("all orders are billed", async || {
-        Ok(number(&pool, INVOICES).await? >= 22)
+        Ok(number(&pool, INVOICES).await? >= 4)
     })
     .await?;
     let billed = sqlx::query_scalar::<_, i64>("SELECT order_id FROM invoices ORDER BY order_id");
-    assert_eq!(billed.fetch_all(&pool).await?, Vec::from_iter(1..=22));
+    assert_eq!(billed.fetch_all(&pool).await?, Vec::from_iter(1..=4));
     Ok(())
 }
 
 #[sqlx::test(migrations = false)]
-async fn a_job_that_cannot_be_parsed_becomes_a_dead_letter(pool: PgPool) -> HandlerResult {
-    let _shop = Shop::start(&pool).await?;
-    jobs(&pool).await?.append_one(Record::new("not JSON")).await?;
+async fn a_job_that_cannot_be_parsed_waits_for_a_newer_worker(pool: PgPool) -> HandlerResult {
+    #[derive(Serialize, Deserialize)]
+    struct NewerBill {
+        basket: i64,
+    }
 
-    let dead = PostgresStream::open(connect(&pool).await?, "shop.bill.dead").await?;
-    eventually("there is a dead letter", async || {
-        Ok(dead.oldest_records(10).await?.records.len() == 1)
+    impl Job for NewerBill {
+        const KIND: &str = "bill";
+    }
+
+    let mut shop = Shop::start(&pool).await?;
+    let jobs = Jobs::open(&connect(&pool).await?.into(), "shop").await?;
+    jobs.push(&NewerBill { basket: 1 }).await?;
+
+    shop.wait_for_log("a job cannot be parsed").await?;
+    let waiting = "SELECT count(*) FROM patterns.jobs WHERE state = 'waiting' AND error IS NOT NULL";
+    eventually("the job waits again", async || {
+        Ok(number(&pool, waiting).await? == 1)
     })
     .await
 }
@@ -277,23 +282,18 @@ async fn the_pool_of_the_patterns_reads_the_environment(pool: PgPool) -> Handler
     let _shop = Shop::start(&pool).await?;
 
     let workers = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
-                   AND application_name = 'shop' AND query LIKE '%stream_%'";
+                   AND application_name = 'shop' AND query LIKE '%job_%'";
     eventually("the worker's connection has the name", async || {
         Ok(number(&pool, workers).await? > 0)
     })
     .await
 }
 
-async fn jobs(pool: &PgPool) -> HandlerResult<PostgresStream> {
-    Ok(PostgresStream::open(connect(pool).await?, STREAM).await?)
-}
-
 /// A worker starts while its service already listens.
-async fn wait_for_workers(pool: &PgPool, count: usize) -> HandlerResult {
-    let jobs = jobs(pool).await?;
-    eventually("the workers have joined", async || {
-        let groups = jobs.groups().await?;
-        Ok(groups.iter().any(|group| group.consumers == count))
+async fn wait_for_workers(pool: &PgPool, count: i64) -> HandlerResult {
+    let idle = "SELECT coalesce(max(cardinality(idle)), 0)::int8 FROM patterns.job_heads1";
+    eventually("the workers wait for jobs", async || {
+        Ok(number(pool, idle).await? == count)
     })
     .await
 }
