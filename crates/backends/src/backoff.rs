@@ -42,10 +42,11 @@ impl Backoff {
     /// Ten attempts in about half a minute.
     pub const STANDARD: Self = Self::times(10);
 
-    /// Makes up to `times` attempts, and always at least one.
+    /// Makes up to `times` attempts, and always at least one. A consumer or a worker refuses 0, because other queues read it
+    /// as "no limit".
     #[must_use]
     pub const fn times(times: u32) -> Self {
-        Self::with_limit(Limit::Attempts(if times == 0 { 1 } else { times }))
+        Self::with_limit(Limit::Attempts(times))
     }
 
     /// Retries for about `total`.
@@ -91,7 +92,7 @@ impl Backoff {
     #[must_use]
     pub fn attempts(&self) -> u32 {
         match self.limit {
-            Limit::Attempts(attempts) => attempts,
+            Limit::Attempts(attempts) => attempts.max(1),
             Limit::Total(total) => self.attempts_within(total),
         }
     }
@@ -156,6 +157,12 @@ impl Backoff {
         let further = left.as_nanos().div_ceil(average(GROWING).as_nanos());
         u32::try_from(further).map_or(u32::MAX, |further| further.saturating_add(GROWING))
     }
+}
+
+/// Returns whether a backoff was made by `Backoff::times(0)`.
+#[must_use]
+pub fn has_zero_attempts(backoff: &Backoff) -> bool {
+    backoff.limit == Limit::Attempts(0)
 }
 
 /// The pauses of a loop that retries without a limit. To start again after a success, copy it from a constant.
@@ -233,7 +240,7 @@ mod tests {
         assert!(Backoff::times(3).allows_retry(2));
         assert!(!Backoff::times(3).allows_retry(3));
         assert!(!Backoff::ONCE.allows_retry(1));
-        assert_eq!(Backoff::times(0), Backoff::ONCE);
+        assert_eq!(Backoff::times(0).attempts(), 1);
         assert!(Backoff::forever().allows_retry(u32::MAX));
     }
 

@@ -27,6 +27,16 @@ async fn max_buffered_holds_whatever_the_prefetch_is() {
 }
 
 #[tokio::test]
+async fn zero_attempts_are_refused() {
+    let jobs = Memory::new("jobs");
+    let join = async |attempts| Consumer::join(&jobs, "workers", Options::new().retry(streams::Backoff::times(attempts))).await;
+
+    let error = join(0).await.unwrap_err();
+    assert!(error.kind() == ErrorKind::Config && error.to_string().contains("forever"), "{error}");
+    join(1).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_timeout_of_zero_is_refused() {
     let jobs = Memory::new("jobs");
     let options = Options::new().ack_timeout(Duration::ZERO);
