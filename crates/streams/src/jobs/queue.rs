@@ -1,6 +1,7 @@
 //! [`Queue`]: the jobs of one kind, without their Rust type.
 
 use std::{
+    borrow::Cow,
     cmp::Reverse,
     collections::BTreeSet,
     sync::{Arc, Weak},
@@ -123,6 +124,15 @@ impl Queue {
         Self::open_at(&Site::open(storage).await?, &backend, storage.name(), name).await
     }
 
+    /// Opens a kind that [`names`](Self::names) has returned. That may be a substitute, which [`open`](Self::open) would
+    /// replace again.
+    pub async fn open_stored(backend: &Backend, name: &str) -> Result<Self> {
+        let backend = backend.clone().unchecked();
+        let storage = backend.choose("jobs", STORAGES_OF_TOOLS).await?;
+        let site = Site::open(storage).await?;
+        Self::open_as(&site, &backend, storage.name(), name, name.into()).await
+    }
+
     pub(super) async fn open_at(
         site: &Site,
         backend: &Backend,
@@ -133,6 +143,17 @@ impl Queue {
             "kafka" => Name::new(given_name)?.portable_without_colons(),
             _ => Name::new(given_name)?.portable(),
         };
+        Self::open_as(site, backend, storage, given_name, name).await
+    }
+
+    async fn open_as(
+        site: &Site,
+        backend: &Backend,
+        storage: &'static str,
+        #[cfg_attr(not(feature = "kafka"), expect(unused_variables, reason = "only Kafka needs it"))]
+        given_name: &str,
+        name: Cow<'_, str>,
+    ) -> Result<Self> {
         #[cfg(feature = "postgres")]
         let mut postgres = None;
 
