@@ -17,7 +17,7 @@ use crate::{
     Record, SharedStream, Stream,
     jobs::{
         GROUP,
-        import::{Legacy, Probe, Timer},
+        import::{Legacy, Probe, Timer, count_records},
         lane::RUNNING,
         local::{Local, Workers},
         rule::{End, Head, Row, Rule, Tables},
@@ -158,7 +158,7 @@ impl Legacy for DiskJobs {
             Ok(Some(Probe {
                 now,
                 importers: importers.map_or(0, |group| group.consumers),
-                records: self.0.waiting(GROUP).await?,
+                records: count_records(&self.0).await?,
                 ..Probe::default()
             }))
         })

@@ -6,6 +6,13 @@
 //! Every worker *probes* the stream now and then. If there are records, it joins the group, pushes them as jobs, and only
 //! then acknowledges them. So a crash can repeat a batch, but loses none. The [`Gate`] tells the rest of the worker what it
 //! may do meanwhile.
+//!
+//! # The order of a key
+//!
+//! An old producer stores an ordered job as a timer while another timer is overdue, and as a record once that one is gone. A
+//! record does not say when it was appended. So before a worker imports timers, it stores a *cutoff*: a time up to which all
+//! records are imported. It takes the timers up to the cutoff, and leaves those that are due soon after it. Records that are
+//! found later get the cutoff as their turn, which puts them between the two.
 
 use std::{sync::Arc, time::Duration};
 
@@ -54,6 +61,10 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 /// How long a worker that stops waits for the end of its import.
 const MAX_STOP_TIME: Duration = Duration::from_secs(2);
+/// The time between batches of timers that are not due yet.
+const TIMER_PAUSE: Duration = Duration::from_millis(10);
+/// The cutoff is stored as the next time of a schedule with this key, which no real one has.
+const CUTOFF_KEY: &str = "import";
 /// A starting worker does not wait for another one to import this few records, since old producers may keep adding more.
 const FEW_RECORDS: u64 = 100;
 
@@ -67,8 +78,9 @@ pub(crate) trait Legacy: Send + Sync {
     /// The time between probes while they find nothing.
     fn idle_interval(&self) -> Duration;
 
-    /// Turns the first timers into jobs, each exactly once. If more may be left, returns a time before which none is due.
-    fn import_timers(&self) -> BoxFuture<'_, Result<Option<u64>>> {
+    /// Turns the first timers into jobs, each exactly once. It leaves those that are due after `cutoff`, unless they are more
+    /// than 100 ms away. If more may be left, returns a time, which is after `cutoff` once all up to there are imported.
+    fn import_timers(&self, _cutoff: u64) -> BoxFuture<'_, Result<Option<u64>>> {
         Box::pin(async { Ok(None) })
     }
 
@@ -257,6 +269,7 @@ impl Importer {
             return Ok((MIN_PAUSE, legacy.idle_interval()));
         };
         if first.old_workers == 0 && !self.has_taken_over {
+            self.set_gate(Gate::Importing);
             self.take_over(legacy).await?;
         }
 
@@ -269,6 +282,7 @@ impl Importer {
         let partitions = stream.as_ref().map_or(0, |stream| stream.capability().partitions);
         let budget_for = |probe: Probe| probe.records.saturating_mul(partitions.into());
 
+        let cutoff = if first.has_timers { to_cutoff(first.now) } else { first.now };
         let (mut probe, mut budget) = (first, budget_for(first));
         let (mut next_timer, mut heard_at) = (first.has_timers.then_some(0), Instant::now());
         while probe.old_workers == 0
@@ -289,8 +303,9 @@ impl Importer {
                 };
                 budget = budget.saturating_sub(count);
                 heard_at = if count > 0 { Instant::now() } else { heard_at };
-            } else if next_timer.is_some_and(|due| due <= first.now) {
-                next_timer = legacy.import_timers().await?;
+            } else if next_timer.is_some_and(|due| due <= cutoff) {
+                raise_cutoff(&*self.store, cutoff).await?;
+                next_timer = legacy.import_timers(cutoff).await?;
             } else {
                 break;
             }
@@ -307,11 +322,11 @@ impl Importer {
             self.set_gate(Gate::OldWorkers);
             return Ok((BUSY_INTERVAL, BUSY_INTERVAL));
         }
-        self.set_gate(Gate::Open { horizon: first.now });
+        self.set_gate(Gate::Open { horizon: cutoff });
 
         // Timers that are not due need not hold up the worker, so the next turns import them.
         Ok(match self.imported_at.map(|time| time.elapsed()) {
-            _ if next_timer.is_some() && self.has_handler => (MIN_PAUSE, MIN_PAUSE),
+            _ if next_timer.is_some() && self.has_handler => (MIN_PAUSE, TIMER_PAUSE),
             Some(idle) if idle < IMPORT_PAUSE => (IMPORT_PAUSE, BUSY_INTERVAL),
             Some(idle) if idle < BUSY_PERIOD => (MIN_PAUSE, BUSY_INTERVAL),
             _ => (MIN_PAUSE, legacy.idle_interval()),
@@ -403,14 +418,33 @@ impl Importer {
     }
 }
 
+/// Counts the records that the workers' group has not handled. `Stream::waiting` would overwrite the gauges of the kind.
+#[cfg(any(feature = "disk", feature = "postgres", feature = "redis"))]
+pub(crate) async fn count_records(stream: &impl Stream) -> Result<u64> {
+    match stream.groups().await?.iter().find(|group| group.name == GROUP) {
+        Some(group) => Ok(group.waiting),
+        // For a group that does not exist, this counts all records.
+        None => stream.waiting("").await,
+    }
+}
+
 /// Pushes the jobs of records. The run of a schedule is offered instead, because its time may have had a run here.
 async fn push_records(store: &dyn Store, jobs: Vec<NewJob>) -> Result<()> {
+    let has_keys = jobs.iter().any(|job| job.record.key().is_some());
+    let cutoff = if has_keys { raise_cutoff(store, 0).await? } else { 0 };
+
     let (mut offers, mut others) = (Vec::new(), Vec::new());
-    for job in jobs {
-        match job.record.time_header(DUE).filter(|_| is_run(&job.record)) {
+    for mut job in jobs {
+        // A process of 0.2 may have moved this timer to the stream just before we took later ones.
+        let due = job.record.time_header(DUE).map(from_system_time);
+        if job.origin == Origin::Record {
+            job.time = due.map_or(cutoff, |due| to_cutoff(due).min(cutoff));
+        }
+
+        match due.filter(|_| is_run(&job.record)) {
             Some(time) => offers.push(Offer {
                 action: Action::Import,
-                time: from_system_time(time),
+                time,
                 next: 0,
                 job,
             }),
@@ -425,6 +459,25 @@ async fn push_records(store: &dyn Store, jobs: Vec<NewJob>) -> Result<()> {
         store.push(others).await?;
     }
     Ok(())
+}
+
+/// Raises the stored cutoff to `time`, and returns it.
+async fn raise_cutoff(store: &dyn Store, time: u64) -> Result<u64> {
+    let offer = Offer {
+        action: Action::Resume,
+        time: 0,
+        next: time,
+        job: NewJob::new(Origin::Timer, Record::new("").with_key(CUTOFF_KEY)),
+    };
+
+    // Otherwise a clock that was once far ahead would hold records back.
+    let (now, times) = store.offer(vec![offer]).await?;
+    Ok(times.first().map_or(0, |times| times.next.min(now)))
+}
+
+/// Returns the last moment before the millisecond of `time`, because a moved timer knows only that millisecond.
+const fn to_cutoff(time: u64) -> u64 {
+    (time - time % 1_000).saturating_sub(1)
 }
 
 /// Returns `None` for an entry that is no job, such as the command of an operator.

@@ -259,7 +259,8 @@ impl<'a, E> Rule<'a, E> {
                 lane,
                 passed,
                 future: self.size(lane).saturating_sub(passed),
-                first_at: first.turn.max(first.pushed_at).max(first.due),
+                first_turn: first.turn,
+                first_due: first.pushed_at.max(first.due),
             });
         }
 
@@ -301,7 +302,7 @@ impl<'a, E> Rule<'a, E> {
         let (id, due) = (row.id, row.due);
         self.tables.set_body(id, Some(&job.record))?;
         match job.origin {
-            Origin::Record => self.move_to(row, PENDING, 0)?,
+            Origin::Record => self.move_to(row, PENDING, job.time)?,
             Origin::Letter => self.move_to(row, DEAD, due)?,
             _ => self.enter(row, due)?,
         }

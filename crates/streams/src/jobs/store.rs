@@ -88,7 +88,7 @@ pub(crate) enum Origin {
     /// A push with `after` or `at`.
     TimedPush = 1,
     UniquePush = 2,
-    /// An imported record, which goes before all other jobs.
+    /// An imported record. Its time is its turn, which lies in the past.
     Record = 3,
     /// An imported dead letter.
     Letter = 4,
@@ -253,8 +253,9 @@ pub(crate) struct LaneSummary {
     /// The jobs whose turn has passed, and the others.
     pub(crate) passed: u64,
     pub(crate) future: u64,
-    /// The latest of the turn, the push and the due time of its first job.
-    pub(crate) first_at: u64,
+    /// The turn of its first job, and the later of that job's push and due time.
+    pub(crate) first_turn: u64,
+    pub(crate) first_due: u64,
 }
 
 /// How a running job was claimed.

@@ -198,7 +198,8 @@ impl Worker {
     /// [option](Self::on_with) that is refused, and [`Unsupported`](ErrorKind::Unsupported) for a schedule on Kafka. On
     /// disk and on Kafka, also the errors of [`open`](crate::open()) and [`Consumer::join`].
     ///
-    /// Later, [`Closed`](ErrorKind::Closed) if the backend is closed. The other kinds then shut down too.
+    /// Later, [`Closed`](ErrorKind::Closed) if the directory is closed, or on Kafka the group of a kind is removed. The other
+    /// kinds then shut down too.
     ///
     /// # Cancel safety
     ///
@@ -343,7 +344,7 @@ impl Settings {
                 format!("jobs cannot have the option {advice}"),
             ));
         }
-        options.check_ack_timeout(queue.storage)?;
+        options.check_limits(queue.storage)?;
 
         // In memory, no worker can vanish, and a claim is too cheap to be made ahead.
         let is_in_memory = queue.storage == "memory";
@@ -394,10 +395,7 @@ fn handle_jobs(desk: Arc<Desk>, bells: Arc<Bells>, handler: Handler) -> Result<P
     }
 
     let thread = runner.spawn_thread()?;
-    Ok(part(async move |stop| {
-        let _thread = thread;
-        claimer.run(stop).await
-    }))
+    Ok(part(|stop| thread.keep_during(claimer.run(stop))))
 }
 
 fn part<F>(start: impl FnOnce(watch::Receiver<()>) -> F + Send + 'static) -> Part

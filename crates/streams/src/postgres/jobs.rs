@@ -364,7 +364,8 @@ impl Store for PostgresJobs {
                     lane: column::<i32>(OP, row, 3)? as u8,
                     passed: number(4)?,
                     future: number(5)?,
-                    first_at: number(6)?,
+                    first_turn: number(6)?,
+ first_due: number(7)?,
                 });
             }
             Ok(summary)

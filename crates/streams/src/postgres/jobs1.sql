@@ -175,7 +175,7 @@ BEGIN
         SELECT _kind,
             CASE WHEN origin IN (2, 6) THEN 28 WHEN origin = 4 THEN 27 WHEN origin = 3 OR key <> '' THEN 19
                 WHEN coalesce(tenant, '') = '' THEN priority WHEN due <= _now THEN 20 ELSE 19 END,
-            CASE WHEN origin IN (3, 6) THEN 0 WHEN origin = 2 THEN _now ELSE due END,
+            CASE WHEN origin = 3 THEN coalesce(time, 0) WHEN origin = 6 THEN 0 WHEN origin = 2 THEN _now ELSE due END,
             _now, due, origin NOT IN (0, 3, 4), priority, coalesce(attempts, 0), coalesce(failures, 0),
             CASE WHEN key <> '' THEN patterns.job_line1(_kind, key) END,
             coalesce(key, ''), coalesce(tenant, ''), payload, coalesce(headers, ''), coalesce(error, '')
@@ -809,21 +809,23 @@ BEGIN
     END LOOP;
 END $$;
 
--- Returns a row for each lane, with the fields of `Summary`. Call `job_command1` with `sort` first, or new jobs are missed.
+-- Returns a row for each lane, with the fields of `Summary`. The first job of an empty lane has the current time. Call `job_command1`
+-- with `sort` first, or new jobs are missed.
 CREATE FUNCTION patterns.job_summary1(_kind text, _now bigint, _limit bigint)
-RETURNS TABLE (now bigint, is_paused boolean, active_at bigint, lane int, passed bigint, future bigint, first_at bigint) LANGUAGE plpgsql STABLE
-SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off AS $$
+RETURNS TABLE (now bigint, is_paused boolean, active_at bigint, lane int, passed bigint, future bigint, first_turn bigint, first_due bigint)
+LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off AS $$
 BEGIN
     RETURN QUERY SELECT _now, coalesce(h.is_paused, false), coalesce(h.active_at, 0), l.lane,
         (SELECT count(*) FROM (SELECT FROM patterns.job_rows1 j WHERE j.kind = _kind AND j.lane = l.lane AND j.turn BETWEEN f.turn AND _now
             ORDER BY j.turn LIMIT _limit) c),
         (SELECT count(*) FROM (SELECT FROM patterns.job_rows1 j WHERE j.kind = _kind AND j.lane = l.lane AND j.turn >= greatest(f.turn, _now + 1)
             ORDER BY j.turn LIMIT _limit) c),
-        coalesce((SELECT greatest(j.turn, j.pushed_at, j.due) FROM patterns.job_rows1 j WHERE j.kind = _kind AND j.lane = l.lane
-            AND j.turn BETWEEN f.turn AND _now ORDER BY j.turn, j.id LIMIT 1), _now)
+        coalesce(job.turn, _now), coalesce(job.due, _now)
     FROM generate_series(1, 27) l (lane)
         LEFT JOIN (SELECT * FROM patterns.job_heads1 x WHERE x.kind = _kind ORDER BY x.version DESC LIMIT 1) h ON true,
         LATERAL (SELECT coalesce(h.turns[l.lane], 0)) f (turn)
+        LEFT JOIN LATERAL (SELECT j.turn, greatest(j.pushed_at, j.due) AS due FROM patterns.job_rows1 j
+            WHERE j.kind = _kind AND j.lane = l.lane AND j.turn >= f.turn ORDER BY j.turn, j.id LIMIT 1) job ON true
     WHERE l.lane NOT IN (24, 25);
 END $$;
 
@@ -860,15 +862,19 @@ BEGIN
     WHERE t.stream = _stream AND (substr(t.id, 1, 1) <> 's' OR t.due < _now - 10000000) ORDER BY t.due, t.id LIMIT _limit;
 END $$;
 
--- Turns a batch of timers into jobs, and deletes those of schedules. Returns the last due time of the batch, or NULL if it was empty.
-CREATE FUNCTION patterns.job_import_timers1(_kind text) RETURNS bigint
+-- Turns a batch of timers into jobs, and deletes those of schedules. `Legacy::import_timers` describes the cutoff and the result.
+CREATE FUNCTION patterns.job_import_timers1(_kind text, _cutoff bigint) RETURNS bigint
 LANGUAGE plpgsql SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off SET jit = off AS $$
 DECLARE
     _stream int := (SELECT stream FROM patterns.streams1 WHERE name = _kind);
+    _soon bigint;
     r record;
 BEGIN
+    -- While a process of 0.2 moves timers, they are in neither table for us, and later ones could overtake them.
+    PERFORM pg_advisory_xact_lock('patterns.stream_timers1'::regclass::oid::int, _stream);
     -- A unique push skips a timer that is locked here. The lock of the kind makes sure that it then replaces the imported job.
     PERFORM pg_advisory_xact_lock('patterns.job_heads1'::regclass::oid::int, hashtext(_kind));
+    _soon := patterns.job_now1() + 100000;
 
     WITH gone AS (
         DELETE FROM patterns.stream_timers1 WHERE ctid = ANY (ARRAY(
@@ -877,7 +883,7 @@ BEGIN
                     SELECT row_id, sum(size) OVER (ROWS UNBOUNDED PRECEDING) - size AS bytes_before
                     FROM patterns.job_timers1(_stream, patterns.job_now1(), 1000)
                 ) t WHERE bytes_before < 4194304))
-            FOR UPDATE SKIP LOCKED))
+            AND (due <= _cutoff OR due > _soon) FOR UPDATE SKIP LOCKED))
         RETURNING id, due, key, payload, substr(id, 1, 1) <> 's' AS is_job
     )
     SELECT max(due) AS last_due, array_agg(CASE WHEN substr(id, 1, 1) = 'u' THEN 6 ELSE 5 END) FILTER (WHERE is_job) AS origins,
@@ -886,5 +892,6 @@ BEGIN
     INTO r FROM (SELECT * FROM gone ORDER BY due, id) g;
 
     PERFORM patterns.job_push1(_kind, r.origins, r.priorities, r.times, NULL, NULL, NULL, r.keys, NULL, r.payloads, NULL, NULL);
-    RETURN r.last_due;
+    RETURN coalesce(r.last_due, (
+        SELECT due FROM patterns.stream_timers1 WHERE stream = _stream AND due > _cutoff AND due <= _soon ORDER BY due LIMIT 1));
 END $$;

@@ -232,7 +232,7 @@ impl Store for RedisJobs {
     }
 
     fn summary(&self, _: u64) -> BoxFuture<'_, Result<Summary>> {
-        type Lanes = Vec<(u8, u64, u64, u64)>;
+        type Lanes = Vec<(u8, u64, u64, u64, u64)>;
 
         Box::pin(async move {
             let reply: Result<(u64, bool, u64, Lanes)> = self.run("summary", None::<u32>).await;
@@ -240,11 +240,12 @@ impl Store for RedisJobs {
 
             let lanes = lanes
                 .into_iter()
-                .map(|(lane, passed, future, first_at)| LaneSummary {
+                .map(|(lane, passed, future, first_turn, first_due)| LaneSummary {
                     lane,
                     passed,
                     future,
-                    first_at,
+                    first_turn,
+ first_due,
                 });
             Ok(Summary {
                 now,

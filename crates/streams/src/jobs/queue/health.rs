@@ -79,15 +79,10 @@ impl Queue {
         let summary = self.store("health")?.summary(MAX_MEASURED).await?;
         let counts = count(&summary);
 
-        let waiting = summary
-            .lanes
-            .iter()
-            .filter(|lane| lane.passed > 0 && lane.lane != DEAD);
-        let oldest = waiting.clone().map(|lane| lane.first_at).min();
-        let oldest_ready = waiting
-            .filter(|lane| lane.lane != BLOCKED)
-            .map(|lane| lane.first_at)
-            .min();
+        let unfinished = summary.lanes.iter().filter(|lane| lane.lane != DEAD);
+        let oldest = unfinished.clone().map(|lane| lane.first_due).min();
+        let ready = unfinished.filter(|lane| lane.passed > 0 && lane.lane != BLOCKED);
+        let oldest_ready = ready.map(|lane| lane.first_turn.max(lane.first_due)).min();
         let age = |time: Option<u64>| between(time.unwrap_or(summary.now), summary.now);
 
         // A job could have started while no worker was at work, or while one of ours had a free slot.

@@ -1,6 +1,6 @@
 //! The *runner*: calls the handler of a kind for the jobs on a [desk](super::desk), and decides what their results mean.
 
-use std::{pin::pin, sync::Arc, thread, time::Duration};
+use std::{panic::{AssertUnwindSafe, catch_unwind, resume_unwind}, pin::pin, sync::Arc, thread, time::Duration};
 
 use backends::{Backoff, ErrorKind, HandlerError, Result, RetryClass};
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
@@ -12,7 +12,7 @@ use tokio::{
         coop::{consume_budget, unconstrained},
         yield_now,
     },
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout},
 };
 use tracing::instrument::WithSubscriber as _;
 
@@ -43,10 +43,17 @@ pub(super) const UNREADABLE: Backoff = Backoff::lasting(Duration::from_mins(15))
 const TIME_SLICE: Duration = Duration::from_millis(1);
 /// As much as the main thread has on most systems, because the runtime's own setting cannot be read.
 const STACK_BYTES: usize = 8 << 20;
+const MAX_THREAD_END: Duration = Duration::from_secs(1);
 
 pub(super) struct Runner {
     pub(super) desk: Arc<Desk>,
     pub(super) handler: Handler,
+}
+
+/// The thread of a runner. Dropping this cancels its handlers.
+pub(super) struct RunnerThread {
+    stop: oneshot::Sender<()>,
+    ended: oneshot::Receiver<thread::Result<()>>,
 }
 
 /// How the call of a handler has ended.
@@ -57,23 +64,42 @@ enum Ending {
     Stopped,
 }
 
+impl RunnerThread {
+    /// Awaits `work`, and then ends the thread. A panic that no attempt has caught, as in the drop of a handler, is passed on.
+    pub(super) async fn keep_during<T>(mut self, work: impl Future<Output = T>) -> T {
+        let output = select! {
+            output = work => output,
+            Ok(Err(panic)) = &mut self.ended => resume_unwind(panic),
+        };
+
+        // The caller can rely on the handler being dropped, unless that still blocks the thread.
+        drop(self.stop);
+        let _ = timeout(MAX_THREAD_END, self.ended).await;
+        output
+    }
+}
+
 impl Runner {
     /// Runs on a thread of its own, in the context of the current runtime, until the result is dropped.
-    pub(super) fn spawn_thread(self) -> Result<oneshot::Sender<()>> {
-        let (keep_alive, dropped) = oneshot::channel();
+    pub(super) fn spawn_thread(self) -> Result<RunnerThread> {
         let (queue, runtime) = (Arc::clone(&self.desk.queue), Handle::current());
+        let ((stop, stopped), (is_running, ended)) = (oneshot::channel(), oneshot::channel());
+
         let run = async move {
             select! {
                 biased;
-                _ = dropped => {}
+                _ = stopped => {}
                 () = self.run() => {}
             }
         };
         let run = run.with_current_subscriber();
+        let body = move || {
+            let _ = is_running.send(catch_unwind(AssertUnwindSafe(|| runtime.block_on(run))));
+        };
 
-        let builder = thread::Builder::new().name("jobs".into()).stack_size(STACK_BYTES);
-        match builder.spawn(move || runtime.block_on(run)) {
-            Ok(_) => Ok(keep_alive),
+        let builder = thread::Builder::new().name("jobs".into());
+        match builder.stack_size(STACK_BYTES).spawn(body) {
+            Ok(_) => Ok(RunnerThread { stop, ended }),
             Err(error) => {
                 let text = format!("a thread for the handlers cannot be started: {error}");
                 Err(queue.error(ErrorKind::Overloaded, "run", text).with_source(error))

@@ -12,11 +12,10 @@ use backends::{
 
 use super::{PostgresJobs, only_row};
 use crate::{
-    Record, SharedStream, Stream,
+    Record, SharedStream,
     backend::Assignor,
     jobs::{
-        GROUP,
-        import::{IMPORT_LEASE, Legacy, Probe, Timer},
+        import::{IMPORT_LEASE, Legacy, Probe, Timer, count_records},
     },
     postgres::{BACKEND, HAS_TIMERS, PostgresStream, from_sql_int, to_sql_int},
 };
@@ -60,7 +59,7 @@ impl Legacy for PostgresJobs {
                 }
             }
             if column(OP, &row, 2)? {
-                probe.records = stream.waiting(GROUP).await?;
+                probe.records = count_records(stream).await?;
             }
             Ok(Some(probe))
         })
@@ -74,13 +73,10 @@ impl Legacy for PostgresJobs {
         Duration::from_secs(2)
     }
 
-    fn import_timers(&self) -> BoxFuture<'_, Result<Option<u64>>> {
+    fn import_timers(&self, cutoff: u64) -> BoxFuture<'_, Result<Option<u64>>> {
         Box::pin(async move {
-            let row = only_row(
-                OP,
-                self.query(OP, "SELECT patterns.job_import_timers1($1)", &[])
-                    .await?,
-            )?;
+            let sql = "SELECT patterns.job_import_timers1($1, $2)";
+            let row = only_row(OP, self.query(OP, sql, &[(&to_sql_int(cutoff), Type::INT8)]).await?)?;
             self.ringer.ring(None);
             Ok(column::<Option<i64>>(OP, &row, 0)?.map(from_sql_int))
         })

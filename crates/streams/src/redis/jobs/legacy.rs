@@ -15,10 +15,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::RedisJobs;
 use crate::{
-    Record, RedisStream, SharedStream, Stream,
+    Record, RedisStream, SharedStream,
     jobs::{
         GROUP,
-        import::{IMPORT_LEASE, Legacy, Probe, Timer, UNIQUE},
+        import::{IMPORT_LEASE, Legacy, Probe, Timer, UNIQUE, count_records},
     },
     redis::{PARTITIONS, metadata_key, partition_key, timer_keys},
 };
@@ -36,17 +36,17 @@ impl RedisJobs {
         let partition = (xxh3_64(key).max(1) % u64::from(PARTITIONS)) as u32;
         let id = [&[UNIQUE], key].concat();
 
-        while self.import_batch(partition, Some(&id)).await?.is_some() {}
+        while self.import_batch(partition, 0, Some(&id)).await?.is_some() {}
         Ok(())
     }
 
     /// Imports the first timers of a partition, or the one with the id `only`. If more may be left, returns a time before
     /// which none of them is due.
-    async fn import_batch(&self, partition: u32, only: Option<&[u8]>) -> Result<Option<u64>> {
+    async fn import_batch(&self, partition: u32, cutoff: u64, only: Option<&[u8]>) -> Result<Option<u64>> {
         // Each `RandomState` has different keys.
         let token = format!("{:016x}", RandomState::new().hash_one(partition));
         let (token, timers, next_due): (String, Vec<RawTimer>, _) =
-            self.on_timers(partition, ("take", token, only)).await?;
+            self.on_timers(partition, ("take", token, cutoff, only)).await?;
         if timers.is_empty() {
             return Ok(next_due);
         }
@@ -106,7 +106,7 @@ impl Legacy for RedisJobs {
                 importers,
                 records: match entries {
                     0 => 0,
-                    _ => self.open_stream().await?.waiting(GROUP).await?,
+                    _ => count_records(self.open_stream().await?).await?,
                 },
                 has_timers: due_timers > 0 || other_timers > 0,
             }))
@@ -122,10 +122,10 @@ impl Legacy for RedisJobs {
         Duration::from_secs(10)
     }
 
-    fn import_timers(&self) -> BoxFuture<'_, Result<Option<u64>>> {
+    fn import_timers(&self, cutoff: u64) -> BoxFuture<'_, Result<Option<u64>>> {
         Box::pin(async move {
             let times =
-                try_join_all((0..PARTITIONS).map(|partition| self.import_batch(partition, None))).await?;
+                try_join_all((0..PARTITIONS).map(|partition| self.import_batch(partition, cutoff, None))).await?;
             Ok(times.into_iter().flatten().min())
         })
     }

@@ -272,7 +272,7 @@ local function add(at)
     end
 
     if origin == Origin.RECORD then
-        move(id, job, PENDING, 0)
+        move(id, job, PENDING, tonumber(ARGV[at + 2]))
     elseif origin == Origin.LETTER then
         move(id, job, DEAD, due)
     else
@@ -705,7 +705,7 @@ function commands.summary()
         local job = id and get(id)
         if job then
             local passed = redis.call('ZCOUNT', KEYS[7 + lane], 0, digits(now))
-            lanes[#lanes + 1] = {lane, passed, math.max(sizes[lane] - passed, 0), math.max(job[TURN], job[PUSHED_AT], job[DUE])}
+            lanes[#lanes + 1] = {lane, passed, math.max(sizes[lane] - passed, 0), job[TURN], math.max(job[PUSHED_AT], job[DUE])}
         end
     end
     return {now, head.is_paused and 1 or 0, head.active_at, lanes}

@@ -9,6 +9,8 @@ local DUE_TIMES, RECORDS, TAKEN, PARTITION = unpack(KEYS)
 local MAX_COUNT, MAX_BYTES = 128, 256 * 1024
 -- The timer of a schedule stays until it is this late, because a process of 0.2 may still be repeating its job.
 local SCHEDULE_GRACE = 10e6
+-- A timer that is due after the cutoff (see src/jobs/import.rs) stays, unless it is further away than this.
+local SOON = 100e3
 
 local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
@@ -22,16 +24,17 @@ local function read(id, due)
 end
 
 -- Returns the first timers that can be taken, and the due time of the next one if there is any.
-local function choose()
+local function choose(cutoff)
     local timers, bytes, start = {}, 0, 0
     repeat
         local page = redis.call('ZRANGE', DUE_TIMES, start, start + MAX_COUNT - 1, 'WITHSCORES')
         for i = 1, #page, 2 do
-            if #timers == MAX_COUNT or bytes >= MAX_BYTES then
-                return timers, tonumber(page[i + 1])
+            local due = tonumber(page[i + 1])
+            if #timers == MAX_COUNT or bytes >= MAX_BYTES or (due > cutoff and due <= now + SOON) then
+                return timers, due
             end
-            if string.sub(page[i], 1, 1) ~= 's' or tonumber(page[i + 1]) < now - SCHEDULE_GRACE then
-                timers[#timers + 1] = read(page[i], page[i + 1])
+            if string.sub(page[i], 1, 1) ~= 's' or due < now - SCHEDULE_GRACE then
+                timers[#timers + 1] = read(page[i], due)
                 bytes = bytes + #timers[#timers][4]
             end
         end
@@ -50,7 +53,7 @@ function commands.count()
     return {redis.call('XLEN', PARTITION), due + batch, all - due}
 end
 
--- A token, and the id of the only timer to take, if not the first ones. If a batch is left, that is returned instead.
+-- A token, the cutoff, and the id of the only timer to take, if not the first ones. If a batch is left, that is returned instead.
 -- Returns the token, the timers, and the earliest time at which a timer that is left can be due, or nil.
 function commands.take()
     local token = redis.call('HGET', TAKEN, 'token')
@@ -59,11 +62,11 @@ function commands.take()
     end
 
     local timers, next_due
-    if ARGV[3] then
-        local due = redis.call('ZSCORE', DUE_TIMES, ARGV[3])
-        timers = {due and read(ARGV[3], due) or nil}
+    if ARGV[4] then
+        local due = redis.call('ZSCORE', DUE_TIMES, ARGV[4])
+        timers = {due and read(ARGV[4], due) or nil}
     else
-        timers, next_due = choose()
+        timers, next_due = choose(tonumber(ARGV[3]))
     end
 
     if #timers > 0 then
