@@ -1,0 +1,180 @@
+//! Workers that live, but are cut off from their server, or whose handler blocks.
+
+use std::{
+    future::pending,
+    net::SocketAddr,
+    sync::{
+        Arc, Barrier,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use streams::{
+    Backend, Delivery, Options,
+    jobs::{JobId, Jobs, State},
+};
+use testkit::{Failed, FaultProxy, block_on};
+use tokio::{
+    sync::{oneshot, watch},
+    task::{block_in_place, spawn_blocking},
+};
+
+use crate::jobs::{MILLI, Running, Runs, SECOND, Site, Task, now, until, until_time};
+
+const LEASE: Duration = Duration::from_secs(3);
+
+/// Notes the number of a job when its handler is dropped.
+struct Stopped(u64, Arc<Mutex<Vec<u64>>>);
+
+impl Drop for Stopped {
+    fn drop(&mut self) {
+        self.1.lock().push(self.0);
+    }
+}
+
+/// The worker has only the last tenth of its lease for this.
+pub(super) async fn a_worker_that_is_cut_off_stops_its_jobs_with_keys_in_time(
+    site: &Site,
+    server: SocketAddr,
+) -> Result<(), Failed> {
+    let (proxy, far) = behind_proxy(site, server).await?;
+    site.jobs.push(&Task(1)).ordered_by("ann").await?;
+    site.jobs.push(&Task(2)).unique("bob").await?;
+    site.jobs.push(&Task(3)).await?;
+
+    let (starts, mut started) = watch::channel(0);
+    let stopped = Arc::<Mutex<Vec<u64>>>::default();
+    let noted = Arc::clone(&stopped);
+    let hang = move |Task(number), _| {
+        let guard = Stopped(number, Arc::clone(&noted));
+        starts.send_modify(|count| *count += 1);
+        async move {
+            let _guard = guard;
+            pending().await
+        }
+    };
+    let options = Options::new().lease(2 * LEASE).drain(MILLI);
+    let cut_off = Running::start(far.worker().on_with(options, hang));
+    started.wait_for(|count| *count == 3).await?;
+    proxy.black_hole();
+
+    // Each job of the successor tells whether its first handler had stopped by then.
+    let (takeovers, mut taken_over) = watch::channel(Vec::new());
+    let take_over = move |Task(number), _| {
+        takeovers.send_modify(|all| all.push((number, stopped.lock().contains(&number))));
+        async { Ok(()) }
+    };
+    let successor = Running::start(site.jobs.worker().on(take_over));
+    let mut takeovers = taken_over.wait_for(|all| all.len() == 3).await?.clone();
+    takeovers.sort_unstable();
+    assert_eq!(takeovers, [(1, true), (2, true), (3, false)]);
+
+    // What the first worker reports on its return changes nothing.
+    site.until_counts_are([0, 0, 0]).await;
+    proxy.heal();
+    cut_off.stop().await?;
+    assert_eq!(site.counts().await, [0, 0, 0]);
+    successor.stop().await
+}
+
+pub(super) async fn a_plain_job_outlasts_an_outage(site: &Site, server: SocketAddr) -> Result<(), Failed> {
+    check_outage(site, server, site.jobs.push(&Task(0)).await?, LEASE, LEASE * 3 / 2).await
+}
+
+pub(super) async fn a_unique_job_outlasts_an_outage_within_its_lease(
+    site: &Site,
+    server: SocketAddr,
+) -> Result<(), Failed> {
+    // At least one renewal fails.
+    let id = site.jobs.push(&Task(0)).unique("ann").await?;
+    check_outage(site, server, id, 60 * SECOND, 3 * SECOND).await
+}
+
+pub(super) async fn a_handler_that_blocks_the_only_thread_keeps_its_lease(
+    site: &Site,
+    _: SocketAddr,
+) -> Result<(), Failed> {
+    let id = site.jobs.push(&Task(0)).unique("ann").await?;
+
+    let barrier = Arc::new(Barrier::new(2));
+    let (blocker, url, name) = (Arc::clone(&barrier), site.url.clone(), site.name.clone());
+    let block = move |_: Task, delivery: Delivery| {
+        let barrier = Arc::clone(&blocker);
+        async move {
+            barrier.wait();
+            barrier.wait();
+            Ok(delivery.set_output(&delivery.is_cancelled())?)
+        }
+    };
+    let (stop, stopped) = oneshot::channel::<()>();
+    let work = async move {
+        let jobs = Jobs::open(&Backend::open(&url).await?.unchecked(), &name).await?;
+        jobs.worker().on_with(Options::new().lease(LEASE), block).run_until(stopped).await
+    };
+    let worker = spawn_blocking(|| block_on(work));
+    block_in_place(|| barrier.wait());
+
+    let mut taken_over = Runs::new();
+    let rival = Running::start(taken_over.worker(&site.jobs));
+    until_time(now() + 2 * LEASE).await;
+    block_in_place(|| barrier.wait());
+    site.until_counts_are([0, 0, 0]).await;
+
+    let status = site.jobs.job::<Task>(id).status().await?.unwrap();
+    assert_eq!((status.state, status.attempts, status.output), (State::Done, 1, Some(false.into())));
+    assert_eq!(taken_over.drain().len(), 0);
+    drop(stop);
+    worker.await??;
+    rival.stop().await
+}
+
+/// Checks that the job runs once, although its worker, which is the only one, has no server for a while.
+async fn check_outage(
+    site: &Site,
+    server: SocketAddr,
+    id: JobId,
+    lease: Duration,
+    outage: Duration,
+) -> Result<(), Failed> {
+    let (proxy, far) = behind_proxy(site, server).await?;
+    let starts = Arc::new(AtomicUsize::new(0));
+    let (release, released) = watch::channel(());
+    let (deliveries, mut delivered) = watch::channel(None);
+
+    let counted = Arc::clone(&starts);
+    let wait = move |_: Task, delivery: Delivery| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        deliveries.send_replace(Some(delivery));
+        let mut released = released.clone();
+        async move { Ok(released.changed().await?) }
+    };
+    let worker = Running::start(far.worker().on_with(Options::new().lease(lease), wait));
+    let delivery = delivered.wait_for(Option::is_some).await?.clone().unwrap();
+
+    proxy.refuse();
+    proxy.cut();
+    until_time(now() + outage).await;
+    delivery.set_output("survived")?;
+    proxy.heal();
+
+    let status = async || site.jobs.job::<Task>(id).status().await.unwrap().unwrap();
+    until("the worker is back", async || {
+        status().await.output.is_some() || delivery.is_cancelled()
+    })
+    .await;
+    release.send(())?;
+    site.until_counts_are([0, 0, 0]).await;
+
+    assert!(!delivery.is_cancelled());
+    assert_eq!((starts.load(Ordering::Relaxed), status().await.attempts), (1, 1));
+    worker.stop().await
+}
+
+async fn behind_proxy(site: &Site, server: SocketAddr) -> Result<(FaultProxy, Jobs), Failed> {
+    let proxy = FaultProxy::start(server)?;
+    let url = site.url.replace(&server.to_string(), &proxy.addr().to_string());
+    let jobs = Jobs::open(&Backend::open(&url).await?.unchecked(), &site.name).await?;
+    Ok((proxy, jobs))
+}
