@@ -59,6 +59,7 @@ programs! {
     cache_filter_bin: binkit::check,
     pubsub_bin: binkit::check,
     hinted_handoff_bin: binkit::check,
+    jobs_bin: binkit::check,
     saga_bin: binkit::check,
     cqrs_bin: binkit::check,
     url_shortener_bin: url_shortener_bin::Args::check,

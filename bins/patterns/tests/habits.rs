@@ -14,10 +14,11 @@ use testkit::{Binary, Scratch};
 const PATTERNS: Binary = Binary::new(env!("CARGO_BIN_EXE_patterns"));
 
 /// The load tests that can use a directory, with little data.
-const ON_DISK: [&str; 5] = [
+const ON_DISK: [&str; 6] = [
     "saga --customers 10 --items 10",
     "cqrs --accounts 10",
     "hinted-handoff --outages 0 --keys 100",
+    "jobs",
     "url-shortener bench --work create",
     "notification bench --people 100",
 ];
@@ -96,7 +97,7 @@ fn every_load_test_has_the_short_flags() {
 
 #[test]
 fn disk_is_listed_only_where_it_works() {
-    for command in ["saga", "cqrs", "hinted-handoff"] {
+    for command in ["saga", "cqrs", "hinted-handoff", "jobs"] {
         PATTERNS.refuses(
             &format!("{command} --backend dsk"),
             2,
@@ -162,6 +163,7 @@ fn the_backend_may_come_before_or_after_a_subcommand() {
         ("saga", "list", "10 sagas"),
         ("url-shortener", "export", "https://example.com/sale"),
         ("streams", "list --json", ""),
+        ("jobs", "list", "PAUSED"),
         ("notification", "bench --people 100 -n 10", "on disk"),
     ] {
         for flags in [

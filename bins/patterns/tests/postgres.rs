@@ -73,6 +73,10 @@ async fn run(program: &str) -> Result<(), Failed> {
     let jobs = streams::jobs::Jobs::open(&app.clone().into(), "shop").await?;
     jobs.push(&Remind).unique("trial").await?;
     assert!(jobs.cancel::<Remind>("trial").await?);
+    assert_eq!(
+        app.query("view", "SELECT FROM patterns.jobs", &[]).await?.len(),
+        1
+    );
 
     let inbox =
         streams::inbox::PostgresInbox::open(app.clone(), "billing", std::time::Duration::from_secs(60))
@@ -137,6 +141,13 @@ fn commands_work(server: &PostgresServer) -> Result<(), Failed> {
         "{}",
         String::from_utf8_lossy(&ended.stderr)
     );
+
+    // This needs the rights of producers and of workers.
+    let url = format!("postgres://app@{}/postgres", server.addr());
+    let ended = PATTERNS.run(&format!(
+        "jobs --backend {url} -n 50 -c 4 --tenants 2 --failing 20% --quiet"
+    ));
+    assert_eq!(ended.code, Some(0), "{ended:?}");
 
     // The server has no certificate.
     let ended = PATTERNS.command(&flags).env("PGSSLMODE", "require").output()?;

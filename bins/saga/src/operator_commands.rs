@@ -4,11 +4,11 @@
 //! step that cannot be undone. A decision is only written to the saga log; an engine acts on it at its next
 //! recovery.
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use backends::__private::excerpt;
 use bench::{
     __private::format::{grouped, nanos, parse_count},
-    ExitStatus, Usage,
+    ExitStatus,
 };
 use binkit::{Location, Target};
 use clap::{Args, Subcommand};
@@ -138,16 +138,7 @@ impl Command {
 
 pub(crate) fn run(command: &Command) -> anyhow::Result<ExitStatus> {
     let LogArgs { location, log } = command.log();
-    match location.directory() {
-        // Opening would create it.
-        Some(directory) if !directory.is_dir() => {
-            bail!(Usage(format!("there is no directory {}", directory.display())))
-        }
-        None if !location.kind().is_server() => bail!(Usage(
-            "--backend: name the directory or the server that has the sagas".to_owned()
-        )),
-        _ => {}
-    }
+    location.require_stored("sagas")?;
 
     let text = Target::builder("saga", location).run(|target| {
         let operator = Operator::new(server::open_existing(target, log)?);

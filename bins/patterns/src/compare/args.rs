@@ -52,20 +52,20 @@ Method:
     a run of 10M requests, which can make it faster.
   - Latencies come from a second run at half the throughput of the slowest row, unless you
     append -- --rate N. That run is skipped if there is only one row, or if all rows are in memory.
-    For hinted handoff, latency is the time to store a hint.
+    For hinted handoff, latency is the time to store a hint, and for jobs the wait until they start.
   - Errors are those of the worst round. Server memory is what the first run had added on all Redis
     nodes when it ended, so if keys expire, the peak is higher.
   - What writes survive is read from the settings of Redis, PostgreSQL and Cassandra, and is unknown
     if a server hides them. Kafka is assumed to have its default settings.
-  - Sagas, CQRS, hinted handoff, the leaky bucket, the URL shortener and notifications store data.
-    For these, a private Redis syncs every write if no other backend is known to keep its data. For
-    the other patterns, it has no persistence.
+  - Jobs, sagas, CQRS, hinted handoff, the leaky bucket, the URL shortener and notifications store
+    data. For these, a private Redis syncs every write if no other backend is known to keep its
+    data. For the other patterns, it has no persistence.
   - A variant that allows stale reads or lost messages, and had some, is marked STALE or LOSSY. If a
     run fails or breaks an invariant, its row shows no figure and sets the exit code.
   - The data of a run is removed even after Ctrl-C or SIGTERM. On Redis, that takes a SCAN over all
     keys. On PostgreSQL, the tables stay.
   - With all, slow rows get a hundredth of --requests: the leaky bucket (where it counts publishers),
-    hinted handoff, and rate limits in a database. So do sagas, CQRS, the URL shortener and
+    hinted handoff, and rate limits in a database. So do jobs, sagas, CQRS, the URL shortener and
     notifications, except in memory.
 
 A latency goal (--slo):

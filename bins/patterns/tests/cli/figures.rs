@@ -21,6 +21,7 @@ pub(crate) fn trials() -> Trials {
         cache_filter_has_the_false_positives_of_its_size,
         pubsub_times_every_delivery_at_a_low_rate,
         hinted_handoff_shows_the_wait_of_its_hints,
+        jobs_wait_for_the_only_slot,
         saga_compensates_the_orders_beyond_the_stock,
         cqrs_rejects_the_withdrawals_above_the_balance,
         url_shortener_follows_the_links_that_it_has_created,
@@ -156,6 +157,19 @@ fn hinted_handoff_shows_the_wait_of_its_hints() {
     report.assert_row("hints", &format!("{} requests", report.calls("kept as a hint")));
     report.assert_row("lost", "0 accepted");
     assert!((100.0..=120.0).contains(&report.numbers("checks")[1]), "{report}");
+}
+
+fn jobs_wait_for_the_only_slot() {
+    // Each job takes the slot twice, for 10 ms. All are due within 20 ms, so the last ten wait for at least 80 ms.
+    let mix = "--work 10ms --failing 100% --delayed 0 --ordered 0";
+    let report = ShortReport::of(&format!(
+        "jobs --workers 1 --slots 1 {mix} --rate 1k --requests 20"
+    ));
+    report.assert_work(20, "jobs");
+    report.assert_waited(0.5, 80);
+    report.assert_row("retried", "20 attempts");
+    report.assert_row("busy", &percent(0.4 / report.json.completed.elapsed_s));
+    report.assert_row("checks", "5 passed no jobs were lost");
 }
 
 fn saga_compensates_the_orders_beyond_the_stock() {

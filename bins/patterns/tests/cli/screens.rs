@@ -109,6 +109,7 @@ fn a_rendered_report_is_the_page_of_its_run() {
         ),
         ("saga --cancelled 50%", "<h2>One saga</h2>"),
         ("cqrs --accounts 10", "<h1>cqrs in memory "),
+        ("jobs --tenants 3", "wait, other tenants"),
         ("circuit-breaker", "of those that would have succeeded"),
         ("pubsub --rate 100k", "expected deliveries"),
         (

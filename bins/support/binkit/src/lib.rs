@@ -17,6 +17,7 @@
 //! | [`servers`] | URLs, memory and durability of servers, and unique names for the data of a run |
 //! | [`shown_as_flags`] | displays values as they are written in flags |
 //! | `keyspace` | keyspaces in CQL, from a URL or temporary |
+//! | `listing` | the tables and the lines of JSON that operators' commands print |
 
 mod backend;
 mod count;
@@ -26,6 +27,8 @@ mod given_flags;
 #[cfg(feature = "cql")]
 pub mod keyspace;
 mod leftovers;
+#[cfg(feature = "listing")]
+pub mod listing;
 mod load_test;
 mod location;
 mod name;

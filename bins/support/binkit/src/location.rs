@@ -119,6 +119,24 @@ impl Location {
             .help_heading(None)
     }
 
+    /// Checks that this is a server or an existing directory, in which an operator's command can look for `what`.
+    ///
+    /// # Errors
+    ///
+    /// Returns one line for the user.
+    pub fn require_stored(&self, what: &str) -> Result<(), Usage> {
+        match self.directory() {
+            // Opening would create it.
+            Some(directory) if !directory.is_dir() => {
+                Err(Usage(format!("there is no directory {}", directory.display())))
+            }
+            None if !self.kind.is_server() => Err(Usage(format!(
+                "--backend: name the directory or the server that has the {what}"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks that `command`, which supports `kinds`, can use this location.
     pub(crate) fn check(&self, command: &str, kinds: &[Backend]) -> Result<(), Usage> {
         let kind = self.kind;
