@@ -1,5 +1,7 @@
 //! What jobs cost PostgreSQL, in statements and in the rows that they read.
 
+use std::io::{self, Write as _};
+
 use futures_util::future::try_join_all;
 use streams::Options;
 use testkit::{Failed, PostgresServer};
@@ -81,7 +83,7 @@ pub(super) async fn a_job_reads_no_more_beside_an_old_snapshot_and_wrong_statist
     let short = reads_per_job(&server, "short", 2).await?;
     let long = reads_per_job(&server, "long", 20).await?;
     assert!(short > 1.0 && long < 2.0 * short, "{short} reads per job at first, and then {long}");
-    Ok(())
+    Ok(writeln!(io::stdout(), "{short:.1} and {long:.1} reads per job")?)
 }
 
 pub(super) async fn an_idle_worker_makes_few_requests(program: &str) -> Result<(), Failed> {
@@ -108,7 +110,7 @@ pub(super) async fn an_idle_worker_makes_few_requests(program: &str) -> Result<(
 async fn reads_per_job(server: &PostgresServer, database: &str, rounds: usize) -> Result<f64, Failed> {
     server.sql(&format!("CREATE DATABASE {database}"))?;
     let url = format!("{}/{database}", server.url());
-    let (postgres, jobs) = open_on_pool(&url, "shop", 4).await?;
+    let (_, jobs) = open_on_pool(&url, "shop", 4).await?;
 
     // The planner believes from now on that the tables are empty, and no row version can be removed.
     let observer = connect(&url).await?.connection().await?;
@@ -134,7 +136,7 @@ async fn reads_per_job(server: &PostgresServer, database: &str, rounds: usize) -
     worker.stop().await?;
 
     // A connection reports its statistics at the latest when it ends.
-    postgres.close().await;
+    drop(jobs);
     let others = format!("SELECT count(*) FROM pg_stat_activity WHERE datname = '{database}' AND state <> 'idle in transaction'");
     until("the connections have ended", async || number(server, &others) == 0).await;
 
