@@ -34,13 +34,13 @@ Figures:
 #[command(args_conflicts_with_subcommands = true, mut_arg("url", |url| url.global(true)))]
 #[command(mut_arg("requests", |arg| arg.default_value("100k")))]
 #[command(mut_arg("backend", Location::help("Where the jobs are stored", Self::BACKENDS)))]
-#[command(mut_args(bench::in_summary(&["workers", "slots", "work", "rate"])))]
+#[command(mut_args(bench::in_summary(&["workers", "slots", "rate"])))]
 pub struct Args {
     #[command(flatten)]
     location: Location,
     #[command(subcommand)]
     pub(crate) command: Option<Command>,
-    /// Number of workers
+    /// Number of workers that run jobs (-c counts the producers)
     #[arg(long, default_value = "4", value_name = "N", value_parser = count_in::<usize>(1..=1_000))]
     pub(crate) workers: usize,
     /// Number of jobs that a worker runs at once

@@ -76,7 +76,7 @@ pub(crate) fn rows(result: &Value) -> &[Value] {
 fn every_pattern_has_its_figures_and_its_own_measures() {
     // Two backends in one comparison would add runs at an equal rate.
     let mut output = String::new();
-    for (backend, patterns_on_it) in [("memory", 12), ("disk", 5)] {
+    for (backend, patterns_on_it) in [("memory", 13), ("disk", 6)] {
         let (ended, result) = compare(&format!(
             "all --only token-bucket,bloom --backend {backend} --requests 5k --quiet --details"
         ));
