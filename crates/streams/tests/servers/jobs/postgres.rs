@@ -29,6 +29,7 @@ pub(super) fn trials() -> Trials {
         view::no_query_of_the_view_locks_a_job,
     ];
     let own = tests![|test, program| block_on_cores(test(program))?;
+        transactions::a_commit_within_a_call_of_a_worker_keeps_its_order,
         transactions::a_transaction_on_another_database_is_refused,
         connections::a_push_wakes_a_worker_also_after_its_listener_was_terminated,
         view::a_job_that_is_no_json_does_not_fail_the_view,

@@ -128,10 +128,11 @@ pub(super) async fn a_clock_that_is_set_back_repeats_no_time_of_a_schedule(
     let server = PostgresServer::start(program, &[], TRUST)?;
     let site = Site::open(&server.url()).await?;
     let mut runs = Runs::new();
-    let start = |runs: &Runs| Running::start(runs.worker(&site.jobs).repeat(Schedule::every(100 * MILLI), Task(0)));
+    let worker = Running::start(runs.worker(&site.jobs));
+    let repeat = || Running::start(site.jobs.worker().repeat(Schedule::every(100 * MILLI), Task(0)));
 
     let mut ids = BTreeMap::new();
-    let mut run_until = async |runs: &mut Runs, time| loop {
+    let mut run_until = async |time| loop {
         let delivery = runs.next().await.delivery;
         let due = delivery.due().unwrap();
         assert_eq!(*ids.entry(due).or_insert(delivery.job_id()), delivery.job_id(), "{due:?}");
@@ -139,20 +140,29 @@ pub(super) async fn a_clock_that_is_set_back_repeats_no_time_of_a_schedule(
             return due;
         }
     };
+    let set_clock_behind = |seconds: u32| {
+        server.sql(&format!(
+            "CREATE OR REPLACE FUNCTION patterns.job_now1() RETURNS bigint LANGUAGE sql AS $$
+                SELECT (date_part('epoch', clock_timestamp() - interval '{seconds} s') * 1e6)::bigint
+            $$"
+        ))
+    };
 
-    let worker = start(&runs);
-    let first = run_until(&mut runs, now()).await;
-    let last = run_until(&mut runs, first + 2 * SECOND).await;
-    server.sql(
-        "CREATE OR REPLACE FUNCTION patterns.job_now1() RETURNS bigint LANGUAGE sql AS $$
-            SELECT (date_part('epoch', clock_timestamp() - interval '2 s') * 1e6)::bigint
-        $$",
-    )?;
+    let repeater = repeat();
+    let first = run_until(now()).await;
+    run_until(first + SECOND).await;
+    repeater.stop().await?;
+    site.until_counts_are([0, 0, 0]).await;
 
-    // The second worker does not remember which times have run.
-    let newcomer = start(&runs);
-    run_until(&mut runs, last + SECOND).await;
-    newcomer.stop().await?;
+    // A new process does not remember which times have run.
+    set_clock_behind(2)?;
+    let repeater = repeat();
+    run_until(now()).await;
+
+    // This one lives through the change.
+    set_clock_behind(3)?;
+    run_until(now() - 2 * SECOND).await;
+    repeater.stop().await?;
     worker.stop().await
 }
 

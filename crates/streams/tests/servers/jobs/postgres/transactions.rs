@@ -7,8 +7,8 @@ use streams::{ErrorKind, jobs::{Jobs, Push, State}};
 use testkit::{Failed, PostgresServer};
 use tokio::time::timeout;
 
-use super::{TRUST, connect, sorted};
-use crate::jobs::{DEADLINE, HOUR, MILLI, Running, Runs, Site, Task, now};
+use super::{TRUST, connect, number, sorted};
+use crate::jobs::{DEADLINE, HOUR, MILLI, Running, Runs, Site, Task, now, until};
 
 pub(super) async fn jobs_are_committed_with_their_transaction(url: &str) -> Result<(), Failed> {
     let site = Site::open(url).await?;
@@ -131,6 +131,54 @@ pub(super) async fn the_jobs_of_a_transaction_that_commits_late_run(url: &str) -
 
     tx.commit().await?;
     assert_eq!(runs.numbers(6).await, [0; 6]);
+    worker.stop().await
+}
+
+/// The worker learns of other jobs, which lie between those of the transaction, just before that commits.
+pub(super) async fn a_commit_within_a_call_of_a_worker_keeps_its_order(program: &str) -> Result<(), Failed> {
+    let server = PostgresServer::start(program, &[], TRUST)?;
+    let site = Site::open(&server.url()).await?;
+    let jobs = &site.jobs;
+    server.sql(
+        "CREATE FUNCTION hold() RETURNS trigger LANGUAGE plpgsql AS $$
+            BEGIN PERFORM pg_advisory_xact_lock_shared(1); RETURN NULL; END $$;
+        CREATE TRIGGER hold AFTER DELETE ON patterns.job_notes1 FOR EACH ROW EXECUTE FUNCTION hold()",
+    )?;
+
+    let mut runs = Runs::new();
+    let worker = Running::start(runs.worker(jobs));
+    jobs.push(&Task(0)).unique("first").await?;
+    runs.next().await;
+
+    let postgres = connect(&server.url()).await?;
+    let (mut one, mut other) = (postgres.connection().await?, postgres.connection().await?);
+    let (late, between) = (one.transaction().await?, other.transaction().await?);
+    let mut ids = Vec::new();
+    for (number, tx, key) in [(1, &late, "ann"), (0, &between, "bob"), (2, &late, "ann")] {
+        let push = || jobs.push(&Task(number)).in_transaction(tx);
+        push().ordered_by(key).await?;
+        ids.push(push().unique(key.to_uppercase()).after(HOUR).await?);
+    }
+
+    // Once this has run, the worker is ready to admit all jobs that were due before it.
+    jobs.push(&Task(0)).ordered_by("cy").await?;
+    runs.next().await;
+
+    late.batch_execute("SELECT pg_advisory_xact_lock(1)").await?;
+    between.commit().await?;
+    until("the worker is held", async || {
+        number(&server, "SELECT count(*) FROM pg_locks WHERE objid = 1 AND NOT granted") > 0
+    })
+    .await;
+    late.commit().await?;
+
+    let mut numbers = runs.numbers(3).await;
+    numbers.retain(|number| *number > 0);
+    let state = async |id| jobs.job::<Task>(id).status().await.unwrap().unwrap().state;
+    assert_eq!(
+        (numbers, state(ids[0]).await, state(ids[2]).await),
+        (vec![1, 2], State::Cancelled, State::Scheduled)
+    );
     worker.stop().await
 }
 
