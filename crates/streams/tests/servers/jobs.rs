@@ -1,5 +1,5 @@
-//! Jobs on every storage. `conformance` has the cases that all timers must pass, and the other modules what only one
-//! storage has.
+//! Jobs on every storage. `conformance` has the cases that all but Kafka must pass, and the other modules what only some
+//! storages have.
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
@@ -36,42 +36,25 @@ const HOUR: Duration = Duration::from_hours(1);
 const DEADLINE: Duration = Duration::from_mins(1);
 
 pub(crate) fn trials() -> Trials {
-    let everywhere = tests![|test, url| block_on_cores(async { test(Site::open(url).await?).await })?;
-        conformance::a_job_runs_when_it_is_due_and_no_sooner,
-        conformance::a_job_that_is_not_due_holds_up_nothing_and_raises_no_alert,
-        conformance::a_unique_job_is_replaced_and_cancelled_until_it_is_queued,
-        conformance::jobs_with_the_same_unique_key_never_run_at_once,
-        conformance::ordered_jobs_run_in_the_order_in_which_they_are_due,
-        conformance::each_timer_is_either_cancelled_or_appended_once,
-        conformance::a_burst_is_moved_whole,
-        conformance::a_schedule_fires_once_for_all_workers,
-        conformance::one_missed_run_is_made_up,
-        conformance::an_earlier_schedule_replaces_the_stored_run_and_a_later_one_does_not,
-        conformance::jobs_without_a_key_are_spread,
-        conformance::a_dead_job_is_counted_and_has_its_time,
-        conformance::idle_workers_start_jobs_in_time,
-    ]
-    .on(Storage::Memory, Test::setup())
-    .on(Storage::Disk, in_directory())
-    .on(Storage::Redis, Test::setup())
-    .on(Storage::Valkey, Test::setup())
-    .on(Storage::RedisCluster, Test::setup())
-    .on_postgres("", Test::setup);
+    let on_kafka = tests![|test, url| block_on_cores(test(url))?;
+        kafka::plain_and_ordered_jobs_work,
+        kafka::the_options_of_a_consumer_work,
+        kafka::what_needs_a_row_is_unsupported,
+    ];
+    let on_disk = tests![|test, path| block_on_cores(test(path))?; operators::streams_and_jobs_on_disk_are_listed];
+    let on_postgres =
+        tests![|test, program| block_on_cores(test(program))?; operators::streams_and_jobs_in_postgres_are_listed];
+    let on_redis =
+        tests![|test, program| block_on_cores(test(program))?; operators::streams_and_jobs_on_redis_are_listed];
+    let operators = on_disk
+        .on(Storage::Disk, in_directory())
+        .and(on_postgres.on(Storage::Postgres, Test::setup().at(PostgresServer::find())))
+        .and(on_redis.on_own_redis(Test::setup));
 
-    let on_disk = tests![|test, path| block_on_cores(test(path))?; operators::streams_on_disk_are_listed];
-    let on_kafka = tests![|test, url| block_on_cores(test(url))?; kafka::only_plain_and_ordered_jobs_work];
-    let on_own_postgres =
-        tests![|test, program| block_on_cores(test(program))?; operators::streams_in_postgres_are_listed];
-    let on_own_redis = tests![|test, program| block_on_cores(test(program))?; operators::streams_on_redis_are_listed];
-
-    let mut trials: Trials = everywhere
-        .and(on_disk.on(Storage::Disk, in_directory()))
-        .and(on_kafka.on(Storage::Kafka, Test::setup()))
-        .and(on_own_postgres.on(Storage::Postgres, Test::setup().at(PostgresServer::find())))
-        .and(on_own_redis.on_own_redis(Test::setup))
-        .deadline(HOUR / 6)
-        .into();
-
+    let mut trials = Trials::default();
+    trials.add("conformance", conformance::trials());
+    trials.add("kafka", on_kafka.on(Storage::Kafka, Test::setup()).deadline(HOUR / 6).into());
+    trials.add("operators", operators.deadline(HOUR / 6).into());
     trials.add("postgres", postgres::trials());
     trials.add("redis", redis::trials());
     trials.add("kills", kills::trials());
@@ -144,7 +127,7 @@ impl Site {
         Ok(Jobs::open(&backend, &self.name).await?)
     }
 
-    /// The stream of [`Task`].
+    /// The stream that has the jobs of [`Task`] on Kafka, and had them everywhere in release 0.2.
     async fn stream(&self) -> streams::Result<streams::SharedStream> {
         streams::open(&self.backend, &format!("{}.task", self.name)).await
     }
@@ -169,9 +152,9 @@ impl Runs {
         Self { sender, receiver }
     }
 
-    /// A worker that reports its runs here. A short lease lets several of them divide the partitions soon.
+    /// A worker that reports its runs here.
     fn worker(&self, jobs: &Jobs) -> Worker {
-        self.worker_with(jobs, Options::new().lease(4 * SECOND))
+        self.worker_with(jobs, Options::new())
     }
 
     fn worker_with(&self, jobs: &Jobs, options: Options) -> Worker {
@@ -199,7 +182,7 @@ impl Runs {
         numbers
     }
 
-    /// The runs so far. A record that is delivered again counts once.
+    /// The runs so far. A job that has run again counts once.
     fn drain(&mut self) -> Vec<Run> {
         let mut runs: Vec<_> = std::iter::from_fn(|| self.receiver.try_recv().ok()).collect();
         runs.sort_by_key(|run| run.delivery.id());
@@ -236,7 +219,7 @@ async fn start_five_kinds(site: &Site) -> Result<Running, Failed> {
 
     site.jobs.push(&Task(1)).after(HOUR).await?;
     site.jobs.push(&Task(2)).await?;
-    site.until_counts_are([2, 0, 0]).await;
+    site.until_counts_are([1, 0, 0]).await;
     Ok(running)
 }
 

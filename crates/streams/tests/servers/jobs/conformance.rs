@@ -1,410 +1,196 @@
-//! The conformance suite of timers, through the API of jobs.
+//! The conformance suite of jobs: what every storage but Kafka must do. This file lists the cases, and has their helpers.
+//!
+//! A worker that has finished jobs quickly claims further ones ahead. So a case that needs a job to stay unclaimed keeps
+//! the first jobs of its worker running.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, SystemTime},
+use streams::{
+    Backoff, Delivery, HandlerError, HandlerResult, Options,
+    jobs::{JobId, Jobs, State, Status},
 };
-
-use futures_util::future::try_join_all;
-use streams::{DeadLetters, HandlerError, Options, Stream, jobs::Schedule};
-use testkit::Failed;
+use testkit::{Backend as Storage, Test, Trials, block_on_cores, tests};
 use tokio::{
-    sync::{Semaphore, mpsc},
-    time::{Instant, timeout_at},
+    sync::{mpsc, oneshot},
+    time::timeout,
 };
 
-use super::{DEADLINE, HOUR, MILLI, Other, Run, Running, Runs, SECOND, Site, Task, now, until, until_time};
+use super::{DEADLINE, HOUR, MILLI, Running, Site, Task, in_directory, until};
 
-pub(super) async fn a_job_runs_when_it_is_due_and_no_sooner(site: Site) -> Result<(), Failed> {
-    let before_first_use = now();
-    let mut runs = Runs::new();
-    let worker = Running::start(runs.worker(&site.other_process().await?));
+mod changes;
+mod keys;
+mod model;
+mod pushes;
+mod schedules;
+mod status;
+mod turns;
+mod workers;
 
-    site.jobs.push(&Task(0)).await?;
-    let plain = runs.next().await;
-    assert_eq!((plain.delivery.due(), plain.delivery.key()), (None, None));
-
-    // The clock in memory is set at its first use, and lags by as long as its thread was interrupted then.
-    let start = now();
-    let max_lag = match &*site.url {
-        "memory:" => start.duration_since(before_first_use)?,
-        _ => Duration::ZERO,
-    };
-    site.jobs.push(&Task(300)).after(300 * MILLI).await?;
-    site.jobs.push(&Task(600)).at(start + 600 * MILLI).await?;
-    site.jobs.push(&Task(0)).at(SystemTime::UNIX_EPOCH).await?;
-
-    for _ in 0..3 {
-        let run = runs.next().await;
-        // The header has whole milliseconds.
-        let earliest = start + Duration::from_millis(run.number) - max_lag - 2 * MILLI;
-        let due = run.delivery.due().unwrap();
-        assert!(
-            earliest <= due && due <= run.started_at + MILLI,
-            "{run:?}, pushed at {start:?}"
-        );
-    }
-    site.until_counts_are([0, 0, 0]).await;
-    worker.stop().await
+pub(super) fn trials() -> Trials {
+    tests![|test, url| block_on_cores(async { test(Site::open(url).await?).await })?;
+        model::random_histories_keep_the_order_of_each_key,
+        pushes::a_job_runs_when_it_is_due_and_no_sooner,
+        pushes::a_job_that_is_not_due_holds_up_nothing_and_raises_no_alert,
+        pushes::a_batch_shares_its_options_and_has_its_ids_in_order,
+        pushes::headers_reach_every_attempt,
+        pushes::a_burst_runs_whole,
+        pushes::large_jobs_arrive_intact,
+        pushes::texts_can_have_any_character,
+        turns::priorities_are_strict,
+        turns::an_urgent_job_overtakes_a_backlog_but_not_its_key,
+        turns::a_job_behind_the_backlog_of_another_tenant_starts_with_the_next_slots,
+        turns::tenants_take_turns_and_jobs_without_one_get_every_second_start,
+        turns::retries_do_not_hold_up_new_jobs,
+        status::the_status_follows_a_job_until_it_is_done,
+        status::a_dead_job_keeps_its_error_and_its_payload,
+        status::a_postponed_job_uses_no_attempt,
+        status::an_id_belongs_to_one_kind,
+        status::unfinished_jobs_are_listed_in_their_order_and_counted,
+        status::ended_jobs_are_listed_with_the_latest_first,
+        changes::a_job_that_is_cancelled_before_its_start_never_runs,
+        changes::a_cancelled_job_holds_its_key_until_it_has_stopped,
+        changes::a_cancelled_job_is_not_retried,
+        changes::retry_gives_a_job_all_its_attempts_behind_its_key,
+        changes::retry_and_discard_leave_other_jobs_alone,
+        changes::a_pause_holds_for_all_workers_of_one_kind,
+        keys::a_unique_job_is_replaced_and_cancelled_while_it_is_pending,
+        keys::a_unique_job_waits_for_one_that_runs_and_replaces_one_that_is_blocked,
+        keys::a_unique_job_that_only_waits_for_a_slot_is_not_replaced_but_can_be_cancelled,
+        keys::a_unique_job_that_waits_for_a_retry_is_neither_replaced_nor_cancelled,
+        keys::a_unique_job_is_either_cancelled_or_run_once,
+        keys::ordered_jobs_run_in_the_order_in_which_they_are_due,
+        keys::a_retry_holds_up_its_key_and_a_dead_job_does_not,
+        workers::any_free_worker_takes_the_next_job,
+        workers::a_stopping_worker_gives_back_what_it_has_not_started,
+        workers::an_interrupted_attempt_is_no_failure,
+        workers::a_timeout_is_a_failure_that_the_handler_can_see,
+        workers::a_job_that_keeps_crashing_is_dead_and_costs_the_next_one_nothing,
+        workers::last_chances_run_one_at_a_time,
+        workers::idle_workers_start_jobs_in_time,
+        schedules::a_schedule_fires_once_for_all_workers,
+        schedules::a_schedule_rests_without_its_workers_and_then_makes_up_one_run,
+        schedules::at_most_one_run_waits,
+        schedules::a_changed_job_is_a_new_schedule,
+        schedules::a_changed_time_makes_nothing_up,
+    ]
+    .on(Storage::Memory, Test::setup())
+    .on(Storage::Disk, in_directory())
+    .on(Storage::Redis, Test::setup())
+    .on(Storage::Valkey, Test::setup())
+    .on(Storage::RedisCluster, Test::setup())
+    .on_postgres("", Test::setup)
+    .deadline(HOUR / 6)
+    .into()
 }
 
-pub(super) async fn a_job_that_is_not_due_holds_up_nothing_and_raises_no_alert(
-    site: Site,
-) -> Result<(), Failed> {
-    assert_eq!(site.counts().await, [0, 0, 0]);
-    site.jobs.push(&Task(1)).ordered_by("ann").after(HOUR).await?;
-    site.jobs
-        .push(&Task(2))
-        .ordered_by("ann")
-        .after(Duration::MAX)
-        .await?;
-    site.jobs.push(&Task(3)).at(now() + 5_000_000 * HOUR).await?;
-    site.jobs.push(&Task(4)).ordered_by("ann").await?;
-    assert_eq!(site.counts().await, [3, 1, 0]);
-
-    // Whatever reads the stream, such as a consumer or the gauge of its backlog, sees only the job that is due.
-    assert_eq!(site.stream().await?.oldest_records(10).await?.records.len(), 1);
-
-    let mut runs = Runs::new();
-    let worker = Running::start(runs.worker(&site.jobs));
-    assert_eq!(runs.next().await.number, 4);
-    site.until_counts_are([3, 0, 0]).await;
-    site.jobs.health().await?;
-    worker.stop().await
+/// Collects the attempts of [`Task`] in any number of workers. Each goes on until the test ends it.
+struct Calls {
+    sender: mpsc::Sender<Call>,
+    receiver: mpsc::Receiver<Call>,
 }
 
-pub(super) async fn a_unique_job_is_replaced_and_cancelled_until_it_is_queued(
-    site: Site,
-) -> Result<(), Failed> {
-    let (jobs, other) = (&site.jobs, site.other_process().await?);
-    jobs.push(&Task(1)).unique("sooner").after(HOUR).await?;
-    other.push(&Task(2)).unique("sooner").await?;
-    jobs.push(&Task(3)).unique("later").await?;
-    other.push(&Task(4)).unique("later").after(HOUR).await?;
-    jobs.push(&Task(5)).unique("cancelled").await?;
-    jobs.push(&Other::<0>(String::new()))
-        .unique("later")
-        .after(HOUR)
-        .await?;
-
-    assert!(other.cancel::<Task>("cancelled").await?);
-    assert!(!jobs.cancel::<Task>("cancelled").await?);
-    assert!(jobs.cancel::<Other<0>>("later").await?);
-    assert_eq!(site.counts().await, [1, 1, 0]);
-
-    let mut runs = Runs::new();
-    let worker = Running::start(runs.worker(jobs));
-    let run = runs.next().await;
-    assert_eq!(
-        (run.number, &run.delivery.key().unwrap()[..]),
-        (2, &b"sooner"[..])
-    );
-    assert!(!jobs.cancel::<Task>("sooner").await?);
-
-    site.until_counts_are([1, 0, 0]).await;
-    assert!(runs.drain().is_empty());
-    worker.stop().await
+/// An attempt that is running. It succeeds if this is dropped.
+#[derive(Debug)]
+struct Call {
+    number: u64,
+    delivery: Delivery,
+    result: oneshot::Sender<HandlerResult>,
 }
 
-pub(super) async fn jobs_with_the_same_unique_key_never_run_at_once(site: Site) -> Result<(), Failed> {
-    let gate = Arc::new(Semaphore::new(0));
-    let (started, mut starts) = mpsc::channel(10);
-    let handler_gate = Arc::clone(&gate);
-    let worker = Running::start(site.jobs.worker().on(move |Task(number), _| {
-        let gate = Arc::clone(&handler_gate);
-        started.try_send(number).unwrap();
-        async move { Ok(gate.acquire().await.map(drop)?) }
-    }));
-
-    site.jobs.push(&Task(1)).unique("page-7").await?;
-    assert_eq!(starts.recv().await, Some(1));
-    site.jobs.push(&Task(2)).unique("page-7").await?;
-    let stream = site.stream().await?;
-    until("both are queued", async || {
-        stream.waiting("workers").await.unwrap() == 2
-    })
-    .await;
-
-    site.jobs.push(&Task(3)).unique("page-8").await?;
-    assert_eq!(starts.recv().await, Some(3));
-    assert!(starts.is_empty());
-
-    gate.add_permits(1);
-    assert_eq!(starts.recv().await, Some(2));
-    worker.stop().await
-}
-
-pub(super) async fn ordered_jobs_run_in_the_order_in_which_they_are_due(site: Site) -> Result<(), Failed> {
-    let push = |number| site.jobs.push(&Task(number)).ordered_by("ann");
-    push(0).await?;
-
-    // Jobs with the same time keep the order of their pushes.
-    let time = now() + SECOND;
-    push(10).at(time + 2 * SECOND).await?;
-    for number in 1..10 {
-        push(number).at(time).await?;
-    }
-    let were_in_time = now() < time + SECOND;
-
-    // No worker has queued those that are due, and the next jobs must not overtake them.
-    site.until_counts_are([0, 11, 0]).await;
-    push(11).await?;
-    push(12).await?;
-
-    let mut runs = Runs::new();
-    let worker = Running::start(runs.worker(&site.jobs));
-    let mut numbers = runs.numbers(13).await;
-    // If the machine has stalled between the pushes, some were due only after the job 10.
-    if !were_in_time {
-        numbers.retain(|number| *number != 10);
-        numbers.insert(10, 10);
-    }
-    assert_eq!(numbers, Vec::from_iter(0..13));
-    worker.stop().await
-}
-
-pub(super) async fn each_timer_is_either_cancelled_or_appended_once(site: Site) -> Result<(), Failed> {
-    let mut runs = Runs::new();
-    let mut workers = Vec::new();
-    for _ in 0..3 {
-        workers.push(Running::start(runs.worker(&site.other_process().await?)));
+impl Calls {
+    fn new() -> Self {
+        let (sender, receiver) = mpsc::channel(1_000);
+        Self { sender, receiver }
     }
 
-    // Each cancellation comes at about the time of its job's move.
-    let race = async |user: u64| {
-        let mut expected = Vec::new();
-        for number in (0..20).map(|round| user * 20 + round) {
-            let (key, due) = (format!("job-{number}"), now() + 20 * MILLI);
-            site.jobs.push(&Task(number)).unique(&key).at(due).await?;
-            until_time(due + Duration::from_millis(number % 7 * 15) - 20 * MILLI).await;
-            if !site.jobs.cancel::<Task>(&key).await? {
-                expected.push(number);
-            }
+    fn start_worker(&self, jobs: &Jobs, options: Options) -> Running {
+        let sender = self.sender.clone();
+        Running::start(jobs.worker().on_with(options, move |Task(number), delivery| {
+            let (result, ended) = oneshot::channel();
+            let _ = sender.try_send(Call {
+                number,
+                delivery,
+                result,
+            });
+            async { ended.await.unwrap_or(Ok(())) }
+        }))
+    }
+
+    async fn next(&mut self) -> Call {
+        let call = timeout(DEADLINE, self.receiver.recv()).await;
+        call.expect("timed out waiting for a job to start").unwrap()
+    }
+
+    /// Returns the next attempt, which must be one of this job.
+    async fn expect(&mut self, number: u64) -> Call {
+        let call = self.next().await;
+        assert_eq!(call.number, number, "another job has started");
+        call
+    }
+
+    /// Lets the next attempts succeed, and returns their jobs.
+    async fn numbers(&mut self, count: usize) -> Vec<u64> {
+        let mut numbers = Vec::new();
+        while numbers.len() < count {
+            numbers.push(self.next().await.number);
         }
-        Ok::<_, streams::Error>(expected)
-    };
-    workers.push(Running::start(runs.worker(&site.jobs)));
-    let expected = try_join_all((0..16).map(race)).await?.concat();
+        numbers
+    }
 
-    site.until_counts_are([0, 0, 0]).await;
-    try_join_all(workers.into_iter().map(Running::stop)).await?;
-    let mut numbers: Vec<_> = runs.drain().iter().map(|run| run.number).collect();
-    numbers.sort_unstable();
-    assert_eq!(numbers, expected);
-    Ok(())
+    /// Shows that a worker has looked for jobs and has found no other, by running one that has the last priority.
+    async fn expect_no_other(&mut self, site: &Site) {
+        let id = site.jobs.push(&Task(u64::MAX)).priority(9).await.unwrap();
+        self.expect(u64::MAX).await.succeed();
+        until_state(site, id, State::Done).await;
+        assert!(self.receiver.is_empty(), "{:?}", self.receiver.try_recv());
+    }
 }
 
-/// More than one move can take, by number and by size.
-pub(super) async fn a_burst_is_moved_whole(site: Site) -> Result<(), Failed> {
-    let large = Other::<0>("x".repeat(600_000));
-    for _ in 0..9 {
-        site.jobs.push(&large).ordered_by("large").after(MILLI).await?;
+impl Call {
+    fn succeed(self) {
+        let _ = self.result.send(Ok(()));
     }
-    let pushes = (0..2_500).map(|number| site.jobs.push(&Task(number)).after(MILLI).into_future());
-    try_join_all(pushes).await?;
 
-    let mut runs = Runs::new();
-    let worker = runs
-        .worker(&site.jobs)
-        .on(async |job: Other<0>, _| match job.0.len() {
-            600_000 => Ok(()),
-            _ => Err(HandlerError::permanent("damaged")),
-        });
-    let worker = Running::start(worker);
-    site.until_counts_are([0, 0, 0]).await;
-    until("the large jobs are done", async || {
-        site.jobs.counts::<Other<0>>().await.unwrap() == Default::default()
-    })
-    .await;
-    worker.stop().await?;
+    fn fail(self, reason: &str) {
+        self.end_with(HandlerError::transient(reason));
+    }
 
-    let mut numbers: Vec<_> = runs.drain().iter().map(|run| run.number).collect();
-    numbers.sort_unstable();
-    assert!(numbers.into_iter().eq(0..2_500));
-    Ok(())
+    fn reject(self, reason: &str) {
+        self.end_with(HandlerError::permanent(reason));
+    }
+
+    fn end_with(self, error: HandlerError) {
+        let _ = self.result.send(Err(error));
+    }
+
+    /// Whether the worker has dropped the handler, and has told it so.
+    fn is_stopped(&self) -> bool {
+        self.result.is_closed() && self.delivery.is_cancelled()
+    }
 }
 
-pub(super) async fn a_schedule_fires_once_for_all_workers(site: Site) -> Result<(), Failed> {
-    let mut runs = Runs::new();
-    let mut workers = Vec::new();
-    // The last process has an older schedule, whose times are among those of the others.
-    for period in [100, 100, 200] {
-        let worker = runs.worker(&site.other_process().await?);
-        let schedule = Schedule::every(period * MILLI);
-        workers.push(Running::start(
-            worker.repeat(schedule.clone(), Task(1)).repeat(schedule, Task(2)),
-        ));
-    }
-
-    // One job may run many times while the partition of the other changes its owner.
-    let deadline = Instant::now() + DEADLINE;
-    let mut first_runs = Vec::<Run>::new();
-    for number in [1, 2] {
-        while first_runs.iter().filter(|run| run.number == number).count() < 15 {
-            first_runs.push(timeout_at(deadline, runs.next()).await?);
-        }
-    }
-    try_join_all(workers.into_iter().map(Running::stop)).await?;
-
-    // A record that is delivered again has the same id.
-    let mut ids = BTreeMap::new();
-    for run in first_runs.into_iter().chain(runs.drain()) {
-        let millis = run
-            .delivery
-            .due()
-            .unwrap()
-            .duration_since(SystemTime::UNIX_EPOCH)?
-            .as_millis();
-        assert_eq!(millis % 100, 0);
-
-        let first_id = *ids.entry((run.number, millis)).or_insert(run.delivery.id());
-        assert_eq!(first_id, run.delivery.id(), "twice: {run:?}");
-    }
-    Ok(())
+/// One job at a time, and as few as possible claimed ahead.
+fn one_slot() -> Options {
+    Options::new().parallel(1).prefetch(1)
 }
 
-pub(super) async fn one_missed_run_is_made_up(site: Site) -> Result<(), Failed> {
-    let period = 200 * MILLI;
-    let mut runs = Runs::new();
-
-    // This worker only queues the runs. If it stalls past a run, it may stop before it has stored the next one.
-    let stream = site.stream().await?;
-    until("a stopped worker has left its next run", async || {
-        let first = Running::start(site.jobs.worker().repeat(Schedule::every(period), Task(1)));
-        until("the schedule has begun", async || site.counts().await[0] == 1).await;
-        first.stop().await.unwrap();
-        site.counts().await.iter().sum::<u64>() > stream.waiting("workers").await.unwrap()
-    })
-    .await;
-
-    let stopped_at = now();
-    until_time(stopped_at + 5 * period).await;
-    let queued = stream.waiting("workers").await? as usize;
-
-    let restarted_at = now();
-    let second = Running::start(runs.worker(&site.jobs).repeat(Schedule::every(period), Task(1)));
-    let mut missed = Vec::new();
-    while missed.last().is_none_or(|due| *due < restarted_at) {
-        missed.push(runs.next().await.delivery.due().unwrap());
-    }
-    missed.pop();
-
-    assert_eq!(missed.len(), queued + 1);
-    assert!(missed[queued] <= stopped_at + period);
-    second.stop().await
+fn quick_retries(attempts: u32) -> Options {
+    Options::new().retry(Backoff::times(attempts).max_delay(MILLI))
 }
 
-pub(super) async fn an_earlier_schedule_replaces_the_stored_run_and_a_later_one_does_not(
-    site: Site,
-) -> Result<(), Failed> {
-    let mut runs = Runs::new();
-    let rarely = || Schedule::every(1_000_000 * HOUR);
-    let old = Running::start(runs.worker(&site.jobs).repeat(rarely(), Task(1)));
-    site.until_counts_are([1, 0, 0]).await;
-
-    let new = Running::start(site.jobs.worker().repeat(Schedule::every(100 * MILLI), Task(1)));
-    runs.numbers(2).await;
-    new.stop().await?;
-    old.stop().await?;
-
-    // The stored run of the removed schedule still takes place, and then the remaining schedule goes on.
-    let last = Running::start(runs.worker(&site.jobs).repeat(rarely(), Task(1)));
-    until_time(now() + 200 * MILLI).await;
-    site.until_counts_are([1, 0, 0]).await;
-    last.stop().await
+/// A retry comes only when the test asks for it.
+fn slow_retries(attempts: u32) -> Options {
+    Options::new().retry(Backoff::times(attempts).first(HOUR).max_delay(HOUR))
 }
 
-/// Two workers each own one half of the partitions.
-pub(super) async fn jobs_without_a_key_are_spread(site: Site) -> Result<(), Failed> {
-    let mut runs = Runs::new();
-    let worker = Running::start(runs.worker(&site.jobs));
-    let partitions = site.stream().await?.capability().partitions;
-
-    for is_delayed in [false, true] {
-        let push = |number| match site.jobs.push(&Task(number)) {
-            push if is_delayed => push.after(MILLI).into_future(),
-            push => push.into_future(),
-        };
-        try_join_all((0..12).map(push)).await?;
-
-        let mut in_first_half = 0;
-        for _ in 0..12 {
-            in_first_half += u32::from(runs.next().await.delivery.id().partition < partitions / 2);
-        }
-        assert!(
-            partitions == 1 || (5..=7).contains(&in_first_half),
-            "{in_first_half} of 12"
-        );
-    }
-    worker.stop().await
+fn tasks(numbers: impl IntoIterator<Item = u64>) -> Vec<Task> {
+    numbers.into_iter().map(Task).collect()
 }
 
-pub(super) async fn a_dead_job_is_counted_and_has_its_time(site: Site) -> Result<(), Failed> {
-    let start = now() - MILLI;
-    let reject = async |_: Task, _| Err(HandlerError::permanent("no such user"));
-    let worker = Running::start(site.jobs.worker().on(reject));
-    site.jobs.push(&Task(1)).after(MILLI).await?;
-    site.until_counts_are([0, 0, 1]).await;
-    worker.stop().await?;
-
-    let stream = site.stream().await?;
-    let dead = stream.dead_letters().await?;
-    let letters = DeadLetters::new(&dead, &stream);
-    let time = letters.list(1, |_| true).await?[0].time.unwrap();
-    assert!(start <= time && time <= now());
-
-    letters.redrive(|_| true).await?;
-    assert_eq!(site.counts().await, [0, 1, 0]);
-    Ok(())
+async fn status_of(site: &Site, id: JobId) -> Status {
+    site.jobs.job::<Task>(id).status().await.unwrap().unwrap()
 }
 
-/// With the default options, and pushes from a third process.
-pub(super) async fn idle_workers_start_jobs_in_time(site: Site) -> Result<(), Failed> {
-    let mut runs = Runs::new();
-    let mut workers = Vec::new();
-    for _ in 0..2 {
-        let worker = runs.worker_with(&site.other_process().await?, Options::new());
-        workers.push(Running::start(worker.on(async |_: Other<0>, _| {
-            tokio::time::sleep(2 * SECOND).await;
-            Ok(())
-        })));
-    }
-    // Servers take up to two heartbeats to divide the partitions, and no call tells when they have.
-    let settling = if site.url.contains("://") {
-        8 * SECOND
-    } else {
-        SECOND
-    };
-    until_time(now() + settling).await;
-
-    // The jobs are far enough apart for the workers' polls to slow down in between.
-    let mut lateness = Vec::new();
-    for (number, delay) in (0..).zip([None, Some(1), Some(150), Some(450), Some(900)]) {
-        let due = now() + delay.unwrap_or(0) * MILLI;
-        let push = site.jobs.push(&Task(number));
-        if delay.is_some() { push.at(due) } else { push }.await?;
-        lateness.push(
-            runs.next()
-                .await
-                .started_at
-                .duration_since(due)
-                .unwrap_or_default(),
-        );
-        until_time(now() + 800 * MILLI).await;
-    }
-    assert!(lateness.iter().all(|late| *late < SECOND), "{lateness:?}");
-
-    let start = now();
-    try_join_all((0..12).map(|_| site.jobs.push(&Other::<0>(String::new())).into_future())).await?;
-    until("the slow jobs are done", async || {
-        site.jobs.counts::<Other<0>>().await.unwrap().waiting == 0
-    })
-    .await;
-    let elapsed = now().duration_since(start)?;
-    assert!(elapsed < 4 * SECOND, "{elapsed:?}");
-
-    try_join_all(workers.into_iter().map(Running::stop))
-        .await
-        .map(drop)
+async fn until_state(site: &Site, id: JobId, state: State) -> Status {
+    let what = format!("the job {id} is {state}");
+    until(&what, async || status_of(site, id).await.state == state).await;
+    status_of(site, id).await
 }
