@@ -1,12 +1,11 @@
-//! Jobs that are not due yet, the next run of a schedule, and a dead job with the times at which it was due and died.
+//! Jobs as 0.2.0 has stored them, which a worker imports: timers, the next run of a schedule, and a dead letter.
 
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 use streams::{
-    __private::list_scheduled,
-    DeadLetters, Delivery, HandlerError, Stream,
-    jobs::{Job, Jobs, Schedule},
+    Delivery,
+    jobs::{Job, Jobs, Schedule, State, Status},
 };
 use tokio::sync::mpsc;
 
@@ -16,6 +15,9 @@ use crate::{
     site::Location,
     time::{CENTURY, START, until},
 };
+
+/// The key that 0.2.0 has derived from `remind(9)`.
+const SCHEDULE_KEY: &str = "schedule-dec9329286ec6f9be8af5c6209227bbc";
 
 #[derive(Serialize, Deserialize)]
 struct Remind {
@@ -28,7 +30,10 @@ impl Job for Remind {
 }
 
 pub(super) fn kinds() -> Vec<Kind> {
-    vec![Kind::new("jobs", "de6869ea", Medium::BACKENDS, check).written_by(write)]
+    vec![
+        Kind::new("jobs", "de6869ea", Medium::BACKENDS, check).last_written_by("de6869ea"),
+        Kind::new("unique_timers", "de6869ea", Medium::BACKENDS, check_unique_timers).last_written_by("de6869ea"),
+    ]
 }
 
 fn remind(user: u64) -> Remind {
@@ -46,70 +51,59 @@ async fn counts(jobs: &Jobs) -> [u64; 3] {
     [counts.scheduled, counts.waiting, counts.dead]
 }
 
-async fn write(location: &Location) -> Result {
-    let jobs = Jobs::open(&location.backend, "agenda").await?;
-    jobs.push(&remind(0)).after(Duration::ZERO).await?;
-
-    let reject = async |_: Remind, _| Err(HandlerError::permanent("no such user"));
-    let is_ready = until("the job is dead", async || counts(&jobs).await == [1, 0, 1]);
-    jobs.worker()
-        .on(reject)
-        .repeat(schedule(), remind(9))
-        .run_until(is_ready)
-        .await?;
-
-    // No worker runs, so the first two stay timers although they are due.
-    jobs.push(&remind(1))
-        .ordered_by("ann")
-        .after(Duration::ZERO)
-        .await?;
-    jobs.push(&remind(2))
-        .ordered_by("ann")
-        .after(Duration::ZERO)
-        .await?;
-    jobs.push(&remind(3)).unique("replaced").after(CENTURY).await?;
-    jobs.push(&remind(4)).unique("cancelled").after(CENTURY).await?;
-    Ok(jobs.push(&remind(5)).after(CENTURY).await?)
-}
-
+/// Besides the timers, the data have `remind(0)`, which was due at once and was rejected.
 async fn check(location: &Location) -> Result {
+    // These are found before any worker has imported them. The next run of the schedule is no job.
     let jobs = Jobs::open(&location.backend, "agenda").await?;
-    assert_eq!(counts(&jobs).await, [4, 2, 1]);
+    assert_eq!(counts(&jobs).await, [3, 2, 1]);
 
-    let timers = list_scheduled(&location.backend, "agenda.remind", 10)
-        .await?
-        .unwrap()
-        .records;
-    let lines: Vec<_> = timers
-        .iter()
-        .map(|timer| {
-            let micros = timer
-                .due
-                .duration_since(SystemTime::UNIX_EPOCH)
-                .unwrap()
-                .as_micros();
-            let key = timer.record.key().map_or(&[][..], |key| key).escape_ascii();
-            format!("{micros} {key} {}", timer.record.payload().escape_ascii())
-        })
-        .collect();
+    jobs.pause::<Remind>().await?;
+    let is_imported = until("the jobs are imported", async || {
+        list(&jobs, &[State::Waiting, State::Scheduled, State::Dead]).await.len() == 6
+    });
+    jobs.worker().on(async |_: Remind, _| Ok(())).run_until(is_imported).await?;
+    assert_eq!(counts(&jobs).await, [3, 2, 1]);
+
+    let mut lines: Vec<_> = list(&jobs, &[State::Waiting, State::Scheduled]).await.iter().map(describe).collect();
+    lines.push(format!("{} {SCHEDULE_KEY} {}", (2 * CENTURY).as_micros(), escaped_json(&remind(9))));
     location.assert_recorded("jobs", &lines)?;
 
-    let stream = streams::open(&location.backend, "agenda.remind").await?;
-    let dead = stream.dead_letters().await?;
-    let letters = DeadLetters::new(&dead, &stream);
-    let letter = letters.list(1, |_| true).await?.remove(0);
-    assert!(letter.time > Some(SystemTime::UNIX_EPOCH + Duration::from_secs(START)));
+    let dead = list(&jobs, &[State::Dead]).await.remove(0);
+    assert_eq!((dead.attempts, dead.error.as_deref()), (1, Some("no such user")));
+    let written = SystemTime::UNIX_EPOCH + Duration::from_secs(START)..dead.pushed_at;
+    assert!(written.contains(&dead.ended_at.unwrap()), "{dead:?}");
 
     assert!(jobs.cancel::<Remind>("cancelled").await?);
     jobs.push(&remind(6)).unique("replaced").after(CENTURY).await?;
     jobs.push(&remind(7)).ordered_by("ann").await?;
+    jobs.resume::<Remind>().await?;
 
-    assert_eq!(run_due(&jobs).await?, [(1, true), (2, true), (7, true)]);
-    // The schedule has recognized its stored run.
-    assert_eq!(counts(&jobs).await, [3, 0, 1]);
+    assert_eq!(run_due(&jobs).await?, [(1, true), (2, true), (7, false)]);
+    assert_eq!(counts(&jobs).await, [2, 0, 1]);
+    let scheduled = list(&jobs, &[State::Scheduled]).await;
+    assert_eq!(scheduled.iter().map(|job| parse(job).user).collect::<Vec<_>>(), [5, 6]);
 
-    assert_eq!(letters.redrive(|_| true).await?.back, 1);
+    assert!(jobs.job::<Remind>(dead.id).retry().await?);
     assert_eq!(run_due(&jobs).await?, [(0, true)]);
+
+    // The stored time is recognized only as long as the job gets the same key.
+    let often = Schedule::every(Duration::from_millis(50));
+    let has_run = async || !list(&jobs, &[State::Waiting]).await.is_empty();
+    jobs.worker().repeat(often, remind(9)).run_until(until("a run waits", has_run)).await?;
+    assert_eq!(list(&jobs, &[State::Waiting]).await[0].key.as_deref(), Some(SCHEDULE_KEY));
+    Ok(())
+}
+
+/// `cancel` and `unique` find the timers before any worker has run.
+async fn check_unique_timers(location: &Location) -> Result {
+    let jobs = Jobs::open(&location.backend, "agenda").await?;
+    assert!(jobs.cancel::<Remind>("cancelled").await?);
+    jobs.push(&remind(6)).unique("replaced").after(CENTURY).await?;
+    jobs.push(&remind(7)).ordered_by("ann").await?;
+    assert_eq!(counts(&jobs).await, [2, 3, 1]);
+
+    assert_eq!(run_due(&jobs).await?, [(1, true), (2, true), (7, false)]);
+    assert_eq!(counts(&jobs).await, [2, 0, 1]);
     Ok(())
 }
 
@@ -124,4 +118,27 @@ async fn run_due(jobs: &Jobs) -> Result<Vec<(u64, bool)>> {
     worker.repeat(schedule(), remind(9)).run_until(is_done).await?;
 
     Ok(std::iter::from_fn(|| runs.try_recv().ok()).collect())
+}
+
+async fn list(jobs: &Jobs, states: &[State]) -> Vec<Status> {
+    let mut all = Vec::new();
+    for state in states {
+        all.extend(jobs.list::<Remind>(*state, 10).await.unwrap());
+    }
+    all
+}
+
+/// Describes a job as 0.2.0 has described its timer.
+fn describe(job: &Status) -> String {
+    let micros = job.due_at.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_micros();
+    let key = job.key.as_deref().unwrap_or_default();
+    format!("{micros} {key} {}", escaped_json(&parse(job)))
+}
+
+fn parse(job: &Status) -> Remind {
+    serde_json::from_value(job.payload.clone().unwrap()).unwrap()
+}
+
+fn escaped_json(job: &Remind) -> String {
+    serde_json::to_vec(job).unwrap().escape_ascii().to_string()
 }
