@@ -311,6 +311,8 @@ impl Importer {
             }
 
             probe = legacy.probe().await?.unwrap_or_default();
+            // What is left of the earlier records is among those of this probe.
+            budget = budget.min(budget_for(probe));
             if !has_records {
                 // A process of 0.2 may have moved an earlier timer to the stream meanwhile.
                 (budget, heard_at) = (budget_for(probe), Instant::now());
