@@ -269,6 +269,7 @@ impl Jobs {
     ///
     /// - a job has been due for a minute, although no worker was at work, or one of this handle had a free slot
     /// - in a worker of this handle, jobs have kept failing for 30 s without a success, or its latest request has failed
+    /// - a handler of this handle still blocks its thread 30 s after its time limit
     /// - a worker of this handle waits for workers of release 0.2 to stop
     ///
     /// On Kafka, returns the errors of [`Stream::health`](crate::Stream::health) and of

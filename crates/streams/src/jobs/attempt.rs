@@ -24,6 +24,7 @@ pub(crate) struct Attempt {
     is_stopped: AtomicBool,
     stopped: Notify,
     output: Mutex<Bytes>,
+    has_new_output: AtomicBool,
     /// `None` on Kafka, which stores no output.
     news: Option<Arc<News>>,
 }
@@ -41,6 +42,7 @@ impl Attempt {
             is_stopped: AtomicBool::new(false),
             stopped: Notify::new(),
             output: Mutex::default(),
+            has_new_output: AtomicBool::new(false),
             news,
         })
     }
@@ -60,6 +62,11 @@ impl Attempt {
         if !self.is_stopped() {
             stopped.await;
         }
+    }
+
+    /// Returns whether the output was set since the last call.
+    pub(super) fn take_new_output(&self) -> bool {
+        self.has_new_output.swap(false, Ordering::AcqRel)
     }
 
     /// Empty if there is none.
@@ -134,6 +141,7 @@ impl Delivery {
         }
 
         *attempt.output.lock() = json.clone();
+        attempt.has_new_output.store(true, Ordering::Release);
         if !news.has_output.swap(true, Ordering::AcqRel) {
             news.arrived.notify_one();
         }

@@ -131,6 +131,8 @@ impl<'a, T> Push<'a, T> {
     /// A job that is not due holds up no other. One that waits for a retry holds up the later ones of its key, until it
     /// is done, dead or cancelled. Each job costs its key a round trip and a commit, so one key runs a few hundred a second.
     ///
+    /// Jobs are due by the server's clock, so if that is set back, a new job can overtake one that no worker has seen yet.
+    ///
     /// A worker that is cut off stops such a job before another worker can start it. But it cannot stop a handler that
     /// blocks, or a `spawn_blocking`, and a process that was suspended goes on for a moment.
     pub fn ordered_by(mut self, key: impl Into<String>) -> Self {

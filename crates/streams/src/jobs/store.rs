@@ -94,6 +94,7 @@ pub(crate) enum Origin {
     Letter = 4,
     /// An imported timer or the run of a schedule, whose time may lie in the past.
     Timer = 5,
+    #[cfg_attr(not(any(feature = "disk", feature = "redis")), allow(dead_code, reason = "only SQL makes it"))]
     UniqueTimer = 6,
 }
 
@@ -120,6 +121,7 @@ pub(crate) struct Exchange {
 /// What has become of a claimed job.
 #[derive(Clone, Debug)]
 pub(crate) struct Report {
+    /// 0 gives back all running jobs with the token, after the reply that had them was lost.
     pub(crate) id: u64,
     pub(crate) token: u64,
     pub(crate) outcome: Outcome,

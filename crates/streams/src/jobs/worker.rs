@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, fmt, panic::resume_unwind, pin::pin, sync::Arc, time::Duration};
 
 use backends::{__private::quote, BoxFuture, Error, ErrorKind, HandlerResult, Result};
+use bytes::Bytes;
 use tokio::{select, sync::watch, task::JoinSet};
 
 use super::{
@@ -80,7 +81,8 @@ pub struct Worker {
 #[derive(Default)]
 struct Plan {
     handler: Option<(Options, Handler)>,
-    repeats: Vec<Repeat>,
+    /// By the key of their runs.
+    repeats: BTreeMap<Option<Bytes>, Repeat>,
 }
 
 /// The [`Options`] that apply to a kind whose jobs are rows.
@@ -113,7 +115,8 @@ impl Worker {
     /// hours, and is then dead. One that cannot be parsed is retried for a quarter of an hour, without using an attempt.
     ///
     /// The handlers of a kind share one thread, or in memory and on Kafka one task. So move long computations to
-    /// `tokio::task::spawn_blocking`.
+    /// `tokio::task::spawn_blocking`. A handler that blocks that thread keeps its job until its time is up, which then counts
+    /// as a crash.
     pub fn on<J, Fut>(self, handler: impl Fn(J, Delivery) -> Fut + Send + Sync + 'static) -> Self
     where
         J: Job,
@@ -130,14 +133,15 @@ impl Worker {
     /// | [`ack_timeout`](Options::ack_timeout) | 5 minutes |
     /// | [`lease`](Options::lease) | 10 s. In memory, it never ends |
     /// | [`prefetch`](Options::prefetch) | limits the jobs that are claimed ahead: as many as finish in 50 ms, and at most 1,000 |
-    /// | [`idle_poll_interval`](Options::idle_poll_interval) | 1 s on PostgreSQL, but 100 ms behind a pooler, and 2 s on Redis |
+    /// | [`idle_poll_interval`](Options::idle_poll_interval) | 1 s on PostgreSQL, but 100 ms behind a pooler, and 2 s on Redis. Above 2 s, a delayed job can be that late if the worker that was to watch it gets busy |
     /// | [`retry`](Options::retry), [`drain`](Options::drain), [`keep`](Options::keep) | as described there |
     /// | `linger`, `max_buffered`, `max_buffered_bytes` | have no effect |
     /// | `dead_letters`, `start_at_end`, `skip_copies`, `max_in_flight_per_key` | are refused |
     ///
     /// On Kafka, all options but `keep` work as they do for a [`Consumer`].
     ///
-    /// After a crash, nobody knows whether a job that was claimed ahead had started. Its next
+    /// A job that was claimed for a free slot counts as started. After a crash, nobody knows whether one that was claimed
+    /// ahead had started. Its next
     /// [attempt](Delivery::attempt) has at least the number 2, but it has used up nothing.
     pub fn on_with<J, Fut>(
         mut self,
@@ -178,8 +182,12 @@ impl Worker {
             ));
         }
 
-        match Repeat::new(schedule, &job) {
-            Ok(repeat) => self.kinds.entry(J::KIND).or_default().repeats.push(repeat),
+        match Repeat::new(&job) {
+            Ok(repeat) => {
+                let repeats = &mut self.kinds.entry(J::KIND).or_default().repeats;
+                let repeat = repeats.entry(repeat.record.key().cloned()).or_insert(repeat);
+                repeat.schedules.push(schedule);
+            }
             Err(error) => _ = self.mistake.get_or_insert(error),
         }
         self
@@ -298,7 +306,7 @@ impl Plan {
             let scheduler = Scheduler {
                 queue: Arc::clone(&queue),
                 store: Arc::clone(&store),
-                repeats: self.repeats,
+                repeats: self.repeats.into_values().collect(),
                 gate: gate.clone(),
             };
             parts.push(part(async |mut stop| {

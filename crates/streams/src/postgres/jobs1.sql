@@ -210,6 +210,8 @@ DECLARE
     _open bigint[] := ARRAY(SELECT x FROM unnest(_xids) x WHERE NOT pg_visible_in_snapshot(x::text::xid8, _snapshot));
 BEGIN
     IF _is_due OR cardinality(_open) < cardinality(_xids) THEN
+        -- A step that began before the commit has missed the job, and may be about to list its worker as idle.
+        PERFORM pg_advisory_xact_lock_shared('patterns.job_heads1'::regclass::oid::int, hashtext(_kind));
         PERFORM patterns.job_ring1(_kind);
     END IF;
     RETURN _open;
@@ -218,7 +220,7 @@ END $$;
 -- The following functions run under the lock of a kind, and with the planner settings of `job_step1` and `job_operate1`. Those that have
 -- changed a job set the version of the head to NULL.
 
-CREATE FUNCTION patterns.job_lower1(INOUT h patterns.job_heads1, _lane int, _turn bigint, _id bigint) LANGUAGE plpgsql AS $$
+CREATE FUNCTION patterns.job_lower1(INOUT h patterns.job_heads1, _lane int, _turn bigint, _id bigint) LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
     IF (_turn, _id) < (h.turns[_lane], h.ids[_lane]) THEN
         h.turns[_lane] := _turn;
@@ -235,6 +237,26 @@ RETURNS TABLE (row_id tid, id bigint, turn bigint, due bigint, token bigint, pla
     FROM patterns.job_rows1 WHERE kind = h.kind AND lane = _lane AND (turn, id) >= (h.turns[_lane], h.ids[_lane]) AND turn <= _until
     ORDER BY turn, id LIMIT _limit
 $$;
+
+-- Lowers a floor by the notes that were committed since `job_open1`. It is stable, so it sees the same pushes as the statement that calls
+-- it. Otherwise that could find a later job of a key, and miss an earlier one.
+CREATE FUNCTION patterns.job_with_late_notes1(INOUT h patterns.job_heads1, _lane int) LANGUAGE plpgsql STABLE AS $$
+DECLARE
+    _from xid8 := CASE WHEN h.server_start = pg_postmaster_start_time() THEN h.notes_from ELSE '0' END;
+    r record;
+BEGIN
+    -- A floor of 0 cannot be lowered, and is what `job_open1` leaves while many notes are unread.
+    IF h.turns[_lane] = 0 AND h.ids[_lane] = 0 THEN
+        RETURN;
+    END IF;
+
+    SELECT min(turn) AS turn, min(id) AS id INTO r FROM (
+        SELECT lane, turn, id FROM patterns.job_notes1 WHERE kind = h.kind AND xid >= _from
+        UNION ALL SELECT n.* FROM unnest(h.notes_open) x, LATERAL (
+            SELECT lane, turn, id FROM patterns.job_notes1 WHERE kind = h.kind AND xid = x OFFSET 0) n
+    ) n WHERE lane = _lane;
+    h := patterns.job_lower1(h, _lane, r.turn, r.id);
+END $$;
 
 -- Raises a floor to the first job. Among future turns it looks only a minute ahead, because each cancelled job has left an entry there.
 CREATE FUNCTION patterns.job_raise1(INOUT h patterns.job_heads1, _lane int, _now bigint) LANGUAGE plpgsql AS $$
@@ -345,6 +367,7 @@ BEGIN
                 WHEN u.error <> '' THEN u.error ELSE j.error END,
             output = CASE WHEN u.output <> '' THEN u.output ELSE j.output END,
             place = CASE WHEN u.old_lane <> 26 THEN j.place END,
+            unique_place = CASE WHEN u.old_lane NOT IN (19, 26) THEN j.unique_place END,
             share = NULL
         FROM reported u WHERE j.ctid = u.row_id
         RETURNING j.id, j.lane, j.turn, j.is_cancelled, j.line, j.place, u.outcome
@@ -380,7 +403,8 @@ DECLARE
 BEGIN
     FOR r IN WITH batch AS MATERIALIZED (
         SELECT row_id, id, line, n, lead(id) OVER w AS successor, lag(id) OVER w IS NULL AS is_first
-        FROM (SELECT *, row_number() OVER () AS n FROM patterns.job_first1(h, 28, 1::bigint << 62, _batch)) f
+        FROM (SELECT *, row_number() OVER () AS n
+            FROM patterns.job_first1(patterns.job_with_late_notes1(h, 28), 28, 1::bigint << 62, _batch)) f
         WINDOW w AS (PARTITION BY line ORDER BY n)
     ), changes AS MATERIALIZED (
         SELECT row_id, n, successor FROM batch
@@ -411,7 +435,7 @@ DECLARE
     r record;
 BEGIN
     FOR r IN WITH batch AS (
-        SELECT *, row_number() OVER () AS n FROM patterns.job_first1(h, _lane, _until, _batch)
+        SELECT *, row_number() OVER () AS n FROM patterns.job_first1(patterns.job_with_late_notes1(h, _lane), _lane, _until, _batch)
     ), lined AS (
         SELECT *, CASE WHEN line IS NULL OR place IS NOT NULL THEN false
             WHEN row_number() OVER (PARTITION BY line, place IS NULL ORDER BY n) > 1 THEN true
@@ -551,6 +575,14 @@ BEGIN
         reply.renewed := r.renewed;
         reply.died := r.died;
     END IF;
+    -- A report without an id gives back the jobs of a reply that was lost.
+    IF 0 = ANY (_ids) THEN
+        SELECT array_agg(id) AS ids, array_agg(token) AS tokens, array_agg(6) AS outcomes INTO r
+        FROM patterns.job_first1(h, 21, 1::bigint << 62, NULL)
+        WHERE token = ANY (ARRAY(SELECT u.token FROM unnest(_ids, _tokens) u (id, token) WHERE u.id = 0));
+        r := patterns.job_settle1(h, _now, _lease, _max_crashes, r.ids, r.tokens, r.outcomes, NULL, NULL, NULL);
+        h := r.h;
+    END IF;
     IF h.turns[21] <= _now THEN
         SELECT array_agg(id) AS ids, array_agg(token) AS tokens, array_agg(8) AS outcomes INTO r FROM patterns.job_first1(h, 21, _now, 1000);
         r := patterns.job_settle1(h, _now, _lease, _max_crashes, r.ids, r.tokens, r.outcomes, NULL, NULL, NULL);
@@ -657,11 +689,10 @@ BEGIN
         _cancelled := ARRAY[_id];
     ELSIF _command = 'cancel_key' THEN
         has_changed := patterns.job_delete_timers1(_kind, ARRAY[_key]);
-        -- Only the latest unique job can be waiting, and one at the front of the line.
+        -- A key has at most two unique jobs that have not started: the latest, and one at the front of its line.
         _cancelled := ARRAY(SELECT id FROM (
-            (SELECT * FROM patterns.job_rows1 WHERE line = _line AND unique_place IS NOT NULL ORDER BY unique_place DESC LIMIT 1)
-            UNION ALL (SELECT * FROM patterns.job_rows1 WHERE line = _line AND place IS NOT NULL ORDER BY place DESC LIMIT 2)
-        ) c WHERE unique_place IS NOT NULL AND attempts = 0 AND postponements = 0 AND lane NOT IN (24, 25, 27) GROUP BY id ORDER BY id DESC);
+            SELECT * FROM patterns.job_rows1 WHERE line = _line AND unique_place IS NOT NULL ORDER BY unique_place DESC LIMIT 2
+        ) c WHERE attempts = 0 AND postponements = 0 AND lane NOT IN (24, 25, 27));
     ELSIF _command = 'retry' AND j.lane = 20 AND j.turn > _now THEN
         UPDATE patterns.job_rows1 SET turn = _now, due = least(due, _now) WHERE id = _id;
         h := patterns.job_lower1(h, 20, _now, _id);
@@ -676,6 +707,9 @@ BEGIN
     ELSIF _command = 'discard' AND j.lane IN (24, 25, 27) THEN
         DELETE FROM patterns.job_rows1 WHERE id = _id;
         has_changed := true;
+    ELSIF _command = 'sort' THEN
+        -- Only a summary scans these lanes.
+        h := patterns.job_raise1(patterns.job_raise1(h, 26, _now), 27, _now);
     ELSIF _command = 'pause' AND NOT h.is_paused OR _command = 'resume' AND h.is_paused THEN
         h.is_paused := NOT h.is_paused;
         h.active_at := CASE WHEN h.is_paused THEN h.active_at ELSE _now END;

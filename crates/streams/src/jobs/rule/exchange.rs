@@ -27,6 +27,12 @@ impl<E> Rule<'_, E> {
                 self.apply(row, report, request, &mut reply)?;
             }
         }
+        for report in request.reports.iter().filter(|report| report.id == 0) {
+            let running = self.first(RUNNING, MAX_TIME, usize::MAX)?;
+            for row in running.into_iter().filter(|row| row.token == report.token) {
+                self.apply(row, report, request, &mut reply)?;
+            }
+        }
         for row in self.first(RUNNING, self.now, BATCH)? {
             self.crash(row, request.max_crashes, &mut reply)?;
         }

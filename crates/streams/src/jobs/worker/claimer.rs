@@ -4,7 +4,7 @@ use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
 use backends::{
     __private::{Pauses, outage::Outage},
-    Error, ErrorKind, Result,
+    Error, ErrorKind, Result, Retry,
 };
 use tokio::{
     select,
@@ -80,6 +80,9 @@ impl Claimer {
                 Err(error) if error.kind() == ErrorKind::Closed => return Err(error),
                 Err(_) if desk.has_stopped() => return Ok(()),
                 Err(error) => {
+                    if error.retry() == Retry::Ambiguous {
+                        desk.note_lost_reply(&request);
+                    }
                     self.report_failure(&outage, &error);
                     self.with_deadlines(sleep(backoff.pause())).await;
                     continue;

@@ -15,7 +15,7 @@ use std::{
 use backends::{
     __private::{
         excerpt,
-        health::{Progress, Refusal},
+        health::{PERIOD, Progress, Refusal},
         lease::usable_until,
     },
     ErrorKind, Result,
@@ -37,7 +37,7 @@ use crate::{
         import::Gate,
         queue::Queue,
         store::{BATCH, Claim, Exchange, Outcome, Reply, Report, Store},
-        time::{MAX_TIME, to_micros},
+        time::{MAX_TIME, YEAR, to_micros},
     },
     telemetry::JobTelemetry,
 };
@@ -46,9 +46,12 @@ use crate::{
 const AHEAD: Duration = Duration::from_millis(50);
 /// A job that has not started after this time is given back, so that another worker can take it.
 const MAX_UNSTARTED: Duration = Duration::from_millis(100);
+/// A report that holds up no other job waits this long for an exchange that has another reason.
+const LINGER: Duration = Duration::from_millis(10);
 /// Leases are renewed at least this often, because that is also how a worker learns of cancellations.
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_millis(2_500);
 const OUTPUT_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_LOST_REPLIES: usize = 16;
 
 pub(in crate::jobs) struct Desk {
     pub(super) queue: Arc<Queue>,
@@ -81,6 +84,10 @@ pub(super) struct Held {
 struct Running {
     attempt: Arc<Attempt>,
     leased_at: Instant,
+    /// The end of its `ack_timeout`. The runner enforces that too, unless a handler blocks it.
+    deadline: Instant,
+    /// Set at the deadline. Its lease is then left to end, so that another worker gets the job.
+    is_overdue: bool,
     has_key: bool,
     is_last_chance: bool,
 }
@@ -91,6 +98,10 @@ struct State {
     running: HashMap<(u64, u64), Running>,
     /// They stay until the store has confirmed them.
     reports: Vec<Report>,
+    /// When the first of them was added.
+    reported_at: Instant,
+    /// Whether other jobs may be waiting for the reports, because they free a key, or the last reply has filled all slots.
+    is_in_demand: bool,
     /// No running job has an older lease. `None` without running jobs.
     oldest_lease: Option<Instant>,
     holds_last_chance: bool,
@@ -122,6 +133,8 @@ impl Desk {
             unstarted: VecDeque::new(),
             running: HashMap::new(),
             reports: Vec::new(),
+            reported_at: now,
+            is_in_demand: true,
             oldest_lease: None,
             holds_last_chance: false,
             pace: Pace::new(now),
@@ -148,8 +161,8 @@ impl Desk {
 
     // The calls of the runner.
 
-    /// Returns the next job, if there is one and a slot is free.
-    pub(super) fn start_next(&self) -> Option<(Held, Arc<Attempt>)> {
+    /// Returns the next job and its deadline, if there is one and a slot is free.
+    pub(super) fn start_next(&self) -> Option<(Held, Arc<Attempt>, Instant)> {
         let (state, now) = (&mut *self.state.lock(), Instant::now());
         if mem::take(&mut state.is_blocked) {
             self.news.arrived.notify_one();
@@ -168,21 +181,29 @@ impl Desk {
             state.oldest_lease = Some(held.leased_at);
         }
 
+        if self.first_renewal_at(&held) < held.received_at + MAX_UNSTARTED {
+            self.news.arrived.notify_one();
+        }
+
         let attempt = Attempt::new(Some(Arc::clone(&self.news)));
+        let deadline = now + self.settings.ack_timeout.min(YEAR);
         let running = Running {
             attempt: Arc::clone(&attempt),
             leased_at: held.leased_at,
+            deadline,
+            is_overdue: false,
             has_key: held.claim.record.key().is_some(),
             is_last_chance: held.claim.is_last_chance,
         };
         state.running.insert((held.claim.id, held.token), running);
-        Some((held, attempt))
+        Some((held, attempt, deadline))
     }
 
     pub(super) fn finish(&self, report: Report) {
         let (state, now) = (&mut *self.state.lock(), Instant::now());
         if let Some(running) = state.running.remove(&(report.id, report.token)) {
             state.holds_last_chance &= !running.is_last_chance;
+            state.is_in_demand |= running.has_key;
         }
         if state.running.is_empty() {
             state.oldest_lease = None;
@@ -190,6 +211,9 @@ impl Desk {
         state.pace.count(now, self.settings.parallel);
         state.unused_since.get_or_insert(now);
 
+        if state.reports.is_empty() {
+            state.reported_at = now;
+        }
         // Waking the claimer for each job would cost more than many handlers do.
         state.reports.push(report);
         if state.reports.len() == 1 || state.is_running_low() {
@@ -207,7 +231,8 @@ impl Desk {
 
         let is_renewal_due = self.renewal_at(state).is_some_and(|time| time <= now);
         if self.news.has_output.swap(false, Ordering::AcqRel) || is_renewal_due {
-            let running = state.running.iter();
+            let is_reported = |job: &Running| (job.attempt.take_new_output() || is_renewal_due) && !job.is_overdue;
+            let running = state.running.iter().filter(|(_, job)| is_reported(job));
             reports.extend(
                 running.map(|(&(id, token), job)| report(id, token, Outcome::Running, job.attempt.output())),
             );
@@ -228,6 +253,8 @@ impl Desk {
     pub(super) fn accept(&self, request: &Exchange, confirmed: usize, sent_at: Instant, reply: &mut Reply) {
         let (state, now) = (&mut *self.state.lock(), Instant::now());
         state.reports.drain(..confirmed);
+        let is_full = reply.claims.len() >= request.free || self.settings.is_in_memory;
+        state.is_in_demand = is_full || state.is_in_demand && !state.reports.is_empty();
 
         let renewals = &request.reports[confirmed..];
         if !renewals.is_empty() {
@@ -240,7 +267,7 @@ impl Desk {
                     }
                 }
             }
-            state.oldest_lease = state.running.values().map(|job| job.leased_at).min();
+            state.find_oldest_lease();
         }
 
         if !reply.claims.is_empty() {
@@ -261,30 +288,37 @@ impl Desk {
         }
     }
 
+    /// Gives back whatever a request may have claimed, whose reply has not arrived.
+    pub(super) fn note_lost_reply(&self, request: &Exchange) {
+        let reports = &mut self.state.lock().reports;
+        // In a long outage, the leases of later ones end by themselves.
+        if request.free + request.ahead > 0 && reports.iter().filter(|report| report.id == 0).count() < MAX_LOST_REPLIES {
+            reports.push(report(0, request.token, Outcome::NotStarted, Bytes::new()));
+        }
+    }
+
     /// Returns when the desk needs its next exchange, and whether a job that is claimed now would start at once.
     pub(super) fn next_exchange(&self, last_sent_at: Instant) -> (Option<Instant>, bool) {
         let state = &*self.state.lock();
         let reports_at = match state.reports.first() {
             None => None,
-            Some(first) if state.is_running_low() || first.outcome == Outcome::NotStarted => {
-                Some(last_sent_at)
-            }
+            Some(first) if first.outcome == Outcome::NotStarted => Some(last_sent_at),
+            Some(_) if !state.is_in_demand => Some(state.reported_at + LINGER),
+            Some(_) if state.is_running_low() => Some(last_sent_at),
             Some(_) => Some(last_sent_at + AHEAD),
         };
         let has_output = self.news.has_output.load(Ordering::Acquire);
         let output_at = has_output.then(|| last_sent_at + OUTPUT_INTERVAL);
 
-        // A job that is about to start needs its renewal too, and nobody will say when it has.
-        let unstarted_at = state
-            .unstarted
-            .front()
-            .map(|held| held.leased_at + self.renewal_interval());
+        // By then, the next job has started or is given back. The runner says so only if its renewal cannot wait that long.
+        let unstarted_at = state.unstarted.front().map(|held| self.first_renewal_at(held).max(held.received_at + MAX_UNSTARTED));
         let times = [reports_at, output_at, self.renewal_at(state), unstarted_at];
         (times.into_iter().flatten().min(), self.wanted(state).0 > 0)
     }
 
-    /// Gives back the jobs that have waited too long, and stops those with a key whose lease is about to end. Jobs without
-    /// a key go on, because another run beside them breaks no promise. Returns when to call this again.
+    /// Gives back the jobs that have waited too long, and stops those that have timed out, or have a key and a lease that
+    /// is about to end. Jobs without a key outlast their lease, because another run beside them breaks no promise. Returns when
+    /// to call this again.
     pub(super) fn enforce_deadlines(&self) -> Option<Instant> {
         let (state, now) = (&mut *self.state.lock(), Instant::now());
         let lease_end = |leased_at| usable_until(leased_at, self.settings.lease);
@@ -304,18 +338,19 @@ impl Desk {
             self.news.arrived.notify_one();
         }
 
-        let mut next = state.unstarted.front().map(give_back_at);
-        for job in state
-            .running
-            .values()
-            .filter(|job| job.has_key && !job.attempt.is_stopped())
-        {
-            match lease_end(job.leased_at) {
-                end if end <= now => job.attempt.stop(),
-                end => next = Some(next.map_or(end, |next| next.min(end))),
+        let mut deadlines = Vec::from_iter(state.unstarted.front().map(give_back_at));
+        for job in state.running.values_mut().filter(|job| !job.is_overdue) {
+            let cut_off_at = (job.has_key && !job.attempt.is_stopped()).then(|| lease_end(job.leased_at));
+            let stop_at = cut_off_at.map_or(job.deadline, |time| time.min(job.deadline));
+            if stop_at <= now {
+                job.attempt.stop();
             }
+
+            job.is_overdue = job.deadline <= now;
+            deadlines.extend([stop_at, job.deadline].into_iter().find(|time| *time > now));
         }
-        next
+        state.find_oldest_lease();
+        deadlines.into_iter().min()
     }
 
     /// Claims nothing more, and gives back what has not started.
@@ -349,15 +384,23 @@ impl Desk {
 
     /// `has_jobs` says whether any job of the kind is waiting or running. A worker that is shutting down is no fault.
     pub(in crate::jobs) fn check(&self, has_jobs: bool) -> Result<()> {
-        if self.state.lock().is_stopping {
+        let state = self.state.lock();
+        if state.is_stopping {
             return Ok(());
         }
+        let is_stuck = state.running.values().any(|job| job.deadline.elapsed() >= PERIOD);
+        drop(state);
 
         let (name, uptime) = (excerpt(&self.queue.name), self.queue.origin.elapsed());
         if *self.gate.borrow() == Gate::OldWorkers {
             let text = format!(
                 "a worker of {name} waits, because workers of release 0.2 still handle that kind: stop them"
             );
+            return Err(self.queue.error(ErrorKind::Unavailable, "health", text));
+        }
+
+        if is_stuck {
+            let text = format!("a handler of {name} has outlasted its time limit, and blocks its thread: use `spawn_blocking`");
             return Err(self.queue.error(ErrorKind::Unavailable, "health", text));
         }
 
@@ -393,6 +436,10 @@ impl Desk {
 
     fn renewal_interval(&self) -> Duration {
         (self.settings.lease / 4).min(MAX_RENEWAL_INTERVAL)
+    }
+
+    fn first_renewal_at(&self, held: &Held) -> Instant {
+        held.leased_at + self.renewal_interval()
     }
 
     fn renewal_at(&self, state: &State) -> Option<Instant> {
@@ -441,6 +488,11 @@ impl State {
     /// Whether half of the jobs are finished. The next ones should be on their way then.
     fn is_running_low(&self) -> bool {
         self.unstarted.len() <= self.reports.len()
+    }
+
+    fn find_oldest_lease(&mut self) {
+        let renewed = self.running.values().filter(|job| !job.is_overdue);
+        self.oldest_lease = renewed.map(|job| job.leased_at).min();
     }
 
     fn give_back(&mut self) {

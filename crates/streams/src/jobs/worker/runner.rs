@@ -29,7 +29,7 @@ use crate::{
         GROUP, JobId,
         attempt::{Attempt, StopOnDrop},
         store::{Claim, Outcome, Report},
-        time::{YEAR, to_micros},
+        time::to_micros,
     },
     run::{catch_panic, panic_reason},
     span,
@@ -114,8 +114,8 @@ impl Runner {
 
         loop {
             // A job starts only once the previous one has been polled. If that blocks, the others can still be given back.
-            if let Some((held, attempt)) = self.desk.start_next() {
-                attempts.push(self.attempt(held, attempt));
+            if let Some((held, attempt, deadline)) = self.desk.start_next() {
+                attempts.push(self.attempt(held, attempt, deadline));
                 if let Some(Some(report)) = attempts.next().now_or_never() {
                     self.desk.finish(report);
                 }
@@ -137,24 +137,25 @@ impl Runner {
         }
     }
 
-    async fn attempt(&self, Held { claim, token, .. }: Held, attempt: Arc<Attempt>) -> Report {
+    async fn attempt(&self, Held { claim, token, .. }: Held, attempt: Arc<Attempt>, deadline: Instant) -> Report {
         let started_at = Instant::now();
-        let deadline = started_at + self.desk.settings.ack_timeout.min(YEAR);
         self.desk.telemetry.started();
 
         let mut guard = StopOnDrop(Some(Arc::clone(&attempt)));
         let ending = select! {
             biased;
-            () = unconstrained(attempt.until_stopped()) => Ending::Stopped,
+            () = unconstrained(attempt.until_stopped()) => None,
             ending = self.call(&claim, &attempt) => {
                 guard.0 = None;
-                ending
+                Some(ending)
             }
             // The handler may use up the task's budget, which must not hold up its timer.
-            () = unconstrained(async { sleep_until(deadline).await }) => {
-                Ending::Failed(HandlerError::transient(TIMEOUT_REASON))
-            }
+            () = unconstrained(async { sleep_until(deadline).await }) => None,
         };
+        let ending = ending.unwrap_or_else(|| match Instant::now() >= deadline {
+            true => Ending::Failed(HandlerError::transient(TIMEOUT_REASON)),
+            false => Ending::Stopped,
+        });
         drop(guard);
         self.desk.telemetry.ended(started_at.elapsed());
 
@@ -184,7 +185,7 @@ impl Runner {
         let handled = async {
             match (self.handler)(delivery.clone()) {
                 Ok(handled) => handled.await.map_or_else(Ending::Failed, |()| Ending::Done),
-                Err(error) => Ending::Unreadable(error.to_string()),
+                Err(error) => Ending::Unreadable(shorten(&error.to_string()).to_owned()),
             }
         };
 

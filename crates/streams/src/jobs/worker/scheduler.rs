@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio::{
     select,
     sync::watch,
+    task::coop::consume_budget,
     time::{Instant, sleep},
 };
 use xxhash_rust::xxh3::xxh3_128;
@@ -35,11 +36,11 @@ const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// How often a job is parsed and written again, to see whether its JSON is always the same.
 const STABILITY_ROUNDS: usize = 32;
 
-/// A job that runs on a schedule.
+/// A job that runs at the times of its schedules, which share one stored state.
 pub(super) struct Repeat {
-    schedule: Schedule,
-    /// Its key identifies the schedule.
-    record: Record,
+    pub(super) schedules: Vec<Schedule>,
+    /// Its key identifies that state.
+    pub(super) record: Record,
 }
 
 pub(super) struct Scheduler {
@@ -51,7 +52,7 @@ pub(super) struct Scheduler {
 
 impl Repeat {
     /// Gives the job the key that all processes derive from its JSON. That is stored, so this cannot change.
-    pub(super) fn new<J: Job>(schedule: Schedule, job: &J) -> Result<Self> {
+    pub(super) fn new<J: Job>(job: &J) -> Result<Self> {
         let describe = |record: &Record| record.json().map(|value| canonical(&value));
         let record = Record::from_json(job)?;
         let description = describe(&record)?;
@@ -75,11 +76,12 @@ impl Repeat {
         }
 
         let record = record.with_key(format!("schedule-{:032x}", xxh3_128(description.as_bytes())));
-        Ok(Self { schedule, record })
+        Ok(Self { schedules: Vec::new(), record })
     }
 
     fn next_after(&self, time: u64) -> u64 {
-        self.schedule.next_time(time).unwrap_or(MAX_TIME)
+        let times = self.schedules.iter().filter_map(|schedule| schedule.next_time(time));
+        times.min().unwrap_or(MAX_TIME)
     }
 
     fn offer(&self, action: Action, time: u64, next: u64) -> Offer {
@@ -164,6 +166,7 @@ impl Scheduler {
                 return Ok(());
             }
             now = server_now;
+            consume_budget().await;
         }
     }
 

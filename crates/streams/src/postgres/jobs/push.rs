@@ -1,6 +1,6 @@
 //! Adds jobs: those of concurrent callers in shared statements, or those of one caller in its own transaction.
 
-use std::{hash::Hash, sync::Arc, time::Duration};
+use std::{hash::Hash, sync::Arc};
 
 #[cfg(feature = "tokio-postgres-0_7")]
 use backends::{__private::postgres::tokio_postgres::GenericClient, __private::transaction::Native};
@@ -19,9 +19,9 @@ use backends::{
 };
 use tokio::sync::oneshot;
 
-use super::{IDENTITY, POLL_INTERVAL, PostgresJobs, Ringer, numbers, only_row, to_int};
+use super::{IDENTITY, PostgresJobs, Ringer, numbers, only_row, to_int};
 use crate::{
-    jobs::{store::NewJob, time::to_micros},
+    jobs::store::NewJob,
     postgres::{BACKEND, from_sql_int, to_sql_int},
     record::headers,
 };
@@ -32,8 +32,6 @@ const PUSH: &str = "patterns.job_push1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, 
 const MAX_WAITING: usize = 16_384;
 /// What a job adds to the size of a statement beyond its record, roughly.
 const ROW_BYTES: usize = 100;
-/// The workers' polls find a job in time if it has at least this delay.
-const LONG_DELAY: Duration = POLL_INTERVAL.saturating_mul(2);
 
 #[cfg(feature = "tokio-postgres-0_7")]
 impl<'a, T> crate::jobs::Push<'a, T> {
@@ -91,9 +89,7 @@ impl PostgresJobs {
             let rows = tx.query(self.postgres(), OP, &sql, &values).await?;
 
             if let Some(row) = rows.first() {
-                if jobs.iter().any(is_due_soon) {
-                    self.ringer.ring(Some(column(OP, row, 1)?));
-                }
+                self.ringer.ring(Some(column(OP, row, 1)?));
                 return rows
                     .iter()
                     .map(|row| column(OP, row, 0).map(from_sql_int))
@@ -126,15 +122,12 @@ impl Pusher {
     }
 
     async fn write(&self, calls: &[Call]) -> Result<Vec<u64>> {
-        let jobs = || calls.iter().flat_map(|call| &call.jobs);
-        let columns = Columns::new(jobs());
+        let columns = Columns::new(calls.iter().flat_map(|call| &call.jobs));
         let kind: Value<'_> = (&&*self.kind, Type::TEXT);
         let values = [&[kind][..], &columns.values()].concat();
 
         let rows = query_prepared(&self.postgres, OP, &format!("SELECT {PUSH}"), &values).await?;
-        if jobs().any(is_due_soon) {
-            self.ringer.ring(None);
-        }
+        self.ringer.ring(None);
 
         let ids = numbers(OP, &only_row(OP, rows)?, 0)?;
         if ids.len() != columns.origins.len() {
@@ -204,8 +197,4 @@ impl<'a> Columns<'a> {
             (&self.errors, Type::BYTEA_ARRAY),
         ]
     }
-}
-
-fn is_due_soon(job: &NewJob) -> bool {
-    job.delay < to_micros(LONG_DELAY)
 }

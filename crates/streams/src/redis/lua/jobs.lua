@@ -484,11 +484,13 @@ function commands.exchange()
         keep = 0
     end
 
-    local renewed, died = {}, {}
+    local renewed, died, lost_tokens = {}, {}, {}
     for at = 12, #ARGV, 6 do
         local id, outcome = ARGV[at], tonumber(ARGV[at + 2])
         local job = get(id)
-        if job and job[TOKEN] == tonumber(ARGV[at + 1]) and job[LANE] >= RUNNING and job[LANE] <= LAST_CHANCE then
+        if tonumber(id) == 0 then
+            lost_tokens[tonumber(ARGV[at + 1])] = true
+        elseif job and job[TOKEN] == tonumber(ARGV[at + 1]) and job[LANE] >= RUNNING and job[LANE] <= LAST_CHANCE then
             job[ERROR] = ARGV[at + 4] ~= '' and ARGV[at + 4] or job[ERROR]
             job[OUTPUT] = ARGV[at + 5] ~= '' and ARGV[at + 5] or job[OUTPUT]
 
@@ -505,6 +507,11 @@ function commands.exchange()
             elseif job[LANE] == RUNNING then
                 crash(id, job, max_crashes, died)
             end
+        end
+    end
+    for _, id in ipairs(next(lost_tokens) and existing(RUNNING, first(RUNNING, MAX_TIME, sizes[RUNNING])) or {}) do
+        if lost_tokens[jobs[id][TOKEN]] then
+            put_back(id, jobs[id], Outcome.NOT_STARTED)
         end
     end
     for _, id in ipairs(existing(RUNNING, first(RUNNING, now, BATCH))) do
