@@ -1,12 +1,9 @@
 //! graphile_worker, which fetches and completes its jobs in batches, as in its own benchmark.
 //!
 //! Each of its pushes sends a `NOTIFY`, whose lock makes PostgreSQL sync such commits one at a time. That limits the cases
-//! with producers. A backlog is added in one statement, and is not timed.
+//! with several producers.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 use backends::Postgres;
 use chrono::DateTime;
@@ -17,7 +14,7 @@ use graphile_worker::{
 use postgres_peers::Error;
 use tokio::sync::oneshot;
 
-use crate::{Args, CONNECTIONS, Handled, Queue, SCHEMA, Task};
+use crate::{Args, CONNECTIONS, Connection, Handled, Queue, SCHEMA, Task};
 
 /// How long fetched jobs may wait in the worker's local queue. If version 0.14.1 handles a small batch before it has
 /// recorded the fetch, it fetches nothing more until this time is over. The default is five minutes.
@@ -28,7 +25,7 @@ impl TaskHandler for Task {
 
     async fn run(self, context: WorkerContext) -> impl IntoTaskHandlerResult {
         if let Some(handled) = context.get_ext::<Handled>() {
-            handled.fetch_add(1, Ordering::Relaxed);
+            handled.add();
         }
         Ok::<(), String>(())
     }
@@ -62,12 +59,19 @@ impl Queue for Graphile {
         Ok(Self { worker, utils })
     }
 
-    async fn push(&self, delay: Option<Duration>) -> Result<(), Error> {
-        self.utils.add_job(Task::new(), spec(delay)).await?;
+    async fn push(&self) -> Result<(), Error> {
+        self.utils.add_job(Task::new(), JobSpec::default()).await?;
         Ok(())
     }
 
-    async fn fill(self: &Arc<Self>, count: u64, delay: Option<Duration>) -> Result<(), Error> {
+    async fn push_in(&self, connection: &mut Connection) -> Result<(), Error> {
+        let tx = connection.transaction().await?;
+        let mut utils = self.utils.clone().with_executor(&tx);
+        utils.add_job(Task::new(), JobSpec::default()).await?;
+        Ok(tx.commit().await?)
+    }
+
+    async fn push_all(&self, count: u64, delay: Option<Duration>) -> Result<(), Error> {
         let spec = spec(delay);
         let jobs: Vec<_> = (0..count).map(|_| (Task::new(), &spec)).collect();
         self.utils.add_jobs(&jobs).await?;

@@ -1,9 +1,6 @@
 //! Our jobs, with their default options.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::time::Duration;
 
 use backends::{Backend, Postgres};
 use postgres_peers::Error;
@@ -13,7 +10,7 @@ use streams::{
 };
 use tokio::sync::oneshot;
 
-use crate::{Args, CONNECTIONS, Handled, Queue, SCHEMA, Task};
+use crate::{Args, CONNECTIONS, Connection, Handled, Queue, SCHEMA, Task};
 
 impl Job for Task {
     const KIND: &str = "task";
@@ -43,18 +40,30 @@ impl Queue for Ours {
         })
     }
 
-    async fn push(&self, delay: Option<Duration>) -> Result<(), Error> {
-        let push = self.jobs.push(&Task::new());
+    async fn push(&self) -> Result<(), Error> {
+        self.jobs.push(&Task::new()).await?;
+        Ok(())
+    }
+
+    async fn push_in(&self, connection: &mut Connection) -> Result<(), Error> {
+        let tx = connection.transaction().await?;
+        self.jobs.push(&Task::new()).in_transaction(&tx).await?;
+        Ok(tx.commit().await?)
+    }
+
+    async fn push_all(&self, count: u64, delay: Option<Duration>) -> Result<(), Error> {
+        let push = self.jobs.push_all(&vec![Task::new(); count as usize]);
         match delay {
-            Some(delay) => Ok(push.after(delay).await?),
-            None => Ok(push.await?),
-        }
+            Some(delay) => push.after(delay).await?,
+            None => push.await?,
+        };
+        Ok(())
     }
 
     async fn work(&self, stop: oneshot::Receiver<()>) -> Result<(), Error> {
-        let handled = Arc::clone(&self.handled);
+        let handled = self.handled.clone();
         let count = move |_: Task, _| {
-            handled.fetch_add(1, Ordering::Relaxed);
+            handled.add();
             async { Ok(()) }
         };
 
