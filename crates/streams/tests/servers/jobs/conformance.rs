@@ -25,7 +25,7 @@ mod turns;
 mod workers;
 
 pub(super) fn trials() -> Trials {
-    tests![|test, url| block_on_cores(async { test(Site::open(url).await?).await })?;
+    let everywhere = tests![|test, url| block_on_cores(async { test(Site::open(url).await?).await })?;
         model::random_histories_keep_the_order_of_each_key,
         pushes::a_job_runs_when_it_is_due_and_no_sooner,
         pushes::a_job_that_is_not_due_holds_up_nothing_and_raises_no_alert,
@@ -76,9 +76,14 @@ pub(super) fn trials() -> Trials {
     .on(Storage::Redis, Test::setup())
     .on(Storage::Valkey, Test::setup())
     .on(Storage::RedisCluster, Test::setup())
-    .on_postgres("", Test::setup)
-    .deadline(HOUR / 6)
-    .into()
+    .on_postgres("", Test::setup);
+
+    let on_disk = tests![|test, url| block_on_cores(async { test(Site::open(url).await?).await })?;
+        workers::a_closed_directory_ends_the_worker_with_an_error,
+    ]
+    .on(Storage::Disk, in_directory());
+
+    everywhere.and(on_disk).deadline(HOUR / 6).into()
 }
 
 /// Collects the attempts of [`Task`] in any number of workers. Each goes on until the test ends it.

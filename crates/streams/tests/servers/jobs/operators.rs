@@ -67,8 +67,10 @@ async fn check_tool(url: &str) -> Result<(), Failed> {
     Ok(())
 }
 
+/// Leaves out the empty ones, because a kind can have a stream from which it imports.
 async fn streams(backend: &Backend) -> Result<Vec<String>, Failed> {
     let streams = list_streams(backend).await?.into_iter();
+    let streams = streams.filter(|it| it.waiting + it.dead > 0);
     Ok(streams.map(|it| format!("{} {} {}", it.name, it.waiting, it.dead)).collect())
 }
 

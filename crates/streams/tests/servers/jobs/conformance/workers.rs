@@ -1,7 +1,7 @@
 //! How workers share jobs, and what their shutdowns and crashes cost a job.
 
 use futures_util::future::try_join_all;
-use streams::{Options, jobs::State};
+use streams::{ErrorKind, Options, jobs::State};
 use testkit::Failed;
 
 use super::{Calls, one_slot, quick_retries, slow_retries, status_of, tasks, until_state};
@@ -150,6 +150,17 @@ pub(super) async fn last_chances_run_one_at_a_time(site: Site) -> Result<(), Fai
     site.until_counts_are([0, 0, 1]).await;
     assert_eq!(status_of(&site, culprit.delivery.job_id()).await.state, State::Dead);
     worker.stop().await
+}
+
+pub(super) async fn a_closed_directory_ends_the_worker_with_an_error(site: Site) -> Result<(), Failed> {
+    let mut calls = Calls::new();
+    let Running(_stop, task) = calls.start_worker(&site.jobs, Options::new());
+    calls.expect_no_other(&site).await;
+
+    site.backend.close().await?;
+    until("the worker has ended", async || task.is_finished()).await;
+    assert_eq!(task.await?.unwrap_err().kind(), ErrorKind::Closed);
+    Ok(())
 }
 
 /// With the default options, and pushes from a third process. The limit is below the interval of the workers' polls.
