@@ -370,7 +370,8 @@ impl Desk {
     /// Whether the worker is stopping, and has nothing left to do or to report.
     pub(super) fn has_stopped(&self) -> bool {
         let state = self.state.lock();
-        state.is_stopping && state.running.is_empty() && state.reports.is_empty()
+        // A lost reply has rarely claimed anything, and is no reason to wait for the end of an outage.
+        state.is_stopping && state.running.is_empty() && state.reports.iter().all(|report| report.id == 0)
     }
 
     // The calls of the health check.
