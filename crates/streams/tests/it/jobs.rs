@@ -18,6 +18,7 @@ mod cron;
 mod health;
 #[cfg(feature = "metrics-0_25")]
 mod metrics;
+mod periods;
 mod schedules;
 mod workers;
 

@@ -65,6 +65,10 @@ pub(super) fn trials() -> Trials {
                 leases::a_plain_job_outlasts_an_outage,
                 leases::a_unique_job_outlasts_an_outage_within_its_lease,
                 leases::a_handler_that_blocks_the_only_thread_keeps_its_lease,
+                leases::a_handler_that_blocks_past_its_time_limit_loses_its_job,
+                leases::the_jobs_of_a_lost_reply_come_back_unused,
+                leases::a_lost_reply_does_not_hold_up_a_shutdown_in_an_outage,
+                leases::a_delayed_job_does_not_wait_for_the_next_poll,
             ]
         };
     }

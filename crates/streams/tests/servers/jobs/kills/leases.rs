@@ -7,23 +7,28 @@ use std::{
         Arc, Barrier,
         atomic::{AtomicUsize, Ordering},
     },
+    thread,
     time::Duration,
 };
 
 use parking_lot::Mutex;
 use streams::{
-    Backend, Delivery, Options,
+    Backend, Backoff, Delivery, Options,
     jobs::{JobId, Jobs, State},
 };
-use testkit::{Failed, FaultProxy, block_on};
+use testkit::{Direction, Failed, FaultProxy, block_on};
 use tokio::{
     sync::{oneshot, watch},
     task::{block_in_place, spawn_blocking},
+    time::timeout,
 };
 
-use crate::jobs::{MILLI, Running, Runs, SECOND, Site, Task, now, until, until_time};
+use crate::jobs::{DEADLINE, HOUR, MILLI, Running, Runs, SECOND, Site, Task, now, until, until_time};
 
 const LEASE: Duration = Duration::from_secs(3);
+/// A job by whose JSON the proxy recognizes the reply that has it.
+const MARKED: Task = Task(7_654_321_987_654_321);
+const MARK: &str = "7654321987654321";
 
 /// Notes the number of a job when its handler is dropped.
 struct Stopped(u64, Arc<Mutex<Vec<u64>>>);
@@ -128,6 +133,127 @@ pub(super) async fn a_handler_that_blocks_the_only_thread_keeps_its_lease(
     drop(stop);
     worker.await??;
     rival.stop().await
+}
+
+pub(super) async fn a_handler_that_blocks_past_its_time_limit_loses_its_job(
+    site: &Site,
+    _: SocketAddr,
+) -> Result<(), Failed> {
+    let pushed_at = now();
+    let id = site.jobs.push(&Task(0)).await?;
+
+    let release = Arc::new(Barrier::new(2));
+    let released = Arc::clone(&release);
+    let (cancellations, mut cancelled_at) = watch::channel(None);
+    let block = move |_: Task, delivery: Delivery| {
+        while !delivery.is_cancelled() {
+            thread::park_timeout(10 * MILLI);
+        }
+        cancellations.send_replace(Some(now()));
+        released.wait();
+        async { Err("too late".into()) }
+    };
+    let options = Options::new().lease(LEASE).ack_timeout(SECOND);
+    let blocked = Running::start(site.jobs.worker().on_with(options, block));
+
+    let cancelled_at = timeout(DEADLINE, cancelled_at.wait_for(Option::is_some)).await??.unwrap();
+    assert!(cancelled_at >= pushed_at + SECOND);
+
+    // The first handler still blocks.
+    let mut runs = Runs::new();
+    let successor = Running::start(runs.worker(&site.other_process().await?));
+    assert_eq!(runs.next().await.delivery.attempt(), 2);
+    site.until_counts_are([0, 0, 0]).await;
+
+    // What it reports in the end changes nothing.
+    block_in_place(|| release.wait());
+    blocked.stop().await?;
+    let status = site.jobs.job::<Task>(id).status().await?.unwrap();
+    assert_eq!((status.state, status.attempts, status.error), (State::Done, 2, None));
+    successor.stop().await
+}
+
+pub(super) async fn the_jobs_of_a_lost_reply_come_back_unused(
+    site: &Site,
+    server: SocketAddr,
+) -> Result<(), Failed> {
+    let (proxy, far) = behind_proxy(site, server).await?;
+    let (release, released) = watch::channel(false);
+    let (starts, mut started) = watch::channel(Vec::new());
+    let wait = move |_: Task, delivery: Delivery| {
+        starts.send_modify(|attempts| attempts.push(delivery.attempt()));
+        let mut released = released.clone();
+        async move { Ok(released.wait_for(|is_released| *is_released).await.map(drop)?) }
+    };
+    // No lease ends during the test.
+    let options = Options::new().lease(HOUR).retry(Backoff::ONCE);
+    let worker = Running::start(far.worker().on_with(options, wait));
+
+    // The job of an earlier reply has to stay where it is.
+    let mut ids = vec![site.jobs.push(&Task(0)).await?];
+    started.wait_for(|attempts| attempts.len() == 1).await?;
+
+    ids.extend(lose_reply(site, &proxy).await?);
+    assert_eq!(*started.borrow(), [1]);
+    proxy.heal();
+    timeout(DEADLINE, started.wait_for(|attempts| attempts.len() >= ids.len())).await??;
+
+    for id in &ids {
+        let status = site.jobs.job::<Task>(*id).status().await?.unwrap();
+        assert_eq!((status.state, status.attempts, status.error), (State::Running, 1, None));
+    }
+    release.send(true)?;
+    site.until_counts_are([0, 0, 0]).await;
+    assert_eq!(*started.borrow(), [1; 4]);
+    worker.stop().await
+}
+
+pub(super) async fn a_lost_reply_does_not_hold_up_a_shutdown_in_an_outage(
+    site: &Site,
+    server: SocketAddr,
+) -> Result<(), Failed> {
+    let (proxy, far) = behind_proxy(site, server).await?;
+    let worker = Running::start(Runs::new().worker_with(&far, Options::new().drain(HOUR)));
+
+    lose_reply(site, &proxy).await?;
+    proxy.refuse();
+    proxy.cut();
+    until_time(now() + SECOND).await;
+    timeout(DEADLINE, worker.stop()).await?
+}
+
+pub(super) async fn a_delayed_job_does_not_wait_for_the_next_poll(
+    site: &Site,
+    _: SocketAddr,
+) -> Result<(), Failed> {
+    let mut runs = Runs::new();
+    let options = Options::new().idle_poll_interval(HOUR);
+    let worker = Running::start(runs.worker_with(&site.other_process().await?, options));
+
+    // Once it has reported this job, the worker has no reason of its own for another request.
+    site.jobs.push(&Task(0)).await?;
+    runs.next().await;
+    site.until_counts_are([0, 0, 0]).await;
+
+    // The delay is longer than every default interval.
+    let due = now() + 3 * SECOND;
+    site.jobs.push(&Task(1)).after(3 * SECOND).await?;
+    let run = runs.next().await;
+    assert!(run.number == 1 && run.started_at >= due, "{run:?}");
+    worker.stop().await
+}
+
+/// Pushes three jobs, and waits until the worker behind the proxy has claimed them, and the reply is lost.
+async fn lose_reply(site: &Site, proxy: &FaultProxy) -> Result<Vec<JobId>, Failed> {
+    proxy.drop_from(Direction::ToClient, MARK);
+    let ids = site.jobs.push_all(&[MARKED; 3]).await?;
+
+    until("the reply is lost", async || {
+        let status = site.jobs.job::<Task>(ids[0]).status().await.unwrap().unwrap();
+        status.state == State::Running && proxy.traffic().dropped > 0
+    })
+    .await;
+    Ok(ids)
 }
 
 /// Checks that the job runs once, although its worker, which is the only one, has no server for a while.
