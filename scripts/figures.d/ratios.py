@@ -127,10 +127,9 @@ BENCHMARKS = [
         Ratio("100 events to PostgreSQL", "bare inserts", line("appends of 100")),
     ]),
     Benchmark("jobs", "scripts/figures.d/peers jobs", "postgres", [
-        Ratio("plain jobs, pushed and handled", "graphile_worker 0.14", line("plain jobs, pushed and handled")),
-        Ratio("delayed jobs, pushed and handled", "graphile_worker 0.14", line("delayed jobs, pushed and handled")),
-        Ratio("plain jobs, from a backlog", "graphile_worker 0.14", line("plain jobs, from a backlog")),
-        Ratio("delayed jobs, from a backlog", "graphile_worker 0.14", line("delayed jobs, from a backlog")),
+        Ratio(case, "graphile_worker 0.14", line(case))
+        for case in ("plain jobs, from a backlog", "delayed jobs, from a backlog", "jobs of one producer", "jobs of 64 producers",
+                     "jobs of 16 transactions", "jobs in batches of 100", "start of a job on an idle queue")
     ]),
 ]
 

@@ -64,8 +64,6 @@ pub struct Queue {
     pushes: Refusal,
     /// Time zero of the health checks.
     pub(super) origin: Instant,
-    /// When a check has last found the kind paused.
-    paused_at: Mutex<Option<Instant>>,
     /// The workers of this process.
     desks: Mutex<Vec<Weak<Desk>>>,
     consumers: Mutex<Vec<Weak<Consumer>>>,
@@ -182,7 +180,6 @@ impl Queue {
             letters: OnceCell::new(),
             pushes: Refusal::default(),
             origin: Instant::now(),
-            paused_at: Mutex::default(),
             desks: Mutex::default(),
             consumers: Mutex::default(),
         })

@@ -88,6 +88,7 @@ pub(crate) struct Head {
     /// Whether the next claim begins with the fair lane of its priority.
     is_fair_next: bool,
     active_at: u64,
+    resumed_at: u64,
     /// By priority, the last turn of its fair lane that was claimed.
     served: [u64; 10],
     /// By lane, the number of its jobs.
@@ -195,7 +196,7 @@ impl<'a, E> Rule<'a, E> {
             }
             Command::Pause => !std::mem::replace(&mut self.head.is_paused, true),
             Command::Resume if self.head.is_paused => {
-                (self.head.is_paused, self.head.active_at, self.has_news) = (false, self.now, true);
+                (self.head.is_paused, self.head.resumed_at, self.has_news) = (false, self.now, true);
                 true
             }
             Command::Resume => false,
@@ -268,6 +269,7 @@ impl<'a, E> Rule<'a, E> {
             now: self.now,
             is_paused: self.head.is_paused,
             active_at: self.head.active_at,
+            resumed_at: self.head.resumed_at,
             lanes,
         })
     }

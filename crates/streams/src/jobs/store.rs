@@ -244,8 +244,9 @@ pub(crate) enum Query {
 pub(crate) struct Summary {
     pub(crate) now: u64,
     pub(crate) is_paused: bool,
-    /// When a worker last claimed or reported a job, or the kind was resumed.
+    /// When a worker last claimed or reported a job, and when a pause has last ended.
     pub(crate) active_at: u64,
+    pub(crate) resumed_at: u64,
     pub(crate) lanes: Vec<LaneSummary>,
 }
 

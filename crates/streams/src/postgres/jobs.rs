@@ -360,6 +360,7 @@ impl Store for PostgresJobs {
                 let number = |index| column(OP, row, index).map(from_sql_int);
                 (summary.now, summary.is_paused, summary.active_at) =
                     (number(0)?, column(OP, row, 1)?, number(2)?);
+                summary.resumed_at = number(8)?;
                 summary.lanes.push(LaneSummary {
                     lane: column::<i32>(OP, row, 3)? as u8,
                     passed: number(4)?,

@@ -54,6 +54,7 @@ CREATE TABLE patterns.job_heads1 (
     is_fair_next boolean NOT NULL,
     last_place bigint NOT NULL,
     active_at bigint NOT NULL,
+    resumed_at bigint NOT NULL,
     -- The *floor* of each lane: a turn and an id below which it has no job, unless a note says so. Every scan starts there, so it passes
     -- no index entries of jobs that have moved on. 2^62 stands for an empty lane.
     turns bigint[] NOT NULL,
@@ -287,7 +288,7 @@ BEGIN
 
     SELECT * INTO stored FROM patterns.job_heads1 WHERE kind = _kind ORDER BY version DESC LIMIT 1;
     IF NOT FOUND THEN
-        stored := ROW(_kind, 0, false, false, 0, 0, array_fill(0::bigint, '{28}'), array_fill(0::bigint, '{28}'), array_fill(0::bigint, '{9}'),
+        stored := ROW(_kind, 0, false, false, 0, 0, 0, array_fill(0::bigint, '{28}'), array_fill(0::bigint, '{28}'), array_fill(0::bigint, '{9}'),
             '{}'::bigint[], NULL::xid8, NULL::xid8[], NULL::timestamptz);
     END IF;
     h := stored;
@@ -344,7 +345,8 @@ BEGIN
                 WHEN outcome = 8 THEN CASE WHEN j.purpose = 0 AND j.crashes + 2 >= _max_crashes THEN 23 ELSE 22 END
                 WHEN outcome IN (6, 7) THEN j.priority + CASE WHEN j.tenant <> '' OR j.failures > 0 THEN 9 ELSE 0 END
                 ELSE 20 END AS lane,
-            CASE WHEN outcome IN (4, 5, 6) THEN j.attempts - 1 WHEN outcome = 7 OR outcome = 8 AND j.purpose = 1 THEN greatest(j.attempts - 1, 1)
+            CASE WHEN outcome IN (4, 5, 6) THEN j.attempts - 1
+                WHEN outcome = 7 AND NOT j.is_cancelled OR outcome = 8 AND j.purpose = 1 THEN greatest(j.attempts - 1, 1)
                 ELSE j.attempts END AS attempts
         FROM unnest(_ids, _tokens, _outcomes, _delays, _errors, _outputs) u (id, token, outcome, delay, error, output), LATERAL (
             SELECT ctid AS row_id, kind, lane, token, purpose, priority, tenant, attempts, failures, crashes, is_cancelled
@@ -712,7 +714,7 @@ BEGIN
         h := patterns.job_raise1(patterns.job_raise1(h, 26, _now), 27, _now);
     ELSIF _command = 'pause' AND NOT h.is_paused OR _command = 'resume' AND h.is_paused THEN
         h.is_paused := NOT h.is_paused;
-        h.active_at := CASE WHEN h.is_paused THEN h.active_at ELSE _now END;
+        h.resumed_at := CASE WHEN h.is_paused THEN h.resumed_at ELSE _now END;
         has_changed := true;
     END IF;
 
@@ -846,15 +848,16 @@ END $$;
 -- Returns a row for each lane, with the fields of `Summary`. The first job of an empty lane has the current time. Call `job_command1`
 -- with `sort` first, or new jobs are missed.
 CREATE FUNCTION patterns.job_summary1(_kind text, _now bigint, _limit bigint)
-RETURNS TABLE (now bigint, is_paused boolean, active_at bigint, lane int, passed bigint, future bigint, first_turn bigint, first_due bigint)
-LANGUAGE plpgsql STABLE SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off AS $$
+RETURNS TABLE (now bigint, is_paused boolean, active_at bigint, lane int, passed bigint, future bigint, first_turn bigint, first_due bigint,
+    resumed_at bigint) LANGUAGE plpgsql STABLE
+SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off SET enable_sort = off AS $$
 BEGIN
     RETURN QUERY SELECT _now, coalesce(h.is_paused, false), coalesce(h.active_at, 0), l.lane,
         (SELECT count(*) FROM (SELECT FROM patterns.job_rows1 j WHERE j.kind = _kind AND j.lane = l.lane AND j.turn BETWEEN f.turn AND _now
             ORDER BY j.turn LIMIT _limit) c),
         (SELECT count(*) FROM (SELECT FROM patterns.job_rows1 j WHERE j.kind = _kind AND j.lane = l.lane AND j.turn >= greatest(f.turn, _now + 1)
             ORDER BY j.turn LIMIT _limit) c),
-        coalesce(job.turn, _now), coalesce(job.due, _now)
+        coalesce(job.turn, _now), coalesce(job.due, _now), coalesce(h.resumed_at, 0)
     FROM generate_series(1, 27) l (lane)
         LEFT JOIN (SELECT * FROM patterns.job_heads1 x WHERE x.kind = _kind ORDER BY x.version DESC LIMIT 1) h ON true,
         LATERAL (SELECT coalesce(h.turns[l.lane], 0)) f (turn)

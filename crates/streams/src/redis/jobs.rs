@@ -235,8 +235,8 @@ impl Store for RedisJobs {
         type Lanes = Vec<(u8, u64, u64, u64, u64)>;
 
         Box::pin(async move {
-            let reply: Result<(u64, bool, u64, Lanes)> = self.run("summary", None::<u32>).await;
-            let (now, is_paused, active_at, lanes) = reply.map_err(Error::mark_idempotent)?;
+            let reply: Result<(u64, bool, u64, u64, Lanes)> = self.run("summary", None::<u32>).await;
+            let (now, is_paused, active_at, resumed_at, lanes) = reply.map_err(Error::mark_idempotent)?;
 
             let lanes = lanes
                 .into_iter()
@@ -245,12 +245,13 @@ impl Store for RedisJobs {
                     passed,
                     future,
                     first_turn,
- first_due,
+                    first_due,
                 });
             Ok(Summary {
                 now,
                 is_paused,
                 active_at,
+                resumed_at,
                 lanes: lanes.collect(),
             })
         })

@@ -3,7 +3,6 @@
 use std::{sync::Weak, time::Duration};
 
 use backends::{__private::excerpt, ErrorKind, Result};
-use tokio::time::Instant;
 
 use super::{Engine, Queue};
 use crate::{
@@ -93,18 +92,9 @@ impl Queue {
             .any(|lane| lane.lane == RUNNING && lane.future > 0);
         let unattended = age((!is_at_work).then_some(summary.active_at));
         let desks: Vec<_> = self.desks.lock().iter().filter_map(Weak::upgrade).collect();
-        // Slots that were free during a pause do not count, or else its end would raise an alarm.
-        let since_pause = self.paused_at.lock().map_or(Duration::MAX, |time| time.elapsed());
-        let unused = desks
-            .iter()
-            .map(|desk| desk.unused_for().min(since_pause))
-            .fold(unattended, Duration::max);
-        let overdue = if summary.is_paused {
-            *self.paused_at.lock() = Some(Instant::now());
-            Duration::ZERO
-        } else {
-            unused.min(age(oldest_ready))
-        };
+        let unused = desks.iter().map(|desk| desk.unused_for()).fold(unattended, Duration::max);
+        let unpaused = age((!summary.is_paused).then_some(summary.resumed_at));
+        let overdue = unused.min(unpaused).min(age(oldest_ready));
 
         telemetry::job_backlog(self.storage, &self.name, counts, age(oldest), overdue);
         Ok((counts, overdue))

@@ -99,7 +99,7 @@ impl<E> Rule<'_, E> {
 
         row.attempts = match report.outcome {
             Outcome::Postponed | Outcome::Unreadable | Outcome::NotStarted => row.attempts.saturating_sub(1),
-            Outcome::Interrupted => without_interrupted(row.attempts),
+            Outcome::Interrupted if !row.is_cancelled => without_interrupted(row.attempts),
             _ => row.attempts,
         };
         if row.is_unstarted() {

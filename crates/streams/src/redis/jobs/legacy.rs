@@ -125,7 +125,8 @@ impl Legacy for RedisJobs {
     fn import_timers(&self, cutoff: u64) -> BoxFuture<'_, Result<Option<u64>>> {
         Box::pin(async move {
             let times =
-                try_join_all((0..PARTITIONS).map(|partition| self.import_batch(partition, cutoff, None))).await?;
+                try_join_all((0..PARTITIONS).map(|partition| self.import_batch(partition, cutoff, None)))
+                    .await?;
             Ok(times.into_iter().flatten().min())
         })
     }

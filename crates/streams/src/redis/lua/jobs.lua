@@ -13,7 +13,8 @@
 local ROWS, BODIES, LINES, UNIQUES, SHARES, SCHEDULES, BATCHES = unpack(KEYS)
 local FAIR, PENDING, DEFERRED, RUNNING, CRASHED, LAST_CHANCE, DONE, CANCELLED, BLOCKED, DEAD = 9, 19, 20, 21, 22, 23, 24, 25, 26, 27
 
--- The fields of a job.
+-- The fields of the head, and those of a job.
+local LAST_ID, LAST_PLACE, IS_PAUSED, IS_FAIR_NEXT, ACTIVE_AT, RESUMED_AT, SERVED, SIZES, IDLE = 1, 2, 3, 4, 5, 6, 7, 8, 9
 local LANE, TURN, KEY, PLACE, IS_UNIQUE, PRIORITY, TENANT, SIZE, PUSHED_AT, DUE, IS_TIMED = 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11
 local STARTED_AT, TOKEN, PURPOSE, IS_CANCELLED, ATTEMPTS, FAILURES, CRASHES, POSTPONEMENTS, MISREADS, ERROR, OUTPUT =
     12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22
@@ -31,21 +32,15 @@ local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
 
 local stored_head = redis.call('HGET', ROWS, 'head')
-local head = {last_id = 0, last_place = 0, is_paused = false, is_fair_next = false, active_at = 0, served = {}, sizes = {}, idle = {}}
-if stored_head then
-    head.last_id, head.last_place, head.is_paused, head.is_fair_next, head.active_at, head.served, head.sizes, head.idle =
-        cmsgpack.unpack(stored_head)
-else
+local head = stored_head and cmsgpack.unpack(stored_head)
+if not head then
+    head = {0, 0, false, false, 0, 0, {}, {}, {}}
     for lane = 1, DEAD do
-        head.sizes[lane], head.served[math.min(lane, FAIR)] = 0, 0
+        head[SIZES][lane], head[SERVED][math.min(lane, FAIR)] = 0, 0
     end
 end
-local sizes = head.sizes
-
-local function pack_head()
-    return cmsgpack.pack(head.last_id, head.last_place, head.is_paused, head.is_fair_next, head.active_at, head.served, sizes, head.idle)
-end
-local unchanged_head = stored_head or pack_head()
+local sizes = head[SIZES]
+local unchanged_head = stored_head or cmsgpack.pack(head)
 
 local function digits(number)
     return string.format('%016d', number)
@@ -119,7 +114,7 @@ local function flush()
             deleted[#deleted + 1] = id
         end
     end
-    local packed_head = pack_head()
+    local packed_head = cmsgpack.pack(head)
     if packed_head ~= unchanged_head then
         rows[#rows + 1] = 'head'
         rows[#rows + 1] = packed_head
@@ -259,8 +254,8 @@ local function add(at)
     local is_unique = origin == Origin.UNIQUE_PUSH or origin == Origin.UNIQUE_TIMER
     local is_timed = origin ~= Origin.PUSH and origin ~= Origin.RECORD and origin ~= Origin.LETTER
 
-    head.last_id = math.max(head.last_id + 1, now)
-    local id = digits(head.last_id)
+    head[LAST_ID] = math.max(head[LAST_ID] + 1, now)
+    local id = digits(head[LAST_ID])
     local job = {
         0, 0, key, 0, is_unique, tonumber(priority), tenant, #payload + #headers + #key, now, due, is_timed,
         0, 0, Purpose.START, false, tonumber(attempts), tonumber(failures), 0, 0, 0, reason, '',
@@ -278,7 +273,7 @@ local function add(at)
     else
         enter(id, job, due)
     end
-    return head.last_id
+    return head[LAST_ID]
 end
 
 local function crash(id, job, max_crashes, died)
@@ -302,7 +297,7 @@ end
 local function put_back(id, job, outcome, delay)
     if outcome == Outcome.FAILED or outcome == Outcome.DEAD then
         job[FAILURES] = job[FAILURES] + 1
-    else
+    elseif outcome ~= Outcome.INTERRUPTED or not job[IS_CANCELLED] then
         job[ATTEMPTS] = math.max(job[ATTEMPTS] - 1, outcome == Outcome.INTERRUPTED and 1 or 0)
         job[POSTPONEMENTS] = job[POSTPONEMENTS] + (outcome == Outcome.POSTPONED and 1 or 0)
         job[MISREADS] = job[MISREADS] + (outcome == Outcome.UNREADABLE and 1 or 0)
@@ -318,7 +313,7 @@ local function put_back(id, job, outcome, delay)
     elseif outcome ~= Outcome.NOT_STARTED and outcome ~= Outcome.INTERRUPTED then
         move(id, job, DEFERRED, now + delay)
     elseif is_fair(job) then
-        move(id, job, FAIR + job[PRIORITY], head.served[job[PRIORITY]])
+        move(id, job, FAIR + job[PRIORITY], head[SERVED][job[PRIORITY]])
     else
         move(id, job, job[PRIORITY], math.min(job[DUE], now))
     end
@@ -327,8 +322,8 @@ end
 local function admit(id, job)
     if job[KEY] ~= '' and job[PLACE] == 0 then
         local is_blocked = first_in_line(job[KEY])
-        head.last_place = head.last_place + 1
-        job[PLACE] = head.last_place
+        head[LAST_PLACE] = head[LAST_PLACE] + 1
+        job[PLACE] = head[LAST_PLACE]
         write('ZADD', LINES, 0, line_of(job[KEY]) .. digits(job[PLACE]) .. id)
         if is_blocked then
             return move(id, job, BLOCKED, now)
@@ -338,7 +333,7 @@ local function admit(id, job)
     if job[DUE] > now then
         move(id, job, DEFERRED, job[DUE])
     elseif is_fair(job) then
-        local turn = math.max(tonumber(redis.call('HGET', SHARES, share_of(job)) or 0), head.served[job[PRIORITY]]) + 1
+        local turn = math.max(tonumber(redis.call('HGET', SHARES, share_of(job)) or 0), head[SERVED][job[PRIORITY]]) + 1
         write('HSET', SHARES, share_of(job), digits(turn))
         move(id, job, FAIR + job[PRIORITY], turn)
     else
@@ -376,14 +371,14 @@ local function choose(free, ahead, takes_last_chance)
         local next_plain, next_fair = 1, 1
 
         while #ids < wanted and bytes < MAX_CLAIMED_BYTES and (plain[next_plain] or fair[next_fair]) do
-            local takes_fair = fair[next_fair] and (head.is_fair_next or not plain[next_plain])
+            local takes_fair = fair[next_fair] and (head[IS_FAIR_NEXT] or not plain[next_plain])
             if takes_fair then
                 ids[#ids + 1], next_fair = fair[next_fair], next_fair + 1
-                head.served[priority] = math.max(head.served[priority], jobs[ids[#ids]][TURN])
+                head[SERVED][priority] = math.max(head[SERVED][priority], jobs[ids[#ids]][TURN])
             else
                 ids[#ids + 1], next_plain = plain[next_plain], next_plain + 1
             end
-            head.is_fair_next = not takes_fair
+            head[IS_FAIR_NEXT] = not takes_fair
             bytes = bytes + jobs[ids[#ids]][SIZE]
         end
     end
@@ -421,9 +416,9 @@ end
 
 -- Wakes one of the workers that have a free slot. Waking all of them would cost each job a call of each.
 local function ring()
-    if head.idle[1] then
+    if head[IDLE][1] then
         -- The step has happened, so a missing permission must not look like a failure.
-        redis.pcall('PUBLISH', ARGV[2] .. head.idle[1], '')
+        redis.pcall('PUBLISH', ARGV[2] .. head[IDLE][1], '')
     end
 end
 
@@ -431,20 +426,20 @@ end
 local function note_worker(worker, is_idle, has_claimed, has_reported)
     -- If a mere poll finds jobs, the first worker may have died. Otherwise it lists itself again with its next call.
     if has_claimed and not has_reported then
-        table.remove(head.idle, 1)
+        table.remove(head[IDLE], 1)
     end
 
     local place
-    for number, other in ipairs(head.idle) do
+    for number, other in ipairs(head[IDLE]) do
         place = other == worker and number or place
     end
     if place and (has_claimed or has_reported or not is_idle) then
-        table.remove(head.idle, place)
+        table.remove(head[IDLE], place)
         place = nil
     end
     if is_idle and not place then
-        table.insert(head.idle, 1, worker)
-        head.idle[MAX_IDLE + 1] = nil
+        table.insert(head[IDLE], 1, worker)
+        head[IDLE][MAX_IDLE + 1] = nil
     end
 end
 
@@ -525,31 +520,31 @@ function commands.exchange()
     end
 
     local claims = {}
-    for number, id in ipairs(head.is_paused and {} or choose(free, ahead, takes_last_chance)) do
+    for number, id in ipairs(head[IS_PAUSED] and {} or choose(free, ahead, takes_last_chance)) do
         takes_last_chance = takes_last_chance and jobs[id][LANE] ~= LAST_CHANCE
         claims[number] = claim(id, jobs[id], token, lease, number <= free)
     end
     if has_reports or #claims > 0 then
-        head.active_at = now
+        head[ACTIVE_AT] = now
     end
 
     local has_more, needs_horizon, has_ready, next_due = delete_finished(now - keep) >= BATCH, false, false, MAX_TIME
     for lane = 1, LAST_CHANCE do
         local turn = tonumber(scan(lane, 0, MAX_TIME, 1, 'WITHSCORES')[2] or MAX_TIME)
         local needs_slot = lane < PENDING or lane > RUNNING
-        has_ready = has_ready or needs_slot and turn <= now and not head.is_paused
+        has_ready = has_ready or needs_slot and turn <= now and not head[IS_PAUSED]
 
         if lane == PENDING and turn <= now and turn > horizon then
             needs_horizon = true
         elseif not needs_slot and turn <= now then
             has_more = true
-        elseif not (needs_slot and head.is_paused) and (lane ~= LAST_CHANCE or takes_last_chance) then
+        elseif not (needs_slot and head[IS_PAUSED]) and (lane ~= LAST_CHANCE or takes_last_chance) then
             next_due = math.min(next_due, turn)
         end
     end
 
     note_worker(worker, #claims < free, #claims > 0, has_reports)
-    if head.idle[1] and head.idle[1] ~= worker then
+    if head[IDLE][1] and head[IDLE][1] ~= worker then
         -- The first idle worker takes what is left, and watches the time. If this one is busy, that one may not know the time yet.
         if #claims >= free and (has_ready or next_due < now + 2e6) then
             ring()
@@ -617,16 +612,16 @@ function commands.discard()
 end
 
 function commands.pause()
-    local was_paused = head.is_paused
-    head.is_paused = true
+    local was_paused = head[IS_PAUSED]
+    head[IS_PAUSED] = true
     return was_paused and 0 or 1
 end
 
 function commands.resume()
-    if not head.is_paused then
+    if not head[IS_PAUSED] then
         return 0
     end
-    head.is_paused, head.active_at = false, now
+    head[IS_PAUSED], head[RESUMED_AT] = false, now
     ring()
     return 1
 end
@@ -715,7 +710,7 @@ function commands.summary()
             lanes[#lanes + 1] = {lane, passed, math.max(sizes[lane] - passed, 0), job[TURN], math.max(job[PUSHED_AT], job[DUE])}
         end
     end
-    return {now, head.is_paused and 1 or 0, head.active_at, lanes}
+    return {now, head[IS_PAUSED] and 1 or 0, head[ACTIVE_AT], head[RESUMED_AT], lanes}
 end
 
 local reply = commands[ARGV[1]]()

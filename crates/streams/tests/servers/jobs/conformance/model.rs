@@ -123,9 +123,7 @@ impl Model<'_> {
         let call = self.lines[key].call.take_if(|_| state == State::Running);
         if let Some(call) = &call {
             call.delivery.set_output("stopping")?;
-
-            // An interrupted attempt is taken back, unless it is the first.
-            self.jobs[number].attempts = (call.delivery.attempt() - 1).max(1);
+            self.jobs[number].attempts = call.delivery.attempt();
         }
         if is_unfinished {
             self.expect_end(number, State::Cancelled).await;
