@@ -23,6 +23,8 @@ const MAX_OUTPUT_BYTES: usize = 64 << 10;
 pub(crate) struct Attempt {
     is_stopped: AtomicBool,
     stopped: Notify,
+    /// Whether the handler has asked, and learned that it is stopped.
+    is_stop_noticed: AtomicBool,
     output: Mutex<Bytes>,
     has_new_output: AtomicBool,
     /// `None` on Kafka, which stores no output.
@@ -41,6 +43,7 @@ impl Attempt {
         Arc::new(Self {
             is_stopped: AtomicBool::new(false),
             stopped: Notify::new(),
+            is_stop_noticed: AtomicBool::new(false),
             output: Mutex::default(),
             has_new_output: AtomicBool::new(false),
             news,
@@ -54,6 +57,18 @@ impl Attempt {
 
     pub(super) fn is_stopped(&self) -> bool {
         self.is_stopped.load(Ordering::Acquire)
+    }
+
+    fn notice_stop(&self) -> bool {
+        let is_stopped = self.is_stopped();
+        if is_stopped {
+            self.is_stop_noticed.store(true, Ordering::Release);
+        }
+        is_stopped
+    }
+
+    pub(super) fn is_stop_noticed(&self) -> bool {
+        self.is_stop_noticed.load(Ordering::Acquire)
     }
 
     /// Cancel safe.
@@ -98,7 +113,8 @@ impl Delivery {
     /// Returns whether the worker has given up this attempt: the job was cancelled or has timed out, the worker has lost it,
     /// or a shutdown has outlasted [`drain`](crate::Options::drain). It is always `false` for a record of a stream.
     ///
-    /// The worker then drops your handler's future, but cannot stop its `spawn_blocking`. So check this in there.
+    /// The worker then drops your handler's future, but cannot stop its `spawn_blocking`. So check this in there. Once this
+    /// has returned `true`, the handler's result is ignored.
     ///
     /// ```
     /// # use streams::{Delivery, HandlerResult};
@@ -110,7 +126,7 @@ impl Delivery {
     /// ```
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
-        self.job.as_ref().is_some_and(|attempt| attempt.is_stopped())
+        self.job.as_ref().is_some_and(|attempt| attempt.notice_stop())
     }
 
     /// Sets the job's [output](super::Status::output): first its progress, and at last its result. Each call replaces the

@@ -282,7 +282,11 @@ impl Importer {
         let partitions = stream.as_ref().map_or(0, |stream| stream.capability().partitions);
         let budget_for = |probe: Probe| probe.records.saturating_mul(partitions.into());
 
-        let cutoff = if first.has_timers { to_cutoff(first.now) } else { first.now };
+        let cutoff = if first.has_timers {
+            to_cutoff(first.now)
+        } else {
+            first.now
+        };
         let (mut probe, mut budget) = (first, budget_for(first));
         let (mut next_timer, mut heard_at) = (first.has_timers.then_some(0), Instant::now());
         while probe.old_workers == 0
@@ -433,7 +437,11 @@ pub(crate) async fn count_records(stream: &impl Stream) -> Result<u64> {
 /// Pushes the jobs of records. The run of a schedule is offered instead, because its time may have had a run here.
 async fn push_records(store: &dyn Store, jobs: Vec<NewJob>) -> Result<()> {
     let has_keys = jobs.iter().any(|job| job.record.key().is_some());
-    let cutoff = if has_keys { raise_cutoff(store, 0).await? } else { 0 };
+    let cutoff = if has_keys {
+        raise_cutoff(store, 0).await?
+    } else {
+        0
+    };
 
     let (mut offers, mut others) = (Vec::new(), Vec::new());
     for mut job in jobs {

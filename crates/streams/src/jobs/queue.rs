@@ -150,7 +150,10 @@ impl Queue {
         site: &Site,
         backend: &Backend,
         storage: &'static str,
-        #[cfg_attr(not(feature = "kafka"), expect(unused_variables, reason = "only Kafka needs it"))]
+        #[cfg_attr(
+            not(feature = "kafka"),
+            expect(unused_variables, reason = "only Kafka needs it")
+        )]
         given_name: &str,
         name: Cow<'_, str>,
     ) -> Result<Self> {

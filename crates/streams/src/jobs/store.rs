@@ -94,7 +94,10 @@ pub(crate) enum Origin {
     Letter = 4,
     /// An imported timer or the run of a schedule, whose time may lie in the past.
     Timer = 5,
-    #[cfg_attr(not(any(feature = "disk", feature = "redis")), allow(dead_code, reason = "only SQL makes it"))]
+    #[cfg_attr(
+        not(any(feature = "disk", feature = "redis")),
+        allow(dead_code, reason = "only SQL makes it")
+    )]
     UniqueTimer = 6,
 }
 

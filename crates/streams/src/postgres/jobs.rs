@@ -366,7 +366,7 @@ impl Store for PostgresJobs {
                     passed: number(4)?,
                     future: number(5)?,
                     first_turn: number(6)?,
- first_due: number(7)?,
+                    first_due: number(7)?,
                 });
             }
             Ok(summary)

@@ -64,10 +64,11 @@ fn ends(done: &mut Done, start: Instant) -> Vec<u64> {
         .collect()
 }
 
-
 /// The deliveries of the jobs that have ended so far.
 fn deliveries(done: &mut Done) -> Vec<Delivery> {
-    std::iter::from_fn(|| done.try_recv().ok()).map(|(_, delivery)| delivery).collect()
+    std::iter::from_fn(|| done.try_recv().ok())
+        .map(|(_, delivery)| delivery)
+        .collect()
 }
 
 async fn status(jobs: &Jobs, id: JobId) -> Option<Status> {

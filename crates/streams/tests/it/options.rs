@@ -29,10 +29,20 @@ async fn max_buffered_holds_whatever_the_prefetch_is() {
 #[tokio::test]
 async fn zero_attempts_are_refused() {
     let jobs = Memory::new("jobs");
-    let join = async |attempts| Consumer::join(&jobs, "workers", Options::new().retry(streams::Backoff::times(attempts))).await;
+    let join = async |attempts| {
+        Consumer::join(
+            &jobs,
+            "workers",
+            Options::new().retry(streams::Backoff::times(attempts)),
+        )
+        .await
+    };
 
     let error = join(0).await.unwrap_err();
-    assert!(error.kind() == ErrorKind::Config && error.to_string().contains("forever"), "{error}");
+    assert!(
+        error.kind() == ErrorKind::Config && error.to_string().contains("forever"),
+        "{error}"
+    );
     join(1).await.unwrap();
 }
 

@@ -41,11 +41,10 @@ pub(crate) fn trials() -> Trials {
         kafka::the_options_of_a_consumer_work,
         kafka::what_needs_a_row_is_unsupported,
     ];
-    let on_disk = tests![|test, path| block_on_cores(test(path))?; operators::streams_and_jobs_on_disk_are_listed];
-    let on_postgres =
-        tests![|test, program| block_on_cores(test(program))?; operators::streams_and_jobs_in_postgres_are_listed];
-    let on_redis =
-        tests![|test, program| block_on_cores(test(program))?; operators::streams_and_jobs_on_redis_are_listed];
+    let on_disk =
+        tests![|test, path| block_on_cores(test(path))?; operators::streams_and_jobs_on_disk_are_listed];
+    let on_postgres = tests![|test, program| block_on_cores(test(program))?; operators::streams_and_jobs_in_postgres_are_listed];
+    let on_redis = tests![|test, program| block_on_cores(test(program))?; operators::streams_and_jobs_on_redis_are_listed];
     let operators = on_disk
         .on(Storage::Disk, in_directory())
         .and(on_postgres.on(Storage::Postgres, Test::setup().at(PostgresServer::find())))
@@ -53,7 +52,13 @@ pub(crate) fn trials() -> Trials {
 
     let mut trials = Trials::default();
     trials.add("conformance", conformance::trials());
-    trials.add("kafka", on_kafka.on(Storage::Kafka, Test::setup()).deadline(HOUR / 6).into());
+    trials.add(
+        "kafka",
+        on_kafka
+            .on(Storage::Kafka, Test::setup())
+            .deadline(HOUR / 6)
+            .into(),
+    );
     trials.add("operators", operators.deadline(HOUR / 6).into());
     trials.add("postgres", postgres::trials());
     trials.add("redis", redis::trials());

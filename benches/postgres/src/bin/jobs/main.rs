@@ -98,7 +98,8 @@ trait Queue: Sized + Send + Sync + 'static {
     /// Adds one job in a transaction of its own.
     fn push_in(&self, connection: &mut Connection) -> impl Future<Output = Result<(), Error>> + Send;
 
-    fn push_all(&self, count: u64, delay: Option<Duration>) -> impl Future<Output = Result<(), Error>> + Send;
+    fn push_all(&self, count: u64, delay: Option<Duration>)
+    -> impl Future<Output = Result<(), Error>> + Send;
 
     /// Runs a worker until the sender of `stop` is dropped.
     fn work(&self, stop: oneshot::Receiver<()>) -> impl Future<Output = Result<(), Error>> + Send;
@@ -211,7 +212,12 @@ async fn turn<Q: Queue>(args: &Args, postgres: &Postgres, shape: Shape, count: u
 }
 
 /// With `transactions`, each job is pushed in a transaction on a connection of that pool.
-async fn push_concurrently<Q: Queue>(queue: &Arc<Q>, tasks: u64, count: u64, transactions: Option<&Postgres>) -> Result<(), Error> {
+async fn push_concurrently<Q: Queue>(
+    queue: &Arc<Q>,
+    tasks: u64,
+    count: u64,
+    transactions: Option<&Postgres>,
+) -> Result<(), Error> {
     let started = Arc::new(AtomicU64::new(0));
     let mut producers = JoinSet::new();
     for _ in 0..tasks {
@@ -235,7 +241,11 @@ async fn push_concurrently<Q: Queue>(queue: &Arc<Q>, tasks: u64, count: u64, tra
 }
 
 /// Measures from the start of each push to the call of its handler.
-async fn median_time_to_start(producer: &impl Queue, handled: &Handled, count: u64) -> Result<Duration, Error> {
+async fn median_time_to_start(
+    producer: &impl Queue,
+    handled: &Handled,
+    count: u64,
+) -> Result<Duration, Error> {
     let mut times = Vec::new();
     for number in 0..count {
         // The pauses differ, so that the pushes do not fall in step with a poll.

@@ -92,7 +92,10 @@ impl Queue {
             .any(|lane| lane.lane == RUNNING && lane.future > 0);
         let unattended = age((!is_at_work).then_some(summary.active_at));
         let desks: Vec<_> = self.desks.lock().iter().filter_map(Weak::upgrade).collect();
-        let unused = desks.iter().map(|desk| desk.unused_for()).fold(unattended, Duration::max);
+        let unused = desks
+            .iter()
+            .map(|desk| desk.unused_for())
+            .fold(unattended, Duration::max);
         let unpaused = age((!summary.is_paused).then_some(summary.resumed_at));
         let overdue = unused.min(unpaused).min(age(oldest_ready));
 

@@ -229,9 +229,12 @@ impl Desk {
         let (state, now) = (&*self.state.lock(), Instant::now());
         let mut reports = state.reports.clone();
 
-        let is_renewal_due = self.renewal_at(state).is_some_and(|time| time <= now);
+        // A poll renews early. Otherwise, if the network held it up beyond the leases, it would free the worker's own jobs.
+        let interval = self.renewal_interval() / if reports.is_empty() { 5 } else { 1 };
+        let is_renewal_due = state.oldest_lease.is_some_and(|oldest| oldest + interval <= now);
         if self.news.has_output.swap(false, Ordering::AcqRel) || is_renewal_due {
-            let is_reported = |job: &Running| (job.attempt.take_new_output() || is_renewal_due) && !job.is_overdue;
+            let is_reported =
+                |job: &Running| (job.attempt.take_new_output() || is_renewal_due) && !job.is_overdue;
             let running = state.running.iter().filter(|(_, job)| is_reported(job));
             reports.extend(
                 running.map(|(&(id, token), job)| report(id, token, Outcome::Running, job.attempt.output())),
@@ -292,7 +295,9 @@ impl Desk {
     pub(super) fn note_lost_reply(&self, request: &Exchange) {
         let reports = &mut self.state.lock().reports;
         // In a long outage, the leases of later ones end by themselves.
-        if request.free + request.ahead > 0 && reports.iter().filter(|report| report.id == 0).count() < MAX_LOST_REPLIES {
+        if request.free + request.ahead > 0
+            && reports.iter().filter(|report| report.id == 0).count() < MAX_LOST_REPLIES
+        {
             reports.push(report(0, request.token, Outcome::NotStarted, Bytes::new()));
         }
     }
@@ -311,7 +316,10 @@ impl Desk {
         let output_at = has_output.then(|| last_sent_at + OUTPUT_INTERVAL);
 
         // By then, the next job has started or is given back. The runner says so only if its renewal cannot wait that long.
-        let unstarted_at = state.unstarted.front().map(|held| self.first_renewal_at(held).max(held.received_at + MAX_UNSTARTED));
+        let unstarted_at = state
+            .unstarted
+            .front()
+            .map(|held| self.first_renewal_at(held).max(held.received_at + MAX_UNSTARTED));
         let times = [reports_at, output_at, self.renewal_at(state), unstarted_at];
         (times.into_iter().flatten().min(), self.wanted(state).0 > 0)
     }
@@ -401,7 +409,9 @@ impl Desk {
         }
 
         if is_stuck {
-            let text = format!("a handler of {name} has outlasted its time limit, and blocks its thread: use `spawn_blocking`");
+            let text = format!(
+                "a handler of {name} has outlasted its time limit, and blocks its thread: use `spawn_blocking`"
+            );
             return Err(self.queue.error(ErrorKind::Unavailable, "health", text));
         }
 

@@ -1,6 +1,12 @@
 //! The *runner*: calls the handler of a kind for the jobs on a [desk](super::desk), and decides what their results mean.
 
-use std::{panic::{AssertUnwindSafe, catch_unwind, resume_unwind}, pin::pin, sync::Arc, thread, time::Duration};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    pin::pin,
+    sync::Arc,
+    thread,
+    time::Duration,
+};
 
 use backends::{Backoff, ErrorKind, HandlerError, Result, RetryClass};
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
@@ -137,7 +143,12 @@ impl Runner {
         }
     }
 
-    async fn attempt(&self, Held { claim, token, .. }: Held, attempt: Arc<Attempt>, deadline: Instant) -> Report {
+    async fn attempt(
+        &self,
+        Held { claim, token, .. }: Held,
+        attempt: Arc<Attempt>,
+        deadline: Instant,
+    ) -> Report {
         let started_at = Instant::now();
         self.desk.telemetry.started();
 
@@ -147,7 +158,8 @@ impl Runner {
             () = unconstrained(attempt.until_stopped()) => None,
             ending = self.call(&claim, &attempt) => {
                 guard.0 = None;
-                Some(ending)
+                // A handler that blocks this thread cannot be dropped. If it has given up by itself, its work is incomplete.
+                (!attempt.is_stop_noticed()).then_some(ending)
             }
             // The handler may use up the task's budget, which must not hold up its timer.
             () = unconstrained(async { sleep_until(deadline).await }) => None,

@@ -76,11 +76,17 @@ impl Repeat {
         }
 
         let record = record.with_key(format!("schedule-{:032x}", xxh3_128(description.as_bytes())));
-        Ok(Self { schedules: Vec::new(), record })
+        Ok(Self {
+            schedules: Vec::new(),
+            record,
+        })
     }
 
     fn next_after(&self, time: u64) -> u64 {
-        let times = self.schedules.iter().filter_map(|schedule| schedule.next_time(time));
+        let times = self
+            .schedules
+            .iter()
+            .filter_map(|schedule| schedule.next_time(time));
         times.min().unwrap_or(MAX_TIME)
     }
 

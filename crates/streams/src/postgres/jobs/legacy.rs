@@ -14,9 +14,7 @@ use super::{PostgresJobs, only_row};
 use crate::{
     Record, SharedStream,
     backend::Assignor,
-    jobs::{
-        import::{IMPORT_LEASE, Legacy, Probe, Timer, count_records},
-    },
+    jobs::import::{IMPORT_LEASE, Legacy, Probe, Timer, count_records},
     postgres::{BACKEND, HAS_TIMERS, PostgresStream, from_sql_int, to_sql_int},
 };
 
@@ -76,7 +74,10 @@ impl Legacy for PostgresJobs {
     fn import_timers(&self, cutoff: u64) -> BoxFuture<'_, Result<Option<u64>>> {
         Box::pin(async move {
             let sql = "SELECT patterns.job_import_timers1($1, $2)";
-            let row = only_row(OP, self.query(OP, sql, &[(&to_sql_int(cutoff), Type::INT8)]).await?)?;
+            let row = only_row(
+                OP,
+                self.query(OP, sql, &[(&to_sql_int(cutoff), Type::INT8)]).await?,
+            )?;
             self.ringer.ring(None);
             Ok(column::<Option<i64>>(OP, &row, 0)?.map(from_sql_int))
         })

@@ -28,7 +28,11 @@ async fn a_job_that_cannot_be_parsed_waits_for_a_newer_worker_and_uses_no_attemp
     let (_, jobs) = open().await;
     let id = jobs.push(&NewWork { pages: 3 }).await.unwrap();
     let once = || Options::new().retry(Backoff::ONCE);
-    worker(&jobs, once()).0.run_until(pass(10 * MINUTE)).await.unwrap();
+    worker(&jobs, once())
+        .0
+        .run_until(pass(10 * MINUTE))
+        .await
+        .unwrap();
 
     let waiting = status(&jobs, id).await.unwrap();
     assert_eq!((waiting.state, waiting.attempts), (State::Waiting, 0));
@@ -51,12 +55,19 @@ async fn a_job_that_nobody_can_parse_is_dead_after_a_quarter_of_an_hour_but_an_u
     let (_, jobs) = open().await;
     jobs.push(&Unknown).await.unwrap();
     let id = jobs.push(&NewWork { pages: 3 }).await.unwrap();
-    worker(&jobs, Options::new()).0.run_until(pass(WEEK)).await.unwrap();
+    worker(&jobs, Options::new())
+        .0
+        .run_until(pass(WEEK))
+        .await
+        .unwrap();
 
     let dead = status(&jobs, id).await.unwrap();
     let lifetime = dead.ended_at.unwrap().duration_since(dead.pushed_at).unwrap();
     assert!((13 * MINUTE..18 * MINUTE).contains(&lifetime), "{lifetime:?}");
-    assert_eq!((dead.state, dead.payload), (State::Dead, Some(json!({ "pages": 3 }))));
+    assert_eq!(
+        (dead.state, dead.payload),
+        (State::Dead, Some(json!({ "pages": 3 })))
+    );
     assert_eq!(jobs.counts::<Unknown>().await.unwrap().waiting, 1);
 }
 
@@ -88,7 +99,11 @@ async fn a_long_job_survives_any_number_of_deployments() {
     let (_, jobs) = open().await;
     jobs.push(&Work(240)).await.unwrap();
     for _ in 0..150 {
-        worker(&jobs, Options::new()).0.run_until(pass(MINUTE)).await.unwrap();
+        worker(&jobs, Options::new())
+            .0
+            .run_until(pass(MINUTE))
+            .await
+            .unwrap();
     }
 
     let (last, mut done) = worker(&jobs, Options::new());
@@ -143,7 +158,10 @@ async fn an_output_that_is_too_large_or_no_json_is_refused_and_leaves_the_previo
 
     let handler = move |_: Work, delivery: Delivery| async move {
         delivery.set_output(&largest())?;
-        for refused in [delivery.set_output(&(largest() + "x")), delivery.set_output(&f64::NAN)] {
+        for refused in [
+            delivery.set_output(&(largest() + "x")),
+            delivery.set_output(&f64::NAN),
+        ] {
             assert_eq!(refused.unwrap_err().kind(), ErrorKind::Invalid);
         }
         Ok(())
@@ -204,8 +222,14 @@ async fn the_handler_of_a_stream_learns_of_its_last_attempt_but_has_no_output() 
         consumer.process_until(pass(MINUTE), handler).await.unwrap();
 
         let attempts = deliveries(&mut done);
-        assert_eq!(Vec::from_iter(attempts.iter().map(Delivery::is_last_attempt)), expected);
+        assert_eq!(
+            Vec::from_iter(attempts.iter().map(Delivery::is_last_attempt)),
+            expected
+        );
         assert!(!attempts[0].is_cancelled());
-        assert_eq!(attempts[0].set_output(&1).unwrap_err().kind(), ErrorKind::Unsupported);
+        assert_eq!(
+            attempts[0].set_output(&1).unwrap_err().kind(),
+            ErrorKind::Unsupported
+        );
     }
 }

@@ -32,7 +32,11 @@ async fn mistakes_are_refused_and_queue_nothing() {
         jobs.push(&Named::<1>(0.0)).await.map(drop),
         jobs.push(&Named::<2>(0.0)).await.map(drop),
         jobs.push(&Named::<3>(f64::NAN)).await.map(drop),
-        jobs.push(&Work(0)).unique("ann").ordered_by("ann").await.map(drop),
+        jobs.push(&Work(0))
+            .unique("ann")
+            .ordered_by("ann")
+            .await
+            .map(drop),
         jobs.push(&Work(0)).unique("").await.map(drop),
         jobs.push(&Work(0)).ordered_by("").await.map(drop),
         jobs.push(&Work(0)).unique(format!("{longest}k")).await.map(drop),
@@ -86,11 +90,17 @@ async fn options_that_only_a_stream_can_have_are_refused_before_any_job_starts()
         (Options::new().ack_timeout(Duration::ZERO), "ack_timeout"),
     ] {
         let error = worker(&jobs, options).0.run_until(pass(HOUR)).await.unwrap_err();
-        assert!(error.kind() == ErrorKind::Config && error.to_string().contains(name), "{error}");
+        assert!(
+            error.kind() == ErrorKind::Config && error.to_string().contains(name),
+            "{error}"
+        );
     }
     assert_eq!(status(&jobs, id).await.unwrap().attempts, 0);
 
-    let harmless = Options::new().max_in_flight_per_key(1).linger(HOUR).max_buffered(1);
+    let harmless = Options::new()
+        .max_in_flight_per_key(1)
+        .linger(HOUR)
+        .max_buffered(1);
     let (worker, done) = worker(&jobs, harmless.ack_timeout(Duration::MAX).keep(Duration::MAX));
     worker.run_until(pass(MINUTE)).await.unwrap();
     assert_eq!(done.len(), 1);
@@ -104,9 +114,15 @@ async fn a_batch_that_takes_several_requests_has_its_ids_in_order_and_a_list_has
 
     assert_eq!(ids.len(), batch.len());
     for index in [0, 9_999, 10_000, 10_001] {
-        assert_eq!(status(&jobs, ids[index]).await.unwrap().payload, Some(json!(index)));
+        assert_eq!(
+            status(&jobs, ids[index]).await.unwrap().payload,
+            Some(json!(index))
+        );
     }
-    assert_eq!(jobs.list::<Work>(State::Waiting, usize::MAX).await.unwrap().len(), 10_000);
+    assert_eq!(
+        jobs.list::<Work>(State::Waiting, usize::MAX).await.unwrap().len(),
+        10_000
+    );
 }
 
 #[tokio::test]

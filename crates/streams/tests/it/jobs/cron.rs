@@ -47,7 +47,11 @@ fn a_doubtful_cron_schedule_is_refused_with_its_cause() {
         ("0 30 2 * * * 2030", "UTC", "five fields"),
         ("30 2 * * 1-5", "UTC", "as names"),
         ("30 2 * * MON,0", "UTC", "as names"),
-        ("0 9 1-7 * MON", "UTC", "write +MON or MON#1, and for either, call `repeat` twice"),
+        (
+            "0 9 1-7 * MON",
+            "UTC",
+            "write +MON or MON#1, and for either, call `repeat` twice",
+        ),
         ("0 0 9 1-7 * MON", "UTC", "both kinds of day"),
         ("0 9 */1 * MON-FRI", "UTC", "both kinds of day"),
         ("0 9 */2 * SUN", "UTC", "both kinds of day"),
@@ -91,7 +95,11 @@ fn an_expression_runs_on_the_days_that_it_names() {
         ("0 9 1 * *", [1, 32, 60, 91]),
         ("0 9 L * ?", [31, 59, 90, 120]),
     ] {
-        assert_eq!(times(expression, "UTC"), expected.map(|day| (day - 1) * DAY + 9 * HOUR), "{expression}");
+        assert_eq!(
+            times(expression, "UTC"),
+            expected.map(|day| (day - 1) * DAY + 9 * HOUR),
+            "{expression}"
+        );
     }
 }
 
@@ -106,7 +114,11 @@ fn nicknames_and_steps_from_a_number_are_understood() {
         ("@monthly", DAY, [31, 59, 90, 120]),
         ("@yearly", DAY, [365, 731, 1_096, 1_461]),
     ] {
-        assert_eq!(times(expression, "UTC"), expected.map(|count| count * unit), "{expression}");
+        assert_eq!(
+            times(expression, "UTC"),
+            expected.map(|count| count * unit),
+            "{expression}"
+        );
     }
 
     assert_eq!(times("@daily", "Europe/Berlin")[0], 23 * HOUR);
@@ -114,7 +126,13 @@ fn nicknames_and_steps_from_a_number_are_understood() {
 
 /// The first four times of an expression after the start of 2027 in UTC, counted from then.
 fn times(expression: &str, zone: &str) -> Vec<Duration> {
-    let (schedule, start) = (Schedule::cron(expression, zone).unwrap(), SystemTime::UNIX_EPOCH + NEW_YEAR);
+    let (schedule, start) = (
+        Schedule::cron(expression, zone).unwrap(),
+        SystemTime::UNIX_EPOCH + NEW_YEAR,
+    );
     let times = successors(schedule.next_after(start), |time| schedule.next_after(*time));
-    times.take(4).map(|time| time.duration_since(start).unwrap()).collect()
+    times
+        .take(4)
+        .map(|time| time.duration_since(start).unwrap())
+        .collect()
 }

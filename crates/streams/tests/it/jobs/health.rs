@@ -20,7 +20,11 @@ async fn a_job_is_overdue_after_a_minute_without_workers() {
     pass(SECOND).await;
     assert_overdue(&jobs, 60).await;
 
-    worker(&jobs, Options::new()).0.run_until(pass(HOUR)).await.unwrap();
+    worker(&jobs, Options::new())
+        .0
+        .run_until(pass(HOUR))
+        .await
+        .unwrap();
     jobs.health().await.unwrap();
 }
 
@@ -51,11 +55,16 @@ async fn a_backlog_is_healthy_while_all_slots_are_busy_or_it_waits_for_its_key()
         let (backend, jobs) = open().await;
         let producer = Jobs::open(&backend, "shop").await.unwrap();
         let push = producer.push_all(&[Work(240), Work(240), Work(240)]);
-        if is_ordered { push.ordered_by("ann") } else { push }.await.unwrap();
+        if is_ordered { push.ordered_by("ann") } else { push }
+            .await
+            .unwrap();
 
         let (worker, done) = worker(&jobs, Options::new().parallel(if is_ordered { 16 } else { 1 }));
         tokio::spawn(worker.run_until(pending::<()>()));
-        tokio::join!(stays_healthy(&jobs, 13 * MINUTE), stays_healthy(&producer, 13 * MINUTE));
+        tokio::join!(
+            stays_healthy(&jobs, 13 * MINUTE),
+            stays_healthy(&producer, 13 * MINUTE)
+        );
         assert_eq!(done.len(), 3);
     }
 }
@@ -63,7 +72,9 @@ async fn a_backlog_is_healthy_while_all_slots_are_busy_or_it_waits_for_its_key()
 #[tokio::test(start_paused = true)]
 async fn an_old_backlog_is_healthy_during_a_short_gap_between_workers() {
     let (_, jobs) = open().await;
-    jobs.push_all(&Vec::from_iter((0..100).map(|_| Work(100)))).await.unwrap();
+    jobs.push_all(&Vec::from_iter((0..100).map(|_| Work(100))))
+        .await
+        .unwrap();
 
     for gap in [50 * SECOND, 59 * SECOND] {
         let (worker, _done) = worker(&jobs, Options::new().parallel(1));
@@ -135,5 +146,8 @@ async fn stays_healthy(jobs: &Jobs, time: Duration) {
 async fn assert_overdue(jobs: &Jobs, seconds: u32) {
     let error = jobs.health().await.unwrap_err();
     let text = format!("shop.work has been due for {seconds} s");
-    assert!(error.kind() == ErrorKind::Unavailable && error.to_string().contains(&text), "{error}");
+    assert!(
+        error.kind() == ErrorKind::Unavailable && error.to_string().contains(&text),
+        "{error}"
+    );
 }

@@ -37,15 +37,23 @@ async fn each_attempt_is_counted_and_timed() {
     let (_, jobs) = open().await;
     jobs.push_all(&[Work(2), Work(7), Work(100)]).await.unwrap();
 
-    let (worker, _done) = worker(&jobs, Options::new().ack_timeout(30 * SECOND).retry(Backoff::times(2)));
+    let (worker, _done) = worker(
+        &jobs,
+        Options::new().ack_timeout(30 * SECOND).retry(Backoff::times(2)),
+    );
     worker.run_until(pass(HOUR)).await.unwrap();
 
     let snapshot = recorder.take();
-    let durations = snapshot.find("patterns.streams.job_seconds", &["memory", "shop.work"]).unwrap();
+    let durations = snapshot
+        .find("patterns.streams.job_seconds", &["memory", "shop.work"])
+        .unwrap();
     let DebugValue::Histogram(seconds) = &durations.value else {
         panic!("{durations:?}");
     };
-    assert_eq!(Vec::from_iter(seconds.iter().map(|seconds| seconds.round())), [2.0, 7.0, 30.0, 30.0]);
+    assert_eq!(
+        Vec::from_iter(seconds.iter().map(|seconds| seconds.round())),
+        [2.0, 7.0, 30.0, 30.0]
+    );
 
     let count = |outcome| snapshot.count("patterns.streams.entries", &["shop.work", outcome]);
     assert_eq!(["delivered", "acked", "failed", "dead"].map(count), [4, 2, 2, 1]);

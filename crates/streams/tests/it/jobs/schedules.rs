@@ -64,7 +64,11 @@ async fn runs_do_not_pile_up_while_their_job_fails() {
     let (_, jobs) = open().await;
     let repaired_at = Instant::now() + 6 * HOUR;
     let handler = move |_: Work, _| async move {
-        if Instant::now() < repaired_at { Err("down".into()) } else { Ok(()) }
+        if Instant::now() < repaired_at {
+            Err("down".into())
+        } else {
+            Ok(())
+        }
     };
 
     let worker = jobs.worker().on(handler).repeat(Schedule::every(MINUTE), Work(0));
@@ -92,7 +96,10 @@ async fn a_slow_job_skips_times_and_a_quick_one_does_not() {
 async fn after_a_deployment_only_the_new_schedules_run() {
     type Release = fn(Worker) -> Worker;
     const DAILY: Schedule = Schedule::every(DAY);
-    const WITH_FIELD: Bill<New> = Bill(New { day: 1, as_pdf: false });
+    const WITH_FIELD: Bill<New> = Bill(New {
+        day: 1,
+        as_pdf: false,
+    });
     let unchanged: Release = |worker| worker.repeat(DAILY, Bill(Old { day: 1 }));
 
     // The runs in the 25 hours after a release that comes at once, and after one that comes three days later.
@@ -100,11 +107,23 @@ async fn after_a_deployment_only_the_new_schedules_run() {
         ("unchanged", unchanged, [1, 2]),
         ("removed", |worker| worker, [0, 0]),
         ("new field", |worker| worker.repeat(DAILY, WITH_FIELD), [1, 1]),
-        ("new value", |worker| worker.repeat(DAILY, Bill(Old { day: 2 })), [1, 1]),
-        ("rarer", |worker| worker.repeat(Schedule::every(9_000 * WEEK), Bill(Old { day: 1 })), [0, 0]),
+        (
+            "new value",
+            |worker| worker.repeat(DAILY, Bill(Old { day: 2 })),
+            [1, 1],
+        ),
+        (
+            "rarer",
+            |worker| worker.repeat(Schedule::every(9_000 * WEEK), Bill(Old { day: 1 })),
+            [0, 0],
+        ),
         (
             "second job",
-            |worker| worker.repeat(DAILY, Bill(Old { day: 1 })).repeat(DAILY, Bill(Old { day: 2 })),
+            |worker| {
+                worker
+                    .repeat(DAILY, Bill(Old { day: 1 }))
+                    .repeat(DAILY, Bill(Old { day: 2 }))
+            },
             [2, 3],
         ),
     ];
@@ -112,7 +131,10 @@ async fn after_a_deployment_only_the_new_schedules_run() {
     for (name, release, expected) in releases {
         for (gap, expected) in [Duration::ZERO, 3 * DAY].into_iter().zip(expected) {
             let (_, jobs) = open().await;
-            let worker = || jobs.worker().on_with(Options::new().keep(WEEK), async |_: Bill<New>, _| Ok(()));
+            let worker = || {
+                jobs.worker()
+                    .on_with(Options::new().keep(WEEK), async |_: Bill<New>, _| Ok(()))
+            };
             let first_run = async {
                 while done_bills(&jobs).await == 0 {
                     pass(10 * MINUTE).await;
@@ -152,20 +174,35 @@ async fn processes_agree_on_a_repeated_map_and_refuse_a_hash_set() {
         let (_, jobs) = open().await;
         let run = |index| {
             let worker = jobs.worker().on(async |_: Bill<T>, _| Ok(()));
-            worker.repeat(Schedule::every(DAY), Bill(content(index))).run_until(pass(DAY))
+            worker
+                .repeat(Schedule::every(DAY), Bill(content(index)))
+                .run_until(pass(DAY))
         };
         try_join_all((0..3).map(run)).await?;
         Ok(done_bills(&jobs).await)
     }
 
-    assert_eq!(runs(|_| (0..50).zip(0..).collect::<HashMap<u32, u32>>()).await.unwrap(), 1);
+    assert_eq!(
+        runs(|_| (0..50).zip(0..).collect::<HashMap<u32, u32>>())
+            .await
+            .unwrap(),
+        1
+    );
     assert_eq!(runs(|_| BTreeSet::from_iter(0..6)).await.unwrap(), 1);
     assert_eq!(runs(|_| HashSet::from([7])).await.unwrap(), 1);
     // Lists in other orders are other jobs.
-    assert_eq!(runs(|index| [index, (index + 1) % 3, (index + 2) % 3]).await.unwrap(), 3);
+    assert_eq!(
+        runs(|index| [index, (index + 1) % 3, (index + 2) % 3])
+            .await
+            .unwrap(),
+        3
+    );
 
     let error = runs(|_| (0..6).collect::<HashSet<u32>>()).await.unwrap_err();
-    assert!(error.kind() == ErrorKind::Invalid && error.to_string().contains("BTreeSet"), "{error}");
+    assert!(
+        error.kind() == ErrorKind::Invalid && error.to_string().contains("BTreeSet"),
+        "{error}"
+    );
 }
 
 #[test]

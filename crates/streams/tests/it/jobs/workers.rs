@@ -137,7 +137,11 @@ async fn a_new_job_waits_for_about_one_timeout_beside_retries_that_hang() {
                 if hangs {
                     pass(timeout * SECOND).await;
                 }
-                if pushed_at == FAILING { Err("no answer".into()) } else { Ok(()) }
+                if pushed_at == FAILING {
+                    Err("no answer".into())
+                } else {
+                    Ok(())
+                }
             }
         };
 
@@ -152,8 +156,14 @@ async fn a_new_job_waits_for_about_one_timeout_beside_retries_that_hang() {
         worker.run_until(traffic).await.unwrap();
 
         let (waits, slow_retries) = &*seen.lock();
-        assert!(waits.len() == 90 && waits.iter().all(|wait| *wait <= timeout + 1), "{failing}: {waits:?}");
-        assert!(*slow_retries >= failing, "{slow_retries} retries of {failing} jobs");
+        assert!(
+            waits.len() == 90 && waits.iter().all(|wait| *wait <= timeout + 1),
+            "{failing}: {waits:?}"
+        );
+        assert!(
+            *slow_retries >= failing,
+            "{slow_retries} retries of {failing} jobs"
+        );
     }
 }
 

@@ -51,14 +51,24 @@ pub(super) fn trials() -> Trials {
     .on(Storage::RedisCluster, Test::setup())
     .on_postgres("", Test::setup);
 
-    let on_postgres = tests![|test, url| block_on(test(url))?; sql_still_adds_jobs].on_postgres("", Test::setup);
-    everywhere.and(on_servers).and(on_postgres).deadline(HOUR / 6).into()
+    let on_postgres =
+        tests![|test, url| block_on(test(url))?; sql_still_adds_jobs].on_postgres("", Test::setup);
+    everywhere
+        .and(on_servers)
+        .and(on_postgres)
+        .deadline(HOUR / 6)
+        .into()
 }
 
 async fn records_and_timers_keep_their_keys_and_order(old: Old, site: Site) -> Result<(), Failed> {
     let (past, soon) = (whole_seconds(now() - HOUR), whole_seconds(now() + 2 * SECOND));
-    old.append([record(1, "ann"), record(11, "bob"), moved(2, "ann", past), record(12, "bob")])
-        .await?;
+    old.append([
+        record(1, "ann"),
+        record(11, "bob"),
+        moved(2, "ann", past),
+        record(12, "bob"),
+    ])
+    .await?;
     let timers = vec![
         Timer::ordered(3, "ann", past + 2 * SECOND),
         Timer::ordered(4, "ann", past + 2 * SECOND),
@@ -81,12 +91,24 @@ async fn records_and_timers_keep_their_keys_and_order(old: Old, site: Site) -> R
 
     let after = |seconds| Some(past + seconds * SECOND);
     all.sort_by_key(|(number, ..)| number / 10);
-    let ann = [(1, None, 1), (2, after(0), 1), (3, after(2), 1), (4, after(2), 1), (5, Some(soon), 1)];
+    let ann = [
+        (1, None, 1),
+        (2, after(0), 1),
+        (3, after(2), 1),
+        (4, after(2), 1),
+        (5, Some(soon), 1),
+    ];
     assert_eq!(all[..5], ann);
-    assert_eq!(all[5..], [(11, None, 1), (12, None, 1), (14, after(1), 1), (13, after(3), 1)]);
+    assert_eq!(
+        all[5..],
+        [(11, None, 1), (12, None, 1), (14, after(1), 1), (13, after(3), 1)]
+    );
 
     until("all timers are jobs", async || scheduled(&site).await.len() == 2).await;
-    let expected = [(20, None, soon + HOUR), (21, Some("eve".to_owned()), soon + 2 * HOUR)];
+    let expected = [
+        (20, None, soon + HOUR),
+        (21, Some("eve".to_owned()), soon + 2 * HOUR),
+    ];
     assert_eq!(scheduled(&site).await, expected);
     assert!(site.jobs.cancel::<Task>("eve").await?);
     site.until_counts_are([1, 0, 0]).await;
@@ -100,7 +122,9 @@ async fn a_job_keeps_its_attempts_and_the_time_of_its_retry(old: Old, site: Site
     let failed_at = now();
     assert!(worker.fail(&take_one(&worker).await?, "no answer"));
     worker.close().await?;
-    let retry_in = old.stream.waiting_records(GROUP, 1).await?.records[0].retry_in.unwrap();
+    let retry_in = old.stream.waiting_records(GROUP, 1).await?.records[0]
+        .retry_in
+        .unwrap();
 
     let mut runs = Runs::new();
     let running = Running::start(runs.worker(&site.jobs));
@@ -113,7 +137,10 @@ async fn a_job_keeps_its_attempts_and_the_time_of_its_retry(old: Old, site: Site
     let job = waiting.iter().find(|job| job.attempts > 0).unwrap();
     assert_eq!((job.attempts, job.payload.clone()), (1, Some(1.into())));
     let expected = failed_at + retry_in - SECOND..now() + retry_in + SECOND;
-    assert!(expected.contains(&job.due_at), "{job:?} is not due in {expected:?}");
+    assert!(
+        expected.contains(&job.due_at),
+        "{job:?} is not due in {expected:?}"
+    );
 
     assert!(site.jobs.job::<Task>(job.id).retry().await?);
     for expected in [(1, 2), (2, 1), (3, 1)] {
@@ -127,7 +154,10 @@ async fn a_dead_letter_becomes_a_dead_job(old: Old, site: Site) -> Result<(), Fa
     old.append([record(1, "ann")]).await?;
     let worker = old.join(Options::new()).await?;
     assert!(worker.reject(&take_one(&worker).await?, "no such user"));
-    until("the letter is stored", async || old.stream.waiting(GROUP).await.unwrap() == 0).await;
+    until("the letter is stored", async || {
+        old.stream.waiting(GROUP).await.unwrap() == 0
+    })
+    .await;
     worker.close().await?;
     let died_by = now();
 
@@ -186,7 +216,8 @@ async fn later_records_are_imported_and_deleted(old: Old, site: Site) -> Result<
     assert_eq!(runs.numbers(1).await, [0]);
 
     for numbers in [1..11, 11..21] {
-        old.append(numbers.clone().map(|number| record(number, "ann"))).await?;
+        old.append(numbers.clone().map(|number| record(number, "ann")))
+            .await?;
         assert_eq!(runs.numbers(10).await, Vec::from_iter(numbers));
     }
 
@@ -224,7 +255,10 @@ async fn a_missed_run_is_made_up_once(old: Old, site: Site) -> Result<(), Failed
 }
 
 async fn the_timer_of_a_removed_schedule_never_runs(old: Old, site: Site) -> Result<(), Failed> {
-    let timers = vec![Timer::next_run(8, now() - HOUR), Timer::next_run(7, now() - MILLI)];
+    let timers = vec![
+        Timer::next_run(8, now() - HOUR),
+        Timer::next_run(7, now() - MILLI),
+    ];
     old.set_timers(timers).await?;
 
     assert_eq!(times_of_runs(&site, CENTURY).await?, []);
@@ -233,7 +267,8 @@ async fn the_timer_of_a_removed_schedule_never_runs(old: Old, site: Site) -> Res
 
 async fn several_workers_import_each_job_once(old: Old, site: Site) -> Result<(), Failed> {
     let key = |number| format!("key-{}", number % 500);
-    old.append((0..1_200).map(|number| record(number, &key(number)))).await?;
+    old.append((0..1_200).map(|number| record(number, &key(number))))
+        .await?;
     let due = now() - SECOND;
     let timers = (1_200..2_400).map(|number| Timer::ordered(number, &key(number), due));
     old.set_timers(timers.collect()).await?;
@@ -286,12 +321,18 @@ async fn new_workers_wait_until_the_old_ones_have_left(old: Old, site: Site) -> 
     numbers.sort_by_key(|number| number / 10);
     assert_eq!(numbers, [2, 3, 10]);
     site.jobs.health().await?;
-    assert_eq!(log.levels("a worker waits, because workers of release 0.2"), ["WARN"]);
+    assert_eq!(
+        log.levels("a worker waits, because workers of release 0.2"),
+        ["WARN"]
+    );
     assert_eq!(log.levels("has taken over"), ["INFO"]);
     running.stop().await
 }
 
-async fn unique_and_cancel_delete_the_timer_while_old_workers_live(old: Old, site: Site) -> Result<(), Failed> {
+async fn unique_and_cancel_delete_the_timer_while_old_workers_live(
+    old: Old,
+    site: Site,
+) -> Result<(), Failed> {
     let old_worker = old.join(Options::new()).await?;
     let due = whole_seconds(now() + HOUR);
     let timers = vec![
@@ -313,7 +354,11 @@ async fn unique_and_cancel_delete_the_timer_while_old_workers_live(old: Old, sit
     let runs = Runs::new();
     let running = Running::start(runs.worker(&site.jobs));
     until("all timers are jobs", async || scheduled(&site).await.len() == 3).await;
-    let numbers: Vec<_> = scheduled(&site).await.iter().map(|(number, ..)| *number).collect();
+    let numbers: Vec<_> = scheduled(&site)
+        .await
+        .iter()
+        .map(|(number, ..)| *number)
+        .collect();
     assert_eq!(numbers, [3, 4, 5]);
     running.stop().await
 }
@@ -326,11 +371,15 @@ async fn a_record_does_not_overtake_the_timers_that_were_imported_before_it(
     // The other jobs keep the worker from admitting that of the timer at once.
     let due = now() - SECOND;
     let others = (100..3_100).map(|number| Timer::ordered(number, &number.to_string(), due - SECOND));
-    old.set_timers(others.chain([Timer::ordered(1, "ann", due)]).collect()).await?;
+    old.set_timers(others.chain([Timer::ordered(1, "ann", due)]).collect())
+        .await?;
 
     let mut runs = Runs::new();
     let running = Running::start(runs.worker(&site.jobs));
-    until("the timers are gone", async || old.count_timers().await.unwrap() == 0).await;
+    until("the timers are gone", async || {
+        old.count_timers().await.unwrap() == 0
+    })
+    .await;
     old.append([record(2, "ann")]).await?;
 
     let mut numbers = runs.numbers(3_002).await;

@@ -24,7 +24,10 @@ pub(super) async fn plain_and_ordered_jobs_work(url: &str) -> Result<(), Failed>
         let run = runs.next().await;
         assert_eq!(run.delivery.job_id(), ids[run.number as usize]);
         assert_eq!(run.delivery.header("origin"), Some(&b"shop"[..]));
-        assert_eq!(run.delivery.set_output(&1).unwrap_err().kind(), ErrorKind::Unsupported);
+        assert_eq!(
+            run.delivery.set_output(&1).unwrap_err().kind(),
+            ErrorKind::Unsupported
+        );
         numbers.push(run.number);
     }
     numbers.retain(|number| *number > 0);
@@ -81,6 +84,9 @@ pub(super) async fn what_needs_a_row_is_unsupported(url: &str) -> Result<(), Fai
     }
 
     let counts = jobs.counts::<Task>().await?;
-    assert_eq!([counts.scheduled, counts.waiting, counts.running, counts.dead], [0, 1, 0, 0]);
+    assert_eq!(
+        [counts.scheduled, counts.waiting, counts.running, counts.dead],
+        [0, 1, 0, 0]
+    );
     Ok(())
 }

@@ -66,6 +66,8 @@ pub(super) fn trials() -> Trials {
                 leases::a_unique_job_outlasts_an_outage_within_its_lease,
                 leases::a_handler_that_blocks_the_only_thread_keeps_its_lease,
                 leases::a_handler_that_blocks_past_its_time_limit_loses_its_job,
+                leases::a_blocking_handler_that_gives_up_is_not_done,
+                leases::a_poll_that_arrives_after_the_lease_does_not_free_the_workers_own_job,
                 leases::the_jobs_of_a_lost_reply_come_back_unused,
                 leases::a_lost_reply_does_not_hold_up_a_shutdown_in_an_outage,
                 leases::a_delayed_job_does_not_wait_for_the_next_poll,
@@ -124,7 +126,10 @@ async fn check_kills(url: &str, mut kill_and_restart: impl FnMut() -> io::Result
         let producers = tokio::spawn(push_jobs(jobs.clone(), Arc::clone(&ledger), JOBS_PER_ROUND));
 
         if round % 4 == 3 {
-            until("jobs are pushed", async || ledger.accepted.lock().len() >= halfway).await;
+            until("jobs are pushed", async || {
+                ledger.accepted.lock().len() >= halfway
+            })
+            .await;
             block_in_place(&mut kill_and_restart)?;
         }
 
@@ -146,7 +151,11 @@ async fn check_kills(url: &str, mut kill_and_restart: impl FnMut() -> io::Result
     ledger.until_handled(accepted).await;
 
     // Only an empty queue can hold no second copy.
-    let is_empty = async || jobs.counts::<Numbered>().await.is_ok_and(|it| it == Counts::default());
+    let is_empty = async || {
+        jobs.counts::<Numbered>()
+            .await
+            .is_ok_and(|it| it == Counts::default())
+    };
     until("all jobs are done", is_empty).await;
     let survived = Subject::Tick(now());
     until("the schedule goes on", async || {
@@ -233,8 +242,14 @@ impl Ledger {
         assert!(accepted.len() >= ROUNDS * JOBS_PER_ROUND);
 
         for reports in all.values() {
-            assert!(reports.iter().all(|report| !report.is_early), "early: {reports:?}");
-            assert!(reports.iter().all(|report| report.id == reports[0].id), "stored twice: {reports:?}");
+            assert!(
+                reports.iter().all(|report| !report.is_early),
+                "early: {reports:?}"
+            );
+            assert!(
+                reports.iter().all(|report| report.id == reports[0].id),
+                "stored twice: {reports:?}"
+            );
         }
 
         // A paused worker can repeat a job late, so only first starts have an order.
@@ -244,9 +259,15 @@ impl Ledger {
             let succeeded_at = first_success(reports).unwrap_or_else(|| panic!("lost: {job:?}"));
             assert_eq!(reports[0].id, job.id, "{job:?}");
 
-            if let Some((earlier, time)) = job.key.and_then(|key| predecessors.insert(key, (job, succeeded_at))) {
+            if let Some((earlier, time)) = job
+                .key
+                .and_then(|key| predecessors.insert(key, (job, succeeded_at)))
+            {
                 let is_in_order = reports.iter().all(|report| report.started_at >= time);
-                assert!(is_in_order, "{reports:?} started before {earlier:?} succeeded at {time:?}");
+                assert!(
+                    is_in_order,
+                    "{reports:?} started before {earlier:?} succeeded at {time:?}"
+                );
             }
         }
     }

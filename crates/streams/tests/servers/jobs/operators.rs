@@ -38,7 +38,10 @@ async fn check_tool(url: &str) -> Result<(), Failed> {
     let dead = jobs.push(&Task(1)).await?;
     let reject = async |_: Task, _| Err(HandlerError::permanent("no"));
     let worker = Running::start(jobs.worker().on(reject));
-    until("the job is dead", async || jobs.counts::<Task>().await.unwrap().dead == 1).await;
+    until("the job is dead", async || {
+        jobs.counts::<Task>().await.unwrap().dead == 1
+    })
+    .await;
     worker.stop().await?;
 
     jobs.push(&Task(2)).unique("7:bob").after(HOUR).await?;
@@ -71,7 +74,9 @@ async fn check_tool(url: &str) -> Result<(), Failed> {
 async fn streams(backend: &Backend) -> Result<Vec<String>, Failed> {
     let streams = list_streams(backend).await?.into_iter();
     let streams = streams.filter(|it| it.waiting + it.dead > 0);
-    Ok(streams.map(|it| format!("{} {} {}", it.name, it.waiting, it.dead)).collect())
+    Ok(streams
+        .map(|it| format!("{} {} {}", it.name, it.waiting, it.dead))
+        .collect())
 }
 
 async fn kinds(backend: &Backend) -> Result<Vec<String>, Failed> {

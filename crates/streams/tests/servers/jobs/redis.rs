@@ -32,7 +32,10 @@ async fn a_full_server_refuses_new_jobs_and_drains(program: &str) -> Result<(), 
     let site = Site::open(&server.url()).await?;
     let jobs = &site.jobs;
     jobs.push(&Task(1)).unique("ann").await?;
-    jobs.push_all(&[Task(2), Task(3)]).ordered_by("cy").fair_by("acme").await?;
+    jobs.push_all(&[Task(2), Task(3)])
+        .ordered_by("cy")
+        .fair_by("acme")
+        .await?;
     jobs.push(&Task(0)).unique("bob").after(HOUR).await?;
 
     // A push that is refused replaces nothing.
@@ -74,13 +77,22 @@ async fn finished_jobs_make_way_on_a_full_server(program: &str) -> Result<(), Fa
     site.until_counts_are([0, 0, 1]).await;
     worker.stop().await?;
 
-    let state = async |id| jobs.job::<Task>(id).status().await.unwrap().map(|status| status.state);
+    let state = async |id| {
+        jobs.job::<Task>(id)
+            .status()
+            .await
+            .unwrap()
+            .map(|status| status.state)
+    };
     jobs.push(&Task(3)).await?;
     assert_eq!(state(done).await, Some(State::Done));
 
     server.command(&["CONFIG", "SET", "maxmemory", "1"])?;
     jobs.push(&Task(4)).await?;
-    assert_eq!(jobs.push(&Task(5)).await.unwrap_err().kind(), ErrorKind::Overloaded);
+    assert_eq!(
+        jobs.push(&Task(5)).await.unwrap_err().kind(),
+        ErrorKind::Overloaded
+    );
     assert_eq!((state(done).await, state(dead).await), (None, Some(State::Dead)));
     assert_eq!(site.counts().await, [0, 2, 1]);
     Ok(())
@@ -110,7 +122,11 @@ async fn a_missing_permission_neither_loses_nor_repeats_a_job(program: &str) -> 
 
     for command in ["hget", "hset", "hdel", "zadd", "zrem", "zrange", "time"] {
         jobs.push(&Task(1)).ordered_by("ann").after(MILLI).await?;
-        jobs.push(&Task(2)).ordered_by("ann").after(MILLI).fair_by("acme").await?;
+        jobs.push(&Task(2))
+            .ordered_by("ann")
+            .after(MILLI)
+            .fair_by("acme")
+            .await?;
         jobs.push(&Task(0)).unique("bob").after(HOUR).await?;
 
         server.command(&["ACL", "SETUSER", "default", &format!("-{command}")])?;
@@ -144,9 +160,7 @@ async fn a_missing_permission_neither_loses_nor_repeats_a_job(program: &str) -> 
 }
 
 /// A producer announces only the first of the appends within a millisecond.
-async fn a_job_that_was_not_announced_is_found_soon_after_one_that_was(
-    program: &str,
-) -> Result<(), Failed> {
+async fn a_job_that_was_not_announced_is_found_soon_after_one_that_was(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
     let redis = backends::Redis::connect(&backends::Config::parse(&server.url())?).await?;
     let stream = streams::RedisStream::open_with_partitions(redis, "orders", 1).await?;
@@ -181,8 +195,13 @@ async fn an_idle_worker_sends_few_commands(program: &str) -> Result<(), Failed> 
     let counts = || {
         let requests = ["eval", "evalsha", "ping"].map(|command| server.calls(command).unwrap());
         let info = server.command(&["INFO", "stats"]).unwrap().text();
-        let all = info.lines().find_map(|line| line.strip_prefix("total_commands_processed:"));
-        [requests.iter().sum(), all.unwrap().trim().parse::<usize>().unwrap()]
+        let all = info
+            .lines()
+            .find_map(|line| line.strip_prefix("total_commands_processed:"));
+        [
+            requests.iter().sum(),
+            all.unwrap().trim().parse::<usize>().unwrap(),
+        ]
     };
 
     let site = Site::open(&server.url()).await?;
@@ -193,6 +212,9 @@ async fn an_idle_worker_sends_few_commands(program: &str) -> Result<(), Failed> 
     until_time(start + 20 * SECOND).await;
     let (after, seconds) = (counts(), now().duration_since(start)?.as_secs_f64());
     let [requests, commands] = [0, 1].map(|index| (after[index] - before[index]) as f64 / seconds);
-    assert!(requests <= 10.0 && commands <= 40.0, "{requests} requests and {commands} commands a second");
+    assert!(
+        requests <= 10.0 && commands <= 40.0,
+        "{requests} requests and {commands} commands a second"
+    );
     worker.stop().await
 }

@@ -32,7 +32,8 @@ impl Job for Remind {
 pub(super) fn kinds() -> Vec<Kind> {
     vec![
         Kind::new("jobs", "de6869ea", Medium::BACKENDS, check).last_written_by("de6869ea"),
-        Kind::new("unique_timers", "de6869ea", Medium::BACKENDS, check_unique_timers).last_written_by("de6869ea"),
+        Kind::new("unique_timers", "de6869ea", Medium::BACKENDS, check_unique_timers)
+            .last_written_by("de6869ea"),
     ]
 }
 
@@ -59,13 +60,27 @@ async fn check(location: &Location) -> Result {
 
     jobs.pause::<Remind>().await?;
     let is_imported = until("the jobs are imported", async || {
-        list(&jobs, &[State::Waiting, State::Scheduled, State::Dead]).await.len() == 6
+        list(&jobs, &[State::Waiting, State::Scheduled, State::Dead])
+            .await
+            .len()
+            == 6
     });
-    jobs.worker().on(async |_: Remind, _| Ok(())).run_until(is_imported).await?;
+    jobs.worker()
+        .on(async |_: Remind, _| Ok(()))
+        .run_until(is_imported)
+        .await?;
     assert_eq!(counts(&jobs).await, [3, 2, 1]);
 
-    let mut lines: Vec<_> = list(&jobs, &[State::Waiting, State::Scheduled]).await.iter().map(describe).collect();
-    lines.push(format!("{} {SCHEDULE_KEY} {}", (2 * CENTURY).as_micros(), escaped_json(&remind(9))));
+    let mut lines: Vec<_> = list(&jobs, &[State::Waiting, State::Scheduled])
+        .await
+        .iter()
+        .map(describe)
+        .collect();
+    lines.push(format!(
+        "{} {SCHEDULE_KEY} {}",
+        (2 * CENTURY).as_micros(),
+        escaped_json(&remind(9))
+    ));
     location.assert_recorded("jobs", &lines)?;
 
     let dead = list(&jobs, &[State::Dead]).await.remove(0);
@@ -81,7 +96,10 @@ async fn check(location: &Location) -> Result {
     assert_eq!(run_due(&jobs).await?, [(1, true), (2, true), (7, false)]);
     assert_eq!(counts(&jobs).await, [2, 0, 1]);
     let scheduled = list(&jobs, &[State::Scheduled]).await;
-    assert_eq!(scheduled.iter().map(|job| parse(job).user).collect::<Vec<_>>(), [5, 6]);
+    assert_eq!(
+        scheduled.iter().map(|job| parse(job).user).collect::<Vec<_>>(),
+        [5, 6]
+    );
 
     assert!(jobs.job::<Remind>(dead.id).retry().await?);
     assert_eq!(run_due(&jobs).await?, [(0, true)]);
@@ -89,8 +107,14 @@ async fn check(location: &Location) -> Result {
     // The stored time is recognized only as long as the job gets the same key.
     let often = Schedule::every(Duration::from_millis(50));
     let has_run = async || !list(&jobs, &[State::Waiting]).await.is_empty();
-    jobs.worker().repeat(often, remind(9)).run_until(until("a run waits", has_run)).await?;
-    assert_eq!(list(&jobs, &[State::Waiting]).await[0].key.as_deref(), Some(SCHEDULE_KEY));
+    jobs.worker()
+        .repeat(often, remind(9))
+        .run_until(until("a run waits", has_run))
+        .await?;
+    assert_eq!(
+        list(&jobs, &[State::Waiting]).await[0].key.as_deref(),
+        Some(SCHEDULE_KEY)
+    );
     Ok(())
 }
 
@@ -130,7 +154,11 @@ async fn list(jobs: &Jobs, states: &[State]) -> Vec<Status> {
 
 /// Describes a job as 0.2.0 has described its timer.
 fn describe(job: &Status) -> String {
-    let micros = job.due_at.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_micros();
+    let micros = job
+        .due_at
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap()
+        .as_micros();
     let key = job.key.as_deref().unwrap_or_default();
     format!("{micros} {key} {}", escaped_json(&parse(job)))
 }

@@ -20,7 +20,11 @@ pub(super) async fn a_job_that_is_cancelled_before_its_start_never_runs(site: Si
     let mut calls = Calls::new();
     let worker = calls.start_worker(&site.jobs, Options::new().parallel(1));
     let running = calls.expect(1).await;
-    ids.extend([push(0).await?, push(0).after(HOUR).await?, push(0).unique("eve").await?]);
+    ids.extend([
+        push(0).await?,
+        push(0).after(HOUR).await?,
+        push(0).unique("eve").await?,
+    ]);
 
     let other = site.other_process().await?;
     for id in ids {
@@ -28,7 +32,10 @@ pub(super) async fn a_job_that_is_cancelled_before_its_start_never_runs(site: Si
         assert!(!other.job::<Task>(id).cancel().await?);
 
         let status = status_of(&site, id).await;
-        assert_eq!((status.state, status.attempts, status.started_at), (State::Cancelled, 0, None));
+        assert_eq!(
+            (status.state, status.attempts, status.started_at),
+            (State::Cancelled, 0, None)
+        );
         assert!(status.ended_at >= Some(status.pushed_at));
     }
     assert_eq!(site.counts().await, [0, 3, 0]);
@@ -93,7 +100,12 @@ pub(super) async fn a_cancelled_job_is_not_retried(site: Site) -> Result<(), Fai
 pub(super) async fn retry_gives_a_job_all_its_attempts_behind_its_key(site: Site) -> Result<(), Failed> {
     let mut calls = Calls::new();
     let worker = calls.start_worker(&site.other_process().await?, quick_retries(2));
-    let id = site.jobs.push(&Task(1)).unique("ann").header("origin", "shop").await?;
+    let id = site
+        .jobs
+        .push(&Task(1))
+        .unique("ann")
+        .header("origin", "shop")
+        .await?;
     for _ in 0..2 {
         let call = calls.expect(1).await;
         call.delivery.set_output(&50)?;
@@ -108,7 +120,10 @@ pub(super) async fn retry_gives_a_job_all_its_attempts_behind_its_key(site: Site
     assert!(!site.jobs.job::<Task>(id).retry().await?);
 
     let queued = status_of(&site, id).await;
-    assert_eq!((queued.state, queued.attempts, queued.due_at), (State::Waiting, 0, dead.due_at));
+    assert_eq!(
+        (queued.state, queued.attempts, queued.due_at),
+        (State::Waiting, 0, dead.due_at)
+    );
     assert_eq!((queued.error, queued.output, queued.ended_at), (None, None, None));
     assert_eq!(site.counts().await, [0, 3, 0]);
 
@@ -174,7 +189,10 @@ pub(super) async fn a_pause_holds_for_all_workers_of_one_kind(site: Site) -> Res
 
     site.jobs.pause::<Task>().await?;
     site.jobs.pause::<Task>().await?;
-    let paused = [site.jobs.push(&Task(2)).await?, site.jobs.push(&Task(2)).unique("ann").await?];
+    let paused = [
+        site.jobs.push(&Task(2)).await?,
+        site.jobs.push(&Task(2)).unique("ann").await?,
+    ];
     let second_worker = calls.start_worker(&site.other_process().await?, Options::new());
 
     // The request that reports this job would also claim the next ones.

@@ -20,7 +20,10 @@ pub(super) async fn a_unique_job_is_replaced_and_cancelled_while_it_is_pending(
     jobs.push(&Task(5)).unique("cancelled").await?;
 
     // Neither another kind nor an ordered job is affected.
-    jobs.push(&Other::<0>(String::new())).unique("later").after(HOUR).await?;
+    jobs.push(&Other::<0>(String::new()))
+        .unique("later")
+        .after(HOUR)
+        .await?;
     jobs.push(&Task(6)).ordered_by("cancelled").after(HOUR).await?;
 
     assert!(other.cancel::<Task>("cancelled").await?);

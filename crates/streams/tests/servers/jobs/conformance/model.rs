@@ -80,7 +80,11 @@ impl Model<'_> {
     /// Neither a priority nor a tenant may change the order within a key.
     async fn push(&mut self) -> Result<(), Failed> {
         let (key, number) = (self.pick(KEYS), self.jobs.len());
-        let push = self.site.jobs.push(&Task(number as u64)).ordered_by(key.to_string());
+        let push = self
+            .site
+            .jobs
+            .push(&Task(number as u64))
+            .ordered_by(key.to_string());
         let push = push.priority(self.random.of(&[1, 5, 9]));
         let id = match self.random.of(&[None, Some("a"), Some("b")]) {
             Some(tenant) => push.fair_by(tenant).await?,
@@ -99,7 +103,9 @@ impl Model<'_> {
 
     /// Ends the running attempt of a key, if there is one. `Waiting` stands for a failure that allows a retry.
     async fn end_attempt(&mut self, key: usize, outcome: State) {
-        let Some(call) = self.lines[key].call.take() else { return };
+        let Some(call) = self.lines[key].call.take() else {
+            return;
+        };
         let (number, is_last) = (call.number as usize, call.delivery.is_last_attempt());
         match outcome {
             State::Done => call.succeed(),
@@ -117,7 +123,11 @@ impl Model<'_> {
     async fn cancel(&mut self, number: usize) -> Result<(), Failed> {
         let Expected { id, key, state, .. } = self.jobs[number];
         let is_unfinished = matches!(state, State::Waiting | State::Running);
-        assert_eq!(self.site.jobs.job::<Task>(id).cancel().await?, is_unfinished, "{number} is {state}");
+        assert_eq!(
+            self.site.jobs.job::<Task>(id).cancel().await?,
+            is_unfinished,
+            "{number} is {state}"
+        );
 
         // The worker learns of the cancellation sooner if it has an output to store.
         let call = self.lines[key].call.take_if(|_| state == State::Running);
@@ -135,7 +145,12 @@ impl Model<'_> {
     async fn retry(&mut self, number: usize) -> Result<(), Failed> {
         let job = &mut self.jobs[number];
         let applies = matches!(job.state, State::Dead | State::Cancelled);
-        assert_eq!(self.site.jobs.job::<Task>(job.id).retry().await?, applies, "{number} is {}", job.state);
+        assert_eq!(
+            self.site.jobs.job::<Task>(job.id).retry().await?,
+            applies,
+            "{number} is {}",
+            job.state
+        );
 
         if applies {
             (job.state, job.attempts) = (State::Waiting, 0);
@@ -146,7 +161,11 @@ impl Model<'_> {
 
     /// Waits until the first job of each key is running, and fails if any other starts.
     async fn expect_starts(&mut self) {
-        while self.lines.iter().any(|line| line.call.is_none() && !line.numbers.is_empty()) {
+        while self
+            .lines
+            .iter()
+            .any(|line| line.call.is_none() && !line.numbers.is_empty())
+        {
             let call = self.calls.next().await;
             let number = call.number as usize;
             let job = &mut self.jobs[number];
@@ -159,7 +178,11 @@ impl Model<'_> {
 
             (job.state, job.attempts) = (State::Running, job.attempts + 1);
             assert_eq!(
-                (call.delivery.job_id(), call.delivery.attempt(), call.delivery.is_last_attempt()),
+                (
+                    call.delivery.job_id(),
+                    call.delivery.attempt(),
+                    call.delivery.is_last_attempt()
+                ),
                 (job.id, job.attempts, job.attempts == MAX_ATTEMPTS)
             );
             line.call = Some(call);
@@ -177,7 +200,11 @@ impl Model<'_> {
         self.calls.expect_no_other(self.site).await;
         for job in &self.jobs {
             let status = status_of(self.site, job.id).await;
-            assert_eq!((status.state, status.attempts), (job.state, job.attempts), "{status:?}");
+            assert_eq!(
+                (status.state, status.attempts),
+                (job.state, job.attempts),
+                "{status:?}"
+            );
         }
 
         let dead = self.jobs.iter().filter(|job| job.state == State::Dead).count();

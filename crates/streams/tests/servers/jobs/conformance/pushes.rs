@@ -27,8 +27,16 @@ pub(super) async fn a_job_runs_when_it_is_due_and_no_sooner(site: Site) -> Resul
         _ => Duration::ZERO,
     };
     site.jobs.push(&Task(300)).after(300 * MILLI).await?;
-    site.jobs.push(&Task(400)).after(400 * MILLI).fair_by("acme").await?;
-    site.jobs.push(&Task(500)).after(500 * MILLI).ordered_by("ann").await?;
+    site.jobs
+        .push(&Task(400))
+        .after(400 * MILLI)
+        .fair_by("acme")
+        .await?;
+    site.jobs
+        .push(&Task(500))
+        .after(500 * MILLI)
+        .ordered_by("ann")
+        .await?;
     site.jobs.push(&Task(600)).at(start + 600 * MILLI).await?;
     site.jobs.push(&Task(0)).at(SystemTime::UNIX_EPOCH).await?;
 
@@ -53,7 +61,10 @@ pub(super) async fn a_job_that_is_not_due_holds_up_nothing_and_raises_no_alert(
     assert_eq!(site.counts().await, [0, 0, 0]);
     jobs.push(&Task(1)).ordered_by("ann").after(HOUR).await?;
     jobs.push(&Task(2)).ordered_by("ann").after(Duration::MAX).await?;
-    jobs.push(&Task(3)).priority(1).at(now() + 5_000_000 * HOUR).await?;
+    jobs.push(&Task(3))
+        .priority(1)
+        .at(now() + 5_000_000 * HOUR)
+        .await?;
     jobs.push(&Task(4)).ordered_by("ann").await?;
     assert_eq!(site.counts().await, [3, 1, 0]);
 
@@ -76,7 +87,12 @@ pub(super) async fn a_batch_shares_its_options_and_has_its_ids_in_order(site: Si
     for (number, id) in (100..).zip(later) {
         let status = status_of(&site, id).await;
         assert_eq!(
-            (status.state, status.priority, status.tenant.as_deref(), status.payload),
+            (
+                status.state,
+                status.priority,
+                status.tenant.as_deref(),
+                status.payload
+            ),
             (State::Scheduled, 2, Some("acme"), Some(json!(number)))
         );
     }
@@ -89,19 +105,31 @@ pub(super) async fn a_batch_shares_its_options_and_has_its_ids_in_order(site: Si
     let worker = calls.start_worker(&site.jobs, Options::new());
     for (number, id) in (0..).zip(ordered) {
         let delivery = calls.expect(number).await.delivery;
-        assert_eq!((delivery.job_id(), delivery.header("origin")), (id, Some(&b"import"[..])));
+        assert_eq!(
+            (delivery.job_id(), delivery.header("origin")),
+            (id, Some(&b"import"[..]))
+        );
     }
     site.until_counts_are([5, 0, 0]).await;
     worker.stop().await
 }
 
 pub(super) async fn headers_reach_every_attempt(site: Site) -> Result<(), Failed> {
-    let headers: [(&str, &[u8]); 3] = [("traceparent", b"00-ab-cd-01"), ("größe", b"\0\xff\n"), ("empty", b"")];
+    let headers: [(&str, &[u8]); 3] = [
+        ("traceparent", b"00-ab-cd-01"),
+        ("größe", b"\0\xff\n"),
+        ("empty", b""),
+    ];
     let mut calls = Calls::new();
     let worker = calls.start_worker(&site.other_process().await?, quick_retries(2));
 
-    for push in [site.jobs.push(&Task(1)), site.jobs.push(&Task(1)).unique("ann").after(MILLI)] {
-        let push = headers.iter().fold(push, |push, (name, value)| push.header(name, value));
+    for push in [
+        site.jobs.push(&Task(1)),
+        site.jobs.push(&Task(1)).unique("ann").after(MILLI),
+    ] {
+        let push = headers
+            .iter()
+            .fold(push, |push, (name, value)| push.header(name, value));
         push.await?;
 
         for _ in 0..2 {
@@ -122,7 +150,8 @@ pub(super) async fn headers_reach_every_attempt(site: Site) -> Result<(), Failed
 pub(super) async fn a_burst_runs_whole(site: Site) -> Result<(), Failed> {
     let push = |number| site.jobs.push(&Task(number)).after(MILLI);
     try_join_all((0..1_200).map(|number| push(number).into_future())).await?;
-    try_join_all((1_200..2_400).map(|number| push(number).ordered_by(number.to_string()).into_future())).await?;
+    try_join_all((1_200..2_400).map(|number| push(number).ordered_by(number.to_string()).into_future()))
+        .await?;
 
     let mut runs = Runs::new();
     let worker = Running::start(runs.worker(&site.jobs));
@@ -194,8 +223,14 @@ pub(super) async fn texts_can_have_any_character(site: Site) -> Result<(), Faile
         call.reject(error);
 
         let status = until_state(&site, id, State::Dead).await;
-        assert_eq!((status.key.as_deref(), status.tenant.as_deref()), (Some(key), Some(odd)));
-        assert_eq!((status.error.as_deref(), status.output), (Some(stored_error), Some(json!(odd))));
+        assert_eq!(
+            (status.key.as_deref(), status.tenant.as_deref()),
+            (Some(key), Some(odd))
+        );
+        assert_eq!(
+            (status.error.as_deref(), status.output),
+            (Some(stored_error), Some(json!(odd)))
+        );
     }
     worker.stop().await
 }

@@ -20,11 +20,16 @@ pub(super) async fn a_schedule_fires_once_for_all_workers(site: Site) -> Result<
     // The last process has an older schedule, whose times are among those of the others.
     for period in [PERIOD, PERIOD, 2 * PERIOD] {
         let (worker, schedule) = (runs.worker(&site.other_process().await?), Schedule::every(period));
-        workers.push(Running::start(worker.repeat(schedule.clone(), Task(1)).repeat(schedule, Task(2))));
+        workers.push(Running::start(
+            worker.repeat(schedule.clone(), Task(1)).repeat(schedule, Task(2)),
+        ));
     }
 
     let mut seen = BTreeSet::new();
-    while [1, 2].iter().any(|job| seen.iter().filter(|(number, _)| number == job).count() < 12) {
+    while [1, 2]
+        .iter()
+        .any(|job| seen.iter().filter(|(number, _)| number == job).count() < 12)
+    {
         let run = runs.next().await;
         let since_1970 = due(&run).duration_since(SystemTime::UNIX_EPOCH)?;
         assert_eq!(since_1970.as_millis() % PERIOD.as_millis(), 0);
@@ -99,7 +104,13 @@ pub(super) async fn a_changed_time_makes_nothing_up(site: Site) -> Result<(), Fa
 
     // The runs of the other job show that the worker has declared its schedules.
     run_and_stop(&site, &mut runs).await?;
-    let scheduler = Running::start(site.jobs.worker().repeat(rarely(), Task(1)).repeat(often(), Task(2)).repeat(rarely(), Task(3)));
+    let scheduler = Running::start(
+        site.jobs
+            .worker()
+            .repeat(rarely(), Task(1))
+            .repeat(often(), Task(2))
+            .repeat(rarely(), Task(3)),
+    );
     assert_eq!(runs.numbers(3).await, [2; 3]);
     scheduler.stop().await?;
     until_time(now() + 5 * PERIOD).await;

@@ -15,17 +15,29 @@ pub(super) async fn the_status_follows_a_job_until_it_is_done(site: Site) -> Res
     let id = push.ordered_by("ann").await?;
 
     let new = status_of(&site, id).await;
-    assert_eq!((new.id, new.state, new.attempts, new.priority), (id, State::Waiting, 0, 2));
-    assert_eq!((new.key.as_deref(), new.tenant.as_deref()), (Some("ann"), Some("acme")));
+    assert_eq!(
+        (new.id, new.state, new.attempts, new.priority),
+        (id, State::Waiting, 0, 2)
+    );
+    assert_eq!(
+        (new.key.as_deref(), new.tenant.as_deref()),
+        (Some("ann"), Some("acme"))
+    );
     assert_eq!((new.payload, new.error, new.output), (Some(json!(7)), None, None));
-    assert_eq!((new.due_at, new.started_at, new.ended_at), (new.pushed_at, None, None));
+    assert_eq!(
+        (new.due_at, new.started_at, new.ended_at),
+        (new.pushed_at, None, None)
+    );
     assert!(now().duration_since(new.pushed_at)? < DEADLINE);
 
     let mut calls = Calls::new();
     let worker = calls.start_worker(&site.other_process().await?, slow_retries(2));
     let first = calls.next().await;
     let running = status_of(&site, id).await;
-    assert_eq!((running.state, running.attempts, running.ended_at), (State::Running, 1, None));
+    assert_eq!(
+        (running.state, running.attempts, running.ended_at),
+        (State::Running, 1, None)
+    );
     assert!(running.started_at >= Some(new.pushed_at));
 
     for pages in [1, 2] {
@@ -39,7 +51,10 @@ pub(super) async fn the_status_follows_a_job_until_it_is_done(site: Site) -> Res
     first.fail("busy");
     let failed = until_state(&site, id, State::Waiting).await;
     assert_eq!((failed.attempts, failed.error.as_deref()), (1, Some("busy")));
-    assert_eq!((failed.output, failed.ended_at), (Some(json!({ "pages": 2 })), None));
+    assert_eq!(
+        (failed.output, failed.ended_at),
+        (Some(json!({ "pages": 2 })), None)
+    );
     assert!(failed.due_at >= new.pushed_at + HOUR);
     assert_eq!(site.counts().await, [0, 1, 0]);
 
@@ -50,8 +65,14 @@ pub(super) async fn the_status_follows_a_job_until_it_is_done(site: Site) -> Res
     second.succeed();
 
     let done = until_state(&site, id, State::Done).await;
-    assert_eq!((done.attempts, done.error, done.output), (2, None, Some(json!("report.pdf"))));
-    assert_eq!((done.pushed_at, done.key, done.tenant), (new.pushed_at, new.key, new.tenant));
+    assert_eq!(
+        (done.attempts, done.error, done.output),
+        (2, None, Some(json!("report.pdf")))
+    );
+    assert_eq!(
+        (done.pushed_at, done.key, done.tenant),
+        (new.pushed_at, new.key, new.tenant)
+    );
     assert!(running.started_at < done.started_at && done.started_at <= done.ended_at);
 
     let is_on_disk = site.url != "memory:" && !site.url.contains("://");
@@ -67,7 +88,10 @@ pub(super) async fn a_dead_job_keeps_its_error_and_its_payload(site: Site) -> Re
     let exhausted = site.jobs.push(&Task(1)).await?;
     for attempt in 1..=3 {
         let call = calls.expect(1).await;
-        assert_eq!((call.delivery.attempt(), call.delivery.is_last_attempt()), (attempt, attempt == 3));
+        assert_eq!(
+            (call.delivery.attempt(), call.delivery.is_last_attempt()),
+            (attempt, attempt == 3)
+        );
         call.fail(&format!("failure {attempt}"));
     }
     let rejected = site.jobs.push(&Task(2)).await?;
@@ -76,7 +100,10 @@ pub(super) async fn a_dead_job_keeps_its_error_and_its_payload(site: Site) -> Re
     for (id, number, attempts, error) in [(exhausted, 1, 3, "failure 3"), (rejected, 2, 1, "no such user")] {
         let dead = until_state(&site, id, State::Dead).await;
         assert_eq!((dead.attempts, dead.error.as_deref()), (attempts, Some(error)));
-        assert_eq!((dead.payload, dead.priority, dead.key, dead.tenant), (Some(json!(number)), 5, None, None));
+        assert_eq!(
+            (dead.payload, dead.priority, dead.key, dead.tenant),
+            (Some(json!(number)), 5, None, None)
+        );
         assert!(Some(dead.pushed_at) <= dead.started_at && dead.started_at <= dead.ended_at);
     }
 
@@ -92,7 +119,10 @@ pub(super) async fn a_postponed_job_uses_no_attempt(site: Site) -> Result<(), Fa
     for postponements in 0..3 {
         let worker = calls.start_worker(&site.other_process().await?, quick_retries(1));
         let call = calls.next().await;
-        assert_eq!((call.delivery.attempt(), call.delivery.postponements()), (1, postponements));
+        assert_eq!(
+            (call.delivery.attempt(), call.delivery.postponements()),
+            (1, postponements)
+        );
         call.end_with(HandlerError::transient("too many requests").with_retry_after(HOUR));
         worker.stop().await?;
 
@@ -112,7 +142,10 @@ pub(super) async fn an_id_belongs_to_one_kind(site: Site) -> Result<(), Failed> 
     let foreign = [site.jobs.job::<Other<0>>(id), elsewhere.jobs.job::<Task>(id)];
     for job in unknown.into_iter().chain(foreign) {
         assert_eq!(job.status().await?, None);
-        assert_eq!([job.cancel().await?, job.retry().await?, job.discard().await?], [false; 3]);
+        assert_eq!(
+            [job.cancel().await?, job.retry().await?, job.discard().await?],
+            [false; 3]
+        );
     }
 
     assert_eq!(status_of(&site, id).await.state, State::Waiting);
@@ -147,10 +180,16 @@ pub(super) async fn unfinished_jobs_are_listed_in_their_order_and_counted(site: 
     assert_eq!(list(&site, State::Scheduled, 2).await, [in_1_hour, in_2_hours]);
 
     let scheduled = status_of(&site, in_1_hour).await;
-    assert_eq!((scheduled.state, scheduled.due_at), (State::Scheduled, scheduled.pushed_at + HOUR));
+    assert_eq!(
+        (scheduled.state, scheduled.due_at),
+        (State::Scheduled, scheduled.pushed_at + HOUR)
+    );
 
     let counts = site.jobs.counts::<Task>().await?;
-    assert_eq!([counts.scheduled, counts.waiting, counts.running, counts.dead], [3, 7, 2, 0]);
+    assert_eq!(
+        [counts.scheduled, counts.waiting, counts.running, counts.dead],
+        [3, 7, 2, 0]
+    );
 
     drop((held, calls));
     site.until_counts_are([3, 0, 0]).await;
@@ -163,7 +202,11 @@ pub(super) async fn ended_jobs_are_listed_with_the_latest_first(site: Site) -> R
     let worker = calls.start_worker(&site.jobs, Options::new());
 
     for state in [State::Done, State::Dead, State::Cancelled] {
-        let delay = if state == State::Cancelled { HOUR } else { Default::default() };
+        let delay = if state == State::Cancelled {
+            HOUR
+        } else {
+            Default::default()
+        };
         let ids = site.jobs.push_all(&tasks(0..3)).after(delay).await?;
         let mut held = [None, None, None];
         while state != State::Cancelled && held.iter().any(Option::is_none) {

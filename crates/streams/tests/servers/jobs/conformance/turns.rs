@@ -62,7 +62,10 @@ pub(super) async fn tenants_take_turns_and_jobs_without_one_get_every_second_sta
     site: Site,
 ) -> Result<(), Failed> {
     for (first, tenant) in [(100, "a"), (200, "b"), (300, "c")] {
-        site.jobs.push_all(&tasks(first..first + 40)).fair_by(tenant).await?;
+        site.jobs
+            .push_all(&tasks(first..first + 40))
+            .fair_by(tenant)
+            .await?;
     }
     site.jobs.push_all(&tasks(0..100)).await?;
 
@@ -73,7 +76,10 @@ pub(super) async fn tenants_take_turns_and_jobs_without_one_get_every_second_sta
     // A job that is claimed ahead and given back can shift the turns a little.
     for (tenant, share) in (0..).zip([60, 20, 20, 20]) {
         let own: Vec<_> = numbers.iter().filter(|number| *number / 100 == tenant).collect();
-        assert!(own.len().abs_diff(share) <= share / 5 && own.is_sorted(), "{numbers:?}");
+        assert!(
+            own.len().abs_diff(share) <= share / 5 && own.is_sorted(),
+            "{numbers:?}"
+        );
     }
     worker.stop().await
 }
@@ -83,7 +89,9 @@ pub(super) async fn retries_do_not_hold_up_new_jobs(site: Site) -> Result<(), Fa
     let mut ids = jobs.push_all(&tasks(100..150)).await?;
     ids.extend(jobs.push_all(&tasks(150..200)).fair_by("acme").await?);
 
-    let failing = jobs.worker().on_with(slow_retries(2), async |_: Task, _| Err("down".into()));
+    let failing = jobs
+        .worker()
+        .on_with(slow_retries(2), async |_: Task, _| Err("down".into()));
     let failing = Running::start(failing);
     until("all jobs have failed", async || {
         let waiting = jobs.list::<Task>(State::Waiting, 100).await.unwrap();

@@ -19,7 +19,12 @@ pub(super) async fn any_free_worker_takes_the_next_job(site: Site) -> Result<(),
     let long = [calls.expect(100).await, calls.expect(100).await];
     for number in 0..12 {
         let push = site.jobs.push(&Task(number));
-        if number % 2 == 0 { push } else { push.ordered_by(number.to_string()) }.await?;
+        if number % 2 == 0 {
+            push
+        } else {
+            push.ordered_by(number.to_string())
+        }
+        .await?;
         calls.expect(number).await.succeed();
     }
 
@@ -68,7 +73,10 @@ pub(super) async fn an_interrupted_attempt_is_no_failure(site: Site) -> Result<(
     for attempt in [1, 2, 2] {
         let worker = calls.start_worker(&site.jobs, quick_retries(2).drain(MILLI));
         let call = calls.expect(1).await;
-        assert_eq!((call.delivery.attempt(), call.delivery.is_last_attempt()), (attempt, false));
+        assert_eq!(
+            (call.delivery.attempt(), call.delivery.is_last_attempt()),
+            (attempt, false)
+        );
 
         worker.stop().await?;
         until("the handler is stopped", async || call.is_stopped()).await;
@@ -78,7 +86,10 @@ pub(super) async fn an_interrupted_attempt_is_no_failure(site: Site) -> Result<(
     let worker = calls.start_worker(&site.jobs, quick_retries(2));
     for expected in [(2, false), (3, true)] {
         let call = calls.expect(1).await;
-        assert_eq!((call.delivery.attempt(), call.delivery.is_last_attempt()), expected);
+        assert_eq!(
+            (call.delivery.attempt(), call.delivery.is_last_attempt()),
+            expected
+        );
         call.fail("busy");
     }
     calls.expect(2).await.succeed();
@@ -96,7 +107,10 @@ pub(super) async fn a_timeout_is_a_failure_that_the_handler_can_see(site: Site) 
 
     let dead = until_state(&site, id, State::Dead).await;
     assert!(second.is_stopped());
-    assert!(dead.attempts == 2 && dead.error.as_ref().unwrap().contains("no answer within"), "{dead:?}");
+    assert!(
+        dead.attempts == 2 && dead.error.as_ref().unwrap().contains("no answer within"),
+        "{dead:?}"
+    );
     worker.stop().await
 }
 
@@ -123,7 +137,10 @@ pub(super) async fn a_job_that_keeps_crashing_is_dead_and_costs_the_next_one_not
     assert_eq!(calls.expect(2).await.delivery.attempt(), 1);
     let dead = status_of(&site, crashing).await;
     assert_eq!((dead.state, dead.attempts), (State::Dead, 3));
-    assert!(dead.error.as_ref().unwrap().contains("without an answer"), "{dead:?}");
+    assert!(
+        dead.error.as_ref().unwrap().contains("without an answer"),
+        "{dead:?}"
+    );
     worker.stop().await
 }
 
@@ -143,12 +160,18 @@ pub(super) async fn last_chances_run_one_at_a_time(site: Site) -> Result<(), Fai
     let worker = calls.start_worker(&site.jobs, slow_retries(2));
     for _ in 0..2 {
         let call = calls.next().await;
-        assert!(call.number != culprit.number && call.delivery.attempt() == 2, "{call:?}");
+        assert!(
+            call.number != culprit.number && call.delivery.attempt() == 2,
+            "{call:?}"
+        );
         calls.expect_no_other(&site).await;
     }
 
     site.until_counts_are([0, 0, 1]).await;
-    assert_eq!(status_of(&site, culprit.delivery.job_id()).await.state, State::Dead);
+    assert_eq!(
+        status_of(&site, culprit.delivery.job_id()).await.state,
+        State::Dead
+    );
     worker.stop().await
 }
 
@@ -181,7 +204,13 @@ pub(super) async fn idle_workers_start_jobs_in_time(site: Site) -> Result<(), Fa
         let due = now() + delay.unwrap_or(0) * MILLI;
         let push = site.jobs.push(&Task(number));
         if delay.is_some() { push.at(due) } else { push }.await?;
-        lateness.push(runs.next().await.started_at.duration_since(due).unwrap_or_default());
+        lateness.push(
+            runs.next()
+                .await
+                .started_at
+                .duration_since(due)
+                .unwrap_or_default(),
+        );
     }
     assert!(lateness.iter().all(|late| *late < SECOND / 2), "{lateness:?}");
 

@@ -66,10 +66,17 @@ impl Old {
             Storage::Disk(disk) => {
                 let sql = "INSERT INTO streams_timer VALUES (?1, ?2, ?3, ?4, ?5)";
                 let written = disk.write("push", move |connection| {
-                    timers.iter().try_for_each(|Timer { id, due, key, payload }| {
-                        let values = (&name, id.as_bytes(), due, key.as_bytes(), payload.as_bytes());
-                        connection.execute(sql, values).map(drop)
-                    })
+                    timers.iter().try_for_each(
+                        |Timer {
+                             id,
+                             due,
+                             key,
+                             payload,
+                         }| {
+                            let values = (&name, id.as_bytes(), due, key.as_bytes(), payload.as_bytes());
+                            connection.execute(sql, values).map(drop)
+                        },
+                    )
                 });
                 written.await?;
             }
@@ -93,11 +100,20 @@ impl Old {
             }
             Storage::Redis(redis) => {
                 let script = "redis.call('ZADD', KEYS[1], ARGV[1], ARGV[2]) redis.call('HSET', KEYS[2], ARGV[2], ARGV[3])";
-                let set = async |Timer { id, due, key, payload }: &Timer| {
+                let set = async |Timer {
+                                     id,
+                                     due,
+                                     key,
+                                     payload,
+                                 }: &Timer| {
                     let partition = xxh3_64(key.as_bytes()).max(1) % 16;
-                    let keys = ["", ":records"].map(|suffix| format!("{{{name}:{partition}}}:timers1{suffix}"));
+                    let keys =
+                        ["", ":records"].map(|suffix| format!("{{{name}:{partition}}}:timers1{suffix}"));
                     let arguments = (script, 2, &keys, due, id, format!("{}:{key}{payload}", key.len()));
-                    cmd("EVAL").arg(arguments).exec_async(&mut redis.connection()?).await?;
+                    cmd("EVAL")
+                        .arg(arguments)
+                        .exec_async(&mut redis.connection()?)
+                        .await?;
                     Ok::<_, Failed>(())
                 };
                 for batch in timers.chunks(100) {
@@ -105,7 +121,10 @@ impl Old {
                 }
 
                 let announcement = (format!("{name}:timers1"), "");
-                cmd("PUBLISH").arg(announcement).exec_async(&mut redis.connection()?).await?;
+                cmd("PUBLISH")
+                    .arg(announcement)
+                    .exec_async(&mut redis.connection()?)
+                    .await?;
             }
             other => panic!("{other:?} has no timers"),
         }

@@ -85,7 +85,14 @@ pub(super) async fn a_worker_that_is_cut_off_stops_its_jobs_with_keys_in_time(
 }
 
 pub(super) async fn a_plain_job_outlasts_an_outage(site: &Site, server: SocketAddr) -> Result<(), Failed> {
-    check_outage(site, server, site.jobs.push(&Task(0)).await?, LEASE, LEASE * 3 / 2).await
+    check_outage(
+        site,
+        server,
+        site.jobs.push(&Task(0)).await?,
+        LEASE,
+        LEASE * 3 / 2,
+    )
+    .await
 }
 
 pub(super) async fn a_unique_job_outlasts_an_outage_within_its_lease(
@@ -116,7 +123,10 @@ pub(super) async fn a_handler_that_blocks_the_only_thread_keeps_its_lease(
     let (stop, stopped) = oneshot::channel::<()>();
     let work = async move {
         let jobs = Jobs::open(&Backend::open(&url).await?.unchecked(), &name).await?;
-        jobs.worker().on_with(Options::new().lease(LEASE), block).run_until(stopped).await
+        jobs.worker()
+            .on_with(Options::new().lease(LEASE), block)
+            .run_until(stopped)
+            .await
     };
     let worker = spawn_blocking(|| block_on(work));
     block_in_place(|| barrier.wait());
@@ -128,7 +138,10 @@ pub(super) async fn a_handler_that_blocks_the_only_thread_keeps_its_lease(
     site.until_counts_are([0, 0, 0]).await;
 
     let status = site.jobs.job::<Task>(id).status().await?.unwrap();
-    assert_eq!((status.state, status.attempts, status.output), (State::Done, 1, Some(false.into())));
+    assert_eq!(
+        (status.state, status.attempts, status.output),
+        (State::Done, 1, Some(false.into()))
+    );
     assert_eq!(taken_over.drain().len(), 0);
     drop(stop);
     worker.await??;
@@ -156,7 +169,9 @@ pub(super) async fn a_handler_that_blocks_past_its_time_limit_loses_its_job(
     let options = Options::new().lease(LEASE).ack_timeout(SECOND);
     let blocked = Running::start(site.jobs.worker().on_with(options, block));
 
-    let cancelled_at = timeout(DEADLINE, cancelled_at.wait_for(Option::is_some)).await??.unwrap();
+    let cancelled_at = timeout(DEADLINE, cancelled_at.wait_for(Option::is_some))
+        .await??
+        .unwrap();
     assert!(cancelled_at >= pushed_at + SECOND);
 
     // The first handler still blocks.
@@ -169,8 +184,79 @@ pub(super) async fn a_handler_that_blocks_past_its_time_limit_loses_its_job(
     block_in_place(|| release.wait());
     blocked.stop().await?;
     let status = site.jobs.job::<Task>(id).status().await?.unwrap();
-    assert_eq!((status.state, status.attempts, status.error), (State::Done, 2, None));
+    assert_eq!(
+        (status.state, status.attempts, status.error),
+        (State::Done, 2, None)
+    );
     successor.stop().await
+}
+
+pub(super) async fn a_blocking_handler_that_gives_up_is_not_done(
+    site: &Site,
+    _: SocketAddr,
+) -> Result<(), Failed> {
+    let (gives_up, finishes) = (site.jobs.push(&Task(0)).await?, site.jobs.push(&Task(1)).await?);
+
+    let block = move |Task(number), delivery: Delivery| {
+        let finished_at = now() + 2 * SECOND;
+        while if number == 0 {
+            !delivery.is_cancelled()
+        } else {
+            now() < finished_at
+        } {
+            thread::park_timeout(10 * MILLI);
+        }
+        async { Ok(()) }
+    };
+    let options = Options::new()
+        .parallel(1)
+        .ack_timeout(SECOND)
+        .retry(Backoff::ONCE);
+    let worker = Running::start(site.jobs.worker().on_with(options, block));
+
+    // Work that is late, but complete, still counts.
+    let state = async |id| site.jobs.job::<Task>(id).status().await.unwrap().unwrap().state;
+    until("the second job is done", async || {
+        state(finishes).await == State::Done
+    })
+    .await;
+    assert_eq!(state(gives_up).await, State::Dead);
+    worker.stop().await
+}
+
+pub(super) async fn a_poll_that_arrives_after_the_lease_does_not_free_the_workers_own_job(
+    site: &Site,
+    server: SocketAddr,
+) -> Result<(), Failed> {
+    let (proxy, far) = behind_proxy(site, server).await?;
+    let id = site.jobs.push(&Task(0)).await?;
+
+    let (deliveries, mut delivered) = watch::channel(None);
+    let hang = move |_: Task, delivery: Delivery| {
+        deliveries.send_replace(Some(delivery));
+        pending()
+    };
+    // The next request is a poll, because the first renewal is due only after 2 s.
+    let options = Options::new()
+        .lease(8 * SECOND)
+        .idle_poll_interval(SECOND)
+        .drain(MILLI);
+    let worker = Running::start(far.worker().on_with(options, hang));
+    let delivery = delivered.wait_for(Option::is_some).await?.clone().unwrap();
+
+    proxy.delay(Direction::ToServer, HOUR);
+    until_time(now() + 9 * SECOND).await;
+    proxy.heal();
+
+    let status = async || site.jobs.job::<Task>(id).status().await.unwrap().unwrap();
+    delivery.set_output("survived")?;
+    until("the worker is back", async || {
+        status().await.output.is_some() || delivery.is_cancelled()
+    })
+    .await;
+    assert!(!delivery.is_cancelled());
+    assert_eq!(status().await.attempts, 1);
+    worker.stop().await
 }
 
 pub(super) async fn the_jobs_of_a_lost_reply_come_back_unused(
@@ -200,7 +286,10 @@ pub(super) async fn the_jobs_of_a_lost_reply_come_back_unused(
 
     for id in &ids {
         let status = site.jobs.job::<Task>(*id).status().await?.unwrap();
-        assert_eq!((status.state, status.attempts, status.error), (State::Running, 1, None));
+        assert_eq!(
+            (status.state, status.attempts, status.error),
+            (State::Running, 1, None)
+        );
     }
     release.send(true)?;
     site.until_counts_are([0, 0, 0]).await;

@@ -118,7 +118,9 @@ async fn work(url: &str) -> streams::Result<()> {
     let jobs = Jobs::open(&Backend::open(url).await?, NAME).await?;
 
     // By default, a takeover takes 10 s, and a job that was running in five kills is dead.
-    let options = Options::new().lease(LEASE).retry(Backoff::forever().first(10 * MILLI));
+    let options = Options::new()
+        .lease(LEASE)
+        .retry(Backoff::forever().first(10 * MILLI));
     jobs.worker()
         .on_with(options.clone(), async |job: Numbered, delivery: Delivery| {
             let succeeds = !job.fails_once || delivery.attempt() > 1;

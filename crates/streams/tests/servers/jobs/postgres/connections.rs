@@ -132,7 +132,11 @@ pub(super) async fn a_push_wakes_a_worker_also_after_its_listener_was_terminated
         expect(2).await;
 
         let tx = connection.transaction().await?;
-        producer.push(&Task(3)).ordered_by("bob").in_transaction(&tx).await?;
+        producer
+            .push(&Task(3))
+            .ordered_by("bob")
+            .in_transaction(&tx)
+            .await?;
         tx.commit().await?;
         expect(3).await;
 

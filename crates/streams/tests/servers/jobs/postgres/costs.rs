@@ -22,20 +22,28 @@ pub(super) async fn concurrent_pushes_share_statements(program: &str) -> Result<
     let push_all = async move {
         let push = |number: u64| match jobs.push(&Task(number)) {
             push if number.is_multiple_of(2) => push.into_future(),
-            push => push.unique((number % 1_000).to_string()).after(HOUR).into_future(),
+            push => push
+                .unique((number % 1_000).to_string())
+                .after(HOUR)
+                .into_future(),
         };
         try_join_all((0..2_000).map(push)).await
     };
     tokio::task::spawn_blocking(|| testkit::block_on(push_all)).await??;
 
-    let transactions = number(&server, "SELECT count(DISTINCT xmin::text) FROM patterns.job_rows1");
+    let transactions = number(
+        &server,
+        "SELECT count(DISTINCT xmin::text) FROM patterns.job_rows1",
+    );
     assert!(transactions < 100, "{transactions} transactions");
     assert_eq!(site.counts().await, [500, 1_000, 0]);
     Ok(())
 }
 
 /// Each push leaves a note for the workers, and one call reads at most 20,000 of them.
-pub(super) async fn no_job_is_missed_behind_many_pushes_without_a_worker(program: &str) -> Result<(), Failed> {
+pub(super) async fn no_job_is_missed_behind_many_pushes_without_a_worker(
+    program: &str,
+) -> Result<(), Failed> {
     const PUSHES: u64 = 21_000;
 
     let server = PostgresServer::start(program, &["synchronous_commit=off"], TRUST)?;
@@ -82,7 +90,10 @@ pub(super) async fn a_job_reads_no_more_beside_an_old_snapshot_and_wrong_statist
     let server = PostgresServer::start(program, &["autovacuum=off"], TRUST)?;
     let short = reads_per_job(&server, "short", 2).await?;
     let long = reads_per_job(&server, "long", 20).await?;
-    assert!(short > 1.0 && long < 2.0 * short, "{short} reads per job at first, and then {long}");
+    assert!(
+        short > 1.0 && long < 2.0 * short,
+        "{short} reads per job at first, and then {long}"
+    );
     Ok(writeln!(io::stdout(), "{short:.1} and {long:.1} reads per job")?)
 }
 
@@ -115,7 +126,9 @@ async fn reads_per_job(server: &PostgresServer, database: &str, rounds: usize) -
     // The planner believes from now on that the tables are empty, and no row version can be removed.
     let observer = connect(&url).await?.connection().await?;
     observer.batch_execute("ANALYZE").await?;
-    observer.batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1").await?;
+    observer
+        .batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
+        .await?;
 
     let mut runs = Runs::new();
     let worker = Running::start(runs.worker_with(&jobs, Options::new()));
@@ -137,8 +150,13 @@ async fn reads_per_job(server: &PostgresServer, database: &str, rounds: usize) -
 
     // A connection reports its statistics at the latest when it ends.
     drop(jobs);
-    let others = format!("SELECT count(*) FROM pg_stat_activity WHERE datname = '{database}' AND state <> 'idle in transaction'");
-    until("the connections have ended", async || number(server, &others) == 0).await;
+    let others = format!(
+        "SELECT count(*) FROM pg_stat_activity WHERE datname = '{database}' AND state <> 'idle in transaction'"
+    );
+    until("the connections have ended", async || {
+        number(server, &others) == 0
+    })
+    .await;
 
     observer.batch_execute("COMMIT").await?;
     let sql = "SELECT ((SELECT sum(idx_tup_read) FROM pg_stat_user_indexes) + sum(seq_tup_read))::float8 FROM pg_stat_user_tables";

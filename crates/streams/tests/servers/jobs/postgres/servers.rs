@@ -25,7 +25,10 @@ pub(super) async fn the_printed_migration_is_all_that_jobs_need(program: &str) -
 
     let site = Site::open(&format!("postgres://app@{}/postgres?schema=shop", server.addr())).await?;
     use_every_call(&site).await?;
-    assert_eq!(server.sql("SELECT to_regnamespace('patterns') IS NULL")?.trim(), "t");
+    assert_eq!(
+        server.sql("SELECT to_regnamespace('patterns') IS NULL")?.trim(),
+        "t"
+    );
     Ok(())
 }
 
@@ -33,7 +36,9 @@ pub(super) async fn the_migration_gives_roles_the_rights_that_they_had(program: 
     let server = PostgresServer::start(program, &[], TRUST)?;
     let url = |role: &str| format!("postgres://{role}@{}/postgres", server.addr());
     let owner = connect(&server.url()).await?.connection().await?;
-    owner.batch_execute(&PostgresStream::migration("patterns")).await?;
+    owner
+        .batch_execute(&PostgresStream::migration("patterns"))
+        .await?;
     server.sql(
         r#"CREATE ROLE "My App" LOGIN; CREATE ROLE app LOGIN IN ROLE "My App";
         CREATE ROLE producer LOGIN; CREATE ROLE stranger LOGIN;
@@ -61,7 +66,12 @@ pub(super) async fn the_migration_gives_roles_the_rights_that_they_had(program: 
         ("stranger", "SELECT FROM patterns.jobs", false),
         ("stranger", "SELECT FROM patterns.job_rows1", false),
     ] {
-        let result = connect(&url(role)).await?.connection().await?.batch_execute(sql).await;
+        let result = connect(&url(role))
+            .await?
+            .connection()
+            .await?
+            .batch_execute(sql)
+            .await;
         let code = result.err().map(|error| error.code().unwrap().code().to_owned());
         // The code is `insufficient_privilege`.
         assert_eq!(code.as_deref(), (!is_allowed).then_some("42501"), "{role}: {sql}");
@@ -90,14 +100,23 @@ pub(super) async fn the_defaults_of_a_server_weaken_nothing(program: &str) -> Re
     // No call fails to serialize, and no worker claims from an old snapshot.
     let mut runs = Runs::new();
     let options = || streams::Options::new().parallel(2).lease(HOUR);
-    let workers = [jobs, &site.other_process().await?].map(|jobs| Running::start(runs.worker_with(jobs, options())));
+    let workers =
+        [jobs, &site.other_process().await?].map(|jobs| Running::start(runs.worker_with(jobs, options())));
     let push_and_cancel = async |number: u64| {
-        jobs.push(&Task(number)).ordered_by((number % 10).to_string()).await?;
-        jobs.push(&Task(JOBS)).unique(number.to_string()).after(HOUR).await?;
+        jobs.push(&Task(number))
+            .ordered_by((number % 10).to_string())
+            .await?;
+        jobs.push(&Task(JOBS))
+            .unique(number.to_string())
+            .after(HOUR)
+            .await?;
         jobs.cancel::<Task>(&number.to_string()).await
     };
     for first in (0..JOBS).step_by(10) {
-        assert_eq!(try_join_all((first..first + 10).map(push_and_cancel)).await?, [true; 10]);
+        assert_eq!(
+            try_join_all((first..first + 10).map(push_and_cancel)).await?,
+            [true; 10]
+        );
     }
     assert!(sorted(runs.numbers(JOBS as usize).await).into_iter().eq(0..JOBS));
     try_join_all(workers.map(Running::stop)).await?;
@@ -107,7 +126,11 @@ pub(super) async fn the_defaults_of_a_server_weaken_nothing(program: &str) -> Re
     let mut state_after_crash = async |id: JobId| {
         block_in_place(|| server.restart()).unwrap();
         until("the server is back", async || jobs.health().await.is_ok()).await;
-        jobs.job::<Task>(id).status().await.unwrap().map(|status| status.state)
+        jobs.job::<Task>(id)
+            .status()
+            .await
+            .unwrap()
+            .map(|status| status.state)
     };
     let id = jobs.push(&Task(0)).await?;
     assert_eq!(state_after_crash(id).await, Some(State::Waiting));
@@ -135,7 +158,11 @@ pub(super) async fn a_clock_that_is_set_back_repeats_no_time_of_a_schedule(
     let mut run_until = async |time| loop {
         let delivery = runs.next().await.delivery;
         let due = delivery.due().unwrap();
-        assert_eq!(*ids.entry(due).or_insert(delivery.job_id()), delivery.job_id(), "{due:?}");
+        assert_eq!(
+            *ids.entry(due).or_insert(delivery.job_id()),
+            delivery.job_id(),
+            "{due:?}"
+        );
         if due >= time {
             return due;
         }

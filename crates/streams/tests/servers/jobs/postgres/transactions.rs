@@ -3,7 +3,10 @@
 use backends::__private::transaction::sqlx;
 use futures_util::future::try_join_all;
 use sqlx::Connection as _;
-use streams::{ErrorKind, jobs::{Jobs, Push, State}};
+use streams::{
+    ErrorKind,
+    jobs::{Jobs, Push, State},
+};
 use testkit::{Failed, PostgresServer};
 use tokio::time::timeout;
 
@@ -25,7 +28,12 @@ pub(super) async fn jobs_are_committed_with_their_transaction(url: &str) -> Resu
         ids = jobs.push_all(&batch).ordered_by("ann").in_tx(&mut tx).await?;
         ids.push(jobs.push(&Task(4)).in_tx(&mut tx).await?);
         ids.push(jobs.push(&Task(5)).in_tx(&mut tx).unique("bob").await?);
-        ids.extend(jobs.push_all(&[Task(6), Task(7)]).fair_by("acme").in_tx(&mut tx).await?);
+        ids.extend(
+            jobs.push_all(&[Task(6), Task(7)])
+                .fair_by("acme")
+                .in_tx(&mut tx)
+                .await?,
+        );
         assert_eq!(jobs.push_all::<Task>(&[]).in_tx(&mut tx).await?, []);
         jobs.push(&Task(0)).after(HOUR).in_tx(&mut tx).await?;
         jobs.push(&Task(0)).at(now() + HOUR).in_tx(&mut tx).await?;
@@ -51,7 +59,10 @@ pub(super) async fn jobs_are_committed_with_their_transaction(url: &str) -> Resu
         }
         numbers.push(run.number);
     }
-    assert!(numbers.iter().filter(|number| **number <= 3).is_sorted(), "{numbers:?}");
+    assert!(
+        numbers.iter().filter(|number| **number <= 3).is_sorted(),
+        "{numbers:?}"
+    );
     assert!(sorted(numbers).into_iter().eq(1..=7));
 
     let mut connection = connect(url).await?.connection().await?;
@@ -84,8 +95,15 @@ pub(super) async fn a_transaction_can_push_at_any_isolation_level(url: &str) -> 
 
         // The two transactions use the same keys, and still do not conflict.
         for tx in [&first, &second] {
-            jobs.push(&Task(0)).unique("ann").after(HOUR).in_transaction(tx).await?;
-            jobs.push_all(&[Task(2)]).ordered_by("bob").in_transaction(tx).await?;
+            jobs.push(&Task(0))
+                .unique("ann")
+                .after(HOUR)
+                .in_transaction(tx)
+                .await?;
+            jobs.push_all(&[Task(2)])
+                .ordered_by("bob")
+                .in_transaction(tx)
+                .await?;
         }
         first.commit().await?;
         second.commit().await?;
@@ -167,7 +185,10 @@ pub(super) async fn a_commit_within_a_call_of_a_worker_keeps_its_order(program: 
     late.batch_execute("SELECT pg_advisory_xact_lock(1)").await?;
     between.commit().await?;
     until("the worker is held", async || {
-        number(&server, "SELECT count(*) FROM pg_locks WHERE objid = 1 AND NOT granted") > 0
+        number(
+            &server,
+            "SELECT count(*) FROM pg_locks WHERE objid = 1 AND NOT granted",
+        ) > 0
     })
     .await;
     late.commit().await?;
@@ -205,12 +226,19 @@ pub(super) async fn an_open_transaction_with_unique_jobs_holds_up_nothing(url: &
     let pushes = try_join_all((KEYS / 2..2 * KEYS).map(|key| push(key).into_future()));
     let (cancelled, ids) = timeout(DEADLINE, async { tokio::try_join!(cancels, pushes) }).await??;
     assert!(!cancelled.contains(&false));
-    assert!(sorted(runs.numbers(ids.len()).await).into_iter().eq(KEYS / 2..2 * KEYS));
+    assert!(
+        sorted(runs.numbers(ids.len()).await)
+            .into_iter()
+            .eq(KEYS / 2..2 * KEYS)
+    );
     site.until_counts_are([0, 0, 0]).await;
 
     tx.commit().await?;
     for id in held {
-        assert_eq!(jobs.job::<Task>(id).status().await?.unwrap().state, State::Scheduled);
+        assert_eq!(
+            jobs.job::<Task>(id).status().await?.unwrap().state,
+            State::Scheduled
+        );
     }
     assert_eq!(site.counts().await, [KEYS, 0, 0]);
     worker.stop().await

@@ -31,8 +31,14 @@ pub(super) async fn the_view_shows_each_job_and_can_be_joined(url: &str) -> Resu
         (jobs.push(&Task(2)).await?, State::Waiting),
         (jobs.push(&Task(3)).ordered_by("ann").await?, State::Running),
         (jobs.push(&Task(4)).ordered_by("ann").await?, State::Waiting),
-        (jobs.push(&Task(5)).unique("bob").after(HOUR).await?, State::Cancelled),
-        (jobs.push(&Task(6)).unique("bob").after(HOUR).await?, State::Scheduled),
+        (
+            jobs.push(&Task(5)).unique("bob").after(HOUR).await?,
+            State::Cancelled,
+        ),
+        (
+            jobs.push(&Task(6)).unique("bob").after(HOUR).await?,
+            State::Scheduled,
+        ),
         (jobs.push(&Task(7)).after(HOUR).await?, State::Scheduled),
     ];
 
@@ -52,7 +58,12 @@ pub(super) async fn the_view_shows_each_job_and_can_be_joined(url: &str) -> Resu
     let sql = "SELECT j.*, j.payload::text AS payload_text, j.output::text AS output_text
         FROM unnest($1::bigint[]) WITH ORDINALITY orders (job, number) JOIN patterns.jobs j ON j.id = orders.job
         ORDER BY number";
-    let rows = connect(url).await?.connection().await?.query(sql, &[&ids]).await?;
+    let rows = connect(url)
+        .await?
+        .connection()
+        .await?
+        .query(sql, &[&ids])
+        .await?;
     assert_eq!(rows.len(), expected.len());
 
     for (row, (id, state)) in rows.iter().zip(expected) {
@@ -66,11 +77,22 @@ pub(super) async fn the_view_shows_each_job_and_can_be_joined(url: &str) -> Resu
         assert_eq!((text("state"), status.state), (Some(state.to_string()), state));
         assert_eq!(row.get::<_, i16>("priority"), i16::from(status.priority));
         assert_eq!(row.get::<_, i32>("attempts").cast_unsigned(), status.attempts);
-        assert_eq!(["key", "tenant", "error"].map(text), [status.key, status.tenant, status.error]);
-        assert_eq!(["payload_text", "output_text"].map(json), [status.payload, status.output]);
+        assert_eq!(
+            ["key", "tenant", "error"].map(text),
+            [status.key, status.tenant, status.error]
+        );
+        assert_eq!(
+            ["payload_text", "output_text"].map(json),
+            [status.payload, status.output]
+        );
         assert_eq!(
             ["pushed_at", "due_at", "started_at", "ended_at"].map(time),
-            [Some(status.pushed_at), Some(status.due_at), status.started_at, status.ended_at]
+            [
+                Some(status.pushed_at),
+                Some(status.due_at),
+                status.started_at,
+                status.ended_at
+            ]
         );
     }
     worker.stop().await
@@ -84,10 +106,18 @@ pub(super) async fn no_query_of_the_view_locks_a_job(url: &str) -> Result<(), Fa
     let later = site.jobs.push(&Task(3)).after(HOUR).await?;
 
     let mut connection = connect(url).await?.connection().await?;
-    for change in ["UPDATE patterns.jobs SET priority = 1", "DELETE FROM patterns.jobs"] {
-        let refused = connection.execute(&format!("{change} WHERE kind = $1"), &[&kind]).await;
+    for change in [
+        "UPDATE patterns.jobs SET priority = 1",
+        "DELETE FROM patterns.jobs",
+    ] {
+        let refused = connection
+            .execute(&format!("{change} WHERE kind = $1"), &[&kind])
+            .await;
         let error = refused.unwrap_err();
-        assert!(error.as_db_error().unwrap().message().contains("view"), "{error:?}");
+        assert!(
+            error.as_db_error().unwrap().message().contains("view"),
+            "{error:?}"
+        );
     }
 
     let tx = connection.transaction().await?;
@@ -113,7 +143,9 @@ pub(super) async fn a_job_that_is_no_json_does_not_fail_the_view(program: &str) 
     site.jobs.push(&Other::<0>("\0".into())).ordered_by("\0").await?;
     for bytes in ["{", r"\xff", ""] {
         let id = site.jobs.push(&Task(0)).await?;
-        server.sql(&format!("UPDATE patterns.job_rows1 SET payload = '{bytes}' WHERE id = {id}"))?;
+        server.sql(&format!(
+            "UPDATE patterns.job_rows1 SET payload = '{bytes}' WHERE id = {id}"
+        ))?;
     }
     site.jobs.push(&Task(7)).ordered_by("ann").await?;
 
