@@ -70,6 +70,10 @@ impl DiskJobs {
         disk.migrate("jobs", MIGRATIONS).await
     }
 
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "the methods would fix the lifetime of `Sql`"
+    )]
     pub(crate) async fn open(disk: &Disk, name: &str) -> Result<Self> {
         let jobs = Self(DiskStream::open(disk.clone(), name).await?);
         let stream = &jobs.0.0;

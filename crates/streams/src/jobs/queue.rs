@@ -285,7 +285,7 @@ impl Queue {
         match &result {
             Ok(_) => self.pushes.accepted(),
             Err(error) if error.kind() == ErrorKind::Overloaded => {
-                self.pushes.refused(self.origin.elapsed(), error)
+                self.pushes.refused(self.origin.elapsed(), error);
             }
             Err(_) => {}
         }

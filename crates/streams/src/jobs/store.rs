@@ -104,6 +104,10 @@ pub(crate) enum Origin {
 /// The argument of [`Store::exchange`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Exchange {
+    #[cfg_attr(
+        not(any(feature = "postgres", feature = "redis")),
+        expect(dead_code, reason = "only servers ring a certain worker")
+    )]
     pub(crate) worker: u64,
     /// A random number that marks the jobs which this call claims. A report counts only if it names their latest token.
     pub(crate) token: u64,

@@ -33,6 +33,7 @@ const PARALLEL: usize = 16;
 const ACK_TIMEOUT: Duration = Duration::from_mins(5);
 const LEASE: Duration = Duration::from_secs(10);
 
+type Tasks = JoinSet<Result<()>>;
 /// Parses a job, and calls its handler.
 type Handler = Box<dyn Fn(Delivery) -> Result<BoxFuture<'static, HandlerResult>> + Send + Sync>;
 /// A part of a worker that is ready to run. It gets the signal to stop, which is the drop of its sender.
@@ -245,7 +246,7 @@ impl Worker {
 
     /// Returns the tasks, which stop gracefully when the sender is dropped. Boxed, so that they are compiled in this crate,
     /// and not again in each caller.
-    fn start(self) -> BoxFuture<'static, Result<(JoinSet<Result<()>>, watch::Sender<()>)>> {
+    fn start(self) -> BoxFuture<'static, Result<(Tasks, watch::Sender<()>)>> {
         Box::pin(async move {
             self.mistake.map_or(Ok(()), Err)?;
 

@@ -377,7 +377,7 @@ impl Store for PostgresJobs {
         Ok(Box::new(Subscribed {
             _reserve: Reserve::of(self.postgres())?,
             listening: listen(self.postgres(), worker.to_string(), move || {
-                bells.jobs.notify_one()
+                bells.jobs.notify_one();
             })?,
         }))
     }

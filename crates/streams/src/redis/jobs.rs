@@ -267,7 +267,7 @@ impl Store for RedisJobs {
             while let Some(event) = subscription.next().await {
                 match event {
                     SubscriptionEvent::Message { channel, .. } if *channel != *own => {
-                        bells.import.notify_one()
+                        bells.import.notify_one();
                     }
                     // A ring may also have been missed before the subscription began.
                     _ => bells.jobs.notify_one(),

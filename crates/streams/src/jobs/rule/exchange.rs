@@ -240,7 +240,7 @@ impl<E> Rule<'_, E> {
 
             match lane {
                 PENDING if first.turn <= self.now && first.turn > request.horizon => {
-                    reply.needs_horizon = true
+                    reply.needs_horizon = true;
                 }
                 PENDING | DEFERRED | RUNNING if first.turn <= self.now => reply.has_more = true,
                 LAST_CHANCE if !request.takes_last_chance || has_last_chance => {}
