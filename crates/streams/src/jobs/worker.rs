@@ -142,8 +142,7 @@ impl Worker {
     /// On Kafka, all options but `keep` work as they do for a [`Consumer`].
     ///
     /// A job that was claimed for a free slot counts as started. After a crash, nobody knows whether one that was claimed
-    /// ahead had started. Its next
-    /// [attempt](Delivery::attempt) has at least the number 2, but it has used up nothing.
+    /// ahead had started. Its next [attempt](Delivery::attempt) has at least the number 2, but it has used up nothing.
     pub fn on_with<J, Fut>(
         mut self,
         options: Options,

@@ -3,7 +3,7 @@
 use std::future::pending;
 
 use streams::{
-    DeadLetters, ErrorKind, HandlerError, Memory, Options,
+    DeadLetters, ErrorKind, HandlerError, Options,
     jobs::{Schedule, State},
 };
 use testkit::Failed;
@@ -42,7 +42,8 @@ pub(super) async fn the_options_of_a_consumer_work(url: &str) -> Result<(), Fail
     let site = Site::open(url).await?;
     site.jobs.push(&Task(7)).await?;
 
-    let (dead, stream) = (Memory::new("dead"), site.stream().await?);
+    let dead = streams::open(&site.backend, &format!("{}.rejected", site.name)).await?;
+    let stream = site.stream().await?;
     let options = Options::new().dead_letters(dead.clone()).max_in_flight_per_key(2);
     let reject = async |_: Task, _| Err(HandlerError::permanent("no such user"));
     let worker = Running::start(site.jobs.worker().on_with(options, reject));
