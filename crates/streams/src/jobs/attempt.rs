@@ -79,9 +79,21 @@ impl Attempt {
         }
     }
 
-    /// Returns whether the output was set since the last call.
-    pub(super) fn take_new_output(&self) -> bool {
-        self.has_new_output.swap(false, Ordering::AcqRel)
+    pub(super) fn mark_output_new(&self) {
+        self.has_new_output.store(true, Ordering::Release);
+        if let Some(news) = &self.news
+            && !news.has_output.swap(true, Ordering::AcqRel)
+        {
+            news.arrived.notify_one();
+        }
+    }
+
+    /// Empty unless the output is new since the last call.
+    pub(super) fn take_new_output(&self) -> Bytes {
+        match self.has_new_output.swap(false, Ordering::AcqRel) {
+            true => self.output(),
+            false => Bytes::new(),
+        }
     }
 
     /// Empty if there is none.
@@ -144,7 +156,7 @@ impl Delivery {
     }
 
     fn store_output(&self, json: &Bytes) -> Result<()> {
-        let Some((attempt, Some(news))) = self.job.as_ref().map(|attempt| (attempt, &attempt.news)) else {
+        let Some(attempt) = self.job.as_ref().filter(|attempt| attempt.news.is_some()) else {
             let text = "only a job can have an output, and not on Kafka";
             return Err(Error::new(ErrorKind::Unsupported, "jobs", "set_output", text));
         };
@@ -157,10 +169,7 @@ impl Delivery {
         }
 
         *attempt.output.lock() = json.clone();
-        attempt.has_new_output.store(true, Ordering::Release);
-        if !news.has_output.swap(true, Ordering::AcqRel) {
-            news.arrived.notify_one();
-        }
+        attempt.mark_output_new();
         Ok(())
     }
 }

@@ -116,8 +116,9 @@ impl Worker {
     /// hours, and is then dead. One that cannot be parsed is retried for a quarter of an hour, without using an attempt.
     ///
     /// The handlers of a kind share one thread, or in memory and on Kafka one task. So move long computations to
-    /// `tokio::task::spawn_blocking`. A handler that blocks that thread keeps its job until its time is up, which then counts
-    /// as a crash.
+    /// `tokio::task::spawn_blocking`. A handler that blocks that thread keeps its job until its time is up. If it then sees
+    /// [`is_cancelled`](Delivery::is_cancelled) and returns, the attempt has failed. If it outlasts its lease too, that counts
+    /// as a crash. In memory and on Kafka, nothing can cancel a handler while it blocks.
     pub fn on<J, Fut>(self, handler: impl Fn(J, Delivery) -> Fut + Send + Sync + 'static) -> Self
     where
         J: Job,

@@ -80,6 +80,7 @@ impl Claimer {
                 Err(error) if error.kind() == ErrorKind::Closed => return Err(error),
                 Err(_) if desk.has_stopped() => return Ok(()),
                 Err(error) => {
+                    desk.note_failure(&request);
                     if error.retry() == Retry::Ambiguous {
                         desk.note_lost_reply(&request);
                     }

@@ -229,16 +229,17 @@ impl Desk {
         let (state, now) = (&*self.state.lock(), Instant::now());
         let mut reports = state.reports.clone();
 
-        // A poll renews early. Otherwise, if the network held it up beyond the leases, it would free the worker's own jobs.
+        // If the network holds up a request beyond the leases, it frees the worker's own jobs, unless it renews them. A
+        // partition mostly catches a poll, so those renew early.
         let interval = self.renewal_interval() / if reports.is_empty() { 5 } else { 1 };
         let is_renewal_due = state.oldest_lease.is_some_and(|oldest| oldest + interval <= now);
         if self.news.has_output.swap(false, Ordering::AcqRel) || is_renewal_due {
-            let is_reported =
-                |job: &Running| (job.attempt.take_new_output() || is_renewal_due) && !job.is_overdue;
-            let running = state.running.iter().filter(|(_, job)| is_reported(job));
-            reports.extend(
-                running.map(|(&(id, token), job)| report(id, token, Outcome::Running, job.attempt.output())),
-            );
+            for (&(id, token), job) in state.running.iter().filter(|(_, job)| !job.is_overdue) {
+                let output = job.attempt.take_new_output();
+                if is_renewal_due || !output.is_empty() {
+                    reports.push(report(id, token, Outcome::Running, output));
+                }
+            }
         }
 
         let (free, ahead) = self.wanted(state);
@@ -288,6 +289,16 @@ impl Desk {
         }
         if state.is_stopping {
             state.give_back();
+        }
+    }
+
+    /// Has the outputs of a failed request sent again.
+    pub(super) fn note_failure(&self, request: &Exchange) {
+        let state = self.state.lock();
+        for report in request.reports.iter().filter(|report| !report.output.is_empty()) {
+            if let Some(job) = state.running.get(&(report.id, report.token)) {
+                job.attempt.mark_output_new();
+            }
         }
     }
 

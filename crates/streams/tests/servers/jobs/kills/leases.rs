@@ -370,8 +370,8 @@ async fn check_outage(
 
     proxy.refuse();
     proxy.cut();
-    until_time(now() + outage).await;
     delivery.set_output("survived")?;
+    until_time(now() + outage).await;
     proxy.heal();
 
     let status = async || site.jobs.job::<Task>(id).status().await.unwrap().unwrap();
