@@ -236,7 +236,6 @@ pub(super) async fn a_poll_that_arrives_after_the_lease_does_not_free_the_worker
         deliveries.send_replace(Some(delivery));
         pending()
     };
-    // The next request is a poll, because the first renewal is due only after 2 s.
     let options = Options::new()
         .lease(8 * SECOND)
         .idle_poll_interval(SECOND)
@@ -244,14 +243,18 @@ pub(super) async fn a_poll_that_arrives_after_the_lease_does_not_free_the_worker
     let worker = Running::start(far.worker().on_with(options, hang));
     let delivery = delivered.wait_for(Option::is_some).await?.clone().unwrap();
 
+    // An output follows the requests of the worker's start. The next one is then a poll, because a renewal is due only after 2 s.
+    let status = async || site.jobs.job::<Task>(id).status().await.unwrap().unwrap();
+    delivery.set_output("started")?;
+    until("the output is stored", async || status().await.output.is_some()).await;
+
     proxy.delay(Direction::ToServer, HOUR);
     until_time(now() + 9 * SECOND).await;
     proxy.heal();
 
-    let status = async || site.jobs.job::<Task>(id).status().await.unwrap().unwrap();
     delivery.set_output("survived")?;
     until("the worker is back", async || {
-        status().await.output.is_some() || delivery.is_cancelled()
+        status().await.output == Some("survived".into()) || delivery.is_cancelled()
     })
     .await;
     assert!(!delivery.is_cancelled());
