@@ -337,4 +337,8 @@ fn add_weak<T>(list: &Mutex<Vec<Weak<T>>>, item: &Arc<T>) {
     list.push(Arc::downgrade(item));
 }
 
+fn live<T>(list: &Mutex<Vec<Weak<T>>>) -> Vec<Arc<T>> {
+    list.lock().iter().filter_map(Weak::upgrade).collect()
+}
+
 backends::impl_debug!(Queue { name, storage });

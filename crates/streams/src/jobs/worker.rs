@@ -5,7 +5,10 @@
 
 use std::{collections::BTreeMap, fmt, panic::resume_unwind, pin::pin, sync::Arc, time::Duration};
 
-use backends::{__private::quote, BoxFuture, Error, ErrorKind, HandlerResult, Result};
+use backends::{
+    __private::{Pauses, quote},
+    BoxFuture, Error, ErrorKind, HandlerResult, Result,
+};
 use bytes::Bytes;
 use tokio::{select, sync::watch, task::JoinSet};
 
@@ -32,6 +35,8 @@ use scheduler::{Repeat, Scheduler};
 const PARALLEL: usize = 16;
 const ACK_TIMEOUT: Duration = Duration::from_mins(5);
 const LEASE: Duration = Duration::from_secs(10);
+/// The pauses after failed calls to the store.
+const BACKOFF: Pauses = Pauses::new(Duration::from_millis(25), Duration::from_millis(500));
 
 type Tasks = JoinSet<Result<()>>;
 /// Parses a job, and calls its handler.

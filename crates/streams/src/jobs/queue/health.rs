@@ -1,10 +1,10 @@
 //! The counts of a kind, its gauges and its health check.
 
-use std::{sync::Weak, time::Duration};
+use std::time::Duration;
 
 use backends::{__private::excerpt, ErrorKind, Result};
 
-use super::{Engine, Queue};
+use super::{Engine, Queue, live};
 use crate::{
     SharedStream, Stream, dead,
     jobs::{
@@ -58,8 +58,7 @@ impl Queue {
         store.health().await?;
         self.pushes.check(self.origin.elapsed())?;
 
-        let desks: Vec<_> = self.desks.lock().iter().filter_map(Weak::upgrade).collect();
-        for desk in desks {
+        for desk in live(&self.desks) {
             desk.check(counts.waiting > 0)?;
         }
 
@@ -91,8 +90,7 @@ impl Queue {
             .iter()
             .any(|lane| lane.lane == RUNNING && lane.future > 0);
         let unattended = age((!is_at_work).then_some(summary.active_at));
-        let desks: Vec<_> = self.desks.lock().iter().filter_map(Weak::upgrade).collect();
-        let unused = desks
+        let unused = live(&self.desks)
             .iter()
             .map(|desk| desk.unused_for())
             .fold(unattended, Duration::max);
@@ -135,8 +133,7 @@ impl Queue {
     async fn check_stream(&self, stream: &SharedStream) -> Result<()> {
         stream.health().await?;
 
-        let consumers: Vec<_> = self.consumers.lock().iter().filter_map(Weak::upgrade).collect();
-        for consumer in consumers {
+        for consumer in live(&self.consumers) {
             match consumer.health().await {
                 Err(error) if error.kind() == ErrorKind::Closed => {}
                 health => health?,

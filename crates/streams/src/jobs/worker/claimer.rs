@@ -2,10 +2,7 @@
 
 use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
-use backends::{
-    __private::{Pauses, outage::Outage},
-    Error, ErrorKind, Result, Retry,
-};
+use backends::{__private::outage::Outage, Error, ErrorKind, Result, Retry};
 use tokio::{
     select,
     sync::{Notify, watch},
@@ -13,7 +10,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::Desk;
+use super::{BACKOFF, Desk};
 use crate::{
     jobs::{
         import::Gate,
@@ -23,7 +20,6 @@ use crate::{
     telemetry,
 };
 
-const BACKOFF: Pauses = Pauses::new(Duration::from_millis(25), Duration::from_millis(500));
 /// Jobs that become due in quick succession share an exchange.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// How long after the end of `drain` a worker still tries to send its reports.

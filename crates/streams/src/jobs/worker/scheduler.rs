@@ -6,7 +6,7 @@
 use std::{cmp::Reverse, collections::BinaryHeap, iter, sync::Arc, time::Duration};
 
 use backends::{
-    __private::{Pauses, outage::Outage, quote},
+    __private::{outage::Outage, quote},
     Error, ErrorKind, Result,
 };
 use serde_json::Value;
@@ -18,6 +18,7 @@ use tokio::{
 };
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::BACKOFF;
 use crate::{
     Record,
     jobs::{
@@ -30,7 +31,6 @@ use crate::{
     telemetry,
 };
 
-const BACKOFF: Pauses = Pauses::new(Duration::from_millis(25), Duration::from_millis(500));
 /// A pause does not follow the server's clock if that is set, or this machine is suspended.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// How often a job is parsed and written again, to see whether its JSON is always the same.
