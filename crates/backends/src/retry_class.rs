@@ -8,6 +8,10 @@ use std::{error, fmt, iter, sync::Arc, time::Duration};
 /// The maximum number of sources to follow, in case a chain contains a cycle.
 const MAX_CHAIN: usize = 64;
 
+/// How long a [`Limited`](RetryClass::Limited) call waits at most: the first time, and ever.
+const FIRST_LIMITED_PAUSE: Duration = Duration::from_secs(1);
+const MAX_LIMITED_PAUSE: Duration = Duration::from_mins(15);
+
 const MAY_SUCCEED: &str = "a retry may succeed";
 const HAS_TO_WAIT: &str = "a retry has to wait";
 const CANNOT_SUCCEED: &str = "a retry cannot succeed";
@@ -53,13 +57,18 @@ pub enum RetryClass {
     Transient,
     /// The handler is called again after this delay, without using up an attempt.
     Postponed(Duration),
-    /// Like `Postponed`, but the request was held back, for example by a circuit breaker or a rate limit.
+    /// Like `Postponed`, but the request was held back, for example by a circuit breaker.
     NotSent {
         /// How long to wait before the handler is called again.
         delay: Duration,
         /// Whether the handler may have sent other requests before this one.
         after_effect: bool,
     },
+    /// Like `NotSent` after an effect, for a denial by a rate limit that has tokens again after this delay.
+    ///
+    /// A refund, a reset or a larger plan can free tokens sooner, so the handler is called again after a shorter
+    /// [`pause`](Self::pause) if the delay is long.
+    Limited(Duration),
     /// No attempt can succeed, and this one had no effect.
     Refused,
     /// No attempt can succeed, and this one may have had an effect.
@@ -73,13 +82,27 @@ impl RetryClass {
         chain(error).find_map(Self::of_link)
     }
 
-    /// Returns the delay of `Postponed` and `NotSent`.
+    /// Returns the delay of `Postponed`, `NotSent` and `Limited`.
     #[must_use]
     pub const fn retry_after(self) -> Option<Duration> {
         match self {
-            Self::Postponed(delay) | Self::NotSent { delay, .. } => Some(delay),
+            Self::Postponed(delay) | Self::NotSent { delay, .. } | Self::Limited(delay) => Some(delay),
             Self::Transient | Self::Refused | Self::Permanent => None,
         }
+    }
+
+    /// Returns how long a consumer, a saga or a reactor postpones work that it has postponed `postponements` times before.
+    ///
+    /// That is the whole [delay](Self::retry_after), except that a `Limited` call waits for at most a second at first. This
+    /// bound doubles each time, up to 15 minutes.
+    #[must_use]
+    pub fn pause(self, postponements: u32) -> Option<Duration> {
+        let Self::Limited(delay) = self else {
+            return self.retry_after();
+        };
+
+        let bound = FIRST_LIMITED_PAUSE.saturating_mul(2_u32.saturating_pow(postponements));
+        Some(delay.min(bound).min(MAX_LIMITED_PAUSE))
     }
 
     /// Returns `true` for `Refused` and `Permanent`.
@@ -100,7 +123,7 @@ impl fmt::Display for RetryClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Transient => MAY_SUCCEED,
-            Self::Postponed(_) | Self::NotSent { .. } => HAS_TO_WAIT,
+            Self::Postponed(_) | Self::NotSent { .. } | Self::Limited(_) => HAS_TO_WAIT,
             Self::Refused | Self::Permanent => CANNOT_SUCCEED,
         })
     }
@@ -174,4 +197,40 @@ fn chain<'a>(
     error: &'a (dyn error::Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn error::Error + 'static)> {
     iter::successors(Some(error), |&error| error.source()).take(MAX_CHAIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MONTH: Duration = Duration::from_hours(30 * 24);
+
+    #[test]
+    fn a_long_denial_is_tried_again_soon_and_then_less_often() {
+        let pauses = [0, 1, 2, 9, 10, u32::MAX].map(|before| RetryClass::Limited(MONTH).pause(before));
+        assert_eq!(
+            pauses,
+            [1, 2, 4, 512, 900, 900].map(|seconds| Some(Duration::from_secs(seconds)))
+        );
+        assert_eq!(RetryClass::Limited(MONTH).retry_after(), Some(MONTH));
+    }
+
+    #[test]
+    fn a_short_denial_is_never_lengthened() {
+        let delay = Duration::from_millis(20);
+        for before in [0, 5, u32::MAX] {
+            assert_eq!(RetryClass::Limited(delay).pause(before), Some(delay));
+        }
+    }
+
+    #[test]
+    fn a_delay_that_the_handler_has_chosen_stays_whole() {
+        let not_sent = RetryClass::NotSent {
+            delay: MONTH,
+            after_effect: true,
+        };
+        assert_eq!(not_sent.pause(0), Some(MONTH));
+        assert_eq!(RetryClass::Postponed(MONTH).pause(0), Some(MONTH));
+        assert_eq!(RetryClass::Transient.pause(0), None);
+    }
 }

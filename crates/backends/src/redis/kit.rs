@@ -16,8 +16,14 @@ pub use super::{
 use super::{Keys, Redis, cluster::Redirects, connection::Server};
 use crate::{BoxFuture, Result};
 
-/// Like the check of [`Backend::choose`](crate::Backend::choose), for a pattern whose keys have a time to live. It also
-/// fails with [`Config`](crate::ErrorKind::Config) under the `volatile-*` policies, which evict such keys. Cancel safe.
+/// The check of [`Backend::choose`](crate::Backend::choose), for the constructors that take a connection. It fails with
+/// [`Config`](crate::ErrorKind::Config) if the server would lose `what`. Cancel safe.
+pub fn check_permanent_keys<'a>(redis: &'a Redis, what: &'a str) -> BoxFuture<'a, Result<()>> {
+    Box::pin(redis.check_durable(what, Keys::Permanent))
+}
+
+/// Like [`check_permanent_keys`], for a pattern whose keys have a time to live. It also fails under the `volatile-*`
+/// policies, which evict such keys. Cancel safe.
 pub fn check_expiring_keys<'a>(redis: &'a Redis, what: &'a str) -> BoxFuture<'a, Result<()>> {
     Box::pin(redis.check_durable(what, Keys::Expiring))
 }

@@ -21,10 +21,16 @@ pub use super::{
     index_sync::{prepare_synced, warn_of_commit_log},
     prepare, rows, was_applied,
 };
-use crate::{__private::compile_once, Error};
+use crate::{__private::compile_once, BoxFuture, Error};
 
 type Reply = Result<QueryResult, ExecutionError>;
 type Page = Result<(QueryResult, PagingStateResponse), ExecutionError>;
+
+/// The check of [`Backend::choose`](crate::Backend::choose), for the constructors that take a connection. It fails with
+/// [`Config`](crate::ErrorKind::Config) if the server would lose `what`. Cancel safe.
+pub fn check_durable<'a>(cql: &'a Cql, what: &'a str) -> BoxFuture<'a, crate::Result<()>> {
+    Box::pin(cql.check_durable(what))
+}
 
 /// Prepares a statement with the session's defaults, and appends a comment that names the session's keyspace.
 pub fn prepare_with_defaults(
