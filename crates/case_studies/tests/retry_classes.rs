@@ -81,7 +81,7 @@ fn a_handler_error_keeps_its_class_as_an_error() {
 #[test]
 fn an_open_circuit_and_a_denial_keep_their_delay_in_every_wrapper() {
     check(HELD_BACK, open_circuit);
-    check(HELD_BACK, || Refusal::denied(MINUTE));
+    check(RetryClass::Limited(MINUTE), || Refusal::denied(MINUTE));
     check(RetryClass::Refused, || {
         Refusal::Failed(Error::permanent("the key is too long"))
     });

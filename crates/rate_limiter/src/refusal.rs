@@ -11,8 +11,9 @@ use crate::Decision;
 /// With the feature `http`, it is an axum response: 429 for a denial.
 ///
 /// It carries its [`RetryClass`], so you can apply `?` to it in the handler of a stream, a saga or a reactor. After
-/// a denial, the handler is called again once the tokens are available, without using up an attempt. A cost that
-/// never fits is a permanent failure.
+/// a denial, the handler is called again without using up an attempt. A refund, a reset or a larger plan can free tokens
+/// early, so the handler [waits](RetryClass::pause) at most a second at first, and never more than 15 minutes at once.
+/// A cost that never fits is a permanent failure.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Refusal {
@@ -43,11 +44,7 @@ impl Refusal {
     /// Creates the refusal of tokens that are available after `delay`, for example from a [`Decision::Denied`].
     #[must_use]
     pub const fn denied(delay: Duration) -> Self {
-        // The limiter does not know what its caller has done before.
-        Self::Denied(Denied(RetryClass::NotSent {
-            delay,
-            after_effect: true,
-        }))
+        Self::Denied(Denied(RetryClass::Limited(delay)))
     }
 
     /// Returns whether you can retry the call: [`Retry::Safe`] after a denial, [`Retry::Never`] if the cost never

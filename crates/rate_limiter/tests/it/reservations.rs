@@ -138,14 +138,11 @@ fn a_refusal_keeps_its_class_in_a_handler() {
 
     let denial = limiter.try_reserve("k", 1).unwrap_err();
     assert_matches!(denial, Refusal::Denied(denied) if denied.retry_after() == delay);
-    let not_sent = RetryClass::NotSent {
-        delay,
-        after_effect: true,
-    };
+    assert_eq!(Error::from(denial.clone()).retry_after(), Some(delay));
     let outage = Error::new(ErrorKind::Unavailable, "redis", "acquire", "it is down");
 
     for (refusal, class) in [
-        (denial, not_sent),
+        (denial, RetryClass::Limited(delay)),
         (limiter.try_reserve("k", 2).unwrap_err(), RetryClass::Permanent),
         (limiter.try_reserve("k", 0).unwrap_err(), RetryClass::Refused),
         (Refusal::Failed(outage), RetryClass::Transient),
