@@ -115,7 +115,7 @@ fn nothing_is_allocated_for_a_new_key_in_a_ring_that_has_room() {
     let limiter = RateLimiter::new(store, Limit::token_bucket(quota()).unwrap());
     let info = measure(|| {
         for key in 0..KEYS {
-            black_box(limiter.try_allow(&key).unwrap());
+            black_box(limiter.try_allow::<bool>(&key).unwrap());
         }
     });
     assert_eq!(info.count_total, 0, "{info:?}");
@@ -127,7 +127,7 @@ fn what_allocates_is_seen() {
     let limiter = RateLimiter::<Memory<u64>>::in_memory(limit);
     let info = measure(|| {
         for key in 0..KEYS {
-            black_box(limiter.try_allow(&key).unwrap());
+            black_box(limiter.try_allow::<bool>(&key).unwrap());
         }
     });
     assert!(info.count_total > 0, "logs need memory");

@@ -125,7 +125,7 @@ async fn count_caches(counts: &mut Counts, backend: &Backend) -> Outcome {
 async fn count_shared_patterns(counts: &mut Counts, backend: &Backend) -> Outcome {
     let limiter = RateLimiter::open(backend, "api", "3/h").await?;
     let other_process = RateLimiter::open(backend, "api", "3/h").await?;
-    let allow = async |key: &str| limiter.allow(key).await;
+    let allow = async |key: &str| limiter.allow::<bool>(key).await;
 
     counts.count("`allow`, a new key", &allow).await?;
     counts
@@ -133,7 +133,7 @@ async fn count_shared_patterns(counts: &mut Counts, backend: &Backend) -> Outcom
         .await?;
     counts
         .count("`allow`, a key that another process used last", async |key| {
-            other_process.allow(key).await
+            other_process.allow::<bool>(key).await
         })
         .await?;
     counts.count("`allow`, a denial", &allow).await?;

@@ -112,7 +112,7 @@ async fn a_job_waits_for_the_delay_of_a_wrapped_error() {
 async fn a_job_waits_for_a_rate_limit() {
     let backend = Backend::open("memory:").await.unwrap();
     let limiter = RateLimiter::open(&backend, "api", "1/min").await.unwrap();
-    assert!(limiter.allow("provider").await.unwrap());
+    assert!(limiter.allow::<bool>("provider").await.unwrap());
 
     let denied = run_job(|| async {
         limiter.reserve("provider", 1).await?.commit();

@@ -26,6 +26,7 @@ mod readme {}
 #[doc(hidden)]
 pub mod __private;
 mod algorithm;
+mod answer;
 pub mod backend;
 mod balance;
 mod bucket;
@@ -95,6 +96,7 @@ pub use crate::redis::RedisStore;
 #[cfg(feature = "scylla")]
 pub use crate::scylla::CqlStore;
 pub use algorithm::{Algorithm, UnknownAlgorithm};
+pub use answer::Answer;
 pub use balance::Balance;
 pub use decision::Decision;
 pub use direct::Direct;

@@ -168,7 +168,7 @@ async fn single(args: &Args, limiter: &Limiter) -> Result<Figures, BoxError> {
     let limiter = Arc::clone(limiter);
     let acquire = move |index| {
         let limiter = Arc::clone(&limiter);
-        async move { limiter.allow(key(index)).await.map(drop) }
+        async move { limiter.allow::<bool>(key(index)).await.map(drop) }
     };
     timed(each * args.tasks, in_flight(args.tasks, each, acquire)).await
 }

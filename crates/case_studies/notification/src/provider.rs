@@ -298,7 +298,7 @@ impl<C: Clock> Guard for Direct<C> {
 
         // This request is denied. Unlike a peek, it lets the limiter recover if its clock was set back.
         if count == 1 && wait >= Duration::from_millis(1) {
-            self.try_allow();
+            let _ = self.try_allow();
         }
         wait.saturating_add(interval.saturating_mul(count - at_once))
     }

@@ -107,7 +107,7 @@ fn probe(run: impl AsyncFn() -> (bool, Result<()>) + 'static) -> Probe {
 async fn limiter(backend: &Backend) -> Result<Probe> {
     let limiter = rate_limiter::RateLimiter::open(backend, NAME, "1/day").await?;
     Ok(probe(async move || {
-        let decided = limiter.allow(&unique("user")).await;
+        let decided = limiter.allow::<bool>(&unique("user")).await;
         (decided.is_ok(), limiter.health().await)
     }))
 }

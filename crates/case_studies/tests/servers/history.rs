@@ -318,7 +318,7 @@ async fn leaderboard(meter: &Meter) -> Outcome {
 async fn limiter(meter: &Meter) -> Outcome {
     let limiter = rate_limiter::RateLimiter::open(&meter.backend, meter.name, "10/h").await?;
 
-    let allow = async |n: u64| Ok(limiter.allow(&n.to_string()).await.map(drop)?);
+    let allow = async |n: u64| Ok(limiter.allow::<bool>(&n.to_string()).await.map(drop)?);
     let others = async |n: u64| {
         allow(n).await?;
         limiter.reset(&n.to_string()).await?;

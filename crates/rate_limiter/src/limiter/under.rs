@@ -6,7 +6,7 @@ use backends::{Outcomes, Result};
 use clock::Clock;
 
 use crate::{
-    Balance, BatchStore, Decision, Limit, Memory, RateLimiter, Refusal, Request, Response, Store,
+    Answer, Balance, BatchStore, Decision, Limit, Memory, RateLimiter, Refusal, Request, Response, Store,
     store::Remaining, telemetry,
 };
 
@@ -54,16 +54,17 @@ impl<S: Store> Under<'_, S> {
     /// # Errors
     ///
     /// Same as [`RateLimiter::allow`].
-    pub fn allow(self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<bool>> + Send {
+    pub fn allow<A: Answer>(self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<A>> + Send {
         async move {
             let key = key.as_ref();
             let response = self.decide(key, Request::Take(1)).await?;
             if response.decision.delay().is_zero() {
-                return Ok(self.limiter.apply_shadow(response.decision).is_allowed());
+                let decision = self.limiter.apply_shadow(response.decision);
+                return Ok(A::from_bool(decision.is_allowed()));
             }
 
             self.refund(key, 1, response.at).await?;
-            Ok(self.limiter.deny_delayed(response.decision))
+            Ok(A::from_bool(self.limiter.deny_delayed(response.decision)))
         }
     }
 
@@ -237,12 +238,10 @@ impl<K, C: Clock> Under<'_, Memory<K, Limit, C>> {
     /// # Errors
     ///
     /// Same as [`RateLimiter::try_allow`].
-    pub fn try_allow<Q>(self, key: &Q) -> Result<bool>
-    where
-        K: Borrow<Q>,
-        Q: Hash + ToOwned<Owned = K> + ?Sized,
-    {
-        Ok(self.try_acquire(key, 1)?.is_allowed())
+    pub fn try_allow<A: Answer>(self, key: &(impl Hash + ToOwned<Owned = K> + ?Sized)) -> Result<A> {
+        self.limiter
+            .try_allow_under(key, self.limit.in_memory())
+            .map(A::from_bool)
     }
 
     /// Takes `cost` tokens from `key` if they are all available, and otherwise takes none. This call is

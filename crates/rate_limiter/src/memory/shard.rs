@@ -368,7 +368,7 @@ mod tests {
         // A rebuild allocates the new table before it frees the old one, so every entry moves.
         let (mut last_address, mut first_hash, mut rebuilds) = (0, None, 0);
         for key in 0..1_000 {
-            assert!(store.try_allow(&key, &log).unwrap());
+            assert!(store.try_allow::<bool>(&key, &log).unwrap());
 
             let table = &store.shards[0].locked.lock().unpacked;
             let hash = *first_hash.get_or_insert_with(|| table.iter().next().unwrap().0);

@@ -195,7 +195,12 @@ async fn a_refund_goes_to_where_the_tokens_were_taken() {
 
         let [in_store, lost] = [reserve().await, reserve().await];
         switch.is_down.store(true, Ordering::SeqCst);
-        assert!(limiter.allow("another key at the same time").await.unwrap());
+        assert!(
+            limiter
+                .allow::<bool>("another key at the same time")
+                .await
+                .unwrap()
+        );
         clock.advance(Duration::from_secs(2));
 
         let local = reserve().await;
@@ -209,7 +214,7 @@ async fn a_refund_goes_to_where_the_tokens_were_taken() {
 
         switch.is_down.store(false, Ordering::SeqCst);
         clock.advance(Duration::from_secs(2));
-        assert!(limiter.allow("probe").await.unwrap());
+        assert!(limiter.allow::<bool>("probe").await.unwrap());
 
         local.commit_part(1).await.unwrap();
         assert_eq!(remaining().await, 60 - withheld, "{on_error:?}");

@@ -22,13 +22,16 @@ fn limiter(max_keys: usize, quota: &str) -> (RateLimiter<Memory<u64, Limit, Manu
 #[test]
 fn a_flood_of_keys_resets_no_quota() {
     let (limiter, _clock) = limiter(1_000, "1/h burst 2");
-    assert!(limiter.try_allow(&0).unwrap() && limiter.try_allow(&0).unwrap());
+    assert!(limiter.try_allow::<bool>(&0).unwrap() && limiter.try_allow::<bool>(&0).unwrap());
 
     let admitted = (1..1_000_000_u64)
         .filter(|key| limiter.try_allow(key).unwrap())
         .count();
     assert_eq!(admitted, 999);
-    assert!(!limiter.try_allow(&0).unwrap(), "a key in use was forgotten");
+    assert!(
+        !limiter.try_allow::<bool>(&0).unwrap(),
+        "a key in use was forgotten"
+    );
 
     let stats = limiter.store().stats();
     assert_eq!(
@@ -41,7 +44,7 @@ fn a_flood_of_keys_resets_no_quota() {
 fn a_key_that_is_crowded_out_is_told_when_to_come_back() {
     let (limiter, clock) = limiter(10, "1/s burst 3");
     for key in 0..10 {
-        assert!(limiter.try_allow(&key).unwrap());
+        assert!(limiter.try_allow::<bool>(&key).unwrap());
         clock.advance(Duration::from_millis(10));
     }
 
@@ -51,7 +54,7 @@ fn a_key_that_is_crowded_out_is_told_when_to_come_back() {
 
     assert_eq!(retry_after, Duration::from_millis(900));
     clock.advance(retry_after);
-    assert!(limiter.try_allow(&99).unwrap());
+    assert!(limiter.try_allow::<bool>(&99).unwrap());
     assert_eq!(limiter.store().stats().evicted, 1);
 }
 
@@ -59,7 +62,7 @@ fn a_key_that_is_crowded_out_is_told_when_to_come_back() {
 fn memory_stays_within_the_bound_while_keys_come_and_go() {
     let (limiter, clock) = limiter(10_000, "1000/s burst 1");
     for key in 0..1_000_000_u64 {
-        assert!(limiter.try_allow(&key).unwrap());
+        assert!(limiter.try_allow::<bool>(&key).unwrap());
         clock.advance(Duration::from_micros(1));
     }
 
@@ -89,7 +92,10 @@ fn crowded_keys_may_share_one_quota() {
         .count();
     assert_eq!(admitted, 3);
     assert_eq!(limiter.store().stats().crowded_out, 990);
-    assert!(limiter.try_allow(&0).unwrap(), "a key in use keeps its own");
+    assert!(
+        limiter.try_allow::<bool>(&0).unwrap(),
+        "a key in use keeps its own"
+    );
 }
 
 #[test]
@@ -110,7 +116,7 @@ fn a_key_is_forgotten_only_when_that_changes_nothing() {
         }
 
         let mut waited = Duration::ZERO;
-        while !limiter.try_allow(&1).unwrap() {
+        while !limiter.try_allow::<bool>(&1).unwrap() {
             clock.advance(Duration::from_millis(10));
             waited += Duration::from_millis(10);
             assert!(waited < Duration::from_secs(5), "{algorithm}");
@@ -140,7 +146,7 @@ fn a_clock_set_back_does_not_keep_new_keys_out() {
             .unwrap();
 
         let limiter = RateLimiter::new(store, Limit::new(algorithm, "1/s".parse().unwrap()).unwrap());
-        assert!(limiter.try_allow(&1_u64).unwrap() && limiter.try_allow(&2).unwrap());
+        assert!(limiter.try_allow::<bool>(&1_u64).unwrap() && limiter.try_allow::<bool>(&2).unwrap());
         clock.set(clock::Time::ZERO + Duration::from_hours(1));
 
         let wait = limiter
@@ -154,7 +160,7 @@ fn a_clock_set_back_does_not_keep_new_keys_out() {
             "{algorithm}: told to come back after {wait:?}"
         );
         clock.advance(wait);
-        assert!(limiter.try_allow(&3).unwrap(), "{algorithm}");
+        assert!(limiter.try_allow::<bool>(&3).unwrap(), "{algorithm}");
     }
 }
 
@@ -162,12 +168,12 @@ fn a_clock_set_back_does_not_keep_new_keys_out() {
 fn a_place_is_free_as_soon_as_another_quota_makes_its_key_whole() {
     let (limiter, clock) = limiter(1, "1/h burst 1");
     let quick = Limit::token_bucket("1000/s burst 1".parse().unwrap()).unwrap();
-    assert!(limiter.try_allow(&1).unwrap());
-    assert!(!limiter.try_allow(&2).unwrap());
+    assert!(limiter.try_allow::<bool>(&1).unwrap());
+    assert!(!limiter.try_allow::<bool>(&2).unwrap());
     clock.advance(Duration::from_hours(1));
     assert!(limiter.store().try_acquire(&1, &quick, 1).unwrap().is_allowed());
     clock.advance(Duration::from_millis(1));
-    assert!(limiter.try_allow(&2).unwrap());
+    assert!(limiter.try_allow::<bool>(&2).unwrap());
 }
 
 #[test]
@@ -178,9 +184,9 @@ fn a_key_is_not_forgotten_a_moment_too_early() {
     let wait = limiter.try_acquire(&2, 1).unwrap().retry_after().unwrap();
     assert_eq!(wait, Duration::from_secs(2));
     clock.advance(wait - Duration::from_micros(1));
-    assert!(!limiter.try_allow(&2).unwrap());
+    assert!(!limiter.try_allow::<bool>(&2).unwrap());
     clock.advance(Duration::from_micros(1));
-    assert!(limiter.try_allow(&2).unwrap());
+    assert!(limiter.try_allow::<bool>(&2).unwrap());
 }
 
 #[test]
@@ -191,7 +197,7 @@ fn what_never_fits_takes_no_place() {
     }
 
     assert!(limiter.try_acquire(&1, 2).unwrap().is_allowed());
-    assert!(!limiter.try_allow(&1).unwrap());
+    assert!(!limiter.try_allow::<bool>(&1).unwrap());
 
     let stats = limiter.store().stats();
     assert_eq!((stats.keys, stats.crowded_out), (1, 0));
@@ -255,12 +261,12 @@ fn a_quota_changes_for_a_key_that_is_kept_in_a_word_and_back() {
 fn a_refund_frees_a_place_immediately() {
     let (limiter, _clock) = limiter(1, "1/h");
     let reservation = limiter.try_reserve(&0, 1).unwrap();
-    assert!(!limiter.try_allow(&1).unwrap());
+    assert!(!limiter.try_allow::<bool>(&1).unwrap());
 
     // The state of this limit does not fit in a word, so its key cannot simply take over the free slot.
     let log: Limit = "1/h sliding-window-log".parse().unwrap();
-    assert!(!limiter.store().try_allow(&1, &log).unwrap());
+    assert!(!limiter.store().try_allow::<bool>(&1, &log).unwrap());
 
     drop(reservation);
-    assert!(limiter.store().try_allow(&1, &log).unwrap());
+    assert!(limiter.store().try_allow::<bool>(&1, &log).unwrap());
 }

@@ -67,7 +67,12 @@ async fn limiters_of_one_name_share_the_quota() {
     let mut allowed = Vec::new();
     for name in ["logins", "logins", "exports"] {
         let backend = backend.clone();
-        let task = async move { RateLimiter::open(&backend, name, "1/h").await?.allow("ann").await };
+        let task = async move {
+            RateLimiter::open(&backend, name, "1/h")
+                .await?
+                .allow::<bool>("ann")
+                .await
+        };
         allowed.push(tokio::spawn(task).await.unwrap().unwrap());
     }
 
@@ -84,7 +89,7 @@ fn a_plan_replaces_the_limit_of_one_call() {
     };
 
     assert_eq!(["3/h", "100/s and 3/h", "2/h", "5/h"].map(allowed), [3, 0, 0, 2]);
-    assert!(limiter.try_allow("ann").unwrap());
+    assert!(limiter.try_allow::<bool>("ann").unwrap());
 }
 
 #[test]
@@ -134,11 +139,11 @@ fn a_quota_of_a_day_or_more_has_to_name_its_algorithm() {
 async fn a_limiter_that_is_opened_in_memory_follows_the_paused_clock() {
     let backend = Backend::open("memory:").await.unwrap();
     let limiter = RateLimiter::open(&backend, "api", "1/h").await.unwrap();
-    assert!(limiter.allow("ann").await.unwrap());
+    assert!(limiter.allow::<bool>("ann").await.unwrap());
 
     for (seconds, is_allowed) in [(3_599, false), (1, true)] {
         tokio::time::advance(Duration::from_secs(seconds)).await;
-        assert_eq!(limiter.allow("ann").await.unwrap(), is_allowed);
+        assert_eq!(limiter.allow::<bool>("ann").await.unwrap(), is_allowed);
     }
 }
 

@@ -78,7 +78,7 @@ fn a_rate_above_the_resolution_of_the_clock_still_limits() {
             .unwrap();
 
         assert_eq!(response.taken, 5_000_000, "{algorithm}");
-        assert!(!limiter.try_allow("k").unwrap(), "{algorithm}");
+        assert!(!limiter.try_allow::<bool>("k").unwrap(), "{algorithm}");
     }
 }
 

@@ -376,10 +376,10 @@ async fn a_late_refund_reaches_the_other_processes() {
 async fn a_reset_ends_the_denial_of_a_lease() {
     let (_source, [leased, _], _clock) = processes(|builder| builder);
     let limiter = rate_limiter::RateLimiter::new(leased, limit("1/h"));
-    assert!(limiter.allow("k").await.unwrap() && !limiter.allow("k").await.unwrap());
+    assert!(limiter.allow::<bool>("k").await.unwrap() && !limiter.allow::<bool>("k").await.unwrap());
 
     limiter.reset("k").await.unwrap();
-    assert!(limiter.allow("k").await.unwrap() && !limiter.allow("k").await.unwrap());
+    assert!(limiter.allow::<bool>("k").await.unwrap() && !limiter.allow::<bool>("k").await.unwrap());
 }
 
 /// A source that stays open when it is closed.

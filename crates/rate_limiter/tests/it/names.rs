@@ -23,7 +23,7 @@ fn limit(algorithm: Algorithm, quota: &str) -> Limit {
 async fn allowed(limiter: &Limiter, times: u32) -> u32 {
     let mut allowed = 0;
     for _ in 0..times {
-        allowed += u32::from(limiter.allow("alice").await.unwrap());
+        allowed += u32::from(limiter.allow::<bool>("alice").await.unwrap());
     }
     allowed
 }

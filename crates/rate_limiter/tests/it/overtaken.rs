@@ -191,7 +191,7 @@ fn a_peek_and_a_refund_read_the_clock_again_too() {
                 response.decision.is_allowed() && response.at == now,
                 "{limit:?}, {behind:?} behind"
             );
-            assert!(store.try_allow(&1, &limit).unwrap());
+            assert!(store.try_allow::<bool>(&1, &limit).unwrap());
             clock.hold_up(behind);
             store.try_refund(&1, &limit, 1, now).unwrap();
             clock.hold_up(Duration::ZERO);
@@ -214,15 +214,15 @@ fn what_new_keys_share_is_not_ahead_of_them() {
         let store: Keyed = builder.build().unwrap();
 
         assert!(store.try_acquire(&1, &limit, 4).unwrap().is_allowed());
-        assert!(store.try_allow(&2, &limit).unwrap());
+        assert!(store.try_allow::<bool>(&2, &limit).unwrap());
         clock.hold_up(Duration::from_micros(1_500));
-        assert!(store.try_allow(&3, &limit).unwrap(), "{algorithm}");
+        assert!(store.try_allow::<bool>(&3, &limit).unwrap(), "{algorithm}");
         clock.hold_up(Duration::ZERO);
         assert!(
             store.try_acquire(&4, &limit, 2).unwrap().is_allowed(),
             "{algorithm}"
         );
-        assert!(!store.try_allow(&5, &limit).unwrap(), "{algorithm}");
+        assert!(!store.try_allow::<bool>(&5, &limit).unwrap(), "{algorithm}");
     }
 }
 

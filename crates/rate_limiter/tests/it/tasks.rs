@@ -16,7 +16,7 @@ fn limiter() -> RateLimiter<Arc<dyn DynStore>> {
 async fn a_limiter_over_any_store_moves_into_a_task() {
     let limiter = limiter();
     let task = tokio::spawn(async move {
-        let first = limiter.allow("a").await?;
+        let first: bool = limiter.allow("a").await?;
         limiter.refund("a", 1, 0).await?;
         let _ = limiter.peek("a", 1).await?;
         let _ = limiter.acquire_up_to("b", 9).await?;
@@ -74,7 +74,7 @@ async fn so_does_one_over_a_type_with_a_name() {
     let limiter = RateLimiter::new(store, Limit::token_bucket("1/day".parse().unwrap()).unwrap());
 
     assert!(
-        tokio::spawn(async move { limiter.allow("a").await })
+        tokio::spawn(async move { limiter.allow::<bool>("a").await })
             .await
             .unwrap()
             .unwrap()

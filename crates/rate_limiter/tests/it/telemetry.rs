@@ -28,7 +28,7 @@ fn decisions_are_counted_by_outcome() {
     let recorder = Recorder::start();
     block_on(async {
         for _ in 0..5 {
-            limiter.allow("k").await.unwrap();
+            limiter.allow::<bool>("k").await.unwrap();
         }
         let _ = limiter.acquire("k", 3).await.unwrap();
         limiter.acquire("k", 0).await.unwrap_err();
@@ -52,13 +52,13 @@ fn decisions_in_memory_are_counted_with_the_name_of_their_limit() {
     let mut limiter = RateLimiter::<Memory<String>>::in_memory(limit().named("logins"));
     let recorder = Recorder::start();
     for _ in 0..3 {
-        limiter.try_allow("k").unwrap();
+        limiter.try_allow::<bool>("k").unwrap();
     }
 
     let _ = limiter.try_acquire("k", 3).unwrap();
     // A new quota keeps the name.
     limiter.set_limit(limit());
-    limiter.try_allow("k").unwrap();
+    limiter.try_allow::<bool>("k").unwrap();
 
     let of = |outcome| {
         format!("patterns.rate_limiter.decisions backend=memory op=acquire outcome={outcome} name=logins")
@@ -210,7 +210,7 @@ mod without_the_store {
             let ask = |times| {
                 block_on(async {
                     for _ in 0..times {
-                        limiter.allow("k").await.unwrap();
+                        limiter.allow::<bool>("k").await.unwrap();
                     }
                 });
                 counts(&recorder)

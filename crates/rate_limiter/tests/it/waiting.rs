@@ -71,7 +71,7 @@ async fn a_large_cost_is_not_starved_by_small_ones() {
 #[tokio::test(start_paused = true)]
 async fn a_cancelled_request_leaves_the_queue_and_takes_nothing() {
     let limiter = limiter("1/s burst 1");
-    assert!(limiter.allow("k").await.unwrap());
+    assert!(limiter.allow::<bool>("k").await.unwrap());
 
     for _ in 0..300 {
         let gave_up = tokio::time::timeout(Duration::from_millis(1), limiter.wait("k", 1, LONG)).await;
@@ -92,7 +92,7 @@ async fn a_cancelled_request_leaves_the_queue_and_takes_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_wait_that_would_be_too_long_is_denied_at_once() {
     let limiter = limiter("1/min burst 1");
-    assert!(limiter.allow("k").await.unwrap());
+    assert!(limiter.allow::<bool>("k").await.unwrap());
 
     let start = Instant::now();
     let result = limiter.wait("k", 1, Duration::from_secs(10)).await;
@@ -104,7 +104,7 @@ async fn a_wait_that_would_be_too_long_is_denied_at_once() {
 #[tokio::test(start_paused = true)]
 async fn a_queue_that_is_too_long_is_left_in_time() {
     let limiter = limiter("1/min burst 1");
-    assert!(limiter.allow("k").await.unwrap());
+    assert!(limiter.allow::<bool>("k").await.unwrap());
 
     let first = tokio::spawn({
         let limiter = Arc::clone(&limiter);
@@ -184,7 +184,7 @@ async fn a_request_without_waiting_gets_what_the_queue_grants_now() {
     for _ in 0..3 {
         let mut allowed = 0;
         for _ in 0..20 {
-            allowed += u32::from(limiter.allow("k").await.unwrap());
+            allowed += u32::from(limiter.allow::<bool>("k").await.unwrap());
         }
         assert_eq!(allowed, 1);
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -198,7 +198,7 @@ async fn a_limiter_in_memory_waits_with_any_type_of_key() {
     let start = Instant::now();
 
     let task = tokio::spawn(async move {
-        assert!(by_text.try_allow("ann").unwrap());
+        assert!(by_text.try_allow::<bool>("ann").unwrap());
         by_text.wait("ann", 1, LONG).await.unwrap();
         by_text.wait("bob", 1, Duration::ZERO).await.unwrap();
 
@@ -217,7 +217,7 @@ async fn the_type_of_the_key_may_be_left_to_inference() {
     of_bytes.wait("ann", 1, LONG).await.unwrap();
 
     let of_text = RateLimiter::keyed("1/h").unwrap();
-    assert!(of_text.try_allow("ann").unwrap());
+    assert!(of_text.try_allow::<bool>("ann").unwrap());
     of_text.wait("bob", 1, LONG).await.unwrap();
 
     let by_default: KeyedLimiter = RateLimiter::keyed("1/h").unwrap();

@@ -71,8 +71,8 @@ async fn two_limits(text: &str) -> Result<(), Failed> {
 
         let mut allowed = 0;
         for _ in 0..20 {
-            allowed += u32::from(strict.allow("ann").await?);
-            generous.allow("ann").await?;
+            allowed += u32::from(strict.allow::<bool>("ann").await?);
+            generous.allow::<bool>("ann").await?;
         }
         assert_eq!(allowed, 5, "{other}");
 
@@ -94,8 +94,8 @@ async fn long_limits(text: &str) -> Result<(), Failed> {
 
         for error in [
             RateLimiter::open(&backend, &name, limit).await.err(),
-            hourly.under(&plan).allow("ann").await.err(),
-            on_store.allow("ann").await.err(),
+            hourly.under(&plan).allow::<bool>("ann").await.err(),
+            on_store.allow::<bool>("ann").await.err(),
         ] {
             assert_eq!(error.is_some(), is_directory, "{limit}: {error:?}");
             assert!(error.is_none_or(|error| error.to_string().contains("memory:")));

@@ -129,7 +129,7 @@ async fn a_stalled_write_grants_nothing_and_is_not_repeated(url: &str) -> Result
 
     stalls_once.store(true, SeqCst);
     let leased = RateLimiter::new(Leased::builder().build(store.clone())?, limit.clone());
-    let error = leased.allow("leased").await.err().ok_or("no error")?;
+    let error = leased.allow::<bool>("leased").await.err().ok_or("no error")?;
     assert_eq!(error.kind(), ErrorKind::Timeout);
     assert!(leased.allow("leased").await?);
 

@@ -99,7 +99,7 @@ async fn a_busy_process_is_interrupted_only_for_a_caller_that_still_waits(
     let keep_busy = async {
         let mut allowed = 1;
         while !is_done.get() {
-            allowed += u64::from(busy.allow("tenant").await?);
+            allowed += u64::from(busy.allow::<bool>("tenant").await?);
         }
         Ok::<_, Failed>(allowed)
     };
@@ -107,7 +107,7 @@ async fn a_busy_process_is_interrupted_only_for_a_caller_that_still_waits(
         // Only the statement that interrupts has this text.
         far.drop_from(Direction::ToServer, "l.at | 15");
         for _ in 0..10 {
-            let _ = timeout(Duration::from_millis(100), quiet.allow("tenant")).await;
+            let _ = timeout(Duration::from_millis(100), quiet.allow::<bool>("tenant")).await;
         }
         assert_eq!(far.traffic().dropped, 0);
 

@@ -139,10 +139,10 @@ pub(super) async fn backend_calls_fail(scrapes: &mut Scrapes) {
     let store = Unreliable(rate_limiter::Memory::builder().build().unwrap());
     let limiter = RateLimiter::new(store, "1/h".parse().unwrap());
 
-    assert!(limiter.allow("early").await.unwrap());
+    assert!(limiter.allow::<bool>("early").await.unwrap());
     scrapes.phase().await;
 
-    limiter.allow("late").await.unwrap_err();
+    limiter.allow::<bool>("late").await.unwrap_err();
     scrapes.phase().await;
 }
 
@@ -153,10 +153,10 @@ pub(super) async fn rate_limiter_store_fails(scrapes: &mut Scrapes) {
 
     // Denials are no incident.
     scrapes
-        .phase_with(async || _ = limiter.allow("early").await.unwrap())
+        .phase_with(async || _ = limiter.allow::<bool>("early").await.unwrap())
         .await;
 
-    assert!(limiter.allow("late").await.unwrap());
+    assert!(limiter.allow::<bool>("late").await.unwrap());
     scrapes.phase().await;
 }
 

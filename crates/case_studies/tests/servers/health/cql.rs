@@ -67,7 +67,7 @@ async fn keyspaces_stay_apart(urls: &[String; 2]) -> Outcome {
     let mut limiters = Vec::new();
     for url in urls {
         let limiter = RateLimiter::open(&Backend::open(url).await?, "api", "1/day").await?;
-        limiter.allow("bob").await?;
+        limiter.allow::<bool>("bob").await?;
         limiters.push(limiter);
     }
     for limiter in &limiters {

@@ -130,7 +130,7 @@ async fn health_fails_while_the_store_refuses_decisions() {
             if shape.has_layer {
                 assert_eq!(stack.respond(&limiter, None).await.status(), 201);
             } else {
-                limiter.allow("ann").await.unwrap_err();
+                limiter.allow::<bool>("ann").await.unwrap_err();
             }
             assert_eq!(limiter.health().await.unwrap_err().kind(), kind, "{shape:?}");
 

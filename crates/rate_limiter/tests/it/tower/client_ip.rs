@@ -306,7 +306,7 @@ async fn an_address_is_stored_as_text() {
             service.call(request.body(()).unwrap()).await.unwrap().status(),
             201
         );
-        assert!(!limiter.allow(key).await.unwrap(), "{key}");
+        assert!(!limiter.allow::<bool>(key).await.unwrap(), "{key}");
     }
 }
 

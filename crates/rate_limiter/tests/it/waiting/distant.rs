@@ -126,7 +126,7 @@ async fn a_caller_whose_tokens_were_taken_by_someone_else_keeps_its_place() {
 
     // The first caller has been told of a second token, which is gone before the next caller asks for it.
     sleep_until(window_end + ROUND_TRIP * 3 / 2).await;
-    assert!(limiter.allow("k").await.unwrap());
+    assert!(limiter.allow::<bool>("k").await.unwrap());
 
     let order = callers.join_all().await;
     assert!(order[..3].contains(&1), "{order:?}");
@@ -166,7 +166,7 @@ async fn a_caller_at_its_deadline_does_not_overtake_one_that_waits_for_tokens() 
 async fn callers_do_not_take_turns_if_there_is_nothing_to_wait_for() {
     let [exhausted, shadowed, closed] = [limiter("1/day"), limiter("1/day").shadow(), limiter("1/day")];
     for limiter in [&exhausted, &shadowed] {
-        assert!(limiter.allow("k").await.unwrap());
+        assert!(limiter.allow::<bool>("k").await.unwrap());
     }
     closed.close().await.unwrap();
 
@@ -190,7 +190,7 @@ async fn callers_do_not_take_turns_if_there_is_nothing_to_wait_for() {
 #[tokio::test(start_paused = true)]
 async fn a_large_batch_that_cannot_wait_does_not_crawl_through_the_queue() {
     for (limiter, round_trips) in [(limiter("1/day").shadow(), 1), (limiter("1/day"), 6)] {
-        assert!(limiter.allow("k").await.unwrap());
+        assert!(limiter.allow::<bool>("k").await.unwrap());
 
         let start = Instant::now();
         start_callers(&limiter, 2_000, LONG).await.join_all().await;

@@ -102,7 +102,7 @@ pub(crate) async fn many_decisions_are_exact_behind_a_proxy(program: &str) -> Ou
         let mut callers = JoinSet::new();
         for key in keys.clone() {
             let limiter = Arc::clone(&limiter);
-            callers.spawn(async move { limiter.allow(key).await });
+            callers.spawn(async move { limiter.allow::<bool>(key).await });
         }
 
         for result in callers.join_all().await {

@@ -19,8 +19,8 @@ pub(crate) async fn limits_on_one_server_do_not_mix(program: &str) -> Outcome {
 
     let mut sums = (0, 0);
     for _ in 0..100 {
-        sums.0 += u32::from(calls.allow("alice").await?);
-        sums.1 += u32::from(logins.allow("alice").await?);
+        sums.0 += u32::from(calls.allow::<bool>("alice").await?);
+        sums.1 += u32::from(logins.allow::<bool>("alice").await?);
     }
 
     assert_eq!(sums, (100, 5));
