@@ -67,9 +67,10 @@ pub(super) struct StepCall<'e, T, S, L> {
     pub(super) deadline: Option<u64>,
 }
 
-/// Since when a call has been postponed.
+/// How often and since when a call has been postponed.
 #[derive(Default)]
 struct Postponements {
+    count: u32,
     first: Option<Instant>,
     /// The first request that was not sent, since the step last asked for a delay itself.
     first_not_sent: Option<Instant>,
@@ -140,10 +141,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                 *value = stored_value;
             }
 
-            if let Some(delay) = class.retry_after() {
+            let postponement = class.pause(postponements.count);
+            if let Some(pause) = postponement {
                 postponements.record(class);
                 if let Some((since, limit)) = self.postponement_limit(&postponements)
-                    && since.elapsed().saturating_add(delay) > limit
+                    && since.elapsed().saturating_add(pause) > limit
                 {
                     let why = format!("postponed for more than {limit:?}: {why}");
                     return Ok(self.give_up(why, may_have_effect));
@@ -157,7 +159,11 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
             }
 
             failures.record(class);
-            let is_retried = match self.pause_after(class, call.attempt, &failures) {
+            let pause = match postponement {
+                Some(pause) => Some(pause.max(MIN_DELAY)),
+                None => self.pause_after(class, call.attempt, &failures),
+            };
+            let is_retried = match pause {
                 Some(pause) => self.wait_for_retry(pause).await,
                 None => false,
             };
@@ -165,7 +171,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
                 return Ok(self.give_up(why, may_have_effect));
             }
 
-            if class.retry_after().is_some() {
+            if postponement.is_some() {
                 call.is_repeated = true;
             } else {
                 call.attempt = call.attempt.saturating_add(1);
@@ -192,7 +198,6 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> StepCall<'_, T, S, L> {
         };
 
         match class {
-            RetryClass::Postponed(delay) | RetryClass::NotSent { delay, .. } => Some(delay.max(MIN_DELAY)),
             RetryClass::Permanent => None,
             _ if own_backoff.is_none() && !failures.are_within_default_limits() => None,
             _ => {
@@ -293,9 +298,10 @@ impl Failures {
 impl Postponements {
     fn record(&mut self, class: RetryClass) {
         let now = Instant::now();
+        self.count = self.count.saturating_add(1);
         self.first.get_or_insert(now);
         self.first_not_sent = match class {
-            RetryClass::NotSent { .. } => self.first_not_sent.or(Some(now)),
+            RetryClass::NotSent { .. } | RetryClass::Limited(_) => self.first_not_sent.or(Some(now)),
             _ => None,
         };
     }

@@ -1,15 +1,36 @@
 //! How long a saga waits for a service that is busy, and for its deadline.
 
-use std::{assert_matches, time::Duration};
+use std::{assert_matches, error, fmt, time::Duration};
 
 use saga::{
-    Backoff, Call, Engine, Error, Forward, HandlerError, HandlerResult, Memory, Saga, SagaOutcome, Step,
-    TokioClock, sub,
+    Backoff, Call, Engine, Error, Forward, HandlerError, HandlerResult, Memory, RetryClass, Saga,
+    SagaOutcome, Step, TokioClock, sub,
 };
 use tokio::time::{Instant, sleep, timeout};
 
 const MINUTE: Duration = Duration::from_mins(1);
 const HOUR: Duration = Duration::from_hours(1);
+const MONTH: Duration = Duration::from_hours(30 * 24);
+
+/// An error like that of a rate limiter.
+#[derive(Debug)]
+struct Denial(RetryClass);
+
+impl fmt::Display for Denial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the quota is used up")
+    }
+}
+
+impl error::Error for Denial {
+    fn source(&self) -> Option<&(dyn error::Error + 'static)> {
+        Some(&self.0)
+    }
+}
+
+fn denial(delay: Duration) -> HandlerError {
+    Denial(RetryClass::Limited(delay)).into()
+}
 
 fn busy() -> Error {
     Error::transient("429").with_retry_after(MINUTE)
@@ -134,4 +155,87 @@ async fn a_deadline_follows_the_paused_clock_of_tokio() {
 
     let outcome = timeout(11 * MINUTE, saga.execute(0)).await.unwrap();
     assert_matches!(outcome, Ok(SagaOutcome::Undone { .. }));
+}
+
+/// A quota that is free from a time on. Until then, a step gets `error` with the time that is left.
+struct Quota {
+    free_at: Instant,
+    error: fn(Duration) -> HandlerError,
+}
+
+async fn use_quota(_: &mut u32, quota: &Call<Quota>) -> HandlerResult {
+    match quota.free_at.saturating_duration_since(Instant::now()) {
+        Duration::ZERO => Ok(()),
+        left => Err((quota.error)(left)),
+    }
+}
+
+/// Returns the outcome, and after how many seconds it came.
+async fn run_with_quota(
+    saga: Saga<u32, Quota>,
+    free_after: Duration,
+    error: fn(Duration) -> HandlerError,
+) -> (SagaOutcome<u32>, u64) {
+    let start = Instant::now();
+    let quota = Quota {
+        free_at: start + free_after,
+        error,
+    };
+
+    let builder = Engine::builder(saga, quota, Memory::new()).clock(TokioClock::new());
+    let engine = builder.lease(HOUR).manual_recovery().build().unwrap();
+    let outcome = timeout(24 * HOUR, engine.execute("x", 0)).await.unwrap();
+    (outcome.unwrap(), start.elapsed().as_secs())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_a_monthly_quota_denies_runs_soon_after_a_refund() {
+    let step = || Saga::new([Step::new("print", use_quota)]);
+    let pivot = || Saga::new([]).pivot([Forward::new("print", use_quota)]);
+
+    // The pauses double from a second, so the first ten take 1,023 s. Each later one takes 900 s.
+    for (saga, refund, seconds) in [
+        (step(), Duration::from_millis(500), 1),
+        (step(), MINUTE, 63),
+        (step().deadline(HOUR), 10 * MINUTE, 1_023),
+        (pivot(), 10 * HOUR, 1_023 + 39 * 900),
+    ] {
+        let result = run_with_quota(saga, refund, |_| denial(MONTH)).await;
+        assert_eq!(result, (SagaOutcome::Completed(0), seconds));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_denial_that_ends_within_the_limit_is_waited_for_exactly() {
+    let saga = Saga::new([Step::new("print", use_quota)]);
+    let result = run_with_quota(saga, Duration::from_secs(290), denial).await;
+    assert_eq!(result, (SagaOutcome::Completed(0), 290));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_stays_denied_is_compensated_within_its_limit() {
+    async fn count(undone: &mut u32, _: &Call<Quota>) -> HandlerResult {
+        *undone += 1;
+        Ok(())
+    }
+    let print = || Step::new("print", use_quota).undo(count);
+
+    for (step, expected) in [(print(), 255), (print().max_postponement(MINUTE), 31)] {
+        let (outcome, seconds) = run_with_quota(Saga::new([step]), MONTH, denial).await;
+        assert_matches!(outcome, SagaOutcome::Undone { value: 1, .. });
+        assert_eq!(seconds, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delay_that_a_step_chooses_stays_whole() {
+    let errors: [fn(Duration) -> HandlerError; 2] = [
+        |_| HandlerError::transient("429").with_retry_after(10 * HOUR),
+        |_| denial(MONTH).with_retry_after(10 * HOUR),
+    ];
+
+    for error in errors {
+        let result = run_with_quota(Saga::new([Step::new("print", use_quota)]), MINUTE, error).await;
+        assert_eq!(result, (SagaOutcome::Completed(0), 36_000));
+    }
 }
