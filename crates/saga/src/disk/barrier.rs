@@ -3,6 +3,9 @@
 //! The table has a row for each step that has arrived: its response, or null once it is undone. The row
 //! is written in the transaction of the effect, and [`admit`] decides by it what to do with a call.
 //!
+//! The row is written before the effect. If the effect ends the transaction, the row is then committed or rolled back
+//! with it. Written afterwards, it would be committed by itself.
+//!
 //! Results in a transaction are nested: the outer one is that of SQLite, and the inner one that of the step.
 
 use std::sync::Arc;
@@ -31,6 +34,9 @@ const MIGRATIONS: &[&str] = &["
         PRIMARY KEY (barrier, saga, step)
     ) STRICT, WITHOUT ROWID;
     "];
+
+/// The JSON of `()`, which a step has as its response while its effect runs.
+const NO_RESPONSE: &str = "null";
 
 /// Makes a step and its compensation idempotent, for a service that stores its rows in a local directory.
 ///
@@ -90,13 +96,14 @@ impl DiskBarrier {
             }
 
             in_savepoint(connection, |connection| {
+                step.mark_acted(connection)?;
                 let json = match effect(connection)? {
                     Ok(response) => encode_response(&response),
                     Err(error) => Err(error),
                 };
 
                 if let Ok(json) = &json {
-                    step.mark_acted(connection, json)?;
+                    step.store_response(connection, json)?;
                 }
                 Ok(json)
             })
@@ -132,15 +139,11 @@ impl DiskBarrier {
                 (Admission::Repeat, _) => Ok(Ok(())),
                 (Admission::Run, Some(StepState::Acted(response))) => {
                     in_savepoint(connection, |connection| {
-                        let undone = match decode_response(&response) {
-                            Ok(response) => effect(connection, response)?,
-                            Err(error) => Err(error),
-                        };
-
-                        if undone.is_ok() {
-                            step.mark_undone(connection)?;
+                        step.mark_undone(connection)?;
+                        match decode_response(&response) {
+                            Ok(response) => effect(connection, response),
+                            Err(error) => Ok(Err(error)),
                         }
-                        Ok(undone)
                     })
                 }
                 // The step has not arrived. It is marked as undone, so that it is refused if it comes later.
@@ -200,8 +203,19 @@ impl StepKey {
             .optional()
     }
 
-    fn mark_acted(&self, connection: &Connection, response: &str) -> rusqlite::Result<()> {
-        self.write(connection, Some(response))
+    fn mark_acted(&self, connection: &Connection) -> rusqlite::Result<()> {
+        self.write(connection, Some(NO_RESPONSE))
+    }
+
+    /// Adds the response to the mark, if that still exists.
+    fn store_response(&self, connection: &Connection, response: &str) -> rusqlite::Result<()> {
+        if response == NO_RESPONSE {
+            return Ok(());
+        }
+
+        let sql = "UPDATE saga_barriers SET answer = ?4 WHERE barrier = ?1 AND saga = ?2 AND step = ?3 AND answer = ?5";
+        let values = params![&*self.barrier, self.saga, self.step, response, NO_RESPONSE];
+        connection.prepare_cached(sql)?.execute(values).map(|_| ())
     }
 
     fn mark_undone(&self, connection: &Connection) -> rusqlite::Result<()> {

@@ -75,6 +75,53 @@ mod disk {
     }
 
     #[tokio::test]
+    async fn a_step_and_its_refund_apply_once_although_their_effects_end_the_transaction() {
+        const PAY: &str = "INSERT INTO payments VALUES (500)";
+        // The last one is an ignored error after which SQLite has rolled back.
+        let endings = [
+            "COMMIT",
+            "ROLLBACK",
+            "INSERT OR ROLLBACK INTO payments VALUES (NULL)",
+        ];
+
+        for ending in endings {
+            let scratch = Scratch::new().unwrap();
+            let disk = Disk::open(scratch.path()).await.unwrap();
+            let barrier = DiskBarrier::open(disk.clone(), "bank").await.unwrap();
+            disk.migrate("bank", &["CREATE TABLE payments (cents INTEGER NOT NULL)"])
+                .await
+                .unwrap();
+            let payments = async || -> i64 {
+                let count = "SELECT count(*) FROM payments";
+                disk.read("count", |db| db.query_row(count, [], |row| row.get(0)))
+                    .await
+                    .unwrap()
+            };
+
+            let careless = barrier.act(KEY, move |db| {
+                db.execute_batch(PAY)?;
+                let _ = db.execute_batch(ending);
+                Ok(Ok(7))
+            });
+            careless.await.unwrap_err();
+            let repeated = barrier.act(KEY, |db| db.execute_batch(PAY).map(|()| Ok(7))).await;
+            assert_eq!((repeated.unwrap(), payments().await), (7, 1), "{ending}");
+
+            let careless = barrier.undo(KEY, move |db, _: i32| {
+                db.execute_batch(PAY)?;
+                let _ = db.execute_batch(ending);
+                Ok(Ok(()))
+            });
+            careless.await.unwrap_err();
+            barrier
+                .undo(KEY, |db, _: i32| db.execute_batch(PAY).map(Ok))
+                .await
+                .unwrap();
+            assert_eq!(payments().await, 2, "{ending}");
+        }
+    }
+
+    #[tokio::test]
     async fn an_unreadable_response_and_a_closed_disk_are_no_refusals() {
         let scratch = Scratch::new().unwrap();
         let disk = Disk::open(scratch.path()).await.unwrap();

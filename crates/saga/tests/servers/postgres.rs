@@ -24,6 +24,7 @@ use testkit::{Backend, Direction, Failed, FaultProxy, PostgresServer, Test, Tria
 use tokio::task::JoinSet;
 
 mod batches;
+mod endings;
 #[cfg(feature = "sqlx-0_9")]
 mod sqlx;
 
@@ -43,6 +44,7 @@ pub(crate) fn trials() -> Trials {
         a_repeated_step_that_fails_is_no_refusal,
         an_effect_fails_if_its_transaction_cannot_commit,
         an_effect_that_commits_by_itself_fails_but_keeps_its_response,
+        endings::a_step_and_its_refund_apply_once_however_their_effects_end,
     ];
     let on_one_thread = tests![|test, url| testkit::block_on(test(url))?;
         batches::concurrent_writes_share_a_transaction,
@@ -321,8 +323,14 @@ async fn a_connection_that_ends_inside_a_barrier_is_no_refusal(url: &str) -> Res
     bank.drop_schema().await
 }
 
-/// Statements after which `commit` returns `Ok`, but stores nothing.
-const ENDS_OF_A_TRANSACTION: [&str; 2] = ["SELECT 1 / 0", "ROLLBACK"];
+/// Statements after which `commit` returns `Ok`, but does not store the barrier's record.
+const ENDS_OF_A_TRANSACTION: [&str; 4] = [
+    "SELECT 1 / 0",
+    "ROLLBACK",
+    "ROLLBACK AND CHAIN",
+    // The next transaction writes, but lacks the barrier's record.
+    "ROLLBACK AND CHAIN; CREATE TEMPORARY TABLE written () ON COMMIT DROP",
+];
 
 async fn an_effect_fails_if_its_transaction_cannot_commit(url: &str) -> Result<(), Failed> {
     let bank = Bank::open(url, &schema()).await?;

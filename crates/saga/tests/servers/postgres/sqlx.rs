@@ -2,10 +2,14 @@
 
 use backends::__private::transaction::sqlx;
 use saga::{HandlerResult, Key, PostgresBarrier, RetryClass};
-use sqlx::{PgPool, postgres::PgPoolOptions};
+use sqlx::{AssertSqlSafe, PgPool, postgres::PgPoolOptions};
 use testkit::{Backend, Failed, PostgresServer, Test, Trials, block_on_cores, tests, with_postgres_user};
 
-use super::{Bank, CHARGE, ENDS_OF_A_TRANSACTION, schema};
+use super::{
+    Bank, CHARGE, ENDS_OF_A_TRANSACTION,
+    endings::{Driver, check_effects},
+    schema,
+};
 
 /// A bank uses `sqlx` if its URL has this option. That also reaches the services that a test starts.
 const OPTION: &str = "application_name=sqlx";
@@ -14,6 +18,7 @@ pub(super) fn add_trials(mut trials: Trials) -> Trials {
     let shared = tests![|test, url| block_on_cores(test(url))?;
         an_effect_commits_once_with_its_mark,
         an_effect_fails_if_its_transaction_cannot_commit,
+        a_step_and_its_refund_apply_once_however_their_effects_end,
     ];
     let kills = tests![|test, program| block_on_cores(test(program))?;
         sagas_survive_kills_of_services_and_of_the_server,
@@ -101,6 +106,48 @@ async fn an_effect_fails_if_its_transaction_cannot_commit(url: &str) -> Result<(
     bank.refund(CHARGE).await.unwrap();
     assert_eq!(bank.payments().await?, (0, 0));
     bank.drop_schema().await
+}
+
+async fn a_step_and_its_refund_apply_once_however_their_effects_end(url: &str) -> Result<(), Failed> {
+    let pool = PgPoolOptions::new().connect_lazy(&with_postgres_user(url))?;
+    check_effects(url, &pool).await
+}
+
+impl Driver for PgPool {
+    async fn call(
+        &self,
+        bank: &Bank,
+        key: Key<'_>,
+        sql: String,
+        response: Option<i32>,
+    ) -> HandlerResult<Option<i32>> {
+        let mut tx = self.begin().await?;
+        let statements = sqlx::raw_sql(AssertSqlSafe(sql));
+
+        let result = if key.is_undo {
+            let undone = bank
+                .barrier
+                .undo_tx(&mut tx, key, |tx, stored: Option<i32>| async move {
+                    assert_eq!(stored, response);
+                    statements.execute(&mut **tx).await?;
+                    Ok(tx)
+                });
+            undone.await.map(|()| response)
+        } else {
+            let acted = bank.barrier.act_tx(&mut tx, key, |tx| async move {
+                statements.execute(&mut **tx).await?;
+                Ok((tx, response))
+            });
+            acted.await
+        };
+
+        if result.is_ok() {
+            tx.commit().await?;
+        } else {
+            tx.rollback().await?;
+        }
+        result
+    }
 }
 
 async fn sagas_survive_kills_of_services_and_of_the_server(program: &str) -> Result<(), Failed> {
