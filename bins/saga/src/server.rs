@@ -95,18 +95,18 @@ fn open(target: &Target, name: &str) -> anyhow::Result<OpenLog> {
     }
 
     Ok(match target.storage().clone() {
-        Storage::Redis(redis) => opened!(RedisLog::open(redis, name)?),
+        Storage::Redis(redis) => opened!(target.block_on(RedisLog::open(redis, name))?),
         #[cfg(feature = "kafka")]
         Storage::Kafka(kafka) => opened!(target.block_on(saga::KafkaLog::open(kafka, name))?),
         #[cfg(feature = "scylla")]
-        Storage::Cql(cql) => opened!(saga::CqlLog::open(cql, name)?),
+        Storage::Cql(cql) => opened!(target.block_on(saga::CqlLog::open(cql, name))?),
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => opened!(saga::PostgresLog::open(postgres, name)?),
         _ => return Err(target.not_built_in()),
     })
 }
 
-/// Removes sagas that have ended, as the engines of services do. Millions of them would fill the memory
+/// Removes sagas that have ended, as an engine with a retention does. Millions of them would fill the memory
 /// of the server.
 async fn forget_ended_sagas(log: Log) {
     const BATCH: usize = 1_000;
@@ -135,10 +135,10 @@ pub(crate) fn open_existing(target: &Target, name: &str) -> anyhow::Result<Log> 
             Storage::Disk(_) => target.block_on(saga::open(target.backend(), name))?,
             _ => open(target, name)?.log,
         };
-        if !target
-            .block_on(SagaLog::list(&log, ListFilter::All, None, 1))?
-            .is_empty()
-        {
+
+        // On CQL, the name has to suffice, because the first page of all sagas takes a request for every 1,000 of them.
+        let first_page = || target.block_on(SagaLog::list(&log, ListFilter::All, None, 1));
+        if target.storage().name() == "scylla" || !first_page()?.is_empty() {
             return Ok(log);
         }
     }

@@ -12,5 +12,5 @@
 #[doc(inline)]
 pub use crate::{
     barrier::{Admission, Mark, admit},
-    store::{Append, BoxFuture, Capability, Lease, Stored},
+    store::{Append, BoxFuture, Capability, DefaultRetention, Lease, Stored},
 };

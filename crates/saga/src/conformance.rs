@@ -21,6 +21,7 @@ mod lists;
 mod owners;
 mod records;
 mod releases;
+mod retention;
 mod scenario;
 mod starts;
 
@@ -44,6 +45,7 @@ pub fn cases() -> Vec<Case> {
         owners::cases(),
         lists::cases(),
         releases::cases(),
+        retention::cases(),
         starts::cases(),
         interrupts::cases(),
     ]

@@ -103,9 +103,18 @@ impl DiskLog {
     ///
     /// Returns the same errors as [`open`](Self::open).
     pub async fn names(disk: &Disk) -> Result<Vec<String>> {
+        // `DISTINCT` would read every saga. This jumps through the index from one log to the next.
+        const NAMES: &str = "
+            WITH RECURSIVE logs(name) AS (
+                SELECT min(log) FROM saga_heads
+                UNION ALL
+                SELECT (SELECT min(log) FROM saga_heads WHERE log > name) FROM logs WHERE name IS NOT NULL
+            )
+            SELECT name FROM logs WHERE name IS NOT NULL ORDER BY name";
+
         disk.migrate("saga", MIGRATIONS).await?;
         disk.read("names", |connection| {
-            let mut names = connection.prepare_cached("SELECT DISTINCT log FROM saga_heads ORDER BY log")?;
+            let mut names = connection.prepare_cached(NAMES)?;
             names.query_map([], |row| row.get(0))?.collect()
         })
         .await

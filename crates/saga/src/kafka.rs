@@ -69,7 +69,7 @@ use tokio::time::Instant;
 
 use crate::{
     Head, ListFilter, SagaId, SagaLog,
-    backend::{Append, Capability, Lease, Stored},
+    backend::{Append, Capability, DefaultRetention, Lease, Stored},
     store::taken_over_error,
 };
 
@@ -103,7 +103,8 @@ const FORGET_BATCH: usize = 1_000;
 /// A saga log on Apache Kafka, shared by all processes that connect to it. Clones share the log.
 ///
 /// Every process keeps all sagas in memory, including finished ones, until they are
-/// [forgotten](SagaLog::forget). Each saga takes about 300 bytes, plus up to twice the size of its records.
+/// [forgotten](SagaLog::forget). Each saga takes about 300 bytes, plus up to twice the size of its records. So an
+/// engine needs a [`retention`](crate::EngineBuilder::retention).
 ///
 /// ```no_run
 /// # async fn f() -> saga::Result<()> {
@@ -237,7 +238,10 @@ impl KafkaLog {
 
 impl SagaLog for KafkaLog {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND).durable().shared()
+        Capability::new(BACKEND)
+            .durable()
+            .shared()
+            .default_retention(DefaultRetention::MustBeChosen)
     }
 
     /// Returns [`Invalid`](crate::ErrorKind::Invalid) for a record of more than 1,100,000 bytes.

@@ -11,6 +11,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use backends::Result;
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 
 use crate::{
     Head, ListFilter, Phase, SagaId, SagaLog,
-    backend::{Append, Capability, Lease, Stored},
+    backend::{Append, Capability, DefaultRetention, Lease, Stored},
     store::{closed_error, taken_over_error},
 };
 
@@ -29,10 +30,12 @@ pub(crate) use stored_saga::StoredSaga;
 
 const BACKEND: &str = "memory";
 const SHARDS: usize = 64;
+const WEEK: Duration = Duration::from_hours(7 * 24);
 
 /// An in-memory log, for tests and for sagas that do not need to survive a restart.
 ///
-/// Clones share the log. By default, it keeps the last 100,000 finished sagas.
+/// Clones share the log. By default, it keeps the last 100,000 finished sagas, and an engine without a
+/// [`retention`](crate::EngineBuilder::retention) removes them after a week.
 ///
 /// ```
 /// # use saga::{Call, Engine, HandlerResult, Memory, Saga, Step};
@@ -124,7 +127,7 @@ impl Shard {
 
 impl SagaLog for Memory {
     fn capability(&self) -> Capability {
-        Capability::new(BACKEND)
+        Capability::new(BACKEND).default_retention(DefaultRetention::Limited(WEEK))
     }
 
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {

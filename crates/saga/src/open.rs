@@ -22,6 +22,8 @@ use crate::{DynSagaLog, Memory};
 /// You get the same log that `DiskLog::open`, `RedisLog::open` and so on would open under this name. If the
 /// backend does not allow the name, a valid [substitute](Name::or_substitute) is derived from it.
 ///
+/// On Redis and Kafka, the engine needs a [`retention`](crate::EngineBuilder::retention).
+///
 /// ```
 /// use saga::{Engine, HandlerResult, Saga, SagaOutcome, Step};
 ///
@@ -32,7 +34,7 @@ use crate::{DynSagaLog, Memory};
 ///     Ok(())
 /// }
 ///
-/// // Or "./data", "redis://10.0.0.1", ..
+/// // Or "./data", "postgres://10.0.0.1/shop", ..
 /// let backend = backends::Backend::open("memory:").await?;
 /// let log = saga::open(&backend, "greetings").await?;
 /// let engine = Engine::new(Saga::new([Step::new("greet", greet)]), (), log)?;
@@ -93,13 +95,16 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSag
         #[cfg(feature = "disk")]
         Storage::Disk(disk) => Arc::new(DiskLog::open(disk.clone(), name.as_str()).await?),
         #[cfg(feature = "redis")]
-        Storage::Redis(redis) => Arc::new(RedisLog::open(redis.clone(), &name.portable())?),
+        Storage::Redis(redis) => Arc::new(RedisLog::on_checked_server(
+            redis.clone().into(),
+            &name.portable(),
+        )?),
         #[cfg(feature = "kafka")]
         Storage::Kafka(kafka) => {
             Arc::new(KafkaLog::open(kafka.clone(), &name.portable_without_colons()).await?)
         }
         #[cfg(feature = "scylla")]
-        Storage::Cql(cql) => Arc::new(CqlLog::open(cql.clone(), &name.portable())?),
+        Storage::Cql(cql) => Arc::new(CqlLog::on_checked_server(cql.clone(), &name.portable())?),
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => Arc::new(PostgresLog::open(postgres.clone(), &name.portable())?),
         other => return Err(other.not_compiled("saga")),

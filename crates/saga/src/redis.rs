@@ -24,7 +24,7 @@ use ::redis::Value;
 use backends::{
     __private::{
         excerpt,
-        redis::{Script, run_each},
+        redis::{Script, check_permanent_keys, run_each},
     },
     Error, ErrorKind, Redis, Result,
     text::check_name,
@@ -33,7 +33,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     Head, ListFilter, SagaId, SagaLog,
-    backend::{Append, Capability, Lease, Stored},
+    backend::{Append, Capability, DefaultRetention, Lease, Stored},
     store::{closed_error, taken_over_error},
 };
 
@@ -54,13 +54,15 @@ const FORGET_BATCH: usize = 100;
 
 /// A saga log on Redis or Valkey, shared by all processes that connect to it. Clones share the log.
 ///
+/// The server holds all sagas in memory, so an engine needs a [`retention`](crate::EngineBuilder::retention).
+///
 /// Whether acknowledged records survive a crash or a failover depends on the server's settings, which
 /// `docs/durability.md` describes.
 ///
 /// ```no_run
 /// # async fn f() -> saga::Result<()> {
 /// let config = backends::Config::parse("redis://127.0.0.1")?;
-/// let log = saga::RedisLog::open(backends::Redis::connect(&config).await?, "orders")?;
+/// let log = saga::RedisLog::open(backends::Redis::connect(&config).await?, "orders").await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -86,15 +88,24 @@ struct Scripts {
 }
 
 impl RedisLog {
-    /// Opens the log `name`. Use a separate log for each kind of saga. This sends no request, so it works while
-    /// the server is down.
+    /// Opens the log `name`. Use a separate log for each kind of saga.
+    ///
+    /// This checks the server's settings, like [`open`](crate::open()). It also works while the server is down, at the
+    /// latest after the request timeout. Cancel safe.
     ///
     /// # Errors
     ///
     /// Returns [`Invalid`](crate::ErrorKind::Invalid) if the name is empty, is longer than 200 bytes, or
-    /// contains anything but letters, digits, dots, dashes, colons and underscores.
-    pub fn open(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
-        let redis = redis.into();
+    /// contains anything but letters, digits, dots, dashes, colons and underscores. Returns
+    /// [`Config`](crate::ErrorKind::Config) if the server's settings [lose acknowledged writes](crate::Backend::choose).
+    pub async fn open(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
+        let log = Self::on_checked_server(redis.into(), name)?;
+        check_permanent_keys(&log.0.redis, "sagas").await?;
+        Ok(log)
+    }
+
+    /// Like `open`, for a caller that checks the server itself.
+    pub(crate) fn on_checked_server(redis: Arc<Redis>, name: &str) -> Result<Self> {
         check_name("a log", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, redis.backend(), "open", text))?;
 
@@ -277,7 +288,10 @@ fn split_evenly(sagas: usize, partitions: usize) -> Vec<usize> {
 
 impl SagaLog for RedisLog {
     fn capability(&self) -> Capability {
-        Capability::new(self.0.backend()).durable().shared()
+        Capability::new(self.0.backend())
+            .durable()
+            .shared()
+            .default_retention(DefaultRetention::MustBeChosen)
     }
 
     async fn begin(&self, saga: &SagaId, lease: &Lease, record: &[u8], at: u64) -> Result<bool> {

@@ -3,7 +3,7 @@
 //! A log stores a list of opaque records for each saga, and a [`Head`] with its phase and owner. The
 //! *epoch* is a fencing token: it grows with each new owner, and appends of earlier epochs are rejected.
 
-use std::{fmt, pin::Pin, sync::Arc};
+use std::{fmt, pin::Pin, sync::Arc, time::Duration};
 
 use backends::{__private::excerpt, Error, ErrorKind, Result, Retry};
 
@@ -26,6 +26,7 @@ backends::contract! {
     /// - A call about a single saga should take one round trip.
     /// - All numbers are integers below 2^53. Times are microseconds since the Unix epoch. The log does not
     ///   read a clock.
+    /// - A durable log removes a saga only in [`forget`](Self::forget), and never by a time to live.
     /// - Logs with different names on the same backend are independent.
     ///
     /// Test your implementation with the cases in `saga::conformance` (feature `conformance`).
@@ -270,7 +271,22 @@ backends::capability! {
         pub durable: bool = false,
         /// Whether other processes see the same sagas.
         pub shared: bool = false,
+        /// How long finished sagas are kept if the user does not say.
+        pub default_retention: DefaultRetention = DefaultRetention::Forever,
     }
+}
+
+/// What an engine without a [`retention`](crate::EngineBuilder::retention) does with the finished sagas of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DefaultRetention {
+    /// It keeps them. This suits a log whose finished sagas take only disk space.
+    Forever,
+    /// It removes them after this time. Only a log that is not [durable](Capability::durable) may choose this.
+    Limited(Duration),
+    /// It fails to build. This suits a durable log that holds all its sagas in memory, where keeping them leaks, and
+    /// removing them lets their ids run again.
+    MustBeChosen,
 }
 
 #[cfg(any(

@@ -10,7 +10,7 @@ use testkit::{Backend, Setup, Suite, Trials};
 
 #[cfg(feature = "scylla")]
 testkit::keyspace!("sagas", |cql| {
-    saga::SagaLog::health(&saga::CqlLog::open(cql, "first")?).await?;
+    saga::SagaLog::health(&saga::CqlLog::open(cql, "first").await?).await?;
 });
 
 fn main() -> ExitCode {
@@ -100,7 +100,7 @@ fn redis() -> Setup<Case> {
     Setup::asynchronous(async |case: &Case, url: &str| {
         let config = Config::parse(url)?;
         let name = testkit::unique("saga");
-        let open = async |name: &str| RedisLog::open(Redis::connect(&config).await?, name);
+        let open = async |name: &str| RedisLog::open(Redis::connect(&config).await?, name).await;
         let log = open(&name).await?;
         let other = open(&name).await?;
         let apart = open(&format!("{name}.apart")).await?;
@@ -164,7 +164,7 @@ fn cql(is_synced: bool) -> Setup<Case> {
         let open = async |name: &str| {
             let options = if is_synced { "?sync_index=true" } else { "" };
             let cql = keyspace::connect(&format!("{url}{options}")).await?;
-            Ok::<_, testkit::Failed>(CqlLog::open(cql, name)?)
+            Ok::<_, testkit::Failed>(CqlLog::open(cql, name).await?)
         };
 
         let log = open(&name).await?;

@@ -235,6 +235,7 @@ impl Workload {
         ]);
         let log = saga::open(backend, self.0).await?;
         let engine = Engine::builder(saga, self, log.clone())
+            .retention(Duration::MAX)
             .drain(3 * SECOND)
             .build()?;
 

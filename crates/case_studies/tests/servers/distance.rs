@@ -204,7 +204,7 @@ async fn processes_share_a_busy_limiter_key_in_time(link: &Link) -> Outcome {
     try_join_all([0, 1].repeat(4).into_iter().map(&keep_busy)).await?;
 
     let mut total: usize = allowed.lock().unwrap().iter().sum();
-    let rest = try_join_all((0..QUOTA).map(|call| limiters[call % 2].allow("tenant"))).await?;
+    let rest = try_join_all((0..QUOTA).map(|call| limiters[call % 2].allow::<bool>("tenant"))).await?;
     total += rest.into_iter().filter(|is_allowed| *is_allowed).count();
     assert_eq!(total, QUOTA);
     Ok(())
@@ -219,11 +219,9 @@ async fn abandoned_sagas_are_recovered_once_in_time(link: &Link) -> Outcome {
         Ok(())
     }
     async fn open(backend: Backend, seen: Seen) -> Result<Engine<u64, Seen, Arc<dyn DynSagaLog>>> {
-        Engine::new(
-            Saga::new([Step::new("ship", ship)]),
-            seen,
-            saga::open(&backend, NAME).await?,
-        )
+        let log = saga::open(&backend, NAME).await?;
+        let builder = Engine::builder(Saga::new([Step::new("ship", ship)]), seen, log);
+        builder.retention(Duration::MAX).build()
     }
 
     // The end of this runtime stands for a crash.

@@ -197,7 +197,8 @@ async fn saga(backend: &Backend) -> Outcome {
         Step::new("reserve", reserve).undo(release),
         Step::new("charge", charge),
     ]);
-    let orders = Engine::new(saga, (), saga::open(backend, NAME).await?)?;
+    let builder = Engine::builder(saga, (), saga::open(backend, NAME).await?);
+    let orders = builder.retention(Duration::MAX).build()?;
     let outcome = orders.execute("order-7", 10).await?;
     assert_matches!(outcome, SagaOutcome::Undone { value: 10, .. });
     Ok(orders.health().await?)

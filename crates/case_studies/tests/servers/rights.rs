@@ -59,7 +59,7 @@ async fn a_limiter_without_a_permission_is_not_healthy(program: &str) -> Result<
         let backend = log_in(&server, user, &format!("{rules} {denied}")).await?;
         let limiter = RateLimiter::open(&backend, NAME, "5/min").await?;
 
-        let refusal = limiter.allow(user).await.unwrap_err();
+        let refusal = limiter.allow::<bool>(user).await.unwrap_err();
         assert_eq!(refusal.kind(), ErrorKind::Config, "{refusal}");
         assert_eq!(limiter.health().await.unwrap_err().kind(), refusal.kind());
 
@@ -78,7 +78,8 @@ async fn a_saga_engine_that_may_not_write_is_not_healthy(program: &str) -> Resul
     let server = RedisServer::builder(program).start()?;
     let backend = log_in(&server, "ann", "~* +@all -@write").await?;
     let steps = saga::Saga::new([saga::Step::new("charge", charge)]);
-    let engine = saga::Engine::new(steps, (), saga::open(&backend, NAME).await?)?;
+    let builder = saga::Engine::builder(steps, (), saga::open(&backend, NAME).await?);
+    let engine = builder.retention(Duration::MAX).build()?;
 
     let refusal = engine.execute("first", 0).await.unwrap_err();
     assert_eq!(engine.health().await.unwrap_err().kind(), refusal.kind());

@@ -83,6 +83,7 @@ async fn serve(backend: &Backend, client: &str) -> Result<()> {
     ];
     let sagas = Engine::builder(Saga::new(steps), (), saga::open(backend, NAME).await?)
         .lease(SAGA_LEASE)
+        .retention(Duration::MAX)
         .build()?;
 
     let records = keep_writing("record", client, async |id| {

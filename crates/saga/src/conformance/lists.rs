@@ -18,6 +18,7 @@ pub(super) fn cases() -> Vec<Case> {
         parked_sagas_are_listed_apart,
         pages_have_each_saga_once,
         old_sagas_are_forgotten_once_they_ended,
+        the_sagas_of_many_hours_are_forgotten_in_one_call,
     ]
 }
 
@@ -175,4 +176,32 @@ async fn old_sagas_are_forgotten_once_they_ended(fixture: Fixture) {
     // The id is free again, and the new saga has none of the old records.
     let saga = fixture.begin("old").await;
     assert_eq!(fixture.records(&saga).await, [b"first"]);
+}
+
+/// A log may group its sagas by the time at which they began.
+async fn the_sagas_of_many_hours_are_forgotten_in_one_call(fixture: Fixture) {
+    const HOUR: u64 = 3_600_000_000;
+
+    for hour in 1..=20 {
+        let (saga, at) = (hour.into(), hour * HOUR);
+        assert!(
+            fixture
+                .log
+                .begin(&saga, &lease("one", at), b"first", at)
+                .await
+                .unwrap()
+        );
+
+        // The oldest saga stays, and must not hide the later ones.
+        let phase = if hour == 1 { Phase::Parked } else { Phase::Ended };
+        let append = Append {
+            phase,
+            at,
+            ..append_at(1, b"second")
+        };
+        fixture.log.append(&saga, append).await.unwrap();
+    }
+
+    assert_eq!(fixture.second_handle.forget(20 * HOUR, 100).await.unwrap(), 18);
+    assert_eq!(list_ids(&fixture.log, ListFilter::All, 10).await, ["1", "20"]);
 }

@@ -4,6 +4,8 @@
 //! The log rejects the next append of such a saga as it rejects that of a former owner. But nobody else would
 //! finish it, so its owner keeps a copy of its records.
 
+use std::time::Duration;
+
 use backends::{Error, ErrorKind, Result, Retry};
 
 use super::{Inner, micros, owned_saga::with_retries};
@@ -13,6 +15,9 @@ use crate::{
     codec::{Reader, put_bytes},
     telemetry,
 };
+
+/// How soon an engine without a retention expects that another engine may remove a finished saga.
+const ASSUMED_RETENTION: Duration = Duration::from_hours(7 * 24);
 
 /// The records that the log has acknowledged, each after its length.
 #[derive(Clone, Debug)]
@@ -111,7 +116,8 @@ async fn begin_again<T, S, L: SagaLog>(
     let at = engine.now();
     let last_renewal = own.lease.until.saturating_sub(engine.lease_micros);
     let capability = engine.log.capability();
-    if !capability.durable || at >= last_renewal + micros(engine.retention) {
+    let retention = engine.retention.unwrap_or(ASSUMED_RETENTION);
+    if !capability.durable || at >= last_renewal + micros(retention) {
         let why = format!(
             "saga {} is no longer in the log: it has finished and was removed",
             own.saga

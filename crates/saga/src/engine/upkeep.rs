@@ -46,15 +46,12 @@ const FORGET_BATCH: usize = 1_000;
 /// The number of parked sagas that a round lists.
 const PARKED_PER_ROUND: usize = 1_000;
 
-/// What decides whether a round runs, and what it does.
+/// What decides whether the background task runs a round.
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
     has_task: AtomicBool,
     /// The number of calls of `watch` in progress.
     watches: AtomicUsize,
-    /// Unset for an engine that only reads, which must not apply the default retention to a log whose writers
-    /// keep their sagas for longer.
-    may_remove: AtomicBool,
 }
 
 /// Stops the background task when it is dropped. Only the clones of an [`Engine`] hold it, not its sagas.
@@ -79,16 +76,17 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
     /// closed. An engine [does this by itself](Self#recovery) every 5 s, so you need this call only for another
     /// interval, or with [`manual_recovery`](crate::EngineBuilder::manual_recovery).
     ///
-    /// Unlike automatic recovery, this looks after the whole log. It removes old sagas even if this engine has
-    /// begun none, and it [parks](crate::EngineBuilder::park_after) abandoned sagas that have none of this
-    /// engine's steps.
+    /// A saga is old once its [retention](crate::EngineBuilder::retention) has passed. Without one, this removes
+    /// nothing from a durable log.
+    ///
+    /// Unlike automatic recovery, this looks after the whole log: it [parks](crate::EngineBuilder::park_after)
+    /// abandoned sagas that have none of this engine's steps.
     ///
     /// Cancel safe. Automatic recovery pauses until you drop the future.
     pub fn watch(&self, interval: Duration) -> impl Future<Output = ()> + Send {
         async move {
             let engine = self.in_use();
             let _watching = WatchGuard::new(&engine.upkeep);
-            engine.upkeep.allow_removal();
             engine.vitals.next_sweep.set(engine.now());
 
             let mut rounds = Rounds::default();
@@ -113,17 +111,6 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             task.start(&self.inner);
         }
         &self.inner
-    }
-}
-
-impl Upkeep {
-    /// Lets rounds remove the sagas whose retention has passed.
-    #[inline]
-    pub(super) fn allow_removal(&self) {
-        // Every new saga calls this. An unconditional write would move the cache line between threads.
-        if !self.may_remove.load(Ordering::Relaxed) {
-            self.may_remove.store(true, Ordering::Relaxed);
-        }
     }
 }
 
@@ -161,8 +148,7 @@ impl Rounds {
         loop {
             self.recover(engine, scope).await;
 
-            let may_remove = engine.upkeep.may_remove.load(Ordering::Relaxed);
-            let has_more = may_remove && forget_old_sagas(engine).await;
+            let has_more = forget_old_sagas(engine).await;
             if !has_more || engine.running.is_closed() {
                 return;
             }
@@ -257,8 +243,12 @@ async fn run_rounds<T: Value, S: Send + Sync + 'static, L: SagaLog>(engine: Weak
 /// Deletes sagas whose retention has passed, for about `INTERVAL`. Returns whether it has stopped for lack of time.
 /// After an error, the rest is left to the next round.
 async fn forget_old_sagas<T, S, L: SagaLog>(engine: &Inner<T, S, L>) -> bool {
+    let Some(retention) = engine.retention else {
+        return false;
+    };
+
     let deadline = Instant::now() + INTERVAL;
-    let ended_before = engine.now().saturating_sub(micros(engine.retention));
+    let ended_before = engine.now().saturating_sub(micros(retention));
     let result = loop {
         match engine.log.forget(ended_before, FORGET_BATCH).await {
             Ok(forgotten) if forgotten >= FORGET_BATCH && Instant::now() < deadline => {}

@@ -27,18 +27,22 @@ const PARTS_PER_BATCH: usize = 16;
 pub(super) async fn forget(inner: &Arc<Inner>, before: u64, limit: usize) -> Result<usize> {
     let context = inner.context("forget").await?;
     let mut forgotten = 0;
-    let mut parts = inner
-        .read_entries(&context, ALL_PARTS, BEFORE_FIRST_ENTRY, usize::MAX)
-        .await?;
 
     // The name of a part begins with the time of its first saga, in 14 hexadecimal digits. Parts from
     // `before` on cannot have sagas that ended earlier.
     let first_later_name = format!("{before:014x}");
-    parts.retain(|part| part.name < first_later_name);
+    let mut last_name = String::new();
 
-    for batch in parts.chunks(PARTS_PER_BATCH) {
-        let read_parts = map_concurrently(batch.to_vec(), |part| read_part(Arc::clone(inner), part)).await?;
+    while forgotten < limit {
+        // With a long retention, the list is long, and only its start matters. The highest number skips `last_name`.
+        let mut batch = inner
+            .read_entries(&context, ALL_PARTS, (&last_name, i32::MAX), PARTS_PER_BATCH)
+            .await?;
+        batch.retain(|part| part.name < first_later_name);
+        let Some(last) = batch.last() else { break };
+        last_name.clone_from(&last.name);
 
+        let read_parts = map_concurrently(batch, |part| read_part(Arc::clone(inner), part)).await?;
         for (part, mut entries) in read_parts {
             let entry_count = entries.len();
             // `ended` is the time at which the saga of the entry has ended.
@@ -50,10 +54,6 @@ pub(super) async fn forget(inner: &Arc<Inner>, before: u64, limit: usize) -> Res
             if empties_part && part.is_finished() {
                 inner.remove_from_list(&context, ALL_PARTS, &part.name).await?;
             }
-        }
-
-        if forgotten >= limit {
-            break;
         }
     }
 

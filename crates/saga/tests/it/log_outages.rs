@@ -279,7 +279,16 @@ async fn health_names_a_damaged_saga() {
 #[tokio::test(start_paused = true)]
 async fn failed_cleanups_are_counted() {
     let world = World::new();
-    let engine = world.engine(["a"]);
+    let builder = Engine::builder(
+        Saga::new([Step::new("a", act)]),
+        Arc::clone(&world),
+        world.log.clone(),
+    );
+    let engine = builder
+        .retention(Duration::from_hours(24))
+        .manual_recovery()
+        .build()
+        .unwrap();
     let watch = || timeout(Duration::from_secs(25), engine.watch(Duration::from_secs(10)));
 
     watch().await.unwrap_err();

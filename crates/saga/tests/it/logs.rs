@@ -102,7 +102,10 @@ async fn a_log_that_cannot_be_searched_is_a_warning_with_the_name_of_the_engine(
 async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
     let log = Server::default();
     let builder = Engine::builder(Saga::new([Step::new("seat", act)]), (), log.clone());
-    let engine = builder.clock(TokioClock::new()).build().unwrap();
+    let builder = builder
+        .clock(TokioClock::new())
+        .retention(Duration::from_hours(24));
+    let engine = builder.build().unwrap();
     let second = Duration::from_secs(1);
     let logged = Log::of("saga");
 

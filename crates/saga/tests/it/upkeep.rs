@@ -192,7 +192,8 @@ async fn recovery_goes_on_while_many_old_sagas_are_removed() {
 async fn watch_removes_old_sagas_without_a_pause_until_the_engine_is_closed() {
     let server = Server::default();
     *server.endless_cleanup.lock() = Some(SECOND / 10);
-    let engine = on_server(server.clone(), TokioClock::new()).build().unwrap();
+    let builder = on_server(server.clone(), TokioClock::new());
+    let engine = builder.retention(DAY).build().unwrap();
     let mut watch = pin!(engine.watch(DAY));
     timeout(MINUTE, &mut watch).await.unwrap_err();
 
@@ -242,50 +243,66 @@ async fn an_engine_writes_nothing_to_a_saga_of_another_kind() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_sagas_are_removed_by_an_engine_that_began_one_watches_or_has_a_retention() {
-    let writer = async |builder: EngineBuilder<_, _, _>| {
-        let engine = builder.build().unwrap();
-        assert!(engine.execute("new", 1).await.unwrap().is_completed());
-        engine
-    };
-    assert!(removes_old_saga(writer).await);
-    assert!(removes_old_saga(async |builder| builder.retention(DAY).build().unwrap()).await);
-
-    let watcher = async |builder: EngineBuilder<_, _, _>| {
-        let engine = builder.manual_recovery().build().unwrap();
-        timeout(SECOND, engine.watch(DAY)).await.unwrap_err();
-        engine
-    };
-    assert!(removes_old_saga(watcher).await);
-
-    assert!(!removes_old_saga(async |builder| writer(builder.retention(9 * DAY)).await).await);
-    assert!(!removes_old_saga(async |builder| writer(builder.retention(DAY).manual_recovery()).await).await);
+async fn a_durable_log_loses_old_sagas_only_to_an_engine_with_a_retention() {
+    for (retention, is_removed) in [(None, false), (Some(9 * DAY), false), (Some(DAY), true)] {
+        assert_eq!(
+            removes_old_saga(Server::default, retention).await,
+            is_removed,
+            "{retention:?}"
+        );
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_engine_that_only_reads_retries_and_recovers_removes_nothing() {
-    let reader = async |builder: EngineBuilder<_, _, _>| {
-        let engine = builder.build().unwrap();
-        assert!(engine.status("old").await.unwrap().is_some());
-        assert!(!engine.start("old", 1).await.unwrap());
-        assert_eq!(engine.recover().await.unwrap().completed, 1);
-        engine
-    };
-    assert!(!removes_old_saga(reader).await);
+async fn a_log_in_memory_loses_old_sagas_after_a_week_unless_a_retention_is_longer() {
+    for (retention, is_removed) in [(None, true), (Some(9 * DAY), false), (Some(Duration::MAX), false)] {
+        assert_eq!(
+            removes_old_saga(Memory::new, retention).await,
+            is_removed,
+            "{retention:?}"
+        );
+    }
 }
 
-/// Whether the engine of `run` removes the saga `old`, which ended eight days ago. The log also has an abandoned
-/// saga.
-async fn removes_old_saga(run: impl AsyncFnOnce(EngineBuilder<u64, (), Memory>) -> Engine<u64>) -> bool {
-    let site = Site::new();
-    let first = site.builder("ship").manual_recovery().build().unwrap();
-    assert!(first.execute("old", 1).await.unwrap().is_completed());
-    site.abandon("x").await;
-    site.clock.advance(8 * DAY);
+/// Whether a saga that ended eight days ago is removed. The result must be the same in the background and in `watch`.
+/// A saga of six days has to stay, unless the retention is shorter.
+async fn removes_old_saga<L: SagaLog + Clone>(new_log: fn() -> L, retention: Option<Duration>) -> bool {
+    let mut results = Vec::new();
+    for is_manual in [false, true] {
+        let clock = ManualClock::at(Time::ZERO + DAY);
+        let mut builder =
+            Engine::builder(Saga::new([Step::new("ship", act)]), (), new_log()).clock(clock.clone());
+        if let Some(retention) = retention {
+            builder = builder.retention(retention);
+        }
+        let engine = if is_manual {
+            builder.manual_recovery()
+        } else {
+            builder
+        }
+        .build()
+        .unwrap();
 
-    let _engine = run(site.builder("ship")).await;
-    sleep(MINUTE).await;
-    first.status("old").await.unwrap().is_none()
+        for (id, days) in [("old", 2), ("recent", 6)] {
+            assert!(engine.execute(id, 1_u64).await.unwrap().is_completed());
+            clock.advance(days * DAY);
+        }
+        sleep(MINUTE).await;
+
+        let is_removed = async |id: &str| engine.status(id).await.unwrap().is_none();
+        if is_manual {
+            assert!(!is_removed("old").await, "removed outside `watch`");
+            timeout(SECOND, engine.watch(DAY)).await.unwrap_err();
+        }
+        assert_eq!(
+            is_removed("recent").await,
+            retention.is_some_and(|time| time < 6 * DAY)
+        );
+        results.push(is_removed("old").await);
+    }
+
+    assert_eq!(results[0], results[1]);
+    results[0]
 }
 
 /// What outlives a process.

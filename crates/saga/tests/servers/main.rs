@@ -21,6 +21,8 @@ mod postgres;
 mod processes;
 #[cfg(feature = "redis")]
 mod redis;
+#[cfg(all(feature = "redis", feature = "scylla"))]
+mod settings;
 #[cfg(any(feature = "redis", feature = "scylla", feature = "kafka"))]
 #[expect(dead_code, reason = "others use the rest")]
 #[path = "../it/world.rs"]
@@ -28,7 +30,7 @@ mod world;
 
 #[cfg(feature = "scylla")]
 testkit::keyspace!("sagas", |cql| {
-    saga::SagaLog::health(&saga::CqlLog::open(cql, "first")?).await?;
+    saga::SagaLog::health(&saga::CqlLog::open(cql, "first").await?).await?;
 });
 
 fn main() -> ExitCode {
@@ -53,6 +55,8 @@ fn main() -> ExitCode {
     trials.add("redis", redis::trials());
     #[cfg(all(feature = "disk", feature = "redis"))]
     trials.add("open", open::trials());
+    #[cfg(all(feature = "redis", feature = "scylla"))]
+    trials.add("settings", settings::trials());
 
     let code = trials.main();
     #[cfg(feature = "scylla")]

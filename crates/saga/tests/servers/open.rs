@@ -1,9 +1,9 @@
 //! One saga on every storage, which is chosen by a string alone.
 
-use std::assert_matches;
+use std::{assert_matches, time::Duration};
 
 use backends::{Backend, Storage, conformance::names_separate};
-use saga::{Engine, HandlerResult, Saga, SagaLog, SagaOutcome, Step};
+use saga::{Engine, ErrorKind, HandlerResult, Saga, SagaLog, SagaOutcome, Step};
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
 pub(crate) fn trials() -> Trials {
@@ -43,7 +43,8 @@ async fn names(text: &str) -> Result<(), Failed> {
         let log = saga::open(&backend, name).await?;
         opened.insert(name.to_owned());
         let traces = u64::from(log.load(&"visit".into()).await?.is_some());
-        let engine = Engine::new(Saga::new([Step::new("greet", greet)]), (), log)?;
+        let builder = Engine::builder(Saga::new([Step::new("greet", greet)]), (), log);
+        let engine = builder.retention(Duration::MAX).build()?;
         assert_matches!(
             engine.execute("visit", "ann".to_owned()).await?,
             SagaOutcome::Completed(_)
@@ -96,7 +97,16 @@ async fn runs(text: &str) -> Result<(), Failed> {
 
         async move {
             let saga = Saga::new([Step::new("greet", greet)]);
-            let engine = Engine::new(saga, (), saga::open(&backend, &name).await?)?;
+            let log = saga::open(&backend, &name).await?;
+
+            let needs_retention = matches!(backend.storages()[0].name(), "redis" | "kafka");
+            let refusal = Engine::new(saga.clone(), (), log.clone()).err();
+            assert_eq!(
+                refusal.map(|error| error.kind()),
+                needs_retention.then_some(ErrorKind::Config)
+            );
+
+            let engine = Engine::builder(saga, (), log).retention(Duration::MAX).build()?;
             engine.execute("first", "ann".to_owned()).await
         }
     });
@@ -112,7 +122,7 @@ async fn runs(text: &str) -> Result<(), Failed> {
         Storage::Disk(disk) => has("DiskLog", &saga::DiskLog::open(disk.clone(), &name).await?, true).await,
         #[cfg(feature = "redis")]
         Storage::Redis(redis) => {
-            let log = saga::RedisLog::open(redis.clone(), &name)?;
+            let log = saga::RedisLog::open(redis.clone(), &name).await?;
             has("RedisLog", &log, true).await?;
             Ok(log.remove().await?)
         }
@@ -127,7 +137,7 @@ async fn runs(text: &str) -> Result<(), Failed> {
                 .await?)
         }
         #[cfg(feature = "scylla")]
-        Storage::Cql(cql) => has("CqlLog", &saga::CqlLog::open(cql.clone(), &name)?, true).await,
+        Storage::Cql(cql) => has("CqlLog", &saga::CqlLog::open(cql.clone(), &name).await?, true).await,
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => {
             let log = saga::PostgresLog::open(postgres.clone(), &name)?;

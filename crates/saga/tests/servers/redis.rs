@@ -86,7 +86,7 @@ async fn narrow(program: String) -> Result<(), Failed> {
 
     server.command(&words)?;
     let config = Config::parse(&format!("redis://app:secret@{}", server.addr()))?;
-    let log = RedisLog::open(Redis::connect(&config).await?, "orders")?;
+    let log = RedisLog::open(Redis::connect(&config).await?, "orders").await?;
     server.command(&["ACL", "SETUSER", "app", "-hset"])?;
 
     let refused = log
@@ -148,8 +148,8 @@ async fn unanswered(program: String) -> Result<(), Failed> {
     let config = Config::parse(&server.url())?;
     let loading = Redis::connect(&config).await?;
     let listing = Redis::connect(&config).await?;
-    let loading = RedisLog::open(loading, "orders")?;
-    let listing = RedisLog::open(listing, "orders")?;
+    let loading = RedisLog::open(loading, "orders").await?;
+    let listing = RedisLog::open(listing, "orders").await?;
 
     server.freeze()?;
     let id = SagaId::from("order");
@@ -166,7 +166,7 @@ async fn killed(program: String) -> Result<(), Failed> {
         .arg("--appendfsync")
         .arg("always")
         .start()?;
-    let log = RedisLog::open(Redis::connect(&Config::parse(&server.url())?).await?, "orders")?;
+    let log = RedisLog::open(Redis::connect(&Config::parse(&server.url())?).await?, "orders").await?;
     let (acknowledged, mut heard) = mpsc::channel(1_000);
 
     let mut sagas = JoinSet::new();
@@ -220,7 +220,7 @@ async fn killed(program: String) -> Result<(), Failed> {
 async fn taken_over(url: String) -> Result<(), Failed> {
     let config = Config::parse(&url)?;
     let name = testkit::unique("saga");
-    let open = async || RedisLog::open(Redis::connect(&config).await?, &name);
+    let open = async || RedisLog::open(Redis::connect(&config).await?, &name).await;
     let first = open().await?;
     let other = open().await?;
 
@@ -231,7 +231,7 @@ async fn taken_over(url: String) -> Result<(), Failed> {
 
 async fn recovered(url: String) -> Result<(), Failed> {
     let redis = Redis::connect(&Config::parse(&url)?).await?;
-    let log = RedisLog::open(redis, &testkit::unique("saga"))?;
+    let log = RedisLog::open(redis, &testkit::unique("saga")).await?;
     processes::recovered(log.clone()).await?;
     log.remove().await?;
     Ok(())

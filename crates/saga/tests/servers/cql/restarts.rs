@@ -33,8 +33,8 @@ async fn ids(log: &CqlLog, which: ListFilter) -> Result<Vec<SagaId>> {
 pub(crate) async fn taken_over(url: String) -> std::result::Result<(), Failed> {
     let url = keyspace::shared(&url).await?;
     let name = unique("saga");
-    let first = CqlLog::open(connect(&url).await?, &name)?;
-    let other = CqlLog::open(connect(&url).await?, &name)?;
+    let first = CqlLog::open(connect(&url).await?, &name).await?;
+    let other = CqlLog::open(connect(&url).await?, &name).await?;
     let mut random = SplitMix64(1);
 
     let mut ends = 0;
@@ -110,7 +110,7 @@ pub(crate) async fn recovered(url: String) -> std::result::Result<(), Failed> {
     const COUNT: u64 = 200;
 
     let url = keyspace::shared(&url).await?;
-    let log = CqlLog::open(connect(&url).await?, &unique("saga"))?;
+    let log = CqlLog::open(connect(&url).await?, &unique("saga")).await?;
     left::leave_and_recover(log.clone(), COUNT).await;
 
     let parked = log.list(ListFilter::Parked, None, usize::MAX).await?.len();
@@ -142,7 +142,7 @@ pub(crate) async fn undecided(url: String) -> std::result::Result<(), Failed> {
 pub(crate) async fn cut_off_while_undecided(url: String) -> std::result::Result<(), Failed> {
     let url = keyspace::shared(&url).await?;
     let proxy = Proxy::start(&url).await?;
-    let log = CqlLog::open(connect(&proxy.url(&url)).await?, &unique("saga"))?;
+    let log = CqlLog::open(connect(&proxy.url(&url)).await?, &unique("saga")).await?;
     let id = SagaId::from("a");
     let lease = |owner: &str| Lease {
         owner: owner.into(),
@@ -158,7 +158,7 @@ pub(crate) async fn cut_off_while_undecided(url: String) -> std::result::Result<
 }
 
 async fn claim_wins(url: &str, owner: &str) -> std::result::Result<(), Failed> {
-    let log = CqlLog::open(connect(url).await?, &unique("saga"))?;
+    let log = CqlLog::open(connect(url).await?, &unique("saga")).await?;
     let id = SagaId::from("a");
 
     let first = Lease {
@@ -191,9 +191,9 @@ pub(crate) async fn died(url: String) -> std::result::Result<(), Failed> {
         let id = SagaId::from("a");
         let about = format!("died after {requests} requests");
         let name = unique("saga");
-        let log = CqlLog::open(cql.clone(), &name)?;
+        let log = CqlLog::open(cql.clone(), &name).await?;
         let proxy = Proxy::start(&url).await?;
-        let doomed = CqlLog::open(connect(&proxy.url(&url)).await?, &name)?;
+        let doomed = CqlLog::open(connect(&proxy.url(&url)).await?, &name).await?;
         // The statements of connecting do not count.
         proxy.cut_off_after(requests);
         let lived = live(doomed, &id).await;
@@ -295,7 +295,7 @@ async fn live(log: CqlLog, id: &SagaId) -> Result<()> {
 pub(crate) async fn reused(url: String) -> std::result::Result<(), Failed> {
     let url = keyspace::shared(&url).await?;
     let name = unique("saga");
-    let log = CqlLog::open(connect(&url).await?, &name)?;
+    let log = CqlLog::open(connect(&url).await?, &name).await?;
 
     let mut workers = JoinSet::new();
     for worker in 0..8 {

@@ -62,7 +62,7 @@ async fn no_plain_write_is_left_where_a_crash_would_lose_it(url: &str) -> Result
         let proxy = cql_proxy::before(url, Arc::new(judge)).await?;
 
         let events = Log::start();
-        let log = CqlLog::open(connect(&proxy).await?, &unique("saga"))?;
+        let log = CqlLog::open(connect(&proxy).await?, &unique("saga")).await?;
         log.health().await?;
         assert!(due(&log).await?.is_empty());
         assert!(!events.text().contains("commitlog_sync"), "a reader was warned");
@@ -78,7 +78,7 @@ async fn no_plain_write_is_left_where_a_crash_would_lose_it(url: &str) -> Result
 
 async fn a_begin_that_is_dropped_or_not_polled_holds_up_no_other(url: &str) -> Result<(), Failed> {
     let (proxy, batches) = intercept(url, is_batch, |_| Fate::Pass).await?;
-    let log = CqlLog::open(connect(&proxy).await?, &unique("saga"))?;
+    let log = CqlLog::open(connect(&proxy).await?, &unique("saga")).await?;
     begin(&log, "first").await?;
 
     let dropped = started(begin(&log, "dropped")).await;
@@ -92,7 +92,7 @@ async fn a_begin_that_is_dropped_or_not_polled_holds_up_no_other(url: &str) -> R
 }
 
 async fn an_idle_runtime_holds_up_no_other(url: &str) -> Result<(), Failed> {
-    let log = CqlLog::open(connect(&format!("{url}?sync_index=true")).await?, &unique("saga"))?;
+    let log = CqlLog::open(connect(&format!("{url}?sync_index=true")).await?, &unique("saga")).await?;
     begin(&log, "first").await?;
 
     // This thread drives the connection, so no reply can come while it waits for the other.
@@ -113,7 +113,7 @@ async fn a_begin_behind_a_stuck_transaction_fails_within_one_timeout(url: &str) 
     let only_first = |number| if number == 0 { Fate::Pass } else { Fate::Lose };
     let (proxy, batches) = intercept(url, is_batch, only_first).await?;
     let config = Config::parse(&proxy)?.request_timeout(Duration::from_secs(5));
-    let log = CqlLog::open(Cql::connect(&config).await?, &unique("saga"))?;
+    let log = CqlLog::open(Cql::connect(&config).await?, &unique("saga")).await?;
     begin(&log, "first").await?;
 
     let _stuck = started(begin(&log, "stuck")).await;
@@ -133,7 +133,7 @@ async fn a_collision_is_retried_but_not_forever(url: &str) -> Result<(), Failed>
     let id = statement_id(url, &format!("{INSERT} IF NOT EXISTS")).await?;
     let every_other = |number: usize| [Fate::TimeOut, Fate::Pass][number % 2];
     let (proxy, inserts) = intercept(url, move |frame| contains(frame, &id), every_other).await?;
-    let log = CqlLog::open(connect(&proxy).await?, &unique("saga"))?;
+    let log = CqlLog::open(connect(&proxy).await?, &unique("saga")).await?;
 
     assert!(begin(&log, "a").await?);
     assert_eq!(due(&log).await?, ["a"]);
@@ -141,7 +141,7 @@ async fn a_collision_is_retried_but_not_forever(url: &str) -> Result<(), Failed>
     assert_eq!(inserts.load(SeqCst), 6);
 
     let (proxy, batches) = intercept(url, is_batch, |_| Fate::TimeOut).await?;
-    let log = CqlLog::open(connect(&proxy).await?, &unique("saga"))?;
+    let log = CqlLog::open(connect(&proxy).await?, &unique("saga")).await?;
     assert_fails_safely(&log, "a").await?;
     assert_eq!(batches.load(SeqCst), 4);
     Ok(())
@@ -152,7 +152,7 @@ async fn a_begin_can_be_repeated_after_a_lost_response(url: &str) -> Result<(), 
         let once = move |number| if number == 0 { fate } else { Fate::Pass };
         let (proxy, _) = intercept(url, is_batch, once).await?;
         let config = Config::parse(&proxy)?.request_timeout(Duration::from_secs(5));
-        let log = CqlLog::open(Cql::connect(&config).await?, &unique("saga"))?;
+        let log = CqlLog::open(Cql::connect(&config).await?, &unique("saga")).await?;
 
         assert_fails_safely(&log, "a").await?;
         assert!(begin(&log, "a").await?);
@@ -166,7 +166,7 @@ async fn a_full_part_of_the_longest_ids_fits_into_one_transaction(url: &str) -> 
     // ScyllaDB's default limit for a batch is 1 MiB.
     let is_large = |frame: &[u8]| is_batch(frame) && (400_000..1 << 20).contains(&frame.len());
     let (proxy, large_batches) = intercept(url, is_large, |_| Fate::Pass).await?;
-    let log = CqlLog::open(connect(&proxy).await?, &format!("{:x<200}", unique("saga")))?;
+    let log = CqlLog::open(connect(&proxy).await?, &format!("{:x<200}", unique("saga"))).await?;
     let ids: Vec<_> = (0..1_000).map(|number| format!("{number:0200}")).collect();
 
     // The first saga creates the part.
@@ -189,14 +189,14 @@ async fn processes_that_start_together_list_all_their_sagas(url: &str) -> Result
 
     let mut processes = JoinSet::new();
     for process in 0..8 {
-        let log = CqlLog::open(cql.clone(), &name)?;
+        let log = CqlLog::open(cql.clone(), &name).await?;
         processes.spawn(async move { begin(&log, &process.to_string()).await });
     }
     for is_begun in processes.join_all().await {
         assert!(is_begun?);
     }
 
-    assert_eq!(due(&CqlLog::open(cql, &name)?).await?.len(), 8);
+    assert_eq!(due(&CqlLog::open(cql, &name).await?).await?.len(), 8);
     Ok(())
 }
 

@@ -40,7 +40,7 @@ pub(crate) async fn narrow(url: String) -> Outcome {
 
 async fn as_user(url: &str) -> Outcome {
     let own = Proxy::start(url).await?.url(url);
-    let log = CqlLog::open(connect(&own).await?, "orders")?;
+    let log = CqlLog::open(connect(&own).await?, "orders").await?;
     let refused = log.health().await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Config, "{refused}");
 
@@ -72,7 +72,7 @@ async fn as_user(url: &str) -> Outcome {
 pub(crate) async fn stray(url: String) -> Outcome {
     let url = keyspace::shared(&url).await?;
     let name = unique("saga");
-    let log = CqlLog::open(connect(&url).await?, &name)?;
+    let log = CqlLog::open(connect(&url).await?, &name).await?;
     let session = connect(&url).await?.session()?;
 
     for (part, entry, written) in [
@@ -105,7 +105,7 @@ pub(crate) async fn later(url: String) -> Outcome {
 
     let own = own.replace(&url, &format!("scylla://{}", proxy.addr()));
     let cql = Cql::connect_later(&Config::parse(&own)?.request_timeout(Duration::from_secs(30)))?;
-    let log = CqlLog::open(cql, &unique("saga"))?;
+    let log = CqlLog::open(cql, &unique("saga")).await?;
     let lease = Lease {
         owner: "me".into(),
         until: 5,
@@ -124,14 +124,14 @@ pub(crate) async fn refused(url: String) -> Outcome {
     let cql = connect(&url).await?;
     for name in ["", "a b", "a'b", &"x".repeat(201)] {
         assert_eq!(
-            CqlLog::open(cql.clone(), name).unwrap_err().kind(),
+            CqlLog::open(cql.clone(), name).await.unwrap_err().kind(),
             ErrorKind::Invalid,
             "{name}"
         );
     }
 
     // Without a keyspace, the tables cannot be created.
-    let log = CqlLog::open(cql, "orders")?;
+    let log = CqlLog::open(cql, "orders").await?;
     let refused = log.health().await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Config, "{refused}");
     Ok(())

@@ -42,7 +42,7 @@ pub(super) fn kinds() -> Vec<Kind> {
 
 async fn open(location: &Location) -> Result<Log> {
     Ok(match location.medium {
-        Medium::Redis => Arc::new(RedisLog::open(location.redis(), "trips")?),
+        Medium::Redis => Arc::new(RedisLog::open(location.redis(), "trips").await?),
         Medium::Postgres => Arc::new(PostgresLog::open(location.postgres(), "trips")?),
         _ => Arc::new(DiskLog::open(location.disk(), "trips").await?),
     })
