@@ -54,7 +54,7 @@ pub struct Service {
     pub folder: &'static str,
     /// The cookie that keeps a token in the browser.
     pub cookie: &'static str,
-    /// What anyone who reaches a service without tokens may do, such as `create, see and remove all links`.
+    /// What anyone may do with `--tokens none`, such as `create, see and remove all links`.
     pub open: &'static str,
     /// The servers that can store its data, by their names in URLs. Without any, `--backend` takes only
     /// `memory:`.

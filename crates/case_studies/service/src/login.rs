@@ -49,7 +49,7 @@ impl Access {
                 form.session method="post" action="logout" data-login-cookie=(self.login_cookie_name()) {
                     button.quiet { "Log out" }
                 }
-            } @else if !self.is_open() {
+            } @else if self.has_tokens() {
                 a.session href="login" { "Log in" }
             }
         }
@@ -90,11 +90,10 @@ fn routes(access: &Access, title: &'static str) -> Router {
 
 async fn show_form(State(pages): State<Arc<Pages>>, uri: Uri) -> Response {
     let next = return_path(pages.access.public_url(), parameter(&uri, "next"));
-    // A service without tokens needs no login.
-    if pages.access.is_open() {
-        redirect(&next)
-    } else {
+    if pages.access.has_tokens() {
         login_page(&pages, &next, None)
+    } else {
+        redirect(&next)
     }
 }
 

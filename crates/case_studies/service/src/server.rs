@@ -9,7 +9,7 @@
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
 //! LogFormat::Json.init(&[]);
 //! let listener = listen("127.0.0.1:8090".parse()?).await?;
-//! let access = Access::new(PublicUrl::parse("https://example.com/boards")?, "boards-token");
+//! let access = Access::new(PublicUrl::parse("http://127.0.0.1:8090")?, "boards-token");
 //! let server = Server::start(listener, access, Limits::default())?; // responds from now on, with 503
 //!
 //! let routes = Router::new().route("/", get(async || "Hello\n"));
@@ -23,7 +23,7 @@
 //! |---|---|
 //! | `/healthz` | 200 as long as the process responds |
 //! | `/readyz` | 200 if the service and its storage can handle requests, otherwise 503 with the reason |
-//! | `/metrics` | counts for Prometheus; needs a token with the role `read` if the service has tokens |
+//! | `/metrics` | counts for Prometheus; needs the role `read` |
 //! | all others | the service, or 503 with the reason why it waits |
 //!
 //! # How a request travels

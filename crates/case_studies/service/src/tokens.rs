@@ -77,9 +77,9 @@ impl Tokens {
         Ok(Self(Arc::new(tokens)))
     }
 
-    /// Whether there are no tokens, so that anyone who can reach the service may do everything.
+    /// Whether there are no tokens, as in the default.
     #[must_use]
-    pub fn is_open(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 

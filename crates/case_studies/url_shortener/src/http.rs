@@ -12,7 +12,7 @@
 //! The public URL of the service may have a path, such as `https://example.com/go`. Pages and redirects
 //! include it; a proxy removes it from the requests that [`Service::router`] gets.
 //!
-//! Without [tokens](Access::tokens), anyone who can reach the service may create, see and remove all links. With them,
+//! Without [tokens](Access::tokens), only this machine may create, see and remove links. With them,
 //! everything except redirects and previews requires a token: in the header `Authorization: Bearer ..`, or
 //! entered once on a page, which keeps it in a cookie. An owner sees its own links; the role `operate` also
 //! sees and changes those of others, with the query `owner=NAME` or `all=true`.
@@ -61,11 +61,11 @@ pub use table::DateOrder;
 /// The HTTP service of a [`Shortener`].
 ///
 /// ```
-/// use service::{Access, PublicUrl};
+/// use service::{Access, PublicUrl, Tokens};
 /// use url_shortener::{Key, Memory, Numbering, Shortener, http::{COOKIE, Service}};
 ///
 /// let shortener = Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build();
-/// let access = Access::new(PublicUrl::parse("https://sho.rt")?, COOKIE);
+/// let access = Access::new(PublicUrl::parse("https://sho.rt")?, COOKIE).tokens(Tokens::parse("ann 6fd1c0a8f1e94d0b")?);
 /// let router: axum::Router = Service::new(shortener, access).router();
 /// # Ok::<(), backends::Error>(())
 /// ```

@@ -1,4 +1,6 @@
+use axum::http::Request;
 use clap::Parser;
+use service::Role;
 
 use crate::{Service, ServiceArgs};
 
@@ -62,7 +64,23 @@ fn a_service_starts_if_it_is_local_or_its_flags_are_complete() {
 
         args.check_exposure(&SERVICE).unwrap();
         let access = args.access(&SERVICE, args.listen).unwrap();
-        assert_eq!(access.is_open(), !has_tokens, "{flags}");
+        assert_eq!(access.has_tokens(), has_tokens, "{flags}");
+    }
+}
+
+#[test]
+fn only_tokens_none_lets_the_clients_of_a_proxy_in() {
+    let forwarded = Request::get("/").header("x-forwarded-for", "203.0.113.9");
+    let forwarded = forwarded.body(()).unwrap();
+
+    for (flags, is_permitted) in [("", false), ("--tokens none", true)] {
+        let args = parse(flags);
+        let access = args.access(&SERVICE, args.listen).unwrap();
+        assert_eq!(
+            access.permit(&forwarded, Role::Read).is_ok(),
+            is_permitted,
+            "{flags}"
+        );
     }
 }
 

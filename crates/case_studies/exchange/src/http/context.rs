@@ -59,8 +59,7 @@ impl FromRequestParts<Arc<Context>> for Trader {
     async fn from_request_parts(parts: &mut Parts, app: &Arc<Context>) -> Result<Self, Problem> {
         let name_in_query = parameter(&parts.uri, "trader");
 
-        // An *open* service has no tokens.
-        if app.access.is_open() {
+        if !app.access.has_tokens() {
             let name = name_in_query.as_deref().unwrap_or(ANYONE);
             if !is_trader_name(name) {
                 let detail = "a trader's name must be 1 to 64 characters and at most 255 bytes long, without \

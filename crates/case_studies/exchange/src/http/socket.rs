@@ -72,7 +72,7 @@ pub(super) async fn open(
     refuse_misspelt_parameters(request.uri())?;
 
     let socket = Socket {
-        may_trade: app.access.may(request.headers(), Role::Write),
+        may_trade: app.access.permit(&request, Role::Write).is_ok(),
         login: app.access.login_of(request.headers()),
         symbols: wanted_symbols(&app, request.uri())?,
         app,

@@ -33,8 +33,8 @@ pub(super) fn service_page(access: &Access, headers: &HeaderMap, max_price: u32)
     scripts.extend(may_trade.then_some(ORDERS_SCRIPT));
     scripts.extend(may_operate.then_some(OPERATOR_SCRIPT));
 
-    // An *open* service has no tokens, so a trader enters a name instead of logging in.
-    let user = if access.is_open() {
+    // Without tokens, a trader enters a name instead of logging in.
+    let user = if !access.has_tokens() {
         name_form()
     } else {
         access.session_control(headers)

@@ -54,7 +54,7 @@ fn access(tokens: &str) -> Access {
     );
 
     if tokens.is_empty() {
-        access
+        access.open_to_everyone()
     } else {
         access.tokens(Tokens::parse(tokens).unwrap())
     }

@@ -10,7 +10,7 @@
 //! # async fn main() -> backends::Result<()> {
 //! let backend = backends::Backend::open("memory:").await?;
 //! let boards = leaderboard::open(&backend, "boards").await?;
-//! let access = Access::new(PublicUrl::parse("https://example.com/boards")?, "boards-token");
+//! let access = Access::new(PublicUrl::parse("http://127.0.0.1:8090")?, "boards-token");
 //! let router: axum::Router = Service::new(boards, access).router();
 //! # Ok(())
 //! # }

@@ -37,7 +37,8 @@ impl Site {
         let mut access = Access::new(
             PublicUrl::parse("https://example.com/play").unwrap(),
             "boards-token",
-        );
+        )
+        .open_to_everyone();
 
         if let Some(tokens) = tokens {
             access = access.tokens(Tokens::parse(tokens).unwrap());

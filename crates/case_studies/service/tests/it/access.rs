@@ -16,6 +16,8 @@ use service::{
 use tower_service::Service;
 
 const ANN: &str = "authorization: Bearer ann-0123456789abcdef";
+const LOCAL: &str = "http://127.0.0.1:8090";
+const FORWARDED: &str = "x-forwarded-for: 203.0.113.9";
 const BROWSER: &str = "accept: text/html,application/xhtml+xml,*/*;q=0.8";
 const DESCRIPTION: &str = r##"{
     "paths": {
@@ -29,8 +31,14 @@ const DESCRIPTION: &str = r##"{
 fn router() -> Router {
     let tokens = "ann ann-0123456789abcdef\nben ben-0123456789abcdef read\nsam sam-0123456789abcdef write";
     let tokens = Tokens::parse(tokens).unwrap();
-    let access = Access::new(PublicUrl::parse("https://example.com/play").unwrap(), "token").tokens(tokens);
+    router_with(&without_tokens("https://example.com/play").tokens(tokens))
+}
 
+fn without_tokens(public_url: &str) -> Access {
+    Access::new(PublicUrl::parse(public_url).unwrap(), "token")
+}
+
+fn router_with(access: &Access) -> Router {
     let viewer = access.clone();
     let may_write = get(async move |headers: HeaderMap| viewer.may(&headers, Role::Write).to_string());
     let private = Router::new().route("/boards/{board}", may_write.clone().merge(delete(async || "")));
@@ -62,6 +70,92 @@ async fn send(router: &Router, line: &str, headers: &[&str], body: &str) -> Resp
     let (parts, body) = router.clone().call(request).await.unwrap().into_parts();
     let body = to_bytes(body, usize::MAX).await.unwrap();
     Response::from_parts(parts, String::from_utf8(body.into()).unwrap())
+}
+
+#[tokio::test]
+async fn without_tokens_a_request_through_a_proxy_has_no_role() {
+    let router = router_with(&without_tokens(LOCAL));
+
+    for line in [
+        "GET /boards/a",
+        "DELETE /boards/a",
+        "POST /public",
+        "GET /login/check",
+    ] {
+        assert!(send(&router, line, &[], "").await.status().is_success(), "{line}");
+
+        for headers in [
+            &[FORWARDED][..],
+            &["forwarded: for=203.0.113.9"],
+            &["x-real-ip: 203.0.113.9"],
+            &["x-forwarded-for: 127.0.0.1"],
+            &[FORWARDED, "host: example.com"],
+            &[FORWARDED, "upgrade: websocket"],
+            &[FORWARDED, BROWSER],
+            &[FORWARDED, ANN],
+        ] {
+            let response = send(&router, line, headers, "").await;
+            assert_eq!(response.status(), 403, "{line} {headers:?}");
+            assert!(response.body().contains("--tokens FILE") && response.body().contains("--tokens none"));
+        }
+    }
+}
+
+#[test]
+fn without_tokens_only_this_machine_has_a_role() {
+    for (public_url, peer, is_permitted) in [
+        (LOCAL, "127.0.0.1:1", true),
+        (LOCAL, "[::1]:1", true),
+        (LOCAL, "[::ffff:127.0.0.1]:1", true),
+        ("http://localhost/go", "127.0.0.1:1", true),
+        (LOCAL, "192.0.2.1:1", false),
+        (LOCAL, "[2001:db8::1]:1", false),
+        // A proxy that adds no header.
+        ("https://example.com", "127.0.0.1:1", false),
+    ] {
+        let connection = ConnectInfo(peer.parse::<SocketAddr>().unwrap());
+        let request = Request::get("/").extension(connection).body(()).unwrap();
+        let permits = |access: Access| access.permit(&request, Role::Read).is_ok();
+
+        let access = || without_tokens(public_url);
+        assert_eq!(permits(access()), is_permitted, "{public_url} {peer}");
+        assert_eq!(permits(access().tokens(Tokens::default())), is_permitted);
+        assert!(permits(access().open_to_everyone()), "{public_url} {peer}");
+    }
+}
+
+#[tokio::test]
+async fn without_tokens_public_routes_stay_public_and_offer_a_visitor_no_forms() {
+    let router = router_with(&without_tokens(LOCAL));
+
+    assert_eq!(
+        send(&router, "GET /public", &[FORWARDED], "").await.body(),
+        "false"
+    );
+    assert_eq!(send(&router, "GET /public", &[], "").await.body(), "true");
+}
+
+#[tokio::test]
+async fn a_service_is_open_to_everyone_only_while_it_has_no_tokens() {
+    let open = without_tokens(LOCAL).open_to_everyone();
+    assert_eq!(
+        send(&router_with(&open), "GET /boards/a", &[FORWARDED], "")
+            .await
+            .body(),
+        "true"
+    );
+
+    let router = router_with(&open.tokens(Tokens::parse("ann ann-0123456789abcdef").unwrap()));
+    assert_eq!(
+        send(&router, "GET /boards/a", &[FORWARDED], "").await.status(),
+        401
+    );
+    assert_eq!(
+        send(&router, "GET /boards/a", &[FORWARDED, ANN], "")
+            .await
+            .status(),
+        200
+    );
 }
 
 #[tokio::test]

@@ -148,11 +148,11 @@ impl Service {
 
     /// Whose quota a request uses: that of its owner or, without tokens, of its address.
     fn quota_key(&self, permit: &Permit) -> String {
-        if self.access.is_open() {
+        if self.access.has_tokens() {
+            permit.owner.to_string()
+        } else {
             // Clients whose address is unknown share the quota of the empty key.
             permit.client.map(|client| client.to_string()).unwrap_or_default()
-        } else {
-            permit.owner.to_string()
         }
     }
 

@@ -31,7 +31,7 @@ const BASE: &str = "https://sho.rt";
 
 /// Lets everyone use a service at `public_url`.
 pub(crate) fn access(public_url: &str) -> Access {
-    Access::new(PublicUrl::parse(public_url).unwrap(), COOKIE)
+    Access::new(PublicUrl::parse(public_url).unwrap(), COOKIE).open_to_everyone()
 }
 
 /// A service without sockets.

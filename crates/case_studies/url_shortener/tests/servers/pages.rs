@@ -272,5 +272,5 @@ fn open_service() -> Result<(Shortener, String), Failed> {
 
 /// Lets everyone use a service at `public_url`.
 fn access(public_url: &str) -> Access {
-    Access::new(PublicUrl::parse(public_url).unwrap(), COOKIE)
+    Access::new(PublicUrl::parse(public_url).unwrap(), COOKIE).open_to_everyone()
 }

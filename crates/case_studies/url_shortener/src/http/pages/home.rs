@@ -52,7 +52,7 @@ impl Viewer {
             may_read: scope.parameter().is_some() || access.may(headers, Role::Read),
             may_write: access.may(headers, Role::Write),
             // Without tokens there are no owners to choose from.
-            may_operate: !access.is_open() && access.may(headers, Role::Operate),
+            may_operate: access.has_tokens() && access.may(headers, Role::Operate),
             session_control: access.session_control(headers),
             scope,
         }

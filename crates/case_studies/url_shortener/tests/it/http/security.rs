@@ -403,3 +403,29 @@ async fn bodies_are_bounded_and_fields_known() {
         assert_eq!(site.post(&[], &link).await.status, status, "{link:.80}");
     }
 }
+
+#[tokio::test]
+async fn without_tokens_the_visitors_of_a_proxy_get_only_redirects_and_previews() {
+    const LOCAL: &[&str] = &["peer: 127.0.0.1"];
+    const VISITOR: &[&str] = &["peer: 127.0.0.1", "x-forwarded-for: 203.0.113.9"];
+
+    let public_url = service::PublicUrl::parse("http://127.0.0.1:8090").unwrap();
+    let site = Site::with_access(service::Access::new(public_url, "token"));
+    let link = url_shortener::CreateRequest {
+        url: "https://example.org/sale",
+        alias: Some("sale"),
+        ..Default::default()
+    };
+    assert!(site.shortener.create(link).await.unwrap().code().is_some());
+
+    for request in ["GET /", "GET /api/links", "DELETE /api/links/sale"] {
+        assert_eq!(site.ask(request, VISITOR, "").await.status, 403, "{request}");
+    }
+    assert_eq!(site.ask("GET /sale", VISITOR, "").await.status / 100, 3);
+
+    // Only the owner's preview has the form that changes the link.
+    for (sender, has_form) in [(VISITOR, false), (LOCAL, true)] {
+        let preview = site.ask("GET /sale+", sender, "").await;
+        assert_eq!((preview.status, preview.text.contains("<form")), (200, has_form));
+    }
+}
