@@ -468,7 +468,7 @@ fn may_have_codes(table: &Table<'_>, position: usize, names_codes: bool) -> bool
 
     // Generated codes mix letters with digits. A word or a number says something only beside others that differ.
     let is_mixed = |cell: &String| is_text(cell) && cell.contains(|c: char| c.is_ascii_digit());
-    let is_word = |cell: &String| is_text(cell) && !is_capitalized_word(cell);
+    let is_word = |cell: &String| is_text(cell) && !is_proper_name(cell);
     // Without a header, a number is more likely a count of clicks.
     let has_numbers = table.has_header()
         && cells.iter().any(|cell| cell.parse::<u64>().is_ok())
@@ -505,6 +505,19 @@ fn is_path(cell: &str) -> bool {
 /// Whether a cell is a word like `Google`, as titles are and few codes.
 fn is_capitalized_word(cell: &str) -> bool {
     cell.starts_with(char::is_uppercase) && cell.chars().all(char::is_alphabetic)
+}
+
+/// Whether a cell is a name like `Berlin` or `McAllen`. Any other second capital, as in `BlackFriday` or `SUMMER`, suggests
+/// a code.
+fn is_proper_name(cell: &str) -> bool {
+    const PARTICLES: [&str; 8] = ["Mc", "Mac", "De", "Di", "Du", "La", "Le", "Van"];
+
+    let has_one_capital =
+        |word: &str| is_capitalized_word(word) && !word.chars().skip(1).any(char::is_uppercase);
+    let mut after_particles = PARTICLES
+        .iter()
+        .filter_map(|particle| cell.strip_prefix(particle));
+    has_one_capital(cell) || after_particles.any(has_one_capital)
 }
 
 /// Whether a cell looks like `/sale`, `bit.ly/sale` or `https://bit.ly/sale`.

@@ -252,6 +252,13 @@ async fn old_codes_are_replaced_only_if_the_user_says_so() {
         ("Token,Long URL\nspring,*\naB3xZ,*2", "", "code:Token"),
         ("Token,Long URL\nspring,*\nSale,*2", "", "code:Token"),
         ("Ref,Long URL\nspring,*\nsale,*2", "", "code:Ref"),
+        (
+            "Link name,Long URL\nBlackFriday,*\nJobs,*2\nMenu,*3",
+            "",
+            "code:Link name",
+        ),
+        ("Campaign,Long URL\nSUMMER,*\nVIP,*2", "", "code:Campaign"),
+        ("Campaign,Long URL\nDealDay,*\nMenu,*2", "", "code:Campaign"),
         ("1,spring,*", "", "code:2"),
         ("https://t.example/spring,*", "target:2,", "short_url:1"),
         ("spring,*,12", "target:2,", "code:1"),
@@ -310,6 +317,10 @@ async fn a_file_in_another_encoding_creates_no_link() {
 async fn names_row_numbers_dates_and_repeated_values_are_not_taken_for_codes() {
     for [first, second] in [
         ["Berlin", "Paris"],
+        ["Berlin", "McAllen"],
+        ["DeKalb", "Denver"],
+        ["New York", "McAllen"],
+        ["DE", "DE"],
         ["17", "18"],
         ["2026-03-01", "2026-03-07"],
         ["Q1", "Q1"],
