@@ -3,8 +3,8 @@
 //! Each operation is a closure that [`Disk`] runs on a thread of its own, a write in one transaction. The
 //! closures therefore own their arguments.
 //!
-//! Each link has a *number*, in the order of creation. Its code is made from that number, unless it has
-//! an *alias*. A link `is_shared` if every request of its owner for its URL gets it. A removed link keeps its
+//! Each link has a *number*, of which its code is made unless it has an *alias*, and a *position* in the order of
+//! creation. The two differ only for a [spare number](crate::rewind). A link `is_shared` if every request of its owner for its URL gets it. A removed link keeps its
 //! row, so that its code is not given out again.
 
 use std::sync::Arc;
@@ -13,15 +13,15 @@ use backends::{__private::disk::rusqlite::params, Disk, Result};
 use clock::Time;
 
 use self::{
-    create::OwnedNewLink,
-    rows::{SELECT_LINK, TITLE, URL, find, list_bound, number_of, parse_code, parse_detailed, parse_link},
-    schema::MIGRATIONS,
+    create::{Numbers, OwnedNewLink},
+    rows::{Cursor, LIST, SELECT_LINK, TITLE, URL, find, number_of, parse_code, parse_detailed, parse_link},
+    schema::{ADDITIONS, MIGRATIONS},
 };
 use super::{
     ClickTotals, Clicks, Code, Created, DetailedLink, Key, Link, Numbering,
     backend::{Batch, Capability, Change, ClickCounts, ClickStore, ImportedLink, NewLink, Store},
     details::Pattern,
-    rewind::warn_if_ahead,
+    rewind::SpareNumbers,
     store::full,
 };
 
@@ -41,6 +41,7 @@ const SEARCH_PAGE_SIZE: usize = 256;
 pub struct DiskStore {
     disk: Disk,
     numbering: Numbering,
+    spare_numbers: Arc<SpareNumbers>,
 }
 
 impl DiskStore {
@@ -54,6 +55,7 @@ impl DiskStore {
     /// otherwise if it cannot be read or written.
     pub async fn open(disk: Disk) -> Result<Self> {
         disk.migrate("url_shortener", MIGRATIONS).await?;
+        disk.migrate("url_shortener_additions", ADDITIONS).await?;
 
         // The key turns the numbers of links into codes, so it must never change. The new one is stored only
         // if there is none yet.
@@ -63,9 +65,17 @@ impl DiskStore {
             connection.query_row("SELECT key FROM short_key", [], |row| row.get(0))
         });
         let numbering = Numbering::Scattered(Key::from_bytes(key.await?));
-        warn_if_ahead(disk.read("open", create::first_free_number).await?);
 
-        Ok(Self { disk, numbering })
+        Ok(Self {
+            disk,
+            numbering,
+            spare_numbers: Arc::new(SpareNumbers::new()),
+        })
+    }
+
+    /// The source of numbers for one transaction.
+    fn numbers(&self) -> Numbers {
+        Numbers::new(self.numbering, Arc::clone(&self.spare_numbers))
     }
 }
 
@@ -75,22 +85,22 @@ impl Store for DiskStore {
     }
 
     async fn create(&self, new: &NewLink<'_>, now: Time) -> Result<Created> {
-        let numbering = self.numbering;
+        let numbers = self.numbers();
         let new = OwnedNewLink::new(new, now);
 
         let created = self
             .disk
-            .write("create", move |connection| new.create_once(connection, numbering));
+            .write("create", move |connection| new.create_once(connection, numbers));
         // `None` means that the store has no code left.
         created.await?.ok_or_else(|| full("disk"))
     }
 
     async fn import(&self, links: &[ImportedLink<'_>]) -> Result<Vec<Created>> {
-        let numbering = self.numbering;
+        let numbers = self.numbers();
         let links: Vec<_> = links.iter().map(OwnedNewLink::imported).collect();
 
         let created = self.disk.write("import", move |connection| {
-            create::create_all(connection, numbering, &links)
+            create::create_all(connection, numbers, &links)
         });
         created.await?.ok_or_else(|| full("disk"))
     }
@@ -135,19 +145,15 @@ impl Store for DiskStore {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
 
         let links = self.disk.read("list", move |connection| {
-            // The list is newest first, so it continues below the number of `after`. If `after` is unknown,
-            // it is empty.
-            let Some(below_number) = list_bound(connection, numbering, after.as_ref())? else {
+            let Some(cursor) = Cursor::after(connection, numbering, after.as_ref())? else {
                 return Ok(Vec::new());
             };
 
-            let sql = format!(
-                "{SELECT_LINK} WHERE owner = ?1 AND number < ?2 AND NOT is_removed ORDER BY number DESC LIMIT ?3"
-            );
-            let mut statement = connection.prepare_cached(&sql)?;
-            let links = statement.query_map(params![owner, below_number.cast_signed(), limit], |row| {
-                parse_link(row, numbering)
-            })?;
+            let mut statement = connection.prepare_cached(&format!("{SELECT_LINK} {LIST} LIMIT ?4"))?;
+            let links = statement
+                .query_map(params![owner, cursor.position, cursor.number, limit], |row| {
+                    parse_link(row, numbering)
+                })?;
 
             links.collect()
         });
@@ -239,15 +245,12 @@ impl Store for DiskStore {
         let pattern = Pattern::new(text);
 
         let found = self.disk.read("search", move |connection| {
-            let Some(below_number) = list_bound(connection, numbering, after.as_ref())? else {
+            let Some(cursor) = Cursor::after(connection, numbering, after.as_ref())? else {
                 return Ok(Vec::new());
             };
 
-            let sql = format!(
-                "{SELECT_LINK} WHERE owner = ?1 AND number < ?2 AND NOT is_removed ORDER BY number DESC"
-            );
-            let mut statement = connection.prepare_cached(&sql)?;
-            let mut rows = statement.query(params![owner, below_number.cast_signed()])?;
+            let mut statement = connection.prepare_cached(&format!("{SELECT_LINK} {LIST}"))?;
+            let mut rows = statement.query(params![owner, cursor.position, cursor.number])?;
             let mut found = Vec::new();
             // Computing the code of a row is slow, and needless if no code can contain the text.
             let fits_code = pattern.fits_code();
@@ -267,9 +270,9 @@ impl Store for DiskStore {
 
                 scanned += 1;
                 if scanned % SEARCH_PAGE_SIZE == 0 {
-                    let number: i64 = row.get("number")?;
+                    let cursor = Cursor::of(row)?;
                     drop(rows);
-                    rows = statement.query(params![owner, number])?;
+                    rows = statement.query(params![owner, cursor.position, cursor.number])?;
                 }
             }
 

@@ -28,7 +28,7 @@ use super::{
     Referrer, Target,
     backend::{Batch, Capability, Change, ClickCounts, ClickStore, ImportedLink, NewLink, Store},
     details::Pattern,
-    rewind::{lowest_number, warn_if_ahead},
+    rewind::{SpareNumbers, is_ahead, lowest_number},
     store::full,
     system::{from_seconds, seconds},
     words::is_barred,
@@ -58,8 +58,8 @@ mod outcome {
     pub(super) const SAME: i32 = 1;
     pub(super) const ALIAS_TAKEN: i32 = 2;
     pub(super) const REQUEST_DIFFERS: i32 = 3;
-    /// Someone has chosen the generated code as an alias, so the link needs the next one.
-    pub(super) const CODE_IS_ALIAS: i32 = 4;
+    /// Another link has the generated code, for example as its alias.
+    pub(super) const CODE_IN_USE: i32 = 4;
 }
 
 /// Stores links in PostgreSQL, for any number of processes.
@@ -77,6 +77,7 @@ pub struct PostgresStore {
     numbering: Numbering,
     /// Numbers for codes that this process has reserved, and not used yet.
     numbers: Arc<Mutex<Range<u64>>>,
+    spare_numbers: Arc<SpareNumbers>,
     batches: Batches,
 }
 
@@ -102,7 +103,7 @@ impl PostgresStore {
             .await?;
 
         // The store may have existed, with another key.
-        let select = "SELECT store, key, next FROM patterns.short_stores1 WHERE name = $1";
+        let select = "SELECT store, key FROM patterns.short_stores1 WHERE name = $1";
         let rows = postgres
             .query("open", select, &[(&name, Type::TEXT)])
             .await
@@ -110,7 +111,6 @@ impl PostgresStore {
         let row = first_row("open", &rows)?;
         let key = column::<&[u8]>("open", row, 1)?.try_into();
         let key = key.map_err(|_| Error::unexpected_reply(BACKEND, "open"))?;
-        warn_if_ahead(column::<i64>("open", row, 2)?.unsigned_abs());
 
         let store_id = column("open", row, 0)?;
         Ok(Self {
@@ -119,6 +119,7 @@ impl PostgresStore {
             postgres,
             numbering: Numbering::Scattered(Key::from_bytes(key)),
             numbers: Arc::default(),
+            spare_numbers: Arc::new(SpareNumbers::new()),
         })
     }
 
@@ -177,6 +178,11 @@ impl PostgresStore {
                 *numbers = self.reserve_numbers(numbers.end).await?;
                 continue;
             };
+
+            if is_ahead(number) {
+                let (_, code) = self.spare_numbers.take(self.numbering);
+                return Ok(Some(code));
+            }
 
             let Some(code) = self.numbering.code(number) else {
                 return Ok(None);
@@ -324,7 +330,10 @@ impl Store for PostgresStore {
                 outcome::SAME => Created::Same(parse_code("create", row, 1)?),
                 outcome::ALIAS_TAKEN => Created::AliasTaken,
                 outcome::REQUEST_DIFFERS => Created::RequestDiffers,
-                outcome::CODE_IS_ALIAS => continue,
+                outcome::CODE_IN_USE => {
+                    self.spare_numbers.move_elsewhere();
+                    continue;
+                }
                 _ => return Err(Error::unexpected_reply(BACKEND, "create")),
             });
         }

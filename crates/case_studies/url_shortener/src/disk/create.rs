@@ -1,7 +1,9 @@
 //! Creates links in SQLite, within one write transaction.
 //!
-//! Every link gets the next number, which is its code unless it has an alias. A link is *shared* if it has
+//! Every link gets the next number or a [spare](crate::rewind) one, which is its code unless it has an alias. A link is *shared* if it has
 //! neither an alias nor an expiry: its owner gets it again for the same URL.
+
+use std::sync::Arc;
 
 use backends::__private::disk::rusqlite::{self, Connection, OptionalExtension, params};
 use clock::Time;
@@ -10,7 +12,7 @@ use super::rows::{invalid_code, number_of_generated, unsigned};
 use crate::{
     Code, Created, IdempotencyKey, Numbering,
     backend::{ImportedLink, NewLink},
-    rewind::lowest_number,
+    rewind::{SpareNumbers, is_ahead, lowest_number},
     system::seconds,
     words::is_barred,
 };
@@ -33,10 +35,9 @@ pub(super) struct OwnedNewLink {
 /// Creates links in this order. `None` if no code is left for one of them.
 pub(super) fn create_all(
     connection: &Connection,
-    numbering: Numbering,
+    mut numbers: Numbers,
     links: &[OwnedNewLink],
 ) -> rusqlite::Result<Option<Vec<Created>>> {
-    let mut numbers = Numbers::new(numbering);
     links
         .iter()
         .map(|link| link.create(connection, &mut numbers))
@@ -73,9 +74,8 @@ impl OwnedNewLink {
     pub(super) fn create_once(
         &self,
         connection: &Connection,
-        numbering: Numbering,
+        mut numbers: Numbers,
     ) -> rusqlite::Result<Option<Created>> {
-        let mut numbers = Numbers::new(numbering);
         let Some((key, digest)) = &self.request else {
             return self.create(connection, &mut numbers);
         };
@@ -195,12 +195,17 @@ impl OwnedNewLink {
 
     /// Inserts the link under a new number; `None` if no number is left.
     fn insert(&self, connection: &Connection, numbers: &mut Numbers) -> rusqlite::Result<Option<Created>> {
-        let Some((number, code)) = numbers.take(connection, self.alias)? else {
+        let Some(Numbered {
+            number,
+            position,
+            code,
+        }) = numbers.take(connection, self.alias)?
+        else {
             return Ok(None);
         };
 
-        let sql = "INSERT INTO short_links (number, alias, owner, url, created, expires, is_shared, title, passes_query)
-            VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)";
+        let sql = "INSERT INTO short_links (number, alias, owner, url, created, expires, is_shared, title, passes_query, counter)
+            VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10)";
         let row = params![
             number.cast_signed(),
             self.alias.as_ref().map(Code::as_str),
@@ -211,6 +216,7 @@ impl OwnedNewLink {
             self.is_shared,
             self.title,
             self.passes_query,
+            (position != number).then_some(position.cast_signed()),
         ];
 
         connection.prepare_cached(sql)?.execute(row)?;
@@ -219,44 +225,69 @@ impl OwnedNewLink {
 }
 
 /// Numbers the links that one transaction creates.
-struct Numbers {
+pub(super) struct Numbers {
     numbering: Numbering,
-    /// `None` until the first number is needed.
+    spare: Arc<SpareNumbers>,
+    /// The next position; `None` until the first one is needed.
     next: Option<u64>,
 }
 
+/// What identifies a new link, and its position in lists.
+struct Numbered {
+    number: u64,
+    position: u64,
+    code: Code,
+}
+
 impl Numbers {
-    const fn new(numbering: Numbering) -> Self {
+    pub(super) const fn new(numbering: Numbering, spare: Arc<SpareNumbers>) -> Self {
         Self {
             numbering,
+            spare,
             next: None,
         }
     }
 
-    /// The number and the code for a new link; `None` if no number is left. Without an `alias`, it skips the
-    /// numbers whose code is an alias or offensive.
-    fn take(
-        &mut self,
-        connection: &Connection,
-        alias: Option<Code>,
-    ) -> rusqlite::Result<Option<(u64, Code)>> {
+    /// Numbers a new link; `None` if no number is left. Without an `alias`, it skips the numbers whose code is an
+    /// alias or offensive.
+    fn take(&mut self, connection: &Connection, alias: Option<Code>) -> rusqlite::Result<Option<Numbered>> {
         let first = match self.next {
             Some(next) => next,
-            None => first_free_number(connection)?,
+            None => first_free_position(connection)?,
         };
 
-        for number in first..Numbering::CODES {
-            let code = match alias {
-                Some(alias) => Some(alias),
-                None => self.usable_code(connection, number)?,
+        for position in first..Numbering::CODES {
+            let usable = match alias {
+                Some(alias) => Some((position, alias)),
+                None if is_ahead(position) => Some(self.take_spare(connection)?),
+                None => self
+                    .usable_code(connection, position)?
+                    .map(|code| (position, code)),
             };
 
-            if let Some(code) = code {
-                self.next = Some(number + 1);
-                return Ok(Some((number, code)));
+            if let Some((number, code)) = usable {
+                self.next = Some(position + 1);
+                return Ok(Some(Numbered {
+                    number,
+                    position,
+                    code,
+                }));
             }
         }
         Ok(None)
+    }
+
+    /// A spare number that no link has, and its code, which is no alias.
+    fn take_spare(&self, connection: &Connection) -> rusqlite::Result<(u64, Code)> {
+        let mut select =
+            connection.prepare_cached("SELECT 1 FROM short_links WHERE number = ?1 OR alias = ?2")?;
+        loop {
+            let (number, code) = self.spare.take(self.numbering);
+            if !select.exists(params![number.cast_signed(), code.as_str()])? {
+                return Ok((number, code));
+            }
+            self.spare.move_elsewhere();
+        }
     }
 
     fn usable_code(&self, connection: &Connection, number: u64) -> rusqlite::Result<Option<Code>> {
@@ -269,10 +300,12 @@ impl Numbers {
     }
 }
 
-/// A number above those of all rows, including rows that a restore has lost. Only rows of aliases are ever
-/// deleted, and no code was made of their numbers.
-pub(super) fn first_free_number(connection: &Connection) -> rusqlite::Result<u64> {
-    let sql = "SELECT coalesce(max(number) + 1, 0) FROM short_links";
+/// A position above the numbers and positions of all rows, and above the numbers of rows that a restore has lost. Only
+/// rows of aliases are ever deleted, and no code was made of their numbers.
+fn first_free_position(connection: &Connection) -> rusqlite::Result<u64> {
+    let sql = "SELECT max(
+        (SELECT coalesce(max(number) + 1, 0) FROM short_links),
+        (SELECT coalesce(max(counter) + 1, 0) FROM short_links WHERE counter IS NOT NULL))";
     let above_rows = connection
         .prepare_cached(sql)?
         .query_row([], |row| unsigned(row, 0))?;

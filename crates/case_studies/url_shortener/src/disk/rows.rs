@@ -8,8 +8,13 @@ use backends::__private::disk::rusqlite::{self, Connection, OptionalExtension, R
 use crate::{Code, DetailedLink, Details, Link, Numbering, system::from_seconds};
 
 /// The beginning of a query whose rows [`parse_link`] and [`parse_detailed`] read.
-pub(super) const SELECT_LINK: &str =
-    "SELECT number, alias, url, owner, created, expires, is_removed, title, passes_query FROM short_links";
+pub(super) const SELECT_LINK: &str = "SELECT number, alias, url, owner, created, expires, is_removed, title, passes_query, position FROM short_links";
+
+/// The end of a query for the links of the owner `?1` that follow the [`Cursor`] in `?2` and `?3`. The number breaks ties,
+/// because a process of 0.2 does not know which positions are taken.
+pub(super) const LIST: &str =
+    "WHERE owner = ?1 AND NOT is_removed AND position <= ?2 AND (position < ?2 OR number < ?3)
+    ORDER BY position DESC, number DESC";
 
 // The positions of the columns in that query.
 const NUMBER: usize = 0;
@@ -21,6 +26,38 @@ const EXPIRES: usize = 5;
 const IS_REMOVED: usize = 6;
 pub(super) const TITLE: usize = 7;
 const PASSES_QUERY: usize = 8;
+const POSITION: usize = 9;
+
+/// The link behind which a list continues. Lists go from new to old.
+#[derive(Clone, Copy)]
+pub(super) struct Cursor {
+    pub(super) position: i64,
+    pub(super) number: i64,
+}
+
+impl Cursor {
+    /// The cursor behind the link `after`, or before all links. `None` if there is no such link.
+    pub(super) fn after(
+        connection: &Connection,
+        numbering: Numbering,
+        after: Option<&Code>,
+    ) -> rusqlite::Result<Option<Self>> {
+        match after {
+            Some(code) => read_link(connection, numbering, code, Self::of),
+            None => Ok(Some(Self {
+                position: i64::MAX,
+                number: i64::MAX,
+            })),
+        }
+    }
+
+    pub(super) fn of(row: &Row<'_>) -> rusqlite::Result<Self> {
+        Ok(Self {
+            position: row.get(POSITION)?,
+            number: row.get(NUMBER)?,
+        })
+    }
+}
 
 /// The link that `code` leads to, even if it was removed.
 pub(super) fn find(
@@ -28,14 +65,22 @@ pub(super) fn find(
     numbering: Numbering,
     code: &Code,
 ) -> rusqlite::Result<Option<Arc<DetailedLink>>> {
+    read_link(connection, numbering, code, |row| parse_detailed(row, numbering))
+}
+
+/// Parses the row of the link that `code` leads to.
+fn read_link<T>(
+    connection: &Connection,
+    numbering: Numbering,
+    code: &Code,
+    parse: impl FnOnce(&Row<'_>) -> rusqlite::Result<T>,
+) -> rusqlite::Result<Option<T>> {
     let Some(number) = number_of(connection, numbering, code)? else {
         return Ok(None);
     };
 
     let mut select = connection.prepare_cached(&format!("{SELECT_LINK} WHERE number = ?1"))?;
-    select
-        .query_row([number.cast_signed()], |row| parse_detailed(row, numbering))
-        .optional()
+    select.query_row([number.cast_signed()], parse).optional()
 }
 
 pub(super) fn parse_detailed(row: &Row<'_>, numbering: Numbering) -> rusqlite::Result<Arc<DetailedLink>> {
@@ -109,17 +154,4 @@ pub(super) fn number_of_generated(
     let sql = "SELECT 1 FROM short_links WHERE number = ?1 AND alias IS NULL";
     let exists = connection.prepare_cached(sql)?.exists([number.cast_signed()])?;
     Ok(exists.then_some(number))
-}
-
-/// The number below which a list continues, since lists go from new to old. Without `after`, it is above all
-/// numbers. `None` if there is no link `after`.
-pub(super) fn list_bound(
-    connection: &Connection,
-    numbering: Numbering,
-    after: Option<&Code>,
-) -> rusqlite::Result<Option<u64>> {
-    match after {
-        None => Ok(Some(Numbering::CODES)),
-        Some(code) => number_of(connection, numbering, code),
-    }
 }

@@ -3,7 +3,7 @@
 //! | table | holds |
 //! |---|---|
 //! | `short_key` | the key that turns the number of a link into its code |
-//! | `short_links` | a link, by its number; it `is_shared` if every request of its owner for its URL gets it |
+//! | `short_links` | a link, by its number; lists are sorted by `position`; it `is_shared` if every request of its owner for its URL gets it |
 //! | `short_requests` | the response to a request with an idempotency key, for a day |
 //! | `short_clicks` | the clicks by code, hour since 1970, and referrer |
 //! | `short_click_totals` | the totals of all clicks |
@@ -63,3 +63,15 @@ ALTER TABLE short_links ADD COLUMN title TEXT NOT NULL DEFAULT '';
 ALTER TABLE short_links ADD COLUMN passes_query INTEGER NOT NULL DEFAULT 0;
 ",
 ];
+
+/// Migrations that earlier releases can ignore. They are counted apart from [`MIGRATIONS`], since a release refuses a
+/// directory with more of those than it knows.
+///
+/// A link with a [spare number](crate::rewind) has the counter's number in `counter`.
+pub(super) const ADDITIONS: &[&str] = &["
+ALTER TABLE short_links ADD COLUMN counter INTEGER;
+ALTER TABLE short_links ADD COLUMN position INTEGER AS (coalesce(counter, number));
+CREATE INDEX short_links_counter ON short_links (counter) WHERE counter IS NOT NULL;
+CREATE INDEX short_links_list ON short_links (owner, position) WHERE NOT is_removed;
+DROP INDEX short_links_owner;
+"];

@@ -124,7 +124,7 @@ async fn insert(store: &PostgresStore, links: &[ImportedLink<'_>], codes: &[Code
     Ok(inserted.into_iter().filter_map(Code::new).collect())
 }
 
-/// Finds the owner's link for the URL or, if the generated code was an alias, creates it under another code.
+/// Finds the owner's link for the URL or, if the generated code was in use, creates it under another code.
 async fn create_alone(store: &PostgresStore, link: &ImportedLink<'_>) -> Result<Created> {
     let created = store.create(&link.as_new(), link.created).await?;
     if let Created::New(code) = created

@@ -90,7 +90,7 @@ impl Client {
         };
 
         // Generated codes stay assigned for ever.
-        let is_generated = self.numbering.code(stored.number) == Some(*alias);
+        let is_generated = stored.has_spare_code || self.numbering.code(stored.number) == Some(*alias);
         if is_generated {
             return Ok(false);
         }

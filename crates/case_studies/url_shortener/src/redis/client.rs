@@ -13,7 +13,7 @@ use backends::{
 };
 
 use super::keys::Keys;
-use crate::{Key, Numbering, rewind::warn_if_ahead};
+use crate::{Key, Numbering, rewind::SpareNumbers};
 
 pub(super) struct Client {
     pub(super) redis: Arc<Redis>,
@@ -22,6 +22,7 @@ pub(super) struct Client {
     pub(super) scripts: Scripts,
     /// The highest number that this process has taken.
     pub(super) last_number: AtomicU64,
+    pub(super) spare_numbers: SpareNumbers,
     is_closed: AtomicBool,
 }
 
@@ -56,6 +57,7 @@ impl Client {
             numbering: Numbering::Sequential,
             scripts,
             last_number: AtomicU64::new(0),
+            spare_numbers: SpareNumbers::new(),
             is_closed: AtomicBool::new(false),
         };
 
@@ -66,10 +68,8 @@ impl Client {
         let commands = [
             cmd("HSETNX").arg(&settings).arg("key").arg(&new_key[..]).take(),
             cmd("HGET").arg(&settings).arg("key").take(),
-            cmd("HGET").arg(&settings).arg("next").take(),
         ];
-        let [_, key, counter] = client.send("open", commands).await?;
-        warn_if_ahead(client.decode::<Option<u64>>("open", counter)?.unwrap_or_default());
+        let [_, key] = client.send("open", commands).await?;
 
         let key: Vec<u8> = client.decode("open", key)?;
         let key = key.try_into().map_err(|_| client.bad_reply("open"))?;

@@ -2,7 +2,7 @@
 //!
 //! The keys of a link may be on different nodes of a cluster, so it is created in steps:
 //!
-//! 1. Take a number, and store the link under the code of that number, or under its alias.
+//! 1. Take a number, and store the link under its alias, the code of that number, or a [spare](crate::rewind) code.
 //! 2. For a *shared* link, which the owner has once for a URL, *claim* the URL. The loser of a race deletes
 //!    its link, and returns that of the winner.
 //! 3. For a request with an idempotency key, store the response. Again, the first one wins.
@@ -21,8 +21,7 @@ use crate::{
     Code, Created, IdempotencyKey,
     backend::{ImportedLink, NewLink},
     concurrent::run_all,
-    rewind::lowest_number,
-    store::full,
+    rewind::{is_ahead, lowest_number},
     system::seconds,
     words::is_barred,
 };
@@ -69,8 +68,13 @@ impl Client {
 
     /// Lists are sorted by number. So once each link has its number, the server may store them in any order.
     pub(super) async fn import(&self, links: &[ImportedLink<'_>]) -> Result<Vec<Created>> {
-        let numbers = self.take_usable_numbers(links.len()).await?;
-        let numbered = links.iter().zip(numbers);
+        if links.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let count = links.len() as u64;
+        let last = self.take_numbers("import", count).await?;
+        let numbered = links.iter().zip(last.saturating_sub(count - 1)..=last);
         run_all(
             numbered
                 .map(|(link, number)| self.import_link(link, number))
@@ -107,45 +111,60 @@ impl Client {
         Ok(created)
     }
 
-    /// Stores a link under its alias, or under the first number from `number` on whose code is neither taken
-    /// nor offensive. Returns the outcome, and the number of the link.
+    /// Stores a link under its alias or a new code. Returns the outcome, and the number of the link.
     async fn put(
         &self,
         new: &NewLink<'_>,
         fields: Fields<'_>,
         now: Time,
-        mut number: u64,
+        number: u64,
     ) -> Result<(Created, u64)> {
+        let Some(alias) = new.alias else {
+            let code = self.put_under_new_code(new, fields, now, number).await?;
+            return Ok((Created::New(code), number));
+        };
+
+        Ok(
+            match self.insert_if_absent(alias, number, new, fields, now).await? {
+                None => (Created::New(alias), number),
+                // The request is a repetition.
+                Some(existing) if new.is_satisfied_by(&existing.link, now) => {
+                    (Created::Same(alias), existing.number)
+                }
+                Some(existing) => (Created::AliasTaken, existing.number),
+            },
+        )
+    }
+
+    /// Stores a link under the code of `number`, or under a spare one if that is ahead of the clock, offensive or taken.
+    async fn put_under_new_code(
+        &self,
+        new: &NewLink<'_>,
+        fields: Fields<'_>,
+        now: Time,
+        number: u64,
+    ) -> Result<Code> {
+        if !is_ahead(number)
+            && let Some(code) = self.numbering.code(number).filter(|code| !is_barred(code))
+            && self
+                .insert_if_absent(code, number, new, fields, now)
+                .await?
+                .is_none()
+        {
+            return Ok(code);
+        }
+
+        let fields = [fields, &[(field::SPARE_CODE, "1")]].concat();
         loop {
-            let code = match new.alias {
-                Some(alias) => alias,
-                None => self
-                    .numbering
-                    .code(number)
-                    .ok_or_else(|| full(self.redis.backend()))?,
-            };
-
-            if new.alias.is_none() && is_barred(&code) {
-                number = self.take_number().await?;
-                continue;
+            let (_, code) = self.spare_numbers.take(self.numbering);
+            if self
+                .insert_if_absent(code, number, new, &fields, now)
+                .await?
+                .is_none()
+            {
+                return Ok(code);
             }
-
-            let Some(existing) = self.insert_if_absent(code, number, new, fields, now).await? else {
-                return Ok((Created::New(code), number));
-            };
-
-            if new.alias.is_some() {
-                // The alias has a link already. If that is the requested one, the request is a repetition.
-                let outcome = if new.is_satisfied_by(&existing.link, now) {
-                    Created::Same(code)
-                } else {
-                    Created::AliasTaken
-                };
-                return Ok((outcome, existing.number));
-            }
-
-            // Someone has chosen the generated code as an alias.
-            number = self.take_number().await?;
+            self.spare_numbers.move_elsewhere();
         }
     }
 
@@ -240,19 +259,6 @@ impl Client {
             .send(op, [self.take_numbers_command(count, previous)])
             .await?;
         self.accept_numbers(op, count, previous, reply).await
-    }
-
-    /// Takes `count` ascending numbers whose codes are not offensive.
-    async fn take_usable_numbers(&self, count: usize) -> Result<Vec<u64>> {
-        let is_usable = |number: &u64| self.numbering.code(*number).is_none_or(|code| !is_barred(&code));
-
-        let mut numbers = Vec::with_capacity(count);
-        while numbers.len() < count {
-            let missing = (count - numbers.len()) as u64;
-            let last = self.take_numbers("import", missing).await?;
-            numbers.extend((last.saturating_sub(missing - 1)..=last).filter(is_usable));
-        }
-        Ok(numbers)
     }
 
     /// The command that takes `count` numbers, and replies with the last one. `previous` is the highest number

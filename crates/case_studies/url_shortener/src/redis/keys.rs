@@ -25,6 +25,8 @@ pub(super) mod field {
     pub(in crate::redis) const EXPIRES: &str = "e";
     /// The position of the link in the order of creation.
     pub(in crate::redis) const NUMBER: &str = "n";
+    /// Present if the code was generated, but not from that number.
+    pub(in crate::redis) const SPARE_CODE: &str = "s";
     pub(in crate::redis) const TITLE: &str = "t";
     /// `1` or `0`.
     pub(in crate::redis) const PASSES_QUERY: &str = "q";

@@ -17,6 +17,8 @@ pub(super) struct StoredLink {
     pub(super) link: Arc<Link>,
     pub(super) details: Details,
     pub(super) number: u64,
+    /// Whether the code was made of a [spare number](crate::rewind).
+    pub(super) has_spare_code: bool,
 }
 
 impl From<StoredLink> for DetailedLink {
@@ -172,6 +174,7 @@ impl Client {
             link: Arc::new(link),
             details,
             number: number.ok_or_else(|| self.bad_reply("find"))?,
+            has_spare_code: fields.contains_key(field::SPARE_CODE),
         }))
     }
 

@@ -1,11 +1,14 @@
 //! A restore by the manual's steps reuses no code. On a server, a copy of the store under another name stands for the backup.
 
-use std::{fs, path::Path, time::Duration};
+use std::{collections::HashSet, fs, path::Path, sync::Arc, time::Duration};
 
 use backends::{Config, Disk, Postgres, Redis};
 use clock::{Clock, WallClock};
-use testkit::{Backend, Log, Scratch, Test, Trials, block_on, eventually, manual, tests, unique};
-use url_shortener::{Code, CreateRequest, DiskStore, DynStore, PostgresStore, RedisStore, Shortener};
+use testkit::{Backend, Scratch, Test, Trials, block_on, eventually, manual, tests, unique};
+use url_shortener::{
+    Code, CreateRequest, DiskStore, DynStore, PostgresStore, RedisStore, Shortener, Target,
+    backend::ImportedLink,
+};
 
 use crate::cql;
 
@@ -13,14 +16,15 @@ const PAGE: &str = "services.md";
 
 /// How far a clock that was wrong by a day leaves the counter ahead.
 const DAY_OF_NUMBERS: u64 = 86_400_000;
-const WARNING: &str = "ahead of the clock";
 
 pub(crate) fn trials() -> Trials {
     let disk = tests![|test, _program| block_on(test());
         a_directory_is_restored_after_a_crash,
         the_last_successful_backup_is_restored_into_an_empty_directory,
         a_restore_from_a_missing_or_damaged_copy_destroys_nothing,
-        a_directory_reports_a_counter_that_is_ahead,
+        a_directory_with_a_counter_that_is_ahead,
+        a_restore_that_loses_an_import_reuses_no_code,
+        a_list_has_the_links_that_release_0_2_creates_during_an_import,
     ]
     .on(Backend::Disk, Test::setup().at(manual::find("sqlite3")));
     let redis =
@@ -97,21 +101,60 @@ async fn a_restore_from_a_missing_or_damaged_copy_destroys_nothing() {
     assert!(has_link(&root.join("original"), &code).await);
 }
 
-async fn a_directory_reports_a_counter_that_is_ahead() {
-    let log = Log::start();
+async fn a_directory_with_a_counter_that_is_ahead() {
     let scratch = Scratch::new().unwrap();
-    let disk = Disk::open(scratch.path()).await.unwrap();
-    let open = async || DiskStore::open(disk.clone()).await.unwrap();
+    let root = scratch.path();
+    let disk = Disk::open(root.join("live")).await.unwrap();
+    let live = DiskStore::open(disk.clone()).await.unwrap();
 
-    shorten(open().await, "first").await;
-    open().await;
-    assert!(log.levels(WARNING).is_empty());
-
+    shorten(live.clone(), "first").await;
     let advance = format!("UPDATE short_links SET number = number + {DAY_OF_NUMBERS}");
     let advanced = disk.write("advance", move |connection| connection.execute(&advance, []));
     advanced.await.unwrap();
-    open().await;
-    assert_eq!(log.levels(WARNING), ["WARN"]);
+
+    back_up_and_restore(root);
+    let restored = open_directory(&root.join("restored")).await;
+    assert_no_code_is_reused(Arc::new(live), Arc::new(restored)).await;
+}
+
+async fn a_restore_that_loses_an_import_reuses_no_code() {
+    let scratch = Scratch::new().unwrap();
+    let root = scratch.path();
+    let live = open_directory(&root.join("live")).await;
+    back_up_and_restore(root);
+
+    let lost = import(&live, "lost", 10_000).await;
+    let_time_pass(Duration::from_millis(1_001));
+
+    let restored = open_directory(&root.join("restored")).await;
+    let new = import(&restored, "new", 10_000).await;
+    assert_eq!(HashSet::<&Code>::from_iter(lost.iter().chain(&new)).len(), 20_000);
+
+    // Some of these links have spare numbers, and others do not.
+    assert!(listed(&restored, 700).await.iter().rev().eq(&new));
+}
+
+/// That release does not know the positions of links with spare numbers, so it can give a link the same one.
+async fn a_list_has_the_links_that_release_0_2_creates_during_an_import() {
+    let scratch = Scratch::new().unwrap();
+    let disk = Disk::open(scratch.path()).await.unwrap();
+    let store = DiskStore::open(disk.clone()).await.unwrap();
+    let insert = async |number: String| {
+        let sql = format!(
+            "INSERT INTO short_links (number, owner, url, created, is_shared)
+             SELECT {number}, '', 'https://example.com/', 0, 0 FROM (SELECT max(number) AS last FROM short_links)"
+        );
+        disk.write("insert", move |connection| connection.execute(&sql, []))
+            .await
+            .unwrap();
+    };
+
+    shorten(store.clone(), "first").await;
+    insert(format!("last + {DAY_OF_NUMBERS}")).await;
+    import(&store, "imported", 3).await;
+    insert("last + 1".to_owned()).await;
+
+    assert_eq!(listed(&store, 1).await.len(), 6);
 }
 
 async fn redis_reuses_no_code(url: &str) {
@@ -148,25 +191,25 @@ async fn redis_reuses_no_code_after_a_failover(url: &str) {
     assert_ne!(shorten(store, "new").await, lost);
 }
 
-/// The clock is no help then, so the process has to remember its own numbers.
 async fn redis_with_a_counter_that_is_ahead(url: &str) {
-    let log = Log::start();
     let redis = Redis::connect(&Config::parse(url).unwrap()).await.unwrap();
     let mut connection = redis.connection().unwrap();
-    let name = unique("live");
+    let (name, copy) = (unique("live"), unique("copy"));
     let settings = format!("{{{name}}}:links1");
-    let open = async || RedisStore::open(redis.clone(), &name).await.unwrap();
-
-    shorten(open().await, "first").await;
-    let store = open().await;
-    assert!(log.levels(WARNING).is_empty());
+    let store = RedisStore::open(redis.clone(), &name).await.unwrap();
+    shorten(store.clone(), "first").await;
 
     let mut advance = redis::cmd("HINCRBY");
     advance.arg(&settings).arg("next").arg(DAY_OF_NUMBERS);
     let replicated: u64 = advance.query_async(&mut connection).await.unwrap();
-    open().await;
-    assert_eq!(log.levels(WARNING), ["WARN"]);
 
+    let mut backup = redis::cmd("COPY");
+    backup.arg(&settings).arg(format!("{{{copy}}}:links1"));
+    backup.exec_async(&mut connection).await.unwrap();
+    let restored = RedisStore::open(redis.clone(), &copy).await.unwrap();
+    assert_no_code_is_reused(Arc::new(store.clone()), Arc::new(restored)).await;
+
+    // The process outlives failovers.
     let mut lost = Vec::new();
     for path in ["a", "b", "c"] {
         let code = shorten(store.clone(), path).await;
@@ -185,11 +228,7 @@ async fn postgres_reuses_no_code(url: &str) {
     let (name, copy) = (unique("live"), unique("copy"));
     let live = PostgresStore::open(postgres.clone(), &name).await.unwrap();
 
-    let table = "patterns.short_stores1";
-    let backup = format!(
-        "INSERT INTO {table} (name, key, next) SELECT '{copy}', key, next FROM {table} WHERE name = '{name}'"
-    );
-    postgres.query("backup", &backup, &[]).await.unwrap();
+    copy_on_postgres(&postgres, &name, &copy).await;
     let lost = shorten(live, "lost").await;
 
     let_the_restore_take_time();
@@ -197,11 +236,18 @@ async fn postgres_reuses_no_code(url: &str) {
     assert_ne!(shorten(restored, "new").await, lost);
 }
 
+async fn copy_on_postgres(postgres: &Postgres, name: &str, copy: &str) {
+    let table = "patterns.short_stores1";
+    let backup = format!(
+        "INSERT INTO {table} (name, key, next) SELECT '{copy}', key, next FROM {table} WHERE name = '{name}'"
+    );
+    postgres.query("backup", &backup, &[]).await.unwrap();
+}
+
 async fn postgres_with_a_counter_that_is_ahead(url: &str) {
     /// A process reserves 256 numbers at a time.
     const MORE_THAN_A_RANGE: usize = 300;
 
-    let log = Log::start();
     let postgres = Postgres::connect(&Config::parse(url).unwrap()).await.unwrap();
     let name = unique("live");
     let open = async || PostgresStore::open(postgres.clone(), &name).await.unwrap();
@@ -211,14 +257,17 @@ async fn postgres_with_a_counter_that_is_ahead(url: &str) {
         |value: String| format!("UPDATE patterns.short_stores1 SET next = {value} WHERE name = '{name}'");
 
     shorten(open().await, "first").await;
-    open().await;
-    assert!(log.levels(WARNING).is_empty());
 
     let advanced = run(set_counter(format!("next + {DAY_OF_NUMBERS}")) + " RETURNING next").await;
     let replicated: i64 = advanced[0].get(0);
-    let store = open().await;
-    assert_eq!(log.levels(WARNING), ["WARN"]);
 
+    let copy = unique("copy");
+    copy_on_postgres(&postgres, &name, &copy).await;
+    let restored = PostgresStore::open(postgres.clone(), &copy).await.unwrap();
+    assert_no_code_is_reused(Arc::new(open().await), Arc::new(restored)).await;
+
+    // The process outlives a failover.
+    let store = open().await;
     let lost = shorten(store.clone(), "lost").await;
     run(set_counter(replicated.to_string())).await;
     run(format!(
@@ -253,12 +302,71 @@ async fn cql_reuses_no_code(url: &str) {
     keyspace.leave().await;
 }
 
+/// Creates links in a store whose counter is ahead of the clock, and in its backup.
+async fn assert_no_code_is_reused(live: Arc<dyn DynStore>, restored: Arc<dyn DynStore>) {
+    let mut lost = import(&*live, "lost", 5).await;
+    lost.push(shorten(live, "lost").await);
+
+    let mut new = vec![shorten(restored.clone(), "before").await];
+    new.extend(import(&*restored, "new", 5).await);
+    new.push(shorten(restored.clone(), "after").await);
+    assert!(new.iter().all(|code| !lost.contains(code)), "{lost:?} {new:?}");
+
+    // These links are like all others: they are listed in order and shared, and their codes cannot be freed.
+    assert!(listed(&*restored, 2).await[..new.len()].iter().rev().eq(&new));
+    assert_eq!(shorten(restored.clone(), "before").await, new[0]);
+    assert!(DynStore::remove(&*restored, &new[0], "").await.unwrap());
+    assert!(!DynStore::free(&*restored, &new[0], "").await.unwrap());
+}
+
 /// A real restore takes seconds, during which the clock passes the numbers of the lost links.
 fn let_the_restore_take_time() {
-    let end = WallClock.now() + Duration::from_millis(50);
+    let_time_pass(Duration::from_millis(50));
+}
+
+fn let_time_pass(time: Duration) {
+    let end = WallClock.now() + time;
     eventually(Duration::from_secs(60), "the clock advances", || {
         WallClock.now() > end
     });
+}
+
+/// Imports `count` links without names, and returns their codes.
+async fn import(store: &dyn DynStore, path: &str, count: usize) -> Vec<Code> {
+    let urls: Vec<_> = (0..count)
+        .map(|number| format!("https://example.com/{path}/{number}"))
+        .collect();
+    let links = urls.iter().map(|url| ImportedLink {
+        owner: "",
+        target: Target::new(url).unwrap(),
+        alias: None,
+        created: WallClock.now(),
+        expires: None,
+        title: "",
+        passes_query: false,
+    });
+
+    let created = store.import(&links.collect::<Vec<_>>()).await.unwrap();
+    created.iter().map(|created| created.code().unwrap()).collect()
+}
+
+/// The codes of all links, read in pages of `page_size`.
+async fn listed(store: &dyn DynStore, page_size: usize) -> Vec<Code> {
+    let mut codes = Vec::new();
+    loop {
+        let page = store.list("", codes.last(), page_size).await.unwrap();
+        if page.is_empty() {
+            return codes;
+        }
+        codes.extend(page.iter().map(|link| link.code));
+    }
+}
+
+/// Restores a backup of the directory `live` into the new directory `restored`.
+fn back_up_and_restore(root: &Path) {
+    manual::run(root, &step("VACUUM INTO", "live"));
+    manual::run(root, "mkdir restored");
+    manual::run(root, &step("cp copy.db", "restored"));
 }
 
 async fn shorten(store: impl DynStore, path: &str) -> Code {
