@@ -15,14 +15,15 @@ use binkit::Runtime;
 use clap::Args;
 use clock::{Clock, WallClock};
 use notification::{
-    Category, Center, Channel, Disk, Links, Queue, RecipientId, Recipients, ServerQueue, Settings, Templates,
-    VapidKey, backend::RecipientStore, web::Site,
+    Category, Center, Channel, Disk, Links, Queue, RecipientId, Recipients, ServerQueue, ServerQueueOptions,
+    Settings, Templates, VapidKey, backend::RecipientStore, web::Site,
 };
 use service::PublicUrl;
 use servicekit::{Server, Service, ServiceArgs};
+use tokio::time::sleep;
 
 use crate::{
-    channels::{ChannelArgs, load_or_create_push_key, read_secret},
+    channels::{CHANNELS_WITH_SERVER, ChannelArgs, load_or_create_push_key, read_secret},
     demo,
     limits::{self, Limiter},
     remote_queue,
@@ -47,8 +48,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The text below the flags in `--help`.
 const NOTES: &str = "\
 Providers:
-  - Once a channel has had a server, the service does not start without its flag. To give the channel
-    up, start once with --smtp none, --sms none or --push none. Its waiting messages are then lost.
+  - Once a channel has had a server, neither the service nor a standby starts without its flag. To
+    give the channel up, start once with --smtp none, --sms none or --push none. Its waiting messages
+    are then lost.
   - Once any channel has a provider, the channels without one reach nobody, so a notification falls
     back to the next of its channels.
   - A message is retried after a temporary failure, after no reply, and if the provider rejects your
@@ -164,6 +166,18 @@ fn is_queue_lost(error: &anyhow::Error) -> bool {
     error
         .downcast_ref::<Error>()
         .is_some_and(|error| error.kind() == ErrorKind::Closed)
+}
+
+/// The channels that had a server when the queue was last served. Waits while the server is unreachable.
+async fn stored_channels(queue: &ServerQueueOptions) -> backends::Result<Box<[u8]>> {
+    const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+    loop {
+        match queue.peek(CHANNELS_WITH_SERVER).await {
+            Err(error) if error.retry() != Retry::Never => sleep(RETRY_DELAY).await,
+            stored => return Ok(stored?.unwrap_or_default()),
+        }
+    }
 }
 
 async fn has_recipients(store: &dyn RecipientStore) -> backends::Result<bool> {
@@ -313,7 +327,7 @@ impl ServeArgs {
         }
     }
 
-    /// Opens the queue. Waits while another process owns it.
+    /// Opens the queue. Waits while another process owns it, unless the flags would fail after a takeover.
     async fn open_queue(&self, backend: &Backend, server: &Server) -> anyhow::Result<OpenQueue> {
         let storage = backend
             .choose("notifications", &["memory", "disk", "redis", "kafka", "postgres"])
@@ -323,6 +337,10 @@ impl ServeArgs {
         match storage {
             Storage::Memory => Ok(OpenQueue::Memory),
             Storage::Disk(directory) => {
+                let stored_channels = Disk::peek(directory, CHANNELS_WITH_SERVER).await?;
+                self.channels
+                    .check_servers(&stored_channels.unwrap_or_default())?;
+
                 let open =
                     async || Ok(Disk::open(directory.clone(), self.settings(), Arc::new(WallClock)).await?);
                 Ok(OpenQueue::Disk(server.stand_by(open).await?, directory.clone()))
@@ -340,7 +358,10 @@ impl ServeArgs {
             Err(error) if error.retry() == Retry::Never => Err(error.into()),
             Err(error) => {
                 server.wait_for(format!("standing by: {error}"));
-                Ok(options()?.settings(self.settings()).stand_by().await?)
+
+                let standby = options()?.settings(self.settings());
+                self.channels.check_servers(&stored_channels(&standby).await?)?;
+                Ok(standby.stand_by().await?)
             }
         }
     }
@@ -384,7 +405,8 @@ impl ServeArgs {
             }
         }
 
-        self.channels.check_servers(&queue).await?;
+        let stored_channels = queue.get_or_insert(CHANNELS_WITH_SERVER, &[]).await?;
+        self.channels.check_servers(&stored_channels)?;
         let mut has_had_recipients = queue.counts().await.map(|counts| counts.open + counts.dead > 0)?;
 
         // `--people-url` moves the recipients to a database of their own. It is opened last, since that

@@ -2,9 +2,9 @@
 //! counts. A notification becomes one *message* on each channel. The `Center` sends these to the `Ledger`,
 //! which stands in for the providers and records what arrives.
 //!
-//! Two tasks run beside the measured operations. One lets some recipients opt out and in again. With
-//! `--backlog`, another keeps the queue filled with normal notifications, which the critical ones have to
-//! pass.
+//! Three tasks run beside the measured operations. One lets some recipients opt out and in again, and one
+//! discards dead letters. With `--backlog`, the third keeps the queue filled with normal notifications, which the
+//! critical ones have to pass.
 
 use std::{
     sync::{
@@ -192,12 +192,36 @@ impl RunState {
         }
 
         binkit::spawn(Arc::clone(self).toggle_opt_outs());
+        binkit::spawn(Arc::clone(self).discard_dead_letters());
 
         if let Some(backlog) = self.load.backlog {
             binkit::spawn(Arc::clone(self).keep_backlog_filled(backlog));
         }
 
         Ok(())
+    }
+
+    /// Keeps dead letters from filling the queue, until the run is over or the queue fails. They are still counted.
+    async fn discard_dead_letters(self: Arc<Self>) {
+        const BATCH: usize = 1_000;
+        const INTERVAL: Duration = Duration::from_millis(100);
+
+        while !self.is_over.load(Ordering::Relaxed) {
+            let Ok(letters) = self.queue.dead_letters(None, BATCH).await else {
+                return;
+            };
+            // Most runs never have so many, and are not disturbed by the writes.
+            if letters.len() < BATCH {
+                sleep(INTERVAL).await;
+                continue;
+            }
+
+            let letters: Vec<_> = letters.iter().map(|letter| (letter.id, letter.channel)).collect();
+            if self.queue.discard(&letters).await.is_err() {
+                return;
+            }
+            yield_now().await;
+        }
     }
 
     /// Replaces the notifications that leave the backlog, until the run is over or the queue fails.

@@ -1,6 +1,6 @@
 //! What a service remembers of its last start: the usage of its limits, and which channels had a server.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use serde_json::{Value, json};
 use testkit::{Backend, Scratch, Server, Test, Trials, eventually, tests, unique};
@@ -8,7 +8,7 @@ use testkit::{Backend, Scratch, Server, Test, Trials, eventually, tests, unique}
 use crate::{
     BINARY,
     gateway::{Gateway, ask},
-    waiting::{post, serve},
+    waiting::{is_ready, post, serve, start_until},
 };
 
 const LONG: Duration = Duration::from_mins(1);
@@ -20,10 +20,12 @@ pub(crate) fn trials() -> Trials {
     };
         a_restart_leaves_only_the_rest_of_a_quota,
         a_channel_keeps_its_server_until_it_is_given_up,
+        a_standby_that_lacks_a_channel_is_refused_before_it_is_needed,
     ];
     let on_servers = tests![|test, url| test(&format!("--backend {url} --name {}", unique("restart")));
         a_restart_leaves_only_the_rest_of_a_quota,
         a_channel_keeps_its_server_until_it_is_given_up,
+        a_standby_that_lacks_a_channel_is_refused_before_it_is_needed,
     ];
 
     in_directory
@@ -75,6 +77,36 @@ fn a_channel_keeps_its_server_until_it_is_given_up(storage: &str) {
         service.terminate().unwrap();
     }
     assert_eq!(gateway.count(), 2);
+}
+
+fn a_standby_that_lacks_a_channel_is_refused_before_it_is_needed(storage: &str) {
+    let gateway = Gateway::start();
+    let mut owner = serve(&format!("{storage} --sms {}", gateway.url));
+
+    let ended = BINARY.run(&format!("serve --listen 127.0.0.1:0 {storage}"));
+    assert!(
+        ended.code == Some(2) && ended.stderr.contains("or --sms none"),
+        "{ended:?}"
+    );
+    send_and_wait(&owner);
+
+    for flags in [&format!("--sms {}", gateway.url), "--sms none"] {
+        let standby = start_until(&format!("{storage} {flags}"), |address| {
+            let (_, reason) = ask(address, "GET", "/readyz", &Value::Null)?;
+            let reason = reason.to_string();
+            reason
+                .contains("standing by")
+                .then_some(())
+                .ok_or_else(|| io::Error::other(reason))
+        });
+
+        owner.terminate().unwrap();
+        eventually(LONG, "the standby takes over", || {
+            is_ready(standby.addr()).is_ok()
+        });
+        owner = standby;
+    }
+    owner.terminate().unwrap();
 }
 
 /// Sends a text message, and waits until it counts as sent.

@@ -118,6 +118,11 @@ pub(crate) fn post(service: &Server, priority: &str, count: usize) {
 }
 
 pub(crate) fn serve(flags: &str) -> Server {
+    start_until(flags, is_ready)
+}
+
+/// Starts the service, and waits until `probe` succeeds.
+pub(crate) fn start_until(flags: &str, probe: fn(SocketAddr) -> io::Result<()>) -> Server {
     let arguments = |port: u16, _: &Path| {
         let command = BINARY.command(&format!("serve --listen 127.0.0.1:{port} {flags}"));
         command
@@ -125,10 +130,10 @@ pub(crate) fn serve(flags: &str) -> Server {
             .map(|word| word.to_string_lossy().into_owned())
             .collect()
     };
-    Server::start(env!("CARGO_BIN_EXE_notification"), arguments, is_ready).unwrap()
+    Server::start(env!("CARGO_BIN_EXE_notification"), arguments, probe).unwrap()
 }
 
-fn is_ready(address: SocketAddr) -> io::Result<()> {
+pub(crate) fn is_ready(address: SocketAddr) -> io::Result<()> {
     match ask(address, "GET", "/readyz", &Value::Null)? {
         (200, _) => Ok(()),
         (_, reason) => Err(io::Error::other(reason.to_string())),

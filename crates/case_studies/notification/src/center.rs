@@ -103,7 +103,7 @@ impl Center {
     /// # Errors
     ///
     /// [`Invalid`](ErrorKind::Invalid) for what [`send_all`](Self::send_all) refuses;
-    /// [`Overloaded`](ErrorKind::Overloaded) if the queue is full; errors of the backend.
+    /// [`Overloaded`](ErrorKind::Overloaded) if the queue [is full](Queue::put); errors of the backend.
     ///
     /// # Cancel safety
     ///
@@ -121,7 +121,7 @@ impl Center {
     ///
     /// [`Invalid`](ErrorKind::Invalid) for an unknown category, for more notifications than the capacity
     /// of the queue, and for a notification of a [digest](crate::Schedule::digest) that is not made by
-    /// [`Content::message`]; [`Overloaded`](ErrorKind::Overloaded) if the queue is full; errors of the
+    /// [`Content::message`]; [`Overloaded`](ErrorKind::Overloaded) if the queue [is full](Queue::put); errors of the
     /// backend.
     ///
     /// # Cancel safety

@@ -45,7 +45,7 @@ mod timers;
 mod waiting;
 
 pub(crate) use changes::Change;
-use dead_letters::{DeadEntry, EvictedLetter};
+use dead_letters::DeadEntry;
 use entry::Handle;
 pub(crate) use entry::{Delivery, Entry, Progress};
 use plans::DigestKey;
@@ -82,8 +82,6 @@ pub(crate) struct DeliveryQueue {
     waiting_with_worker: BTreeSet<(u32, Channel)>,
     timers: Timers,
     dead_letters: BTreeMap<(u64, Channel), DeadEntry>,
-    /// Dead letters that were dropped for newer ones, and have not been logged yet.
-    evicted: Vec<EvictedLetter>,
     /// The last notifications that have ended, the oldest first.
     history: VecDeque<Status>,
     /// The ids of recurring notifications.
@@ -98,9 +96,9 @@ pub(crate) struct DeliveryQueue {
     /// The size of the contents of notifications in progress.
     content_bytes: usize,
     /// The size of the contents of dead letters.
-    dead_letter_bytes: usize,
+    dead_letter_bytes: u64,
     wakeups: Wakeups,
-    /// Whether a caller that was refused waits for a quarter of the capacity to be free.
+    /// Whether a caller that was refused waits until the queue [has room](Self::has_room).
     is_capacity_awaited: bool,
     /// Changes that have not been collected yet; `None` for a queue that is not durable.
     journal: Option<Vec<Change>>,
@@ -121,7 +119,6 @@ impl DeliveryQueue {
             waiting_with_worker: BTreeSet::new(),
             timers: Timers::default(),
             dead_letters: BTreeMap::new(),
-            evicted: Vec::new(),
             history: VecDeque::new(),
             recurring: BTreeSet::new(),
             in_recipient_zone: BTreeSet::new(),
@@ -158,9 +155,9 @@ impl DeliveryQueue {
         mem::take(&mut self.wakeups)
     }
 
-    /// Checks that `count` more notifications fit. The error is permanent if they never will.
-    pub(crate) fn check_capacity(&self, backend: &'static str, count: usize) -> Result<()> {
-        let capacity = self.settings.capacity;
+    /// Checks that `notifications` fit. The error is permanent if they never will.
+    pub(crate) fn check_capacity(&self, backend: &'static str, notifications: &[Notification]) -> Result<()> {
+        let (count, capacity) = (notifications.len(), self.settings.capacity);
         if count > capacity {
             let message =
                 format!("{count} notifications exceed the capacity of {capacity}; send them in parts");
@@ -171,18 +168,38 @@ impl DeliveryQueue {
             let message = format!("the queue is full, with {capacity} notifications");
             return Err(Error::new(ErrorKind::Overloaded, backend, "put", message));
         }
+
+        // A campaign that has failed must not stop login codes.
+        let is_critical = |notification: &Notification| notification.priority == Priority::Critical;
+        if self.are_dead_letters_full() && !notifications.iter().all(is_critical) {
+            let message = format!(
+                "the queue has {} dead letters and no room for more, so it accepts only critical notifications; resend or \
+                 discard some (POST /dead-letters/resend or /dead-letters/discard)",
+                self.counts.dead
+            );
+            return Err(Error::new(ErrorKind::Overloaded, backend, "put", message));
+        }
         Ok(())
     }
 
     /// Whether a caller that was refused may try again. If not, [`Wakeups::capacity`] is set once it may.
     pub(crate) fn poll_capacity(&mut self) -> bool {
-        self.is_capacity_awaited = !self.is_a_quarter_free();
+        self.is_capacity_awaited = !self.has_room();
         !self.is_capacity_awaited
     }
 
-    const fn is_a_quarter_free(&self) -> bool {
+    /// Wakes the callers that were refused, if they may try again.
+    fn wake_refused_callers(&mut self) {
+        if self.is_capacity_awaited && self.has_room() {
+            self.is_capacity_awaited = false;
+            self.wakeups.capacity = true;
+        }
+    }
+
+    /// Whether a quarter of the capacity is free, and the dead letters are below their limits.
+    fn has_room(&self) -> bool {
         let three_quarters = self.settings.capacity as u64 / 4 * 3;
-        self.counts.open <= three_quarters
+        self.counts.open <= three_quarters && !self.are_dead_letters_full()
     }
 
     /// Reserves `count` consecutive ids, and returns the first.

@@ -83,6 +83,20 @@ impl Disk {
         Ok(Self { queue, directory })
     }
 
+    /// Reads the value that the queue in `directory` has [stored](Queue::set) under `name`, even while another process
+    /// owns that queue.
+    ///
+    /// Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Errors of the directory.
+    pub async fn peek(directory: &backends::Disk, name: &str) -> Result<Option<Box<[u8]>>> {
+        let name = name.to_owned();
+        let read = move |connection: &_| rows::peek_value(connection, &name);
+        directory.read("peek", read).await
+    }
+
     /// The queue, for [`Builder::queue`](crate::Builder::queue). A clone of it keeps the lock of the directory.
     #[must_use]
     pub fn queue(&self) -> &Queue {

@@ -21,7 +21,10 @@ use std::ops::RangeInclusive;
 
 use ::scylla::statement::{Consistency, prepared::PreparedStatement};
 use backends::{
-    __private::{compile_once, cql::prepare},
+    __private::{
+        compile_once,
+        cql::{check_durable, prepare},
+    },
     Cql, Error, ErrorKind, Result,
     text::check_name,
 };
@@ -96,7 +99,8 @@ impl CqlRecipientStore {
     /// # Errors
     ///
     /// [`Invalid`](backends::ErrorKind::Invalid) for a name that is not 1 to 200 letters, digits, dots,
-    /// dashes, colons and underscores; errors of the connection.
+    /// dashes, colons and underscores; [`Config`](ErrorKind::Config) if the server's settings
+    /// [lose acknowledged writes](backends::Backend::choose); errors of the connection.
     ///
     /// # Cancel safety
     ///
@@ -112,6 +116,7 @@ impl CqlRecipientStore {
     async fn create_and_prepare(cql: Cql, name: &str) -> Result<Self> {
         check_name("a register", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
+        check_durable(&cql, "recipients").await?;
         let statements = Statements::new(&cql).await?;
 
         let mut store = Self {

@@ -117,9 +117,8 @@ pub struct ServerQueueOptions {
 impl ServerQueue {
     /// The queue called `name` on Redis or Valkey, single or cluster. This call does not contact the server.
     ///
-    /// An acknowledged notification is as durable as the server makes it: set `appendonly yes`, and
-    /// `appendfsync always` to survive a power cut. A failover may lose what the replica had not received.
-    /// The server must not evict keys: set `maxmemory-policy noeviction`.
+    /// Opening it fails if the server's settings [lose acknowledged writes](backends::Backend::choose). Set
+    /// `appendfsync always` to survive a power cut as well. A failover may lose what the replica had not received.
     ///
     /// # Errors
     ///
@@ -271,12 +270,14 @@ impl ServerQueueOptions {
     /// # Errors
     ///
     /// [`Unavailable`](ErrorKind::Unavailable) if another process owns the queue;
-    /// [`Corrupt`](ErrorKind::Corrupt) if a value is damaged; errors of the server.
+    /// [`Corrupt`](ErrorKind::Corrupt) if a value is damaged; [`Config`](ErrorKind::Config) if the server's settings
+    /// [lose acknowledged writes](backends::Backend::choose); errors of the server.
     ///
     /// # Cancel safety
     ///
     /// After a dropped call, other processes may have to wait for the end of the lease.
     pub async fn open(self) -> Result<ServerQueue> {
+        self.storage.check_durable().await?;
         if let Some(queue) = self.try_open().await? {
             return Ok(queue);
         }
@@ -311,6 +312,18 @@ impl ServerQueueOptions {
         Ok(holder.as_deref().and_then(storage::process_of).map(Box::from))
     }
 
+    /// Reads the value that the queue has [stored](Queue::set) under `name`, even while another process owns the queue. So
+    /// a process can check its configuration before it stands by.
+    ///
+    /// Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// [`Corrupt`](ErrorKind::Corrupt) if a value is damaged; errors of the server.
+    pub async fn peek(&self, name: &str) -> Result<Option<Box<[u8]>>> {
+        self.storage.peek(name).await
+    }
+
     /// Waits until no other process owns the queue, and opens it. Goes on waiting while the server is
     /// unreachable.
     ///
@@ -319,7 +332,8 @@ impl ServerQueueOptions {
     ///
     /// # Errors
     ///
-    /// [`Corrupt`](ErrorKind::Corrupt) if a value is damaged; permanent errors of the server.
+    /// [`Corrupt`](ErrorKind::Corrupt) if a value is damaged; [`Config`](ErrorKind::Config) if the server's settings
+    /// [lose acknowledged writes](backends::Backend::choose); permanent errors of the server.
     ///
     /// # Cancel safety
     ///
@@ -334,6 +348,8 @@ impl ServerQueueOptions {
             Holder(Option<Box<str>>),
             Failure,
         }
+
+        self.storage.check_durable().await?;
 
         let mut last_logged = LastLogged::Nothing;
         loop {

@@ -19,7 +19,6 @@ use crate::{
     notification::Channel,
     provider::OutgoingMessage,
     queue::{Settings, Throttle},
-    telemetry,
 };
 
 pub(crate) struct SharedQueue {
@@ -73,15 +72,10 @@ impl SharedQueue {
         let mut queue = self.queue.lock();
         // The clock is read under the lock, so that the queue sees times in their order.
         let result = work(&mut queue, self.clock.now());
-        // The state machine only notes whom to wake, and which dead letters it has dropped for lack of room.
-        // Both are acted on without the lock.
+        // The state machine only notes whom to wake, so that this happens without the lock.
         let wakeups = queue.take_wakeups();
-        let evicted = queue.take_evicted();
         drop(queue);
 
-        for letter in evicted {
-            telemetry::dead_letter_evicted(letter.id, letter.channel, letter.attempts);
-        }
         for channel in wakeups.general.iter() {
             self.general_workers[channel as usize].notify_one();
         }
@@ -178,7 +172,7 @@ impl SharedQueue {
         }
     }
 
-    /// Waits until a quarter of the capacity is free, or the queue is closed.
+    /// Waits until the queue has room again, or is closed.
     pub(crate) async fn wait_for_capacity(&self) {
         // A batch may need more than a quarter. Its caller then retries at once, and would starve the
         // workers.

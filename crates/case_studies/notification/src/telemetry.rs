@@ -25,7 +25,6 @@ cfg_select! {
 const TARGET: &str = "patterns.notification";
 
 const MESSAGES: &str = "patterns.notification.messages";
-const EVICTED: &str = "patterns.notification.evicted";
 
 /// Makes the counters of a channel visible before its first message.
 pub(super) fn register_counters(channel: Channel) {
@@ -36,12 +35,6 @@ pub(super) fn register_counters(channel: Channel) {
     for outcome in ["sent", "failed", "dead", "opted_out", "unreachable", "expired"] {
         count_messages(channel, outcome, 0);
     }
-
-    metrics::describe_counter(
-        EVICTED,
-        "Dead letters that were dropped to make room for newer ones",
-    );
-    metrics::count(EVICTED, &[("channel", channel.as_str())], 0);
 }
 
 fn count_messages(channel: Channel, outcome: &str, messages: u64) {
@@ -115,12 +108,6 @@ pub(super) fn provider_missing(id: u64, channel: Channel, has_other_channel: boo
     } else {
         tracing::error!(target: TARGET, id, %channel, "a notification was not sent because its channel has no provider");
     }
-}
-
-/// A dead letter was dropped for newer ones.
-pub(super) fn dead_letter_evicted(id: u64, channel: Channel, attempt: u8) {
-    metrics::count(EVICTED, &[("channel", channel.as_str())], 1);
-    tracing::error!(target: TARGET, id, %channel, attempt, reason = "this dead letter was dropped because there are too many dead letters", "a message is lost");
 }
 
 /// The default category is not the first of the configuration.

@@ -10,6 +10,7 @@
 //! | `PUT`, `DELETE /people/{name}/opt-outs/{category}/{channel}` | opts out, and in again | operate |
 //! | `GET /dead-letters` | lists the dead letters | operate |
 //! | `POST /dead-letters/{id}/{channel}`, `/dead-letters/resend` | sends one again; sends all again that a filter selects | operate |
+//! | `POST /dead-letters/discard` | deletes all that a filter selects | operate |
 //! | `GET /blocked`, `DELETE /blocked/{name}` | lists the recipients whose address a provider has reported as gone; sends to one of them again | operate |
 //! | `POST /channels/{channel}/test` | sends a test message at once, and responds with the outcome | operate |
 //! | `GET`, `POST /unsubscribe/{token}` | the target of links in e-mails: `GET` asks for a confirmation, `POST` opts out at once, as the button of a mail program does | |
@@ -18,8 +19,8 @@
 //!
 //! A list takes a search text as `q`. If it is longer than `limit`, the header `Link` leads to its next page.
 //!
-//! [`Site::router`] checks the roles of tokens. Without tokens, the service is meant for a trusted network, or
-//! behind a proxy that checks permissions. Only the links to unsubscribe are meant for the public.
+//! [`Site::router`] checks the roles of tokens. Without tokens, it serves [only this machine](Access::new). The links to
+//! unsubscribe are public either way.
 //!
 //! Errors are `application/problem+json` (RFC 9457). Their member `error` has the same text as `detail`.
 
@@ -127,6 +128,7 @@ impl Site {
             )
             .route("/dead-letters", get(lists::page::<DeadLetterView>))
             .route("/dead-letters/resend", post(lists::send_all_again))
+            .route("/dead-letters/discard", post(lists::discard))
             .route("/dead-letters/{id}/{channel}", post(lists::send_again))
             .route("/blocked", get(lists::page::<BlockedView>))
             .route("/blocked/{name}", delete(lists::unblock));

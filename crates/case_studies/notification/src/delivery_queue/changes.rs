@@ -31,7 +31,7 @@ pub(crate) enum Change {
         at: Time,
         reason: Box<str>,
     },
-    /// A dead letter is sent again, or was dropped for newer ones.
+    /// A dead letter is sent again, or was discarded.
     DeadLetterRemoved { id: u64, channel: Channel },
 }
 

@@ -216,15 +216,11 @@ impl DeliveryQueue {
 
         self.counts.open -= 1;
         self.content_bytes -= entry.content_bytes();
-        // Wake the senders that a full queue has refused.
-        if self.is_capacity_awaited && self.is_a_quarter_free() {
-            self.is_capacity_awaited = false;
-            self.wakeups.capacity = true;
-        }
 
         if !entry.has_message_in(State::Dead) {
             self.retire(slot);
         }
+        self.wake_refused_callers();
     }
 
     /// Frees the slot of a finished notification, and remembers its status if the settings ask for that.

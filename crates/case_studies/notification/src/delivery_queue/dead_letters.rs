@@ -1,10 +1,11 @@
 //! Dead letters: messages that were given up. Their notification stays in its slot of the queue, so that an
-//! operator can send them again. Beyond a limit, the oldest are evicted.
+//! operator can send them again or discard them. The queue never drops one: beyond a limit, it refuses new
+//! notifications instead.
 //!
-//! The letters are ordered by the ids of their notifications, so the *oldest* is the one that was accepted
-//! first. The *journal* collects the changes that a durable queue has to store.
+//! The letters are ordered by the ids of their notifications, which grow with time.
+//! The *journal* collects the changes that a durable queue has to store.
 
-use std::{mem, ops::Bound};
+use std::ops::Bound;
 
 use clock::Time;
 
@@ -14,23 +15,16 @@ use crate::{
     queue::{DeadLetter, State},
 };
 
-/// The limit for the contents of all dead letters, beside the limit for their number in the settings.
-const MAX_BYTES: usize = 256 << 20;
+/// The limit for the contents of all dead letters, beside the limit for their number in the settings. A content counts
+/// once for each channel, and this is more than three times what the service lets its queue hold.
+const MAX_BYTES: u64 = 1 << 30;
 
 /// When a message was given up, and why.
 #[derive(Debug)]
 pub(super) struct DeadEntry {
     at: Time,
     reason: Box<str>,
-    content_bytes: usize,
-}
-
-/// A dead letter that was dropped for newer ones.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct EvictedLetter {
-    pub(crate) id: u64,
-    pub(crate) channel: Channel,
-    pub(crate) attempts: u8,
+    content_bytes: u64,
 }
 
 impl DeliveryQueue {
@@ -54,9 +48,9 @@ impl DeliveryQueue {
             .collect()
     }
 
-    /// Returns the dead letters that were evicted since the last call.
-    pub(crate) fn take_evicted(&mut self) -> Vec<EvictedLetter> {
-        mem::take(&mut self.evicted)
+    /// Whether the dead letters have reached the limit for their number or for their size.
+    pub(super) fn are_dead_letters_full(&self) -> bool {
+        self.dead_letters.len() >= self.settings.dead_letters.max(1) || self.dead_letter_bytes >= MAX_BYTES
     }
 
     /// Queues dead letters again, and returns how many of them existed.
@@ -101,6 +95,35 @@ impl DeliveryQueue {
         true
     }
 
+    /// Deletes dead letters, and returns how many of them existed.
+    pub(crate) fn discard(&mut self, letters: &[(u64, Channel)]) -> usize {
+        let mut count = 0;
+        for &(id, channel) in letters {
+            count += usize::from(self.discard_dead_letter(id, channel));
+        }
+        count
+    }
+
+    /// Deletes a dead letter, and its notification if nothing else keeps it. Returns whether it existed.
+    fn discard_dead_letter(&mut self, id: u64, channel: Channel) -> bool {
+        if !self.remove_dead_letter(id, channel) {
+            return false;
+        }
+        self.counts.forgotten += 1;
+
+        if let Some(&slot) = self.slots.get(&id) {
+            let entry = &mut self.entries[slot as usize];
+            entry.deliveries[channel as usize].state = State::Forgotten;
+
+            if entry.is_open() || entry.has_message_in(State::Dead) {
+                self.journal_progress(slot);
+            } else {
+                self.retire(slot);
+            }
+        }
+        true
+    }
+
     /// Makes a dead letter of a message that a worker has just given up, and adds that to the journal.
     pub(super) fn add_dead_letter(&mut self, id: u64, channel: Channel, at: Time, reason: Box<str>) {
         self.journal_change(|| Change::DeadLetterAdded {
@@ -110,19 +133,12 @@ impl DeliveryQueue {
             reason: reason.clone(),
         });
         self.insert_dead_letter(id, channel, at, reason);
-
-        // `insert_dead_letter` has enforced the limit on the number of letters. This is the limit on their
-        // size.
-        while self.dead_letter_bytes > MAX_BYTES {
-            self.evict_oldest(id);
-        }
     }
 
-    /// Adds a dead letter without recording it in the journal, which has it already. If there are too many
-    /// letters then, the oldest is evicted.
+    /// Adds a dead letter without recording it in the journal, which has it already.
     pub(crate) fn insert_dead_letter(&mut self, id: u64, channel: Channel, at: Time, reason: Box<str>) {
         let slot = self.slots.get(&id);
-        let content_bytes = slot.map_or(0, |slot| self.entries[*slot as usize].content_bytes());
+        let content_bytes = slot.map_or(0, |slot| self.entries[*slot as usize].content_bytes()) as u64;
 
         let dead = DeadEntry {
             at,
@@ -135,10 +151,6 @@ impl DeliveryQueue {
             self.counts.dead += 1;
         }
         self.dead_letter_bytes += content_bytes;
-
-        if self.dead_letters.len() > self.settings.dead_letters {
-            self.evict_oldest(id);
-        }
     }
 
     fn remove_dead_letter(&mut self, id: u64, channel: Channel) -> bool {
@@ -149,33 +161,7 @@ impl DeliveryQueue {
         self.counts.dead -= 1;
         self.dead_letter_bytes -= dead.content_bytes;
         self.journal_change(|| Change::DeadLetterRemoved { id, channel });
+        self.wake_refused_callers();
         true
-    }
-
-    /// Drops the oldest dead letter, and its notification if nothing else keeps it. The notification
-    /// `current_id`, which the caller is changing, stays in any case: the caller ends it.
-    fn evict_oldest(&mut self, current_id: u64) {
-        let Some((&(id, channel), _)) = self.dead_letters.first_key_value() else {
-            return;
-        };
-        self.remove_dead_letter(id, channel);
-        self.counts.forgotten += 1;
-
-        let Some(&slot) = self.slots.get(&id) else {
-            return;
-        };
-        let entry = &mut self.entries[slot as usize];
-        let delivery = &mut entry.deliveries[channel as usize];
-        delivery.state = State::Forgotten;
-        self.evicted.push(EvictedLetter {
-            id,
-            channel,
-            attempts: delivery.attempts,
-        });
-
-        let is_needed = entry.is_open() || entry.has_message_in(State::Dead);
-        if id != current_id && !is_needed {
-            self.retire(slot);
-        }
     }
 }

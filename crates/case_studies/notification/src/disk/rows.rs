@@ -375,7 +375,29 @@ fn delete(connection: &Connection, id: u64) -> Result<()> {
 
 /// Returns the value with this name, which is `new` if there is none yet.
 pub(super) fn get_or_insert_value(connection: &Connection, name: &str, new: &[u8]) -> Result<Box<[u8]>> {
-    let read = |row: &Row<'_>| row.get::<_, Vec<u8>>(0);
+    if let Some(stored) = get_value(connection, name)? {
+        return Ok(stored);
+    }
+
+    set_value(connection, name, new)?;
+    Ok(new.into())
+}
+
+/// Like [`get_value`], in a directory whose tables may be missing or from an earlier release.
+pub(super) fn peek_value(connection: &Connection, name: &str) -> Result<Option<Box<[u8]>>> {
+    let table = if name == LINK_SECRET {
+        "notification_secret"
+    } else {
+        "notification_values"
+    };
+    if !connection.table_exists(None, table)? {
+        return Ok(None);
+    }
+    get_value(connection, name)
+}
+
+fn get_value(connection: &Connection, name: &str) -> Result<Option<Box<[u8]>>> {
+    let read = |row: &Row<'_>| row.get::<_, Vec<u8>>(0).map(Box::from);
     let stored = if name == LINK_SECRET {
         connection.query_row("SELECT secret FROM notification_secret", [], read)
     } else {
@@ -385,12 +407,7 @@ pub(super) fn get_or_insert_value(connection: &Connection, name: &str, new: &[u8
             read,
         )
     };
-    if let Some(stored) = stored.optional()? {
-        return Ok(stored.into());
-    }
-
-    set_value(connection, name, new)?;
-    Ok(new.into())
+    stored.optional()
 }
 
 pub(super) fn set_value(connection: &Connection, name: &str, value: &[u8]) -> Result<()> {

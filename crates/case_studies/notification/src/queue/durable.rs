@@ -101,7 +101,7 @@ pub(super) async fn accept(
     // The check does not count the notifications that other calls are storing right now, so the capacity
     // can be exceeded for a moment.
     let (mut entries, now, settings) = shared.with(|queue, now| {
-        queue.check_capacity(journal.backend(), notifications.len())?;
+        queue.check_capacity(journal.backend(), &notifications)?;
         Ok::<_, Error>((prepare_entries(queue, now, notifications), now, queue.settings))
     })?;
     for (new, fingerprint) in entries.iter_mut().zip(fingerprints) {

@@ -39,7 +39,7 @@ impl Memory {
         let mut keys = has_keys.then(|| self.keys.lock());
 
         shared.with(|queue, now| {
-            queue.check_capacity(BACKEND, notifications.len())?;
+            queue.check_capacity(BACKEND, notifications)?;
 
             // Each notification gets an id here. That of a repetition stays unused.
             let first_id = queue.reserve_ids(notifications.len());

@@ -122,7 +122,7 @@ named! {
         Sent = "sent",
         /// It is a dead letter.
         Dead = "dead",
-        /// It was a dead letter, and was dropped to make room for others.
+        /// It was a dead letter, and was [discarded](crate::Queue::discard).
         Forgotten = "forgotten",
         /// The recipient has opted out.
         OptedOut = "opted-out",
@@ -223,7 +223,7 @@ pub struct Counts {
     pub stopped: [u64; 3],
     /// Dead letters that are stored.
     pub dead: u64,
-    /// Dead letters that were dropped to make room for others.
+    /// Dead letters that were [discarded](crate::Queue::discard).
     pub forgotten: u64,
 }
 
@@ -246,8 +246,11 @@ pub struct Settings {
     /// backlog goes before new messages of a higher priority. While the permits of a rate limit are over a second
     /// apart, the priority alone decides.
     pub aging: Duration,
-    /// The maximum number of dead letters. The oldest are dropped, and counted, when there are more, or when
-    /// their contents exceed 256 MiB.
+    /// The number of dead letters at which [`put`](crate::Queue::put) refuses all notifications but critical ones. It also
+    /// does once their contents take 1 GiB.
+    ///
+    /// No letter is dropped, so messages in progress, recurring ones and critical ones can still add to them. To make
+    /// room, [send them again](crate::Queue::send_again) or [discard](crate::Queue::discard) them.
     pub dead_letters: usize,
     /// The maximum number of notifications whose status is known after they have ended.
     pub remembered: usize,
@@ -265,7 +268,7 @@ impl Default for Settings {
             capacity: 1_000_000,
             lifetime: DAY,
             aging: Duration::from_hours(1),
-            dead_letters: 100_000,
+            dead_letters: 1_000_000,
             remembered: 10_000,
             keys_for: DAY,
             keys: 1_000_000,

@@ -16,6 +16,15 @@ use crate::{
     notification::Channel,
 };
 
+/// The named value that a server has stored as `bytes`.
+#[cfg(any(feature = "redis", feature = "postgres"))]
+pub(super) fn decode_named_value(backend: &'static str, bytes: &[u8]) -> backends::Result<Box<[u8]>> {
+    bytes.strip_prefix(&[VERSION]).map(Box::from).ok_or_else(|| {
+        let text = "the queue has a value that this version cannot read";
+        backends::Error::new(backends::ErrorKind::Corrupt, backend, "peek", text)
+    })
+}
+
 /// Values that are added in any order; of one key, the last counts.
 #[derive(Debug, Default)]
 pub(super) struct LoadedValues {

@@ -18,8 +18,8 @@ use backends::{
 };
 
 use super::{
-    batch::WriteBatch,
-    loaded::LoadedValues,
+    batch::{Key, WriteBatch},
+    loaded::{LoadedValues, decode_named_value},
     storage::{self, Ownership, QueueStorage},
 };
 use crate::provider::BoxFuture;
@@ -139,6 +139,26 @@ impl QueueStorage for PostgresStorage {
                 Some(row) => column("open", row, 0),
                 None => Ok(None),
             }
+        })
+    }
+
+    fn peek<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Box<[u8]>>>> {
+        Box::pin(async move {
+            self.postgres.migrate("notification", STEPS).await?;
+
+            let sql = "SELECT value FROM patterns.notice_values1
+                WHERE queue = (SELECT queue FROM patterns.notice_queues1 WHERE name = $1)
+                    AND kind = $2 AND key = patterns.notice_key1($3)";
+            let values: [Value<'_>; 3] = [
+                (&self.name, Type::TEXT),
+                (&(Key::Secret(name.into()).kind() as i32), Type::INT4),
+                (&name.as_bytes(), Type::BYTEA),
+            ];
+            let rows = self.postgres.query("peek", sql, &values).await;
+            let rows = rows.map_err(Error::mark_idempotent)?;
+
+            let decode = |row| decode_named_value(BACKEND, column("peek", row, 0)?);
+            rows.first().map(decode).transpose()
         })
     }
 

@@ -12,13 +12,13 @@ use std::{sync::Arc, time::Duration};
 
 use ::redis::{Cmd, FromRedisValue, Value, cmd};
 use backends::{
-    __private::redis::{Script, redis_error},
+    __private::redis::{Script, check_permanent_keys, redis_error},
     Error, ErrorKind, Redis, Result,
 };
 
 use super::{
     batch::{Key, WriteBatch},
-    loaded::LoadedValues,
+    loaded::{LoadedValues, decode_named_value},
     storage::{self, Ownership, QueueStorage},
 };
 use crate::provider::BoxFuture;
@@ -120,6 +120,10 @@ impl QueueStorage for RedisStorage {
         16 << 20
     }
 
+    fn check_durable(&self) -> BoxFuture<'_, Result<()>> {
+        check_permanent_keys(&self.redis, "notifications")
+    }
+
     fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let lease = lease.as_millis().to_string();
@@ -137,6 +141,19 @@ impl QueueStorage for RedisStorage {
             self.query("open", cmd("HGET").arg(self.lease_key()).arg("holder"))
                 .await
                 .map_err(Error::mark_idempotent)
+        })
+    }
+
+    fn peek<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Box<[u8]>>>> {
+        Box::pin(async move {
+            let hash = &self.hash_keys()[Key::Secret(name.into()).kind()];
+            let stored: Option<Vec<u8>> = self
+                .query("peek", cmd("HGET").arg(hash).arg(name))
+                .await
+                .map_err(Error::mark_idempotent)?;
+            stored
+                .map(|bytes| decode_named_value(self.backend(), &bytes))
+                .transpose()
         })
     }
 

@@ -20,6 +20,11 @@ pub(super) trait QueueStorage: fmt::Debug + Send + Sync + 'static {
     /// The size limit of one value.
     fn max_value_bytes(&self) -> usize;
 
+    /// Fails if the server's settings lose acknowledged writes.
+    fn check_durable(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// Takes the queue, unless another process holds a lease on it. Returns whether it did.
     fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>>;
 
@@ -27,6 +32,9 @@ pub(super) trait QueueStorage: fmt::Debug + Send + Sync + 'static {
     fn holder(&self) -> BoxFuture<'_, Result<Option<String>>> {
         Box::pin(async { Ok(None) })
     }
+
+    /// Reads the named value, whichever process owns the queue.
+    fn peek<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Box<[u8]>>>>;
 
     /// Loads all values, after a claim.
     fn load(&self) -> BoxFuture<'_, Result<LoadedValues>>;

@@ -29,6 +29,8 @@ use super::{
 use crate::{
     center::Center,
     notification::{Channel, Channels},
+    provider::BoxFuture,
+    queue::Queue,
 };
 
 const MAX_PAGE_ROWS: usize = 1_000;
@@ -86,21 +88,15 @@ pub(super) async fn send_again(
 /// `POST /dead-letters/resend`.
 pub(super) async fn send_all_again(State(app): State<AppState>, uri: Uri, body: Bytes) -> HandlerResult {
     json::refuse_members(&body)?;
-    let filter = Filter::parse(&uri)?;
-
-    // A letter that fails again at once keeps its position, which is behind `after` by then. So it is sent once.
-    let mut after = None;
-    let mut count = 0;
-    loop {
-        let letters: Vec<DeadLetterView> = select(&app.center, &filter, after, BATCH_ROWS).await?;
-        let Some(last) = letters.last() else { break };
-        after = Some(last.position());
-
-        let keys: Vec<_> = letters.iter().map(|letter| letter.position().into()).collect();
-        count += app.center.queue().send_again(&keys).await?;
-        yield_now().await;
-    }
+    let count = change_letters(&app.center, &Filter::parse(&uri)?, Queue::send_again).await?;
     Ok(json::response(StatusCode::ACCEPTED, &json!({ "count": count })))
+}
+
+/// `POST /dead-letters/discard`.
+pub(super) async fn discard(State(app): State<AppState>, uri: Uri, body: Bytes) -> HandlerResult {
+    json::refuse_members(&body)?;
+    let count = change_letters(&app.center, &Filter::parse(&uri)?, Queue::discard).await?;
+    Ok(json::response(StatusCode::OK, &json!({ "count": count })))
 }
 
 /// `DELETE /blocked/{name}`.
@@ -122,6 +118,28 @@ pub(super) async fn unblock(
 
     recipients.unblock(id, Channels::ALL).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Applies `change` to the dead letters that `filter` selects, and returns how many it has changed.
+async fn change_letters(
+    center: &Center,
+    filter: &Filter,
+    change: for<'a> fn(&'a Queue, &'a [(u64, Channel)]) -> BoxFuture<'a, Result<usize>>,
+) -> Result<usize> {
+    // A letter that fails again at once keeps its position, which is behind `after` by then. So it is sent once.
+    let mut after = None;
+    let mut count = 0;
+    loop {
+        let letters: Vec<DeadLetterView> = select(center, filter, after, BATCH_ROWS).await?;
+        let Some(last) = letters.last() else {
+            return Ok(count);
+        };
+        after = Some(last.position());
+
+        let keys: Vec<_> = letters.iter().map(|letter| letter.position().into()).collect();
+        count += change(center.queue(), &keys).await?;
+        yield_now().await;
+    }
 }
 
 /// The first `max` rows behind `after` that `filter` selects.

@@ -464,13 +464,10 @@ async fn messages_are_counted_by_outcome() {
         assert!(metrics.lines().any(|other| other == line), "{line}\n{metrics}");
     }
 
-    for text in [
-        "# HELP patterns_notification_messages ",
-        "# HELP patterns_notification_evicted ",
-        "patterns_notification_evicted{channel=\"email\"} 0",
-    ] {
-        assert!(metrics.contains(text), "{text}\n{metrics}");
-    }
+    assert!(
+        metrics.contains("# HELP patterns_notification_messages "),
+        "{metrics}"
+    );
 }
 
 #[cfg(feature = "metrics-0_25")]

@@ -552,6 +552,7 @@ async fn a_token_may_do_what_its_roles_say() {
         ("GET", "/dead-letters", "", [403, 403, 200, 401]),
         ("POST", "/dead-letters/7/sms", "", [403, 403, 404, 401]),
         ("POST", "/dead-letters/resend", "", [403, 403, 202, 401]),
+        ("POST", "/dead-letters/discard", "", [403, 403, 200, 401]),
         ("GET", "/blocked", "", [403, 403, 200, 401]),
         ("DELETE", "/blocked/ada", "", [403, 403, 204, 401]),
         ("GET", "/health", "", [200; 4]),

@@ -83,6 +83,19 @@ impl Location {
         }
     }
 
+    /// Reads a named value like a process that does not own the queue.
+    pub(crate) async fn peek(&self, name: &str) -> Option<Box<[u8]>> {
+        match self {
+            #[cfg(feature = "disk")]
+            Self::Folder(scratch) => {
+                let folder = backends::Disk::open(scratch.path()).await.unwrap();
+                notification::Disk::peek(&folder, name).await.unwrap()
+            }
+            #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]
+            Self::Server(_) => self.options().await.peek(name).await.unwrap(),
+        }
+    }
+
     /// Removes everything from the server.
     pub(crate) async fn remove(&self) {
         #[cfg(any(feature = "redis", feature = "kafka", feature = "postgres"))]

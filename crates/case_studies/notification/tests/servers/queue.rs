@@ -61,7 +61,10 @@ macro_rules! cases {
 }
 
 pub(crate) fn trials() -> Trials {
-    let large = tests![|test, _| block_on(test()); a_hundred_thousand_reminders_due_in_one_second_all_leave];
+    let large = tests![|test, _| block_on(test());
+        a_hundred_thousand_reminders_due_in_one_second_all_leave,
+        large_dead_letters_stay_and_fill_the_queue_by_their_size,
+    ];
     let suite = in_memory::suite().and(large.on(Backend::Memory, Test::setup()));
     #[cfg(any(feature = "disk", feature = "redis", feature = "kafka", feature = "postgres"))]
     let suite = suite.and(in_locations::suite());
@@ -84,6 +87,17 @@ const SENT: Verdict = Verdict::Sent;
 
 fn dead() -> Verdict {
     Verdict::Dead("refused".into())
+}
+
+/// Makes dead letters of these mails, and returns their ids and channels.
+async fn give_up(queue: &Queue, mails: &[Notification]) -> Vec<(u64, Channel)> {
+    let receipts = queue.put(mails, &[]).await.unwrap();
+    while let batch @ [_, ..] = &take(queue, Email).await[..] {
+        for message in batch {
+            settle(queue, message, dead()).await;
+        }
+    }
+    receipts.iter().map(|receipt| (receipt.id, Email)).collect()
 }
 
 fn again(clock: &ManualClock, after: Duration) -> Verdict {
@@ -265,14 +279,52 @@ cases! {
         assert_eq!(take(queue, Email).await.len(), 4);
     }
 
-    async fn dead_letters_for_which_there_is_no_room_are_counted(queue, _clock) with Settings { dead_letters: 2, ..Settings::default() } => {
-        queue.put(&vec![only(Email); 3], &[]).await.unwrap();
-        for message in take(queue, Email).await {
-            settle(queue, &message, dead()).await;
+    async fn beyond_their_limit_dead_letters_stay_and_only_critical_notifications_are_accepted(queue, _clock) with Settings { dead_letters: 2, ..Settings::default() } => {
+        let critical = only(Email).priority(Priority::Critical);
+        give_up(queue, &[only(Email)]).await;
+        give_up(queue, &[only(Email), only(Email)]).await;
+
+        for refused in [&[only(Sms)][..], &[critical.clone(), only(Email).priority(Priority::High)]] {
+            let error = queue.put(refused, &[]).await.unwrap_err();
+            assert_eq!(error.kind(), backends::ErrorKind::Overloaded);
+            assert!(error.to_string().contains("3 dead letters"), "{error}");
         }
+        queue.put(&[], &[]).await.unwrap();
+        give_up(queue, &[critical]).await;
+
         let counts = queue.counts().await.unwrap();
-        assert_eq!((counts.dead, counts.forgotten, counts.open), (2, 1, 0));
-        assert_eq!(queue.dead_letters(None, 9).await.unwrap().len(), 2);
+        assert_eq!((counts.accepted, counts.dead, counts.forgotten, counts.open), (4, 4, 0, 0));
+        assert_eq!(queue.dead_letters(None, 9).await.unwrap().len(), 4);
+    }
+
+    async fn resending_or_discarding_dead_letters_makes_room(queue, _clock) with Settings { dead_letters: 1, ..Settings::default() } => {
+        for is_resent in [false, true] {
+            let letters = give_up(queue, &[only(Email)]).await;
+            let mut waiting = queue.wait_for_capacity();
+            tokio::time::timeout(Duration::from_millis(10), &mut waiting).await.unwrap_err();
+
+            let removing = if is_resent { queue.send_again(&letters) } else { queue.discard(&letters) };
+            assert_eq!(removing.await.unwrap(), 1);
+            tokio::time::timeout(LONG, waiting).await.unwrap();
+        }
+        put(queue, only(Email)).await;
+    }
+
+    async fn a_discarded_letter_is_not_sent_again_and_leaves_the_other_channels_alone(queue, _clock) => {
+        let id = put(queue, Notification::new(ADA)).await;
+        for channel in [Email, Sms] {
+            settle(queue, &take(queue, channel).await[0], dead()).await;
+        }
+
+        assert_eq!(queue.discard(&[(id, Email), (id, Email), (id, Push), (id + 1, Sms)]).await.unwrap(), 1);
+        assert_eq!(queue.send_again(&[(id, Email)]).await.unwrap(), 0);
+        settle(queue, &take(queue, Push).await[0], SENT).await;
+        assert_eq!(state(queue, id).await, [State::Forgotten, State::Dead, State::Sent]);
+
+        assert_eq!(queue.discard(&[(id, Sms)]).await.unwrap(), 1);
+        assert_eq!(state(queue, id).await, [State::Forgotten, State::Forgotten, State::Sent]);
+        let counts = queue.counts().await.unwrap();
+        assert_eq!((counts.dead, counts.forgotten, counts.open), (0, 2, 0));
     }
 
     async fn what_is_not_sent_is_counted_by_its_reason(queue, _clock) => {
@@ -428,4 +480,18 @@ async fn a_hundred_thousand_reminders_due_in_one_second_all_leave() {
         taken = tokio::time::timeout(LONG, taking) => taken.unwrap(),
     }
     assert!(taken.is_sorted(), "the oldest come first");
+}
+
+async fn large_dead_letters_stay_and_fill_the_queue_by_their_size() {
+    let queue = Queue::in_memory(Settings::default(), Arc::new(noon()));
+    // The copies share their content.
+    let mail = only(Email).content(Content::message("", &"x".repeat(1 << 20)));
+
+    give_up(&queue, &vec![mail.clone(); 1_000]).await;
+    let last = give_up(&queue, &vec![mail; 24]).await;
+    assert_eq!(queue.counts().await.unwrap().dead, 1_024);
+    queue.put(&[only(Email)], &[]).await.unwrap_err();
+
+    queue.discard(&last).await.unwrap();
+    put(&queue, only(Email)).await;
 }

@@ -22,6 +22,8 @@ pub(crate) fn trials() -> Trials {
         nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked,
         what_became_due_meanwhile_comes_once_and_the_oldest_first,
         dead_letters_keys_and_people_are_still_known,
+        dead_letters_outlast_a_lower_limit_and_discarded_ones_stay_gone,
+        a_standby_reads_a_value_without_taking_the_queue,
         a_key_has_any_length_and_any_characters,
         a_key_keeps_its_fingerprint_until_it_expires,
         a_category_keeps_its_index_when_the_list_changes,
@@ -49,6 +51,49 @@ async fn open(location: &Location, clock: &ManualClock) -> Opened {
 
 fn only(channel: Channel) -> Notification {
     Notification::new(ADA).route(Route::all(channel.into()))
+}
+
+async fn dead_letters_outlast_a_lower_limit_and_discarded_ones_stay_gone(location: &Location) {
+    let clock = noon();
+    let before = open(location, &clock).await;
+    let both = Notification::new(ADA).route(Route::all(Channels::from(Email).with(Sms)));
+    let receipts = before.put(&[only(Email), both.clone(), both], &[]).await.unwrap();
+    let [one, two, three] = [0, 1, 2].map(|index| receipts[index].id);
+    for channel in [Email, Sms] {
+        for message in take(&before, channel).await {
+            settle(&before, &message, Verdict::Dead("refused".into())).await;
+        }
+    }
+    assert_eq!(before.discard(&[(one, Email), (two, Email)]).await.unwrap(), 2);
+    drop(before);
+
+    let settings = Settings {
+        dead_letters: 1,
+        ..Settings::default()
+    };
+    let after = location.open(settings, &clock).await;
+    let letters = after.dead_letters(None, 9).await.unwrap();
+    let letters: Vec<_> = letters.iter().map(|letter| (letter.id, letter.channel)).collect();
+    assert_eq!(letters, [(three, Sms), (three, Email), (two, Sms)]);
+    for id in [one, two] {
+        assert_eq!(
+            after.status(id).await.unwrap().unwrap().states[Email as usize],
+            State::Forgotten
+        );
+    }
+    after.put(&[only(Email)], &[]).await.unwrap_err();
+}
+
+async fn a_standby_reads_a_value_without_taking_the_queue(location: &Location) {
+    assert_eq!(location.peek("channels").await, None);
+
+    let owner = open(location, &noon()).await;
+    assert_eq!(location.peek("channels").await, None);
+    for value in [&b""[..], b"sms"] {
+        owner.set("channels", value).await.unwrap();
+        assert_eq!(location.peek("channels").await.as_deref(), Some(value));
+    }
+    owner.put(&[only(Email)], &[]).await.unwrap();
 }
 
 async fn nothing_is_lost_and_only_what_was_with_a_worker_is_repeated_and_marked(location: &Location) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use notification::{Channel::Email, Outcome, OutgoingMessage};
+use notification::{Channel::Email, Outcome, OutgoingMessage, State};
 use serde_json::{Value, json};
 
 use super::{sends, serve};
@@ -36,9 +36,14 @@ async fn every_operation_answers_as_it_is_described() {
     let service = serve(Scripted::new(refuses)).await;
     let description = service.json("GET", "/openapi.json", &Value::Null).await.1;
     let refused = json!({ "to": "ada", "text": "no", "channels": ["email"] });
-    let dead = service.json("POST", "/notifications", &refused).await.1["id"].to_string();
-    let is_dead = async { while service.center.queue().counts().await.unwrap().dead == 0 {} };
-    tokio::time::timeout(LONG, is_dead).await.unwrap();
+    let new_dead_letter = async || {
+        let id = service.json("POST", "/notifications", &refused).await.1["id"].clone();
+        let status = async || service.center.queue().status(id.as_u64().unwrap()).await.unwrap();
+        let is_dead = async { while status().await.unwrap().states[Email as usize] != State::Dead {} };
+        tokio::time::timeout(LONG, is_dead).await.unwrap();
+        id.to_string()
+    };
+    new_dead_letter().await;
 
     let link = service.links.unsubscribe(
         service.center.recipients(),
@@ -63,11 +68,9 @@ async fn every_operation_answers_as_it_is_described() {
 
     let mut seen = BTreeSet::new();
     for (path, methods) in description["paths"].as_object().unwrap() {
-        // A dead letter that was sent again has to fail once more.
-        service.advance(0).await;
-
+        // Earlier operations have sent their dead letters again, or discarded them.
         let id = if path.starts_with("/dead-letters") {
-            &dead
+            &new_dead_letter().await
         } else {
             &id
         };

@@ -85,8 +85,8 @@ async fn all_dead_letters_are_listed_and_each_is_sent_again_once() {
 
 mod extended {
     #[tokio::test]
-    async fn as_many_dead_letters_as_the_queue_keeps_are_listed_and_sent_again() {
-        super::list_and_resend(notification::Settings::default().dead_letters).await;
+    async fn the_dead_letters_of_a_large_campaign_are_listed_and_sent_again() {
+        super::list_and_resend(150_000).await;
     }
 }
 
@@ -151,6 +151,26 @@ async fn dead_letters_are_filtered_on_every_page() {
             "{query}: {problem}"
         );
     }
+}
+
+#[tokio::test]
+async fn only_the_selected_dead_letters_are_discarded() {
+    let provider = refuses();
+    let service = with_three_letters(provider.clone()).await;
+    let discard = async |query: &str| {
+        let path = format!("/dead-letters/discard?{query}");
+        service.json("POST", &path, &Value::Null).await
+    };
+
+    // Ignoring a filter would delete all of them.
+    for query in ["to=ada", "chanel=sms", "channel=fax", "limit=1", "until="] {
+        assert_eq!(discard(query).await.0, 400, "{query}");
+    }
+
+    assert_eq!(discard("q=more").await, (200, json!({ "count": 2 })));
+    assert_eq!(service.names("/dead-letters", "").await, json!(["ben"]));
+    assert_eq!(discard("").await, (200, json!({ "count": 1 })));
+    assert_eq!((service.resend("").await, provider.count()), ((202, 0.into()), 3));
 }
 
 #[tokio::test]
