@@ -65,11 +65,8 @@ impl BoardTest<'_> {
     }
 
     fn run_on_redis(&self, redis: &Redis) -> anyhow::Result<ExitStatus> {
-        let board = Arc::new(RedisBoard::new(
-            redis.clone(),
-            self.run.target.name(),
-            self.args.k,
-        )?);
+        let open = RedisBoard::open(redis.clone(), self.run.target.name(), self.args.k);
+        let board = Arc::new(self.run.target.block_on(open)?);
         let to_remove = Arc::clone(&board);
         self.run.target.defer(async move { to_remove.remove().await });
 

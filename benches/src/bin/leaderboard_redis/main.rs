@@ -5,7 +5,7 @@
 
 use std::{process::ExitCode, sync::Arc};
 
-use backends::{Config, Redis};
+use backends::{Backend, Config, Redis, Storage};
 use bench::{__private::format, BoxError, Machine, Rng};
 use clap::Parser;
 use leaderboard::{Board, RedisBoard, Score};
@@ -51,7 +51,12 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
         args.participants, args.requests, args.rounds, args.depth
     ))?;
     let redis = Redis::connect(&Config::parse(&args.url)?).await?;
-    let board = Arc::new(RedisBoard::new(redis, NAME, 20)?);
+    // A benchmark works on any server.
+    let backend = Backend::from(redis).unchecked();
+    let [Storage::Redis(redis)] = backend.storages() else {
+        return Err("--url does not name a Redis".into());
+    };
+    let board = Arc::new(RedisBoard::open(redis.clone(), NAME, 20).await?);
     // All participants are added before the measurement, so that both subjects use a board of this size.
     let all: Vec<Score> = (0..args.participants as u32)
         .map(|participant| Score {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use backends::{Error, ErrorKind, Redis, Result, text::check_name};
+use backends::{__private::redis::check_permanent_keys, Error, ErrorKind, Redis, Result, text::check_name};
 use clock::Time;
 
 use self::client::Client;
@@ -41,11 +41,13 @@ impl RedisStore {
     /// # Errors
     ///
     /// [`Invalid`](ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes,
-    /// colons and underscores; otherwise if the server is not available.
+    /// colons and underscores; [`Config`](ErrorKind::Config) if the server's settings
+    /// [lose acknowledged writes](backends::Backend::choose); otherwise if the server is not available.
     pub async fn open(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
         let redis = redis.into();
         check_name("links", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, redis.backend(), "open", text))?;
+        check_permanent_keys(&redis, "links").await?;
 
         Ok(Self(Arc::new(Client::open(redis, name).await?)))
     }

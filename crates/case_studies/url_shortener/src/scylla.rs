@@ -13,7 +13,11 @@
 
 use std::sync::Arc;
 
-use backends::{__private::compile_once, Cql, Error, ErrorKind, Result, text::check_name};
+use backends::{
+    __private::{compile_once, cql::check_durable},
+    Cql, Error, ErrorKind, Result,
+    text::check_name,
+};
 use clock::Time;
 
 use self::{
@@ -56,9 +60,11 @@ impl CqlStore {
     /// # Errors
     ///
     /// [`Invalid`](ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes,
-    /// colons and underscores; otherwise if the database is not available.
+    /// colons and underscores; [`Config`](ErrorKind::Config) if the server's settings
+    /// [lose acknowledged writes](backends::Backend::choose); otherwise if the database is not available.
     pub async fn open(cql: Cql, name: &str) -> Result<Self> {
         check_name("links", name).map_err(|text| Error::new(ErrorKind::Invalid, BACKEND, "open", text))?;
+        check_durable(&cql, "links").await?;
 
         Ok(Self(Arc::new(compile_once(Client::open(cql, name)).await?)))
     }

@@ -75,7 +75,7 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
             Ok(Arc::new(DiskStore::stand_by(disk.clone()).await?))
         }
         #[cfg(feature = "redis")]
-        Storage::Redis(redis) => Ok(Arc::new(RedisStore::new(redis.clone(), name)?)),
+        Storage::Redis(redis) => Ok(Arc::new(RedisStore::open(redis.clone(), name).await?)),
         #[cfg(feature = "kafka")]
         Storage::Kafka(kafka) => Ok(Arc::new(KafkaStore::open(kafka.clone(), name).await?)),
         other => Err(other.not_compiled("leaderboard")),

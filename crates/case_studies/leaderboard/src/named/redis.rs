@@ -20,7 +20,7 @@ use std::{
 
 use ::redis::{Cmd, FromRedisValue, Value, cmd};
 use backends::{
-    __private::redis::{Batch as Pipeline, Reply, Script},
+    __private::redis::{Batch as Pipeline, Reply, Script, check_permanent_keys},
     Error, ErrorKind, Redis, Result,
     text::check_name,
 };
@@ -96,15 +96,17 @@ struct RowRange<'a> {
 }
 
 impl RedisStore {
-    /// The boards with this name.
+    /// Opens the boards with this name. Cancel safe.
     ///
     /// # Errors
     ///
     /// [`Invalid`](ErrorKind::Invalid) if the name has characters other than letters, digits, dots, dashes,
-    /// colons and underscores.
-    pub fn new(redis: Redis, name: &str) -> Result<Self> {
+    /// colons and underscores; [`Config`](ErrorKind::Config) if the server's settings
+    /// [lose acknowledged writes](backends::Backend::choose).
+    pub async fn open(redis: Redis, name: &str) -> Result<Self> {
         check_name("boards", name)
             .map_err(|text| Error::new(ErrorKind::Invalid, redis.backend(), "open", text))?;
+        check_permanent_keys(&redis, "boards").await?;
 
         let scripts = Scripts {
             save: Script::new("save", include_str!("redis/save.lua")),

@@ -4,7 +4,7 @@
 //! *parts*: several sorted sets, whose hash tags spread them over the nodes.
 
 use backends::{
-    __private::redis::{Batch, KeyedCommand, Reply},
+    __private::redis::{Batch, KeyedCommand, Reply, check_permanent_keys},
     Error, ErrorKind, Redis, Result, hash_slot,
 };
 use redis::Value;
@@ -24,7 +24,7 @@ use crate::{Board, Score, Standing};
 /// use leaderboard::{Board, RedisBoard, Score};
 ///
 /// let redis = backends::Redis::connect(&backends::Config::parse("redis://10.0.0.1")?).await?;
-/// let board = RedisBoard::new(redis, "season-7", 20)?;
+/// let board = RedisBoard::open(redis, "season-7", 20).await?;
 /// board.report(&[Score { participant: 7, points: 300 }, Score { participant: 8, points: 500 }]).await?;
 /// assert_eq!(board.standing(7).await?.map(|standing| standing.rank), Some(2));
 /// # Ok(())
@@ -45,16 +45,18 @@ const MAX_SCORES_PER_COMMAND: usize = 256;
 
 impl RedisBoard {
     /// Opens the board with this name, which may already exist. `leaders` is the length of the list of
-    /// leaders.
+    /// leaders. Cancel safe.
     ///
     /// # Errors
     ///
-    /// [`Invalid`](ErrorKind::Invalid) if the name contains a `{`.
-    pub fn new(redis: Redis, name: &str, leaders: usize) -> Result<Self> {
+    /// [`Invalid`](ErrorKind::Invalid) if the name contains a `{`; [`Config`](ErrorKind::Config) if the server's settings
+    /// [lose acknowledged writes](backends::Backend::choose).
+    pub async fn open(redis: Redis, name: &str, leaders: usize) -> Result<Self> {
         if name.contains('{') {
             let text = "the name of a board cannot contain {, which would select its hash slot";
-            return Err(Error::new(ErrorKind::Invalid, redis.backend(), "new", text));
+            return Err(Error::new(ErrorKind::Invalid, redis.backend(), "open", text));
         }
+        check_permanent_keys(&redis, "boards").await?;
 
         let name = format!("leaderboard:1:{name}");
         let keys = if redis.backend() == "redis-cluster" {

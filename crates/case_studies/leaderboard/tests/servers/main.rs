@@ -172,7 +172,7 @@ fn boards(storage: Backend, is_compiled: bool) -> Setup<&'static str> {
 fn redis() -> Setup<&'static str> {
     Setup::asynchronous(async |case: &&str, url| {
         let redis = backends::Redis::connect(&backends::Config::parse(url)?).await?;
-        let board = leaderboard::RedisBoard::new(redis, &unique("test"), LIMITS.leaders)?;
+        let board = leaderboard::RedisBoard::open(redis, &unique("test"), LIMITS.leaders).await?;
         run(case, &board).await?;
         Ok(board.remove().await?)
     })

@@ -16,8 +16,8 @@ pub(super) fn kinds() -> Vec<Kind> {
     ]
 }
 
-fn open(location: &Location) -> Result<RedisBoard> {
-    Ok(RedisBoard::new(location.redis(), "season-7", 3)?)
+async fn open(location: &Location) -> Result<RedisBoard> {
+    Ok(RedisBoard::open(location.redis(), "season-7", 3).await?)
 }
 
 const fn score(participant: u32, points: u32) -> Score {
@@ -32,12 +32,12 @@ async fn write(location: &Location) -> Result {
         score(u32::MAX, u32::MAX),
         score(10, 1),
     ];
-    open(location)?.report(&scores).await?;
+    open(location).await?.report(&scores).await?;
     Ok(())
 }
 
 async fn check(location: &Location) -> Result {
-    let board = open(location)?;
+    let board = open(location).await?;
     let leaders = [score(u32::MAX, u32::MAX), score(9, 500), score(8, 500)];
     assert_eq!(board.leaders().await?[..], leaders);
     assert_eq!(board.ranked().await?, 5);
