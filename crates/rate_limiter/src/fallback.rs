@@ -88,7 +88,8 @@ impl OnOutage {
 /// probe.
 ///
 /// Only timeouts and an unavailable or overloaded store count as an outage. Other errors are returned to you,
-/// for example [`Config`](crate::ErrorKind::Config) for a missing permission.
+/// for example [`Config`](crate::ErrorKind::Config) for a missing permission, or for a quota of a day or more that the
+/// server [would lose](crate::RateLimiter::open).
 ///
 /// Local decisions are counted in [`stats`](Self::stats), and logged as a warning at most every 10 s. After a
 /// local decision, [`health`](Store::health) fails for 5 s, or until the store answers a request again.
@@ -355,10 +356,17 @@ impl<S: Store, C: Clock> Fallback<S, C> {
 
         match timeout(deadline, self.store.decide(key, limit, request, parts)).await {
             Ok(Ok(response)) => {
-                self.record_response(started.elapsed());
+                self.deadline.record_response(started.elapsed());
+                self.end_outage();
                 return Some(Ok(response));
             }
-            Ok(Err(error)) if !is_outage(&error) => return Some(Err(error)),
+            Ok(Err(error)) if !is_outage(&error) => {
+                // If the outage went on, only probes would get this error, and local decisions would hide it.
+                if error.kind() == ErrorKind::Config {
+                    self.end_outage();
+                }
+                return Some(Err(error));
+            }
             Ok(Err(error)) => self.record_failure(&error, is_probe),
             Err(_) => {
                 self.deadline.record_timeout(deadline, self.now());
@@ -368,9 +376,7 @@ impl<S: Store, C: Clock> Fallback<S, C> {
         None
     }
 
-    /// Records that the store has decided, which ends an outage.
-    fn record_response(&self, latency: Duration) {
-        self.deadline.record_response(latency);
+    fn end_outage(&self) {
         self.next_attempt.store(0, Ordering::Relaxed);
         self.pause
             .store(capped_micros(FIRST_PAUSE.as_micros()), Ordering::Relaxed);
@@ -596,8 +602,13 @@ impl<S: Store, C: Clock> Store for Fallback<S, C> {
             return self.decide_locally(key, limit, request, parts);
         };
 
+        let held = match request {
+            // The work is done, so there is nothing to withhold.
+            Request::Charge(_) => Vec::new(),
+            _ => self.tokens_to_hold_back(key, limit)?,
+        };
+
         // A correction needs the parts, even if the caller does not.
-        let held = self.tokens_to_hold_back(key, limit)?;
         let mut own_parts = Vec::new();
         let mut parts = parts.or((!held.is_empty()).then_some(&mut own_parts));
 

@@ -332,9 +332,11 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
     ) -> Result<Response> {
         // A request that costs more than a batch goes to the source. A batch is at least one permit, so the
         // usual cost of 1 needs no check.
-        let is_too_large = match request {
+        let needs_source = match request {
             Request::Take(cost) => cost > 1 && cost > self.shared.batch_limit(limit),
             Request::TakeUpTo(_) | Request::Peek(_) => false,
+            // A batch has equal amounts of all quotas, and may be less than the work has used.
+            Request::Charge(_) => true,
         };
         // So does a request to a queue. A batch has only one delay, so its requests would all go ahead at once.
         // But if `try_acquire` has started a batch, going past it would take the tokens twice.
@@ -345,7 +347,7 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
 
         // Other requests may use up a new batch before this one sees it, so it waits several times. After
         // that, or after a miss, it goes to the source directly.
-        let max_waits = if is_too_large || is_queue || !limit.may_be_leased() {
+        let max_waits = if needs_source || is_queue || limit.is_direct() {
             0
         } else {
             MAX_BATCH_WAITS
@@ -376,7 +378,7 @@ impl<S: Store, C: Clock> Store for Leased<S, C> {
 
         // More than a batch has come from the source directly, where the next such request looks for it.
         let is_back_in_lease = cost <= self.shared.batch_limit(limit)
-            && limit.may_be_leased()
+            && !limit.is_direct()
             && with_lease_key(key, limit, |lease_key| {
                 leases.put_back(lease_key, now, cost, taken_at)
             })?;

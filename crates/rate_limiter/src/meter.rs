@@ -8,7 +8,7 @@ impl<S: Store> RateLimiter<S> {
     ///
     /// | if `work` | then `key` pays |
     /// |---|---|
-    /// | returns `Ok` | what it has used. Tokens above the estimate are taken as far as every quota of the limit has them |
+    /// | returns `Ok` | what it has used. Above the estimate, each quota of the limit pays as many tokens as it has |
     /// | returns `Err` | nothing |
     /// | is dropped or panics, for example because the client has hung up | the estimate |
     ///

@@ -70,6 +70,14 @@ pub trait Rule: fmt::Debug + Clone + Send + Sync + 'static {
     /// Returns the number of tokens that are available at `now`.
     fn available(&self, state: &Self::State, now: u64) -> u64;
 
+    /// Takes from each of the rule's quotas as many tokens as that quota has, at most `max`. Returns the strictest of
+    /// their decisions, and unless that is a denial, the number of tokens that all of them have paid.
+    ///
+    /// The default suits a rule with one quota. A rule that wraps another one has to forward this.
+    fn charge(&self, state: &mut Self::State, now: u64, max: u32) -> (Decision, u32) {
+        take_up_to(self, state, now, max)
+    }
+
     /// Refunds `cost` tokens that were taken at `taken_at`. A bucket refunds them up to its burst, and a window as long as
     /// they still count against it.
     fn refund(&self, state: &mut Self::State, now: u64, taken_at: u64, cost: u32);

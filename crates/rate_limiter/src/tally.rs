@@ -22,7 +22,7 @@ pub(crate) enum Settlement {
         tokens: u32,
         taken_at: u64,
     },
-    /// Takes up to this many further tokens.
+    /// Takes up to this many further tokens from each quota.
     Charge(u32),
 }
 
@@ -82,9 +82,7 @@ impl Settlement {
             match self {
                 Self::Refund { tokens, taken_at } => store.refund(key, limit, tokens, taken_at).await,
                 Self::Charge(tokens) => {
-                    // A lease would give only the permits of its batch.
-                    let limit = limit.to_unleased();
-                    let charge = store.decide(key, &limit, Request::TakeUpTo(tokens), None);
+                    let charge = store.decide(key, limit, Request::Charge(tokens), None);
                     charge.await.map(drop)
                 }
             }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::{Case, Fixture, done, next_random, retry_after};
-use crate::{Algorithm, Decision, Request, Response};
+use crate::{Algorithm, Decision, Limit, Request, Response};
 
 /// Makes a case of each function for each algorithm.
 macro_rules! for_every_algorithm {
@@ -45,6 +45,7 @@ pub(super) fn cases() -> Vec<Case> {
         an_idle_key_has_its_whole_quota_and_no_more,
         peeking_takes_nothing_and_foretells,
         up_to_takes_what_is_there,
+        a_charge_takes_from_each_quota_what_it_has,
         a_refund_is_given_back_once,
         a_refund_is_no_more_than_the_quota,
         a_reset_key_has_its_whole_quota,
@@ -202,6 +203,39 @@ async fn up_to_takes_what_is_there(f: Fixture) {
     assert_eq!(taken, 0);
     f.advance(retry_after(decision)).await;
     assert!(f.decide("k", &limit, Request::TakeUpTo(5)).await.taken >= 1);
+}
+
+async fn a_charge_takes_from_each_quota_what_it_has(f: Fixture) {
+    let (rate, budget) = (f.limit("10/min"), f.limit("100/1000h"));
+    assert_eq!(f.decide("one", &rate, Request::Charge(25)).await.taken, 10);
+
+    let both = done(Limit::all_of([rate.clone(), budget.clone()]));
+    let reversed = done(Limit::all_of([budget, rate]));
+
+    for (key, limit) in [
+        ("unnamed", both.clone()),
+        ("reversed", reversed),
+        ("named", both.named("api")),
+    ] {
+        // The rate pays 10, and the budget 25. So a refund of what was taken gives neither more than it has paid.
+        let Response { taken, at, .. } = f.decide(key, &limit, Request::Charge(25)).await;
+        assert_eq!(taken, 10, "{key}");
+        f.refund(key, &limit, taken, at).await;
+
+        // Any other request takes equal amounts.
+        assert_eq!(
+            f.decide(key, &limit, Request::TakeUpTo(25)).await.taken,
+            10,
+            "{key}"
+        );
+
+        // The rate is used up, and the budget still pays.
+        let Response { decision, taken, .. } = f.decide(key, &limit, Request::Charge(68)).await;
+        assert!(!decision.is_allowed() && taken == 0, "{key}: {decision:?}");
+
+        f.advance(Duration::from_mins(2)).await;
+        assert_eq!(f.drain(key, &limit).await, 100 - 15 - 10 - 68, "{key}");
+    }
 }
 
 async fn a_refund_is_given_back_once(f: Fixture) {

@@ -24,6 +24,7 @@ pub(super) fn cases() -> Vec<Case> {
         a_plan_with_a_longer_window_keeps_the_count,
         a_reservation_under_a_plan_charges_what_was_used,
         work_above_its_estimate_is_charged_as_far_as_the_quota_goes,
+        a_budget_pays_for_work_that_exceeds_the_rate,
         a_plan_reports_what_remains_of_each_part.needs(rolling_updates),
     ]
 }
@@ -204,6 +205,24 @@ async fn work_above_its_estimate_is_charged_as_far_as_the_quota_goes(f: Fixture)
             done(pro.meter(key, 10, async { Ok::<_, Refusal>(((), used)) }).await);
             assert_eq!(customer.remaining(&plan).await, left, "{algorithm}");
         }
+    }
+}
+
+async fn a_budget_pays_for_work_that_exceeds_the_rate(f: Fixture) {
+    for algorithm in ALGORITHMS {
+        let customer = Customer::new(&f, algorithm);
+        let plan = calls(&format!("100/min {algorithm} and 1000/month"));
+        let (pro, key) = (customer.limiter.under(&plan), &customer.key);
+
+        // The work of `meter` uses up the rate, while both reservations are open.
+        let (long, short) = (done(pro.reserve(key, 10).await), done(pro.reserve(key, 10).await));
+        done(pro.meter(key, 10, async { Ok::<_, Refusal>(((), 250)) }).await);
+        done(long.commit_part(300).await);
+        done(short.commit_part(4).await);
+
+        assert_eq!(customer.remaining(&plan).await, 6, "{algorithm}");
+        let left_of_month = customer.remaining(&calls("1000/month")).await;
+        assert_eq!(left_of_month, 1_000 - 250 - 300 - 4, "{algorithm}");
     }
 }
 

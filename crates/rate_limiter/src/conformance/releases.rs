@@ -193,6 +193,7 @@ async fn compare(f: &Fixture, text: &str, steps: u32) {
             }
             1..=2 => Request::TakeUpTo(5),
             3..=4 => Request::Peek(2),
+            5 => Request::Charge(5),
             _ => Request::Take(1),
         };
 

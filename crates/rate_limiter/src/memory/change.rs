@@ -72,6 +72,15 @@ pub(super) struct TakeUpTo<'a, R, C> {
     pub(super) taken: &'a Cell<u32>,
 }
 
+/// Takes the available tokens of each quota, at most `max`.
+pub(super) struct Charge<'a, R, C> {
+    pub(super) rule: &'a R,
+    pub(super) clock: &'a C,
+    pub(super) max: u32,
+    /// Receives the fewest tokens that the last application tried to take from a quota.
+    pub(super) taken: &'a Cell<u32>,
+}
+
 /// Returns the decision of a `Take`, and changes nothing.
 pub(super) struct Peek<'a, R, C> {
     pub(super) rule: &'a R,
@@ -160,6 +169,18 @@ impl<R: Rule, C: Clock> Change<R> for TakeUpTo<'_, R, C> {
     #[inline(always)]
     fn apply(&self, state: &mut R::State, now: u64) -> Decision {
         let (decision, cost) = take_up_to(self.rule, state, now, self.max);
+        self.taken.set(cost);
+        decision
+    }
+}
+
+impl<R: Rule, C: Clock> Change<R> for Charge<'_, R, C> {
+    type Result = Decision;
+
+    rule_and_clock!();
+
+    fn apply(&self, state: &mut R::State, now: u64) -> Decision {
+        let (decision, cost) = self.rule.charge(state, now, self.max);
         self.taken.set(cost);
         decision
     }

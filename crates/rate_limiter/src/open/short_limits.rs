@@ -45,7 +45,7 @@ impl Store for ShortLimits {
 
 /// Fails if a quota of `limit` has a period of a day or more.
 pub(super) fn check_periods(limit: &Limit, op: &'static str) -> Result<()> {
-    if !limit.parts().any(|part| part.quota().is_long()) {
+    if !limit.has_long_quota() {
         return Ok(());
     }
 

@@ -6,7 +6,7 @@
 //!
 //! | `ARGV` | meaning |
 //! |---|---|
-//! | 1 | The operation: 1 take, 2 take up to, 3 peek, 4 refund. For a named limit, the operation is the last digit, and the digits before it are the length of the key's prefix plus 1. The script uses this to find the key that the limit had before it was named. |
+//! | 1 | The operation: 1 take, 2 take up to, 3 peek, 4 refund, 5 charge (only for several parts). For a named limit, the operation is the last digit, and the digits before it are the length of the key's prefix plus 1. The script uses this to find the key that the limit had before it was named. |
 //! | 2 | The cost, in tokens. |
 //! | 3 | The current time in microseconds, for tests, or 0 to use the server's clock. |
 //! | 4 | For a refund, the time at which the tokens were taken. Otherwise usually 0. For a limit with several parts, 1 appends each part's `remaining` and `reset_after` to a grant, and 2 appends them to a denial as well. |
@@ -53,6 +53,7 @@ const TAKE: u64 = 1;
 const TAKE_UP_TO: u64 = 2;
 const PEEK: u64 = 3;
 const REFUND: u64 = 4;
+const CHARGE: u64 = 5;
 
 /// The fourth argument, to have a grant or a denial report each part.
 pub(super) const REPORT_PARTS: u64 = 2;
@@ -364,6 +365,9 @@ pub(super) fn arguments_with_ids(
         Operation::Ask(Request::Take(cost)) => (TAKE, cost, 0),
         Operation::Ask(Request::TakeUpTo(cost)) => (TAKE_UP_TO, cost, 0),
         Operation::Ask(Request::Peek(cost)) => (PEEK, cost, 0),
+        // With one quota, there is no difference, so only the scripts for several know a charge.
+        Operation::Ask(Request::Charge(cost)) if limit.parts().len() == 1 => (TAKE_UP_TO, cost, 0),
+        Operation::Ask(Request::Charge(cost)) => (CHARGE, cost, 0),
         // The cap keeps the time exact in Lua.
         Operation::Refund { cost, taken_at } => (REFUND, cost, taken_at.min(MAX_TOKENS)),
     };

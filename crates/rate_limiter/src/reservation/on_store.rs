@@ -54,8 +54,8 @@ impl<S: Store + Clone> AsyncReservation<S> {
         self.tally.spend_up_to(self.cost());
     }
 
-    /// Charges `used` tokens, and refunds the rest. Tokens above the reservation are taken as far as every quota of
-    /// the limit has them.
+    /// Charges `used` tokens, and refunds the rest. Above the reservation, each quota of the limit pays as many
+    /// tokens as it has.
     ///
     /// `used` is the total, including what you have [spent](Self::spend). Spent tokens are never refunded.
     ///

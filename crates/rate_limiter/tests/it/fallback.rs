@@ -308,6 +308,25 @@ async fn only_a_failed_probe_lengthens_the_pause() {
 }
 
 #[tokio::test]
+async fn work_is_charged_in_full_while_tokens_are_withheld() {
+    let clock = ManualClock::new();
+    let switch = Switch {
+        store: Arc::new(Memory::builder().clock(clock.clone()).build().unwrap()),
+        is_down: Arc::new(AtomicBool::new(true)),
+    };
+    let fallback = Fallback::builder(OnOutage::Local { fraction: 0.5 }).clock(clock.clone());
+    let fallback = fallback.build(switch.clone()).unwrap();
+    let limit: Limit = "10/h".parse().unwrap();
+    assert_eq!(allowed(&fallback, &limit, 9).await, 5);
+
+    switch.is_down.store(false, Ordering::SeqCst);
+    clock.advance(Duration::from_secs(1));
+    let charge = Store::decide(&fallback, b"k", &limit, Request::Charge(8), None);
+    assert_eq!(charge.await.unwrap().taken, 8);
+    assert_eq!(allowed(&switch, &limit, 9).await, 2);
+}
+
+#[tokio::test]
 async fn a_reset_refills_the_local_share_and_reports_a_store_that_is_down() {
     let store = Switch {
         store: Arc::new(Memory::<Vec<u8>>::default()),

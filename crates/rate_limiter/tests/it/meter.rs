@@ -114,3 +114,20 @@ async fn a_store_that_fails_after_the_work_does_not_cost_the_reply() {
         assert_eq!(limiter.meter("ann", 500, work).await.unwrap(), "reply");
     }
 }
+
+#[cfg(all(feature = "lease", feature = "fallback"))]
+#[tokio::test]
+async fn each_quota_pays_what_it_has_through_a_lease_and_a_fallback() {
+    use rate_limiter::{
+        fallback::{Fallback, OnOutage},
+        lease::Leased,
+    };
+
+    let source = limiter("100/h and 1000/month");
+    let fallback = Fallback::builder(OnOutage::Deny).build(source.store().clone());
+    let leased = Leased::builder().build(fallback.unwrap()).unwrap();
+
+    let wrapped = RateLimiter::new(leased, source.limit().clone());
+    wrapped.meter("ann", 10, uses(250)).await.unwrap();
+    assert_eq!(source.remaining("ann").await.unwrap().by_part, [0, 750]);
+}

@@ -131,6 +131,13 @@ fn a_refusal_says_why() {
 }
 
 #[test]
+fn each_quota_pays_what_it_has_above_the_reservation() {
+    let limiter = RateLimiter::keyed_with_clock("100/h and 1000/month", ManualClock::new()).unwrap();
+    limiter.try_reserve("k", 10).unwrap().commit_part(250);
+    assert_eq!(limiter.try_remaining("k").unwrap().by_part, [0, 750]);
+}
+
+#[test]
 fn a_refusal_keeps_its_class_in_a_handler() {
     let limiter = RateLimiter::keyed_with_clock("1/min", ManualClock::new()).unwrap();
     limiter.try_reserve("k", 1).unwrap().commit();

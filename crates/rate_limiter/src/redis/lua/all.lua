@@ -1,5 +1,5 @@
--- Decides on a limit of several parts: takes tokens from all parts, or from none. For each part with a state, it reads
--- `letter_of`, `offset_of` and `ring_of`.
+-- Decides on a limit of several parts: takes tokens from all parts, or from none. Only a charge takes from each part what
+-- that part has. For each part with a state, it reads `letter_of`, `offset_of` and `ring_of`.
 local function decide(part, part_op, tokens)
   local algorithm = algorithm_of[part]
   local has_state = letter_of[part] == LETTERS[algorithm]
@@ -14,7 +14,10 @@ if op == UP_TO then
     local _, at_most = decide(part, UP_TO, cost)
     cost = at_most
   end
+elseif op == CHARGE then
+  part_op = UP_TO
 end
+local part_cost = cost
 
 -- For each part: its own decision and its new state. For a log, also the new ring, or the new entries and their slot.
 local status_of, new_state_of, new_ring_of, new_slot_of, new_entries_of = {}, {}, {}, {}, {}
@@ -23,8 +26,8 @@ local status, left, reset, delay, longest_ttl, changed = ALLOWED, EXACT, 0, 0, 0
 local report = ARGV[4]
 local by_part = (report == '1' or report == '2') and {}
 for part = 1, parts do
-  local this_status, _, own_left, own_reset, own_delay, state, ttl_micros, new_ring, new_slot, new_entries =
-    decide(part, part_op, cost)
+  local this_status, own_cost, own_left, own_reset, own_delay, state, ttl_micros, new_ring, new_slot, new_entries =
+    decide(part, part_op, part_cost)
   status_of[part] = this_status
   if by_part then
     by_part[2 * part - 1], by_part[2 * part] = own_left, own_reset
@@ -38,12 +41,13 @@ for part = 1, parts do
     end
   end
   if this_status == ALLOWED then
+    -- Comparisons are much cheaper than calls of `min` and `max`.
+    longest_ttl = ttl_micros > longest_ttl and ttl_micros or longest_ttl
     if status == ALLOWED then
-      -- Comparisons are much cheaper than calls of `min` and `max`.
+      cost = own_cost < cost and own_cost or cost
       left = own_left < left and own_left or left
       reset = own_reset > reset and own_reset or reset
       delay = own_delay > delay and own_delay or delay
-      longest_ttl = ttl_micros > longest_ttl and ttl_micros or longest_ttl
     end
   elseif this_status == NEVER then
     left = status == NEVER and min(left, own_left) or own_left
@@ -56,7 +60,7 @@ for part = 1, parts do
   end
 end
 
-if status == DENIED and op ~= PEEK then
+if status == DENIED and op ~= PEEK and op ~= CHARGE then
   -- A part that would have allowed the request takes no tokens. It only corrects times that are ahead because the clock was
   -- set back.
   changed = false

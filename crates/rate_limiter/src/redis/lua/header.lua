@@ -3,8 +3,9 @@
 -- body is not indented. The helpers for rare cases follow it.
 --
 -- KEYS   1 the key of the limit
--- ARGV   1 the operation: 1 take, 2 take up to, 3 peek, 4 refund. For a limit with a name, 10 * (length of the prefix + 1) is
---          added; the key is then the prefix, the key of releases without names in braces, and 16 digits.
+-- ARGV   1 the operation: 1 take, 2 take up to, 3 peek, 4 refund, and for several parts 5 charge. For a limit with a name,
+--          10 * (length of the prefix + 1) is added; the key is then the prefix, the key of releases without names in braces,
+--          and 16 digits.
 --        2 the cost in tokens
 --        3 the time, for tests; 0 for the time of the server
 --        4 for a refund, the time at which the tokens were taken; otherwise 1 to report each part after a grant, or 2 to do

@@ -4,7 +4,7 @@ local write, read = struct_lib.pack, struct_lib.unpack
 local key, op, cost, now = KEYS[1], ARGV[1] + 0, ARGV[2] + 0, ARGV[3] + 0
 -- REPAIR is used for a part that would allow a request which another part denies: it takes no tokens, and only corrects times
 -- that are ahead because the clock was set back.
-local TAKE, UP_TO, PEEK, REFUND, REPAIR = 1, 2, 3, 4, 5
+local TAKE, UP_TO, PEEK, REFUND, CHARGE, REPAIR = 1, 2, 3, 4, 5, 6
 local DENIED, ALLOWED, NEVER, REFUNDED = 0, 1, 2, 3
 local EXACT = 2 ^ 53
 

@@ -350,7 +350,8 @@ fn request(
     let often = if dense && random.below(16) != 0 { 14 } else { 16 };
     match random.below(often) {
         0..=9 => Operation::Ask(Request::Take(cost)),
-        10..=11 => Operation::Ask(Request::TakeUpTo(cost)),
+        10 => Operation::Ask(Request::TakeUpTo(cost)),
+        11 => Operation::Ask(Request::Charge(cost)),
         12..=13 => Operation::Ask(Request::Peek(cost)),
         _ => {
             let (at, taken) = taken_at[random.below(taken_at.len() as u64) as usize];

@@ -348,9 +348,15 @@ impl Key {
             }
         };
 
+        if let Request::Charge(most) = ask
+            && let Some(expected) = self.charge(limit, &mut own, most, now)
+        {
+            return expected;
+        }
+
         let cost = match ask {
             Request::Take(cost) | Request::Peek(cost) => cost,
-            Request::TakeUpTo(most) => {
+            Request::TakeUpTo(most) | Request::Charge(most) => {
                 let available = own.iter_mut().map(|own| own.available(now)).min().unwrap_or(0);
                 if let Some(state) = &self.limit {
                     assert_eq!(limit.available(state, now), available);
@@ -406,6 +412,52 @@ impl Key {
             }),
             fresh_in: self.fresh_in,
         }
+    }
+
+    /// Lets each part pay what it has. Returns `None` if all are empty, which is a denial like any other.
+    fn charge(&mut self, limit: &Limit, own: &mut [Own], most: u32, now: u64) -> Option<Expected> {
+        let affordable = |own: &mut Own| {
+            let cost = u32::try_from(own.available(now))
+                .unwrap_or(u32::MAX)
+                .clamp(1, most);
+            (own.peek(now, cost), cost)
+        };
+        let (decisions, costs): (Vec<_>, Vec<_>) = own.iter_mut().map(affordable).unzip();
+        decisions.iter().find(|decision| decision.is_allowed())?;
+
+        let decision = decisions.iter().copied().reduce(strictest)?;
+        let least = costs.iter().copied().min()?;
+        if let Some(state) = &mut self.limit {
+            assert_eq!(limit.charge(state, now, most), (decision, least));
+        }
+
+        self.fresh_in = None;
+        for (index, (own, part)) in own.iter_mut().zip(limit.parts()).enumerate() {
+            if decisions[index].is_allowed() {
+                own.take(now, costs[index]);
+            } else {
+                own.deny(now, 1);
+                // The limit deletes the expired entries of a log sooner than a script.
+                self.limit = None;
+            }
+
+            let fresh_in = match own {
+                // Without a take, its window may be the previous one.
+                Own::Counter(_, state) => state.end + part.quota().period().as_micros() as u64 - now,
+                _ => own.fresh_in(now),
+            };
+            self.fresh_in = self.fresh_in.max(Some(fresh_in));
+        }
+        self.store(own.iter().map(|own| Some(own.state())).collect());
+
+        Some(Expected {
+            response: Some(Response {
+                decision: told(decision),
+                taken: if decision.is_allowed() { least } else { 0 },
+                at: now,
+            }),
+            fresh_in: self.fresh_in,
+        })
     }
 
     /// Checks that the limit as a whole gives the same result as its parts.

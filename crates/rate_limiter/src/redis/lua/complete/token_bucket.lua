@@ -3,8 +3,9 @@
 -- body is not indented. The helpers for rare cases follow it.
 --
 -- KEYS   1 the key of the limit
--- ARGV   1 the operation: 1 take, 2 take up to, 3 peek, 4 refund. For a limit with a name, 10 * (length of the prefix + 1) is
---          added; the key is then the prefix, the key of releases without names in braces, and 16 digits.
+-- ARGV   1 the operation: 1 take, 2 take up to, 3 peek, 4 refund, and for several parts 5 charge. For a limit with a name,
+--          10 * (length of the prefix + 1) is added; the key is then the prefix, the key of releases without names in braces,
+--          and 16 digits.
 --        2 the cost in tokens
 --        3 the time, for tests; 0 for the time of the server
 --        4 for a refund, the time at which the tokens were taken; otherwise 1 to report each part after a grant, or 2 to do
@@ -38,7 +39,7 @@ local write, read = struct_lib.pack, struct_lib.unpack
 local key, op, cost, now = KEYS[1], ARGV[1] + 0, ARGV[2] + 0, ARGV[3] + 0
 -- REPAIR is used for a part that would allow a request which another part denies: it takes no tokens, and only corrects times
 -- that are ahead because the clock was set back.
-local TAKE, UP_TO, PEEK, REFUND, REPAIR = 1, 2, 3, 4, 5
+local TAKE, UP_TO, PEEK, REFUND, CHARGE, REPAIR = 1, 2, 3, 4, 5, 6
 local DENIED, ALLOWED, NEVER, REFUNDED = 0, 1, 2, 3
 local EXACT = 2 ^ 53
 
