@@ -35,6 +35,8 @@ pub mod conformance;
 pub mod connection;
 mod decision;
 mod direct;
+#[cfg(any(feature = "redis", feature = "scylla"))]
+mod durability;
 #[cfg(any(test, fuzzing, feature = "scylla", feature = "postgres"))]
 mod encoding;
 #[cfg(feature = "fallback")]

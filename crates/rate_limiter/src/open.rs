@@ -26,6 +26,9 @@ use short_limits::{ShortLimits, check_periods};
 /// resets them. A request under a limit or a plan with a period of a day or more then fails with
 /// [`Config`](crate::ErrorKind::Config), unless `backend` also lists `memory:`.
 ///
+/// Such a request also fails on a server that would lose its usage; see
+/// [`RateLimiter::open`](crate::RateLimiter::open).
+///
 /// With the feature `tokio`, a store in memory follows Tokio's clock, which a test can pause.
 ///
 /// On Redis, `name` is the key prefix (`RedisStore::new` uses `rl:`). On CQL, it is the table name, with each
@@ -59,17 +62,23 @@ use short_limits::{ShortLimits, check_periods};
 ///
 /// If you drop the future, the store's database table may already have been created.
 pub async fn open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
-    open_boxed(backend, name).await
+    open_for(backend, name, None).await
 }
 
-fn open_boxed(backend: &Backend, name: &str) -> impl Future<Output = Result<Arc<dyn DynStore>>> {
-    compile_once(choose_and_open(backend, name))
+/// Opens a store, and fails if it would refuse every request under `limit`.
+pub(crate) fn open_for(
+    backend: &Backend,
+    name: &str,
+    limit: Option<&Limit>,
+) -> impl Future<Output = Result<Arc<dyn DynStore>>> {
+    compile_once(choose_and_open(backend, name, limit))
 }
 
-async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynStore>> {
+async fn choose_and_open(backend: &Backend, name: &str, limit: Option<&Limit>) -> Result<Arc<dyn DynStore>> {
     let name = Name::new(name)?;
 
-    // Limits may be lost with the process, so a backend that has only a directory keeps them in memory.
+    // Short limits may be lost with the process, so a backend that has only a directory keeps them in memory. Each
+    // store checks the long ones itself.
     let storage = backend.choose_volatile("limits", &["memory", "redis", "scylla", "postgres"])?;
 
     Ok(match storage {
@@ -80,29 +89,36 @@ async fn choose_and_open(backend: &Backend, name: &str) -> Result<Arc<dyn DynSto
             let store = in_memory(backend, name.as_str(), health, new_memory).await?;
 
             if is_memory_unlisted(backend) {
+                if let Some(limit) = limit {
+                    check_periods(limit, "open")?;
+                }
                 Arc::new(ShortLimits(store))
             } else {
                 store
             }
         }
         #[cfg(feature = "redis")]
-        Storage::Redis(redis) => Arc::new(RedisStore::builder().prefix(name.as_str()).build(redis.clone())),
+        Storage::Redis(redis) => {
+            let store = RedisStore::builder().prefix(name.as_str()).build(redis.clone());
+            if let Some(limit) = limit {
+                store.check_durable(limit).await?;
+            }
+            Arc::new(store)
+        }
         #[cfg(feature = "scylla")]
-        Storage::Cql(cql) => Arc::new(CqlStore::create(cql.clone(), &table_name(name)).await?),
+        Storage::Cql(cql) => {
+            let store = CqlStore::create(cql.clone(), &table_name(name)).await?;
+            if let Some(limit) = limit {
+                store.check_durable(limit).await?;
+            }
+            Arc::new(store)
+        }
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => {
             Arc::new(PostgresStore::open(postgres.clone(), &name.portable()).await?)
         }
         other => return Err(other.not_compiled("rate_limiter")),
     })
-}
-
-/// Fails if `store`, which was opened on `backend`, would refuse every request under `limit`.
-pub(crate) fn check_limit(backend: &Backend, store: &dyn DynStore, limit: &Limit) -> Result<()> {
-    if store.capability().backend == crate::memory::BACKEND && is_memory_unlisted(backend) {
-        check_periods(limit, "open")?;
-    }
-    Ok(())
 }
 
 fn is_memory_unlisted(backend: &Backend) -> bool {

@@ -13,6 +13,7 @@
 //! | many decisions in one call | On a single server, up to 64 decisions share one script call, which more than halves the server's CPU time. Once a minute, the store writes 32 temporary keys to detect a sharding proxy, such as twemproxy. |
 //! | concurrent calls | Once 8 calls are in flight, further ones are batched in the same way. No call waits for a timer or for another call's reply. Calls are not batched on a cluster, behind a sharding proxy, with [`Builder::wait`], or if the HTTP layer reports several quotas of a limit. |
 //! | script not cached on the server | The store resends the request with the script, so callers see no error. |
+//! | quotas of a day or more | They are [refused](crate::RateLimiter::open) if a crash or an eviction would lose their usage. |
 //! | failover | Writes that had not reached the new master are lost. [`Builder::wait`] checks that replicas have received them. |
 //!
 //! Replication is asynchronous, so a failover may lose the latest grants, and the key can then spend those
@@ -32,7 +33,9 @@ use self::{
     proxy::Probe,
     script::Operation,
 };
-use crate::{BatchStore, Capability, Limit, Request, Response, Store, store::Remaining};
+use crate::{
+    BatchStore, Capability, Limit, Request, Response, Store, durability::Durability, store::Remaining,
+};
 
 mod client;
 mod coalesce;
@@ -71,6 +74,7 @@ pub struct RedisStore {
     probe: Arc<Probe>,
     /// Lets concurrent requests share a call of the script.
     coalescer: Arc<Coalescer<SharedDecision>>,
+    durability: Arc<Durability>,
 }
 
 /// A builder for a [`RedisStore`].
@@ -157,6 +161,7 @@ impl Builder {
             replication: self.replication,
             probe: Arc::default(),
             coalescer: Arc::default(),
+            durability: Arc::default(),
             redis,
         }
     }
@@ -201,8 +206,14 @@ impl RedisStore {
         replicas: u32,
         timeout: Duration,
     ) -> Result<Acknowledged> {
+        self.check_durable(limit).await?;
         self.decide_and_wait(key, limit, request, Wait::for_replicas(replicas, timeout), None)
             .await
+    }
+
+    /// Fails if the server would lose the usage of `limit`.
+    pub(crate) async fn check_durable(&self, limit: &Limit) -> Result<()> {
+        self.durability.check(&self.redis, limit).await
     }
 }
 
@@ -220,6 +231,8 @@ impl Store for RedisStore {
         request: Request,
         parts: Option<&mut Vec<Remaining>>,
     ) -> Result<Response> {
+        self.check_durable(limit).await?;
+
         // The decision on a single quota says what remains of it.
         let mut parts = parts.filter(|_| limit.quota_count() > 1);
 
@@ -291,6 +304,10 @@ impl Store for RedisStore {
 
 impl BatchStore for RedisStore {
     async fn decide_many(&self, limit: &Limit, requests: &[(&[u8], Request)]) -> Vec<Result<Response>> {
+        if let Err(refusal) = self.check_durable(limit).await {
+            return vec![Err(refusal); requests.len()];
+        }
+
         let Ok(connection) = self.redis.connection() else {
             return requests
                 .iter()

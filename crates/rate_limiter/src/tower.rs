@@ -174,7 +174,8 @@ pub enum OnStoreError {
     /// Every request still waits for the store to fail. To shorten that wait, or to divide the quota among your
     /// processes, wrap the store in a `Fallback`.
     ///
-    /// If the store is in memory itself, for example one that was closed, the request is rejected with 503.
+    /// If the store is in memory itself, for example one that was closed, the request is rejected with 503. So it is if
+    /// the store [refuses a quota of a day or more](RateLimiter::open).
     #[default]
     Local,
     /// Reject the request with 503. There is no `Retry-After`, because the length of the outage is unknown.

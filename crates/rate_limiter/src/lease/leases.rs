@@ -91,11 +91,13 @@ pub(super) struct Batch<'a> {
 #[derive(Clone)]
 pub(super) struct FetchNotifier(watch::Sender<Outcome>);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(super) enum Outcome {
     InProgress,
     Finished,
     Failed(ErrorKind),
+    /// The source has refused the request, with an error that names the setting to change.
+    Misconfigured(Error),
 }
 
 /// Waits for a fetch in progress.
@@ -312,7 +314,10 @@ impl Leases {
             }
             Err(error) => {
                 self.failed.fetch_add(1, Ordering::Relaxed);
-                Outcome::Failed(error.kind())
+                match error.kind() {
+                    ErrorKind::Config => Outcome::Misconfigured(error.clone()),
+                    kind => Outcome::Failed(kind),
+                }
             }
         };
 
@@ -539,11 +544,15 @@ impl Lease {
 
 impl FetchWaiter {
     pub(super) async fn finished(mut self) -> Result<()> {
-        let outcome = self.0.wait_for(|outcome| *outcome != Outcome::InProgress).await;
-        match outcome.map(|outcome| *outcome) {
+        let outcome = self
+            .0
+            .wait_for(|outcome| !matches!(outcome, Outcome::InProgress))
+            .await;
+        match outcome.map(|outcome| outcome.clone()) {
             // The wait never ends with `InProgress`.
             Ok(Outcome::Finished | Outcome::InProgress) => Ok(()),
             Ok(Outcome::Failed(kind)) => Err(source_failed(kind)),
+            Ok(Outcome::Misconfigured(error)) => Err(error),
             // The notifier was dropped without an outcome, as when the runtime is shut down.
             Err(_) => Err(source_failed(ErrorKind::Unavailable)),
         }

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use backends::{Error, Result};
+use backends::{Error, ErrorKind, Result};
 use http::{Request, Response, header::RETRY_AFTER};
 use tower_service::Service;
 
@@ -269,9 +269,12 @@ impl<L: Limited, F, R> Inner<L, F, R> {
         let backend = self.tiers[tier].limiter.backend().unwrap_or(error.backend());
 
         // A store in this process fails only on purpose: it was closed, or refuses to keep this limit in memory.
-        let is_deliberate = matches!(error.backend(), "memory" | "disk");
+        let is_in_process = matches!(error.backend(), "memory" | "disk");
+        // This is how a server is refused for a quota that it would lose. Memory would lose that even sooner.
+        let is_unsafe_server = error.kind() == ErrorKind::Config && error.op() == "open";
+
         let decision = match self.on_store_error {
-            OnStoreError::Local if !is_deliberate => decide_locally(),
+            OnStoreError::Local if !is_in_process && !is_unsafe_server => decide_locally(),
             OnStoreError::Local | OnStoreError::Deny => None,
         };
 

@@ -14,6 +14,7 @@ pub(crate) fn trials() -> Trials {
         "decisions_may_stay_in_a_datacentre",
         "a_service_starts_before_its_database",
         "bad_names_and_keys_are_refused",
+        "a_long_quota_is_refused_where_a_crash_would_lose_it",
     ];
 
     Suite::new(cases, |case| case)
@@ -48,8 +49,14 @@ mod cases {
         time::Duration,
     };
 
-    use rate_limiter::{Algorithm, CqlStore, ErrorKind, Limit, Store, backend::Request, lease::Leased};
-    use testkit::{Failed, eventually, unique};
+    use rate_limiter::{
+        Algorithm, CqlStore, ErrorKind, Limit, RateLimiter, Store, backend::Request, lease::Leased,
+    };
+    use testkit::{
+        Failed,
+        cql_proxy::{self, Fate},
+        eventually, unique,
+    };
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::{TcpListener, TcpStream, tcp::OwnedReadHalf},
@@ -91,6 +98,7 @@ mod cases {
             "decisions_may_stay_in_a_datacentre" => local(url).await,
             "a_service_starts_before_its_database" => later(url).await,
             "bad_names_and_keys_are_refused" => refused(url, &store).await,
+            "a_long_quota_is_refused_where_a_crash_would_lose_it" => commit_log(url).await,
             unknown => Err(format!("no case {unknown}").into()),
         }
     }
@@ -329,6 +337,42 @@ mod cases {
             assert_eq!(takes(store, "k", &limit, 1).await?, is_allowed);
         }
 
+        Ok(())
+    }
+
+    async fn commit_log(url: &str) -> Outcome {
+        // The keyspace has a replica on each node of the URL.
+        let is_single = !url.contains(',');
+
+        for (setting, option, quota, is_refused) in [
+            ("periodic", "", "1000/month", is_single),
+            ("periodic", "", "1000/h", false),
+            ("periodic", "?durable=false", "1000/month", false),
+            ("batch", "", "1000/month", false),
+        ] {
+            let judge = move |frame: &[u8]| {
+                let reads_setting = cql_proxy::contains(frame, "system_views.settings");
+                if reads_setting {
+                    Fate::Reply(setting)
+                } else {
+                    Fate::Pass
+                }
+            };
+            let cql = connect(&(cql_proxy::before(url, Arc::new(judge)).await? + option)).await?;
+            let typed = RateLimiter::new(CqlStore::create(cql.clone(), "limits").await?, quota.parse()?);
+
+            for error in [
+                RateLimiter::open(&cql.into(), "limits", quota).await.err(),
+                typed.acquire("ann", 1).await.err(),
+            ] {
+                assert_eq!(
+                    error.is_some(),
+                    is_refused,
+                    "{setting}{option}, {quota}: {error:?}"
+                );
+                assert!(error.is_none_or(|error| error.to_string().contains("commitlog_sync")));
+            }
+        }
         Ok(())
     }
 

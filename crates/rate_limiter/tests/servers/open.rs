@@ -42,7 +42,7 @@ pub(crate) fn trials() -> Trials {
         async |text: &str| two_limits(text).await,
     ))
     .and(on_storages(
-        "only_a_directory_refuses_a_limit_of_a_day",
+        "a_directory_refuses_a_limit_of_a_day_unlike_a_safe_server",
         &storages,
         async |text: &str| long_limits(text).await,
     ))

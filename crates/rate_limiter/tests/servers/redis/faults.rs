@@ -14,6 +14,7 @@ use self::load::{Load, Outcome, Totals, connect, granted, limit, taken};
 
 pub(crate) mod batches;
 pub(crate) mod concurrent;
+pub(crate) mod durability;
 pub(crate) mod failover;
 pub(crate) mod layer;
 mod load;

@@ -159,11 +159,11 @@ fn runtime() -> std::io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
 
-/// A store that has found out that its server is no proxy.
+/// A store that has found out that its server is no proxy, and that it keeps long quotas.
 async fn probed_store(url: &str) -> Result<Arc<RedisStore>, Failed> {
     let store = connect(url).await?;
     let requests = [(&b"probe"[..], Request::Peek(1)); 2];
-    for result in store.decide_many(&limit("1/s"), &requests).await {
+    for result in store.decide_many(&limit("1/day"), &requests).await {
         let _ = result?;
     }
     Ok(Arc::new(store))

@@ -17,7 +17,7 @@ use tower_service::Service;
 use super::load::{Outcome, connect, limit};
 
 #[derive(Clone)]
-struct Hello;
+pub(super) struct Hello;
 
 impl Service<Request<()>> for Hello {
     type Response = Response<String>;

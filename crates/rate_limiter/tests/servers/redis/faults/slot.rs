@@ -116,11 +116,12 @@ pub(crate) async fn a_slot_moves_while_its_limits_are_asked_for(program: &str) -
     );
 
     let limit = limit(&format!("1/day burst {BURST}"));
-    let plain = Arc::new(RedisStore::new(redis(&cluster.url()).await?));
+    let url = cluster.url() + "?durable=false";
+    let plain = Arc::new(RedisStore::new(redis(&url).await?));
 
     // Waits for no replica: this tests the dedicated connection.
     let waiting = RedisStore::builder().wait(0, Duration::from_millis(1), OnUnderReplicated::Fail);
-    let waiting = Arc::new(waiting.build(redis(&cluster.url()).await?));
+    let waiting = Arc::new(waiting.build(redis(&url).await?));
     let keys: Arc<Vec<Key>> = Arc::new((0..KEYS).map(Key::new).collect());
     let mut callers = JoinSet::new();
     let done = Arc::new(AtomicBool::new(false));
