@@ -1,9 +1,9 @@
 //! A filter on Redis or Valkey that all processes share. Requires the `redis` feature.
 //!
 //! The filter is a blocked Bloom filter, divided into segments. On a cluster, each segment is stored in one hash
-//! slot. Checking a key takes one `GETRANGE` of 64 bytes. Without an [`Ack`], a script in the same round trip confirms
-//! that the server has lost no keys: once a second for each segment, and on each new connection. Adding keys takes one
-//! script for each segment, from `src/redis/lua`.
+//! slot. Checking a key takes one `GETRANGE` of 64 bytes. A script in the same round trip confirms that the server
+//! has lost no keys: once a second for each segment, and on each new connection. That needs the permission `+info`.
+//! Adding keys takes one script for each segment, from `src/redis/lua`.
 //!
 //! The bits of a segment are one string on the server, its *table*. The *head* of a segment is a small record
 //! that names the table in use, and the one that a rebuild is filling. A writer *announces* (adds) a key
@@ -25,24 +25,20 @@
 //! A server that restarts empty, or has lost or evicted keys, answers `Maybe`. A server that comes back with
 //! outdated data lacks the keys that were announced since. So a segment also answers `Maybe` until the next rebuild
 //! once its server has another replication id: after a restart, a failover or the move of its slot, and when the
-//! server begins or ceases to have replicas (which includes `redis-cli --rdb`). The same holds for a filter that
-//! 0.1.12 or an earlier release has built. [`State::expected_rate`] counts such segments with a rate of 1. If the
-//! connection stays open, as it can behind a proxy, a handle takes up to a second to notice.
+//! server begins or ceases to have replicas (which includes `redis-cli --rdb`). This holds with every [`Ack`], and
+//! also for a filter that was built without the permission `+info`, or by 0.1.12 or earlier.
+//! [`State::expected_rate`] counts such segments with a rate of 1. If the connection stays open, as it can behind a
+//! proxy, a handle takes up to a second to notice.
 //!
 //! After a crash, let running writes finish before you rebuild, because the server may have forgotten their keys.
+//! An [`Ack`] keeps those keys, so that the rebuild carries them over:
 //!
-//! A handle with an [`Ack`] keeps using the filter in all these cases, and relies on the acknowledgements:
-//!
-//! - A promoted replica may be missing its primary's last writes. With [`Ack::Replicas`], an announcement succeeds
-//!   only once replicas have it, so it is lost only if a replica that did not acknowledge it is promoted.
-//! - A server that restarts from its append-only file has lost a second or two under `appendfsync everysec`.
-//!   [`Ack::Fsync`] waits for the disk.
-//! - A server that restarts only from a snapshot has lost everything since that snapshot. Disable snapshots
-//!   (`save ""`), or enable the append-only file.
+//! - With [`Ack::Replicas`], they survive the promotion of a replica that has acknowledged them. A primary that is
+//!   cut off from its replicas also accepts no keys that its successor would lack.
+//! - With [`Ack::Fsync`], they survive a restart from the append-only file.
 //!
 //! An announcement that is not acknowledged returns an error, and its row must not be written. Rebuilds need
-//! no acknowledgement: a server that loses a finished rebuild uses the previous tables again, and a server that
-//! loses part of a running rebuild does not switch to the incomplete tables.
+//! no acknowledgement, because a server that loses part of one does not use the incomplete tables.
 //!
 //! Set the eviction policy to `noeviction`. Other policies, such as `allkeys-lru` and `volatile-lru`, may
 //! evict the records of writes in doubt, which are the only keys that expire. A later rebuild may then report
@@ -413,7 +409,7 @@ impl HostedBloom {
         let batch = self.check_commands(hashes, pending);
 
         let (routing, now) = (Routing::of(&connection), Instant::now());
-        let unconfirmed = self.unconfirmed_heads(&batch, routing, now);
+        let unconfirmed = Self::unconfirmed_heads(&batch, routing, now);
         let (replies, confirmation) = tokio::join!(
             connection.send("check", &batch.commands),
             self.confirm_heads(&unconfirmed, routing, now),
@@ -433,10 +429,7 @@ impl HostedBloom {
                 ) => {
                     match has_bits(&bytes, &bits) {
                         Some(true) => {}
-                        Some(false)
-                            if self.has_durable_keys()
-                                || is_same_routing && head.confirmations.hold(routing, now) =>
-                        {
+                        Some(false) if is_same_routing && head.confirmations.hold(routing, now) => {
                             answers[index] = Answer::Absent;
                             absent_count += 1;
                         }
@@ -481,17 +474,8 @@ impl HostedBloom {
     }
 
     /// Returns the segments and heads of those tables in `batch` that need a confirmation to rule out keys.
-    fn unconfirmed_heads(
-        &self,
-        batch: &CheckBatch,
-        routing: Routing,
-        now: Instant,
-    ) -> Vec<(u16, Arc<CachedHead>)> {
+    fn unconfirmed_heads(batch: &CheckBatch, routing: Routing, now: Instant) -> Vec<(u16, Arc<CachedHead>)> {
         let mut heads = Vec::new();
-        if self.has_durable_keys() {
-            return heads;
-        }
-
         for request in &batch.requests {
             if let Request::Block { segment, head, .. } = request
                 && !head.confirmations.hold(routing, now)

@@ -122,9 +122,9 @@ impl HostedBuilder {
     /// Sets whether [`announce`](crate::Membership::announce) waits for replicas or disks to acknowledge the keys
     /// that it adds. See [`Ack`].
     ///
-    /// By default it does not wait, and a server that restarts or is replaced makes the filter answer `Maybe` until
-    /// the next rebuild. A handle that waits goes on using the filter, so choose an `Ack` that covers every way in
-    /// which your servers can [lose data](super#data-loss-on-servers), and give it to all writers.
+    /// By default it does not wait. Waiting protects the writes that are running during a
+    /// [crash or a failover](super#data-loss-on-servers), so give all writers the same `Ack`. Either way, a server
+    /// that restarts or is replaced makes the filter answer `Maybe` until the next rebuild.
     #[must_use]
     pub fn ack(self, ack: Ack) -> Self {
         Self { ack, ..self }

@@ -3,10 +3,11 @@
 //! A server that comes back with older data has tables that look complete, but lack the latest keys. Its *history*
 //! gives it away: the replication id, which changes whenever a server starts or is promoted. A rebuild stores the
 //! *origin* of each segment's table: the table's token (8 bytes, big-endian), followed by the history of its server.
-//! The table rules out keys only while its server still has that history.
+//! The table rules out keys only while its server still has that history. No `Ack` changes that: a master can restart
+//! from a snapshot whatever its replicas have, and a disk can be replaced by a backup.
 //!
 //! The origin is a key of its own, because 0.1.12 accepts no other head. A rebuild by that release leaves an origin
-//! with the wrong token.
+//! with the wrong token. One by 0.2.0, with an `Ack` and without `+info`, leaves only the token.
 //!
 //! A check asks for the origin in the same round trip as for its blocks, unless the server has recently confirmed the
 //! table on the same socket.
@@ -63,6 +64,11 @@ impl Origin {
         [&table.token.to_be_bytes()[..], &self.history].concat()
     }
 
+    /// Returns whether the stored origin names any history.
+    fn has_stored_history(&self) -> bool {
+        self.stored.len() > size_of::<u64>()
+    }
+
     /// Returns whether `table` has been on this server ever since it was built.
     fn confirms(&self, table: &Table) -> bool {
         !self.history.is_empty() && self.stored == self.encode_for(table)
@@ -70,23 +76,18 @@ impl Origin {
 }
 
 impl HostedBloom {
-    /// Returns whether an announcement waits for a replica or a disk. Its keys then survive a change of history.
-    pub(super) fn has_durable_keys(&self) -> bool {
-        !self.ack.is_satisfied(0, false)
-    }
-
     /// Returns whether each of `tables`, given with its segment, still has all of its keys. A history never comes
     /// back, so this also vouches for everything that was read from the table before the call.
     pub(super) async fn confirm_tables(&self, tables: &[(u16, Table)]) -> Result<Vec<bool>> {
-        if tables.is_empty() || self.has_durable_keys() {
-            return Ok(vec![true; tables.len()]);
+        if tables.is_empty() {
+            return Ok(Vec::new());
         }
 
         let segments: Vec<u16> = tables.iter().map(|(segment, _)| *segment).collect();
         let origins = self.read_origins(&segments).await?;
 
-        // Without any origin, the answer is clear whatever the user's permissions.
-        if origins.iter().any(|origin| !origin.stored.is_empty()) {
+        // Without a history to compare with, the answer is clear whatever the user's permissions.
+        if origins.iter().any(Origin::has_stored_history) {
             self.require_histories("check", &origins)?;
         }
 
@@ -141,14 +142,13 @@ impl HostedBloom {
         Ok(origins)
     }
 
-    /// Fails if this handle depends on histories, and a server has not told its own.
+    /// Fails if a server has not told its history.
     pub(super) fn require_histories(&self, op: &'static str, origins: &[Origin]) -> Result<()> {
-        if self.has_durable_keys() || origins.iter().all(|origin| !origin.history.is_empty()) {
+        if origins.iter().all(|origin| !origin.history.is_empty()) {
             return Ok(());
         }
 
-        let message = "cannot tell whether a server has restarted and lost keys: grant the permission +info, or wait \
-                       for replicas or disks with HostedBuilder::ack";
+        let message = "cannot tell whether a server has restarted and lost keys: grant the permission +info";
         Err(Error::new(ErrorKind::Config, self.redis.backend(), op, message))
     }
 }

@@ -24,8 +24,10 @@ pub(crate) fn trials() -> Trials {
         #[cfg(feature = "redis")]
         |test, program| testkit::block_on_cores(test(program))?;
         faults::a_server_that_starts_empty_knows_nothing,
-        faults::a_server_that_remembers_denies_as_before,
+        faults::keys_on_disk_are_carried_over_after_a_restart,
         faults::a_server_that_restarts_from_a_snapshot_hides_no_row,
+        faults::a_master_that_restarts_without_acknowledged_keys_hides_no_row,
+        faults::a_filter_that_was_built_without_a_history_rules_out_nothing,
         faults::a_crash_during_a_rebuild_hides_no_row,
         faults::a_promoted_replica_that_lagged_hides_no_row,
         faults::an_absent_key_takes_one_command,

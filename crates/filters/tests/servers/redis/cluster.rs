@@ -18,7 +18,7 @@ use filters::{
 use testkit::{Failed, RedisCluster, eventually};
 use tokio::task::{JoinSet, block_in_place, spawn_blocking};
 
-use super::handles::{LONG, connect, found, keys, plan, rebuild};
+use super::handles::{LONG, connect, found, keys, rebuild};
 
 /// Announces new keys and checks all earlier ones. No successfully announced key may be lost.
 async fn write(filter: &HostedBloom, task: u64, stop: &AtomicBool, taken: &AtomicU64) -> Result<Vec<u64>> {
@@ -233,6 +233,7 @@ pub(crate) async fn a_replica_is_promoted_and_no_acknowledged_key_is_lost(
     let builder = HostedBloom::builder()
         .prefix("filter")
         .segments(8)
+        .in_doubt(Duration::from_hours(1))
         .ack(Ack::Replicas(1))
         .ack_timeout(Duration::from_millis(500));
     let url = cluster.url();
@@ -272,22 +273,23 @@ pub(crate) async fn a_replica_is_promoted_and_no_acknowledged_key_is_lost(
     while filter.check(&keys(1, 1_000)).await.is_err() {}
     assert_eq!(found(&filter, &keys(1, 1_000)).await?, 1_000);
 
+    let mut acknowledged = Vec::new();
     while let Some(known) = writers.join_next().await {
         let known = known??;
         assert!(!known.is_empty());
-
-        assert_eq!(
-            found(&filter, &known).await?,
-            known.len(),
-            "acknowledged keys were lost"
-        );
+        acknowledged.extend(known);
     }
+    assert_eq!(found(&filter, &acknowledged).await?, acknowledged.len());
 
-    assert!(found(&filter, &keys(9, 1_000)).await? < 60);
-    filter
-        .rebuild(plan(1_000), &mut filters::scan(async || Ok(keys(1, 1_000))))
-        .await
-        .unwrap();
+    // The segments of the new master rule out nothing until a rebuild, which carries the acknowledged keys over.
+    assert!(found(&filter, &keys(9, 1_000)).await? > 60);
+    rebuild(&filter, 100_000, keys(1, 1_000)).await?;
     assert_eq!(found(&filter, &keys(1, 1_000)).await?, 1_000);
+    assert_eq!(
+        found(&filter, &acknowledged).await?,
+        acknowledged.len(),
+        "acknowledged keys were lost"
+    );
+    assert!(found(&filter, &keys(9, 1_000)).await? < 60);
     Ok(())
 }

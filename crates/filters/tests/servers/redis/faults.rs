@@ -24,7 +24,7 @@ pub(crate) async fn a_server_that_starts_empty_knows_nothing(program: &str) -> R
     restarted(program, false).await
 }
 
-pub(crate) async fn a_server_that_remembers_denies_as_before(program: &str) -> Result<(), Failed> {
+pub(crate) async fn keys_on_disk_are_carried_over_after_a_restart(program: &str) -> Result<(), Failed> {
     restarted(program, true).await
 }
 
@@ -73,19 +73,18 @@ async fn restarted(program: &str, remembers: bool) -> Result<(), Failed> {
             assert_eq!(found(filter, &keys(kind, 20)).await?, 20);
         }
 
-        let absent_keys = found(filter, &keys(9, 1_000)).await?;
-        assert!(
-            if remembers {
-                absent_keys < 60
-            } else {
-                absent_keys == 1_000
-            },
-            "{absent_keys}"
-        );
+        // Nothing shows whether the server has come back with all of its data.
+        assert_eq!(found(filter, &keys(9, 1_000)).await?, 1_000);
     }
 
     filter.announce(&keys(3, 100)).await?.settle();
-    rebuild(&filter, 1_000, keys(1, 1_000)).await?;
+    rebuild(&filter, 2_000, keys(1, 1_000)).await?;
+    if remembers {
+        // The scan has missed these rows, as it does while they are being written.
+        for kind in 10..30 {
+            assert_eq!(found(&filter, &keys(kind, 20)).await?, 20);
+        }
+    }
     assert_eq!(found(&filter, &keys(3, 100)).await?, 100);
     assert!(found(&filter, &keys(9, 1_000)).await? < 60);
     Ok(())
@@ -127,6 +126,36 @@ pub(crate) async fn a_server_that_restarts_from_a_snapshot_hides_no_row(program:
     rebuild(&newcomer, 2_000, [keys(1, 1_000), keys(2, 1_000)].concat()).await?;
     assert_eq!(found(&filter, &keys(2, 1_000)).await?, 1_000);
     assert!(found(&filter, &keys(9, 1_000)).await? < 60);
+    Ok(())
+}
+
+/// The replica has acknowledged the keys, but it is not promoted.
+pub(crate) async fn a_master_that_restarts_without_acknowledged_keys_hides_no_row(
+    program: &str,
+) -> Result<(), Failed> {
+    let mut master = with_snapshots(program)?;
+    let mut replica = RedisServer::builder(program).replica_of(master.addr()).start()?;
+    let is_linked = || replica.role().is_ok_and(|role| role.is_linked);
+    block_in_place(|| eventually(LONG, "the replica is linked", is_linked));
+
+    let builder = HostedBloom::builder()
+        .prefix("users")
+        .ack(Ack::Replicas(1))
+        .ack_timeout(LONG);
+    let filter = builder.clone().build(connect(&master.url()).await?)?;
+    rebuild(&filter, 2_000, keys(1, 1_000)).await?;
+    master.command(&["SAVE"])?;
+    filter.announce(&keys(2, 1_000)).await?.settle();
+    assert!(found(&filter, &keys(9, 1_000)).await? < 60);
+
+    replica.kill()?;
+    crash(&mut master, &filter).await;
+    assert_eq!(names(&master, "{users:0}:e*").len(), 1, "the old table is back");
+
+    for filter in [&filter, &builder.build(connect(&master.url()).await?)?] {
+        assert_eq!(found(filter, &keys(2, 1_000)).await?, 1_000);
+        assert_eq!(filter.state().await?.expected_rate, 1.0);
+    }
     Ok(())
 }
 
@@ -488,15 +517,48 @@ pub(crate) async fn a_user_with_the_rights_of_a_filter_needs_no_others(program: 
 
     // Without this right, a restart would go unnoticed.
     server.command(&["ACL", "SETUSER", "app", "-info"])?;
-    let newcomer = HostedBloom::builder()
-        .prefix("filter")
-        .segments(8)
-        .build(connect(&url).await?)?;
-    let checked = found(&newcomer, &keys(9, 100)).await.map(drop);
-    for error in [checked, rebuild(&filter, 100, keys(2, 100)).await].map(Result::unwrap_err) {
-        assert_eq!(error.kind(), ErrorKind::Config, "{error}");
-        assert!(error.to_string().contains("+info"), "{error}");
+    for ack in [Ack::None, Ack::Replicas(1)] {
+        let builder = HostedBloom::builder().prefix("filter").segments(8).ack(ack);
+        let newcomer = builder.build(connect(&url).await?)?;
+
+        let checked = found(&newcomer, &keys(9, 100)).await.map(drop);
+        for error in [checked, rebuild(&newcomer, 100, keys(2, 100)).await].map(Result::unwrap_err) {
+            assert_eq!(error.kind(), ErrorKind::Config, "{error}");
+            assert!(error.to_string().contains("+info"), "{error}");
+        }
     }
 
     Ok(filter.remove().await?)
+}
+
+/// With an `Ack`, 0.2.0 needed no `+info`, and then stored origins that have a token but no history.
+pub(crate) async fn a_filter_that_was_built_without_a_history_rules_out_nothing(
+    program: &str,
+) -> Result<(), Failed> {
+    const CUT_OFF_HISTORY: &str = "redis.call('SET', KEYS[1], redis.call('GETRANGE', KEYS[1], 0, 7))";
+
+    let server = RedisServer::builder(program).start()?;
+    server.command(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all"])?;
+    let url = format!("redis://app:secret@{}", server.addr());
+    let builder = HostedBloom::builder().prefix("users").segments(1);
+    let writer = builder.clone().build(connect(&url).await?)?;
+    rebuild(&writer, 2_000, keys(1, 1_000)).await?;
+    server.command(&["EVAL", CUT_OFF_HISTORY, "1", "{users:0}:origin"])?;
+
+    for permission in ["-info", "+info"] {
+        server.command(&["ACL", "SETUSER", "app", permission])?;
+        writer.announce(&keys(2, 100)).await?.settle();
+
+        for ack in [Ack::None, Ack::Replicas(1)] {
+            let filter = builder.clone().ack(ack).build(connect(&url).await?)?;
+            assert_eq!(found(&filter, &keys(9, 1_000)).await?, 1_000, "{permission}");
+            assert_eq!(filter.state().await?.expected_rate, 1.0, "{permission}");
+        }
+    }
+
+    let filter = builder.ack(Ack::Replicas(1)).build(connect(&url).await?)?;
+    rebuild(&filter, 2_000, keys(1, 1_000)).await?;
+    assert_eq!(found(&filter, &keys(2, 100)).await?, 100);
+    assert!(found(&filter, &keys(9, 1_000)).await? < 60);
+    Ok(())
 }

@@ -56,23 +56,12 @@ async fn write(location: &Location) -> Result {
 async fn check(location: &Location) -> Result {
     let filters = open(location)?;
 
-    // A handle that relies on acknowledgements reads the stored bits, wherever they were built.
-    let trusting = HostedBloom::builder().prefix("filter").ack(Ack::Replicas(1));
-    let trusting = trusting.build(location.redis())?;
+    // Acknowledgements do not vouch for bits that were built on another server.
+    let waiting = HostedBloom::builder().prefix("filter").ack(Ack::Replicas(1));
+    let waiting = waiting.build(location.redis())?;
     let hasher = Xxh3::default();
-    assert_eq!(trusting.check(&[hasher.hash(LATE_KEY)]).await?, [Answer::Maybe]);
-    assert!(
-        !trusting
-            .check(&hashes(hasher, &keys()))
-            .await?
-            .contains(&Answer::Absent)
-    );
-    assert!(
-        trusting
-            .check(&hashes(hasher, &other_keys()))
-            .await?
-            .contains(&Answer::Absent)
-    );
+    let all = [hashes(hasher, &keys()), hashes(hasher, &other_keys())].concat();
+    assert!(!waiting.check(&all).await?.contains(&Answer::Absent));
 
     for (filter, hasher) in filters {
         let (present, others) = (hashes(hasher, &keys()), hashes(hasher, &other_keys()));
@@ -114,6 +103,13 @@ async fn write_history(location: &Location) -> Result {
 /// On a server that has run since they were built, the filters rule out keys without a rebuild.
 async fn check_origins(location: &Location) -> Result {
     adopt_history(location).await?;
+
+    let waiting = HostedBloom::builder().prefix("filter").ack(Ack::Replicas(1));
+    let waiting = waiting.build(location.redis())?;
+    let hasher = Xxh3::default();
+    assert_eq!(waiting.check(&[hasher.hash(LATE_KEY)]).await?, [Answer::Maybe]);
+    let answers = waiting.check(&hashes(hasher, &other_keys())).await?;
+    assert!(answers.contains(&Answer::Absent));
 
     for (filter, hasher) in open(location)? {
         let answers = filter.check(&hashes(hasher, &other_keys())).await?;
