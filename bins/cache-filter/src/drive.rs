@@ -142,7 +142,10 @@ fn measure<T: Store<u64, Bytes> + Clone>(
     // `initial` describes the filter before the run, for the report.
     let (filter, initial) = filter.unzip();
     let builder = match &filter {
-        Some(filter) => builder.filter(Arc::clone(filter) as _, args.hasher()),
+        // Each run is the only writer of its rows.
+        Some(filter) => builder
+            .filter(Arc::clone(filter) as _, args.hasher())
+            .sees_all_writes(),
         None => builder,
     };
 

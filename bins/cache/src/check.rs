@@ -140,7 +140,7 @@ pub(crate) async fn check<T: Store<u64, Value>>(
     let mut keys: Vec<u64> = written.collect();
     let mut result = FinalCheck {
         written: keys.len() as u64,
-        is_table_shared: matches!(&cache.source().inner, Rows::Server(rows) if rows.is_shared()),
+        is_table_shared: matches!(&cache.source().inner, Rows::Server(rows) if rows.serves_other_runs()),
         ..FinalCheck::default()
     };
     // Add an evenly spread sample of all rows.

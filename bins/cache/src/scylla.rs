@@ -60,7 +60,7 @@ impl Source<u64, Value> for CqlRows {
 }
 
 impl ServerRows for CqlRows {
-    fn is_shared(&self) -> bool {
+    fn serves_other_runs(&self) -> bool {
         true
     }
 

@@ -8,7 +8,7 @@ use crate::row::Value;
 /// A table on a server.
 pub(crate) trait ServerRows: cache::DynSource<u64, Value> {
     /// Whether other runs use the table too.
-    fn is_shared(&self) -> bool {
+    fn serves_other_runs(&self) -> bool {
         false
     }
 

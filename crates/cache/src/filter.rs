@@ -38,6 +38,10 @@ mod disabled {
             true
         }
 
+        pub(crate) const fn is_local(&self) -> bool {
+            false
+        }
+
         #[expect(
             clippy::unnecessary_wraps,
             reason = "the signature is the same with and without the feature"
@@ -133,6 +137,12 @@ mod enabled {
                     hash_bytes: Arc::new(move |key| hasher.hash(key)),
                 }),
             }
+        }
+
+        /// Returns whether there is a filter that other processes cannot add keys to.
+        pub(crate) fn is_local(&self) -> bool {
+            let filter = self.filter.as_ref();
+            filter.is_some_and(|filter| !filter.membership.capability().shared)
         }
 
         /// Checks that the filter was built with this hasher.

@@ -364,6 +364,10 @@ where
         }
     }
 
+    fn is_shared(&self) -> bool {
+        true
+    }
+
     fn table(&self) -> Option<String> {
         Some(self.name.clone())
     }

@@ -144,6 +144,10 @@ impl<K: Key, V: Send + Sync + 'static> Source<K, V> for CqlSource<K, V> {
         self.reads
     }
 
+    fn is_shared(&self) -> bool {
+        true
+    }
+
     fn table(&self) -> Option<String> {
         Some(self.table.clone())
     }

@@ -75,6 +75,12 @@ backends::contract! {
             None
         }
 
+        /// Returns whether other processes can write the rows. Override this for a database server, so that a cache
+        /// refuses a membership filter that would hide their rows. The default is `false`.
+        fn is_shared(&self) -> bool {
+            false
+        }
+
         /// Returns the normalized form of `key`, or `None` to cache the row under `key` itself. This is called on
         /// every read.
         ///

@@ -384,6 +384,8 @@ impl<K: Key, V: Clone + Send + Sync + 'static, T: Store<K, V> + InvalidationSour
     fn capability(&self) -> Capability {
         Capability {
             backend: "tiered",
+            // Invalidations arrive from other processes, whatever the store below says of itself.
+            shared: true,
             ..self.shared.capability()
         }
     }

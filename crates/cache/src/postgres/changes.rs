@@ -102,8 +102,8 @@ where
 {
     /// Watches the table, and invalidates a cached entry when another program writes its row. This happens about
     /// 100 ms after the commit. It also covers writes from a process that died before it could invalidate the
-    /// entry. If the cache has a membership filter, the row's key is added to it. The method runs until the cache is
-    /// closed, so spawn it as a task.
+    /// entry. If the cache has a membership filter, the row's key is added to it, so a `Local` filter can be used with
+    /// `Builder::sees_all_writes`. The method runs until the cache is closed, so spawn it as a task.
     ///
     /// The table needs the triggers from [`PostgresSource::changes`]. Changes are processed in order, so a bulk
     /// write delays later changes. The change log is kept for an hour. If no process runs this method for longer

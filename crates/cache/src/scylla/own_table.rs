@@ -38,6 +38,10 @@ impl Source<i64, String> for Names {
         Reads::Latest // quorum reads and quorum writes
     }
 
+    fn is_shared(&self) -> bool {
+        true
+    }
+
     async fn load(&self, id: &i64) -> Result<Row<String>> {
         let corrupt = || backends::Error::new(backends::ErrorKind::Corrupt, "scylla", "load", "no name");
         let rows = self.cql.session()?.execute_unpaged(&self.select, (id,)).await;

@@ -317,3 +317,17 @@ async fn no_combination_of_options_serves_a_copy_that_was_invalidated() {
         }
     }
 }
+
+/// The store below does not say that it is shared, but it reports the writes of other processes.
+#[cfg(feature = "filters")]
+#[tokio::test]
+async fn copies_that_other_processes_invalidate_refuse_a_local_filter() {
+    let filter = std::sync::Arc::new(filters::Local::builder().build().unwrap());
+    let builder = cache::Cache::builder(crate::rows::Rows::new(), tiered(LONG).await);
+
+    let error = builder
+        .filter(filter, filters::Xxh3::default())
+        .build()
+        .unwrap_err();
+    assert_eq!(error.kind(), cache::ErrorKind::Config, "{error}");
+}

@@ -31,6 +31,7 @@ pub(crate) fn trials() -> Trials {
         cases::a_table_that_vanished_is_an_error_with_a_floor,
         cases::a_closed_source_says_so,
         cases::a_table_of_ones_own_is_a_source,
+        cases::a_local_filter_is_refused,
     ];
     let with_five_replicas = tests![
         #[cfg(feature = "scylla")]

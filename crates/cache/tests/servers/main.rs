@@ -5,6 +5,8 @@ use std::process::ExitCode;
 use testkit::Trials;
 
 mod cql;
+#[cfg(feature = "filters")]
+mod filter;
 mod lua;
 mod open;
 #[cfg(feature = "postgres")]
@@ -21,6 +23,8 @@ fn main() -> ExitCode {
 
     let mut trials = Trials::default();
     trials.add("cql", cql::trials());
+    #[cfg(feature = "filters")]
+    trials.add("filter", filter::trials());
     trials.add("redis", redis::trials());
     trials.add("lua", lua::trials());
     #[cfg(feature = "postgres")]

@@ -727,3 +727,16 @@ pub(crate) async fn a_table_of_ones_own_is_a_source(url: &str) -> Outcome {
     assert_eq!(names.load(&1).await?, Row::ABSENT);
     Ok(())
 }
+
+pub(crate) async fn a_local_filter_is_refused(url: &str) -> Outcome {
+    let rows = Arc::new(create(url).await?);
+    assert!(rows.is_shared());
+
+    #[cfg(feature = "filters")]
+    {
+        let store = Arc::new(cache::Memory::builder().build::<String, Bytes>()?);
+        let builder = || cache::Cache::builder(Arc::clone(&rows), Arc::clone(&store));
+        assert!(crate::filter::refuses_a_local_filter(builder)?);
+    }
+    Ok(())
+}
