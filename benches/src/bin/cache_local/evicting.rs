@@ -1,9 +1,9 @@
 //! Measures reads through a `SyncCache` that is too small for its keys, so that hits, loads and evictions mix,
 //! and reads that all miss.
 //!
-//! All caches have their default settings and no expiry. A load takes no time.
+//! No cache has an expiry, and all other settings are the defaults. A load takes no time.
 
-use std::convert::Infallible;
+use std::{convert::Infallible, time::Duration};
 
 use bench::{BoxError, KeyDistribution};
 use cache::SyncCache;
@@ -59,7 +59,7 @@ pub(crate) fn cases(
 
 /// Returns caches that read `choose(key)`, and check the value.
 fn subjects(choose: impl Fn(u64) -> u64 + Copy + Sync + 'static) -> Vec<Subject<u64>> {
-    let ours = SyncCache::builder().max_capacity(CAPACITY).build_sync();
+    let ours = without_expiry();
     let [peer, with_get] = [CAPACITY as usize; 2].map(quick_cache::sync::Cache::new);
     let moka = moka::sync::Cache::new(CAPACITY);
 
@@ -90,7 +90,7 @@ fn hit_percent(inputs: &Inputs<u64>) -> f64 {
     const BLOCKS: usize = 1_024;
     const BLOCK_LEN: usize = 1_024;
 
-    let cache = SyncCache::builder().max_capacity(CAPACITY).build_sync();
+    let cache = without_expiry();
     let count_loads = || {
         let mut loads = 0_u32;
         for key in (0..BLOCKS).flat_map(|block| inputs.block(0, block, BLOCK_LEN)) {
@@ -101,4 +101,9 @@ fn hit_percent(inputs: &Inputs<u64>) -> f64 {
 
     count_loads();
     100.0 - 100.0 * f64::from(count_loads()) / (BLOCKS * BLOCK_LEN) as f64
+}
+
+fn without_expiry<V: Clone + Send + Sync + 'static>() -> SyncCache<u64, V> {
+    let builder = SyncCache::builder().max_capacity(CAPACITY);
+    builder.time_to_live(Duration::MAX).build_sync()
 }

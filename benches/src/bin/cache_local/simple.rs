@@ -125,7 +125,7 @@ where
     let moka = moka::future::Cache::builder().max_capacity(CAPACITY as u64);
     match ttl {
         Some(ttl) => (ours.time_to_live(ttl).build(), moka.time_to_live(ttl).build()),
-        None => (ours.build(), moka.build()),
+        None => (ours.time_to_live(Duration::MAX).build(), moka.build()),
     }
 }
 

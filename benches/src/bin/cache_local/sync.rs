@@ -47,10 +47,7 @@ pub(crate) fn cases(
 
 fn ours(keys: &[u64], ttl: Option<Duration>) -> Subject<u64> {
     let builder = SyncCache::builder().max_capacity(CAPACITY as u64);
-    let cache = match ttl {
-        Some(ttl) => builder.time_to_live(ttl).build_sync(),
-        None => builder.build_sync(),
-    };
+    let cache = builder.time_to_live(ttl.unwrap_or(Duration::MAX)).build_sync();
 
     keys.iter().for_each(|key| cache.insert(*key, *key));
     Subject::new("SyncCache", Role::Ours, move |key: &u64| cache.get(key).is_some())

@@ -4,6 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use crate::memory::millis_rounded_down;
 
+/// Limits the harm of an invalidation that was cancelled, lost with its process, or made in another one.
+const DEFAULT_TIME_TO_LIVE: Duration = Duration::from_hours(1);
+
 /// Returns the lifetime of an entry.
 pub(super) type Lifetime<K, V> = Arc<dyn Fn(&K, &V) -> Duration + Send + Sync>;
 
@@ -36,8 +39,16 @@ impl<K, V> Expiry<K, V> {
         stale_if_error: Duration::ZERO,
     };
 
-    pub(super) const fn is_never(&self) -> bool {
-        self.time_to_live.is_none()
+    /// Sets the default time to live, unless the user has chosen lifetimes. A time to idle is no such choice, because
+    /// it never ends a popular entry.
+    pub(super) fn apply_default(&mut self) {
+        if self.expire_after.is_none() {
+            self.time_to_live.get_or_insert(DEFAULT_TIME_TO_LIVE);
+        }
+    }
+
+    pub(super) fn is_never(&self) -> bool {
+        self.time_to_live.is_none_or(|ttl| ttl == Duration::MAX)
             && self.time_to_idle.is_none()
             && self.expire_after.is_none()
             && self.negative_ttl.is_none()

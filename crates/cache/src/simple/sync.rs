@@ -36,7 +36,8 @@ where
     K: Clone + Eq + Hash + Send + Sync + 'static,
     V: Clone + Send + Sync + 'static,
 {
-    /// Creates a cache that holds at most `max_capacity` entries. The entries do not expire.
+    /// Creates a cache that holds at most `max_capacity` entries, each for an hour. See
+    /// [`SimpleBuilder::time_to_live`] for other lifetimes.
     #[must_use]
     pub fn new(max_capacity: u64) -> Self {
         Self(SimpleCache::new(max_capacity))

@@ -490,7 +490,7 @@ fn a_miss_and_a_hit_that_wait_for_nothing_end_at_the_first_poll() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cache_that_is_opened_in_memory_expires_after_an_hour_by_default() {
+async fn a_cache_in_memory_expires_after_an_hour_by_default() {
     let hour = 3_600 * SECOND;
     let backend = cache::Backend::open("memory:").await.unwrap();
     let open = async |builder: cache::SimpleBuilder<u64, String>, name| {
@@ -509,7 +509,13 @@ async fn a_cache_that_is_opened_in_memory_expires_after_an_hour_by_default() {
             open(builder().expire_after(move |_, _| 2 * hour), "own").await,
             false,
         ),
-        (builder().build(), false),
+        (SimpleCache::new(10), true),
+        (builder().build(), true),
+        (builder().time_to_idle(2 * hour).build(), true),
+        (builder().stale_if_error(hour).build(), true),
+        (builder().time_to_live(2 * hour).build(), false),
+        (builder().time_to_live(Duration::MAX).build(), false),
+        (builder().expire_after(move |_, _| 2 * hour).build(), false),
     ] {
         cache.insert(7, "seven".to_owned()).await.unwrap();
         advance(hour - SECOND).await;
@@ -517,6 +523,24 @@ async fn a_cache_that_is_opened_in_memory_expires_after_an_hour_by_default() {
 
         advance(SECOND).await;
         assert_eq!(cache.get(&7).await.is_none(), expires, "{cache:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_negative_ttl_leaves_other_values_their_time_to_live() {
+    let builder = || SimpleCache::<u64, Option<u32>>::builder().negative_ttl(SECOND);
+
+    for (cache, expires) in [
+        (builder().build(), true),
+        (builder().time_to_live(Duration::MAX).build(), false),
+    ] {
+        cache.insert(1, Some(37)).await.unwrap();
+        cache.insert(2, None).await.unwrap();
+        advance(SECOND).await;
+        assert_eq!((cache.get(&1).await, cache.get(&2).await), (Some(Some(37)), None));
+
+        advance(3_599 * SECOND).await;
+        assert_eq!(cache.get(&1).await.is_none(), expires);
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use cache::{ManualClock, SimpleBuilder, SyncCache};
+use cache::{Clock, ManualClock, SimpleBuilder, SyncCache, Time};
 use testkit::eventually;
 use tokio::{runtime, task::coop};
 
@@ -279,6 +279,48 @@ fn an_expired_value_is_served_only_if_its_load_fails() {
         clock.advance(HOUR);
         assert_eq!(numbers.get(&1), cached);
         assert_eq!(numbers.try_get_with(&1, || Err("down")).ok(), during_outage);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn entries_expire_after_an_hour_by_default() {
+    for numbers in [Numbers::new(10), Numbers::builder().build_sync()] {
+        numbers.insert(1, 1);
+        for cached in [Some(1), None] {
+            tokio::time::advance(HOUR / 2).await;
+            assert_eq!(numbers.get(&1), cached);
+        }
+    }
+}
+
+#[test]
+fn a_cache_that_keeps_entries_for_ever_reads_no_clock() {
+    #[derive(Debug)]
+    struct Unused;
+
+    impl Clock for Unused {
+        fn now(&self) -> Time {
+            panic!("the clock was read");
+        }
+    }
+
+    let numbers = builder().clock(Unused).time_to_live(Duration::MAX).build_sync();
+    numbers.insert(1, 1);
+    assert_eq!(numbers.get(&1), Some(1));
+    assert_eq!(numbers.get_or_insert_with(&2, || 2), 2);
+    assert_eq!(numbers.entry_count(), 2);
+}
+
+#[test]
+fn an_idle_time_applies_without_a_time_to_live() {
+    let clock = ManualClock::new();
+    let builder = builder().clock(clock.clone()).time_to_live(Duration::MAX);
+    let numbers = builder.time_to_idle(2 * HOUR).build_sync();
+    numbers.insert(1, 1);
+
+    for (pause, cached) in [(HOUR, Some(1)), (HOUR, Some(1)), (2 * HOUR, None)] {
+        clock.advance(pause);
+        assert_eq!(numbers.get(&1), cached);
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::{
     // switch during a load, as they would at an atomic of Loom.
     atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
 };
+use std::time::Duration;
 
 use cache::SyncCache;
 use loom::thread::{self, JoinHandle};
@@ -27,7 +28,11 @@ struct World {
 impl World {
     fn new() -> Arc<Self> {
         Arc::new(Self {
-            cache: SyncCache::new(10),
+            // Loom repeats each run, so nothing may depend on the time.
+            cache: SyncCache::builder()
+                .max_capacity(10)
+                .time_to_live(Duration::MAX)
+                .build_sync(),
             row: AtomicU64::new(OLD),
             is_changed: AtomicBool::new(false),
         })
