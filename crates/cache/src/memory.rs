@@ -42,6 +42,7 @@ mod slots;
 mod sweep;
 mod table;
 mod weight;
+mod weighted_ghost;
 
 pub(crate) const BACKEND: &str = "memory";
 

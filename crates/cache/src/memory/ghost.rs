@@ -7,7 +7,6 @@
 
 /// Two keys have the same fingerprint with a probability of 2^-32. A new key is then treated as a recently evicted
 /// one.
-#[derive(Default)]
 pub(super) struct Ghost {
     /// Indexed by the low bits of an eviction's number. Empty until the first eviction.
     ring: Vec<Eviction>,

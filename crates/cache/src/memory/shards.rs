@@ -55,7 +55,7 @@ impl<K: Eq, T: Expires, L: Default> Shards<K, T, L> {
         max_weight: Option<u64>,
     ) -> Self {
         let count = count.unwrap_or_else(|| default_count(capacity));
-        let weights = max_weight.map(|max| Arc::new(Weights::new(max)));
+        let weights = max_weight.map(|max| Arc::new(Weights::new(max, capacity)));
 
         let shard = |index| {
             // The first shards take the remainder of the division, one entry each.

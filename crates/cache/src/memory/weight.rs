@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use backends::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
 
-use super::{BACKEND, ghost::Ghost, table::Queue};
+use super::{BACKEND, table::Queue, weighted_ghost::WeightedGhost};
 
 type Weigh<K, V> = Box<dyn Fn(&K, &V) -> usize + Send + Sync>;
 
@@ -16,7 +16,6 @@ pub(crate) struct WeightLimit<K, V> {
 }
 
 /// The weights that all shards of a store share.
-#[derive(Default)]
 pub(super) struct Weights {
     pub(super) max: u64,
     total: AtomicU64,
@@ -26,7 +25,7 @@ pub(super) struct Weights {
     positions: AtomicU64,
     /// The keys that were evicted for their weight. The ghost of a shard is sized by its capacity, which may be far
     /// above the number of values that fit.
-    ghost: Mutex<Ghost>,
+    ghost: Mutex<WeightedGhost>,
 }
 
 impl<K, V> WeightLimit<K, V> {
@@ -60,10 +59,14 @@ impl<K, V> WeightLimit<K, V> {
 }
 
 impl Weights {
-    pub(super) fn new(max: u64) -> Self {
+    /// Creates the weights of a store that holds at most `capacity` entries.
+    pub(super) fn new(max: u64, capacity: usize) -> Self {
         Self {
             max,
-            ..Self::default()
+            total: AtomicU64::new(0),
+            small: AtomicU64::new(0),
+            positions: AtomicU64::new(0),
+            ghost: Mutex::new(WeightedGhost::new(max, capacity)),
         }
     }
 
@@ -101,13 +104,9 @@ impl Weights {
         self.positions.load(Relaxed)
     }
 
-    /// Remembers an evicted key for about as many evictions as the store has `entries`.
-    pub(super) fn remember_evicted(&self, fingerprint: u32, entries: u32) {
-        let mut ghost = self.ghost.lock();
-        if !(entries / 2..=entries.saturating_mul(2)).contains(&ghost.capacity) {
-            *ghost = Ghost::new(entries);
-        }
-        ghost.insert(fingerprint);
+    /// Remembers an evicted key of this `weight`, for at least as many evictions as the store has `entries`.
+    pub(super) fn remember_evicted(&self, fingerprint: u32, weight: u64, entries: u32) {
+        self.ghost.lock().insert(fingerprint, weight, entries as usize);
     }
 
     /// Returns whether the key was evicted recently, and forgets it.

@@ -67,9 +67,11 @@ impl<K: Eq, T: Expires, L: Default> Shard<K, T, L> {
             return None;
         }
 
+        let weight = self.table.extra(index).weight;
         let node = self.remove(index)?;
         if self.count_eviction(now, &node) {
-            self.weights.as_ref()?.remember_evicted(node.fingerprint, entries);
+            let weights = self.weights.as_ref()?;
+            weights.remember_evicted(node.fingerprint, weight, entries);
         }
         Some(node)
     }

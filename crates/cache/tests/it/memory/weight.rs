@@ -1,8 +1,11 @@
 //! A bound by weight evicts the same kind of entries as a bound by count.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::Relaxed},
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use cache::{Floor, Memory, Policy, Version, backend::Fill};
@@ -31,6 +34,48 @@ fn read_through(store: &Store, key: u64) -> bool {
         store.put_now(&key, value(1));
     }
     is_hit
+}
+
+/// Reads each key once, and stores a value of this `weight` after a miss. Returns the percentage of hits.
+fn read_all(store: &Store, keys: Range<u64>, weight: u64) -> u64 {
+    let mut hits = 0;
+    for key in keys.clone() {
+        match read(store, key) {
+            Some(_) => hits += 1,
+            None => store.put_now(&key, value(weight)),
+        }
+    }
+    100 * hits / (keys.end - keys.start)
+}
+
+#[test]
+fn keys_that_are_read_in_a_loop_displace_unused_values_of_any_weight() {
+    const ROOM: u64 = 20_000;
+
+    for (old_weight, new_weight) in [(20, 10), (50, 10), (1_000, 10), (10, 10), (10, 100)] {
+        let [_, store] = stores(ROOM as usize, Policy::S3Fifo);
+        for _ in 0..5 {
+            read_all(&store, 0..ROOM / old_weight, old_weight);
+        }
+
+        let keys = ROOM..ROOM + ROOM * 8 / 10 / new_weight;
+        let hits = [(); 5].map(|()| read_all(&store, keys.clone(), new_weight));
+        assert!(hits[4] >= 90, "from {old_weight} to {new_weight}: {hits:?} %");
+    }
+}
+
+#[test]
+fn light_values_that_return_too_late_do_not_displace_heavy_ones() {
+    let [_, store] = stores(10_000, Policy::S3Fifo);
+    for _ in 0..5 {
+        read_all(&store, 0..80, 100);
+    }
+
+    // Each scan has twice the maximum weight.
+    for _ in 0..4 {
+        read_all(&store, 1_000..3_000, 10);
+    }
+    assert!(read_all(&store, 0..80, 100) >= 90);
 }
 
 #[test]
