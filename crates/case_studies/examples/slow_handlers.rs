@@ -190,7 +190,9 @@ async fn reactor(store: &SharedStore, feed: &(impl Feed + Clone + 'static)) -> R
     let submit = async |job: usize| Ok(jobs.execute(&job.to_string(), ()).await.map(drop)?);
     submit_backlog(SLOTS, submit).await?;
 
-    let builder = Reactor::builder("workers").concurrency(SLOTS);
+    let builder = Reactor::builder("workers")
+        .start_at_beginning()
+        .concurrency(SLOTS);
     let _reactor = builder.start(feed, store, service.clone()).await?;
     service.measure(submit).await
 }
@@ -228,7 +230,7 @@ async fn sagas(backend: &Backend, name: &str) -> Result<Figures> {
         interrupted.clone(),
         log.clone(),
     );
-    let crashed = builder.lease(10 * DEADLINE).build()?;
+    let crashed = builder.lease(10 * DEADLINE).retention(Duration::MAX).build()?;
     submit_backlog(SLOTS, async |job: usize| {
         let engine = crashed.clone();
         let saga = tokio::spawn(async move { engine.execute(job.to_string(), job).await });
@@ -241,7 +243,11 @@ async fn sagas(backend: &Backend, name: &str) -> Result<Figures> {
 
     let service = Service::default();
     let builder = Engine::builder(Saga::new([Step::new("call", finish)]), service.clone(), log);
-    let recovered = builder.recovery_concurrency(SLOTS).build()?.take_over().await?;
+    let engine = builder
+        .recovery_concurrency(SLOTS)
+        .retention(Duration::MAX)
+        .build()?;
+    let recovered = engine.take_over().await?;
     if recovered.completed < (SLOTS * BACKLOG_PER_SLOT) as u64 {
         return Err(format!("not all sagas were completed: {recovered:?}").into());
     }

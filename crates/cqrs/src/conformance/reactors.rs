@@ -5,12 +5,13 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::join;
 use parking_lot::Mutex;
 
 use super::{Case, Fixture, TIMEOUT, error_kind, expect_ok, readers::BoxedRegisters, with_timeout};
 use crate::{
     Checkpoint, CommandIds, ErrorKind, EventHandler, HandlerError, HandlerResult, Reactor, ReactorBuilder,
-    Recorded,
+    Recorded, Result,
 };
 
 /// Longer than any case, so that a slow machine changes no owner and ends no delay.
@@ -20,6 +21,8 @@ pub(super) fn cases() -> Vec<Case> {
     backends::cases![
         of_two_instances_of_a_reactor_one_handles_each_event,
         a_new_reactor_can_start_at_the_end,
+        a_new_reactor_handles_old_events_only_on_request,
+        a_reactor_that_has_run_before_the_first_event_is_not_new,
         a_parked_event_can_be_skipped_for_good,
         the_delay_of_a_handler_outlasts_a_restart,
     ]
@@ -44,8 +47,12 @@ impl EventHandler for Mailer {
 
 impl Mailer {
     async fn start(&self, builder: ReactorBuilder, fixture: &Fixture) -> Reactor {
+        expect_ok(self.try_start(builder, fixture).await)
+    }
+
+    async fn try_start(&self, builder: ReactorBuilder, fixture: &Fixture) -> Result<Reactor> {
         let registers = BoxedRegisters(Arc::clone(&fixture.registers));
-        expect_ok(builder.start(&fixture.other, &registers, self.clone()).await)
+        builder.start(&fixture.other, &registers, self.clone()).await
     }
 
     fn calls(&self) -> Vec<String> {
@@ -99,11 +106,56 @@ async fn a_new_reactor_can_start_at_the_end(fixture: Fixture) {
     assert_eq!(mailer.calls(), ["new"; 4]);
 }
 
+async fn a_new_reactor_handles_old_events_only_on_request(fixture: Fixture) {
+    let old = fixture.append("a", 0, &["old"]).await.position;
+    let mailer = Mailer::default();
+
+    // A refused start leaves nothing behind that would let the next one pass.
+    for _ in 0..2 {
+        assert_eq!(
+            error_kind(mailer.try_start(mails(), &fixture).await),
+            ErrorKind::Config
+        );
+    }
+
+    let reactor = mailer.start(mails().start_at_beginning(), &fixture).await;
+    expect_ok(reactor.wait(old, TIMEOUT).await);
+    close(&reactor).await;
+
+    for builder in [mails(), mails().start_at_beginning()] {
+        let reactor = mailer.start(builder, &fixture).await;
+        expect_ok(reactor.ready(TIMEOUT).await);
+        close(&reactor).await;
+    }
+    assert_eq!(mailer.calls(), ["old"]);
+}
+
+async fn a_reactor_that_has_run_before_the_first_event_is_not_new(fixture: Fixture) {
+    let mailer = Mailer::default();
+    let (first, second) = join(mailer.start(mails(), &fixture), mailer.start(mails(), &fixture)).await;
+    join(close(&first), close(&second)).await;
+
+    // All that 0.2.0 leaves of such a reactor is its released lease.
+    expect_ok(
+        fixture
+            .registers
+            .save("reactor-lease/upgraded", 0, Vec::new())
+            .await,
+    );
+
+    let position = fixture.append("a", 0, &["first"]).await.position;
+    for builder in [mails(), Reactor::builder("upgraded")] {
+        let reactor = mailer.start(builder, &fixture).await;
+        expect_ok(reactor.wait(position, TIMEOUT).await);
+    }
+    assert_eq!(mailer.calls(), ["first"; 2]);
+}
+
 async fn a_parked_event_can_be_skipped_for_good(fixture: Fixture) {
     let gone = fixture.append("a", 0, &["gone"]).await.position;
     let next = fixture.append("a", 1, &["next"]).await.position;
     let mailer = Mailer::default();
-    let reactor = mailer.start(mails(), &fixture).await;
+    let reactor = mailer.start(mails().start_at_beginning(), &fixture).await;
 
     assert_eq!(error_kind(reactor.wait(next, TIMEOUT).await), ErrorKind::Corrupt);
     let cause = reactor.health().await.err().map(|error| error.to_string());
@@ -130,7 +182,7 @@ async fn the_delay_of_a_handler_outlasts_a_restart(fixture: Fixture) {
     let mailer = Mailer::default();
 
     for _ in 0..2 {
-        let reactor = mailer.start(mails(), &fixture).await;
+        let reactor = mailer.start(mails().start_at_beginning(), &fixture).await;
         expect_ok(reactor.ready(TIMEOUT).await);
         assert_eq!(expect_ok(with_timeout("a replay", reactor.replay()).await), 1);
 

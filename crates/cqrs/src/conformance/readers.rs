@@ -148,6 +148,7 @@ async fn a_stream_whose_reaction_fails_holds_up_no_other(fixture: Fixture) {
         };
         let reactor = expect_ok(
             Reactor::builder("letters")
+                .start_at_beginning()
                 .start(&fixture.other, &registers, letters)
                 .await,
         );

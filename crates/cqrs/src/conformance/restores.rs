@@ -203,7 +203,7 @@ impl SentIds {
         store: &Restorable,
         registers: &(impl CheckpointStore + Clone + 'static),
     ) -> Reactor {
-        let builder = Reactor::builder("credits").lease(TIMEOUT);
+        let builder = Reactor::builder("credits").start_at_beginning().lease(TIMEOUT);
         expect_ok(builder.start(store, registers, self.clone()).await)
     }
 

@@ -14,7 +14,7 @@ use std::{
 
 use backends::{
     __private::{excerpt, health},
-    Result,
+    HandlerError, HandlerResult, Result, RetryClass,
 };
 use futures_util::future::poll_immediate;
 use tokio::{
@@ -25,6 +25,7 @@ use tokio::{
 
 use super::{
     CommandIds,
+    crashes::Admission,
     handler::{Failure, NextAttempt},
     schedule::Change,
     term::{BACKOFF, Phase, State, Term},
@@ -37,14 +38,23 @@ use crate::{
 /// Without any delay, a handler that never succeeds would keep a CPU busy.
 const MIN_DELAY: Duration = Duration::from_millis(1);
 
+/// The reasons of a stream whose event is suspected of crashes, and of one that is parked for them.
+const WAS_INTERRUPTED: &str = "the process has ended during its last call";
+const KEEPS_CRASHING: &str =
+    "the process keeps ending during its call: fix the handler and call `retry`, or call `skip`";
+
 /// The next attempt at the event that holds up a stream.
 pub(super) struct Retry {
     attempt: Attempt,
-    pub(super) is_running: bool,
+    /// `None` until the call starts.
+    pub(super) started_at: Option<Instant>,
     /// Cuts the delay short, and the wait behind streams that keep failing.
     hurry: Arc<Notify>,
     _task: AbortOnDrop,
 }
+
+/// What a call holds while it runs: a permit if `max_calls` is set, and an admission if owners have crashed.
+type Turn<'a> = (Option<SemaphorePermit<'a>>, Option<Admission<'a>>);
 
 /// An event, and the results of the earlier calls for it.
 #[derive(Clone, Copy, Default)]
@@ -80,12 +90,33 @@ impl Term {
 
     /// Retries the event that holds up `stream` now. Returns `false` if there is none.
     pub(super) fn retry_now(self: &Arc<Self>, stream: &str) -> bool {
+        if let Some(crashes) = &self.crashes {
+            crashes.pardon(stream);
+        }
+
         let stream = Arc::<str>::from(stream);
         self.update(|state| {
             let edited = Arc::clone(&stream);
             self.edit(state, move |progress| progress.begin_trial_of(&edited));
             self.ensure_retry(state, &stream, None)
         })
+    }
+
+    /// Retries the events that one more crash would park, ahead of all others. A process that ends soon after each start for
+    /// another reason could otherwise always end in the same call.
+    pub(super) fn retry_prime_suspects(self: &Arc<Self>) {
+        let Some(crashes) = &self.crashes else { return };
+
+        self.update(|state| {
+            for (stream, position) in crashes.prime_suspects() {
+                let progress = &mut state.schedule.stored.progress;
+                if progress.is_blocked_at(&stream, position) {
+                    let postponements = progress.parked()[&stream].postponements();
+                    progress.record_retry(&stream, position, WAS_INTERRUPTED, Duration::ZERO, postponements);
+                    self.ensure_retry(state, &stream, None);
+                }
+            }
+        });
     }
 
     /// Lets `stream` continue after the event at `position`. Returns `None` if it does not wait there, and
@@ -142,8 +173,8 @@ impl Term {
                 ..Attempt::default()
             };
             let recorded = event.get();
-            let _permit = self.wait_for_permit(&event).await;
-            if let Err(failure) = self.call(&recorded, attempt).await {
+            let (_permit, admission) = self.wait_for_turn(&event).await;
+            if let Err(failure) = self.call(&recorded, attempt, admission).await {
                 return self.update(|state| {
                     if let NextAttempt::NotBefore(_) = failure.next_attempt {
                         state.postponed_at = Instant::now();
@@ -163,15 +194,16 @@ impl Term {
         }
     }
 
-    /// Waits until `max_calls` allows the first call for `event`. Its slot does not time out meanwhile.
-    async fn wait_for_permit(self: &Arc<Self>, event: &OwnedEvent) -> Option<SemaphorePermit<'_>> {
-        let calls = self.context.calls.as_ref()?;
-        if let Ok(permit) = calls.try_acquire() {
-            return Some(permit);
+    /// Waits until `max_calls` and the precautions against crashes allow the first call for `event`. Its slot does not
+    /// time out meanwhile.
+    async fn wait_for_turn(self: &Arc<Self>, event: &OwnedEvent) -> Turn<'_> {
+        if let Some(turn) = self.try_take_turn(event.position) {
+            return turn;
         }
 
         self.update(|state| state.schedule.set_started_at(event, None));
-        let permit = calls.acquire().await.ok();
+        let permit = self.acquire_permit().await;
+        let admission = self.admit(event.stream(), event.position).await;
         self.until(|state| {
             let now = Instant::now();
             let may_start = self.may_start(state, now);
@@ -182,7 +214,34 @@ impl Term {
 
         // The slot has a deadline again, and the event no longer waits.
         self.update(|_| ());
-        permit
+        (permit, admission)
+    }
+
+    fn try_take_turn(&self, position: Position) -> Option<Turn<'_>> {
+        let permit = match &self.context.calls {
+            Some(calls) => Some(calls.try_acquire().ok()?),
+            None => None,
+        };
+        let admission = match &self.crashes {
+            Some(crashes) => Some(crashes.try_admit(position)?),
+            None => None,
+        };
+        Some((permit, admission))
+    }
+
+    async fn acquire_permit(&self) -> Option<SemaphorePermit<'_>> {
+        self.context.calls.as_ref()?.acquire().await.ok()
+    }
+
+    async fn admit(&self, stream: &str, position: Position) -> Option<Admission<'_>> {
+        let crashes = self.crashes.as_ref()?;
+
+        // The next owner can retry a suspect ahead of all others only if the saved progress lists it.
+        if crashes.is_suspect(position) {
+            self.until(|_| self.context.published.lock().is_blocked_at(stream, position))
+                .await;
+        }
+        Some(crashes.admit(stream, position).await)
     }
 
     /// Records a success, and returns the next event for the same slot.
@@ -306,7 +365,7 @@ impl Term {
             tokio::spawn(Arc::clone(self).run_retry(Arc::clone(stream), attempt, delay, Arc::clone(&hurry)));
         let retry = Retry {
             attempt,
-            is_running: false,
+            started_at: None,
             hurry,
             _task: AbortOnDrop(task.abort_handle()),
         };
@@ -324,13 +383,11 @@ impl Term {
         let is_first = is_hurried || attempt.failures.saturating_add(attempt.postponements) <= 1;
 
         let slot = self.context.retry_slots.acquire(is_first, &hurry).await;
-        let _call_permit = match &self.context.calls {
-            Some(calls) => calls.acquire().await.ok(),
-            None => None,
-        };
+        let _call_permit = self.acquire_permit().await;
         self.until(|state| self.may_start(state, Instant::now())).await;
+        let admission = self.admit(&stream, attempt.position).await;
 
-        let mut call = pin!(self.read_and_call(&stream, attempt));
+        let mut call = pin!(self.read_and_call(&stream, attempt, admission));
         let in_time = timeout(slot.timeout, &mut call).await;
         drop(slot);
         let result = match in_time {
@@ -357,7 +414,12 @@ impl Term {
     }
 
     /// Retries an event, and returns the position from which its stream continues.
-    async fn read_and_call(&self, stream: &str, attempt: Attempt) -> Result<Position, Failure> {
+    async fn read_and_call(
+        &self,
+        stream: &str,
+        attempt: Attempt,
+        admission: Option<Admission<'_>>,
+    ) -> Result<Position, Failure> {
         let Attempt { position, .. } = attempt;
         let context = &*self.context;
         let after = position.number.saturating_sub(1);
@@ -369,9 +431,10 @@ impl Term {
         context.retry_reads.succeeded();
 
         let begin = |state: &mut State| {
-            let may_start = self.may_start(state, Instant::now());
+            let now = Instant::now();
+            let may_start = self.may_start(state, now);
             state.retries.get_mut(stream).is_some_and(|retry| {
-                retry.is_running = may_start;
+                retry.started_at = may_start.then_some(now);
                 may_start
             })
         };
@@ -381,15 +444,45 @@ impl Term {
         let Some(event) = batch.get(0).filter(|event| event.stream() == stream) else {
             return Ok(position);
         };
-        self.call(&event, attempt).await?;
+        self.call(&event, attempt, admission).await?;
         context.health.succeeded(context.started_at.elapsed(), stream);
         Ok(position.next())
     }
 
-    /// Calls the handler once. A panic is a permanent failure, and so is one attempt or postponement too many. A
-    /// timeout is a transient one.
-    async fn call(&self, event: &Recorded<'_>, attempt: Attempt) -> Result<(), Failure> {
-        let (settings, position) = (&self.context.settings, attempt.position);
+    /// Calls the handler once, unless the event keeps crashing the process.
+    async fn call(
+        &self,
+        event: &Recorded<'_>,
+        attempt: Attempt,
+        admission: Option<Admission<'_>>,
+    ) -> Result<(), Failure> {
+        let result = if admission.as_ref().is_some_and(Admission::is_refused) {
+            Err(HandlerError::permanent(KEEPS_CRASHING))
+        } else {
+            let result = self.call_handler(event).await;
+            if let Some(admission) = admission {
+                admission.returned().await;
+            }
+            result
+        };
+        let Err(error) = result else { return Ok(()) };
+
+        let failure = self.classify(&error, attempt);
+        let (name, count) = (
+            &self.context.settings.name,
+            attempt.failed_calls.saturating_add(1),
+        );
+        if failure.next_attempt == NextAttempt::OnRequest {
+            telemetry::parked(name, event, count, &failure.reason);
+        } else {
+            telemetry::failed(name, event, count, &failure.reason);
+        }
+        Err(failure)
+    }
+
+    /// A panic of the handler is a permanent failure, and a timeout is a transient one.
+    async fn call_handler(&self, event: &Recorded<'_>) -> HandlerResult {
+        let (settings, position) = (&self.context.settings, event.position());
         let ids = CommandIds {
             source: &settings.name,
             position,
@@ -398,40 +491,42 @@ impl Term {
 
         let call = self.context.handler.call(event, ids);
         let mut call = pin!(telemetry::in_react_span(&settings.name, event, call));
-        let panicked = || Poll::Ready(Err(Failure::new("the reaction panicked", NextAttempt::OnRequest)));
+        let panicked = || Poll::Ready(Err(HandlerError::permanent("the reaction panicked")));
         let guarded = poll_fn(|cx| {
             catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(cx))).unwrap_or_else(|_| panicked())
         });
-        let Err(mut failure) = limit_time(settings.timeout, guarded).await else {
-            return Ok(());
-        };
+        limit_time(settings.timeout, guarded).await
+    }
 
-        if let NextAttempt::NotBefore(_) = failure.next_attempt
-            && let Some(max) = settings.max_postponements
-            && attempt.postponements >= max
-        {
-            let count = attempt.postponements;
-            let reason = format!("given up after {count} postponements: {}", failure.reason);
-            failure = Failure::new(reason, NextAttempt::OnRequest);
+    /// Decides what follows an error of the handler. One attempt or postponement too many is a permanent failure.
+    fn classify(&self, error: &HandlerError, attempt: Attempt) -> Failure {
+        let settings = &self.context.settings;
+        let (class, postponements) = (error.class(), attempt.postponements);
+        let give_up =
+            |after| Failure::new(format!("given up after {after}: {error}"), NextAttempt::OnRequest);
+
+        if let Some(pause) = class.pause(postponements) {
+            // One denial causes many postponements, because it is checked again long before its delay ends.
+            let is_denial = matches!(class, RetryClass::Limited(_));
+            if !is_denial && settings.max_postponements.is_some_and(|max| postponements >= max) {
+                return give_up(format!("{postponements} postponements"));
+            }
+            return Failure::new(error, NextAttempt::NotBefore(pause));
         }
 
         let count = attempt.failed_calls.saturating_add(1);
-        if failure.next_attempt == NextAttempt::AfterBackoff && !settings.retry.allows_retry(count) {
-            let reason = format!("given up after attempt {count}: {}", failure.reason);
-            failure = Failure::new(reason, NextAttempt::OnRequest);
-        }
-
-        if failure.next_attempt == NextAttempt::OnRequest {
-            telemetry::parked(&settings.name, event, count, &failure.reason);
+        if class.is_permanent() {
+            Failure::new(error, NextAttempt::OnRequest)
+        } else if settings.retry.allows_retry(count) {
+            Failure::new(error, NextAttempt::AfterBackoff)
         } else {
-            telemetry::failed(&settings.name, event, count, &failure.reason);
+            give_up(format!("attempt {count}"))
         }
-        Err(failure)
     }
 }
 
 /// Fails if `call` takes longer than `limit`.
-async fn limit_time(limit: Duration, call: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+async fn limit_time(limit: Duration, call: impl Future<Output = HandlerResult>) -> HandlerResult {
     // Most handlers ignore most events, and a timer would cost more than such a call.
     let mut call = pin!(call);
     if let Some(result) = poll_immediate(&mut call).await {
@@ -439,8 +534,9 @@ async fn limit_time(limit: Duration, call: impl Future<Output = Result<(), Failu
     }
 
     timeout(limit, call).await.unwrap_or_else(|_| {
-        let reason = format!("the handler has timed out after {limit:?}");
-        Err(Failure::new(reason, NextAttempt::AfterBackoff))
+        Err(HandlerError::transient(format!(
+            "the handler has timed out after {limit:?}"
+        )))
     })
 }
 

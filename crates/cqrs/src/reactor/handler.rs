@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, time::Duration};
 
-use backends::{HandlerError, HandlerResult, RetryClass};
+use backends::HandlerResult;
 
 use crate::{CommandId, Position, Recorded, backend::BoxFuture};
 
@@ -37,8 +37,10 @@ pub trait EventHandler: Send + Sync + 'static {
     ///
     /// | if the handler | the event |
     /// |---|---|
-    /// | returns an error [with a delay](HandlerError::with_retry_after) | is retried after the delay, even across restarts, [up to an optional limit](crate::ReactorBuilder::max_postponements) |
-    /// | returns a [permanent](HandlerError::permanent) error, a rejected command or an [`EventError`](crate::EventError), or panics | [parks](crate::Parked) its stream |
+    /// | returns an error [with a delay](crate::HandlerError::with_retry_after) | is retried after the delay, even across restarts, [up to an optional limit](crate::ReactorBuilder::max_postponements) |
+    /// | returns a [permanent](crate::HandlerError::permanent) error, a rejected command or an [`EventError`](crate::EventError), or panics | [parks](crate::Parked) its stream |
+    /// | is denied by a rate limiter, and returns its error | is retried once the tokens are available, and [at intervals](backends::RetryClass::pause) until then |
+    /// | keeps crashing the process | parks its stream [until you retry it](crate::Reactor#crashes) |
     /// | returns any other error, or times out | is [retried](crate::ReactorBuilder::retry), by default until it succeeds |
     fn handle(&self, event: &Recorded<'_>, ids: CommandIds<'_>)
     -> impl Future<Output = HandlerResult> + Send;
@@ -100,8 +102,7 @@ impl CommandIds<'_> {
 
 /// A handler of any type.
 pub(super) trait DynHandler: Send + Sync + 'static {
-    fn call<'a>(&'a self, event: &'a Recorded<'a>, ids: CommandIds<'a>)
-    -> BoxFuture<'a, Result<(), Failure>>;
+    fn call<'a>(&'a self, event: &'a Recorded<'a>, ids: CommandIds<'a>) -> BoxFuture<'a, HandlerResult>;
 }
 
 /// A failed attempt at an event.
@@ -132,23 +133,8 @@ impl Failure {
     }
 }
 
-impl From<HandlerError> for Failure {
-    fn from(error: HandlerError) -> Self {
-        let next_attempt = match error.class() {
-            RetryClass::Postponed(delay) | RetryClass::NotSent { delay, .. } => NextAttempt::NotBefore(delay),
-            RetryClass::Refused | RetryClass::Permanent => NextAttempt::OnRequest,
-            _ => NextAttempt::AfterBackoff,
-        };
-        Self::new(error, next_attempt)
-    }
-}
-
 impl<H: EventHandler> DynHandler for H {
-    fn call<'a>(
-        &'a self,
-        event: &'a Recorded<'a>,
-        ids: CommandIds<'a>,
-    ) -> BoxFuture<'a, Result<(), Failure>> {
-        Box::pin(async move { Ok(self.handle(event, ids).await?) })
+    fn call<'a>(&'a self, event: &'a Recorded<'a>, ids: CommandIds<'a>) -> BoxFuture<'a, HandlerResult> {
+        Box::pin(self.handle(event, ids))
     }
 }

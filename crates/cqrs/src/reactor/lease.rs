@@ -53,7 +53,7 @@ impl Lease {
     ) -> Self {
         let id = CommandId::unique().0;
         let inner = Arc::new(Inner {
-            name: format!("reactor-lease/{reactor}"),
+            name: register_name(reactor),
             checkpoints,
             state: watch::Sender::new(LeaseState::new(Record { id, duration })),
             wake,
@@ -74,6 +74,23 @@ impl Lease {
 
         let task = Mutex::new(Some(AbortOnDrop(task.abort_handle())));
         Self { inner, task }
+    }
+
+    /// Returns whether any instance of `reactor` has ever held its lease.
+    pub(super) async fn has_existed(reactor: &str, checkpoints: &dyn DynCheckpointStore) -> Result<bool> {
+        Ok(checkpoints.load(&register_name(reactor)).await?.is_some())
+    }
+
+    /// Returns whether this instance is the owner, and no other can be.
+    pub(super) fn is_valid(&self) -> bool {
+        self.state().valid_term(Instant::now()).is_some()
+    }
+
+    /// Records that the crash of the previous owner was counted.
+    pub(super) fn forget_crash(&self) {
+        self.inner
+            .state
+            .send_modify(|state| state.follows_a_crash = false);
     }
 
     pub(super) fn state(&self) -> watch::Ref<'_, LeaseState> {
@@ -204,4 +221,8 @@ impl Inner {
         }
         Ok(())
     }
+}
+
+fn register_name(reactor: &str) -> String {
+    format!("reactor-lease/{reactor}")
 }

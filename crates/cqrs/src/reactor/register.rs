@@ -116,6 +116,14 @@ impl ProgressRegister {
         })
     }
 
+    /// Stores the first progress of a reactor. If another instance is faster, this returns that one's progress instead.
+    pub(super) async fn create(&self, first: StoredProgress) -> Result<StoredProgress> {
+        match self.checkpoints.save(&self.name, 0, first.encode()).await {
+            Err(error) if error.kind() == ErrorKind::Conflict => self.load().await,
+            saved => saved.map(|revision| StoredProgress { revision, ..first }),
+        }
+    }
+
     /// Writes the progress, and updates its revision. It is safe to repeat the call after any error. Returns
     /// `Conflict` if another process has written the register, or a restore has set it back.
     pub(super) async fn save(&self, stored: &mut StoredProgress) -> Result<()> {

@@ -84,7 +84,7 @@ pub(super) enum Change {
 struct Lane {
     current: OwnedEvent,
     later: Queue,
-    /// `None` while the lane waits for a slot, or for a permit of `max_calls`.
+    /// `None` while the lane waits for a slot, for a permit of `max_calls`, or for its admission after crashes.
     started_at: Option<Instant>,
     has_slot: bool,
     /// The events up to this number were missed.

@@ -20,6 +20,7 @@ use tokio::{
 
 use super::{
     ReactorBuilder,
+    crashes::Crashes,
     handler::DynHandler,
     lease::{Lease, Role},
     register::{ProgressRegister, StoredProgress},
@@ -29,7 +30,7 @@ use super::{
 };
 use crate::{
     Checkpoint,
-    backend::{Batch, BoxFuture, DynFeed},
+    backend::{Batch, BoxFuture, DynCheckpointStore, DynFeed},
     follower::{EventSink, Round, Signals, Turn},
     progress::{Pass, Progress},
     requests::Requests,
@@ -50,6 +51,7 @@ pub(super) struct Context {
     pub(super) settings: ReactorBuilder,
     pub(super) handler: Box<dyn DynHandler>,
     pub(super) feed: Arc<dyn DynFeed>,
+    pub(super) checkpoints: Arc<dyn DynCheckpointStore>,
     pub(super) register: ProgressRegister,
     pub(super) lease: Lease,
     pub(super) retry_slots: RetrySlots,
@@ -190,7 +192,8 @@ impl ReactorState {
         }
 
         let (stamps, round) = (stored.stamps.clone(), stored.progress.round());
-        let term = Term::start(&self.context, number, stored, has_lost_events);
+        let crashes = Crashes::load(&self.context, &stored.progress).await?;
+        let term = Term::start(&self.context, number, stored, crashes, has_lost_events);
         let requested = self.round.fetch_max(round, Ordering::Relaxed);
         if requested > round {
             term.start_round(requested);

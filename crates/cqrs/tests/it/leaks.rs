@@ -70,6 +70,7 @@ async fn streams_that_a_reactor_has_handled_after_a_failure() {
     let store = Memory::with_shards(1);
     let accounts = Aggregates::<Account, _>::new(&store);
     let reactor = Reactor::builder("mail")
+        .start_at_beginning()
         .start(&store, &store, Flaky::default())
         .await
         .unwrap();

@@ -22,7 +22,7 @@ pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const MINUTE: Duration = Duration::from_mins(1);
 
 /// The connection of one process to a store that can be replaced by its backup.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Link {
     pub(crate) store: Arc<Mutex<Memory>>,
     /// Whether writes of registers get no response.
@@ -44,6 +44,25 @@ pub(crate) struct Link {
     pub(crate) saves: Arc<AtomicUsize>,
     /// The events whose stamps are hidden.
     pub(crate) unstamped: Arc<Mutex<Vec<Position>>>,
+}
+
+impl Default for Link {
+    /// The store has several shards, because that is the harder case for its readers.
+    fn default() -> Self {
+        Self {
+            store: Arc::new(Mutex::new(Memory::with_shards(16))),
+            is_cut: Arc::default(),
+            lacks_standby: Arc::default(),
+            is_slow: Arc::default(),
+            has_slow_reads: Arc::default(),
+            is_down: Arc::default(),
+            is_immediate: false,
+            stream_reads: Arc::default(),
+            events_read: Arc::default(),
+            saves: Arc::default(),
+            unstamped: Arc::default(),
+        }
+    }
 }
 
 impl Link {

@@ -36,6 +36,7 @@ async fn failures_are_logged_with_the_stream_the_position_and_the_reason() {
     let log = Log::of("cqrs");
     let store = Memory::new();
     let reactor = Reactor::builder("mails")
+        .start_at_beginning()
         .start(&store, &store, Mails::default())
         .await
         .unwrap();
@@ -68,6 +69,7 @@ async fn each_attempt_runs_in_a_span_with_the_traceparent_of_its_event() {
     let done = accounts.execute("alice", BankCommand::Deposit(1)).await.unwrap();
 
     let reactor = Reactor::builder("mails")
+        .start_at_beginning()
         .start(&store, &store, Mails::default())
         .await;
     reactor.unwrap().wait(done.position, SOON).await.unwrap_err();
@@ -87,7 +89,7 @@ async fn lost_events_are_an_error() {
     let done = accounts.execute("alice", BankCommand::Deposit(1)).await.unwrap();
     view.wait(done.position, SOON).await.unwrap();
 
-    *link.store.lock() = Memory::new();
+    *link.store.lock() = Memory::with_shards(16);
     accounts.current("alice").await.unwrap();
     tokio::time::sleep(MINUTE).await;
 
@@ -104,6 +106,7 @@ async fn an_outage_is_logged_at_its_start_once_a_minute_and_at_its_end() {
     let link = Link::default();
     let view = View::follow(&link, Balances::default());
     let reactor = Reactor::builder("mails")
+        .start_at_beginning()
         .start(&link, &link, Mails::default())
         .await;
     tokio::time::sleep(MINUTE).await;

@@ -48,7 +48,11 @@ impl EventHandler for Mailer {
 }
 
 async fn start_mailer(link: &Link) -> Reactor {
-    Reactor::builder("mails").start(link, link, Mailer).await.unwrap()
+    Reactor::builder("mails")
+        .start_at_beginning()
+        .start(link, link, Mailer)
+        .await
+        .unwrap()
 }
 
 #[test]
@@ -114,7 +118,7 @@ fn a_loss_is_counted_once_by_each_reader() {
         view.wait(lost, SOON).await.unwrap();
         reactor.wait(lost, SOON).await.unwrap();
 
-        *link.store.lock() = Memory::new();
+        *link.store.lock() = Memory::with_shards(16);
         sleep(MINUTE).await;
     });
 

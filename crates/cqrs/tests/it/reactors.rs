@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use crate::bank::{Account, BankCommand, Happened, SOON};
 
+mod crashes;
 mod ownership;
 mod progress;
 mod retries;
@@ -161,6 +162,7 @@ async fn a_start_handles_new_events_before_it_retries_what_is_parked() {
     broker.refuses_b.store(true, Ordering::Relaxed);
 
     let old = Reactor::builder("broker")
+        .start_at_beginning()
         .start(&store, &store, broker.clone())
         .await
         .unwrap();
@@ -199,6 +201,7 @@ async fn the_next_release_goes_on_with_what_the_last_one_has_parked() {
     broker.refuses_b.store(true, Ordering::Relaxed);
 
     let old = Reactor::builder("broker")
+        .start_at_beginning()
         .start(&store, &store, broker.clone())
         .await
         .unwrap();
@@ -277,6 +280,7 @@ async fn a_stream_that_fails_holds_up_no_other() {
         hooks.down.lock().insert(acme.clone(), disruption);
 
         let reactor = Reactor::builder("hooks")
+            .start_at_beginning()
             .start(&store, &store, hooks.clone())
             .await
             .unwrap();
@@ -311,6 +315,7 @@ async fn a_stream_that_fails_holds_up_no_other() {
         // A restart neither repeats nor skips events.
         drop(reactor);
         let reactor = Reactor::builder("hooks")
+            .start_at_beginning()
             .start(&store, &store, hooks.clone())
             .await
             .unwrap();
@@ -377,6 +382,7 @@ async fn streams_that_start_after_a_timeout_get_their_own_time() {
     let start = Instant::now();
     let slow = Slow::default();
     let reactor = Reactor::builder("slow")
+        .start_at_beginning()
         .start(&store, &store, slow.clone())
         .await
         .unwrap();
@@ -433,6 +439,7 @@ async fn whatever_fails_each_stream_is_done_once_and_in_its_order() {
             taken: Arc::clone(&taken),
         };
         let reactor = Reactor::builder("moody")
+            .start_at_beginning()
             .start(&store, &store, moody)
             .await
             .unwrap();
@@ -531,6 +538,7 @@ async fn commands_that_follow_are_done_once_however_often_they_are_sent() {
     // Each reactor begins with the first event, as if the progress of the previous one had been lost.
     for _ in 0..3 {
         let reactor = Reactor::builder("bonus")
+            .start_at_beginning()
             .start(&store, &Memory::new(), Bonus(accounts.clone()))
             .await
             .unwrap();

@@ -44,8 +44,8 @@ async fn main() -> anyhow::Result<()> {
     let pool = Postgres::connect(&Config::parse(&url)?).await?;
     pool.connection().await?.batch_execute(CREATE).await?;
 
-    // Each call takes one of the pool's 16 connections, so leave some for requests.
-    let builder = Reactor::builder("balances").max_calls(4);
+    // A new table needs the old events too. Each call takes one of the pool's 16 connections, so leave some for requests.
+    let builder = Reactor::builder("balances").start_at_beginning().max_calls(4);
     let reactor = builder.start(&store, &store, Balances(pool.clone())).await?;
 
     // Stands in for your request handlers. The table lags behind, so wait before you read your own write.

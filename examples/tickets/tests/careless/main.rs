@@ -90,7 +90,9 @@ async fn run(shop: &Arc<Shop>, random: SplitMix64) {
 
     let engine = Engine::builder(steps(day), Arc::clone(shop), saga::Memory::new());
     let engine = engine.clock(TokioClock::new()).build().unwrap();
-    let reactor = Reactor::builder("receipts").concurrency(day.mailers);
+    let reactor = Reactor::builder("receipts")
+        .start_at_beginning()
+        .concurrency(day.mailers);
     let reactor = reactor
         .start(&shop.events, &shop.events, Receipts(Arc::clone(shop)))
         .await

@@ -19,6 +19,8 @@ const MAX_STRETCHED: Duration = Duration::from_mins(1);
 #[derive(Default)]
 pub(crate) struct LeaseState {
     pub(crate) role: Role,
+    /// Whether this instance has taken over from an owner that did not release the lease, and has yet to count that.
+    pub(crate) follows_a_crash: bool,
     /// Why the last request failed, if it did.
     pub(super) error: Option<Arc<str>>,
     /// What this instance writes, with the configured duration.
@@ -114,6 +116,7 @@ impl LeaseState {
         let revision = found.as_ref().map_or(0, |found| found.revision);
         let Some(found) = found.filter(|found| !found.value.is_empty()) else {
             self.role = Role::Candidate;
+            self.follows_a_crash = false;
             return Decision::WriteOver { revision };
         };
 
@@ -128,7 +131,10 @@ impl LeaseState {
 
         let duration = record.unwrap_or(self.own).duration;
         match duration.saturating_sub(now - self.observe(found, now)) {
-            Duration::ZERO => Decision::WriteOver { revision },
+            Duration::ZERO => {
+                self.follows_a_crash = true;
+                Decision::WriteOver { revision }
+            }
             within => Decision::ReadAgain { within },
         }
     }

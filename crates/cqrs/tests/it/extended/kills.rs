@@ -69,6 +69,7 @@ impl Service {
         let tables = Tables::follow(&store, Rows::<1>::default()).await.unwrap();
         // The lease is short, so that a process takes over before it is killed in turn.
         let reactor = Reactor::builder("bonus")
+            .start_at_beginning()
             .lease(Duration::from_millis(100))
             .start(&store, &store, Bonus(accounts.clone()))
             .await

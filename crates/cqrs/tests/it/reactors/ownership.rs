@@ -74,6 +74,7 @@ impl EventHandler for Calls {
 impl Calls {
     async fn start(&self, link: &Link, registers: &(impl CheckpointStore + Clone + 'static)) -> Reactor {
         Reactor::builder("mails")
+            .start_at_beginning()
             .start(link, registers, self.clone())
             .await
             .unwrap()
@@ -259,7 +260,7 @@ async fn no_stream_catches_up_on_events_that_have_replaced_lost_ones() {
     assert_eq!(calls.take().await, ["long"]);
     old.close().await.unwrap();
 
-    *link.store.lock() = Memory::new();
+    *link.store.lock() = Memory::with_shards(16);
     link.deposit_stamped("long").await;
     link.deposit_stamped("long").await;
     let new = calls.start(&link, &progress).await;

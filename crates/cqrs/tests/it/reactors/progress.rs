@@ -58,6 +58,7 @@ impl EventHandler for Mailer {
 impl Mailer {
     async fn start(&self, link: &Link) -> Reactor {
         Reactor::builder("mails")
+            .start_at_beginning()
             .start(link, link, self.clone())
             .await
             .unwrap()
@@ -148,7 +149,9 @@ async fn an_event_that_is_postponed_too_often_is_parked_also_across_restarts() {
     link.deposit("busy").await;
     link.deposit("down").await;
     let start = async || {
-        let builder = Reactor::builder("mails").max_postponements(3);
+        let builder = Reactor::builder("mails")
+            .start_at_beginning()
+            .max_postponements(3);
         builder.start(&link, &link, mailer.clone()).await.unwrap()
     };
 
@@ -191,6 +194,7 @@ async fn a_message_has_another_id_than_that_of_a_lost_event() {
     let messages = Messages::default();
     let publish = async |link: &Link, last: Position| {
         let started = Reactor::builder("mails")
+            .start_at_beginning()
             .start(link, &Memory::new(), messages.clone())
             .await;
         started.unwrap().wait(last, SOON).await.unwrap();
@@ -235,7 +239,7 @@ async fn a_reactor_that_began_at_the_end_notices_a_loss_of_earlier_events() {
 
     link.deposit_stamped("ann").await;
     start().await.close().await.unwrap();
-    *link.store.lock() = Memory::new();
+    *link.store.lock() = Memory::with_shards(16);
     link.deposit_stamped("ann").await;
 
     let reactor = start().await;
@@ -261,6 +265,7 @@ async fn a_delay_of_the_crates_own_error_postpones_an_event() {
     let busy = Busy::default();
     link.deposit("ann").await;
     let _reactor = Reactor::builder("mails")
+        .start_at_beginning()
         .start(&link, &link, busy.clone())
         .await
         .unwrap();
@@ -490,7 +495,7 @@ async fn a_rolling_deployment_repeats_no_event() {
 async fn a_deployment_waits_for_a_long_call_within_the_time_to_drain() {
     let link = Link::default();
     let mailer = Mailer::default();
-    let builder = Reactor::builder("mails").drain(2 * MINUTE);
+    let builder = Reactor::builder("mails").start_at_beginning().drain(2 * MINUTE);
     let old = builder.start(&link, &link, mailer.clone()).await.unwrap();
     let new = mailer.start(&link).await;
     let written = link.deposit("long").await;
@@ -537,6 +542,7 @@ async fn after_a_restore_a_reactor_goes_back_with_its_progress_or_stops() {
     let mailers = [Mailer::default(), Mailer::default()];
     let together = mailers[0].start(&link).await;
     let apart = Reactor::builder("mails")
+        .start_at_beginning()
         .start(&link, &Memory::new(), mailers[1].clone())
         .await
         .unwrap();
@@ -547,7 +553,7 @@ async fn after_a_restore_a_reactor_goes_back_with_its_progress_or_stops() {
     }
 
     // The backup is empty. The log then grows to the same length.
-    *link.store.lock() = Memory::new();
+    *link.store.lock() = Memory::with_shards(16);
     let accounts = Aggregates::<Account, _>::new(&link.store());
     accounts.execute("ann", BankCommand::Deposit(2)).await.unwrap();
     sleep(MINUTE).await;

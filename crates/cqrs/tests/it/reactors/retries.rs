@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use backends::RetryClass;
 use cqrs::{
     Backoff, Checkpoint, CommandIds, ErrorKind, EventHandler, HandlerError, HandlerResult, Reactor,
     ReactorBuilder, Recorded,
@@ -68,7 +69,7 @@ async fn start<R: Future<Output = HandlerResult> + Send>(
 }
 
 fn mails() -> ReactorBuilder {
-    Reactor::builder("mails")
+    Reactor::builder("mails").start_at_beginning()
 }
 
 #[tokio::test(start_paused = true)]
@@ -278,4 +279,33 @@ async fn by_default_an_event_is_retried_for_ever_at_most_five_seconds_apart() {
     .await;
 
     reactor.wait(last, 500 * 5 * SECOND).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_denial_is_checked_again_early_but_a_delay_of_the_handler_is_kept() {
+    const DELAY: Duration = Duration::from_hours(2);
+
+    for (class, refund_after, at_most) in [
+        (RetryClass::Limited(DELAY), SECOND / 2, SECOND),
+        (RetryClass::Limited(DELAY), HOUR, HOUR + 15 * MINUTE),
+        (RetryClass::Postponed(DELAY), SECOND, DELAY),
+    ] {
+        let (link, began_at) = (Link::default(), Instant::now());
+        let last = append(&link, "ann", 1, 0).await;
+        let builder = mails()
+            .max_postponements(1)
+            .lease(24 * HOUR)
+            .idle_poll_interval(HOUR);
+        let (reactor, calls) = start(builder, &link, move |_, _| async move {
+            if began_at.elapsed() < refund_after {
+                return Err(class.into());
+            }
+            Ok(())
+        })
+        .await;
+
+        reactor.wait(last, at_most + SECOND / 10).await.unwrap();
+        assert_eq!(began_at.elapsed() >= DELAY, class == RetryClass::Postponed(DELAY));
+        assert!(calls.lock().ids["ann"].len() <= 16, "{class:?}");
+    }
 }

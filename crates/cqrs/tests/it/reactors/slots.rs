@@ -76,12 +76,16 @@ impl Service {
     }
 
     async fn start(&self, link: &Link, concurrency: usize) -> Reactor {
-        let builder = Reactor::builder("calls").concurrency(concurrency);
+        let builder = Reactor::builder("calls")
+            .start_at_beginning()
+            .concurrency(concurrency);
         builder.start(link, link, self.clone()).await.unwrap()
     }
 
     async fn start_limited(&self, link: &Link, max_calls: usize) -> cqrs::Result<Reactor> {
-        let builder = Reactor::builder("calls").max_calls(max_calls);
+        let builder = Reactor::builder("calls")
+            .start_at_beginning()
+            .max_calls(max_calls);
         builder.start(link, link, self.clone()).await
     }
 

@@ -44,6 +44,7 @@ impl EventHandler for Calls {
 impl Calls {
     async fn start(&self, link: &Link) -> Reactor {
         Reactor::builder("mails")
+            .start_at_beginning()
             .start(link, link, self.clone())
             .await
             .unwrap()
@@ -89,7 +90,7 @@ async fn a_takeover_waits_for_the_lease_of_an_earlier_release_whatever_it_claims
         let written = link.deposit("ann").await;
 
         // The stored duration counts, not the shorter one of this instance.
-        let builder = Reactor::builder("mails").lease(SECOND);
+        let builder = Reactor::builder("mails").start_at_beginning().lease(SECOND);
         let reactor = builder.start(&link, &link, calls.clone()).await.unwrap();
         sleep(SECOND * 29 / 10).await;
         assert_eq!((reactor.is_owner(), calls.count()), (false, 0));
@@ -180,6 +181,7 @@ async fn events_that_earlier_releases_wrote_keep_their_ids() {
     for stamp in (0..100).map(|_| random.below(1 << 63)).chain([0]) {
         let calls = Calls::default();
         let reactor = Reactor::builder("mails")
+            .start_at_beginning()
             .start(&OneEvent(stamp), &Memory::new(), calls.clone())
             .await;
         reactor.unwrap().wait(first, SOON).await.unwrap();
@@ -195,6 +197,7 @@ async fn the_id_for_a_stamp_never_changes() {
     let feed = OneEvent(0x7fa5_c3e1_0000_0007);
 
     let reactor = Reactor::builder("mails")
+        .start_at_beginning()
         .start(&feed, &Memory::new(), calls.clone())
         .await;
     reactor.unwrap().wait(first, SOON).await.unwrap();
@@ -240,6 +243,7 @@ async fn a_reactor_that_begins_anew_after_an_upgrade_repeats_the_same_ids() {
     calls.start(&link).await.wait(written, SOON).await.unwrap();
 
     let anew = Reactor::builder("mails")
+        .start_at_beginning()
         .start(&link, &Memory::new(), calls.clone())
         .await;
     anew.unwrap().wait(written, SOON).await.unwrap();

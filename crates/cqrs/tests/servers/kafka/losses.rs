@@ -71,7 +71,10 @@ impl EventHandler for Ignore {
 /// Runs a reactor on the topic until it has handled the event `number`.
 async fn react_until(number: u64, topic: &Topic, progress: &Memory) -> cqrs::Result<()> {
     let feed = topic.feed().await?;
-    let reactor = Reactor::builder("mails").start(&feed, progress, Ignore).await?;
+    let reactor = Reactor::builder("mails")
+        .start_at_beginning()
+        .start(&feed, progress, Ignore)
+        .await?;
 
     let handled = reactor.wait(Position { shard: 0, number }, SOON).await;
     reactor.close().await?;

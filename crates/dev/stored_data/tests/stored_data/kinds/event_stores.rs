@@ -153,6 +153,7 @@ async fn write(location: &Location) -> Result {
     store.save("mine", 1, vec![0, 255]).await?;
 
     let reactor = Reactor::builder("fees")
+        .start_at_beginning()
         .start(&store, &store, Fees::new(&store, false))
         .await?;
     let end = end_of(&store).await?;
@@ -242,6 +243,7 @@ async fn check_reactor(store: &Store, appended: Position) -> Result {
     let fees = Fees::new(store, true);
     let no_progress: Store = Arc::new(Memory::new());
     let restarted = Reactor::builder("fees")
+        .start_at_beginning()
         .start(store, &no_progress, fees.clone())
         .await?;
     restarted.wait(end_of(store).await?, DEADLINE).await?;

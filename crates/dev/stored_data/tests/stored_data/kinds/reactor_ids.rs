@@ -226,6 +226,7 @@ impl IdRecorder {
     /// Runs the reactor until it has had all events. Returns all calls so far, sorted and without repetitions.
     pub(super) async fn run(&self, store: &Store, progress: &Store) -> Result<Vec<Call>> {
         let reactor = Reactor::builder(self.reactor)
+            .start_at_beginning()
             .start(store, progress, self.clone())
             .await?;
         reactor.ready(DEADLINE).await?;

@@ -125,6 +125,7 @@ async fn write_busy_lease(location: &Location) -> Result {
 
     let handler = Handler::new(|_, _| Response::Hang);
     let owner = Reactor::builder("busy")
+        .start_at_beginning()
         .start(&store, &store, handler.clone())
         .await?;
     until("the handler is called", async || !handler.keys().is_empty()).await?;
@@ -178,6 +179,7 @@ async fn write_postponements(location: &Location) -> Result {
         _ => Response::Postpone(CENTURY),
     });
     let reactor = Reactor::builder("sleeper")
+        .start_at_beginning()
         .start(&store, &store, handler.clone())
         .await?;
     until("the event is postponed twice", async || handler.keys().len() == 2).await?;
@@ -240,7 +242,7 @@ async fn write_interrupted(location: &Location) -> Result {
         (_, [.., 2]) => Response::Hang,
         _ => Response::Succeed,
     });
-    let builder = Reactor::builder("ringer").drain(SECOND / 10);
+    let builder = Reactor::builder("ringer").start_at_beginning().drain(SECOND / 10);
     let reactor = builder.start(&store, &store, handler.clone()).await?;
 
     until("each stream hangs at its second event", async || {
