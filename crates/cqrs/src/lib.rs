@@ -94,7 +94,7 @@ pub use event::{Event, EventError, Kind, Upcast, read_event};
 pub use follower::{Follower, Status, idle::Polling};
 pub use memory::Memory;
 pub use metadata::Metadata;
-pub use open::{SharedStore, open};
+pub use open::{SharedStore, open, open_with_shards};
 pub use position::{Checkpoint, Position};
 pub use progress::Parked;
 pub use reactor::{CommandIds, EventHandler, Reactor, ReactorBuilder};

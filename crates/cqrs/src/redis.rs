@@ -30,13 +30,13 @@ use ::redis::{Cmd, RedisWrite, ToRedisArgs, Value, cmd};
 use backends::{
     __private::{
         excerpt,
-        redis::{Batch as Commands, Script, number, redis_error},
+        redis::{Batch as Commands, Script, check_permanent_keys, number, redis_error},
     },
     Error, ErrorKind, Redis, Result, Retry,
 };
 
 use crate::{
-    AppendError, Appended, Checkpoint, CommandId, EventStore, Feed, Memory, NewEvents, Polling, StreamId,
+    AppendError, Appended, Checkpoint, CommandId, EventStore, Feed, NewEvents, Polling, StreamId,
     backend::{Batch, BatchBuilder, Capability, CheckpointStore, DynCheckpointStore, Register},
     memory::{check_store, closed, revision_conflict},
     notifier::Notifier,
@@ -84,7 +84,7 @@ struct Inner {
 }
 
 impl RedisStore {
-    /// Opens the store `name`, and creates it with 16 shards if it does not exist. Stores with different names
+    /// Opens the store `name`, and creates it with one shard if it does not exist. Stores with different names
     /// are independent.
     ///
     /// Cancel safe.
@@ -92,16 +92,17 @@ impl RedisStore {
     /// # Errors
     ///
     /// Returns [`Invalid`](crate::ErrorKind::Invalid) unless the name is 1 to 200 letters, digits, dots,
-    /// dashes, colons and underscores. Also fails if a request to the server fails.
+    /// dashes, colons and underscores, and [`Config`](crate::ErrorKind::Config) if the server's settings
+    /// [lose acknowledged writes](backends::Backend::choose). Also fails if a request to the server fails.
     pub async fn open(redis: impl Into<Arc<Redis>>, name: &str) -> Result<Self> {
-        Self::open_with_shards(redis, name, Memory::SHARDS).await
+        Self::open_with_shards(redis, name, 1).await
     }
 
     /// Opens the store `name`, and creates it with `shards` shards if it does not exist.
     ///
     /// `shards` must be from 1 to [`Checkpoint::MAX_SHARDS`]. An existing store keeps the number of shards that
-    /// it was created with. With one shard, all events are totally ordered. In a cluster, each shard is stored
-    /// on a single node.
+    /// it was created with. Shards [have no common order](crate::open_with_shards), but a cluster spreads them
+    /// over its nodes.
     ///
     /// Cancel safe.
     ///
@@ -115,6 +116,7 @@ impl RedisStore {
 
         // The name is part of the hash tag `{..}` of the keys, so it must not contain braces.
         check_store(backend, name, shards)?;
+        check_permanent_keys(&redis, "events").await?;
         let count_key = Keys::shard_count(name);
 
         let mut stored_shards = read_shard_count(&redis, &count_key).await?;

@@ -5,7 +5,7 @@
 //!
 //! Such a batch holds many locks, and must not wait long for one. It leaves a *busy* shard out: one that a
 //! transaction of the user holds, or a commit that is slower than the network. For a while, the appends to that
-//! shard then go to a queue of its own, with one batch in flight, which waits for the lock.
+//! shard then go to a queue of its own, with one batch in flight, which waits longer for the lock.
 //!
 //! Large appends always go there. Their cost is the work of the server and not the round trip, and batches of
 //! them that span shards would wait for each other's locks.
@@ -160,7 +160,13 @@ async fn send_to_free_shards(inner: &Inner, jobs: &[ShardAppend]) -> Result<Vec<
 /// Executes the appends in the queue of a shard until none are left.
 async fn run_appends(inner: Arc<Inner>, shard: u32, mut worker: AppendWorker) {
     while let Some(jobs) = worker.next_batch(batch_size) {
-        serve(&inner, shard, jobs).await;
+        // Further batches would each wait as long again, so the wait would grow with the queue.
+        if let Err(error) = serve(&inner, shard, jobs).await {
+            let Some(waiting) = worker.next_batch(VecDeque::len) else {
+                return;
+            };
+            fail(waiting, &error);
+        }
     }
 }
 
@@ -180,7 +186,9 @@ fn size(append: &PendingAppend) -> usize {
 
 /// Executes a batch of one shard. If the server refuses a value, such as a name outside its encoding, the halves
 /// are executed in order, until only the appends with such values fail.
-async fn serve(inner: &Inner, shard: u32, jobs: Vec<PendingAppend>) {
+///
+/// Every append gets its response. An error means that the shard or a connection did not become free in time.
+async fn serve(inner: &Inner, shard: u32, jobs: Vec<PendingAppend>) -> Result<()> {
     // A stack: the first half is pushed last, so that it runs first.
     let mut batches = vec![jobs];
 
@@ -195,9 +203,14 @@ async fn serve(inner: &Inner, shard: u32, jobs: Vec<PendingAppend>) {
                 let second_half = jobs.split_off(jobs.len() / 2);
                 batches.extend([second_half, jobs]);
             }
+            Err(error) if error.kind() == ErrorKind::Overloaded => {
+                fail(batches.into_iter().flatten().chain(jobs).collect(), &error);
+                return Err(error);
+            }
             Err(error) => fail(jobs, &error),
         }
     }
+    Ok(())
 }
 
 async fn send_to_shard(inner: &Inner, shard: u32, jobs: &[PendingAppend]) -> Result<Vec<Response>> {

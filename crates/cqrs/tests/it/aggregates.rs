@@ -59,7 +59,7 @@ async fn no_command_is_decided_on_events_that_an_immediate_store_has_lost() {
     accounts.execute("ann", BankCommand::Deposit(100)).await.unwrap();
 
     // After the restore, the stream grows to the same length with a deposit of 1.
-    *link.store.lock() = Memory::new();
+    *link.store.lock() = Memory::with_shards(16);
     link.deposit_stamped("ann").await;
 
     let withdrawal = accounts.execute("ann", BankCommand::Withdraw(100)).await;

@@ -35,7 +35,7 @@ fn lost() -> Error {
 
 impl Feed for Doubtful {
     fn capability(&self) -> Capability {
-        Capability::new("doubtful", Memory::SHARDS)
+        Capability::new("doubtful", 1)
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {

@@ -21,7 +21,7 @@ use crate::{
 
 /// Three accounts. One event in the middle of `b` cannot be applied.
 async fn cursed() -> (Memory, Aggregates<Account>, View<Balances>, Arc<AtomicU64>) {
-    let store = Memory::new();
+    let store = Memory::with_shards(16);
     let accounts = Aggregates::<Account, _>::new(&store);
     let cursed = Arc::new(AtomicU64::new(13));
 
@@ -142,7 +142,7 @@ async fn a_wait_that_takes_too_long_says_how_far_it_is() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_model_is_rebuilt_while_others_read_and_write() {
-    let store = Memory::new();
+    let store = Memory::with_shards(16);
     let accounts = Aggregates::<Account, _>::new(&store);
     let view = View::follow(&store, Balances::default());
     let is_over = Arc::new(AtomicBool::new(false));
@@ -213,7 +213,7 @@ async fn a_model_is_rebuilt_while_others_read_and_write() {
         written += writer.await.unwrap();
     }
 
-    let all: Checkpoint = (0..Memory::SHARDS)
+    let all: Checkpoint = (0..store.capability().shards)
         .map(|shard| {
             let batch = |after| {
                 store
@@ -268,7 +268,7 @@ impl Projection for Endless {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rebuild_ends_although_events_arrive_faster_than_it_applies_them() {
-    let store = Memory::new();
+    let store = Memory::with_shards(16);
     let view = View::follow(
         &store,
         Endless {
@@ -309,7 +309,7 @@ async fn a_rebuild_ends_although_events_arrive_faster_than_it_applies_them() {
 #[cfg(feature = "conformance")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 12)]
 async fn an_append_that_is_open_for_five_seconds_is_missed_by_no_view() {
-    let store = Memory::new();
+    let store = Memory::with_shards(16);
     let accounts = Aggregates::<Account, _>::new(&store);
     let views = [
         View::follow(&store, Balances::default()),
@@ -368,7 +368,7 @@ async fn an_append_that_is_open_for_five_seconds_is_missed_by_no_view() {
 /// A service that starts must not serve from a model that is still empty.
 #[tokio::test]
 async fn a_new_view_says_when_it_has_caught_up() {
-    let store = Memory::new();
+    let store = Memory::with_shards(16);
     View::follow(&store, Balances::default())
         .ready(SOON)
         .await
@@ -406,7 +406,7 @@ async fn read_after_waits_for_the_history_of_other_streams() {
     // Each process assigns names to shards in its own way.
     let shard_of = |key: &String| {
         let stream = StreamId::new("account", key).unwrap();
-        Memory::new()
+        Memory::with_shards(16)
             .append(&stream, 0, &history)
             .now_or_never()
             .unwrap()

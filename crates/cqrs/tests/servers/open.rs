@@ -8,14 +8,14 @@ use std::sync::{
 use backends::{Backend, Storage, conformance::names_separate};
 use bank::{Account, BankCommand, SOON};
 use cqrs::{
-    Aggregates, CommandIds, EventError, EventHandler, EventStore, HandlerResult, Projection, Reactor,
-    Recorded, StreamId, View,
+    Aggregates, CommandIds, ErrorKind, EventError, EventHandler, EventStore, Feed, HandlerResult, Projection,
+    Reactor, Recorded, StreamId, View,
 };
 use testkit::{Backend as Server, Failed, Trials, on_storages, unique};
 
 #[expect(dead_code, reason = "others use the rest")]
 #[path = "../it/bank.rs"]
-mod bank;
+pub(crate) mod bank;
 
 pub(crate) fn trials() -> Trials {
     let storages = [
@@ -95,8 +95,49 @@ async fn names(text: &str) -> Result<(), Failed> {
     Ok(())
 }
 
+/// Collects the key of each event.
+#[derive(Default)]
+struct Keys(Vec<String>);
+
+impl Projection for Keys {
+    fn apply(&mut self, event: &Recorded<'_>) -> Result<(), EventError> {
+        self.0.push(event.key().to_owned());
+        Ok(())
+    }
+}
+
+/// A view that starts late gets the events of a new store in one order, and an existing store keeps its shards.
+async fn order(text: &str) -> Result<(), Failed> {
+    let backend = Backend::open(text).await?;
+    let events = cqrs::open(&backend, &unique("order")).await?;
+    let accounts = Aggregates::<Account, _>::new(&events);
+
+    let keys: Vec<_> = (0..40).map(|key| key.to_string()).collect();
+    for key in &keys {
+        assert!(accounts.execute(key, BankCommand::Deposit(5)).await.is_ok());
+    }
+    let view = View::follow(&events, Keys::default());
+    view.ready(SOON).await?;
+    assert_eq!(view.read(|seen| seen.0.clone()), keys);
+
+    let name = unique("sharded");
+    let shards = if backend.storages()[0].name() == "disk" {
+        1
+    } else {
+        16
+    };
+    let sharded = cqrs::open_with_shards(&backend, &name, 16).await?;
+    assert_eq!(sharded.capability().shards, shards);
+    assert_eq!(cqrs::open(&backend, &name).await?.capability().shards, shards);
+
+    let refused = cqrs::open_with_shards(&backend, &name, 0).await.err();
+    assert_eq!(refused.map(|error| error.kind()), Some(ErrorKind::Invalid));
+    Ok(())
+}
+
 async fn records(text: &str) -> Result<(), Failed> {
     names(text).await?;
+    order(text).await?;
 
     let backend = Backend::open(text).await?;
     let name = unique("open");

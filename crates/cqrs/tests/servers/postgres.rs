@@ -22,9 +22,10 @@ mod operations;
 mod reads;
 #[cfg(feature = "sqlx-0_9")]
 mod sqlx;
+mod waits;
 
 pub(crate) fn trials() -> Trials {
-    let with_store = tests![|test, url| testkit::block_on_cores(on_new_store(url, test))?;
+    let with_store = tests![|test, url| testkit::block_on_cores(on_new_store(url, 16, test))?;
         no_event_of_a_slow_writer_is_skipped,
         rows_and_events_commit_together,
         a_read_model_in_tables_counts_each_event_once,
@@ -33,11 +34,16 @@ pub(crate) fn trials() -> Trials {
         the_function_rejects_a_null_version_and_unequal_arrays,
         transfers_with_locks_do_not_deadlock,
     ];
-    let on_one_thread = tests![|test, url| testkit::block_on(on_new_store(url, test))?;
+    let on_one_thread = tests![|test, url| testkit::block_on(on_new_store(url, 16, test))?;
         batches::appends_to_all_shards_share_a_transaction,
         batches::a_locked_shard_delays_no_other,
         reads::a_read_has_the_same_result_beside_others,
         reads::reads_continue_after_events_that_were_deleted_by_hand,
+    ];
+    let with_one_shard = tests![|test, url| testkit::block_on(on_new_store(url, 1, test))?;
+        waits::every_writer_behind_a_frozen_transaction_fails_and_names_it,
+        waits::a_command_after_an_append_of_the_same_handler_fails_and_can_follow_the_commit,
+        waits::a_writer_waits_as_long_as_its_lock_timeout_says,
     ];
     let shared = tests![|test, url| testkit::block_on_cores(test(url))?;
         a_read_model_needs_one_connection,
@@ -59,6 +65,7 @@ pub(crate) fn trials() -> Trials {
     let trials: Trials = with_store
         .on(Backend::Postgres, Test::setup())
         .and(on_one_thread.on(Backend::Postgres, Test::setup()))
+        .and(with_one_shard.on(Backend::Postgres, Test::setup()))
         .and(shared.on(Backend::Postgres, Test::setup()))
         .and(kills.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
         .and(own.on(Backend::Postgres, Test::setup().at(PostgresServer::find())))
@@ -73,10 +80,11 @@ pub(crate) fn trials() -> Trials {
 /// Runs `test` on a new store, and then removes the store.
 async fn on_new_store(
     url: &str,
+    shards: u32,
     test: impl AsyncFnOnce(&Postgres, &PostgresStore) -> Result<(), Failed>,
 ) -> Result<(), Failed> {
     let postgres = Postgres::connect(&Config::parse(url)?).await?;
-    let store = PostgresStore::open(postgres.clone(), &unique("cqrs")).await?;
+    let store = PostgresStore::open_with_shards(postgres.clone(), &unique("cqrs"), shards).await?;
 
     test(&postgres, &store).await?;
     Ok(store.remove().await?)

@@ -7,7 +7,7 @@
 //! - The state is not cached, so each try replays all events since this process last called `execute` or
 //!   `execute_once` on the aggregate. If it never has, that is the whole stream.
 //! - Concurrent commands on one aggregate conflict, and all but one start over.
-//! - Other appends to the same shard, a sixteenth of all streams, wait for your SQL.
+//! - All other appends to the store wait for your SQL, and fail if that takes more than 2 s.
 //!
 //! Needs `cqrs` (features `json`, `tokio-postgres-0_7`), `anyhow`, `futures-util`, `serde` (`derive`) and
 //! `tokio` (`full`).

@@ -109,7 +109,7 @@ impl Server {
 /// Writers reach the server without a network.
 impl Feed for Server {
     fn capability(&self) -> Capability {
-        Capability::new("remote", Memory::SHARDS).stamps()
+        Capability::new("remote", 1).stamps()
     }
 
     async fn read_shard(&self, shard: u32, after: u64, limit: usize) -> Result<Batch> {

@@ -1,6 +1,9 @@
 //! A Cassandra whose commit log loses writes in a crash.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use backends::{Backend, ErrorKind};
 use cqrs::{CqlStore, EventStore as _, StreamId};
@@ -13,6 +16,8 @@ use testkit::{
 use super::single::events;
 use crate::keyspace::connect;
 
+const SETTINGS: &str = "system_views.settings";
+
 pub(crate) async fn only_a_writer_on_a_default_cassandra_is_warned(url: &str) -> Result<(), Failed> {
     let stream = StreamId::new("counter", "a")?;
 
@@ -21,7 +26,12 @@ pub(crate) async fn only_a_writer_on_a_default_cassandra_is_warned(url: &str) ->
         (Fate::Reply("batch"), 0),
         (Fate::Refuse, 0),
     ] {
-        let judge = move |frame: &[u8]| as_cassandra(frame, setting);
+        // With a single replica, `open` asks for the setting first, and would refuse it. So it gets no answer.
+        let is_checked = AtomicBool::new(url.contains(','));
+        let judge = move |frame: &[u8]| {
+            let is_check = contains(frame, SETTINGS) && !is_checked.swap(true, Ordering::Relaxed);
+            as_cassandra(frame, if is_check { Fate::Refuse } else { setting })
+        };
         let proxy = cql_proxy::before(url, Arc::new(judge)).await?;
 
         let log = Log::start();
@@ -58,8 +68,11 @@ pub(crate) async fn only_a_default_cassandra_with_a_single_replica_is_refused(
     ] {
         let judge = move |frame: &[u8]| as_cassandra(frame, setting);
         let proxy = cql_proxy::before(url, Arc::new(judge)).await?;
-        let backend = Backend::from(connect(&format!("{proxy}{options}")).await?);
+        let cql = connect(&format!("{proxy}{options}")).await?;
+        let typed = CqlStore::open(cql.clone(), &unique("sync")).await;
+        assert_eq!(typed.is_err(), is_refused, "{setting:?}{options}");
 
+        let backend = Backend::from(cql);
         let error = cqrs::open(&backend, &unique("sync")).await.err();
         assert_eq!(error.is_some(), is_refused, "{setting:?}{options}: {error:?}");
         assert!(error.is_none_or(
@@ -74,7 +87,7 @@ pub(crate) async fn only_a_default_cassandra_with_a_single_replica_is_refused(
 fn as_cassandra(frame: &[u8], setting: Fate) -> Fate {
     if contains(frame, "SELECT supported_features") {
         Fate::Reply("")
-    } else if contains(frame, "system_views.settings") {
+    } else if contains(frame, SETTINGS) {
         setting
     } else {
         Fate::Pass

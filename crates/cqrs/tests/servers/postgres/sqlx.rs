@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use super::{Payments, assert_whole, on_new_store, paid, stream, survive_faults};
 
 pub(super) fn add_trials(mut trials: Trials) -> Trials {
-    let shared = tests![|test, url| block_on_cores(on_new_store(url, async |_, store| test(&with_postgres_user(url), store).await))?;
+    let shared = tests![|test, url| block_on_cores(on_new_store(url, 16, async |_, store| test(&with_postgres_user(url), store).await))?;
         events_and_checkpoints_commit_together,
         a_read_model_gets_each_event_once,
         transfers_with_locks_do_not_deadlock,

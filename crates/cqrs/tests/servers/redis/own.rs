@@ -196,7 +196,7 @@ pub(crate) async fn an_append_whose_answer_was_lost_is_safe_to_repeat(program: &
         Err(AppendError::Repeated { command, first }) => {
             assert_eq!(
                 (command, first.version, first.position.number),
-                (CommandId(7), 2, 2)
+                (CommandId(7), 2, 4)
             );
         }
         other => return Err(format!("the same command again is {other:?}").into()),
@@ -212,7 +212,10 @@ pub(crate) async fn events_that_a_server_has_lost_are_noticed(program: &str) -> 
         .arg("--appendonly")
         .arg("no")
         .start()?;
-    let store = RedisStore::open(connect(&server.url()).await?, "bank").await?;
+    let refused = RedisStore::open(connect(&server.url()).await?, "bank").await;
+    assert!(refused.is_err_and(|error| error.to_string().contains("appendonly")));
+
+    let store = RedisStore::open(connect(&format!("{}?durable=false", server.url())).await?, "bank").await?;
     let counters = Aggregates::<Counter, _>::new(&store);
     let view = View::follow(&store, Counts::default());
 
