@@ -40,7 +40,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let ttl = args.given.contains("ttl").then_some(flags.ttl);
     let times = match ttl {
         Some(_) => Times::Required("leave --ttl out"),
-        None => Times::Unused,
+        None => Times::OnlyToSort,
     };
     let keys = KeyKind::Objects;
     let mut trace = Trace::read(&args.trace, &args.run, Needs { keys, times })?;

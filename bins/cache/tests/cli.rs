@@ -286,6 +286,31 @@ fn a_trace_gives_the_hit_rate_by_size_and_policy() {
 }
 
 #[test]
+fn joined_logs_have_the_hit_rate_of_their_requests_in_order() {
+    let scratch = Scratch::new().unwrap();
+    let file = scratch.path().join("trace.csv");
+
+    // Four servers take turns, and each page gets eight requests in a row.
+    let hits = |time: fn(u64) -> String| {
+        let requests = (0..4).flat_map(|server| (server..400).step_by(4));
+        let lines = requests.map(|request| format!("{},/news/{}\n", time(request), request / 8));
+        fs::write(&file, format!("time,path\n{}", lines.collect::<String>())).unwrap();
+
+        let (code, report, said) = BINARY.report(&format!("--trace '{}' --policy lru", file.display()));
+        assert_eq!(code, 0, "{said}");
+        let mut results = report["results"].as_array().unwrap().iter();
+        results.find(|point| point["entries"] == 10).unwrap()["hits"].as_u64()
+    };
+
+    assert_eq!(hits(|request| (1_773_482_400 + request).to_string()), Some(350));
+    assert_eq!(
+        hits(|_| "morning".to_owned()),
+        Some(200),
+        "in the order of the file"
+    );
+}
+
+#[test]
 fn the_warm_up_counts_for_no_figure() {
     let (code, report, said) = BINARY.report("--rows 1k --writes 0% --warmup 100ms --requests 500");
     assert_eq!(code, 0, "{said}");

@@ -155,4 +155,9 @@ impl TraceArgs {
         let trace = self.trace.as_ref().and_then(|trace| fs::canonicalize(trace).ok());
         trace.is_some_and(|trace| trace.is_file() && fs::canonicalize(path).is_ok_and(|path| path == trace))
     }
+
+    /// Whether a flag asks for the times of the trace.
+    pub(crate) const fn refers_to_times(&self) -> bool {
+        self.trace_time.is_some() || self.trace_time_format.is_some() || self.trace_day.is_some()
+    }
 }

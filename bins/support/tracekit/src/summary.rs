@@ -29,6 +29,8 @@ pub(crate) struct Summary {
     pub(crate) last_time: Option<Time>,
     /// Requests with an earlier time than the one before them.
     pub(crate) out_of_order: u64,
+    /// Requests that are replayed although their time cannot be read.
+    pub(crate) without_time: u64,
     pub(crate) without_key: u64,
     /// Requests that a cache does not answer.
     pub(crate) other_methods: u64,
@@ -115,6 +117,7 @@ impl Summary {
     pub(crate) fn notes(&self) -> Vec<String> {
         let counts = [
             (self.out_of_order, "out of order, and put in order"),
+            (self.without_time, "without a readable time, and left in place"),
             (self.without_key, "without a key, and left out"),
             (self.other_methods, "neither GET nor HEAD, and left out"),
             (self.other_days, "of other days, and left out"),

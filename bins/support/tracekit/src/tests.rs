@@ -10,6 +10,7 @@ use crate::{KeyKind, Needs, Times, Trace, TraceArgs, text::printable};
 mod encodings;
 mod offsets;
 mod servers;
+mod sorting;
 mod two_keys;
 
 /// 2026-03-14 10:00:00 UTC.

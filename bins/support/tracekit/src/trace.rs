@@ -100,6 +100,7 @@ impl Trace {
                 .push(format!("{lines} above the header, and left out"));
         }
         self.summary.warnings.extend(fields.warning.clone());
+        self.summary.warnings.extend(fields.time_warning.clone());
         self.found = fields.status.map(|_| Vec::new());
         self.forwarded_field.clone_from(&fields.forwarded);
 
@@ -237,7 +238,8 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn add(&mut self, line: &Line, cells: &Cells<'_>) -> anyhow::Result<()> {
         let time = self.time(line, cells)?;
-        if time.is_none() && self.fields.time.is_some() {
+        let lacks_time = time.is_none() && self.fields.time.is_some();
+        if lacks_time && !self.fields.is_time_optional {
             return Ok(());
         }
         let Some(key) = self.key_to_replay(cells, time) else {
@@ -245,7 +247,9 @@ impl Reader<'_> {
         };
 
         let trace = &mut *self.trace;
-        let micros = time.map_or(0, |time| time.micros);
+        // A request without a time stays behind the line before it.
+        let micros = self.last_time.as_ref().map_or(0, |(_, time)| time.micros);
+        trace.summary.without_time += u64::from(lacks_time);
         let key = trace.keys.number(&key)?;
         if let (Some(found), Some(status)) = (&mut trace.found, self.fields.status) {
             found.resize(trace.keys.len(), false);
@@ -262,7 +266,8 @@ impl Reader<'_> {
             .with_context(spool_failure)
     }
 
-    /// The time of a request; `None` if times are not read, or if the line has none, which is counted.
+    /// The time of a request; `None` if times are not read, or if the line has none. If the line needs one, it is
+    /// then counted as unread.
     fn time(&mut self, line: &Line, cells: &Cells<'_>) -> anyhow::Result<Option<Time>> {
         let Some(field) = &self.fields.time else {
             return Ok(None);
@@ -278,6 +283,10 @@ impl Reader<'_> {
 
         // Unix seconds among milliseconds would all fall on a few days of 1970.
         let Some(time) = Time::read(format, &text).filter(|time| time.has_date() || !field.has_dates) else {
+            if self.fields.is_time_optional {
+                return Ok(None);
+            }
+
             let in_line = |reason| anyhow!("line {}: {reason}", line.number);
             refuse_two_readings(format, &text).map_err(in_line)?;
 
