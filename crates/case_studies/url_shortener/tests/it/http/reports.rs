@@ -252,13 +252,6 @@ async fn old_codes_are_replaced_only_if_the_user_says_so() {
         ("Token,Long URL\nspring,*\naB3xZ,*2", "", "code:Token"),
         ("Token,Long URL\nspring,*\nSale,*2", "", "code:Token"),
         ("Ref,Long URL\nspring,*\nsale,*2", "", "code:Ref"),
-        (
-            "Link name,Long URL\nBlackFriday,*\nJobs,*2\nMenu,*3",
-            "",
-            "code:Link name",
-        ),
-        ("Campaign,Long URL\nSUMMER,*\nVIP,*2", "", "code:Campaign"),
-        ("Campaign,Long URL\nDealDay,*\nMenu,*2", "", "code:Campaign"),
         ("1,spring,*", "", "code:2"),
         ("https://t.example/spring,*", "target:2,", "short_url:1"),
         ("spring,*,12", "target:2,", "code:1"),
@@ -310,6 +303,14 @@ async fn a_file_in_another_encoding_creates_no_link() {
             "{report}"
         );
         assert!(exported(&site, &[CODE]).await.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_word_with_a_second_capital_may_be_a_code() {
+    for [first, second] in [["BlackFriday", "Jobs"], ["SUMMER", "VIP"], ["Menu", "DealDay"]] {
+        let file = format!("Link name,Long URL\n{first},https://x.example/1\n{second},https://x.example/2\n");
+        assert_eq!(offered("", &file).await, ["code:Link name", "code:"], "{file}");
     }
 }
 

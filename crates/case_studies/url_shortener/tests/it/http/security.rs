@@ -406,8 +406,8 @@ async fn bodies_are_bounded_and_fields_known() {
 
 #[tokio::test]
 async fn without_tokens_the_visitors_of_a_proxy_get_only_redirects_and_previews() {
-    const LOCAL: &[&str] = &["peer: 127.0.0.1"];
-    const VISITOR: &[&str] = &["peer: 127.0.0.1", "x-forwarded-for: 203.0.113.9"];
+    const LOCAL: &[&str] = &["peer: 127.0.0.1", "host: 127.0.0.1:8090"];
+    const VISITOR: &[&str] = &[LOCAL[0], LOCAL[1], "x-forwarded-for: 203.0.113.9"];
 
     let public_url = service::PublicUrl::parse("http://127.0.0.1:8090").unwrap();
     let site = Site::with_access(service::Access::new(public_url, "token"));
