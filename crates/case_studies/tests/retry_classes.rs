@@ -118,7 +118,8 @@ async fn a_job_waits_for_a_rate_limit() {
         limiter.reserve("provider", 1).await?.commit();
         Ok(())
     });
-    assert_eq!(denied.await, (1, vec![]));
+    // A refund may free the token early, so the job asks again after 1, 3 and 7 seconds.
+    assert_eq!(denied.await, (4, vec![]));
 }
 
 #[tokio::test(start_paused = true)]
