@@ -1,7 +1,5 @@
 //! Slots that move, and replicas that are promoted.
 
-#![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
-
 use std::{
     io,
     sync::{
