@@ -37,6 +37,9 @@ const MAX_PAGE_ROWS: usize = 1_000;
 /// How many rows are read or changed under the lock of the queue at a time.
 const BATCH_ROWS: usize = 256;
 
+/// A method of the queue that changes the dead letters with these ids and channels, and returns how many existed.
+type ChangeLetters = for<'a> fn(&'a Queue, &'a [(u64, Channel)]) -> BoxFuture<'a, Result<usize>>;
+
 /// Selects rows by the parameters of a request. A condition on something that a list lacks has no effect.
 pub(super) struct Filter {
     query: Query,
@@ -121,11 +124,7 @@ pub(super) async fn unblock(
 }
 
 /// Applies `change` to the dead letters that `filter` selects, and returns how many it has changed.
-async fn change_letters(
-    center: &Center,
-    filter: &Filter,
-    change: for<'a> fn(&'a Queue, &'a [(u64, Channel)]) -> BoxFuture<'a, Result<usize>>,
-) -> Result<usize> {
+async fn change_letters(center: &Center, filter: &Filter, change: ChangeLetters) -> Result<usize> {
     // A letter that fails again at once keeps its position, which is behind `after` by then. So it is sent once.
     let mut after = None;
     let mut count = 0;
