@@ -234,15 +234,34 @@ async fn check_counter(location: &Location) -> Result {
     let [stored] = &store.list("ann", None, 100).await?[..] else {
         panic!("expected one link");
     };
+    let before = read_counter(location).await?;
     let new = shortener(&store).create(unique()).await?.code().unwrap();
+    let after = read_counter(location).await?;
 
-    let numbering = Numbering::Scattered(Key::from_bytes(KEY));
-    let [stored, new] = [stored.code, new].map(|code| numbering.number(&code).unwrap());
     assert!(
-        AHEAD <= stored && stored < new && new < AHEAD + 1_000_000,
-        "{stored}, then {new}"
+        AHEAD < before && before < after && after < AHEAD + 1_000_000,
+        "{before}, then {after}"
     );
+    let listed = store.list("ann", None, 100).await?;
+    assert!(listed.iter().map(|link| link.code).eq([new, stored.code]));
+
+    // While the counter is ahead of the clock, the key makes codes of spare numbers.
+    let number = Numbering::Scattered(Key::from_bytes(KEY)).number(&new).unwrap();
+    assert!((1_000_000_000..30_000_000_000).contains(&number), "{number}");
     Ok(())
+}
+
+async fn read_counter(location: &Location) -> Result<u64> {
+    if location.medium == Medium::Redis {
+        let mut get = redis::cmd("HGET");
+        get.arg("{ahead}:links1").arg("next");
+        return Ok(get.query_async(&mut location.redis().connection()?).await?);
+    }
+
+    let select = "SELECT next FROM patterns.short_stores1 WHERE name = 'ahead'";
+    let connection = location.postgres().connection().await?;
+    let counter: i64 = connection.query_one(select, &[]).await?.get(0);
+    Ok(counter.cast_unsigned())
 }
 
 async fn describe(store: &Links) -> Result<Vec<String>> {
