@@ -1,6 +1,7 @@
 //! Sets up a run, and completes its report.
 
 use anyhow::bail;
+use backends::Storage;
 use bench::{
     __private::format::{grouped, percent},
     ExitStatus, Highlight,
@@ -37,7 +38,7 @@ fn measure(args: &Args, run: &LoadRun<'_>) -> anyhow::Result<ExitStatus> {
     if args.is_on_kafka() {
         // A worker without a partition would be idle.
         target.open_stream(&suffix, args.workers.max(16).try_into()?)?;
-    } else {
+    } else if !matches!(target.storage(), Storage::Memory) {
         let (backend, kind) = (target.backend().clone(), format!("{name}{suffix}"));
         target.defer(async move { Queue::open(&backend, &kind).await?.remove().await });
     }

@@ -120,7 +120,7 @@ async fn execute(command: &Command, backend: &Backend, kind: Option<&str>) -> an
             known.join(", ")
         );
     };
-    let queue = Queue::open_stored(backend, name).await?;
+    let queue = Queue::open(backend, name).await?;
 
     Ok(match command {
         Command::List { state, listing, .. } => list_jobs(&queue, *state, *listing).await?,
@@ -150,7 +150,7 @@ async fn execute(command: &Command, backend: &Backend, kind: Option<&str>) -> an
 async fn list_kinds(backend: &Backend, names: &BTreeSet<String>, listing: Listing) -> anyhow::Result<String> {
     let mut kinds = Vec::new();
     for name in names.iter().take(listing.limit) {
-        let queue = Queue::open_stored(backend, name).await?;
+        let queue = Queue::open(backend, name).await?;
         let counts = queue.counts().await?;
         kinds.push([
             ("kind", json!(name)),

@@ -62,6 +62,7 @@ mod handle;
 pub(crate) mod import;
 pub(crate) mod lane;
 pub(crate) mod local;
+mod outage;
 mod push;
 pub(crate) mod queue;
 pub(crate) mod rule;

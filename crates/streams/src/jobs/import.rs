@@ -16,10 +16,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use backends::{
-    __private::{Pauses, outage::Outage},
-    BoxFuture, ErrorKind, Result,
-};
+use backends::{__private::Pauses, BoxFuture, ErrorKind, Result};
 use tokio::{
     select,
     sync::watch,
@@ -28,6 +25,7 @@ use tokio::{
 
 use super::{
     GROUP,
+    outage::OutageTracker,
     queue::Queue,
     store::{Action, BATCH, Bells, NewJob, Offer, Origin, Store},
     time::{MAX_TIME, from_system_time, to_micros},
@@ -219,7 +217,7 @@ impl Importer {
         let Some(legacy) = store.legacy() else {
             return Ok(());
         };
-        let (outage, mut backoff) = (Outage::default(), BACKOFF);
+        let mut outage = OutageTracker::new(&self.queue, "import", BACKOFF);
 
         loop {
             let result = self.turn(legacy, &stop).await;
@@ -228,22 +226,13 @@ impl Importer {
                 let _ = member.leave().await;
             }
 
-            let uptime = self.queue.origin.elapsed();
             let (min_pause, max_pause) = match result {
                 Ok(pauses) => {
-                    backoff = BACKOFF;
-                    if let Some(report) = outage.succeeded(uptime) {
-                        telemetry::worker_recovered(&self.queue.name, "import", report);
-                    }
+                    outage.succeeded();
                     pauses
                 }
                 Err(error) if error.kind() == ErrorKind::Closed => return Err(error),
-                Err(error) => {
-                    if let Some(report) = outage.failed(uptime, &error) {
-                        telemetry::worker_failing(&self.queue.name, "import", &error, report);
-                    }
-                    (backoff.pause(), Duration::ZERO)
-                }
+                Err(error) => (outage.failed(&error), Duration::ZERO),
             };
 
             let wait = async {

@@ -22,6 +22,8 @@ pub(crate) trait Local: Send + Sync {
 
     /// How long a worker can sleep without a look at the clock.
     const POLL_INTERVAL: Duration;
+    /// See [`Store::is_in_memory`].
+    const IS_IN_MEMORY: bool = false;
 
     /// Runs a step atomically, perhaps again after a rollback. Then rings the workers if the step has news.
     fn write<T: Send + 'static>(
@@ -102,5 +104,9 @@ impl<L: Local> Store for L {
 
     fn legacy(&self) -> Option<&dyn Legacy> {
         self.old_stream()
+    }
+
+    fn is_in_memory(&self) -> bool {
+        L::IS_IN_MEMORY
     }
 }

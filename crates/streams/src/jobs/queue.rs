@@ -117,16 +117,8 @@ impl Queue {
         }
     }
 
-    /// Opens or creates the kind `NAME.KIND`, whatever the settings of the server are.
+    /// Opens a kind by its stored name, as [`names`](Self::names) returns it, whatever the settings of the server are.
     pub async fn open(backend: &Backend, name: &str) -> Result<Self> {
-        let backend = backend.clone().unchecked();
-        let storage = backend.choose("jobs", crate::open::STORAGES).await?;
-        Self::open_at(&Site::open(storage).await?, &backend, storage.name(), name).await
-    }
-
-    /// Opens a kind that [`names`](Self::names) has returned. That may be a substitute, which [`open`](Self::open) would
-    /// replace again.
-    pub async fn open_stored(backend: &Backend, name: &str) -> Result<Self> {
         let backend = backend.clone().unchecked();
         let storage = backend.choose("jobs", STORAGES_OF_TOOLS).await?;
         let site = Site::open(storage).await?;

@@ -48,6 +48,11 @@ pub(crate) trait Store: Send + Sync {
 
     /// The stream and the timers in which 0.2 keeps the kind. `None` in memory.
     fn legacy(&self) -> Option<&dyn Legacy>;
+
+    /// Whether the jobs end with this process. Such a store follows Tokio's clock, and its calls never wait.
+    fn is_in_memory(&self) -> bool {
+        false
+    }
 }
 
 /// Wakes the tasks of one worker for one kind.
@@ -122,6 +127,9 @@ pub(crate) struct Exchange {
     pub(crate) keep: u64,
     /// All records that the kind's stream got before this time are imported. Pending jobs are admitted only up to it.
     pub(crate) horizon: u64,
+    /// The tokens of the jobs that the worker still has. If this call arrives after their leases have ended, it leaves them
+    /// alone, and the next one renews them.
+    pub(crate) held: Vec<u64>,
     pub(crate) reports: Vec<Report>,
 }
 

@@ -16,7 +16,7 @@ use super::{
     GROUP, Job, Jobs, Schedule,
     import::{Gate, Importer},
     queue::{Engine, Queue},
-    store::{BATCH, Bells},
+    store::{BATCH, Bells, Store},
     time::YEAR,
 };
 use crate::{Consumer, Delivery, Options, algorithm::attempts::RetryPolicy};
@@ -102,7 +102,6 @@ struct Settings {
     poll_interval: Option<Duration>,
     drain: Duration,
     keep: Duration,
-    is_in_memory: bool,
 }
 
 impl Worker {
@@ -325,7 +324,7 @@ impl Plan {
         }
 
         if let Some((options, handler)) = self.handler {
-            let settings = Settings::new(&queue, &with_defaults(options))?;
+            let settings = Settings::new(&queue, &*store, &with_defaults(options))?;
             let desk = Arc::new(Desk::new(Arc::clone(&queue), store, settings, gate));
             queue.add_desk(&desk);
             parts.push(handle_jobs(desk, bells, handler)?);
@@ -335,7 +334,7 @@ impl Plan {
 }
 
 impl Settings {
-    fn new(queue: &Queue, options: &Options) -> Result<Self> {
+    fn new(queue: &Queue, store: &dyn Store, options: &Options) -> Result<Self> {
         let refused = [
             (
                 options.dead_letters.is_some(),
@@ -361,7 +360,7 @@ impl Settings {
         options.check_limits(queue.storage)?;
 
         // In memory, no worker can vanish, and a claim is too cheap to be made ahead.
-        let is_in_memory = queue.storage == "memory";
+        let is_in_memory = store.is_in_memory();
         let lease = if options.chosen.lease {
             options.lease
         } else {
@@ -380,7 +379,6 @@ impl Settings {
             poll_interval: options.idle_poll_interval.filter(|_| !is_in_memory),
             drain: options.drain,
             keep: options.keep,
-            is_in_memory,
         })
     }
 }
@@ -398,7 +396,7 @@ fn handle_jobs(desk: Arc<Desk>, bells: Arc<Bells>, handler: Handler) -> Result<P
     };
 
     // A paused clock would not wait for another thread, and in memory there is no lease to keep.
-    if claimer.desk.settings.is_in_memory {
+    if claimer.desk.store.is_in_memory() {
         return Ok(part(async move |stop| {
             select! {
                 biased;

@@ -85,6 +85,7 @@ impl Local for MemoryJobs {
 
     /// No ring is lost in memory, so a worker has no reason to poll.
     const POLL_INTERVAL: Duration = YEAR;
+    const IS_IN_MEMORY: bool = true;
 
     /// The step has run when this returns.
     fn write<T: Send + 'static>(

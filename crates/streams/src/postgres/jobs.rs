@@ -277,9 +277,11 @@ impl Store for PostgresJobs {
                 outputs.push(&report.output[..]);
             }
 
+            let held: Vec<_> = request.held.iter().copied().map(to_sql_int).collect();
+
             let sql = "CALL patterns.job_exchange1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17,
-                NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL)";
-            let values: [Value<'_>; 15] = [
+                $18, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL)";
+            let values: [Value<'_>; 16] = [
                 (&to_sql_int(request.worker), Type::INT8),
                 (&to_sql_int(request.token), Type::INT8),
                 (&(request.free as i32), Type::INT4),
@@ -289,6 +291,7 @@ impl Store for PostgresJobs {
                 (&to_int(request.max_crashes), Type::INT4),
                 (&to_sql_int(request.keep), Type::INT8),
                 (&to_sql_int(request.horizon), Type::INT8),
+                (&held, Type::INT8_ARRAY),
                 (&ids, Type::INT8_ARRAY),
                 (&tokens, Type::INT8_ARRAY),
                 (&outcomes, Type::INT4_ARRAY),

@@ -554,8 +554,8 @@ CREATE TYPE patterns.job_reply1 AS (
 
 -- The arguments are the fields of `Exchange`, with those of its reports.
 CREATE FUNCTION patterns.job_step1(_kind text, _worker bigint, _token bigint, _free int, _ahead int, _takes_last_chance boolean,
-    _lease bigint, _max_crashes int, _keep bigint, _horizon bigint, _ids bigint[], _tokens bigint[], _outcomes int[], _delays bigint[],
-    _errors bytea[], _outputs bytea[], OUT reply patterns.job_reply1, OUT old_version bigint, OUT rings boolean)
+    _lease bigint, _max_crashes int, _keep bigint, _horizon bigint, _held bigint[], _ids bigint[], _tokens bigint[], _outcomes int[],
+    _delays bigint[], _errors bytea[], _outputs bytea[], OUT reply patterns.job_reply1, OUT old_version bigint, OUT rings boolean)
 LANGUAGE plpgsql SET plan_cache_mode = force_generic_plan SET jit = off SET enable_seqscan = off SET enable_bitmapscan = off
 SET enable_hashjoin = off SET enable_mergejoin = off SET enable_sort = off AS $$
 DECLARE
@@ -586,7 +586,8 @@ BEGIN
         h := r.h;
     END IF;
     IF h.turns[21] <= _now THEN
-        SELECT array_agg(id) AS ids, array_agg(token) AS tokens, array_agg(8) AS outcomes INTO r FROM patterns.job_first1(h, 21, _now, 1000);
+        SELECT array_agg(id) AS ids, array_agg(token) AS tokens, array_agg(8) AS outcomes INTO r
+        FROM patterns.job_first1(h, 21, _now, 1000) WHERE token <> ALL (_held);
         r := patterns.job_settle1(h, _now, _lease, _max_crashes, r.ids, r.tokens, r.outcomes, NULL, NULL, NULL);
         h := patterns.job_raise1(r.h, 21, _now);
         reply.died := reply.died || r.died;
@@ -772,8 +773,8 @@ END $$;
 
 -- The one call of a worker.
 CREATE PROCEDURE patterns.job_exchange1(_kind text, _must_sync boolean, _worker bigint, _token bigint, _free int, _ahead int,
-    _takes_last_chance boolean, _lease bigint, _max_crashes int, _keep bigint, _horizon bigint, _ids bigint[], _tokens bigint[],
-    _outcomes int[], _delays bigint[], _errors bytea[], _outputs bytea[],
+    _takes_last_chance boolean, _lease bigint, _max_crashes int, _keep bigint, _horizon bigint, _held bigint[], _ids bigint[],
+    _tokens bigint[], _outcomes int[], _delays bigint[], _errors bytea[], _outputs bytea[],
     OUT now bigint, OUT next_due bigint, OUT has_more boolean, OUT needs_horizon boolean, OUT renewed bigint[], OUT died bigint[],
     OUT ids bigint[], OUT dues bigint[], OUT attempts int[], OUT failures int[], OUT postponements int[], OUT misreads int[],
     OUT last_chances boolean[], OUT keys bytea[], OUT payloads bytea[], OUT headers bytea[]) LANGUAGE plpgsql AS $$
@@ -781,8 +782,8 @@ DECLARE
     r record;
 BEGIN
     CALL patterns.job_begin1();
-    r := patterns.job_step1(_kind, _worker, _token, _free, _ahead, _takes_last_chance, _lease, _max_crashes, _keep, _horizon, _ids, _tokens,
-        _outcomes, _delays, _errors, _outputs);
+    r := patterns.job_step1(_kind, _worker, _token, _free, _ahead, _takes_last_chance, _lease, _max_crashes, _keep, _horizon, _held, _ids,
+        _tokens, _outcomes, _delays, _errors, _outputs);
     SELECT (r.reply).* INTO now, next_due, has_more, needs_horizon, renewed, died, ids, dues, attempts, failures, postponements, misreads,
         last_chances, keys, payloads, headers;
     CALL patterns.job_commit1(_kind, r.old_version, _must_sync, r.rings);

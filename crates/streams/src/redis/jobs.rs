@@ -149,6 +149,7 @@ impl Store for RedisJobs {
                 request.takes_last_chance,
             );
             let settings = (request.lease, request.max_crashes, request.keep, request.horizon);
+            let held = (request.held.len(), &request.held);
             let reports = request.reports.iter().map(|report| {
                 let (outcome, output) = (report.outcome as u32, &report.output[..]);
                 (
@@ -162,7 +163,7 @@ impl Store for RedisJobs {
             });
 
             let reply: RawReply = self
-                .run("exchange", (wanted, settings, reports.collect::<Vec<_>>()))
+                .run("exchange", (wanted, settings, held, reports.collect::<Vec<_>>()))
                 .await?;
             let (now, claims, renewed, died, next_due, has_more, needs_horizon) = reply;
             Ok(Reply {

@@ -34,7 +34,9 @@ impl<E> Rule<'_, E> {
             }
         }
         for row in self.first(RUNNING, self.now, BATCH)? {
-            self.crash(row, request.max_crashes, &mut reply)?;
+            if !request.held.contains(&row.token) {
+                self.crash(row, request.max_crashes, &mut reply)?;
+            }
         }
 
         for row in self.first(PENDING, self.now.min(request.horizon), BATCH)? {
@@ -256,4 +258,43 @@ impl<E> Rule<'_, E> {
 /// the work may have begun.
 fn without_interrupted(attempts: u32) -> u32 {
     attempts.saturating_sub(1).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use backends::Backend;
+
+    use super::*;
+    use crate::{
+        Record,
+        jobs::store::{NewJob, Origin, Store as _},
+        memory::MemoryJobs,
+    };
+
+    /// The tests with servers hold up a real request, which is not possible in memory and on disk.
+    #[tokio::test]
+    async fn a_late_exchange_frees_only_the_jobs_of_other_workers() {
+        let backend = Backend::open("memory:").await.unwrap();
+        let store = MemoryJobs::open(&backend, "shop.task").await.unwrap();
+        let job = NewJob::new(Origin::Push, Record::new("1"));
+        let ids = store.push(vec![job.clone(), job]).await.unwrap();
+
+        // Each lease ends at once.
+        let claim = async |token, free, held: &[u64]| {
+            let request = Exchange {
+                token,
+                free,
+                max_crashes: 5,
+                horizon: MAX_TIME,
+                held: held.to_vec(),
+                ..Exchange::default()
+            };
+            let claims = store.exchange(&request).await.unwrap().claims.into_iter();
+            claims.map(|claim| (claim.id, claim.attempts)).collect::<Vec<_>>()
+        };
+
+        assert_eq!(claim(1, 1, &[]).await, [(ids[0], 1)]);
+        assert_eq!(claim(2, 1, &[1]).await, [(ids[1], 1)]);
+        assert_eq!(claim(3, 2, &[1]).await, [(ids[1], 2)]);
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
-use backends::{__private::outage::Outage, Error, ErrorKind, Result, Retry};
+use backends::{ErrorKind, Result, Retry};
 use tokio::{
     select,
     sync::{Notify, watch},
@@ -14,6 +14,7 @@ use super::{BACKOFF, Desk};
 use crate::{
     jobs::{
         import::Gate,
+        outage::OutageTracker,
         store::{Bells, Exchange, Reply, Subscription},
         time::{YEAR, between},
     },
@@ -63,7 +64,7 @@ impl Claimer {
 
     async fn repeat_exchanges(&self, stop: watch::Receiver<()>, exchanged: &Notify) -> Result<()> {
         let desk = &*self.desk;
-        let (outage, mut backoff) = (Outage::default(), BACKOFF);
+        let mut outage = OutageTracker::new(&desk.queue, "exchange", BACKOFF);
         let mut stop = Some(stop);
 
         loop {
@@ -80,15 +81,18 @@ impl Claimer {
                     if error.retry() == Retry::Ambiguous {
                         desk.note_lost_reply(&request);
                     }
-                    self.report_failure(&outage, &error);
-                    self.with_deadlines(sleep(backoff.pause())).await;
+                    desk.exchanges.refused(desk.queue.origin.elapsed(), &error);
+                    self.with_deadlines(sleep(outage.failed(&error))).await;
                     continue;
                 }
             };
 
             desk.accept(&request, confirmed, sent_at, &mut reply);
-            self.report_success(&outage, &reply);
-            backoff = BACKOFF;
+            desk.exchanges.accepted();
+            outage.succeeded();
+            for id in &reply.died {
+                desk.telemetry.crashed_too_often(*id);
+            }
             exchanged.notify_one();
 
             // A request for no job has also taken the worker off the list of idle ones.
@@ -141,7 +145,9 @@ impl Claimer {
 
             select! {
                 biased;
-                () = until_dropped(stop) => return,
+                // This can see the signal before `shut_down` does. A request for jobs would then be the last one, and the
+                // worker would wait for the end of `drain`.
+                () = until_dropped(stop) => return desk.begin_stop(),
                 () = self.bells.jobs.notified(), if has_free_slot => return,
                 () = desk.news.arrived.notified() => {}
                 Ok(()) = gate.changed() => {}
@@ -172,25 +178,6 @@ impl Claimer {
             // The exchanges report an outage.
             let _ = self.desk.queue.measure().await;
             sleep(GAUGE_INTERVAL).await;
-        }
-    }
-
-    fn report_failure(&self, outage: &Outage, error: &Error) {
-        let queue = &self.desk.queue;
-        self.desk.exchanges.refused(queue.origin.elapsed(), error);
-        if let Some(report) = outage.failed(queue.origin.elapsed(), error) {
-            telemetry::worker_failing(&queue.name, "exchange", error, report);
-        }
-    }
-
-    fn report_success(&self, outage: &Outage, reply: &Reply) {
-        let queue = &self.desk.queue;
-        self.desk.exchanges.accepted();
-        if let Some(report) = outage.succeeded(queue.origin.elapsed()) {
-            telemetry::worker_recovered(&queue.name, "exchange", report);
-        }
-        for id in &reply.died {
-            self.desk.telemetry.crashed_too_often(*id);
         }
     }
 }

@@ -229,8 +229,7 @@ impl Desk {
         let (state, now) = (&*self.state.lock(), Instant::now());
         let mut reports = state.reports.clone();
 
-        // If the network holds up a request beyond the leases, it frees the worker's own jobs, unless it renews them. A
-        // partition mostly catches a poll, so those renew early.
+        // A poll renews early, which saves a request of its own for that.
         let interval = self.renewal_interval() / if reports.is_empty() { 5 } else { 1 };
         let is_renewal_due = state.oldest_lease.is_some_and(|oldest| oldest + interval <= now);
         if self.news.has_output.swap(false, Ordering::AcqRel) || is_renewal_due {
@@ -248,6 +247,7 @@ impl Desk {
             ahead,
             takes_last_chance: !state.holds_last_chance,
             horizon: horizon.unwrap_or(0),
+            held: state.held_tokens(),
             ..self.exchange(reports)
         };
         (request, state.reports.len())
@@ -257,7 +257,7 @@ impl Desk {
     pub(super) fn accept(&self, request: &Exchange, confirmed: usize, sent_at: Instant, reply: &mut Reply) {
         let (state, now) = (&mut *self.state.lock(), Instant::now());
         state.reports.drain(..confirmed);
-        let is_full = reply.claims.len() >= request.free || self.settings.is_in_memory;
+        let is_full = reply.claims.len() >= request.free || self.store.is_in_memory();
         state.is_in_demand = is_full || state.is_in_demand && !state.reports.is_empty();
 
         let renewals = &request.reports[confirmed..];
@@ -498,7 +498,7 @@ impl Drop for Desk {
         // If this fails, the leases end by themselves. They do not in memory, where the call needs no runtime.
         let (store, request) = (Arc::clone(&self.store), self.exchange(reports));
         let send = async move { _ = store.exchange(&request).await };
-        if self.settings.is_in_memory {
+        if self.store.is_in_memory() {
             send.now_or_never();
         } else {
             self.runtime.spawn(send);
@@ -510,6 +510,21 @@ impl State {
     /// Whether half of the jobs are finished. The next ones should be on their way then.
     fn is_running_low(&self) -> bool {
         self.unstarted.len() <= self.reports.len()
+    }
+
+    /// The tokens of the jobs on the desk, except those of overdue jobs, whose leases are meant to end.
+    fn held_tokens(&self) -> Vec<u64> {
+        let running = self.running.keys().map(|(_, token)| *token);
+        let mut tokens: Vec<_> = running
+            .chain(self.unstarted.iter().map(|held| held.token))
+            .collect();
+        tokens.sort_unstable();
+        tokens.dedup();
+
+        for ((_, overdue), _) in self.running.iter().filter(|(_, job)| job.is_overdue) {
+            tokens.retain(|token| token != overdue);
+        }
+        tokens
     }
 
     fn find_oldest_lease(&mut self) {

@@ -5,10 +5,7 @@
 
 use std::{cmp::Reverse, collections::BinaryHeap, iter, sync::Arc, time::Duration};
 
-use backends::{
-    __private::{outage::Outage, quote},
-    Error, ErrorKind, Result,
-};
+use backends::{__private::quote, Error, ErrorKind, Result};
 use serde_json::Value;
 use tokio::{
     select,
@@ -24,11 +21,11 @@ use crate::{
     jobs::{
         Job, Schedule,
         import::Gate,
+        outage::OutageTracker,
         queue::Queue,
         store::{Action, BATCH, NewJob, Offer, Origin, Store},
         time::{DAY, MAX_TIME, YEAR, between, to_micros},
     },
-    telemetry,
 };
 
 /// A pause does not follow the server's clock if that is set, or this machine is suspended.
@@ -105,7 +102,7 @@ impl Repeat {
 impl Scheduler {
     /// Fails only if the backend is closed. Cancel safe.
     pub(super) async fn run(self) -> Result<()> {
-        let (outage, mut backoff) = (Outage::default(), BACKOFF);
+        let mut outage = OutageTracker::new(&self.queue, "repeat", BACKOFF);
         let mut gate = self.gate.clone();
 
         loop {
@@ -118,28 +115,21 @@ impl Scheduler {
             let result = select! {
                 biased;
                 true = async { gate.wait_for(|gate| gate.horizon().is_none()).await.is_ok() } => continue,
-                result = self.offer_runs(&outage) => result,
+                result = self.offer_runs(&mut outage) => result,
             };
             match result {
-                Ok(()) => backoff = BACKOFF,
+                Ok(()) => {}
                 Err(error) if error.kind() == ErrorKind::Closed => return Err(error),
-                Err(error) => {
-                    if let Some(report) = outage.failed(self.queue.origin.elapsed(), &error) {
-                        telemetry::worker_failing(&self.queue.name, "repeat", &error, report);
-                    }
-                    sleep(backoff.pause()).await;
-                }
+                Err(error) => sleep(outage.failed(&error)).await,
             }
         }
     }
 
     /// Declares the schedules, and then offers each run at its time. Returns if the server's clock goes far back.
-    async fn offer_runs(&self, outage: &Outage) -> Result<()> {
+    async fn offer_runs(&self, outage: &mut OutageTracker) -> Result<()> {
         let (mut now, mut upcoming) = self.declare().await?;
-        if let Some(report) = outage.succeeded(self.queue.origin.elapsed()) {
-            telemetry::worker_recovered(&self.queue.name, "repeat", report);
-        }
-        let max_pause = if self.queue.storage == "memory" {
+        outage.succeeded();
+        let max_pause = if self.store.is_in_memory() {
             YEAR
         } else {
             MAX_PAUSE

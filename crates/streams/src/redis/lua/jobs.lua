@@ -474,13 +474,18 @@ end
 function commands.exchange()
     local worker, token, free, ahead = ARGV[3], tonumber(ARGV[4]), tonumber(ARGV[5]), tonumber(ARGV[6])
     local takes_last_chance, lease, max_crashes = ARGV[7] == '1', tonumber(ARGV[8]), tonumber(ARGV[9])
-    local keep, horizon, has_reports = tonumber(ARGV[10]), tonumber(ARGV[11]), #ARGV > 11
+    -- The held tokens follow their number, and the reports follow them.
+    local keep, horizon, last_held = tonumber(ARGV[10]), tonumber(ARGV[11]), 12 + tonumber(ARGV[12])
+    local has_reports, is_held = #ARGV > last_held, {}
+    for at = 13, last_held do
+        is_held[tonumber(ARGV[at])] = true
+    end
     if (has_reports or sizes[DONE] + sizes[CANCELLED] > 0) and refusal_if_full() then
         keep = 0
     end
 
     local renewed, died, lost_tokens = {}, {}, {}
-    for at = 12, #ARGV, 6 do
+    for at = last_held + 1, #ARGV, 6 do
         local id, outcome = ARGV[at], tonumber(ARGV[at + 2])
         local job = get(id)
         if tonumber(id) == 0 then
@@ -510,7 +515,9 @@ function commands.exchange()
         end
     end
     for _, id in ipairs(existing(RUNNING, first(RUNNING, now, BATCH))) do
-        crash(id, jobs[id], max_crashes, died)
+        if not is_held[jobs[id][TOKEN]] then
+            crash(id, jobs[id], max_crashes, died)
+        end
     end
 
     for lane = PENDING, DEFERRED do

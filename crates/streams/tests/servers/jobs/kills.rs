@@ -68,6 +68,7 @@ pub(super) fn trials() -> Trials {
                 leases::a_handler_that_blocks_past_its_time_limit_loses_its_job,
                 leases::a_blocking_handler_that_gives_up_is_not_done,
                 leases::a_poll_that_arrives_after_the_lease_does_not_free_the_workers_own_job,
+                leases::a_report_that_arrives_after_the_lease_does_not_free_the_workers_other_job,
                 leases::the_jobs_of_a_lost_reply_come_back_unused,
                 leases::a_lost_reply_does_not_hold_up_a_shutdown_in_an_outage,
                 leases::a_delayed_job_does_not_wait_for_the_next_poll,

@@ -228,38 +228,14 @@ pub(super) async fn a_poll_that_arrives_after_the_lease_does_not_free_the_worker
     site: &Site,
     server: SocketAddr,
 ) -> Result<(), Failed> {
-    let (proxy, far) = behind_proxy(site, server).await?;
-    let id = site.jobs.push(&Task(0)).await?;
+    check_late_request(site, server, false).await
+}
 
-    let (deliveries, mut delivered) = watch::channel(None);
-    let hang = move |_: Task, delivery: Delivery| {
-        deliveries.send_replace(Some(delivery));
-        pending()
-    };
-    let options = Options::new()
-        .lease(8 * SECOND)
-        .idle_poll_interval(SECOND)
-        .drain(MILLI);
-    let worker = Running::start(far.worker().on_with(options, hang));
-    let delivery = delivered.wait_for(Option::is_some).await?.clone().unwrap();
-
-    // An output follows the requests of the worker's start. The next one is then a poll, because a renewal is due only after 2 s.
-    let status = async || site.jobs.job::<Task>(id).status().await.unwrap().unwrap();
-    delivery.set_output("started")?;
-    until("the output is stored", async || status().await.output.is_some()).await;
-
-    proxy.delay(Direction::ToServer, HOUR);
-    until_time(now() + 9 * SECOND).await;
-    proxy.heal();
-
-    delivery.set_output("survived")?;
-    until("the worker is back", async || {
-        status().await.output == Some("survived".into()) || delivery.is_cancelled()
-    })
-    .await;
-    assert!(!delivery.is_cancelled());
-    assert_eq!(status().await.attempts, 1);
-    worker.stop().await
+pub(super) async fn a_report_that_arrives_after_the_lease_does_not_free_the_workers_other_job(
+    site: &Site,
+    server: SocketAddr,
+) -> Result<(), Failed> {
+    check_late_request(site, server, true).await
 }
 
 pub(super) async fn the_jobs_of_a_lost_reply_come_back_unused(
@@ -387,6 +363,53 @@ async fn check_outage(
 
     assert!(!delivery.is_cancelled());
     assert_eq!((starts.load(Ordering::Relaxed), status().await.attempts), (1, 1));
+    worker.stop().await
+}
+
+/// Checks that a job runs once, although the network holds up a request of its worker until the lease has ended. That is a
+/// poll, or the report of another job, which renews no lease.
+async fn check_late_request(site: &Site, server: SocketAddr, is_report: bool) -> Result<(), Failed> {
+    let (proxy, far) = behind_proxy(site, server).await?;
+    let id = site.jobs.push_all(&[Task(0), Task(1)]).await?[0];
+
+    let (deliveries, mut delivered) = watch::channel(None);
+    let (release, released) = watch::channel(false);
+    let hang = move |Task(number), delivery: Delivery| {
+        if number == 0 {
+            deliveries.send_replace(Some(delivery));
+        }
+        let mut released = released.clone();
+        async move {
+            Ok(released
+                .wait_for(|is_released| *is_released && number == 1)
+                .await
+                .map(drop)?)
+        }
+    };
+    let options = Options::new()
+        .lease(8 * SECOND)
+        .idle_poll_interval(SECOND)
+        .drain(MILLI);
+    let worker = Running::start(far.worker().on_with(options, hang));
+    let delivery = delivered.wait_for(Option::is_some).await?.clone().unwrap();
+
+    // An output follows the requests of the worker's start. The next one comes before a renewal, which is due only after 2 s.
+    let status = async || site.jobs.job::<Task>(id).status().await.unwrap().unwrap();
+    delivery.set_output("started")?;
+    until("the output is stored", async || status().await.output.is_some()).await;
+
+    proxy.delay(Direction::ToServer, HOUR);
+    release.send(is_report)?;
+    until_time(now() + 9 * SECOND).await;
+    proxy.heal();
+
+    delivery.set_output("survived")?;
+    until("the worker is back", async || {
+        status().await.output == Some("survived".into()) || delivery.is_cancelled()
+    })
+    .await;
+    assert!(!delivery.is_cancelled());
+    assert_eq!(status().await.attempts, 1);
     worker.stop().await
 }
 
