@@ -5,7 +5,7 @@ use streams::{ErrorKind, Options, jobs::State};
 use testkit::Failed;
 
 use super::{Calls, one_slot, quick_retries, slow_retries, status_of, tasks, until_state};
-use crate::jobs::{HOUR, MILLI, Running, Runs, SECOND, Site, Task, now, until, until_time};
+use crate::jobs::{HOUR, MILLI, Other, Running, Runs, SECOND, Site, Task, now, until, until_time};
 
 pub(super) async fn any_free_worker_takes_the_next_job(site: Site) -> Result<(), Failed> {
     let mut calls = Calls::new();
@@ -191,7 +191,11 @@ pub(super) async fn idle_workers_start_jobs_in_time(site: Site) -> Result<(), Fa
     let mut runs = Runs::new();
     let mut workers = Vec::new();
     for _ in 0..2 {
-        workers.push(Running::start(runs.worker(&site.other_process().await?)));
+        let slow = async |_: Other<0>, _| {
+            tokio::time::sleep(2 * SECOND).await;
+            Ok(())
+        };
+        workers.push(Running::start(runs.worker(&site.other_process().await?).on(slow)));
     }
     site.jobs.push(&Task(0)).await?;
     runs.next().await;
@@ -213,6 +217,17 @@ pub(super) async fn idle_workers_start_jobs_in_time(site: Site) -> Result<(), Fa
         );
     }
     assert!(lateness.iter().all(|late| *late < SECOND / 2), "{lateness:?}");
+
+    // Slow jobs of another kind all start at once, because a second round would take too long.
+    let start = now();
+    try_join_all((0..12).map(|_| site.jobs.push(&Other::<0>(String::new())).into_future())).await?;
+    until("the slow jobs are done", async || {
+        let counts = site.jobs.counts::<Other<0>>().await.unwrap();
+        counts.waiting + counts.running == 0
+    })
+    .await;
+    let elapsed = now().duration_since(start)?;
+    assert!(elapsed < 4 * SECOND, "{elapsed:?}");
 
     try_join_all(workers.into_iter().map(Running::stop)).await?;
     Ok(())

@@ -114,6 +114,12 @@ pub(super) async fn an_idle_worker_makes_few_requests(program: &str) -> Result<(
     until_time(start + 20 * SECOND).await;
     let rate = f64::from(statements() - before) / now().duration_since(start)?.as_secs_f64();
     assert!(rate > 0.0 && rate <= 10.0, "{rate} statements a second");
+
+    let connections = number(
+        &server,
+        "SELECT numbackends FROM pg_stat_database WHERE datname = 'shop'",
+    );
+    assert!((1..=16).contains(&connections), "{connections} connections");
     worker.stop().await
 }
 
