@@ -411,6 +411,42 @@ async fn the_class_decides_in_every_wrapper_and_is_no_part_of_the_reason() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_denial_by_a_rate_limit_is_tried_again_soon_and_at_least_every_quarter_of_an_hour() {
+    const MONTH: Duration = Duration::from_hours(30 * 24);
+
+    for (class, expected) in [
+        (
+            RetryClass::Limited(MONTH),
+            &[1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 900, 900][..],
+        ),
+        (RetryClass::Limited(Duration::from_secs(3)), &[1, 2, 3, 3]),
+        (RetryClass::Postponed(Duration::from_hours(1)), &[3_600, 3_600]),
+    ] {
+        let orders = Memory::new("orders");
+        orders.append_one(order("a")).await.unwrap();
+        let options = Options::new().retry(Backoff::ONCE);
+        let consumer = Consumer::join(&orders, "g", options).await.unwrap();
+
+        let calls = Mutex::new(Vec::new());
+        let handle = async |_| {
+            calls.lock().push(Instant::now());
+            match calls.lock().len() > expected.len() {
+                true => Ok(()),
+                false => Err(Error::transient("no tokens").with_class(class).into()),
+            }
+        };
+        consumer.process_until(pass(7_300), handle).await.unwrap();
+
+        let calls = calls.into_inner();
+        let pauses = calls
+            .array_windows()
+            .map(|[call, next]| (*next - *call).as_secs());
+        assert_eq!(pauses.collect::<Vec<_>>(), expected, "{class:?}");
+        assert_eq!((consumer.stats().acked, consumer.stats().failed), (1, 0));
+    }
+}
+
 /// Some endpoints are down, and their calls take longer than their pauses. So a retry is due at any time.
 #[tokio::test(start_paused = true)]
 async fn retries_and_new_records_take_turns() {

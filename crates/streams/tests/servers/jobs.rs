@@ -39,6 +39,7 @@ pub(crate) fn trials() -> Trials {
     let on_kafka = tests![|test, url| block_on_cores(test(url))?;
         kafka::plain_and_ordered_jobs_work,
         kafka::the_options_of_a_consumer_work,
+        kafka::a_job_that_a_quota_denies_is_tried_again_soon,
         kafka::what_needs_a_row_is_unsupported,
     ];
     let on_disk =

@@ -232,7 +232,7 @@ impl Runner {
             Ending::Failed(error) => (error.class(), shorten(&error.to_string()).to_owned()),
         };
 
-        if let Some(delay) = class.retry_after() {
+        if let Some(delay) = class.pause(claim.postponements) {
             // Without any delay, a handler that always postpones would keep a CPU busy.
             return (Outcome::Postponed, delay.max(Duration::from_millis(1)), reason);
         }

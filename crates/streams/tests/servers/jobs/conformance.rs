@@ -42,6 +42,7 @@ pub(super) fn trials() -> Trials {
         status::the_status_follows_a_job_until_it_is_done,
         status::a_dead_job_keeps_its_error_and_its_payload,
         status::a_postponed_job_uses_no_attempt,
+        status::a_job_that_a_quota_denies_waits_briefly_at_first_and_never_long,
         status::an_id_belongs_to_one_kind,
         status::unfinished_jobs_are_listed_in_their_order_and_counted,
         status::ended_jobs_are_listed_with_the_latest_first,

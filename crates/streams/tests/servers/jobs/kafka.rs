@@ -3,12 +3,12 @@
 use std::future::pending;
 
 use streams::{
-    DeadLetters, ErrorKind, HandlerError, Options,
+    Backoff, DeadLetters, Delivery, Error, ErrorKind, HandlerError, Options, RetryClass,
     jobs::{Schedule, State},
 };
 use testkit::Failed;
 
-use super::{Running, Runs, SECOND, Site, Task, now, until};
+use super::{HOUR, Running, Runs, SECOND, Site, Task, now, until};
 
 pub(super) async fn plain_and_ordered_jobs_work(url: &str) -> Result<(), Failed> {
     let site = Site::open(url).await?;
@@ -53,6 +53,23 @@ pub(super) async fn the_options_of_a_consumer_work(url: &str) -> Result<(), Fail
         letters.list(2, |_| true).await.unwrap().len() == 1
     })
     .await;
+    worker.stop().await
+}
+
+pub(super) async fn a_job_that_a_quota_denies_is_tried_again_soon(url: &str) -> Result<(), Failed> {
+    let site = Site::open(url).await?;
+    site.jobs.push(&Task(7)).await?;
+
+    let deny_once = async |_: Task, delivery: Delivery| match delivery.postponements() {
+        0 => Err(Error::transient("the quota is used up")
+            .with_class(RetryClass::Limited(720 * HOUR))
+            .into()),
+        _ => Ok(()),
+    };
+    let options = Options::new().retry(Backoff::ONCE);
+    let worker = Running::start(site.jobs.worker().on_with(options, deny_once));
+
+    site.until_counts_are([0, 0, 0]).await;
     worker.stop().await
 }
 

@@ -2,13 +2,13 @@
 
 use serde_json::json;
 use streams::{
-    HandlerError, Options,
+    Error, HandlerError, Options, RetryClass,
     jobs::{JobId, State},
 };
 use testkit::Failed;
 
 use super::{Calls, quick_retries, slow_retries, status_of, tasks, until_state};
-use crate::jobs::{DEADLINE, HOUR, Other, Site, Task, now, until};
+use crate::jobs::{DEADLINE, HOUR, Other, SECOND, Site, Task, now, until};
 
 pub(super) async fn the_status_follows_a_job_until_it_is_done(site: Site) -> Result<(), Failed> {
     let push = site.jobs.push(&Task(7)).priority(2).fair_by("acme");
@@ -130,6 +130,41 @@ pub(super) async fn a_postponed_job_uses_no_attempt(site: Site) -> Result<(), Fa
         assert_eq!((status.state, status.attempts), (State::Waiting, 0));
         assert!(status.due_at >= status.pushed_at + HOUR);
         assert!(site.jobs.job::<Task>(id).retry().await?);
+    }
+    Ok(())
+}
+
+pub(super) async fn a_job_that_a_quota_denies_waits_briefly_at_first_and_never_long(
+    site: Site,
+) -> Result<(), Failed> {
+    let id = site.jobs.push(&Task(1)).await?;
+    let mut calls = Calls::new();
+    let denial = || Error::transient("the quota is used up").with_class(RetryClass::Limited(720 * HOUR));
+
+    // A refund or a larger plan would let this second call succeed.
+    let worker = calls.start_worker(&site.jobs, quick_retries(1));
+    calls.next().await.end_with(denial().into());
+    calls.next().await.end_with(denial().into());
+    worker.stop().await?;
+    site.jobs.job::<Task>(id).retry().await?;
+
+    // The pauses go on growing in other workers.
+    for seconds in [4, 8, 16, 32, 64, 128, 256, 512, 900, 900] {
+        let worker = calls.start_worker(&site.other_process().await?, quick_retries(1).drain(HOUR));
+        let call = calls.next().await;
+        assert_eq!(call.delivery.attempt(), 1);
+
+        let denied_at = status_of(&site, id).await.started_at.unwrap();
+        call.end_with(denial().into());
+        worker.stop().await?;
+
+        let pause = status_of(&site, id).await.due_at.duration_since(denied_at)?;
+        let expected = seconds * SECOND;
+        assert!(
+            (expected..expected + DEADLINE).contains(&pause),
+            "{pause:?} instead of {seconds} s"
+        );
+        site.jobs.job::<Task>(id).retry().await?;
     }
     Ok(())
 }
