@@ -12,9 +12,9 @@ use crate::DiskStream;
 use crate::KafkaStream;
 #[cfg(feature = "postgres")]
 use crate::PostgresStream;
-#[cfg(feature = "redis")]
-use crate::RedisStream;
 use crate::{DynStream, Memory, memory};
+#[cfg(feature = "redis")]
+use crate::{RedisStream, redis::PARTITIONS};
 
 #[cfg(feature = "redis")]
 mod redis;
@@ -143,7 +143,7 @@ pub(crate) async fn open_stored(storage: &Storage, name: &str) -> Result<Option<
             let Some(partitions) = RedisStream::stored_partitions(redis, name).await? else {
                 return Ok(None);
             };
-            let stream = RedisStream::open_with_partitions(redis.clone(), name, partitions).await?;
+            let stream = RedisStream::open_unchecked(redis.clone().into(), name, partitions).await?;
             Ok(Some(Opened::Redis(stream)))
         }
         #[cfg(feature = "kafka")]
@@ -182,7 +182,7 @@ pub(crate) async fn choose_and_open(backend: &Backend, name: &str) -> Result<Ope
         Storage::Redis(redis) => {
             let name = name.portable();
             check_separate(redis, &name).await?;
-            Opened::Redis(RedisStream::open(redis.clone(), &name).await?)
+            Opened::Redis(RedisStream::open_unchecked(redis.clone().into(), &name, PARTITIONS).await?)
         }
         #[cfg(feature = "kafka")]
         Storage::Kafka(kafka) => {

@@ -68,12 +68,7 @@ impl SharedInboxStore {
                 ),
                 #[cfg(feature = "redis")]
                 Storage::Redis(redis) => {
-                    super::RedisInbox::check_server(redis).await?;
-                    Store::Redis(super::RedisInbox::new(
-                        redis.clone(),
-                        &name.portable(),
-                        retention,
-                    )?)
+                    Store::Redis(super::RedisInbox::open(redis.clone(), &name.portable(), retention).await?)
                 }
                 #[cfg(feature = "postgres")]
                 Storage::Postgres(postgres) => {

@@ -21,8 +21,7 @@ use crate::dead::check_name;
 /// A Redis or Valkey store for an [`Inbox`](super::Inbox), shared between processes. It keeps the id of each
 /// handled message for a retention period. Clones refer to the same store.
 ///
-/// Set `maxmemory-policy noeviction`, because a message is handled again if the server evicts its id. The same
-/// happens if the id is lost in a failover.
+/// A message is handled again if its id is lost in a failover.
 #[derive(Clone, Debug)]
 pub struct RedisInbox(Arc<Inner>);
 
@@ -38,20 +37,18 @@ struct Inner {
 }
 
 impl RedisInbox {
-    /// Fails if the server may evict the ids, which have a time to live.
-    pub(super) async fn check_server(redis: &Redis) -> Result<()> {
-        check_expiring_keys(redis, "inboxes").await
-    }
-
-    /// Creates the store for the inbox with this name.
+    /// Opens the store for the inbox with this name. Cancel safe.
     ///
     /// # Errors
     ///
     /// [`Invalid`](backends::ErrorKind::Invalid) if the name has characters other than letters, digits, dots,
-    /// dashes, colons and underscores. [`Config`](backends::ErrorKind::Config) if `retention` is zero.
-    pub fn new(redis: Redis, name: &str, retention: Duration) -> Result<Self> {
+    /// dashes, colons and underscores. [`Config`](backends::ErrorKind::Config) if `retention` is zero, or the
+    /// server's settings [lose acknowledged writes](crate::Backend::choose). That includes the `volatile-*` policies,
+    /// because the ids have a time to live.
+    pub async fn open(redis: Redis, name: &str, retention: Duration) -> Result<Self> {
         check_name(redis.backend(), "inbox", name)?;
         let retention = check_retention(redis.backend(), retention)?;
+        check_expiring_keys(&redis, "inboxes").await?;
 
         Ok(Self(Arc::new(Inner {
             redis,

@@ -20,8 +20,7 @@ use backends::{
     Error, ErrorKind, Redis, Result, Retry,
 };
 
-/// The number of partitions of a stream that `streams::open` creates.
-const PARTITIONS: u32 = 16;
+use crate::redis::PARTITIONS;
 
 /// Checks that the stream `name` exists, or can be created without taking a key of another stream.
 ///

@@ -84,7 +84,13 @@ impl RedisJobs {
     }
 
     async fn open_stream(&self) -> Result<&RedisStream> {
-        let open = || Box::pin(RedisStream::open(Arc::clone(&self.redis), &self.name));
+        let open = || {
+            Box::pin(RedisStream::open_unchecked(
+                Arc::clone(&self.redis),
+                &self.name,
+                PARTITIONS,
+            ))
+        };
         self.stream.get_or_try_init(open).await
     }
 }

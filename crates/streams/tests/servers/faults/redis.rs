@@ -348,7 +348,7 @@ async fn restored(program: String) -> Result<(), Failed> {
         .arg("--appendonly")
         .arg("no")
         .start()?;
-    let stream = open(&server.url(), TIMEOUT).await?;
+    let stream = open(&format!("{}?durable=false", server.url()), TIMEOUT).await?;
     let consumer = Consumer::join(&stream, "billing", Options::new().lease(Duration::from_secs(2))).await?;
 
     append(&stream, ["paid".to_owned()]).await?;

@@ -123,5 +123,5 @@ async fn a_claim_of_an_earlier_release_keeps_its_lease(program: &str) {
 
 async fn open(url: &str) -> Inbox<RedisInbox> {
     let redis = Redis::connect(&Config::parse(url).unwrap()).await.unwrap();
-    Inbox::new(RedisInbox::new(redis, "billing", RETENTION).unwrap())
+    Inbox::new(RedisInbox::open(redis, "billing", RETENTION).await.unwrap())
 }
