@@ -8,3 +8,4 @@ pub(crate) mod pace;
 pub(crate) mod progress;
 pub(crate) mod reclaim;
 pub(crate) mod replay;
+pub(crate) mod retention;

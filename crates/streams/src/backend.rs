@@ -22,7 +22,7 @@
 
 #[doc(inline)]
 pub use crate::{
-    algorithm::{assignor::Assignor, attempts::Attempts},
+    algorithm::{assignor::Assignor, attempts::Attempts, retention::Expiring},
     dead::{DeadLetterOpener, dead_letter_name},
     health::Watchlist,
     member::{Assignment, Entry, FetchRequest, FetchResponse, Member, Reread, RereadRecord},

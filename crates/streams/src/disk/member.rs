@@ -20,7 +20,8 @@ use super::{BACKEND, Inner, from_sql_int, to_sql_int};
 use crate::{
     EntryId, Record,
     backend::{
-        Assignment, Attempts, BoxFuture, Entry, FetchRequest, FetchResponse, Member, Reread, Watchlist,
+        Assignment, Attempts, BoxFuture, Entry, Expiring, FetchRequest, FetchResponse, Member, Reread,
+        Watchlist,
     },
     groups::removed,
     record::headers,
@@ -274,6 +275,10 @@ impl Member for DiskMember {
 
     fn has_unstored_attempts(&self) -> bool {
         false
+    }
+
+    fn expiring(&mut self) -> Option<Expiring> {
+        None
     }
 
     fn rereader(&self) -> &dyn Reread {

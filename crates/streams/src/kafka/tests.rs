@@ -42,6 +42,7 @@ fn stream(brokers: &str, session: Duration) -> Inner {
         telemetry: StreamTelemetry::new(BACKEND, "orders"),
         rotation: AtomicU64::new(0),
         faults: Mutex::default(),
+        retention: None,
         watchlist: Watchlist::default(),
         is_closed: AtomicBool::new(false),
     }

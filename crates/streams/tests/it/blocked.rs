@@ -321,6 +321,10 @@ impl Member for Counted<SharedMember> {
         self.inner.get_mut().leave()
     }
 
+    fn expiring(&mut self) -> Option<streams::backend::Expiring> {
+        None
+    }
+
     fn rereader(&self) -> &dyn Reread {
         self
     }

@@ -144,6 +144,11 @@ macro_rules! forward {
             self.$($inner)+.has_unstored_attempts()
         }
     };
+    (@expiring [$($inner:tt)+]) => {
+        fn expiring(&mut self) -> Option<streams::backend::Expiring> {
+            self.$($inner)+.expiring()
+        }
+    };
     (@rereader [$($inner:tt)+]) => {
         fn rereader(&self) -> &dyn streams::backend::Reread {
             self.$($inner)+.rereader()

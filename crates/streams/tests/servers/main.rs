@@ -14,6 +14,8 @@ mod claims;
 mod commits;
 #[cfg(all(feature = "tokio-postgres-0_7", feature = "sqlx-0_9"))]
 mod drivers;
+#[cfg(all(feature = "jobs", feature = "redis"))]
+mod durability;
 #[cfg(feature = "redis")]
 mod eviction;
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
@@ -57,6 +59,8 @@ mod peek;
 mod pending;
 #[cfg(feature = "tokio-postgres-0_7")]
 mod postgres;
+#[cfg(feature = "kafka")]
+mod retention;
 #[cfg(all(feature = "tokio-postgres-0_7", feature = "sqlx-0_9"))]
 mod sqlx;
 
@@ -91,6 +95,8 @@ fn main() -> ExitCode {
     trials.add("commits", commits::trials());
     #[cfg(all(feature = "tokio-postgres-0_7", feature = "sqlx-0_9"))]
     trials.add("drivers", drivers::trials());
+    #[cfg(all(feature = "jobs", feature = "redis"))]
+    trials.add("durability", durability::trials());
     #[cfg(feature = "redis")]
     trials.add("eviction", eviction::trials());
     #[cfg(all(feature = "disk", feature = "kafka", feature = "postgres", feature = "redis"))]
@@ -132,6 +138,8 @@ fn main() -> ExitCode {
     trials.add("postgres", postgres::trials());
     #[cfg(all(feature = "disk", feature = "redis"))]
     trials.add("open", open::trials());
+    #[cfg(feature = "kafka")]
+    trials.add("retention", retention::trials());
     #[cfg(all(feature = "tokio-postgres-0_7", feature = "sqlx-0_9"))]
     trials.add("sqlx", sqlx::trials());
     trials.main()

@@ -158,7 +158,7 @@ impl Stream for Remote {
 impl Member for RemoteMember {
     forward! {
         [inner] wait, save_attempts, attempts, set_ack_timeout, set_idle_poll_interval, now,
-        take_cleanup_error, fetch_error, has_unstored_attempts, rereader, watchlist,
+        take_cleanup_error, fetch_error, has_unstored_attempts, expiring, rereader, watchlist,
     }
 
     fn heartbeat<'a>(&'a mut self, given_up: &'a [u32]) -> BoxFuture<'a, Result<Assignment>> {
