@@ -9,7 +9,7 @@ use tokio_postgres::{
 };
 
 use crate::{
-    Error, ErrorKind, Postgres, Result,
+    Error, ErrorKind, Postgres, Result, Retry,
     postgres::{self, BACKEND, Value, column_error},
     transaction::{Row, Statement, Transaction},
 };
@@ -29,24 +29,67 @@ pub trait Session: Send {
     ) -> impl Future<Output = Result<Vec<Self::Row>>> + Send;
 }
 
-/// Runs `select`, a `SELECT` without other clauses, if `tx` can still commit what a pattern has written in it, and fails
-/// otherwise. A pattern calls this after a user's effect, because the drivers return `Ok` for a `COMMIT` that rolls back.
-pub async fn select_if_open(
-    tx: &mut impl Session,
-    postgres: &Postgres,
+/// The transaction in which a pattern has marked a user's effect as applied, before it runs that effect.
+///
+/// The effect can abort or end that transaction, and even begin another, as `COMMIT AND CHAIN` does. The drivers return `Ok`
+/// for a `COMMIT` that rolls back, so the pattern has to find out afterwards what has become of its mark.
+#[derive(Debug)]
+pub struct MarkingTx<'a> {
+    postgres: &'a Postgres,
     op: &'static str,
-    select: &str,
-    values: &[Value<'_>],
-) -> Result<()> {
-    // An aborted transaction rejects every statement. After the end of one, the statement runs in another, which has no id
-    // because it has not written. `verify_tx` sets a savepoint instead, and one for each effect would slow the server down.
-    let sql = format!("{select} WHERE pg_current_xact_id_if_assigned() IS NOT NULL");
-    if tx.query(postgres, op, &sql, values).await?.is_empty() {
-        let text =
-            "no transaction is open after the effect: begin one before the call, and end it after the call";
-        return Err(Error::new(ErrorKind::Unavailable, BACKEND, op, text).with_retry(crate::Retry::Ambiguous));
+    id: String,
+}
+
+impl<'a> MarkingTx<'a> {
+    /// Reads the column `pg_current_xact_id()::text` of the statement that has written the mark.
+    pub fn read(postgres: &'a Postgres, op: &'static str, row: &impl Columns, index: usize) -> Result<Self> {
+        let id = column(op, row, index)?;
+        Ok(Self { postgres, op, id })
     }
-    Ok(())
+
+    /// Runs `select`, a `SELECT` without other clauses, if `tx` is still this transaction, and returns whether it is. Fails
+    /// if the effect has aborted or rolled back the transaction, so `false` means that it has committed the mark.
+    pub async fn select_if_current(
+        &self,
+        tx: &mut impl Session,
+        select: &str,
+        values: &[Value<'_>],
+    ) -> Result<bool> {
+        let id: Value<'_> = (&self.id, Type::TEXT);
+        let sql = format!(
+            "{select} WHERE pg_current_xact_id_if_assigned()::text = ${}",
+            values.len() + 1
+        );
+        let rows = tx
+            .query(self.postgres, self.op, &sql, &[values, &[id.clone()]].concat())
+            .await?;
+        if !rows.is_empty() {
+            return Ok(true);
+        }
+
+        // What the effect has written since a rollback must not be committed, or a retry would repeat it.
+        let sql = "SELECT WHERE pg_xact_status($1::text::xid8) = 'committed'";
+        if tx.query(self.postgres, self.op, sql, &[id]).await?.is_empty() {
+            return Err(self.ended(
+                "the effect has rolled back its transaction: return an error from the effect instead",
+            ));
+        }
+        Ok(false)
+    }
+
+    /// Fails if no transaction is open. It recognizes one only after a write. `verify_tx` sets a savepoint instead, and one
+    /// for each effect would slow the server down.
+    pub async fn check_open(&self, tx: &mut impl Session) -> Result<()> {
+        let sql = "SELECT WHERE pg_current_xact_id_if_assigned() IS NOT NULL";
+        if tx.query(self.postgres, self.op, sql, &[]).await?.is_empty() {
+            return Err(self.ended("no transaction is open after the effect: begin one before the call, and end it after the call"));
+        }
+        Ok(())
+    }
+
+    fn ended(&self, text: &'static str) -> Error {
+        Error::new(ErrorKind::Unavailable, BACKEND, self.op, text).with_retry(Retry::Ambiguous)
+    }
 }
 
 /// A client of `tokio-postgres`.

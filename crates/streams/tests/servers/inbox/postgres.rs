@@ -17,6 +17,7 @@ pub(super) fn trials() -> Trials {
     let shared = tests![|test, url| block_on(test(url));
         a_message_is_handled_if_and_only_if_its_transaction_commits,
         an_effect_fails_if_its_transaction_cannot_commit,
+        an_effect_that_commits_and_goes_on_counts_as_handled,
         transactions_at_once_handle_a_message_once,
         a_transaction_respects_a_claim,
         a_claim_ends_although_the_clock_was_set_back,
@@ -64,7 +65,12 @@ async fn an_effect_fails_if_its_transaction_cannot_commit(url: &str) {
     let (postgres, inbox) = open(url, &unique("inbox")).await;
     let mut connection = postgres.connection().await.unwrap();
 
-    for sql in ["SELECT 1 / 0", "ROLLBACK"] {
+    // The last effect writes in a new transaction, which lacks the mark.
+    for sql in [
+        "SELECT 1 / 0",
+        "ROLLBACK",
+        "ROLLBACK AND CHAIN; SELECT pg_current_xact_id()",
+    ] {
         let tx = connection.transaction().await.unwrap();
         let careless = async { Ok(tx.batch_execute(sql).await.is_ok()) };
         let error = inbox.once_in(&tx, ID, careless).await.unwrap_err();
@@ -72,6 +78,22 @@ async fn an_effect_fails_if_its_transaction_cannot_commit(url: &str) {
         tx.rollback().await.unwrap();
     }
     assert!(commit(&postgres, &inbox).await.unwrap());
+}
+
+async fn an_effect_that_commits_and_goes_on_counts_as_handled(url: &str) {
+    let (postgres, inbox) = open(url, &unique("inbox")).await;
+    let mut connection = postgres.connection().await.unwrap();
+
+    let tx = connection.transaction().await.unwrap();
+    let effect = async {
+        Ok(tx
+            .batch_execute("COMMIT AND CHAIN; SELECT pg_current_xact_id()")
+            .await?)
+    };
+    assert_eq!(inbox.once_in(&tx, ID, effect).await.unwrap(), Some(()));
+    tx.commit().await.unwrap();
+
+    assert!(!commit(&postgres, &inbox).await.unwrap());
 }
 
 async fn transactions_at_once_handle_a_message_once(url: &str) {
