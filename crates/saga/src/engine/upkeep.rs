@@ -46,12 +46,15 @@ const FORGET_BATCH: usize = 1_000;
 /// The number of parked sagas that a round lists.
 const PARKED_PER_ROUND: usize = 1_000;
 
-/// What decides whether the background task runs a round.
+/// What decides whether a round runs, and what it does.
 #[derive(Debug, Default)]
 pub(super) struct Upkeep {
     has_task: AtomicBool,
     /// The number of calls of `watch` in progress.
     watches: AtomicUsize,
+    /// Unset for an engine that only reads, which must not apply the default retention to a log in memory whose writers
+    /// keep their sagas for longer.
+    may_remove: AtomicBool,
 }
 
 /// Stops the background task when it is dropped. Only the clones of an [`Engine`] hold it, not its sagas.
@@ -87,6 +90,7 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
         async move {
             let engine = self.in_use();
             let _watching = WatchGuard::new(&engine.upkeep);
+            engine.upkeep.allow_removal();
             engine.vitals.next_sweep.set(engine.now());
 
             let mut rounds = Rounds::default();
@@ -111,6 +115,17 @@ impl<T: Value, S: Send + Sync + 'static, L: SagaLog> Engine<T, S, L> {
             task.start(&self.inner);
         }
         &self.inner
+    }
+}
+
+impl Upkeep {
+    /// Lets rounds remove the sagas whose retention has passed.
+    #[inline]
+    pub(super) fn allow_removal(&self) {
+        // Every new saga calls this. An unconditional write would move the cache line between threads.
+        if !self.may_remove.load(Ordering::Relaxed) {
+            self.may_remove.store(true, Ordering::Relaxed);
+        }
     }
 }
 
@@ -148,7 +163,8 @@ impl Rounds {
         loop {
             self.recover(engine, scope).await;
 
-            let has_more = forget_old_sagas(engine).await;
+            let may_remove = engine.upkeep.may_remove.load(Ordering::Relaxed);
+            let has_more = may_remove && forget_old_sagas(engine).await;
             if !has_more || engine.running.is_closed() {
                 return;
             }

@@ -264,6 +264,23 @@ async fn a_log_in_memory_loses_old_sagas_after_a_week_unless_a_retention_is_long
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_engine_that_only_reads_a_log_in_memory_removes_nothing_without_a_retention() {
+    let site = Site::new();
+    let writer = site.builder("ship").retention(365 * DAY).build().unwrap();
+    assert!(writer.execute("old", 1).await.unwrap().is_completed());
+    site.clock.advance(8 * DAY);
+
+    let reader = site.builder("ship").build().unwrap();
+    assert!(!reader.start("old", 1).await.unwrap());
+    sleep(MINUTE).await;
+    assert!(reader.status("old").await.unwrap().is_some());
+
+    let _cleaner = site.builder("ship").retention(DAY).build().unwrap();
+    sleep(MINUTE).await;
+    assert!(reader.status("old").await.unwrap().is_none());
+}
+
 /// Whether a saga that ended eight days ago is removed. The result must be the same in the background and in `watch`.
 /// A saga of six days has to stay, unless the retention is shorter.
 async fn removes_old_saga<L: SagaLog + Clone>(new_log: fn() -> L, retention: Option<Duration>) -> bool {
