@@ -11,8 +11,9 @@ use tokio::sync::oneshot;
 
 use crate::{AppendError, Appended, NewEvents, StreamId};
 
-/// The maximum number of appends that wait for one shard.
-const MAX_WAITING: usize = 16_384;
+/// The maximum number of appends that wait for the shards of a store. Each shard has an equal part, but at least the minimum.
+const MAX_WAITING: usize = 262_144;
+const MIN_PER_SHARD: usize = 16_384;
 
 pub(crate) type Response = Result<Appended, AppendError>;
 
@@ -50,16 +51,18 @@ impl PendingAppend {
     }
 }
 
-/// Adds an append to the queue of a shard, or fails it if that is full. Returns a worker if no task executes the
+/// Adds an append to the queue of one of `shards`, or fails it if that is full. Returns a worker if no task executes the
 /// appends, which the caller then has to start.
 pub(crate) fn push(
     backend: &'static str,
     shard: u32,
+    shards: usize,
     queue: &AppendQueue,
     append: PendingAppend,
 ) -> Option<AppendWorker> {
-    queue.try_push(append, MAX_WAITING).unwrap_or_else(|append| {
-        let text = format!("the queue is full: {MAX_WAITING} appends are pending for shard {shard}");
+    let capacity = (MAX_WAITING / shards).max(MIN_PER_SHARD);
+    queue.try_push(append, capacity).unwrap_or_else(|append| {
+        let text = format!("the queue is full: {capacity} appends are pending for shard {shard}");
         let error = Error::new(ErrorKind::Overloaded, backend, "append", text);
         let _ = append.response.send(Err(error.into()));
         None

@@ -97,7 +97,7 @@ pub(super) fn submit(inner: &Arc<Inner>, append: PendingAppend) -> Result<()> {
 
 fn submit_to_shard(inner: &Arc<Inner>, shard: u32, append: PendingAppend) {
     let queue = &inner.queues.shards[shard as usize].queue;
-    if let Some(worker) = append_queue::push(BACKEND, shard, queue, append) {
+    if let Some(worker) = append_queue::push(BACKEND, shard, inner.queues.shards.len(), queue, append) {
         tokio::spawn(run_appends(Arc::clone(inner), shard, worker));
     }
 }
@@ -159,10 +159,15 @@ async fn send_to_free_shards(inner: &Inner, jobs: &[ShardAppend]) -> Result<Vec<
 
 /// Executes the appends in the queue of a shard until none are left.
 async fn run_appends(inner: Arc<Inner>, shard: u32, mut worker: AppendWorker) {
-    while let Some(jobs) = worker.next_batch(batch_size) {
-        // Further batches would each wait as long again, so the wait would grow with the queue.
+    let mut left_behind = 0;
+    while let Some(jobs) = worker.next_batch(|waiting| {
+        let size = batch_size(waiting);
+        left_behind = waiting.len() - size;
+        size
+    }) {
+        // The appends that were left behind have waited as long. In further batches, their wait would grow with the queue.
         if let Err(error) = serve(&inner, shard, jobs).await {
-            let Some(waiting) = worker.next_batch(VecDeque::len) else {
+            let Some(waiting) = worker.next_batch(|_| left_behind) else {
                 return;
             };
             fail(waiting, &error);

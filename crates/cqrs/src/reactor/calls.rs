@@ -18,7 +18,7 @@ use backends::{
 };
 use futures_util::future::poll_immediate;
 use tokio::{
-    sync::{Notify, SemaphorePermit, oneshot},
+    sync::{MutexGuard, Notify, SemaphorePermit, oneshot},
     task::coop::consume_budget,
     time::{Instant, timeout},
 };
@@ -31,8 +31,8 @@ use super::{
     term::{BACKOFF, Phase, State, Term},
 };
 use crate::{
-    Position, Recorded, batch::OwnedEvent, follower::AbortOnDrop, progress::ParkedUntil, stamp::marked_stamp,
-    telemetry,
+    Parked, Position, Recorded, batch::OwnedEvent, follower::AbortOnDrop, progress::ParkedUntil,
+    stamp::marked_stamp, telemetry,
 };
 
 /// Without any delay, a handler that never succeeds would keep a CPU busy.
@@ -54,7 +54,7 @@ pub(super) struct Retry {
 }
 
 /// What a call holds while it runs: a permit if `max_calls` is set, and an admission if owners have crashed.
-type Turn<'a> = (Option<SemaphorePermit<'a>>, Option<Admission<'a>>);
+type Turn<'t, 'e> = (Option<SemaphorePermit<'t>>, Option<Admission<'e>>);
 
 /// An event, and the results of the earlier calls for it.
 #[derive(Clone, Copy, Default)]
@@ -108,15 +108,22 @@ impl Term {
         let Some(crashes) = &self.crashes else { return };
 
         self.update(|state| {
-            for (stream, position) in crashes.prime_suspects() {
-                let progress = &mut state.schedule.stored.progress;
-                if progress.is_blocked_at(&stream, position) {
-                    let postponements = progress.parked()[&stream].postponements();
-                    progress.record_retry(&stream, position, WAS_INTERRUPTED, Duration::ZERO, postponements);
-                    self.ensure_retry(state, &stream, None);
+            for (position, stream) in crashes.prime_suspects() {
+                if state.schedule.stored.progress.is_blocked_at(&stream, position) {
+                    self.retry_suspect(state, &stream, position);
                 }
             }
         });
+    }
+
+    /// Makes the next call for a suspect a retry, so that it holds no slot while it waits for other suspects.
+    fn retry_suspect(self: &Arc<Self>, state: &mut State, stream: &Arc<str>, position: Position) {
+        let progress = &mut state.schedule.stored.progress;
+        let postponements = progress.parked().get(stream).map_or(0, Parked::postponements);
+        progress.record_retry(stream, position, WAS_INTERRUPTED, Duration::ZERO, postponements);
+
+        state.schedule.mark(Change::Result);
+        self.ensure_retry(state, stream, None);
     }
 
     /// Lets `stream` continue after the event at `position`. Returns `None` if it does not wait there, and
@@ -168,6 +175,16 @@ impl Term {
         self.changed.until(|| is_valid().then_some(())).await;
 
         loop {
+            if let Some(crashes) = &self.crashes
+                && crashes.is_suspect(event.stream(), event.position)
+            {
+                return self.update(|state| {
+                    if state.schedule.remove(&event) {
+                        self.retry_suspect(state, &event.stream().into(), event.position);
+                    }
+                });
+            }
+
             let attempt = Attempt {
                 position: event.position,
                 ..Attempt::default()
@@ -196,8 +213,8 @@ impl Term {
 
     /// Waits until `max_calls` and the precautions against crashes allow the first call for `event`. Its slot does not
     /// time out meanwhile.
-    async fn wait_for_turn(self: &Arc<Self>, event: &OwnedEvent) -> Turn<'_> {
-        if let Some(turn) = self.try_take_turn(event.position) {
+    async fn wait_for_turn<'t: 'e, 'e>(self: &'t Arc<Self>, event: &'e OwnedEvent) -> Turn<'t, 'e> {
+        if let Some(turn) = self.try_take_turn(event) {
             return turn;
         }
 
@@ -217,13 +234,13 @@ impl Term {
         (permit, admission)
     }
 
-    fn try_take_turn(&self, position: Position) -> Option<Turn<'_>> {
+    fn try_take_turn<'t: 'e, 'e>(&'t self, event: &'e OwnedEvent) -> Option<Turn<'t, 'e>> {
         let permit = match &self.context.calls {
             Some(calls) => Some(calls.try_acquire().ok()?),
             None => None,
         };
         let admission = match &self.crashes {
-            Some(crashes) => Some(crashes.try_admit(position)?),
+            Some(crashes) => Some(crashes.try_admit(event.stream(), event.position)?),
             None => None,
         };
         Some((permit, admission))
@@ -233,15 +250,21 @@ impl Term {
         self.context.calls.as_ref()?.acquire().await.ok()
     }
 
-    async fn admit(&self, stream: &str, position: Position) -> Option<Admission<'_>> {
-        let crashes = self.crashes.as_ref()?;
+    async fn admit<'a>(&'a self, stream: &'a str, position: Position) -> Option<Admission<'a>> {
+        Some(self.crashes.as_ref()?.admit(stream, position).await)
+    }
 
-        // The next owner can retry a suspect ahead of all others only if the saved progress lists it.
-        if crashes.is_suspect(position) {
-            self.until(|_| self.context.published.lock().is_blocked_at(stream, position))
-                .await;
-        }
-        Some(crashes.admit(stream, position).await)
+    /// If the event at `position` is a suspect, waits until no other one runs.
+    async fn take_suspects_turn(&self, stream: &str, position: Position) -> Option<MutexGuard<'_, ()>> {
+        let crashes = self
+            .crashes
+            .as_ref()
+            .filter(|crashes| crashes.is_suspect(stream, position))?;
+
+        // The next owner can retry it ahead of all others only if the saved progress lists it.
+        self.until(|_| self.context.published.lock().is_blocked_at(stream, position))
+            .await;
+        Some(crashes.take_suspects_turn().await)
     }
 
     /// Records a success, and returns the next event for the same slot.
@@ -382,6 +405,7 @@ impl Term {
         let is_hurried = !delay.is_zero() && timeout(delay, hurry.notified()).await.is_ok();
         let is_first = is_hurried || attempt.failures.saturating_add(attempt.postponements) <= 1;
 
+        let _suspects_turn = self.take_suspects_turn(&stream, attempt.position).await;
         let slot = self.context.retry_slots.acquire(is_first, &hurry).await;
         let _call_permit = self.acquire_permit().await;
         self.until(|state| self.may_start(state, Instant::now())).await;
@@ -456,14 +480,10 @@ impl Term {
         attempt: Attempt,
         admission: Option<Admission<'_>>,
     ) -> Result<(), Failure> {
-        let result = if admission.as_ref().is_some_and(Admission::is_refused) {
-            Err(HandlerError::permanent(KEEPS_CRASHING))
-        } else {
-            let result = self.call_handler(event).await;
-            if let Some(admission) = admission {
-                admission.returned().await;
-            }
-            result
+        let result = match admission {
+            Some(admission) if admission.is_refused() => Err(HandlerError::permanent(KEEPS_CRASHING)),
+            Some(admission) => admission.run(self.call_handler(event)).await,
+            None => self.call_handler(event).await,
         };
         let Err(error) = result else { return Ok(()) };
 

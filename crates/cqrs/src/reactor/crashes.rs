@@ -1,24 +1,27 @@
 //! Watches the calls of a reactor that keeps crashing, to find the event that causes it. `crashes/rule.rs` makes the
-//! decisions. This file stores them in the register `reactor-crashes/NAME`, and lets suspects run alone.
+//! decisions. This file stores them in the register `reactor-crashes/NAME`, and `crashes/turns.rs` keeps the calls apart.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use backends::{ErrorKind, Result};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Mutex as AsyncMutex, RwLock, RwLockReadGuard, RwLockWriteGuard},
-    time::{Instant, sleep},
+    sync::{Mutex as AsyncMutex, MutexGuard, RwLockReadGuard, RwLockWriteGuard},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{
+    schedule::SLOT_TIMEOUT,
     state::Context,
     term::{BACKOFF, Term},
 };
 use crate::{Position, progress::Progress};
 
 mod rule;
+mod turns;
 
 use rule::{CrashRecord, Precaution};
+use turns::Turns;
 
 /// An owner that lasts this long, and survives the calls of that time, ends a series of crashes.
 const STABLE_AFTER: Duration = Duration::from_mins(1);
@@ -30,8 +33,7 @@ pub(super) struct Crashes {
     record: Mutex<CrashRecord>,
     /// What the register holds. Calls that wait for this lock share the next write.
     stored: AsyncMutex<Stored>,
-    /// Each call holds this lock, and that of a suspect holds it exclusively.
-    running: RwLock<()>,
+    turns: Arc<Turns>,
 }
 
 struct Stored {
@@ -42,10 +44,11 @@ struct Stored {
 /// Lets one call run.
 pub(super) struct Admission<'a> {
     crashes: &'a Crashes,
+    stream: &'a str,
     position: Position,
     precaution: Precaution,
-    _shared: Option<RwLockReadGuard<'a, ()>>,
-    _exclusive: Option<RwLockWriteGuard<'a, ()>>,
+    shared: Option<RwLockReadGuard<'a, ()>>,
+    exclusive: Option<RwLockWriteGuard<'a, ()>>,
 }
 
 impl Crashes {
@@ -70,7 +73,7 @@ impl Crashes {
             register,
             record: Mutex::new(record),
             stored: AsyncMutex::new(stored),
-            running: RwLock::new(()),
+            turns: Turns::current(),
         };
 
         crashes.try_store().await?;
@@ -81,33 +84,35 @@ impl Crashes {
     }
 
     /// Admits a call that needs neither a write nor a wait.
-    pub(super) fn try_admit(&self, position: Position) -> Option<Admission<'_>> {
-        let shared = self.running.try_read().ok()?;
-        let precaution = self.record.lock().precaution(position);
+    pub(super) fn try_admit<'a>(&'a self, stream: &'a str, position: Position) -> Option<Admission<'a>> {
+        let shared = self.turns.starting.try_read().ok()?;
+        let precaution = self.record.lock().precaution(stream, position);
 
         (precaution == Precaution::None).then(|| Admission {
             crashes: self,
+            stream,
             position,
             precaution,
-            _shared: Some(shared),
-            _exclusive: None,
+            shared: Some(shared),
+            exclusive: None,
         })
     }
 
     /// Waits until the call for the event at `position` may run, and a crash during it would be attributed to it.
-    pub(super) async fn admit(&self, stream: &str, position: Position) -> Admission<'_> {
-        let precaution = self.record.lock().precaution(position);
+    pub(super) async fn admit<'a>(&'a self, stream: &'a str, position: Position) -> Admission<'a> {
+        let precaution = self.record.lock().precaution(stream, position);
         let (shared, exclusive) = match precaution {
             Precaution::Refuse => (None, None),
-            Precaution::RunAlone => (None, Some(self.running.write().await)),
-            Precaution::Record | Precaution::None => (Some(self.running.read().await), None),
+            Precaution::RunAlone => (None, Some(self.turns.starting.write().await)),
+            Precaution::Record | Precaution::None => (Some(self.turns.starting.read().await), None),
         };
         let admission = Admission {
             crashes: self,
+            stream,
             position,
             precaution,
-            _shared: shared,
-            _exclusive: exclusive,
+            shared,
+            exclusive,
         };
 
         if matches!(precaution, Precaution::Record | Precaution::RunAlone) {
@@ -117,18 +122,23 @@ impl Crashes {
         admission
     }
 
+    /// Waits until no other suspect runs. The call of a suspect needs this before its admission.
+    pub(super) async fn take_suspects_turn(&self) -> MutexGuard<'_, ()> {
+        self.turns.suspects.lock().await
+    }
+
     /// Gives the event of `stream` one more call, if it was refused.
     pub(super) fn pardon(&self, stream: &str) {
         self.record.lock().pardon(stream);
     }
 
     /// Returns whether the call for the event at `position` has to run alone.
-    pub(super) fn is_suspect(&self, position: Position) -> bool {
-        self.record.lock().precaution(position) == Precaution::RunAlone
+    pub(super) fn is_suspect(&self, stream: &str, position: Position) -> bool {
+        self.record.lock().precaution(stream, position) == Precaution::RunAlone
     }
 
     /// Returns the events that one more crash would park.
-    pub(super) fn prime_suspects(&self) -> Vec<(Arc<str>, Position)> {
+    pub(super) fn prime_suspects(&self) -> Vec<(Position, Arc<str>)> {
         self.record.lock().prime_suspects()
     }
 
@@ -171,20 +181,29 @@ impl Admission<'_> {
         self.precaution == Precaution::Refuse
     }
 
-    /// Records that the handler has returned, with whatever result.
-    pub(super) async fn returned(self) {
-        self.crashes.record.lock().clear(self.position);
+    /// Runs the call, and records that it has returned, with whatever result.
+    pub(super) async fn run<T>(mut self, call: impl Future<Output = T>) -> T {
+        let mut call = pin!(call);
+        let result = match timeout(SLOT_TIMEOUT, &mut call).await {
+            Ok(result) => result,
+            Err(_) => {
+                drop((self.shared.take(), self.exclusive.take()));
+                call.await
+            }
+        };
+        self.crashes.record.lock().clear(self.stream, self.position);
 
-        // If other calls are still listed after a crash, they only run alone once. A suspect could be parked.
+        // If other calls are still listed after a crash, they only become suspects. A suspect could be parked.
         if self.precaution == Precaution::RunAlone {
             self.crashes.store().await;
         }
+        result
     }
 }
 
 impl Drop for Admission<'_> {
     fn drop(&mut self) {
-        self.crashes.record.lock().abandon(self.position);
+        self.crashes.record.lock().abandon(self.stream, self.position);
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A *crash* is the end of an owner that has not released its lease, whatever the cause. After [`RECORD_AFTER`] of them
 //! in a row, each call is recorded before it starts. The events whose calls were running in a further crash become
-//! *suspects*, and their calls run alone. An event is cleared as soon as a call for it returns, and refused after
+//! *suspects*, and run one at a time, apart from other calls. An event is cleared as soon as a call for it returns, and refused after
 //! [`MAX_CRASHES`].
 //!
 //! In the stored form, numbers are little-endian, and the sizes in parentheses are bytes:
@@ -29,12 +29,12 @@ const MAX_CRASHES: u8 = 3;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct CrashRecord {
     crashes_in_a_row: u8,
-    events: BTreeMap<Position, Entry>,
+    /// The stream is part of the key, because a restore can give a position to another event.
+    events: BTreeMap<(Position, Arc<str>), Entry>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Entry {
-    stream: Arc<str>,
     /// How many crashes have happened during calls for the event.
     crashes: u8,
     is_running: bool,
@@ -46,7 +46,7 @@ pub(super) enum Precaution {
     None,
     /// It has to be recorded.
     Record,
-    /// It has to be recorded, and no other call may run beside it.
+    /// It has to be recorded, and kept apart from other calls.
     RunAlone,
     /// It must not run.
     Refuse,
@@ -61,17 +61,18 @@ impl CrashRecord {
             0
         };
 
-        self.events.retain(|position, entry| {
+        self.events.retain(|(position, stream), entry| {
             entry.crashes = entry
                 .crashes
                 .saturating_add(u8::from(has_crashed && entry.is_running));
             entry.is_running = false;
-            entry.crashes > 0 && progress.is_pending(&entry.stream, *position)
+            entry.crashes > 0 && progress.is_pending(stream, *position)
         });
     }
 
-    pub(super) fn precaution(&self, position: Position) -> Precaution {
-        match self.events.get(&position).map_or(0, |entry| entry.crashes) {
+    pub(super) fn precaution(&self, stream: &str, position: Position) -> Precaution {
+        let entry = self.events.get(&(position, stream.into()));
+        match entry.map_or(0, |entry| entry.crashes) {
             0 if self.crashes_in_a_row < RECORD_AFTER => Precaution::None,
             0 => Precaution::Record,
             1..MAX_CRASHES => Precaution::RunAlone,
@@ -81,40 +82,38 @@ impl CrashRecord {
 
     /// Records that a call is about to start.
     pub(super) fn begin(&mut self, stream: &str, position: Position) {
-        let entry = self.events.entry(position).or_insert_with(|| Entry {
-            stream: stream.into(),
-            crashes: 0,
-            is_running: false,
-        });
-        entry.is_running = true;
+        self.events
+            .entry((position, stream.into()))
+            .or_default()
+            .is_running = true;
     }
 
     /// Forgets an event whose call has returned.
-    pub(super) fn clear(&mut self, position: Position) {
-        self.events.remove(&position);
+    pub(super) fn clear(&mut self, stream: &str, position: Position) {
+        self.events.remove(&(position, stream.into()));
     }
 
     /// Records that a call was dropped, which proves nothing.
-    pub(super) fn abandon(&mut self, position: Position) {
-        match self.events.get_mut(&position) {
+    pub(super) fn abandon(&mut self, stream: &str, position: Position) {
+        match self.events.get_mut(&(position, stream.into())) {
             Some(entry) if entry.crashes > 0 => entry.is_running = false,
-            _ => self.clear(position),
+            _ => self.clear(stream, position),
         }
     }
 
-    /// Lets the refused event of `stream` run alone once more.
+    /// Gives the refused event of `stream` one more call.
     pub(super) fn pardon(&mut self, stream: &str) {
-        for entry in self.events.values_mut().filter(|entry| *entry.stream == *stream) {
+        for (_, entry) in self.events.iter_mut().filter(|((_, name), _)| **name == *stream) {
             entry.crashes = entry.crashes.min(MAX_CRASHES - 1);
         }
     }
 
     /// Returns the events that one more crash would get refused.
-    pub(super) fn prime_suspects(&self) -> Vec<(Arc<str>, Position)> {
+    pub(super) fn prime_suspects(&self) -> Vec<(Position, Arc<str>)> {
         self.events
             .iter()
             .filter(|(_, entry)| entry.crashes == MAX_CRASHES - 1)
-            .map(|(position, entry)| (Arc::clone(&entry.stream), *position))
+            .map(|(event, _)| event.clone())
             .collect()
     }
 
@@ -126,11 +125,11 @@ impl CrashRecord {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut value = vec![FORMAT, self.crashes_in_a_row];
-        for (position, entry) in &self.events {
+        for ((position, stream), entry) in &self.events {
             value.extend(position.shard.to_le_bytes());
             value.extend(position.number.to_le_bytes());
             value.extend([entry.crashes, entry.is_running.into()]);
-            put_text(&mut value, &entry.stream);
+            put_text(&mut value, stream);
         }
         value
     }
@@ -148,11 +147,10 @@ impl CrashRecord {
             };
             let [crashes, is_running] = take(&mut value)?;
             let entry = Entry {
-                stream: take_text(&mut value)?.into(),
                 crashes,
                 is_running: is_running != 0,
             };
-            events.insert(position, entry);
+            events.insert((position, take_text(&mut value)?.into()), entry);
         }
 
         Some(Self {
@@ -194,7 +192,12 @@ mod tests {
             record.begin("account-ann", EVENT);
             record.take_over(false, &Progress::default());
         }
-        assert_eq!(record.precaution(EVENT), Precaution::RunAlone);
+        assert_eq!(record.precaution("account-ann", EVENT), Precaution::RunAlone);
+    }
+
+    #[test]
+    fn an_event_that_takes_the_position_of_a_lost_suspect_is_none() {
+        assert_eq!(with_suspect().precaution("account-bob", EVENT), Precaution::None);
     }
 
     #[test]

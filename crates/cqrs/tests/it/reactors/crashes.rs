@@ -5,6 +5,7 @@
 use std::{
     collections::BTreeSet,
     future::pending,
+    mem::ManuallyDrop,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -29,6 +30,8 @@ struct Mails {
     /// How long such a call runs before that.
     dies_after: Duration,
     has_died: Arc<Notify>,
+    /// The calls for the customers with lower numbers never return.
+    hanging: usize,
     sent: Arc<Mutex<BTreeSet<String>>>,
 }
 
@@ -39,6 +42,14 @@ impl EventHandler for Mails {
                 sleep(self.dies_after).await;
             }
             self.has_died.notify_one();
+            pending::<()>().await;
+        }
+
+        if event
+            .key()
+            .parse()
+            .is_ok_and(|customer: usize| customer < self.hanging)
+        {
             pending::<()>().await;
         }
 
@@ -72,9 +83,18 @@ impl Shop {
         Self { link, mails }
     }
 
-    /// Runs a process, which calls `body` once it is the owner, and is then killed. Returns `None` if an event ends it first.
-    #[expect(clippy::mem_forget, reason = "a killed process runs no destructors")]
+    /// Like [`run_from_start`](Self::run_from_start), but calls `body` only once the process is the owner.
     fn run<T>(&self, body: impl AsyncFnOnce(&Reactor) -> T) -> Option<T> {
+        self.run_from_start(async |reactor| {
+            while !reactor.is_owner() {
+                sleep(Duration::from_millis(1)).await;
+            }
+            body(reactor).await
+        })
+    }
+
+    /// Runs a process, which calls `body`, and is then killed. Returns `None` if an event ends it first.
+    fn run_from_start<T>(&self, body: impl AsyncFnOnce(&Reactor) -> T) -> Option<T> {
         in_process(async {
             let mails = Mails {
                 has_died: Arc::default(),
@@ -86,20 +106,13 @@ impl Shop {
                 .await
                 .unwrap();
 
-            let work = async {
-                while !reactor.is_owner() {
-                    sleep(Duration::from_millis(1)).await;
-                }
-                body(&reactor).await
-            };
-            let output = tokio::select! {
+            // A killed process does not release the lease.
+            let reactor = ManuallyDrop::new(reactor);
+            tokio::select! {
                 biased;
                 () = mails.has_died.notified() => None,
-                output = work => Some(output),
-            };
-
-            std::mem::forget(reactor);
-            output
+                output = body(&reactor) => Some(output),
+            }
         })
     }
 
@@ -255,4 +268,47 @@ fn a_call_waits_until_it_can_be_recorded() {
         reactor.wait(position, MINUTE).await.unwrap();
     });
     assert_eq!(shop.sent(), CUSTOMERS + 1);
+}
+
+#[test]
+fn suspects_that_hang_delay_other_streams_only_briefly() {
+    let mut shop = Shop::new(&[], Duration::ZERO);
+    shop.mails.hanging = 20;
+    for _ in 0..3 {
+        shop.run(async |_| sleep(MINUTE).await);
+    }
+
+    shop.run(async |reactor| {
+        for _ in 0..5 {
+            let position = shop.link.deposit("ann").await;
+            reactor.wait(position, 11 * SECOND).await.unwrap();
+            sleep(2 * MINUTE).await;
+        }
+    });
+}
+
+#[test]
+fn a_deadly_event_parks_nothing_in_another_reactor_of_its_process() {
+    /// Takes longer for each event than the deadly call does.
+    struct Archive;
+
+    impl EventHandler for Archive {
+        async fn handle(&self, _: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
+            sleep(10 * CALL).await;
+            Ok(())
+        }
+    }
+
+    let shop = Shop::new(&["7"], 6 * CALL);
+    let parked = async |mails: &Reactor| {
+        let builder = Reactor::builder("archive").start_at_beginning();
+        let archive = builder.start(&shop.link, &shop.link, Archive).await.unwrap();
+
+        // A killed process does not release the lease.
+        let archive = ManuallyDrop::new(archive);
+        sleep(5 * MINUTE).await;
+        (mails.parked().len(), archive.parked().len())
+    };
+
+    assert_eq!((0..30).find_map(|_| shop.run_from_start(parked)), Some((1, 0)));
 }

@@ -48,7 +48,8 @@ pub(super) async fn every_writer_behind_a_frozen_transaction_fails_and_names_it(
     nested.commit().await?;
 
     let (events, one) = (paid(1, None), stream(1));
-    let streams: Vec<_> = (1..=4_000).map(stream).collect();
+    // All of a burst has to fit into the queue of the only shard.
+    let streams: Vec<_> = (1..=20_000).map(stream).collect();
     let appends = join_all(streams.iter().map(|stream| store.append(stream, 0, &events)));
     let append_in = async {
         let mut connection = postgres.connection().await.unwrap();
