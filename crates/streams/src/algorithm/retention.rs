@@ -16,7 +16,7 @@ use crate::EntryId;
 pub struct Expiring {
     /// For each partition that has such records, the id that follows the last of them.
     pub ends: Vec<EntryId>,
-    /// For how long such a record is still retried, so that a brief failure does not make it a dead letter.
+    /// For how long such a record is still retried, so that an outage does not make it a dead letter.
     pub grace: Duration,
 }
 
@@ -45,8 +45,13 @@ impl Retention {
         Time::ZERO + now.since(Time::ZERO).saturating_sub(age)
     }
 
-    /// Returns how often to look for expiring records, which is also their [grace](Expiring::grace). A failing key needs a
-    /// few intervals until all its records are letters.
+    /// Returns the [grace](Expiring::grace) of expiring records. A group that replays an old topic has only such records, and
+    /// has to outlast an outage. Two records of a key get this time, which leaves half of the margin for the others.
+    pub(crate) fn grace(self) -> Duration {
+        self.margin() / 4
+    }
+
+    /// Returns how often to look for expiring records.
     pub(crate) fn interval(self) -> Duration {
         (self.margin() / 20).clamp(Self::MIN_INTERVAL, Self::MAX_INTERVAL)
     }
@@ -69,5 +74,10 @@ mod tests {
         assert_eq!(age(Duration::from_hours(168)), Duration::from_hours(162));
         assert_eq!(age(Duration::ZERO), Duration::ZERO);
         assert_eq!(Retention(Duration::MAX).cutoff(now), Time::ZERO);
+    }
+
+    #[test]
+    fn a_replay_with_the_default_retention_outlasts_an_outage_of_an_hour() {
+        assert!(Retention(Duration::from_hours(168)).grace() > Duration::from_hours(1));
     }
 }

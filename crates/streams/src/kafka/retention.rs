@@ -30,11 +30,17 @@ const OP: &str = "retention";
 pub(super) struct RetentionWatch {
     stream: Arc<Inner>,
     group: Arc<str>,
-    lookup: JoinSet<Result<Option<Expiring>>>,
+    lookup: JoinSet<Result<Option<Lookup>>>,
     interval: Duration,
     started_at: Instant,
     /// Whether the last lookup has failed, which is logged once.
     is_failing: bool,
+}
+
+/// What the brokers have replied.
+struct Lookup {
+    retention: Option<Retention>,
+    expiring: Expiring,
 }
 
 impl RetentionWatch {
@@ -59,8 +65,8 @@ impl RetentionWatch {
         }
 
         let cause = match self.lookup.try_join_next()?.ok()? {
-            Ok(Some(expiring)) => {
-                (self.interval, self.is_failing) = (expiring.grace, false);
+            Ok(Some(Lookup { retention, expiring })) => {
+                (self.interval, self.is_failing) = (interval_of(retention), false);
                 return Some(expiring);
             }
             Ok(None) => "grant the permission DescribeConfigs".to_owned(),
@@ -88,11 +94,7 @@ pub(super) fn retention_of(settings: &HashMap<String, String>) -> Option<Retenti
 }
 
 /// Returns `None` without the permission to read the topic's settings.
-async fn look_up(
-    stream: Arc<Inner>,
-    group: Arc<str>,
-    read_ends: Vec<(i32, u64)>,
-) -> Result<Option<Expiring>> {
+async fn look_up(stream: Arc<Inner>, group: Arc<str>, read_ends: Vec<(i32, u64)>) -> Result<Option<Lookup>> {
     // An operator may have raised the retention, to gain time.
     let settings = topic_of(&stream).settings(SETTINGS_TIMEOUT).await?;
     if settings.is_empty() {
@@ -108,8 +110,9 @@ async fn look_up(
         None => Vec::new(),
     };
 
-    let grace = interval_of(retention);
-    Ok(Some(Expiring { ends, grace }))
+    let grace = retention.map_or(Duration::ZERO, Retention::grace);
+    let expiring = Expiring { ends, grace };
+    Ok(Some(Lookup { retention, expiring }))
 }
 
 /// Returns where the records from before `cutoff` end in each partition whose leader replies. Blocks.
