@@ -55,13 +55,13 @@ impl<'a> MarkingTx<'a> {
         select: &str,
         values: &[Value<'_>],
     ) -> Result<bool> {
-        let id: Value<'_> = (&self.id, Type::TEXT);
+        let id: [Value<'_>; 1] = [(&self.id, Type::TEXT)];
         let sql = format!(
             "{select} WHERE pg_current_xact_id_if_assigned()::text = ${}",
             values.len() + 1
         );
         let rows = tx
-            .query(self.postgres, self.op, &sql, &[values, &[id.clone()]].concat())
+            .query(self.postgres, self.op, &sql, &[values, &id].concat())
             .await?;
         if !rows.is_empty() {
             return Ok(true);
@@ -69,7 +69,7 @@ impl<'a> MarkingTx<'a> {
 
         // What the effect has written since a rollback must not be committed, or a retry would repeat it.
         let sql = "SELECT WHERE pg_xact_status($1::text::xid8) = 'committed'";
-        if tx.query(self.postgres, self.op, sql, &[id]).await?.is_empty() {
+        if tx.query(self.postgres, self.op, sql, &id).await?.is_empty() {
             return Err(self.ended(
                 "the effect has rolled back its transaction: return an error from the effect instead",
             ));

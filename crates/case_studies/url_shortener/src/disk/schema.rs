@@ -64,7 +64,7 @@ ALTER TABLE short_links ADD COLUMN passes_query INTEGER NOT NULL DEFAULT 0;
 ",
 ];
 
-/// Migrations that earlier releases can ignore. They are counted apart from [`MIGRATIONS`], since a release refuses a
+/// Migrations after which earlier releases still open the directory. They are counted apart from [`MIGRATIONS`], since a release refuses a
 /// directory with more of those than it knows.
 ///
 /// A link with a [spare number](crate::rewind) has the counter's number in `counter`.
