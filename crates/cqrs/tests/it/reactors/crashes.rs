@@ -289,17 +289,19 @@ fn suspects_that_hang_delay_other_streams_only_briefly() {
 
 #[test]
 fn a_deadly_event_parks_nothing_in_another_reactor_of_its_process() {
-    /// Takes longer for each event than the deadly call does.
+    /// Its call for the deadly event is harmless, but slow.
     struct Archive;
 
     impl EventHandler for Archive {
-        async fn handle(&self, _: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
-            sleep(10 * CALL).await;
+        async fn handle(&self, event: &Recorded<'_>, _: CommandIds<'_>) -> HandlerResult {
+            if event.key() == "7" {
+                sleep(4 * SECOND).await;
+            }
             Ok(())
         }
     }
 
-    let shop = Shop::new(&["7"], 6 * CALL);
+    let shop = Shop::new(&["7"], CALL);
     let parked = async |mails: &Reactor| {
         let builder = Reactor::builder("archive").start_at_beginning();
         let archive = builder.start(&shop.link, &shop.link, Archive).await.unwrap();
