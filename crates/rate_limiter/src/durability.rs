@@ -15,7 +15,7 @@ use tokio::{sync::OnceCell, time::Instant};
 use crate::{Limit, store::BoxFuture};
 
 /// What a refusal says that the server loses.
-const LONG_QUOTAS: &str = "the usage of quotas of a day or more";
+pub(crate) const LONG_QUOTAS: &str = "the usage of quotas of a day or more";
 
 /// How often a server is asked until it passes, so that repairing it needs no restart of this process.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -85,28 +85,8 @@ impl Verdict {
     }
 }
 
-#[cfg(feature = "redis")]
-impl Settings for backends::Redis {
-    async fn check(&self) -> Option<Result<()>> {
-        // Both share a round trip, so that they fit into the deadline of a `Fallback`.
-        let settings = backends::__private::redis::check_expiring_keys(self, LONG_QUOTAS);
-        let (health, result) = tokio::join!(self.health(), settings);
-        (result.is_err() || has_replied(&health)).then_some(result)
-    }
-}
-
-#[cfg(feature = "scylla")]
-impl Settings for backends::Cql {
-    async fn check(&self) -> Option<Result<()>> {
-        if !has_replied(&self.health().await) {
-            return None;
-        }
-        Some(backends::__private::cql::check_durable(self, LONG_QUOTAS).await)
-    }
-}
-
 /// A user without the permission for the health check gets a reply, too.
-fn has_replied(health: &Result<()>) -> bool {
+pub(crate) fn has_replied(health: &Result<()>) -> bool {
     health
         .as_ref()
         .err()

@@ -23,7 +23,7 @@
 use std::{sync::Arc, time::Duration};
 
 use backends::{
-    __private::redis::{Coalescer, Wait},
+    __private::redis::{Coalescer, Wait, check_expiring_keys},
     Error, ErrorKind, Redis, Result, Retry,
 };
 
@@ -34,7 +34,9 @@ use self::{
     script::Operation,
 };
 use crate::{
-    BatchStore, Capability, Limit, Request, Response, Store, durability::Durability, store::Remaining,
+    BatchStore, Capability, Limit, Request, Response, Store,
+    durability::{Durability, LONG_QUOTAS, Settings, has_replied},
+    store::Remaining,
 };
 
 mod client;
@@ -214,6 +216,15 @@ impl RedisStore {
     /// Fails if the server would lose the usage of `limit`.
     pub(crate) async fn check_durable(&self, limit: &Limit) -> Result<()> {
         self.durability.check(&self.redis, limit).await
+    }
+}
+
+impl Settings for Redis {
+    async fn check(&self) -> Option<Result<()>> {
+        // Both share a round trip, so that they fit into the deadline of a `Fallback`.
+        let settings = check_expiring_keys(self, LONG_QUOTAS);
+        let (health, result) = tokio::join!(self.health(), settings);
+        (result.is_err() || has_replied(&health)).then_some(result)
     }
 }
 

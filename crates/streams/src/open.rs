@@ -12,9 +12,9 @@ use crate::DiskStream;
 use crate::KafkaStream;
 #[cfg(feature = "postgres")]
 use crate::PostgresStream;
-use crate::{DynStream, Memory, memory};
 #[cfg(feature = "redis")]
-use crate::{RedisStream, redis::PARTITIONS};
+use crate::RedisStream;
+use crate::{DynStream, Memory, memory};
 
 #[cfg(feature = "redis")]
 mod redis;
@@ -182,7 +182,9 @@ pub(crate) async fn choose_and_open(backend: &Backend, name: &str) -> Result<Ope
         Storage::Redis(redis) => {
             let name = name.portable();
             check_separate(redis, &name).await?;
-            Opened::Redis(RedisStream::open_unchecked(redis.clone().into(), &name, PARTITIONS).await?)
+            Opened::Redis(
+                RedisStream::open_unchecked(redis.clone().into(), &name, crate::redis::PARTITIONS).await?,
+            )
         }
         #[cfg(feature = "kafka")]
         Storage::Kafka(kafka) => {
