@@ -322,6 +322,55 @@ async fn removes_old_saga<L: SagaLog + Clone>(new_log: fn() -> L, retention: Opt
     results[0]
 }
 
+#[tokio::test(start_paused = true)]
+async fn old_sagas_in_memory_are_removed_by_an_engine_that_began_one_watches_or_has_a_retention() {
+    let writer = async |builder: EngineBuilder<_, _, _>| {
+        let engine = builder.build().unwrap();
+        assert!(engine.execute("new", 1).await.unwrap().is_completed());
+        engine
+    };
+    assert!(removes_from_memory(writer).await);
+    assert!(removes_from_memory(async |builder| builder.retention(DAY).build().unwrap()).await);
+
+    let watcher = async |builder: EngineBuilder<_, _, _>| {
+        let engine = builder.manual_recovery().build().unwrap();
+        timeout(SECOND, engine.watch(DAY)).await.unwrap_err();
+        engine
+    };
+    assert!(removes_from_memory(watcher).await);
+
+    assert!(!removes_from_memory(async |builder| writer(builder.retention(9 * DAY)).await).await);
+    assert!(
+        !removes_from_memory(async |builder| writer(builder.retention(DAY).manual_recovery()).await).await
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_engine_that_only_reads_retries_and_recovers_removes_nothing() {
+    let reader = async |builder: EngineBuilder<_, _, _>| {
+        let engine = builder.build().unwrap();
+        assert!(engine.status("old").await.unwrap().is_some());
+        assert!(!engine.start("old", 1).await.unwrap());
+        assert_eq!(engine.recover().await.unwrap().completed, 1);
+        engine
+    };
+    assert!(!removes_from_memory(reader).await);
+}
+
+/// Whether the engine of `run` removes the saga `old`, which ended eight days ago. The log also has an abandoned
+/// saga.
+async fn removes_from_memory(run: impl AsyncFnOnce(EngineBuilder<u64, (), Memory>) -> Engine<u64>) -> bool {
+    let site = Site::new();
+    let first = site.builder("ship").manual_recovery().build().unwrap();
+    assert!(first.execute("old", 1).await.unwrap().is_completed());
+    site.abandon("x").await;
+    site.clock.advance(8 * DAY);
+
+    let _engine = run(site.builder("ship")).await;
+    sleep(MINUTE).await;
+    first.status("old").await.unwrap().is_none()
+}
+
 /// What outlives a process.
 struct Site {
     log: Memory,
