@@ -14,6 +14,9 @@ use backends::Result;
 
 use crate::{AppendError, Appended, Checkpoint, CommandId, NewEvents, Polling, StreamId, backend::Batch};
 
+/// What the name of a snapshot's register begins with.
+pub(crate) const SNAPSHOT_PREFIX: &str = "snapshot/";
+
 /// The boxed future that the methods of the object-safe traits return.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 

@@ -7,12 +7,23 @@ pub use super::{
     Connection, Phase, Value, batches, column,
     listen::{Listening, listen},
     migration, postgres_error,
-    reserve::Reserve,
     sequence::catch_up_sequence,
     shard_of,
 };
 use super::{Planning, Postgres};
 use crate::{Error, ErrorKind, Result};
+
+/// Returns a handle for the statements that take and renew leases, so that no other use of the pool can hold them up.
+///
+/// From the first statement of such a handle until the last one is dropped, the pool keeps one connection for them. They
+/// use the other connections too. They all share that one, so send nothing that is slow or unbounded in number. A pool of
+/// one connection keeps none, and [`Postgres::connection`] never lends it.
+#[must_use]
+pub fn for_leases(postgres: &Postgres) -> Postgres {
+    let mut handle = postgres.clone();
+    handle.reserve = postgres.pool("reserve").ok().and_then(|pool| pool.reserve());
+    handle
+}
 
 /// Like [`Postgres::query`], with the same cancel safety. On a direct connection, the statement is prepared, and
 /// planned without sequential scans.
@@ -29,15 +40,15 @@ pub async fn query_prepared(
     sql: &str,
     values: &[Value<'_>],
 ) -> Result<Vec<Row>> {
+    let (sql, reserve) = (postgres.with_schema(sql), postgres.reserve.as_ref());
     postgres
         .pool(op)?
-        .query(op, &postgres.with_schema(sql), values, planning(postgres))
+        .query(op, &sql, values, planning(postgres), reserve)
         .await
 }
 
 /// Like [`query_prepared`], for the `CALL` of a procedure that commits by itself and leaves the session as it was. The
-/// procedure has to choose its own isolation level and [`synchronous_commit`](accepts_early_commits). If the call
-/// `is_urgent`, it may use the pool's [`Reserve`].
+/// procedure has to choose its own isolation level and [`synchronous_commit`](accepts_early_commits).
 ///
 /// # Errors
 ///
@@ -47,17 +58,11 @@ pub async fn call(
     op: &'static str,
     sql: &str,
     values: &[Value<'_>],
-    is_urgent: bool,
 ) -> Result<Vec<Row>> {
+    let (sql, reserve) = (postgres.with_schema(sql), postgres.reserve.as_ref());
     postgres
         .pool(op)?
-        .call(
-            op,
-            &postgres.with_schema(sql),
-            values,
-            planning(postgres),
-            is_urgent,
-        )
+        .call(op, &sql, values, planning(postgres), reserve)
         .await
 }
 

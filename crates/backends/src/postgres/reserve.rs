@@ -1,56 +1,59 @@
-//! [`Reserve`]: a connection that only urgent statements may use, such as those that renew leases.
+//! [`Reserve`]: a connection that the pool keeps back for the statements that take and renew leases.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, PoisonError, Weak};
 
-use tokio::{sync::Semaphore, task::AbortHandle};
+use tokio::sync::{Mutex, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
-use super::Postgres;
-use crate::Result;
+/// The permit that was taken out of the pool, once there is one. A statement locks it while it runs.
+type Slot = Mutex<Option<OwnedSemaphorePermit>>;
 
-/// While this exists, its pool keeps one connection for urgent statements, so that no other use of the pool holds them up.
-/// A pool of fewer than four connections keeps none.
-#[derive(Debug)]
-pub struct Reserve {
-    /// It gets its one permit once `holder` has taken one from the pool.
-    pub(super) permits: Arc<Semaphore>,
-    holder: AbortHandle,
+/// A share in the reserve of a pool. The connection goes back to the pool with the last share.
+#[derive(Clone)]
+pub(super) struct Reserve(Arc<Slot>);
+
+/// Finds the reserve of a pool, without keeping it alive.
+#[derive(Default)]
+pub(super) struct CurrentReserve(std::sync::Mutex<Weak<Slot>>);
+
+/// The right to one of the pool's connections.
+#[expect(dead_code, reason = "the fields are held until the permit is dropped")]
+pub(super) enum Permit {
+    Shared(OwnedSemaphorePermit),
+    Reserved(OwnedMutexGuard<Option<OwnedSemaphorePermit>>),
 }
 
-impl Reserve {
-    /// Returns the reserve of a pool, which all callers share. Needs a Tokio runtime.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Closed`](crate::ErrorKind::Closed) after [`Postgres::close`].
-    pub fn of(postgres: &Postgres) -> Result<Arc<Self>> {
-        let pool = postgres.pool("reserve")?;
-        let mut current = pool.reserve.lock().unwrap_or_else(PoisonError::into_inner);
-        // A task also ends with its runtime.
-        if let Some(reserve) = current.upgrade().filter(|reserve| !reserve.holder.is_finished()) {
-            return Ok(reserve);
-        }
+impl CurrentReserve {
+    pub(super) fn get(&self) -> Option<Reserve> {
+        let current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        current.upgrade().map(Reserve)
+    }
 
-        let permits = Arc::new(Semaphore::new(0));
-        let (reserved, shared) = (Arc::clone(&permits), Arc::clone(&pool.permits));
-        let can_spare = pool.has_connections_to_spare();
-        let holder = tokio::spawn(async move {
-            if can_spare && let Ok(_permit) = shared.acquire().await {
-                reserved.add_permits(1);
-                std::future::pending::<()>().await;
-            }
-        });
-
-        let reserve = Arc::new(Self {
-            permits,
-            holder: holder.abort_handle(),
-        });
-        *current = Arc::downgrade(&reserve);
-        Ok(reserve)
+    pub(super) fn get_or_create(&self) -> Reserve {
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let slot = current.upgrade().unwrap_or_default();
+        *current = Arc::downgrade(&slot);
+        Reserve(slot)
     }
 }
 
-impl Drop for Reserve {
-    fn drop(&mut self) {
-        self.holder.abort();
+impl Permit {
+    /// Takes the permit of the `reserve`, or else one of `shared`. Cancel safe.
+    ///
+    /// The first statement fills the reserve. So it is there before any lease is, and costs nothing until then.
+    pub(super) async fn acquire(shared: &Arc<Semaphore>, reserve: Option<&Reserve>) -> Option<Self> {
+        let from_pool = async || Arc::clone(shared).acquire_owned().await.ok();
+        let from_reserve = async {
+            let mut slot = Arc::clone(&reserve?.0).lock_owned().await;
+            if slot.is_none() {
+                *slot = Some(from_pool().await?);
+            }
+            Some(slot)
+        };
+
+        tokio::select! {
+            biased;
+            Some(slot) = from_reserve => Some(Self::Reserved(slot)),
+            permit = from_pool() => permit.map(Self::Shared),
+        }
     }
 }

@@ -158,6 +158,9 @@ fn sample_starts(pages: i64, parts: i64) -> Vec<i64> {
 
 /// Runs a statement as it is. The names in it come from the server, so they have their final schema.
 async fn query(postgres: &Postgres, sql: &str, values: &[Value<'_>]) -> Result<Vec<Row>> {
-    let rows = postgres.pool(OP)?.query(OP, sql, values, Planning::Plain).await;
+    let rows = postgres
+        .pool(OP)?
+        .query(OP, sql, values, Planning::Plain, None)
+        .await;
     rows.map_err(Error::mark_idempotent)
 }

@@ -12,7 +12,7 @@ use backends::{Error, ErrorKind, Result};
 use super::LoadedState;
 use crate::{
     Aggregate, Appended, EventError, Position, Snapshot, StreamId, backend::DynCheckpointStore, parts::take,
-    stamp::Fingerprint, telemetry,
+    stamp::Fingerprint, store::SNAPSHOT_PREFIX, telemetry,
 };
 
 /// The version of the format, stored in the first byte.
@@ -148,5 +148,5 @@ impl<A: Aggregate> Snapshots<A> {
 }
 
 fn register_name(stream: &StreamId) -> String {
-    format!("snapshot/{stream}")
+    format!("{SNAPSHOT_PREFIX}{stream}")
 }

@@ -66,6 +66,7 @@ pub(super) struct Written {
 
 /// The writes of a log and its clones.
 pub(super) struct Writer {
+    /// Writes take and renew leases, so this may use the reserve of the pool.
     postgres: Postgres,
     name: Arc<str>,
     queue: BatchQueue<Job>,

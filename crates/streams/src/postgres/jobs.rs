@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use backends::{
     __private::postgres::{
-        Listening, Reserve, Value, accepts_early_commits, call, catch_up_sequence, column, listen, migration,
-        query_prepared,
+        Listening, Value, accepts_early_commits, call, catch_up_sequence, column, for_leases, listen,
+        migration, query_prepared,
         tokio_postgres::{
             Row,
             types::{FromSql, Type},
@@ -70,7 +70,7 @@ pub(crate) struct PostgresJobs {
 struct Subscribed {
     listening: Listening,
     /// Keeps a connection free for the worker's leases.
-    _reserve: Arc<Reserve>,
+    _for_leases: Postgres,
 }
 
 impl JobDatabase {
@@ -147,15 +147,15 @@ impl PostgresJobs {
     /// Calls a procedure whose first arguments are the name of the kind, and whether it must wait for the disk.
     async fn call(
         &self,
+        postgres: &Postgres,
         op: &'static str,
         sql: &str,
         other_values: &[Value<'_>],
-        is_urgent: bool,
     ) -> Result<Row> {
-        let must_sync = !accepts_early_commits(self.postgres());
+        let must_sync = !accepts_early_commits(postgres);
         let first: [Value<'_>; 2] = [(&&*self.name, Type::TEXT), (&must_sync, Type::BOOL)];
         let values = [&first, other_values].concat();
-        only_row(op, call(self.postgres(), op, sql, &values, is_urgent).await?)
+        only_row(op, call(postgres, op, sql, &values).await?)
     }
 
     async fn operate(&self, op: &'static str, (command, id, key): (&str, u64, &[u8])) -> Result<bool> {
@@ -167,7 +167,7 @@ impl PostgresJobs {
         ];
 
         loop {
-            if let Some(has_changed) = column(op, &self.call(op, sql, &values, false).await?, 0)? {
+            if let Some(has_changed) = column(op, &self.call(self.postgres(), op, sql, &values).await?, 0)? {
                 return Ok(has_changed);
             }
         }
@@ -299,7 +299,8 @@ impl Store for PostgresJobs {
                 (&errors, Type::BYTEA_ARRAY),
                 (&outputs, Type::BYTEA_ARRAY),
             ];
-            parse_reply(&self.call("exchange", sql, &values, true).await?)
+            let postgres = for_leases(self.postgres());
+            parse_reply(&self.call(&postgres, "exchange", sql, &values).await?)
         })
     }
 
@@ -378,7 +379,7 @@ impl Store for PostgresJobs {
 
     fn subscribe(&self, worker: u64, bells: Arc<Bells>) -> Result<Box<dyn Subscription>> {
         Ok(Box::new(Subscribed {
-            _reserve: Reserve::of(self.postgres())?,
+            _for_leases: for_leases(self.postgres()),
             listening: listen(self.postgres(), worker.to_string(), move || {
                 bells.jobs.notify_one();
             })?,
