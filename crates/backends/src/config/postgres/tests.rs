@@ -181,6 +181,42 @@ fn variables_fill_in_what_the_text_leaves_out() {
 }
 
 #[test]
+fn missing_files_that_variables_name_are_skipped_where_libpq_skips_them() {
+    const MISSING: &str = "/missing/postgresql.crt";
+    const EXISTING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
+
+    for variables in [
+        &[("PGSSLCERT", MISSING)][..],
+        &[("PGSSLCERT", MISSING), ("PGSSLKEY", MISSING)],
+        &[("PGSSLKEY", EXISTING)],
+        &[("PGSSLROOTCERT", MISSING)],
+    ] {
+        let parsed = with_env("postgres://h", variables).unwrap();
+        assert_eq!(parsed, config("postgres://h"), "{variables:?}");
+    }
+
+    let files = |text: &str, variables| with_env(text, variables).unwrap().tls.unwrap();
+    let existing = files("postgres://h", &[("PGSSLCERT", EXISTING), ("PGSSLKEY", EXISTING)]);
+    assert!(existing.cert.is_some() && existing.key.is_some());
+    assert!(
+        files(&format!("postgres://h?sslcert={MISSING}&sslkey={MISSING}"), &[])
+            .cert
+            .is_some()
+    );
+    assert!(
+        files("postgres://h?sslmode=verify-ca", &[("PGSSLROOTCERT", MISSING)])
+            .ca
+            .is_some()
+    );
+
+    let error = with_env("postgres://h", &[("PGSSLCERT", EXISTING)]).unwrap_err();
+    assert!(
+        error.to_string().contains("the variable PGSSLCERT needs a key"),
+        "{error}"
+    );
+}
+
+#[test]
 fn errors_name_their_cause_and_no_secret() {
     for (text, cause) in [
         ("postgres://u:secret@h/a/b", "database name"),
