@@ -44,9 +44,10 @@ pub struct TopicSpec<'a> {
 /// A topic's name, and whether this client created it (`false` if another was faster) or why the brokers refused it.
 type Created = (String, Result<bool, Code>);
 
-/// The defaults of a broker; 0 where they are unknown.
+/// The size of the cluster, and the defaults of a broker; 0 where they are unknown.
 #[derive(Clone, Copy, Default)]
 struct Defaults {
+    brokers: usize,
     replicas: i32,
     in_sync: i32,
 }
@@ -90,6 +91,12 @@ pub fn create_topics<'a>(
                 for (name, result) in request(kafka, admin, op, names, spec.partitions, &attempt).await? {
                     match result {
                         Err(code) if is_about_settings(code) => refused.push((name, code)),
+                        Ok(true) => {
+                            for text in warnings(&name, spec, &attempt, defaults) {
+                                warn(&kafka.config, &text);
+                            }
+                            results.push((name, Ok(true)));
+                        }
                         result => results.push((name, result)),
                     }
                 }
@@ -134,10 +141,7 @@ async fn request(
     let mut results = Vec::with_capacity(names.len());
     for reply in replies.map_err(|error| kafka_error(op, error))? {
         results.push(match reply {
-            Ok(name) => {
-                warn_of_omission(kafka, &name, &attempt.omitted);
-                (name, Ok(true))
-            }
+            Ok(name) => (name, Ok(true)),
             Err((name, Code::TopicAlreadyExists)) => (name, Ok(false)),
             Err((name, code)) => (name, Err(code)),
         });
@@ -156,21 +160,24 @@ async fn read_defaults(
     let brokers = blocking(op, move || queries::broker_ids(&producer, timeout))
         .await
         .ok()?;
+    let mut defaults = Defaults {
+        brokers: brokers.len(),
+        ..Defaults::default()
+    };
     let [broker, _, _, ..] = brokers[..] else {
-        return None;
+        return Some(defaults);
     };
 
     let options = AdminOptions::new().request_timeout(Some(timeout));
     let described = admin
         .describe_configs([&ResourceSpecifier::Broker(broker)], &options)
         .await;
-    let settings = described.ok()?.pop()?.ok()?;
-    let number = |name| settings.get(name)?.value.as_ref()?.parse().ok();
-
-    Some(Defaults {
-        replicas: number("default.replication.factor").unwrap_or(0),
-        in_sync: number(MIN_IN_SYNC).unwrap_or(0),
-    })
+    if let Ok([Ok(settings)]) = described.as_deref() {
+        let number = |name| settings.get(name)?.value.as_ref()?.parse().ok();
+        defaults.replicas = number("default.replication.factor").unwrap_or(0);
+        defaults.in_sync = number(MIN_IN_SYNC).unwrap_or(0);
+    }
+    Some(defaults)
 }
 
 /// The numbers of replicas to ask for, in order.
@@ -238,12 +245,28 @@ const fn is_about_settings(code: Code) -> bool {
     )
 }
 
-fn warn_of_omission(kafka: &Kafka, name: &str, omitted: &[&str]) {
-    if !omitted.is_empty() {
-        let omitted = omitted.join(" and ");
-        let text = format!("the brokers reject {omitted} for the topic {name}, so it uses their defaults");
-        warn(&kafka.config, &text);
+/// What the topic `name` lacks, now that `attempt` has created it.
+fn warnings(name: &str, spec: &TopicSpec<'_>, attempt: &Attempt<'_>, defaults: Defaults) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if !attempt.omitted.is_empty() {
+        let omitted = attempt.omitted.join(" and ");
+        warnings.push(format!(
+            "the brokers reject {omitted} for the topic {name}, so it uses their defaults"
+        ));
     }
+
+    let possible = defaults.brokers.min(SAFE_REPLICAS as usize) as i32;
+    let replicas = match attempt.replicas {
+        DEFAULT_REPLICAS => defaults.replicas.max(1),
+        replicas => replicas,
+    };
+    if spec.replicas == DEFAULT_REPLICAS && replicas < possible {
+        warnings.push(format!(
+            "the brokers reject {possible} replicas for the topic {name}, so it may have fewer, and lose records with a \
+             broker: check their policy for new topics"
+        ));
+    }
+    warnings
 }
 
 #[cfg(test)]
@@ -258,11 +281,49 @@ mod tests {
 
     #[test]
     fn three_replicas_come_first_unless_the_brokers_want_more_or_the_user_has_chosen() {
-        let counts = |wanted, replicas| replica_counts(wanted, Defaults { replicas, in_sync: 0 });
+        let counts = |wanted, replicas| {
+            replica_counts(
+                wanted,
+                Defaults {
+                    replicas,
+                    ..Defaults::default()
+                },
+            )
+        };
         assert_eq!(counts(DEFAULT_REPLICAS, 0), [3, 2, -1]);
         assert_eq!(counts(DEFAULT_REPLICAS, 1), [3, 2, -1]);
         assert_eq!(counts(DEFAULT_REPLICAS, 5), [5, 3, 2, -1]);
         assert_eq!(counts(1, 5), [1]);
+    }
+
+    #[test]
+    fn fewer_replicas_than_the_cluster_could_have_cause_a_warning() {
+        for (wanted, brokers, granted, is_warned) in [
+            (DEFAULT_REPLICAS, 3, 2, true),
+            (DEFAULT_REPLICAS, 5, DEFAULT_REPLICAS, true),
+            (DEFAULT_REPLICAS, 2, DEFAULT_REPLICAS, true),
+            (DEFAULT_REPLICAS, 5, 3, false),
+            (DEFAULT_REPLICAS, 2, 2, false),
+            (DEFAULT_REPLICAS, 1, DEFAULT_REPLICAS, false),
+            (1, 3, 1, false),
+        ] {
+            let spec = TopicSpec {
+                replicas: wanted,
+                ..SPEC
+            };
+            let defaults = Defaults {
+                brokers,
+                ..Defaults::default()
+            };
+            let attempt = attempts(&spec, granted, defaults).remove(0);
+
+            let warnings = warnings("orders", &spec, &attempt, defaults);
+            assert_eq!(
+                !warnings.is_empty(),
+                is_warned,
+                "{brokers} brokers, {granted} replicas"
+            );
+        }
     }
 
     #[test]
@@ -275,7 +336,15 @@ mod tests {
             (5, 3, Some("3")),
             (3, 4, Some("3")),
         ] {
-            let first = attempts(&SPEC, replicas, Defaults { replicas: 0, in_sync }).remove(0);
+            let first = attempts(
+                &SPEC,
+                replicas,
+                Defaults {
+                    in_sync,
+                    ..Defaults::default()
+                },
+            )
+            .remove(0);
             let setting = first.settings.iter().find(|(key, _)| *key == MIN_IN_SYNC);
             assert_eq!(
                 setting.map(|(_, value)| &**value),
