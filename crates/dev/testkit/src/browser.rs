@@ -264,6 +264,11 @@ impl Page<'_> {
             self.send_command(method, &json!({}))?;
         }
 
+        // An `HttpsProxy` has signed its own certificate.
+        if url.starts_with("https://127.0.0.1:") {
+            self.send_command("Security.setIgnoreCertificateErrors", &json!({"ignore": true}))?;
+        }
+
         let width = self.width;
         let screen = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": width < 600});
         self.send_command("Emulation.setDeviceMetricsOverride", &screen)?;
@@ -400,6 +405,42 @@ impl Page<'_> {
         between(self)?;
         self.send_mouse("mousePressed", &position, 2)?;
         self.send_mouse("mouseReleased", &position, 2)
+    }
+
+    /// Moves the mouse to the element that `selector` finds, and leaves it there. Returns its position as `[x, y]`.
+    ///
+    /// # Errors
+    ///
+    /// The errors of [`click`](Self::click).
+    pub fn hover(&mut self, selector: &str) -> Result<Value, Failed> {
+        let position = self.find_center(selector)?;
+        let event = json!({"type": "mouseMoved", "x": position[0], "y": position[1]});
+        self.send_command("Input.dispatchMouseEvent", &event)?;
+        Ok(position)
+    }
+
+    /// Clicks on whatever is at a `position` that [`hover`](Self::hover) has returned.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the browser does not respond.
+    pub fn click_at(&mut self, position: &Value) -> Result<(), Failed> {
+        self.send_mouse("mousePressed", position, 1)?;
+        self.send_mouse("mouseReleased", position, 1)
+    }
+
+    /// Whether the whole height of the element that `selector` finds can be seen without scrolling.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if there is no such element.
+    pub fn is_in_window(&mut self, selector: &str) -> Result<bool, Failed> {
+        // Positions have fractions, and scrolling does not.
+        let is_inside = self.value(&format!(
+            "(({{ top, bottom }}) => -1 < top && top < bottom && bottom < innerHeight + 1)
+                (document.querySelector({selector:?}).getBoundingClientRect())"
+        ))?;
+        Ok(is_inside == true)
     }
 
     fn send_mouse(&mut self, kind: &str, position: &Value, count: u32) -> Result<(), Failed> {

@@ -1,12 +1,16 @@
 //! Serves the pages of a service, and tests them in a browser on a wide and on a narrow screen.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{io, net::SocketAddr, time::Duration};
 
 use axum::{Router, extract::Request, http::StatusCode, response::IntoResponse};
 use tokio::{net::TcpListener, runtime::Handle, task::block_in_place};
 use tower_service::Service as _;
 
 use crate::{Backend, Browser, Failed, Page, Setup, Suite, Trials};
+
+mod https_proxy;
+
+pub use https_proxy::HttpsProxy;
 
 /// The widths of the screens, in pixels.
 const WIDTHS: [u32; 2] = [1_280, 380];
@@ -39,14 +43,19 @@ pub fn trials(cases: &[Case]) -> Trials {
 ///
 /// Fails if no port is free.
 pub fn serve(make: impl FnOnce(&str) -> Router) -> Result<String, Failed> {
+    let listener = listen()?;
+    let address = format!("http://{}", listener.local_addr()?);
+    let app = make(&address).into_make_service_with_connect_info::<SocketAddr>();
+    tokio::spawn(async move { axum::serve(listener, app).await });
+    Ok(address)
+}
+
+/// Listens on a free port of this machine.
+fn listen() -> io::Result<TcpListener> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
     // `TcpListener::from_std` requires this.
     listener.set_nonblocking(true)?;
-    let address = format!("http://{}", listener.local_addr()?);
-    let app = make(&address).into_make_service_with_connect_info::<SocketAddr>();
-    let listener = TcpListener::from_std(listener)?;
-    tokio::spawn(async move { axum::serve(listener, app).await });
-    Ok(address)
+    TcpListener::from_std(listener)
 }
 
 /// Serves a router below `prefix`, as a proxy does: the prefix is removed from requests. Requests without it
