@@ -24,6 +24,7 @@ const MIGRATIONS: &[(&str, Migration)] = &[
     ("cqrs", cqrs::PostgresStore::migration),
     ("inbox", streams::inbox::PostgresInbox::migration),
     ("jobs", streams::jobs::Jobs::postgres_migration),
+    ("logins", service::Access::postgres_migration),
     ("notification", notification::ServerQueue::postgres_migration),
     ("rate-limiter", rate_limiter::PostgresStore::migration),
     ("saga", saga::PostgresLog::migration),

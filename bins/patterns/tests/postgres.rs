@@ -102,6 +102,10 @@ async fn run(program: &str) -> Result<(), Failed> {
     assert!(links.find(&code).await?.is_some());
     links.remove(&code, "ann").await?;
 
+    let access = service::Access::new(service::PublicUrl::parse("https://example.com")?, "token");
+    let access = access.tokens(service::Tokens::parse("ann 0123456789abcdef")?);
+    access.store_logins(&app.clone().into(), "short").await?;
+
     let barrier = PostgresBarrier::open(app.clone(), "bank").await?;
     let mut connection = app.connection().await?;
     let tx = connection.transaction().await?;

@@ -99,5 +99,7 @@ async fn open(
         }
     };
 
-    boards.context("the boards cannot be opened")
+    let boards = boards.context("the boards cannot be opened")?;
+    server.store_logins(&backend, name).await?;
+    Ok(boards)
 }

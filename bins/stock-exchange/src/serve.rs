@@ -92,6 +92,12 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         }
     };
 
+    // Only logins need a database beside the journal.
+    if server.access().has_tokens() {
+        let backend = args.service.open(&SERVICE).await?;
+        server.store_logins(&backend, args.service.name(&SERVICE)).await?;
+    }
+
     let exchange = ExchangeService::start(market, journal, server.access().clone())?;
     exchange.set_max_open_orders(args.max_open_orders);
 

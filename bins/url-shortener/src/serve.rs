@@ -74,10 +74,14 @@ async fn run(args: &Args) -> anyhow::Result<()> {
 
     // `unless_asked` returns `None` if a signal asks the process to end before the storage is open.
     let opened = server.unless_asked(opening).await;
-    let Some((mut builder, location)) = opened.transpose()? else {
+    let Some(opened) = opened.transpose()? else {
         return server.close().await;
     };
+    server
+        .store_logins(&opened.backend, args.service.name(&SERVICE))
+        .await?;
 
+    let mut builder = opened.builder;
     for host in &args.refuse_host {
         builder = builder.refuse(host);
     }
@@ -103,7 +107,8 @@ async fn run(args: &Args) -> anyhow::Result<()> {
 
     let public_url = server.access().public_url();
     print(&format!(
-        "{public_url} makes short URLs, and keeps them {location}; Ctrl-C ends it\n"
+        "{public_url} makes short URLs, and keeps them {}; Ctrl-C ends it\n",
+        opened.location
     ))?;
 
     // Serve until a signal asks the process to end.

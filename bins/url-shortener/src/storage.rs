@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use backends::{Config, Scheme};
+use backends::{Backend, Config, Scheme};
 use bench::Usage;
 use servicekit::ServiceArgs;
 use url_shortener::{Builder, Cached, Shortener, http::COOKIE};
@@ -33,13 +33,20 @@ pub(crate) enum User {
     Operator,
 }
 
-/// Opens the store of a service's links. `clicks` is the URL of a Kafka that carries the clicks, if any. Also
-/// returns a description of where the links are stored, such as `in memory`.
+/// The links of a service.
+pub(crate) struct Opened {
+    pub(crate) builder: Builder,
+    pub(crate) backend: Backend,
+    /// Where the links are stored, such as `in memory`.
+    pub(crate) location: String,
+}
+
+/// Opens the store of a service's links. `clicks` is the URL of a Kafka that carries the clicks, if any.
 pub(crate) async fn open_for_service(
     service: &ServiceArgs,
     clicks: Option<&str>,
     user: User,
-) -> anyhow::Result<(Builder, String)> {
+) -> anyhow::Result<Opened> {
     let name = service.checked_name(&SERVICE, "links")?;
     service.check_name_separates(&SERVICE)?;
     let needs_server =
@@ -81,7 +88,11 @@ pub(crate) async fn open_for_service(
         }
     };
 
-    Ok((builder, location))
+    Ok(Opened {
+        builder,
+        backend,
+        location,
+    })
 }
 
 /// Whether a directory has been used as a storage.

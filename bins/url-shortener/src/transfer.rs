@@ -216,10 +216,9 @@ impl StorageArgs {
             PublicUrl::parse(&self.public_url).map_err(|error| Usage(format!("--public-url: {error}")))?;
 
         Runtime::new()?.block_on(async {
-            // The second result describes the storage in words, which these commands do not print.
-            let (builder, _) =
+            let opened =
                 storage::open_for_service(&self.to_service_args(), None, storage::User::Operator).await?;
-            let shortener = builder.build();
+            let shortener = opened.builder.build();
             // The HTTP service has the code for import and export. It is called directly, and never listens.
             let service = Service::new(shortener.clone(), Access::new(public_url, COOKIE));
 

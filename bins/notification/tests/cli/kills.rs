@@ -92,8 +92,9 @@ impl Waiting {
         for (path, expected) in [("/notifications/7", 503), ("/readyz", 503), ("/healthz", 200)] {
             let (status, answer) = ask(address, "GET", path, &Value::Null).unwrap();
             assert_eq!(status, expected);
-            assert!(
-                status == 200 || answer["detail"].as_str().unwrap().contains("standing by"),
+            assert_eq!(
+                answer.to_string().contains("standing by"),
+                path == "/readyz",
                 "{answer}"
             );
         }

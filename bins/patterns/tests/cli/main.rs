@@ -18,6 +18,7 @@ use testkit::{Binary, Scratch, Trials, tests};
 mod compare;
 mod figures;
 mod jobs;
+mod logins;
 mod nginx;
 mod queues;
 mod readmes;
@@ -66,6 +67,7 @@ fn main() -> ExitCode {
     trials.add("sweeps", sweeps::trials());
     trials.add("screens", screens::trials());
     trials.add("figures", figures::trials());
+    trials.add("logins", logins::trials());
     trials.add("nginx", nginx::trials());
     trials.add("jobs", jobs::trials());
     trials.add("queues", queues::trials());

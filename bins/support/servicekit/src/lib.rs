@@ -17,6 +17,7 @@
 //! # async fn run(args: &ServiceArgs) -> anyhow::Result<()> {
 //! let server = Server::start(args, &SERVICE).await?; // responds from now on, with 503
 //! let Some(backend) = server.unless_asked(args.open(&SERVICE)).await.transpose()? else { return server.close().await };
+//! server.store_logins(&backend, args.name(&SERVICE)).await?;
 //! let routes = Router::new().route("/", get(async || "Hello\n"));
 //! server.serve(routes, move || {
 //!     let backend = backend.clone();
@@ -52,7 +53,7 @@ pub struct Service {
     pub name: &'static str,
     /// The directory of its data, unless `--data` or `--backend` is given.
     pub folder: &'static str,
-    /// The cookie that keeps a token in the browser.
+    /// The cookie that keeps a login in the browser.
     pub cookie: &'static str,
     /// What anyone may do with `--tokens none`, such as `create, see and remove all links`.
     pub open: &'static str,

@@ -2,8 +2,9 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use anyhow::Context;
 use axum::Router;
-use backends::BoxFuture;
+use backends::{Backend, BoxFuture};
 use service::{
     Access, ownership,
     server::{self, Limits},
@@ -51,12 +52,24 @@ impl Server {
         self.0.access()
     }
 
-    /// Responds with 503 and this reason from now on, such as `standing by: another process has the queue`.
+    /// Keeps the logins beside the data of the service, which has this `name`. Call it after any stand-by, and before
+    /// [`serve`](Self::serve). Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Access::store_logins`].
+    pub async fn store_logins(&self, backend: &Backend, name: &str) -> anyhow::Result<()> {
+        let stored = self.access().store_logins(backend, name).await;
+        stored.context("the logins cannot be opened")
+    }
+
+    /// Responds with 503 from now on. `/readyz` and the log give the reason, such as
+    /// `standing by: another process has the queue`.
     pub fn wait_for(&self, reason: impl Into<Arc<str>>) {
         self.0.set_waiting(reason);
     }
 
-    /// Repeats `open` while it fails because another process has locked a file, and responds with 503 and
+    /// Repeats `open` while it fails because another process has locked a file, and [waits](Self::wait_for) for
     /// that reason meanwhile. Cancel safe if `open` is.
     ///
     /// # Errors

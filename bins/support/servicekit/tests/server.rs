@@ -69,7 +69,8 @@ async fn a_service_responds_while_it_waits_and_says_when_it_is_ready() {
     for (path, status) in [("/", 503), ("/readyz", 503), ("/healthz", 200)] {
         let (actual, text) = request(address, path).await;
         assert_eq!(actual, status, "{text}");
-        assert!(status == 200 || text.contains("application/problem+json") && text.contains("standing by"));
+        assert!(status == 200 || text.contains("application/problem+json"));
+        assert_eq!(text.contains("standing by"), path == "/readyz", "{text}");
     }
 
     let (is_up, storage) = watch::channel(true);

@@ -2,4 +2,3 @@
 
 #[cfg(feature = "http")]
 pub use crate::excerpt::json_reason;
-pub use crate::search_text::SearchText;

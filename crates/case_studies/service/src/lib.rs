@@ -29,6 +29,7 @@ pub mod list;
 mod login;
 #[cfg(feature = "http")]
 mod logins;
+mod name;
 #[cfg(feature = "http")]
 pub mod openapi;
 #[cfg(feature = "http")]
@@ -38,6 +39,8 @@ pub mod ownership;
 pub mod page;
 #[cfg(feature = "http")]
 mod problem;
+#[cfg(feature = "http")]
+mod problem_pages;
 #[cfg(feature = "http")]
 mod public_url;
 #[cfg(feature = "http")]
@@ -57,9 +60,11 @@ pub use backends::__private::quote;
 pub use followed::{Followed, Follower, Update};
 #[cfg(feature = "http")]
 pub use logins::Login;
+pub use name::{resolve_name, trim_name};
 #[cfg(feature = "http")]
 pub use problem::Problem;
 #[cfg(feature = "http")]
 pub use public_url::PublicUrl;
+pub use search_text::SearchText;
 #[cfg(feature = "http")]
 pub use tokens::{Caller, Role, Tokens};

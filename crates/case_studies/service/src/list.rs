@@ -28,7 +28,11 @@ use maud::{Html, html};
 use serde::{Serialize, Serializer, ser::SerializeMap};
 use url::form_urlencoded;
 
-use crate::{Problem, page::grouped, quote, request, response, search_text::SearchText};
+use crate::{Problem, SearchText, page::grouped, quote, request, response};
+
+/// The most cursors of earlier pages that a link carries, and their max length in bytes. Proxies refuse long URLs.
+const MAX_TRAIL_CURSORS: usize = 50;
+const MAX_TRAIL_LENGTH: usize = 1024;
 
 /// The part of a list that a request asks for.
 #[derive(Clone, Debug)]
@@ -76,10 +80,9 @@ impl Query {
         })
     }
 
-    /// Whether one of the `fields` of an item contains the text, whatever its case and accents are. Without a
-    /// text, every item matches.
+    /// Whether an item with these `fields` has all words of the text; see [`SearchText::matches`].
     pub fn matches(&self, fields: impl IntoIterator<Item = impl AsRef<str>>) -> bool {
-        self.text.is_empty() || fields.into_iter().any(|field| self.wanted.is_in(field.as_ref()))
+        self.wanted.matches(fields)
     }
 }
 
@@ -125,25 +128,104 @@ impl<T: Serialize, C: Serialize> Listing<T, C> {
     }
 }
 
+/// Which page of a list a [`Frame`] shows, and the way back from there. The default is the first page.
+#[derive(Clone, Debug, Default)]
+pub struct Position {
+    /// The cursor of this page. Empty for the first.
+    after: String,
+    /// The cursors of the pages before, the nearest last. A cursor leads only forwards, so the links carry these.
+    trail: Vec<String>,
+    /// Whether the previous cursor can be computed, so that links need no trail.
+    is_offset: bool,
+}
+
+impl Position {
+    /// Reads the parameters `after` and `back` from a link of a [`Frame`]. "Previous page" leads back up to 50 pages.
+    #[must_use]
+    pub fn of(uri: &Uri) -> Self {
+        let pairs = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+        let trail = pairs.filter(|(name, _)| name == "back").take(MAX_TRAIL_CURSORS);
+
+        Self {
+            after: request::parameter(uri, "after").unwrap_or_default(),
+            trail: trail.map(|(_, cursor)| cursor.into_owned()).collect(),
+            is_offset: false,
+        }
+    }
+
+    /// The position in a list whose cursor is the number of items before a page.
+    #[must_use]
+    pub fn offset(after: u64, page_size: u64) -> Self {
+        let cursor = |offset: u64| {
+            if offset == 0 {
+                String::new()
+            } else {
+                offset.to_string()
+            }
+        };
+        Self {
+            after: cursor(after),
+            trail: vec![cursor(after.saturating_sub(page_size))],
+            is_offset: true,
+        }
+    }
+
+    const fn is_first(&self) -> bool {
+        self.after.is_empty()
+    }
+
+    /// `None` on the first page, and at the end of the trail.
+    fn previous(&self) -> Option<Self> {
+        let (after, trail) = self.trail.split_last().filter(|_| !self.is_first())?;
+        Some(Self {
+            after: after.clone(),
+            trail: trail.to_vec(),
+            is_offset: self.is_offset,
+        })
+    }
+
+    fn next(&self, after: &str) -> Self {
+        let mut trail = Vec::new();
+        if !self.is_offset {
+            let mut length = 0;
+            let nearest_first = self.trail.iter().chain([&self.after]).rev();
+            let fitting = nearest_first.take(MAX_TRAIL_CURSORS).take_while(|cursor| {
+                length += cursor.len();
+                length <= MAX_TRAIL_LENGTH
+            });
+            trail.extend(fitting.cloned());
+            trail.reverse();
+        }
+
+        Self {
+            after: after.to_owned(),
+            trail,
+            is_offset: self.is_offset,
+        }
+    }
+}
+
 /// What surrounds a list on a web page: the filter above it, and below it how much is shown, and the links to
 /// other pages.
 ///
-/// The filter and the links load the page at `path`. For a list that the script fills with `pagedList`, set only
-/// `id` and `hint`.
+/// The filter and the links load the page at `path`, and after a search the filter has the focus. For a list that the script fills with `pagedList`, set only
+/// `id`, `hint` and `empty`.
 #[derive(Clone, Debug, Default)]
 pub struct Frame<'a> {
     /// The id of the element around it all.
     pub id: &'a str,
     /// What the filter looks for, such as `Part of a name`.
     pub hint: &'a str,
+    /// What a list without any items says, such as `No points yet.` The default is `Nothing here yet.`
+    pub empty: &'a str,
     /// The path of the web page, relative to the public URL and without a query.
     pub path: &'a str,
     /// Other parameters of the web page, which the filter and the links keep.
     pub parameters: &'a [(&'a str, &'a str)],
     /// The text of the filter.
     pub text: &'a str,
-    /// Whether a page precedes this one.
-    pub has_previous: bool,
+    /// Which page this is.
+    pub position: Position,
     /// The number of items on this page. `None` if the script loads them.
     pub shown: Option<usize>,
     /// The cursor of the next page.
@@ -156,20 +238,27 @@ impl Frame<'_> {
     /// Renders the frame around a table.
     #[must_use]
     pub fn around(&self, table: &Html) -> Html {
+        let first = Position::default();
+        let previous = self.position.previous();
+        let next = self.next.as_deref().map(|after| self.position.next(after));
+
         html! {
-            div.list id=(self.id) {
+            div.list id=(self.id) data-empty=(self.empty_text()) {
                 form role="search" action={ "./" (self.path) } {
                     @for (name, value) in self.parameters { input type="hidden" name=(name) value=(value); }
-                    input name="q" type="search" value=(self.text) aria-label=(self.hint) placeholder=(self.hint);
+                    input name="q" type="search" value=(self.text) aria-label=(self.hint) placeholder=(self.hint)
+                        autofocus[!self.text.is_empty()];
                     button.quiet { "Find" }
                 }
                 div.scroll { (table) }
                 // The script shows and hides the links, so all of them are there.
                 p.pager {
                     span.count { (self.count()) }
-                    a.first href=(self.link(None)) hidden[!self.has_previous] { "First page" }
-                    a.previous href=(self.link(None)) hidden { "Previous page" }
-                    a.next href=(self.link(self.next.as_deref())) hidden[self.next.is_none()] { "Next page" }
+                    a.first href=(self.link(&first)) hidden[self.position.is_first()] { "First page" }
+                    a.previous href=(self.link(previous.as_ref().unwrap_or(&first))) hidden[previous.is_none()] {
+                        "Previous page"
+                    }
+                    a.next href=(self.link(next.as_ref().unwrap_or(&first))) hidden[next.is_none()] { "Next page" }
                 }
             }
         }
@@ -182,24 +271,35 @@ impl Frame<'_> {
         };
 
         match (shown, self.total, &self.next) {
+            (0, _, None) if !self.position.is_first() => "There is nothing on this page any more.".to_owned(),
             (_, Some(total), _) if total > shown => {
                 format!("Showing {} of {}.", grouped(shown), grouped(total))
             }
             (0, _, Some(_)) => "Nothing found so far.".to_owned(),
+            (0, _, None) if self.text.is_empty() => self.empty_text().to_owned(),
             (0, _, None) => "Nothing found.".to_owned(),
             (_, _, Some(_)) => format!("Showing {}; there are more.", grouped(shown)),
             (_, _, None) => String::new(),
         }
     }
 
-    fn link(&self, after: Option<&str>) -> String {
+    const fn empty_text(&self) -> &str {
+        if self.empty.is_empty() {
+            "Nothing here yet."
+        } else {
+            self.empty
+        }
+    }
+
+    fn link(&self, position: &Position) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.extend_pairs(self.parameters);
         if !self.text.is_empty() {
             query.append_pair("q", self.text);
         }
-        if let Some(after) = after {
-            query.append_pair("after", after);
+        if !position.is_first() {
+            query.append_pair("after", &position.after);
+            query.extend_pairs(position.trail.iter().map(|cursor| ("back", cursor)));
         }
 
         match query.finish() {

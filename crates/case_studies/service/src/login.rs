@@ -1,4 +1,4 @@
-//! The pages on which a browser gets and loses the cookie with the token of its user, and the page of an error.
+//! The pages on which a browser logs in with the token of its user, and logs out.
 //!
 //! A browser without a token is sent to `/login?next=PATH`. The form keeps `next` in a hidden field, and a
 //! successful login redirects there.
@@ -21,7 +21,7 @@ use crate::{
     response::{self, HandlerResult, redirect},
 };
 
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; img-src data:; \
+pub(crate) const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; img-src data:; \
                                        form-action 'self'; base-uri 'self'; frame-ancestors 'none'";
 /// The max size of a submitted form, in bytes.
 const MAX_FORM_SIZE: usize = 16 << 10;
@@ -35,8 +35,8 @@ struct Pages {
 }
 
 impl Access {
-    /// The pages `/login` and `/logout`, where a browser gets and loses the cookie with the token of its
-    /// user, and `/login/check`, which responds with 401 if it needs one. `title` is the name of the service.
+    /// The pages `/login` and `/logout`, where a browser begins a login with the token of its user and
+    /// ends it, and `/login/check`, which responds with 401 if it needs one. `title` is the name of the service.
     pub fn login<S: Clone + Send + Sync + 'static>(&self, title: &'static str) -> Router<S> {
         routes(self, title).with_state(())
     }
@@ -53,20 +53,6 @@ impl Access {
                 a.session href="login" { "Log in" }
             }
         }
-    }
-
-    /// A problem as a page, with its status. `headers` are those of the request.
-    #[must_use]
-    pub fn error_page(&self, headers: &HeaderMap, problem: &Problem) -> Response {
-        let body = html! {
-            header { h1 { (problem.title()) } (self.session_control(headers)) }
-            // The script of a form shows the text of this element.
-            p.card #problem { (problem.detail()) }
-            p { a href="./" { "Home page" } }
-        };
-
-        let page = response::html(self.public_url(), CONTENT_SECURITY_POLICY, problem.title(), &body);
-        problem.finish(page)
     }
 }
 
@@ -123,7 +109,9 @@ async fn log_in(State(pages): State<Arc<Pages>>, request: Request) -> HandlerRes
     let next = return_path(access.public_url(), field(&body, "next"));
 
     if access.is_valid_token(token) {
-        return Ok(replace_login(access, &headers, token, &next));
+        // If the end of the previous login cannot be stored now, it is stored later.
+        let _ = access.end_login(&headers).await;
+        return Ok(with_cookies(access, Some(token), redirect(&next)));
     }
 
     // Charge the wrong token to the quota.
@@ -136,16 +124,21 @@ async fn log_out(State(pages): State<Arc<Pages>>, request: Request) -> HandlerRe
     let access = &pages.access;
     access.check_origin(&request)?;
 
-    let login_path = format!("{}/login", access.public_url().path());
-    Ok(replace_login(access, request.headers(), "", &login_path))
+    let (head, _) = request.into_parts();
+    let response = match access.end_login(&head.headers).await {
+        Ok(()) => redirect(&format!("{}/login", access.public_url().path())),
+        Err(_) => {
+            let detail = "this browser is logged out, but the storage does not answer; the logout will be stored when \
+                          it does, unless the service is restarted first";
+            access.error_page(&head.headers, &Problem::unavailable(detail))
+        }
+    };
+    Ok(with_cookies(access, None, response))
 }
 
-/// Ends the login that a browser has, begins one with `token` unless that is empty, and redirects to `path`.
-fn replace_login(access: &Access, headers: &HeaderMap, token: &str, path: &str) -> Response {
-    access.end_login(headers);
-
-    let mut response = redirect(path);
-    // Valid tokens have only characters that a header may have.
+/// Makes a response begin a login with `token`, or delete the cookies if there is none.
+fn with_cookies(access: &Access, token: Option<&str>, mut response: Response) -> Response {
+    // The path of a parsed URL is always valid in a header.
     for cookie in access.cookies(token).into_iter().flat_map(HeaderValue::try_from) {
         response.headers_mut().append(header::SET_COOKIE, cookie);
     }

@@ -23,6 +23,7 @@ pub const STYLE: &str = include_str!("page/style.css");
 /// | functions | purpose |
 /// |---|---|
 /// | `onSubmit`, `onClick`, `requestJson` | forms and buttons that act once, and show their errors |
+/// | `showNotice`, `showNoticeOnNextPage` | confirms an action, wherever the page is scrolled to |
 /// | `follow` | follows the events of a [`Live`] while the tab is shown, and reconnects |
 /// | `element`, `setText`, `updateRows` | changes rows in place, so that a click, the focus and typed text survive |
 /// | `pagedList`, `showPager` | pages and filters a [list](crate::list) |
@@ -31,6 +32,7 @@ pub const SCRIPT: &str = concat!(
     include_str!("page/session.js"),
     include_str!("page/follow.js"),
     include_str!("page/rows.js"),
+    include_str!("page/notice.js"),
     include_str!("page/forms.js"),
     include_str!("page/list.js"),
 );
@@ -92,16 +94,19 @@ pub fn script(parts: &[&'static str]) -> Html {
 /// [`SCRIPT`] submits a form with this field itself, once, and renews the key when the input changes. The
 /// handler has to redirect after a success. If it responds with a [`Problem`](crate::Problem) or an
 /// [error page](crate::Access::error_page), the form shows the reason and keeps its input.
+///
+/// After a success, the next page shows the attribute `data-done` of the button or the form. In it, `{name}` stands
+/// for the value of the field `name`.
 #[must_use]
 pub fn key_field() -> Html {
-    html! { input type="hidden" name=(KEY_FIELD) value=(unique_id()); }
+    html! { input type="hidden" name=(KEY_FIELD) value=(format!("{:032x}", unique_id())); }
 }
 
-/// 32 hexadecimal digits that differ from those of every other call, in any process. They are no secret.
-pub(crate) fn unique_id() -> String {
+/// A number that differs from that of every other call, in any process. It is no secret.
+pub(crate) fn unique_id() -> u128 {
     // The keys of each `RandomState` are different, and derive from the system's source of randomness.
     let random = RandomState::new();
-    format!("{:016x}{:016x}", random.hash_one(0), random.hash_one(1))
+    (u128::from(random.hash_one(0)) << 64) | u128::from(random.hash_one(1))
 }
 
 /// Formats a number as `1,234,567`.

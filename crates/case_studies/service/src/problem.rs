@@ -17,7 +17,8 @@ const MAX_DETAIL_LENGTH: usize = 4096;
 /// An error response: `application/problem+json` (RFC 9457), or the reason on a page.
 ///
 /// If it was made of an [`Error`], the response has this as an extension, an `Arc<Error>`, which the service
-/// can log.
+/// can log. A response in JSON also has the problem itself as one, so that
+/// [`Access::show_problems`](crate::Access::show_problems) can make a page of it.
 #[derive(Clone, Debug)]
 pub struct Problem {
     status: StatusCode,
@@ -129,7 +130,9 @@ impl IntoResponse for Problem {
 
         // Text and numbers can always be written as JSON.
         let body = serde_json::to_string(&body).unwrap_or_default();
-        self.finish(typed(self.status, "application/problem+json", body.into()))
+        let mut response = self.finish(typed(self.status, "application/problem+json", body.into()));
+        response.extensions_mut().insert(self);
+        response
     }
 }
 

@@ -24,7 +24,7 @@
 //! | `/healthz` | 200 as long as the process responds |
 //! | `/readyz` | 200 if the service and its storage can handle requests, otherwise 503 with the reason |
 //! | `/metrics` | counts for Prometheus; needs the role `read` |
-//! | all others | the service, or 503 with the reason why it waits |
+//! | all others | the service, or 503 while it waits. A browser gets a page for each error |
 //!
 //! # How a request travels
 //!

@@ -4,6 +4,8 @@ use std::{collections::HashMap, fmt, str::FromStr, sync::Arc};
 
 use backends::{Error, ErrorKind, Result};
 
+use crate::logins::fingerprint;
+
 const MIN_TOKEN_LENGTH: usize = 16;
 const ALL_ROLES: u8 = u8::MAX;
 /// Editors on Windows may begin a file with it.
@@ -19,7 +21,11 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 /// # Ok::<(), backends::Error>(())
 /// ```
 #[derive(Clone, Default)]
-pub struct Tokens(Arc<HashMap<Box<str>, Caller>>);
+pub struct Tokens {
+    callers: Arc<HashMap<Box<str>, Caller>>,
+    /// The tokens, by what a cookie says of them.
+    by_fingerprint: Arc<HashMap<u64, Box<str>>>,
+}
 
 /// The owner of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,7 +57,7 @@ impl Tokens {
     ///
     /// [`Config`](ErrorKind::Config) with the number of the invalid line, and never with its token.
     pub fn parse(text: &str) -> Result<Self> {
-        let mut tokens = HashMap::new();
+        let mut tokens = HashMap::<Box<str>, _>::new();
 
         let text = text.trim_start_matches(BYTE_ORDER_MARK);
         for (number, line) in (1..).zip(text.lines()) {
@@ -74,20 +80,30 @@ impl Tokens {
                 "there is no owner in the list of tokens, because the list is empty; add a line with a name and a token",
             ));
         }
-        Ok(Self(Arc::new(tokens)))
+
+        let by_fingerprint = tokens.keys().map(|token| (fingerprint(token), token.clone()));
+        Ok(Self {
+            by_fingerprint: Arc::new(by_fingerprint.collect()),
+            callers: Arc::new(tokens),
+        })
     }
 
     /// Whether there are no tokens, as in the default.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.callers.is_empty()
     }
 
     /// The owner of a token. The `HashMap` hashes with a random seed, so the time of a look-up reveals
     /// nothing about other tokens.
     #[must_use]
     pub fn of(&self, token: &str) -> Option<&Caller> {
-        self.0.get(token)
+        self.callers.get(token)
+    }
+
+    /// The token with this [`fingerprint`].
+    pub(crate) fn with_fingerprint(&self, fingerprint: u64) -> Option<&str> {
+        self.by_fingerprint.get(&fingerprint).map(|token| &**token)
     }
 }
 
@@ -132,7 +148,7 @@ fn invalid_line(number: u64, reason: &str) -> Error {
 
 impl fmt::Debug for Tokens {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Tokens({})", self.0.len())
+        write!(f, "Tokens({})", self.callers.len())
     }
 }
 

@@ -30,6 +30,7 @@ pub(crate) async fn run(pattern: &str, backend: &Backend) -> Outcome {
         "notifications" => notifications(backend).await,
         "leaderboards" => leaderboard(backend).await,
         "short URLs" => links(backend).await,
+        "logins of a service" => logins(backend).await,
         _ => Err("this pattern has no example".into()),
     }
 }
@@ -341,4 +342,13 @@ async fn links(backend: &Backend) -> Outcome {
         "news.example"
     );
     Ok(())
+}
+
+async fn logins(backend: &Backend) -> Outcome {
+    use service::{Access, PublicUrl, Tokens};
+
+    // The first start writes with the same script as a logout.
+    let access = Access::new(PublicUrl::parse("https://example.com")?, "token");
+    let access = access.tokens(Tokens::parse("ann 0123456789abcdef")?);
+    Ok(access.store_logins(backend, NAME).await?)
 }

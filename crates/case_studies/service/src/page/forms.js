@@ -14,6 +14,8 @@ async function fetchInTime(path, { timeout = 30_000, ...options }) {
 
 // Sends a request with a body in `json`, and returns the JSON of the response, if it has any. `key` is sent as the
 // Idempotency-Key, and other options go to `fetch`. An error has the `status` and the JSON `body` of a refusal.
+//
+// A DELETE of something that is gone succeeds, since it may repeat one whose response was lost.
 async function requestJson(method, path, { json, key, headers, ...options } = {}) {
   headers = { accept: "application/json", ...headers };
   if (key) headers["idempotency-key"] = key;
@@ -22,7 +24,10 @@ async function requestJson(method, path, { json, key, headers, ...options } = {}
     options.body = JSON.stringify(json);
   }
 
-  return readJson(await fetchInTime(path, { method, headers, ...options }));
+  const response = await fetchInTime(path, { method, headers, ...options });
+  // The 404 of a proxy says nothing about the item.
+  const isGone = response.status === 404 && response.headers.get("content-type") === "application/problem+json";
+  return method === "DELETE" && isGone ? undefined : readJson(response);
 }
 
 async function readJson(response) {
@@ -47,6 +52,10 @@ function showStatus(place, text, className = "") {
   status ??= place.appendChild(element("p", { role: "status" }));
   status.className = className;
   setText(status, text);
+
+  // Scrolling to the text would move other buttons under the pointer, so it sticks to the edge of the window.
+  status.removeAttribute("data-pinned");
+  status.toggleAttribute("data-pinned", text !== "" && status.getBoundingClientRect().bottom > innerHeight);
 }
 
 function isBusy(node) {
@@ -141,6 +150,10 @@ async function postForm(form, { key, submitter }) {
   const path = form.getAttribute("action") ?? location.href;
   const response = await fetchInTime(path, { method: "POST", headers: { accept: "text/html" }, body });
   if (!response.ok && !response.redirected) throw new Error(await readProblem(response));
+
+  const done = submitter?.dataset.done ?? form.dataset.done;
+  const needsLogin = new URL(response.url).pathname === new URL("login", document.baseURI).pathname;
+  if (done && !needsLogin) showNoticeOnNextPage(done.replace(/\{(\w+)\}/g, (all, name) => body.get(name)?.trim() ?? all));
 
   if (response.redirected) location.assign(response.url);
   else location.reload();

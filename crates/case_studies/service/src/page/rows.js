@@ -21,6 +21,8 @@ function setText(node, text) {
 
 // Gives `parent` one child for each item, which `row(item)` makes. A row whose `key(item)` is there already, in the
 // attribute `data-key`, keeps its elements: only their text and attributes change.
+//
+// While the mouse is on rows that have buttons, they keep their places, so that a click hits what it was aimed at.
 function updateRows(parent, items, key, row) {
   unlessPressed(parent, () => {
     const existing = new Map([...parent.children].map(child => [child.dataset.key, child]));
@@ -32,9 +34,58 @@ function updateRows(parent, items, key, row) {
       existing.delete(wanted.dataset.key);
       return old ? updateNode(old, wanted) : wanted;
     });
-    arrangeRows(parent, rows);
+    arrangeUnlessAimedAt(parent, rows);
   });
 }
+
+// Calls `arrangeRows`, now or when the mouse has left. Meanwhile, rows that are gone stay as inert ones, unless the
+// viewer has clicked in them, and new rows only fill free places at the end.
+const arrangeUnlessAimedAt = (() => {
+  const waiting = new Map();
+  const clickedRows = new WeakSet();
+  let mouse = null;
+
+  // By position, since an inert row is never the target of an event.
+  function isAimedAt(parent) {
+    if (!mouse || !parent.querySelector("button")) return false;
+    const { left, right, top, bottom } = parent.getBoundingClientRect();
+    return left <= mouse.x && mouse.x < right && top <= mouse.y && mouse.y < bottom;
+  }
+
+  function arrange(parent, rows) {
+    waiting.delete(parent);
+    if (!isAimedAt(parent)) return arrangeRows(parent, rows);
+
+    const wanted = new Set(rows);
+    const kept = [...parent.children].filter(row => wanted.has(row) || !clickedRows.has(row));
+    for (const row of kept) row.inert = !wanted.has(row);
+
+    const added = rows.filter(row => row.parentNode !== parent).slice(0, Math.max(rows.length - kept.length, 0));
+    arrangeRows(parent, [...kept, ...added]);
+    waiting.set(parent, rows);
+  }
+
+  function moveMouse(position) {
+    mouse = position;
+    for (const parent of [...waiting.keys()]) {
+      if (isAimedAt(parent)) continue;
+      // An update that waits for the release of a button is newer, and has to stay.
+      unlessPressed(waiting.get(parent), () => waiting.has(parent) && arrange(parent, waiting.get(parent)));
+    }
+  }
+
+  addEventListener("pointermove", ({ pointerType, x, y }) => moveMouse(pointerType === "mouse" ? { x, y } : null));
+  addEventListener("scroll", () => moveMouse(mouse));
+  addEventListener("keydown", () => moveMouse(null));
+  document.documentElement.addEventListener("pointerleave", () => moveMouse(null));
+  addEventListener("click", ({ target }) => {
+    const row = target.closest("button")?.closest("[data-key]");
+    if (row) clickedRows.add(row);
+    else if (target.closest("a, button")) moveMouse(null);
+  }, { capture: true });
+
+  return arrange;
+})();
 
 // Makes `rows` the children of `parent`. A row would lose the focus if it moved, so the others move around it.
 function arrangeRows(parent, rows) {

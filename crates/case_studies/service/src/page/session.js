@@ -42,6 +42,6 @@ if (logoutForm) {
   logoutForm.addEventListener("submit", () => { isLoggingOut = true; });
   // The button Back may restore the page as it was left.
   addEventListener("pageshow", () => { isLoggingOut = false; });
-  // Only the process that got the logout ends its streams, and a service may have several.
+  // A page without a stream does not hear of a logout in another tab.
   setInterval(isLoginCurrent, 1000);
 }

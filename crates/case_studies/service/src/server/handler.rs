@@ -26,7 +26,10 @@ use super::{
     log::{SERVER_TARGET, Throttle},
     metrics,
 };
-use crate::{Access, Problem, Role};
+use crate::{Access, Problem, Role, problem_pages::PageRequest};
+
+/// What clients are told while the service waits. The reason may name processes and paths, which are for operators.
+const NOT_READY: &str = "the service is not ready; try again in a moment";
 
 /// The state that all requests share.
 #[derive(Debug)]
@@ -45,7 +48,7 @@ pub(super) struct Handler {
 /// Whether the service handles requests yet.
 #[derive(Clone)]
 pub(super) enum Phase {
-    /// Requests get a 503 with this reason.
+    /// Requests get a 503, and `/readyz` gives this reason.
     Waiting(Arc<str>),
     Serving(Router, HealthCheck),
 }
@@ -94,8 +97,9 @@ impl Handler {
     /// Passes a request to the service, counts the response, and logs why it failed.
     async fn call_service(&self, request: Request) -> Response {
         let start = Instant::now();
+        let page = PageRequest::of(&request);
         let response = match self.phase() {
-            Phase::Waiting(reason) => Problem::unavailable(&*reason).into_response(),
+            Phase::Waiting(_) => Problem::unavailable(NOT_READY).into_response(),
             Phase::Serving(mut routes, _) => {
                 let Ok::<_, Infallible>(response) = routes.call(request).await;
                 response
@@ -111,7 +115,10 @@ impl Handler {
         }
 
         metrics::record(response.status(), start.elapsed());
-        response
+        match page {
+            Some(page) => page.show(&self.access, response),
+            None => response,
+        }
     }
 }
 

@@ -92,14 +92,15 @@ impl Server {
         &self.handler.access
     }
 
-    /// Responds with 503 and this reason from now on, such as `standing by: another process has the queue`.
+    /// Responds with 503 from now on. `/readyz` and the log give the reason, such as
+    /// `standing by: another process has the queue`.
     pub fn set_waiting(&self, reason: impl Into<Arc<str>>) {
         let reason = reason.into();
         self.handler.set_phase(Phase::Waiting(Arc::clone(&reason)));
         tracing::info!(target: SERVER_TARGET, address = %self.address, "{reason}");
     }
 
-    /// Repeats `open` while another process has the data, and responds with 503 and its error meanwhile.
+    /// Repeats `open` while another process has the data, and [waits](Self::set_waiting) with its error meanwhile.
     /// `is_locked` recognizes that error; see [`ownership::is_locked`](crate::ownership::is_locked).
     ///
     /// Cancel safe if `open` is.

@@ -239,16 +239,18 @@ async fn the_login_returns_to_the_page_and_never_to_another_site() {
 
 #[tokio::test]
 async fn the_cookie_holds_beside_the_password_of_a_proxy_and_the_cookies_of_other_sites() {
-    const COOKIE: &str = "cookie: token=ann-0123456789abcdef";
+    let router = router();
+    let cookie = &*log_in(&router, "ann", &[]).await;
+    let beside_other = cookie.replace("cookie: ", "cookie: city=Köln; ");
 
     for (headers, status) in [
-        (&["authorization: Basic YW5uOnB3", COOKIE][..], 200),
-        (&["cookie: city=Köln; token=ann-0123456789abcdef"], 200),
+        (&["authorization: Basic YW5uOnB3", cookie][..], 200),
+        (&[&*beside_other], 200),
         (&["authorization: Basic YW5uOnB3"], 401),
-        (&["authorization: Bearer wrong", COOKIE], 401),
-        (&["authorization: Bearer", COOKIE], 401),
+        (&["authorization: Bearer wrong", cookie], 401),
+        (&["authorization: Bearer", cookie], 401),
     ] {
-        let response = send(&router(), "GET /boards/a", headers, "").await;
+        let response = send(&router, "GET /boards/a", headers, "").await;
         assert_eq!(response.status(), status, "{headers:?}");
     }
 }
@@ -272,7 +274,7 @@ async fn another_site_cannot_log_a_user_in_or_out() {
 #[tokio::test]
 async fn a_browser_whose_token_lacks_the_role_can_log_out() {
     let router = router();
-    let cookie = "cookie: token=sam-0123456789abcdef";
+    let cookie = &*log_in(&router, "sam", &[]).await;
 
     let page = send(&router, "GET /boards/a", &[cookie, BROWSER], "").await;
     assert_eq!(page.status(), 403);
@@ -282,10 +284,16 @@ async fn a_browser_whose_token_lacks_the_role_can_log_out() {
     assert_eq!(for_program.headers()["content-type"], "application/problem+json");
 }
 
-/// Logs in as Ann, and returns the header with the cookies.
-async fn log_in(router: &Router, headers: &[&str]) -> String {
-    let response = send(router, "POST /login", headers, "token=ann-0123456789abcdef").await;
-    let cookies = response.headers().get_all("set-cookie").iter();
+/// Logs in, and returns the header with the cookies.
+async fn log_in(router: &Router, name: &str, headers: &[&str]) -> String {
+    let response = send(
+        router,
+        "POST /login",
+        headers,
+        &format!("token={name}-0123456789abcdef"),
+    )
+    .await;
+    let cookies = response.headers().get_all("set-cookie").iter().take(2);
     let pairs: Vec<_> = cookies
         .filter_map(|cookie| cookie.to_str().ok()?.split(';').next())
         .collect();
@@ -302,7 +310,10 @@ async fn logging_out_or_in_again_ends_the_streams_of_that_browser_only() {
         .guard(events, Role::Read, Role::Write)
         .merge(access.login("Boards"));
 
-    let (laptop, phone) = (log_in(&router, &[]).await, log_in(&router, &[]).await);
+    let (laptop, phone) = (
+        log_in(&router, "ann", &[]).await,
+        log_in(&router, "ann", &[]).await,
+    );
     let mut streams = Vec::new();
     for header in [&laptop, &laptop, &phone, ANN] {
         let (name, value) = header.split_once(": ").unwrap();
@@ -321,7 +332,7 @@ async fn logging_out_or_in_again_ends_the_streams_of_that_browser_only() {
     assert_eq!(ended(), [false; 4]);
     send(&router, "POST /logout", &[&laptop], "").await;
     assert_eq!(ended(), [true, true, false, false]);
-    log_in(&router, &[&phone]).await;
+    log_in(&router, "ann", &[&phone]).await;
     assert_eq!(ended(), [true, true, true, false]);
 }
 
@@ -342,24 +353,98 @@ async fn programs_get_401_and_not_the_login_page() {
 }
 
 #[tokio::test]
-async fn an_old_cookie_is_one_guess_but_different_tokens_are_many() {
+async fn a_copy_of_a_cookie_ends_with_its_login() {
     let router = router();
-    for _ in 0..200 {
-        assert_eq!(
-            send(&router, "GET /boards/a", &["cookie: token=old"], "")
-                .await
-                .status(),
-            401
-        );
+    let (laptop, phone) = (
+        log_in(&router, "ann", &[]).await,
+        log_in(&router, "ann", &[]).await,
+    );
+    let status = async |cookie: &str| send(&router, "GET /boards/a", &[cookie], "").await.status();
+    assert!(!laptop.contains("ann-0123456789abcdef"));
+    assert_eq!([status(&laptop).await, status(&phone).await], [200, 200]);
+
+    send(&router, "POST /logout", &[&laptop], "").await;
+    assert_eq!([status(&laptop).await, status(&phone).await], [401, 200]);
+
+    let replacement = log_in(&router, "ann", &[&phone]).await;
+    assert_eq!([status(&phone).await, status(&replacement).await], [401, 200]);
+}
+
+#[tokio::test]
+async fn removing_a_token_ends_its_logins_only() {
+    let access = without_tokens(LOCAL);
+    let with = |tokens| router_with(&access.clone().tokens(Tokens::parse(tokens).unwrap()));
+    let before = with("ann ann-0123456789abcdef\nann old-0123456789abcdef");
+    let after = with("ann ann-0123456789abcdef");
+
+    // All browsers that had the token are one guess, or they would lock out their address.
+    for _ in 0..70 {
+        let cookie = log_in(&before, "old", &[]).await;
+        assert_eq!(send(&after, "GET /boards/a", &[&cookie], "").await.status(), 401);
+    }
+    let kept = log_in(&before, "ann", &[]).await;
+    assert_eq!(send(&after, "GET /boards/a", &[&kept], "").await.status(), 200);
+}
+
+#[tokio::test]
+async fn a_cookie_with_a_bare_token_leads_to_the_login_and_is_no_guess() {
+    let router = router_with(
+        &without_tokens(LOCAL)
+            .tokens(Tokens::parse("ann ann-0123456789abcdef").unwrap())
+            .guesses("1/h".parse().unwrap())
+            .unwrap(),
+    );
+
+    for cookie in ["cookie: token=ann-0123456789abcdef", "cookie: token=old"] {
+        let response = send(&router, "GET /boards/a", &[cookie, BROWSER], "").await;
+        assert_eq!(response.headers()["location"], "/login?next=%2Fboards%2Fa");
     }
     assert_eq!(send(&router, "GET /boards/a", &[ANN], "").await.status(), 200);
+}
 
-    let mut refused = 0;
-    for guess in 0..200 {
-        let response = send(&router, "GET /public", &[&format!("cookie: token={guess}")], "").await;
-        refused += u32::from(response.status() == 429);
+#[tokio::test]
+async fn a_wrong_token_is_one_guess_but_different_ones_are_many() {
+    for header in [
+        "authorization: Bearer GUESS",
+        "cookie: token=login1.GUESS.0.0.0.0",
+    ] {
+        let router = router();
+        let guess = async |number: u32| {
+            let header = header.replace("GUESS", &number.to_string());
+            send(&router, "GET /boards/a", &[&header], "").await.status()
+        };
+
+        for _ in 0..200 {
+            assert_eq!(guess(0).await, 401);
+        }
+        assert_eq!(send(&router, "GET /boards/a", &[ANN], "").await.status(), 200);
+
+        let mut refused = 0;
+        for number in 0..200 {
+            refused += u32::from(guess(number).await == 429);
+        }
+        assert!(refused > 0, "{header}");
     }
-    assert!(refused > 0);
+}
+
+#[tokio::test]
+async fn people_get_pages_for_errors_and_programs_get_json() {
+    let routes = Router::new().route("/busy", get(async || Problem::unavailable("it is <busy>")));
+    let router = without_tokens(LOCAL).show_problems(routes);
+
+    for (line, status, text, header) in [
+        ("GET /busy", 503, "it is &lt;busy&gt;", "retry-after"),
+        ("POST /busy", 405, "cannot be opened", "allow"),
+        ("GET /bu", 404, "no such page", "content-security-policy"),
+    ] {
+        let page = send(&router, line, &[BROWSER], "").await;
+        assert!(page.status() == status && page.body().contains(text), "{page:?}");
+        assert!(page.headers().contains_key(header), "{page:?}");
+        assert_eq!(page.headers()["content-type"], "text/html; charset=utf-8");
+    }
+
+    let for_program = send(&router, "GET /busy", &[], "").await;
+    assert_eq!(for_program.headers()["content-type"], "application/problem+json");
 }
 
 #[tokio::test]
@@ -370,7 +455,8 @@ async fn public_routes_are_read_by_anyone_and_pages_know_the_role_of_their_viewe
     assert_eq!(response.body(), "false");
     assert_eq!(send(&router, "POST /public", &[], "").await.status(), 401);
 
-    for (header, may_write) in [(ANN, "true"), ("cookie: token=ben-0123456789abcdef", "false")] {
+    let ben = log_in(&router, "ben", &[]).await;
+    for (header, may_write) in [(ANN, "true"), (&ben, "false")] {
         let response = send(&router, "GET /boards/a", &[header], "").await;
         assert_eq!(response.body(), may_write);
         assert!(!response.headers().contains_key("access-control-allow-origin"));

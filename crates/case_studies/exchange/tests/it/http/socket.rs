@@ -324,13 +324,17 @@ async fn another_site_cannot_open_it() {
 async fn logging_out_closes_the_sockets_of_that_browser_only() {
     let site = Site::open(TOKENS);
     let address = serve(&site).await;
-    let cookies = |login| {
-        format!(
-            "exchange-token={}; exchange-token-login={login}",
-            token("ann").unwrap()
-        )
+    let log_in = async || {
+        let form = Body::from(format!("token={}", token("ann").unwrap()));
+        let login = site
+            .router
+            .clone()
+            .call(Request::post("/login").body(form).unwrap())
+            .await;
+        let cookie = login.unwrap().headers()["set-cookie"].clone();
+        cookie.to_str().unwrap().split(';').next().unwrap().to_owned()
     };
-    let (here, elsewhere) = (cookies(1), cookies(2));
+    let (here, elsewhere) = (log_in().await, log_in().await);
     let mut ended = connect(address, "/ws?symbols=", &[("cookie", &here)])
         .await
         .unwrap();
