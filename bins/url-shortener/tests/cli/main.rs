@@ -9,6 +9,7 @@ use testkit::{Binary, Scratch, Trials, tests};
 mod client;
 mod kills;
 mod on_servers;
+mod pages;
 mod serve;
 mod service_data;
 #[cfg(feature = "kafka")]
@@ -29,6 +30,7 @@ fn main() -> ExitCode {
     let mut trials = Trials::from(suite);
     trials.add("kills", kills::trials());
     trials.add("on_servers", on_servers::trials());
+    trials.add("pages", pages::trials());
     trials.add("serve", serve::trials());
     trials.add("service_data", service_data::trials());
     #[cfg(feature = "kafka")]

@@ -1,6 +1,9 @@
 //! The details of a link, changes to it, and the search for a text in links.
 
-use std::{fmt::Write, sync::Arc};
+use std::{borrow::Cow, cell::LazyCell, iter::once_with, sync::Arc};
+
+use percent_encoding::percent_decode_str;
+use service::SearchText;
 
 use super::{Code, Link, Target};
 
@@ -43,102 +46,63 @@ pub struct Change<'a> {
     pub passes_query: Option<bool>,
 }
 
-/// A text to search for in links, ignoring case.
+/// The words to search for in the codes, titles and URLs of links.
 #[derive(Clone, Debug)]
 pub(super) struct Pattern {
-    lowercase: String,
-    /// The percent-encoded text, as URLs contain it; empty if the text is ASCII. `Ä` and `ä` have different
-    /// encodings, so this has the text in lower case, and as it was typed if that differs.
-    encodings: Vec<String>,
+    text: SearchText,
+    /// Whether a word could be part of a code, judging by its characters and its length.
+    fits_code: bool,
 }
 
 impl Pattern {
     pub(super) fn new(text: &str) -> Self {
-        let lowercase = text.trim().to_lowercase();
-
-        let mut encodings = Vec::new();
-        if !lowercase.is_ascii() {
-            encodings.push(percent_encode(&lowercase));
-            encodings.push(percent_encode(&text.trim().to_ascii_lowercase()));
-            encodings.dedup();
-        }
-
-        Self { lowercase, encodings }
+        let text = SearchText::new(text);
+        let fits_code = text.words().any(|word| Code::new(word).is_some());
+        Self { text, fits_code }
     }
 
-    /// The texts that a link may contain, in lower case.
+    /// The words that the [`index_text`] of a matching link contains.
     #[cfg(feature = "cache")]
-    pub(super) fn texts(&self) -> impl Iterator<Item = &str> {
-        std::iter::once(&self.lowercase)
-            .chain(&self.encodings)
-            .map(String::as_str)
+    pub(super) fn words(&self) -> impl Iterator<Item = &str> {
+        self.text.words()
     }
 
-    /// Whether a link contains the text.
+    /// Whether a link has all words.
     #[cfg(feature = "cache")]
     pub(super) fn matches(&self, DetailedLink { link, details }: &DetailedLink) -> bool {
-        self.is_in(&link.url, &details.title) || self.is_in_code(&link.code)
+        self.is_in(&link.url, &details.title, || Some(link.code))
     }
 
-    /// Whether the URL or the title of a link contains the text.
+    /// Whether a link with these parts has all words. Computing a code is slow, so `code` is called only if that decides.
     #[inline]
-    pub(super) fn is_in(&self, url: &str, title: &str) -> bool {
-        let is_in_url = match self.encodings.as_slice() {
-            [] => contains_ignoring_case(url, &self.lowercase),
-            encodings => encodings.iter().any(|text| contains_ignoring_case(url, text)),
-        };
-        if is_in_url {
-            return true;
-        }
+    pub(super) fn is_in(&self, url: &str, title: &str, code: impl FnOnce() -> Option<Code>) -> bool {
+        let decoded = decode_url(url);
+        let code = LazyCell::new(|| self.fits_code.then(code).flatten());
 
-        // Only a title that is not ASCII needs a copy in lower case.
-        if title.is_ascii() {
-            contains_ignoring_case(title, &self.lowercase)
-        } else {
-            title.to_lowercase().contains(&self.lowercase)
-        }
-    }
-
-    /// Whether the code of a link contains the text.
-    #[inline]
-    pub(super) fn is_in_code(&self, code: &Code) -> bool {
-        contains_ignoring_case(code.as_str(), &self.lowercase)
-    }
-
-    /// Whether the text could be part of a code, judging by its characters and its length. If not, a search
-    /// can skip the codes.
-    pub(super) fn fits_code(&self) -> bool {
-        self.lowercase.is_empty() || Code::new(&self.lowercase).is_some()
+        let texts = [url, title].into_iter().chain(decoded.as_deref());
+        let code = once_with(|| code.as_ref().map(Code::as_str)).flatten();
+        self.text.matches(texts.chain(code))
     }
 }
 
-/// Encodes the bytes that are not ASCII as URLs do, in lower case.
-fn percent_encode(text: &str) -> String {
-    let mut encoded = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii() {
-            encoded.push(char::from(byte));
-        } else {
-            // Writing to a string cannot fail.
-            let _ = write!(encoded, "%{byte:02x}");
-        }
-    }
+/// All that a [`Pattern`] looks at, for many searches. No word spans two links, since it ends with a line break.
+#[cfg(feature = "cache")]
+pub(super) fn index_text(DetailedLink { link, details }: &DetailedLink) -> String {
+    let decoded = decode_url(&link.url);
+    let fields = [link.code.as_str(), &details.title, &link.url].into_iter();
 
-    encoded
+    let mut text = String::new();
+    for field in fields.chain(decoded.as_deref()) {
+        text.push_str(&SearchText::index_text(field));
+        text.push('\n');
+    }
+    text
 }
 
-/// Whether `text` contains the text `lowercase`, which is in lower case. Only ASCII letters match in both
-/// cases.
-fn contains_ignoring_case(text: &str, lowercase: &str) -> bool {
-    let needle = lowercase.as_bytes();
-    let Some((&first_byte, other_bytes)) = needle.split_first() else {
-        return true;
-    };
-
-    // Comparing the first byte alone rules out most positions quickly.
-    text.as_bytes().windows(needle.len()).any(|window| {
-        window[0].to_ascii_lowercase() == first_byte && window[1..].eq_ignore_ascii_case(other_bytes)
-    })
+/// The URL as a browser shows it, if it has parts like `%C3%A4`.
+fn decode_url(url: &str) -> Option<Cow<'_, str>> {
+    url.contains('%')
+        .then(|| percent_decode_str(url).decode_utf8_lossy())
 }
 
 /// Makes a title one line of at most [`MAX_TITLE_CHARS`] characters.
@@ -160,9 +124,8 @@ mod tests {
     fn a_text_is_found_in_any_part_and_any_case() {
         // Searches one link: its URL, its title and its code.
         let is_in = |text: &str| {
-            let pattern = Pattern::new(text);
-            pattern.is_in("https://example.com/Sale/%C3%84pfel?a=1", "Äpfel, Birnen")
-                || pattern.fits_code() && pattern.is_in_code(&Code::new("Summer-24").unwrap())
+            let url = "https://example.com/Sale/%C3%84pfel?a=1";
+            Pattern::new(text).is_in(url, "Äpfel, Birnen", || Code::new("Summer-24"))
         };
 
         for text in [
@@ -176,19 +139,22 @@ mod tests {
             "Ä",
             "mer-2",
             "SUMMER-24",
+            "apfel",
+            "summer birnen  sale",
         ] {
             assert!(is_in(text), "{text}");
         }
 
-        for text in ["sales", "?a=11", "summer-244", "apfel", "öpfel"] {
+        for text in ["sales", "?a=11", "summer-244", "summer plums", "öpfel"] {
             assert!(!is_in(text), "{text}");
         }
     }
 
     #[test]
     fn a_capital_letter_is_found_in_a_percent_encoded_url() {
-        assert!(Pattern::new("Äpfel").is_in("https://example.com/%C3%84pfel", ""));
-        assert!(Pattern::new("Äpfel").is_in("https://example.com/%C3%A4pfel", ""));
+        for url in ["https://example.com/%C3%84pfel", "https://example.com/%C3%A4pfel"] {
+            assert!(Pattern::new("Äpfel").is_in(url, "", || None));
+        }
     }
 
     #[test]

@@ -252,8 +252,6 @@ impl Store for DiskStore {
             let mut statement = connection.prepare_cached(&format!("{SELECT_LINK} {LIST}"))?;
             let mut rows = statement.query(params![owner, cursor.position, cursor.number])?;
             let mut found = Vec::new();
-            // Computing the code of a row is slow, and needless if no code can contain the text.
-            let fits_code = pattern.fits_code();
             let mut scanned = 0;
 
             while found.len() < limit
@@ -262,9 +260,7 @@ impl Store for DiskStore {
                 let url = row.get_ref(URL)?.as_str()?;
                 let title = row.get_ref(TITLE)?.as_str()?;
 
-                let is_found = pattern.is_in(url, title)
-                    || (fits_code && pattern.is_in_code(&parse_code(row, numbering)?));
-                if is_found {
+                if pattern.is_in(url, title, || parse_code(row, numbering).ok()) {
                     found.push(parse_detailed(row, numbering)?);
                 }
 

@@ -14,7 +14,7 @@
 //!
 //! Without [tokens](Access::tokens), only this machine may create, see and remove links. With them,
 //! everything except redirects and previews requires a token: in the header `Authorization: Bearer ..`, or
-//! entered once on a page, which keeps it in a cookie. An owner sees its own links; the role `operate` also
+//! entered once on the login page. An owner sees its own links; the role `operate` also
 //! sees and changes those of others, with the query `owner=NAME` or `all=true`.
 //!
 //! [`Access::guesses`] limits how often an address may request unknown codes. Beyond the limit, all its
@@ -104,7 +104,7 @@ type App = Arc<Service>;
 /// The largest body of a request, except for an import.
 const MAX_BODY_BYTES: usize = 64 << 10;
 
-/// The cookie that keeps a token in the browser.
+/// The cookie that keeps a login in the browser.
 pub const COOKIE: &str = "short-token";
 
 impl Service {
@@ -148,18 +148,19 @@ impl Service {
     pub fn router(self) -> Router {
         let app = Arc::new(self);
 
-        // `show_problem` turns the errors of pages into HTML. It copies the headers of each request, so it must
-        // not wrap redirects.
+        // The layers that turn errors into HTML copy the headers of requests, so they do not wrap redirects.
         let show_problem = map_response_with_state(Arc::clone(&app), pages::show_problem);
         let pages = router_of(pages::routes()).route_layer(show_problem);
         let router = pages.merge(router_of(api::routes()));
 
         // `api::DESCRIPTION` is the OpenAPI document, which lists the known parameters. The fallback takes
         // any path without a route for a code.
-        refuse_misleading_parameters(router, api::DESCRIPTION)
-            .fallback(visit::visit)
+        let router = refuse_misleading_parameters(router, api::DESCRIPTION)
             .merge(app.access.login("Short URLs"))
-            .method_not_allowed_fallback(method_not_allowed)
+            .method_not_allowed_fallback(method_not_allowed);
+        app.access
+            .show_problems(router)
+            .fallback(visit::visit)
             .with_state(app)
     }
 

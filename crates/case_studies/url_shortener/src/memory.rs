@@ -592,21 +592,17 @@ impl Store for Memory {
     ) -> Result<Vec<Arc<DetailedLink>>> {
         self.check_open("search")?;
         let pattern = Pattern::new(text);
-        let fits_code = pattern.fits_code();
 
         let matching = |number: u32, slot: &Slot| {
             let url = self.current_url(number, slot)?;
-            let is_in_text = self.changes.with_title(number, |title| pattern.is_in(url, title));
-
-            // Computing a code is the slowest step, so skip it if the text cannot be part of one.
-            if !is_in_text && !fits_code {
+            let code = || self.code_of(number, slot);
+            if !self
+                .changes
+                .with_title(number, |title| pattern.is_in(url, title, code))
+            {
                 return None;
             }
-
-            let code = self
-                .code_of(number, slot)
-                .filter(|code| is_in_text || pattern.is_in_code(code))?;
-            self.to_detailed(number, slot, code)
+            self.to_detailed(number, slot, code()?)
         };
 
         let mut found = Vec::new();

@@ -325,8 +325,8 @@ impl Shortener {
         self.0.store.find_detailed(code).await
     }
 
-    /// Lists up to `limit` links of `owner` whose code, URL or title contains `text` ignoring case, the
-    /// newest first. With `after`, the list continues behind that code. Cancel safe.
+    /// Lists up to `limit` links of `owner` that have each word of `text` in their code, URL or title,
+    /// ignoring case and accents, the newest first. With `after`, the list continues behind that code. Cancel safe.
     ///
     /// With a cache, the first search after a start or after 10 idle minutes is slow, because it reads all
     /// links of the owner.

@@ -303,9 +303,9 @@ backends::contract! {
         /// Fails if the backend is not available, or was closed.
         fn free(&self, alias: &Code, owner: &str) -> impl Future<Output = Result<bool>> + Send;
 
-        /// Lists up to `limit` links of `owner` whose code, URL or title contains `text` ignoring case, the
-        /// newest first, without removed ones. With `after`, the list continues behind that code. Cancel
-        /// safe.
+        /// Lists up to `limit` links of `owner` that have each word of `text` in their code, URL or title,
+        /// ignoring case and accents, the newest first, without removed ones. With `after`, the list continues
+        /// behind that code. Cancel safe.
         ///
         /// # Errors
         ///

@@ -4,7 +4,8 @@
 //! read again when they are old. In between, each search adds the newest links with `add_newest`.
 
 use std::{
-    collections::HashMap, num::NonZero, slice, sync::Arc, thread::available_parallelism, time::Duration,
+    cmp::Reverse, collections::HashMap, num::NonZero, slice, sync::Arc, thread::available_parallelism,
+    time::Duration,
 };
 
 use clock::{Clock, Time, WallClock};
@@ -185,7 +186,10 @@ fn scan(blocks: &[Arc<Block>], pattern: &Pattern, after: Option<Code>, limit: us
         None => (blocks.len(), 0),
     };
 
-    let finders: Vec<_> = pattern.texts().map(Finder::new).collect();
+    // The longest word is probably the rarest.
+    let mut finders: Vec<_> = pattern.words().map(Finder::new).collect();
+    finders.sort_by_key(|finder| Reverse(finder.needle().len()));
+
     let partial = blocks.get(last_index).map(|block| (block, last_end));
     let whole = blocks[..last_index]
         .iter()

@@ -111,6 +111,13 @@ impl Service {
         }
     }
 
+    /// The most new links in an uploaded file, if the quota applies. It does where strangers can upload, for whom a file
+    /// would otherwise be a way around it.
+    pub(super) fn import_limit(&self) -> Option<u64> {
+        let quota = self.create_limiter.limit().parts().next()?.quota();
+        self.access.is_open_to_everyone().then_some(quota.burst())
+    }
+
     /// Charges the new links of a file to the quota of the sender. A dry run fails alike, but takes nothing.
     pub(super) async fn charge_import(
         &self,
@@ -139,7 +146,7 @@ impl Service {
             // Waiting would not help.
             Decision::NeverFits { burst } => {
                 let detail = format!(
-                    "the file has {links} new links, but a service without tokens takes at most {burst} at once; {REMEDY}"
+                    "the file has {links} new links, but a service that is open to everyone takes at most {burst} at once; {REMEDY}"
                 );
                 Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, detail))
             }

@@ -12,12 +12,18 @@ for (const button of document.querySelectorAll("button[data-copy]")) {
   });
 }
 
+// The button Back may restore the form that changes a link, which then compares its input with outdated values.
+addEventListener("pageshow", ({ persisted }) => {
+  if (persisted && document.querySelector("#change")) location.reload();
+});
+
 const reassignForm = document.querySelector("#reassign form");
 if (reassignForm) {
   onSubmit(reassignForm, async () => {
     const { from, to } = reassignForm.elements;
     const json = { from: from.value, to: to.value.trim() };
-    await requestJson("POST", "api/reassign", { json, timeout: BULK_TIMEOUT_MS });
+    const { reassigned } = await requestJson("POST", "api/reassign", { json, timeout: BULK_TIMEOUT_MS });
+    showNoticeOnNextPage(`Links given to ${json.to}: ${reassigned.toLocaleString("en")}.`);
     location.assign("./?all=true");
   });
 }
@@ -29,8 +35,9 @@ if (importForm) {
 }
 
 async function importFile(isDryRun) {
-  const { file, dates, columns, skip_invalid } = importForm.elements;
+  const { file, dates, columns, keep_owners, skip_invalid } = importForm.elements;
   const query = new URLSearchParams({ dry_run: isDryRun, skip_invalid: skip_invalid.checked });
+  if (keep_owners?.checked) query.set("all", true);
   if (dates.value) query.set("dates", dates.value);
   if (columns.value) query.set("columns", columns.value);
 
@@ -47,6 +54,7 @@ async function importFile(isDryRun) {
   });
 
   showLines(describeReport(report));
+  document.querySelector("#imported p").scrollIntoView({ block: "nearest" });
   if (!report.refused && !isDryRun) await reloadList();
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use axum::{
     extract::{Request, State},
     http::{HeaderMap, StatusCode, Uri, header},
-    response::{IntoResponse, Response},
+    response::Response,
     routing::get,
 };
 use maud::{Html, html};
@@ -50,30 +50,8 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// The result of the handler of a page.
-type PageResult = Result<Response, PageProblem>;
-
-/// A problem that is shown as a page, and not as JSON.
-struct PageProblem(Problem);
-
-impl From<Problem> for PageProblem {
-    fn from(problem: Problem) -> Self {
-        Self(problem)
-    }
-}
-
-/// The page needs the public URL, which only the service knows. So this response only carries the problem to
-/// the middleware [`show_problem`], which replaces it. Its status is a placeholder.
-impl IntoResponse for PageProblem {
-    fn into_response(self) -> Response {
-        let mut response = StatusCode::INTERNAL_SERVER_ERROR.into_response();
-        response.extensions_mut().insert(self.0);
-        response
-    }
-}
-
-/// Turns the problem that the handler of a page has returned into a page. A browser without a valid token
-/// goes to the login, and returns to `uri` from there.
+/// Turns the problem that the handler of a page has returned into a page, whatever the client accepts. A browser
+/// without a valid token goes to the login, and returns to `uri` from there.
 pub(super) async fn show_problem(
     State(app): State<App>,
     uri: Uri,
@@ -140,6 +118,11 @@ impl Form {
             return Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, detail));
         }
         Ok(title)
+    }
+
+    /// Whether the viewer has changed a field. What the form showed at first is in the hidden field `shown_NAME`.
+    fn is_edited(&self, name: &str) -> bool {
+        self.text(name) != self.text(&format!("shown_{name}"))
     }
 
     /// Identifies a submission by its key and its input. A browser without a script sends the same key again if

@@ -3,16 +3,36 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use crate::{Clicks, Referrer};
+use backends::Result;
 
-/// Splits rows into those of people, and the number of requests by bots.
-pub(super) fn without_bots(mut rows: Vec<Clicks>) -> (Vec<Clicks>, u64) {
-    let bot = Referrer::bot();
-    let bots = rows
-        .extract_if(.., |row| row.referrer == bot)
-        .map(|row| row.clicks)
-        .sum();
-    (rows, bots)
+use super::Service;
+use crate::{Clicks, Code, Referrer};
+
+/// The clicks on a link in a period.
+pub(super) struct Statistics {
+    /// The clicks of people.
+    pub(super) rows: Vec<Clicks>,
+    pub(super) bots: u64,
+    /// The clicks of all imports. They are stored in the hour of the import, but belong to no period.
+    pub(super) imported: u64,
+}
+
+impl Service {
+    /// The clicks on a link in the last `hours`.
+    pub(super) async fn statistics(&self, code: &Code, hours: u32) -> Result<Statistics> {
+        let mut rows = self.shortener.clicks(code, hours).await?;
+        let counts = self.shortener.store().click_counts(&[*code]).await?;
+
+        let (bot, imported) = (Referrer::bot(), Referrer::imported());
+        rows.retain(|row| row.referrer != imported);
+        let of_bots = rows.extract_if(.., |row| row.referrer == bot);
+
+        Ok(Statistics {
+            bots: of_bots.map(|row| row.clicks).sum(),
+            imported: counts.first().map_or(0, |counts| counts.imported),
+            rows,
+        })
+    }
 }
 
 /// Sums the clicks by referrer, the highest first.

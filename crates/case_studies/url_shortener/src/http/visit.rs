@@ -10,7 +10,7 @@ use axum::{
 };
 use service::{
     Problem,
-    request::{is_reading, text},
+    request::{is_reading, text, wants_page},
     response::with_header,
 };
 use url::Url;
@@ -21,7 +21,7 @@ use crate::{Code, DetailedLink};
 /// Handles `/CODE` (a redirect) and `/CODE+` (a preview), with or without a trailing slash, and every path
 /// without a route.
 pub(super) async fn visit(State(app): State<App>, request: Request) -> Response {
-    if request.uri().path().starts_with("/api/") {
+    if request.uri().path().starts_with("/api/") && !wants_page(request.headers()) {
         return Problem::not_found("there is no such path; see /openapi.json").into_response();
     }
 

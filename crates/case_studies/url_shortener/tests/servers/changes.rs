@@ -21,6 +21,7 @@ pub(crate) fn trials() -> Trials {
         details_change_one_by_one_and_go_with_the_link,
         a_name_is_available_again_when_its_owner_asks_and_a_code_never,
         links_are_found_by_any_part_page_by_page,
+        links_are_found_by_words_without_their_accents,
         links_go_to_another_owner_and_back_with_their_order,
     ];
 
@@ -305,6 +306,39 @@ async fn links_are_found_by_any_part_page_by_page(store: Arc<dyn DynStore>) {
     assert!(all("summer-s", 30).await.is_empty());
 }
 
+async fn links_are_found_by_words_without_their_accents(store: Arc<dyn DynStore>) {
+    let mut codes = Vec::new();
+    for (url, title) in [
+        ("https://example.com/", "Café Zürich"),
+        ("https://example.org/", "Łukasz Strauß"),
+        ("https://bücher.example/Äpfel", ""),
+    ] {
+        let code = make(&store, &new("ann", &Target::new(url).unwrap()))
+            .await
+            .code()
+            .unwrap();
+        let change = Change {
+            title: Some(title),
+            ..Change::default()
+        };
+        assert!(store.change(&code, "ann", &change).await.unwrap());
+        codes.push(code);
+    }
+
+    for (text, index) in [
+        ("zurich  cafe", Some(0)),
+        ("lukasz strauss", Some(1)),
+        (&format!("{} .org STRAUß", codes[1]), Some(1)),
+        ("bücher.example/äpfel", Some(2)),
+        ("xn--bcher %C3%84pfel", Some(2)),
+        ("cafe strauss", None),
+    ] {
+        let found = store.search("ann", text, None, 9).await.unwrap();
+        let found: Vec<_> = found.iter().map(|one| one.link.code).collect();
+        assert_eq!(found, index.map(|index| codes[index]).as_slice(), "{text}");
+    }
+}
+
 /// A directory of the first release, whose links have no details.
 #[cfg(feature = "disk")]
 async fn links_of_the_first_release_are_found_and_changed() {
@@ -390,7 +424,7 @@ async fn a_search_in_memory_finds_what_the_store_has() {
             [299, 298, 297, 296, 295, 294, 293, 292, 291].map(|number| codes[number])
         );
 
-        let title = format!("Title {round}");
+        let title = format!("Title-{round}");
         let change = Change {
             title: Some(&title),
             ..Change::default()

@@ -7,13 +7,15 @@ use serde_json::json;
 use service::page::document;
 use service::{Access, PublicUrl, Tokens};
 use testkit::{
-    Browser, Failed, Scratch, Trials,
+    Browser, Failed, Page, Scratch, Trials,
     pages::{self, below, look, serve, settled},
 };
 use url_shortener::{
-    Code, CreateRequest, Key, Memory, Numbering, Shortener,
+    Code, CreateRequest, Details, Edit, Key, Memory, Numbering, Shortener,
     http::{COOKIE, Service},
 };
+
+const TOKEN: &str = "0123456789abcdef";
 
 pub(crate) fn trials() -> Trials {
     pages::trials(&[
@@ -22,6 +24,11 @@ pub(crate) fn trials() -> Trials {
         ("double_clicks", double_clicks),
         ("refused_forms", refused_forms),
         ("long_list", long_list),
+        ("stale_form", stale_form),
+        ("search_and_remove", search_and_remove),
+        ("import_of_all_owners", import_of_all_owners),
+        ("import_without_tokens", import_without_tokens),
+        ("errors_for_people", errors_for_people),
     ])
 }
 
@@ -118,8 +125,6 @@ fn short_urls(browser: &mut Browser, width: u32) -> Result<(), Failed> {
 
 /// An operator logs in, returns to the list of all links, and gives those without an owner to one.
 fn operator(browser: &mut Browser, width: u32) -> Result<(), Failed> {
-    const TOKEN: &str = "0123456789abcdef";
-
     let shortener = Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build();
     for owner in ["", "ben"] {
         let request = CreateRequest {
@@ -257,14 +262,214 @@ fn long_list(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.until("document.querySelectorAll('#links tr').length === 1")?;
     page.until_text("#links tr", "/n0")?;
 
+    // The last page loses its only link.
+    page.click("#links tr a")?;
+    page.click("#remove summary")?;
+    page.click("#remove button")?;
+    page.until_text("#links .count", "There is nothing on this page any more.")?;
+    page.click("#links .previous")?;
+    page.until("document.querySelectorAll('#links tr').length === 20")?;
+
     page.write("#links input[name=q]", &format!("{base}/n7"))?;
     page.click("#links form button")?;
     page.until_text("#links tr", "/n7")?;
     look(&mut page)
 }
 
+/// A form that was opened earlier changes only what is edited in it.
+fn stale_form(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let (shortener, base) = open_service()?;
+    let code = add_link(&shortener, "flyer", "https://example.com/old", "")?;
+
+    let mut page = browser.open(&format!("{base}/flyer+"), width)?;
+    let stale = page.open_tab(&format!("{base}/flyer+"))?;
+    page.click("#change summary")?;
+    page.value("document.querySelector('#url').value = 'https://example.com/new'")?;
+    page.click("[name=passes_query]")?;
+    page.click("#change button")?;
+    page.until_text("#notice", "Changed.")?;
+
+    page.switch_to(stale)?;
+    page.click("#change summary")?;
+    page.write("#title", "May")?;
+    page.click("#change button")?;
+    page.until_text("h2", "May")?;
+    let found = settled(shortener.find_detailed(&code))?.unwrap();
+    assert_eq!(
+        (&*found.link.url, found.details.passes_query),
+        ("https://example.com/new", true)
+    );
+
+    // Emptying a field is an edit.
+    page.click("#change summary")?;
+    page.value("document.querySelector('#title').value = ''")?;
+    page.click("[name=passes_query]")?;
+    page.click("#change button")?;
+    page.until("document.querySelector('#notice') !== null && !document.querySelector('h2')")?;
+    assert_eq!(
+        settled(shortener.find_detailed(&code))?.unwrap().details,
+        Details::default()
+    );
+    look(&mut page)
+}
+
+fn search_and_remove(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    const SHOWN: &str =
+        "[...document.querySelectorAll('#links td:first-child a')].map(a => a.pathname).join()";
+
+    let (shortener, base) = open_service()?;
+    add_link(&shortener, "a", "https://example.com/", "Café Zürich")?;
+    add_link(&shortener, "b", "https://bücher.example/", "")?;
+    let lost = add_link(&shortener, "c", "https://example.org/", "Łukasz Strauß")?;
+    add_link(&shortener, "d", "https://example.net/", "Café Basel")?;
+
+    let mut page = browser.open(&base, width)?;
+    page.until("document.activeElement.id === 'url'")?;
+    page.click("#links input")?;
+    // Each search is typed wherever the one before has left the focus.
+    for (text, shown) in [
+        ("wikipedia.org", ""),
+        ("bücher", "/b+"),
+        ("strauss  lukasz", "/c+"),
+        ("cafe", "/d+,/a+"),
+    ] {
+        page.send_command("Input.insertText", &json!({"text": text}))?;
+        page.press("Enter")?;
+        page.until(&format!(
+            "new URLSearchParams(location.search).get('q') === {text:?} && document.readyState === 'complete'
+                && document.activeElement.name === 'q' && {SHOWN} === {shown:?}"
+        ))?;
+    }
+
+    page.click("#links tr a")?;
+    page.click("#remove summary")?;
+    page.click("#remove button")?;
+    page.until_text("#notice", "/d.")?;
+    page.until(&format!("location.search === '?q=cafe' && {SHOWN} === '/a+'"))?;
+    assert!(page.is_in_window("#notice")?);
+    look(&mut page)?;
+
+    // The link is gone already, as after a removal whose response was lost.
+    page.go(&format!("{base}/c+"))?;
+    assert!(settled(shortener.remove(&lost, ""))?);
+    page.click("#remove summary")?;
+    page.click("#remove button")?;
+    page.until_text("#notice", "Removed ")?;
+    look(&mut page)
+}
+
+fn import_of_all_owners(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    const HEADER: &str = "code,url,created_at,passes_query,clicks,bots,owner";
+
+    let (shortener, base) = service_of(|public_url| access(public_url).tokens(operator_token()))?;
+    let owner_of = |name| {
+        settled(shortener.find(&Code::new(name).unwrap()))
+            .unwrap()
+            .unwrap()
+            .owner
+            .to_string()
+    };
+    let mut page = browser.open(&base, width)?;
+    page.write("#token", TOKEN)?;
+    page.press("Enter")?;
+    page.click("#transfer summary")?;
+
+    let rows = "a,https://example.com/a,2024-03-01,false,1200,0,ann\nb,https://example.com/b,2024-03-01,false,0,0,ben";
+    import(&mut page, &format!("{HEADER}\n{rows}"), "2 new")?;
+    assert_eq!([owner_of("a"), owner_of("b")], ["ann", "ben"]);
+
+    page.click("[name=keep_owners]")?;
+    import(
+        &mut page,
+        &format!("{HEADER}\nc,https://example.com/c,2024-03-01,false,0,0,ben"),
+        "1 new",
+    )?;
+    assert_eq!(owner_of("c"), "ops");
+
+    shortener.clicked(&Code::new("a").unwrap(), None);
+    settled(shortener.flush())?;
+    page.go(&format!("{base}/stats/a?owner=ann"))?;
+    page.until("[...document.querySelectorAll('.figures dd')].map(dd => dd.textContent).join(' ') === '1 1 1 0 1,200'")?;
+    look(&mut page)
+}
+
+/// The quota limits a file only if strangers can upload one, and then the form says so.
+fn import_without_tokens(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let file: String = (0..601)
+        .map(|number| format!("https://example.com/{number}\n"))
+        .collect();
+
+    let (_, base) = service_of(|public_url| Access::new(PublicUrl::parse(public_url).unwrap(), COOKIE))?;
+    let mut page = browser.open(&base, width)?;
+    page.click("#transfer summary")?;
+    assert_eq!(
+        page.value("document.querySelector('#import-limit')")?,
+        json!(null)
+    );
+    import(&mut page, &file, "601 new")?;
+
+    let (_, base) = open_service()?;
+    page.go(&base)?;
+    page.click("#transfer summary")?;
+    page.until_text("#import-limit", "at most 600 new links")?;
+    look(&mut page)
+}
+
+fn errors_for_people(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let (_, base) = service_of(|public_url| access(public_url).tokens(operator_token()))?;
+    let mut page = browser.open(&format!("{base}/api/export"), width)?;
+    page.until("location.pathname === '/login'")?;
+    page.go(&format!("{base}/api/expo"))?;
+    page.until_text("#problem", "no such page")?;
+
+    let quota = "1/h".parse()?;
+    let (_, base) = service_of(|public_url| access(public_url).guesses(quota).unwrap())?;
+    page.go(&format!("{base}/mistyped"))?;
+    page.until_text("#problem", "no such short URL")?;
+    page.go(&format!("{base}/mistyped"))?;
+    page.until_text("#problem", "too many requests for unknown links")
+}
+
+/// Imports a file by the open form, and waits until its report has this text and can be seen.
+fn import(page: &mut Page<'_>, text: &str, report: &str) -> Result<(), Failed> {
+    let scratch = Scratch::new()?;
+    let file = scratch.path().join("links.csv");
+    fs::write(&file, text)?;
+
+    page.choose("#file", &file)?;
+    page.click("button[value=import]")?;
+    page.until_text("#imported p", report)?;
+    assert!(page.is_in_window("#imported p")?);
+    page.until("!document.querySelector('[aria-busy]')")
+}
+
+fn add_link(shortener: &Shortener, alias: &str, url: &str, title: &str) -> Result<Code, Failed> {
+    let request = CreateRequest {
+        url,
+        alias: Some(alias),
+        ..CreateRequest::default()
+    };
+    let code = settled(shortener.create(request))?.code().unwrap();
+
+    let edit = Edit {
+        title: Some(title),
+        ..Edit::default()
+    };
+    assert!(settled(shortener.change(&code, "", edit))?);
+    Ok(code)
+}
+
+fn operator_token() -> Tokens {
+    Tokens::parse(&format!("ops {TOKEN}")).unwrap()
+}
+
 /// Serves a new shortener without tokens, and returns it with its URL.
 fn open_service() -> Result<(Shortener, String), Failed> {
+    service_of(access)
+}
+
+/// Serves a new shortener with the access that `access` makes of its URL.
+fn service_of(access: impl FnOnce(&str) -> Access) -> Result<(Shortener, String), Failed> {
     let shortener = Shortener::builder(Memory::new(Numbering::Scattered(Key::random()))).build();
     let base = serve(|base| Service::new(shortener.clone(), access(base)).router())?;
     Ok((shortener, base))

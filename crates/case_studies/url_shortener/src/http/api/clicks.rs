@@ -18,7 +18,7 @@ use crate::{
     http::{
         App,
         export::with_crlf,
-        statistics::{by_referrer, without_bots},
+        statistics::{Statistics, by_referrer},
     },
     system::utc,
 };
@@ -34,6 +34,7 @@ struct SummaryResponse<'a> {
     hours: u32,
     clicks: u64,
     bots: u64,
+    imported: u64,
     by_hour: Vec<HourClicks>,
     by_referrer: Vec<ReferrerClicks<'a>>,
 }
@@ -69,8 +70,7 @@ pub(super) async fn summary(
     let scope = app.authorize(&request)?;
     let hours = number(request.uri(), "hours", DEFAULT_SUMMARY_HOURS, 1..=MAX_HOURS)? as u32;
     let code = app.find_owned(&code, &scope.owner).await?.link.code;
-    // `bots` is the number of clicks by bots, which the other figures leave out.
-    let (rows, bots) = without_bots(app.shortener.clicks(&code, hours).await?);
+    let Statistics { rows, bots, imported } = app.statistics(&code, hours).await?;
 
     let mut hourly = BTreeMap::new();
     for row in &rows {
@@ -93,6 +93,7 @@ pub(super) async fn summary(
         hours,
         clicks: rows.iter().map(|row| row.clicks).sum(),
         bots,
+        imported,
         by_hour: by_hour.collect(),
         by_referrer: by_referrer.collect(),
     };

@@ -61,9 +61,7 @@ pub(super) async fn import(State(app): State<App>, request: Request) -> HandlerR
     let turn = app.import_turn().await;
     let file = request::body(request, MAX_FILE_BYTES).await?;
 
-    // A service without tokens charges the imported links to the caller's quota. A file would otherwise be a
-    // way around it.
-    let quota_payer = (!app.access.has_tokens()).then_some(&scope.permit);
+    let quota_payer = app.import_limit().map(|_| &scope.permit);
     let report = compile_once(app.run_import(turn, file.into(), &options, quota_payer)).await?;
 
     Ok(if report.refused {

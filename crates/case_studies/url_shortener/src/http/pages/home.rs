@@ -13,10 +13,12 @@ use axum::{
 use maud::{Html, html};
 use service::{
     Problem, Role,
-    page::{KEY_FIELD, key_field},
+    page::{KEY_FIELD, grouped, key_field},
+    request::parameter,
+    response::HandlerResult,
 };
 
-use super::{Form, PASSES_QUERY_LABEL, PageResult, list, path_with, preview::EXISTED, refusal};
+use super::{Form, PASSES_QUERY_LABEL, list, path_with, preview::EXISTED, refusal};
 use crate::{
     CreateRequest, Created, Edit, IdempotencyKey,
     http::{App, Service, access::Scope},
@@ -64,15 +66,19 @@ impl Viewer {
     }
 }
 
-pub(super) async fn show(State(app): State<App>, request: Request) -> PageResult {
+pub(super) async fn show(State(app): State<App>, request: Request) -> HandlerResult {
     let viewer = Viewer::new(&app, app.authorize(&request)?, request.headers());
-    let form = new_link_form(&Form::default(), None);
+    // What is typed while the viewer looks through the list must not become a link.
+    let is_searching = ["q", "after"]
+        .iter()
+        .any(|name| parameter(request.uri(), name).is_some());
+    let form = new_link_form(&Form::default(), None, !is_searching);
 
-    Ok(home_page(&app, &viewer, &form, request.uri()).await?)
+    home_page(&app, &viewer, &form, request.uri()).await
 }
 
 /// Creates a link and shows it, or shows the form again with the reason and with what was typed.
-pub(super) async fn create(State(app): State<App>, request: Request) -> PageResult {
+pub(super) async fn create(State(app): State<App>, request: Request) -> HandlerResult {
     let viewer = Viewer::new(&app, app.authorize(&request)?, request.headers());
     let fields = [&["url", KEY_FIELD][..], &OPTIONS].concat();
     let form = Form::read(request, &fields).await?;
@@ -83,7 +89,7 @@ pub(super) async fn create(State(app): State<App>, request: Request) -> PageResu
         Ok(Created::Same(code)) => Ok(app.redirect_to(&format!("{code}+?{EXISTED}"))),
         Ok(_) => Ok(app.redirect_to("")),
         Err(problem) => {
-            let form = new_link_form(&form, Some(&problem));
+            let form = new_link_form(&form, Some(&problem), true);
             Ok(problem.finish(home_page(&app, &viewer, &form, &Uri::default()).await?))
         }
     }
@@ -119,7 +125,7 @@ async fn create_link(service: &Service, scope: &Scope, form: &Form) -> Result<Cr
 }
 
 /// Gives the links of one owner to another, and shows all links.
-pub(super) async fn reassign(State(app): State<App>, request: Request) -> PageResult {
+pub(super) async fn reassign(State(app): State<App>, request: Request) -> HandlerResult {
     app.access.permit(&request, Role::Operate)?;
     let form = Form::read(request, &["from", "to"]).await?;
 
@@ -151,7 +157,7 @@ async fn home_page(service: &Service, viewer: &Viewer, form: &Html, uri: &Uri) -
         @if may_add_links {
             (form)
             // An import makes the list longer. Below it, the button would move away during a double click.
-            details #transfer { summary { "Import, export" } (export) (import_form()) }
+            details #transfer { summary { "Import, export" } (export) (import_form(service, viewer)) }
         }
         div #list { (list) }
         @if let Some(owners) = &owners { (reassign_form(owners)) }
@@ -176,7 +182,7 @@ fn header(viewer: &Viewer) -> Html {
 }
 
 /// The form for a new link, filled with what was submitted. `problem` is why that was refused.
-fn new_link_form(submitted: &Form, problem: Option<&Problem>) -> Html {
+fn new_link_form(submitted: &Form, problem: Option<&Problem>, has_focus: bool) -> Html {
     let has_options = OPTIONS.iter().any(|name| !submitted.text(name).is_empty());
 
     html! {
@@ -185,7 +191,7 @@ fn new_link_form(submitted: &Form, problem: Option<&Problem>) -> Html {
             (refusal(problem))
             label for="url" { "A long URL" }
             input #url name="url" type="text" inputmode="url" placeholder="https://" value=(submitted.text("url"))
-                required autofocus autocomplete="off" aria-describedby=[problem.map(|_| "problem")];
+                required autofocus[has_focus] autocomplete="off" aria-describedby=[problem.map(|_| "problem")];
 
             details open[has_options] {
                 summary { "Name, title, lifetime" }
@@ -229,11 +235,17 @@ fn reassign_form(owners: &[Box<str>]) -> Html {
 }
 
 /// The form of an import, which `page.js` shows and sends, and the place of its report.
-fn import_form() -> Html {
+fn import_form(service: &Service, viewer: &Viewer) -> Html {
     html! {
         form.card #import hidden {
             label for="file" { "A CSV file of YOURLS, shlink, kutt, Bitly, or with a column of URLs" }
             input #file type="file" accept=".csv,.tsv,.txt,text/csv" required;
+            @if let Some(limit) = service.import_limit() {
+                p.soft #import-limit {
+                    "This service is open to everyone, so a file may have at most " (grouped(limit)) " new links. "
+                    "The command " code { "patterns url-shortener import" } " has no limit."
+                }
+            }
             label for="dates" { "Dates like 03/04/2024" }
             select #dates name="dates" {
                 option value="" { "as the other dates show" }
@@ -242,6 +254,9 @@ fn import_form() -> Html {
             }
             label for="columns" { "Columns, if their labels leave a doubt" }
             input #columns name="columns" placeholder="code:Name,title:Note";
+            @if viewer.may_operate {
+                p { label { input type="checkbox" name="keep_owners" checked; " Keep the owners that an export names" } }
+            }
             (Form::default().check_box("skip_invalid", "Skip the lines that are wrong"))
             p { button.quiet value="check" { "Check only" } " " button value="import" { "Import" } }
         }

@@ -6,9 +6,10 @@ use axum::http::Uri;
 use maud::{Html, html};
 use service::{
     Problem,
-    list::{Frame, Query},
+    list::{Frame, Position, Query},
     page::grouped,
 };
+use url::form_urlencoded::{self, Serializer};
 
 use super::{path_with, truncate_url};
 use crate::{
@@ -19,6 +20,45 @@ use crate::{
 
 /// The number of links on a page of the list.
 const PAGE_SIZE: usize = 20;
+
+/// The search and the page of the list from which the viewer has come to a link, so that its page can lead back there.
+pub(super) struct Origin {
+    /// The query of the home page.
+    query: String,
+}
+
+impl Origin {
+    /// The name of the parameter and of the hidden field that pass it on.
+    pub(super) const NAME: &str = "list";
+
+    /// Keeps only the parameters of the list, since anyone can make a link with any query.
+    pub(super) fn new(query: &str) -> Self {
+        let is_of_list = |name: &str| matches!(name, "all" | "owner" | "q" | "after" | "back");
+        let pairs = form_urlencoded::parse(query.as_bytes()).filter(|(name, _)| is_of_list(name));
+        Self {
+            query: Serializer::new(String::new()).extend_pairs(pairs).finish(),
+        }
+    }
+
+    /// The path of the preview of a link.
+    pub(super) fn preview_path(&self, code: &Code) -> String {
+        let parameter = Some((Self::NAME, &*self.query)).filter(|_| !self.query.is_empty());
+        path_with(&format!("{code}+"), parameter)
+    }
+
+    /// The path of the list. For a viewer who has come from elsewhere, it has all links of `scope`.
+    pub(super) fn list_path(&self, scope: &Scope) -> String {
+        if self.query.is_empty() {
+            path_with("", scope.parameter())
+        } else {
+            format!("?{}", self.query)
+        }
+    }
+
+    pub(super) fn hidden_field(&self) -> Html {
+        html! { input type="hidden" name=(Self::NAME) value=(self.query); }
+    }
+}
 
 /// The page of the links in `scope` that the parameters `q` and `after` of `uri` ask for.
 pub(super) async fn render(service: &Service, scope: &Scope, uri: &Uri) -> Result<Html, Problem> {
@@ -45,15 +85,16 @@ pub(super) async fn render(service: &Service, scope: &Scope, uri: &Uri) -> Resul
         hint: "Part of a name, title or URL",
         parameters: scope_parameter.as_slice(),
         text: &query.text,
-        has_previous: query.after.is_some(),
+        position: Position::of(uri),
         shown: Some(listing.items.len()),
         next: listing.next,
         ..Frame::default()
     };
+    let origin = Origin::new(uri.query().unwrap_or_default());
     let table = html! {
         table {
             @for (found, counts) in listing.items.iter().zip(counts) {
-                (row(service, scope, found, counts.people))
+                (row(service, scope, &origin, found, counts.people))
             }
         }
     };
@@ -62,7 +103,7 @@ pub(super) async fn render(service: &Service, scope: &Scope, uri: &Uri) -> Resul
 }
 
 /// A row of the table. The short URL links to `CODE+`, which shows where the link leads without redirecting.
-fn row(service: &Service, scope: &Scope, found: &DetailedLink, clicks: u64) -> Html {
+fn row(service: &Service, scope: &Scope, origin: &Origin, found: &DetailedLink, clicks: u64) -> Html {
     let DetailedLink { link, details } = found;
     // A scope has a query parameter only if it is not the viewer's own links.
     let owner = scope.parameter().map(|_| ("owner", &*link.owner));
@@ -71,7 +112,7 @@ fn row(service: &Service, scope: &Scope, found: &DetailedLink, clicks: u64) -> H
     html! {
         tr {
             td {
-                a href={ (link.code) "+" } { (service.display_url(&link.code)) }
+                a href=(origin.preview_path(&link.code)) { (service.display_url(&link.code)) }
                 @if !link.is_live(service.shortener.now()) { " " span.bad { "expired" } }
                 @if owner.is_some() {
                     " " span.soft { "(" @if link.owner.is_empty() { "no owner" } @else { (link.owner) } ")" }

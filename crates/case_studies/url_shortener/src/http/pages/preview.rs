@@ -12,9 +12,10 @@ use service::{
     Problem, Role,
     page::{KEY_FIELD, key_field},
     request::parameter,
+    response::HandlerResult,
 };
 
-use super::{Form, PASSES_QUERY_LABEL, PageResult, path_with, refusal};
+use super::{Form, PASSES_QUERY_LABEL, list::Origin, path_with, refusal};
 use crate::{
     Code, DetailedLink, Edit, Link, Numbering,
     http::{App, Service, access::Scope, visit::gone},
@@ -24,6 +25,9 @@ use crate::{
 
 /// The query parameter by which the form for a new link says that the owner had this one already.
 pub(super) const EXISTED: &str = "existed";
+
+/// The hidden fields in which the form that changes a link has what it showed at first.
+const SHOWN_FIELDS: [&str; 3] = ["shown_url", "shown_title", "shown_passes_query"];
 
 /// The preview of a link for the sender of a request, who needs no token.
 pub(in crate::http) fn show(
@@ -54,50 +58,74 @@ pub(in crate::http) fn show(
         (owner_notes(service, &scope, found))
     };
     let may_write = service.access.may(headers, Role::Write);
-    let form = may_write.then(|| change_form(&scope, &link.code, &stored_fields(found), None));
+    let origin = Origin::new(&parameter(request.uri(), Origin::NAME).unwrap_or_default());
+    let form = may_write.then(|| change_form(&scope, &origin, &link.code, &stored_fields(found), None));
 
-    let tools = owner_tools(&scope, &link.code, form.as_ref());
+    let tools = owner_tools(service, &scope, &origin, &link.code, form.as_ref());
     Ok(preview_page(service, headers, link, &notes, &tools))
 }
 
 /// Changes a link and shows it, or shows the form again with the reason and with what was typed.
-pub(super) async fn change(State(app): State<App>, request: Request) -> PageResult {
+pub(super) async fn change(State(app): State<App>, request: Request) -> HandlerResult {
     let scope = app.authorize(&request)?;
     let headers = request.headers().clone();
-    let form = Form::read(request, &["code", "url", "title", "passes_query", KEY_FIELD]).await?;
+    let fields = ["code", "url", "title", "passes_query", Origin::NAME, KEY_FIELD];
+    let form = Form::read(request, &[&fields[..], &SHOWN_FIELDS].concat()).await?;
+    let origin = Origin::new(form.text(Origin::NAME));
 
     let problem = match change_link(&app, &scope, &form).await {
-        Ok(code) => return Ok(app.redirect_to(&format!("{code}+"))),
+        Ok(code) => return Ok(app.redirect_to(&origin.preview_path(&code))),
         Err(problem) if problem.status() == StatusCode::UNPROCESSABLE_ENTITY => problem,
-        Err(problem) => return Err(problem.into()),
+        Err(problem) => return Err(problem),
     };
 
     let found = app.find_owned(form.text("code"), &scope.owner).await?;
     let link = &found.link;
-    let form = change_form(&scope, &link.code, &form, Some(&problem));
+    let form = change_form(&scope, &origin, &link.code, &form, Some(&problem));
     let notes = owner_notes(&app, &scope, &found);
-    let tools = owner_tools(&scope, &link.code, Some(&form));
+    let tools = owner_tools(&app, &scope, &origin, &link.code, Some(&form));
     Ok(problem.finish(preview_page(&app, &headers, link, &notes, &tools)))
 }
 
+/// Changes only the fields that were edited. The others may have changed since the form was shown.
 async fn change_link(service: &Service, scope: &Scope, form: &Form) -> Result<Code, Problem> {
     let edit = Edit {
-        url: Some(form.text("url")),
-        title: Some(form.title()?),
-        passes_query: Some(form.is_checked("passes_query")),
+        url: form.is_edited("url").then_some(form.text("url")),
+        title: form.is_edited("title").then_some(form.title()?),
+        passes_query: form
+            .is_edited("passes_query")
+            .then_some(form.is_checked("passes_query")),
     };
 
     let found = service.change(form.text("code"), &scope.owner, edit).await?;
     Ok(found.link.code)
 }
 
-pub(super) async fn remove(State(app): State<App>, request: Request) -> PageResult {
+/// Removes a link, and returns to the list. It may repeat a removal whose response was lost.
+pub(super) async fn remove(State(app): State<App>, request: Request) -> HandlerResult {
     let scope = app.authorize(&request)?;
-    let form = Form::read(request, &["code", "free", KEY_FIELD]).await?;
+    let form = Form::read(request, &["code", "free", Origin::NAME, KEY_FIELD]).await?;
+    let code = form.text("code");
 
-    app.remove(form.text("code"), &scope.owner, form.is_checked("free"))
-        .await?;
-    Ok(app.redirect_to(&path_with("", scope.parameter())))
+    if let Err(problem) = app.remove(code, &scope.owner, form.is_checked("free")).await
+        && (problem.status() != StatusCode::NOT_FOUND || !is_gone(&app, &scope, code).await?)
+    {
+        return Err(problem);
+    }
+    Ok(app.redirect_to(&Origin::new(form.text(Origin::NAME)).list_path(&scope)))
+}
+
+/// Whether the link of a scope was removed, or no link has this name any more.
+async fn is_gone(service: &Service, scope: &Scope, code: &str) -> Result<bool, Problem> {
+    let Some(code) = Code::new(code) else {
+        return Ok(false);
+    };
+    let Some(link) = service.shortener.find(&code).await? else {
+        // The response shows that the code is unknown, as that of a visit does.
+        service.access.guessed(scope.permit.client);
+        return Ok(true);
+    };
+    Ok(link.is_removed && *link.owner == *scope.owner)
 }
 
 /// The whole page. `notes` and `tools` are empty for a visitor.
@@ -149,14 +177,20 @@ fn owner_notes(service: &Service, scope: &Scope, DetailedLink { link, details }:
 }
 
 /// What the owner can do with a link. Without a `change_form`, the viewer may only read.
-fn owner_tools(scope: &Scope, code: &Code, change_form: Option<&Html>) -> Html {
+fn owner_tools(
+    service: &Service,
+    scope: &Scope,
+    origin: &Origin,
+    code: &Code,
+    change_form: Option<&Html>,
+) -> Html {
     let in_scope = |path: &str| path_with(path, scope.parameter());
     let qr_code = |format: &str| in_scope(&format!("api/links/{code}/qr.{format}"));
 
     html! {
         p.buttons {
             a.button.quiet href=(in_scope(&format!("stats/{code}"))) { "Clicks" }
-            a.button.quiet href=(in_scope("./")) { "All links" }
+            a.button.quiet href={ "./" (origin.list_path(scope)) } { "Back to the list" }
         }
         @if let Some(form) = change_form { (form) }
         details #qr {
@@ -167,7 +201,7 @@ fn owner_tools(scope: &Scope, code: &Code, change_form: Option<&Html>) -> Html {
                 a href=(qr_code("png")) download={ (code) ".png" } { "PNG" }
             }
         }
-        @if change_form.is_some() { (remove_form(scope, code)) }
+        @if change_form.is_some() { (remove_form(service, scope, origin, code)) }
     }
 }
 
@@ -176,17 +210,29 @@ fn stored_fields(DetailedLink { link, details }: &DetailedLink) -> Form {
     let fields = [("url", &*link.url), ("title", &*details.title)];
     let checked = details.passes_query.then_some(("passes_query", "on"));
 
-    let fields = fields.into_iter().chain(checked);
-    Form(fields.map(|(name, value)| (name.into(), value.into())).collect())
+    let mut form = Form::default();
+    for (name, value) in fields.into_iter().chain(checked) {
+        form.0.insert(name.to_owned(), value.to_owned());
+        form.0.insert(format!("shown_{name}"), value.to_owned());
+    }
+    form
 }
 
 /// The form that changes a link. `problem` is why these `fields` were refused.
-fn change_form(scope: &Scope, code: &Code, fields: &Form, problem: Option<&Problem>) -> Html {
+fn change_form(
+    scope: &Scope,
+    origin: &Origin,
+    code: &Code,
+    fields: &Form,
+    problem: Option<&Problem>,
+) -> Html {
     html! {
         details #change open[problem.is_some()] {
             summary { "Change it" }
-            form.card method="post" action=(path_with("links/change", scope.parameter())) {
+            form.card method="post" action=(path_with("links/change", scope.parameter())) data-done="Changed." {
                 (key_field())
+                (origin.hidden_field())
+                @for name in SHOWN_FIELDS { input type="hidden" name=(name) value=(fields.text(name)); }
                 (refusal(problem))
                 input type="hidden" name="code" value=(code);
                 label for="url" { "It leads to" }
@@ -200,7 +246,7 @@ fn change_form(scope: &Scope, code: &Code, fields: &Form, problem: Option<&Probl
     }
 }
 
-fn remove_form(scope: &Scope, code: &Code) -> Html {
+fn remove_form(service: &Service, scope: &Scope, origin: &Origin, code: &Code) -> Html {
     // Only an alias can be freed for another link. An alias of seven letters and digits looks like a
     // generated code, so the form offers this for both; for a generated code, the store ignores it.
     let looks_generated = Numbering::Sequential.number(code).is_some();
@@ -213,8 +259,10 @@ fn remove_form(scope: &Scope, code: &Code) -> Html {
     html! {
         details #remove {
             summary { "Remove it" }
-            form method="post" action=(path_with("remove", scope.parameter())) {
+            form method="post" action=(path_with("remove", scope.parameter()))
+                data-done={ "Removed " (service.display_url(code)) "." } {
                 (key_field())
+                (origin.hidden_field())
                 input type="hidden" name="code" value=(code);
                 p { "It will lead nowhere." }
                 (Form::default().check_box("free", label))

@@ -241,7 +241,7 @@ async fn the_texts_of_many_links_give_what_the_store_finds() {
     let uncached = Shortener::builder(store.clone()).build();
     for (text, count) in [
         ("99.HTML", 56),
-        ("title 14", 110),
+        ("title 14", 213),
         ("Äpfel", 3),
         ("n-50", 111),
         ("n-0", 1),

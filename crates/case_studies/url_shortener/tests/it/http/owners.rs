@@ -98,9 +98,11 @@ async fn without_a_token_nothing_is_made_and_a_page_asks_for_it() {
 
     let login = site.ask("POST /login", &[], "token=0123456789abcdef-ann").await;
     let cookie = login.header("set-cookie");
-    assert_eq!(
-        cookie,
-        "short-token=0123456789abcdef-ann; Path=/; Max-Age=2592000; HttpOnly; SameSite=Strict; Secure"
+    assert!(
+        cookie.starts_with("short-token=")
+            && cookie.ends_with("; Path=/; Max-Age=2592000; HttpOnly; SameSite=Lax; Secure")
+            && !cookie.contains("0123456789abcdef-ann"),
+        "{cookie}"
     );
 
     let cookie = format!("cookie: a=b; {}", cookie.split(';').next().unwrap());

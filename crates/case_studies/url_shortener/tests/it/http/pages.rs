@@ -8,10 +8,10 @@ use url_shortener::{Code, CreateRequest};
 
 use super::{Answer, BASE, Site, access};
 
-const ANN: &str = "cookie: short-token=0123456789abcdef-ann";
-const BEN: &str = "cookie: short-token=0123456789abcdef-ben";
-const OPERATOR: &str = "cookie: short-token=0123456789abcdef-ops";
-const WRITER: &str = "cookie: short-token=0123456789abcdef-add";
+const ANN: &str = "authorization: Bearer 0123456789abcdef-ann";
+const BEN: &str = "authorization: Bearer 0123456789abcdef-ben";
+const OPERATOR: &str = "authorization: Bearer 0123456789abcdef-ops";
+const WRITER: &str = "authorization: Bearer 0123456789abcdef-add";
 
 /// A site where `ann` has the link `sale`, which works for a minute.
 async fn site_with_owners() -> Site {
@@ -199,6 +199,32 @@ async fn an_operator_changes_and_removes_the_link_of_another_owner() {
 }
 
 #[tokio::test]
+async fn a_removal_may_be_repeated_but_not_for_the_link_of_another_owner() {
+    let site = site_with_owners().await;
+
+    for (token, form, status) in [
+        (BEN, "code=sale", 404),
+        (ANN, "code=sale", 303),
+        (ANN, "code=sale", 303),
+        (BEN, "code=sale", 404),
+        (ANN, "code=sale&free=on", 303),
+        (ANN, "code=sale&free=on", 303),
+    ] {
+        assert_eq!(
+            site.ask("POST /remove", &[token], form).await.status,
+            status,
+            "{token} {form}"
+        );
+    }
+
+    let form = "code=sale&list=q%3Da%250Ab%26next%3D//other.example";
+    assert_eq!(
+        site.ask("POST /remove", &[ANN], form).await.header("location"),
+        "/?q=a%0Ab"
+    );
+}
+
+#[tokio::test]
 async fn a_pasted_short_url_finds_its_link_for_those_who_may_see_it() {
     let site = site_with_owners().await;
 
@@ -241,7 +267,7 @@ async fn a_list_says_whether_it_is_cut() {
     make(20).await;
     let page = site.get("/").await.text;
     assert!(
-        page.contains("Showing 20; there are more.") && page.contains("href=\"./?after=n1\""),
+        page.contains("Showing 20; there are more.") && page.contains("href=\"./?after=n1&amp;back=\""),
         "{page}"
     );
     assert_eq!(site.get("/api/links?limit=20").await.json()["next"], "n1");

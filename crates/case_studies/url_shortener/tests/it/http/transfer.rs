@@ -25,7 +25,7 @@ fn site() -> Site {
     )
 }
 
-/// Each link as its name, URL, title, creation time and number of clicks, the oldest first.
+/// Each link as its name, URL, title, creation time and number of imported clicks, the oldest first.
 async fn links(site: &Site) -> Vec<(String, String, String, String, u64)> {
     let listed = site.get("/api/links").await.json();
     let mut links = Vec::new();
@@ -41,7 +41,7 @@ async fn links(site: &Site) -> Vec<(String, String, String, String, u64)> {
             text("url"),
             text("title"),
             text("created_at"),
-            clicks["clicks"].as_u64().unwrap(),
+            clicks["imported"].as_u64().unwrap(),
         ));
     }
 

@@ -362,12 +362,12 @@ async fn bots_count_apart_from_people() {
 async fn links_are_found_by_part_of_a_title() {
     let site = Site::new();
     for number in 0..45 {
-        let title = format!("Offer {number}");
+        let title = format!("Offer-{number}");
         site.make(&json!({"url": format!("https://example.com/{number}"), "title": title}))
             .await;
     }
 
-    let found = site.get("/api/links?q=offer%204&limit=4").await.json();
+    let found = site.get("/api/links?q=offer-4&limit=4").await.json();
     let titles: Vec<_> = found["links"]
         .as_array()
         .unwrap()
@@ -375,16 +375,16 @@ async fn links_are_found_by_part_of_a_title() {
         .map(|link| link["title"].as_str().unwrap())
         .collect();
 
-    assert_eq!(titles, ["Offer 44", "Offer 43", "Offer 42", "Offer 41"]);
+    assert_eq!(titles, ["Offer-44", "Offer-43", "Offer-42", "Offer-41"]);
     let next = found["next"].as_str().unwrap();
     let rest = site
-        .get(&format!("/api/links?q=offer%204&limit=4&after={next}"))
+        .get(&format!("/api/links?q=offer-4&limit=4&after={next}"))
         .await
         .json();
 
     assert_eq!(rest["links"].as_array().unwrap().len(), 2);
     let page = site.get("/?q=offer").await.text;
-    assert!(page.contains("Offer 25") && !page.contains("Offer 24"), "{page}");
+    assert!(page.contains("Offer-25") && !page.contains("Offer-24"), "{page}");
 
     let more = page
         .split("class=\"next\" href=\"./?")
@@ -397,7 +397,7 @@ async fn links_are_found_by_part_of_a_title() {
 
     let page = site.get(&format!("/?{more}")).await.text;
     assert!(
-        page.contains("Offer 24") && page.contains("Offer 5") && !page.contains("Offer 4<"),
+        page.contains("Offer-24") && page.contains("Offer-5") && !page.contains("Offer-4<"),
         "{page}"
     );
 }
