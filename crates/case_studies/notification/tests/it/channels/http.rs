@@ -131,12 +131,7 @@ async fn a_redirect_is_not_followed() {
     });
 
     let outcome = outcome_at(&url.await).await;
-    assert_eq!(
-        outcome,
-        Outcome::Refused {
-            why: "HTTP 307".into()
-        }
-    );
+    assert_matches!(outcome, Outcome::Later { why, .. } if why.ends_with("HTTP 307"));
     assert!(asked.lock().unwrap().is_empty());
 }
 

@@ -218,6 +218,21 @@ async fn a_subscription_for_another_key_is_no_failure_of_the_push_service() {
 }
 
 #[tokio::test]
+async fn a_subscription_with_a_wrong_url_waits_unless_it_is_gone() {
+    let (url, _) = gateway(&[308, 405, 404, 400].map(|status| (status, ""))).await;
+    let (center, ada) = push_center(CONTACT, &[&url], &url).await.unwrap();
+
+    for _ in 0..2 {
+        assert_matches!(
+            attempt(&center, Push, ada).await,
+            Outcome::RecipientDeferred { .. }
+        );
+    }
+    assert_matches!(attempt(&center, Push, ada).await, Outcome::Gone { .. });
+    assert_matches!(attempt(&center, Push, ada).await, Outcome::Refused { .. });
+}
+
+#[tokio::test]
 async fn each_push_service_gets_one_token_of_its_own() {
     let services = [gateway(&[(201, "")]).await, gateway(&[(201, "")]).await];
     let origins = [&*services[0].0, &*services[1].0];

@@ -1,13 +1,13 @@
 //! Text messages, and the responses of their gateway.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use notification::{
-    Backoff, Center, Channel::Sms, Content, Notification, Profile, RecipientId, Recipients, Route,
+    Backoff, Center, Channel::Sms, Content, Notification, Outcome, Profile, RecipientId, Recipients, Route,
     Sms as Texts, State,
 };
 
-use super::{end, gateway::gateway, recipients, start, templates};
+use super::{attempt, end, gateway::gateway, recipients, start, templates};
 use crate::world::LONG;
 
 async fn phone_owner() -> (Arc<Recipients>, RecipientId) {
@@ -62,7 +62,7 @@ async fn a_text_message_is_posted_until_the_gateway_takes_it_and_always_with_one
 #[tokio::test]
 async fn what_a_gateway_refuses_goes_to_the_dead_letters() {
     // A first request has no earlier one that could be the cause of a 409.
-    for status in [422, 409] {
+    for status in [400, 422, 409] {
         let (url, asked) = gateway(&[(status, ""), (200, "")]).await;
         let (center, ada) = sms_center(&url).await;
 
@@ -73,6 +73,22 @@ async fn what_a_gateway_refuses_goes_to_the_dead_letters() {
         assert_eq!(*letters[0].reason, format!("HTTP {status}: as the test wants it"));
         assert_eq!(asked.lock().unwrap().len(), 1);
         center.close(LONG).await;
+    }
+}
+
+#[tokio::test]
+async fn a_message_waits_while_the_gateway_is_not_at_its_url() {
+    let statuses = [301, 302, 307, 308, 404, 405, 410, 421, 426, 303];
+    let (url, _) = gateway(&statuses.map(|status| (status, ""))).await;
+    let (center, ada) = sms_center(&url).await;
+
+    for status in statuses {
+        let outcome = attempt(&center, Sms, ada).await;
+        if status == 303 {
+            assert_matches!(outcome, Outcome::Unknown { .. });
+        } else {
+            assert_matches!(outcome, Outcome::Later { why, .. } if why.contains("URL"), "{status}");
+        }
     }
 }
 
