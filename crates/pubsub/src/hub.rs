@@ -9,7 +9,7 @@
 
 use std::{
     collections::HashMap,
-    mem,
+    mem, ptr,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -281,7 +281,9 @@ impl Hub {
             .routes
             .for_each(message.topic(), |channel| channels.push(Arc::clone(channel)));
 
-        let reservations = waits::reserve_all(&channels).await?;
+        // The batch is part of the caller's future, unlike the state of this call.
+        let caller = ptr::from_mut(batch).addr();
+        let reservations = waits::reserve_all(&channels, caller).await?;
 
         // The hub may have been closed during the wait.
         if self.0.channels.lock().is_closed {

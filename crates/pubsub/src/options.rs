@@ -49,6 +49,11 @@ pub enum Overflow {
     /// The bus takes the task that has last received from a subscription for its reader. So if you receive, move the
     /// subscription to another task and fill it, that task has to poll it within those 5 seconds. So does another
     /// branch of a `join!`, until the bus has once seen it read during a publish. From then on, both may stall.
+    ///
+    /// Such branches can still wait for each other, as when two joined services answer each other. The bus cannot tell
+    /// that for certain from a reader that stalls, so no publish fails. After 5 seconds, it logs a warning and lets the
+    /// subscription grow to twice its capacity, and then by one message every 5 seconds. If such a branch waits for its
+    /// *own* subscription, it waits for ever. Spawn a task for each service to avoid both.
     Block,
     /// The oldest queued message is dropped.
     #[default]

@@ -182,6 +182,15 @@ impl LossLog {
     }
 }
 
+/// Logs that a publish has stopped waiting for a subscription with `Overflow::Block`.
+#[cold]
+pub(crate) fn log_excess(capacity: usize) {
+    tracing::warn!(
+        target: "patterns.pubsub", capacity,
+        "a subscription exceeds its capacity, because the branches of a task seem to wait for each other; spawn a task for each"
+    );
+}
+
 fn count(metric: &'static str, backend: &'static str, op: &'static str, outcome: &'static str, count: u64) {
     let labels = [(BACKEND, backend), (OP, op), (OUTCOME, outcome)];
     metrics::count_static(metric, &labels, count);

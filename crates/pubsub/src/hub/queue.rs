@@ -6,17 +6,19 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    mem,
+    mem, ptr,
     task::Waker,
 };
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Semaphore, TryAcquireError};
+use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError};
 
 use super::{
     MAX_READ_BATCH, Read,
-    task::{Runner, Task},
+    cycle::{Cycle, QueueId},
+    handler::Handler,
+    task::Runner,
 };
 use crate::{Cause, Event, Message, Overflow, Stats, Topic};
 
@@ -49,16 +51,16 @@ struct State {
     reader_count: usize,
     last_reader_number: usize,
     /// Under `Overflow::Block`: how many queued messages hold no permit. A reader put them back after new
-    /// messages had taken their permits.
+    /// messages had taken their permits, or they are the [excess](Reservation::Excess) of a cycle.
     over_capacity: usize,
     /// Wakers of waiting readers, by reader number.
     waiting: Vec<(usize, Waker)>,
     /// Under `Overflow::Block`: the publisher that has ended the last wait of the readers.
     woken_by: Option<Runner>,
     /// Under `Overflow::Block`: the tasks that handle the messages, by reader number. See `handler.rs`.
-    handlers: Vec<(usize, Task)>,
-    /// Whether a publish to this queue has failed with a deadlock since `handlers` was last set.
-    has_deadlocked: bool,
+    handlers: Vec<(usize, Handler)>,
+    /// The last cycle that a publish to this queue has broken since `handlers` was set.
+    last_cycle: Option<Cycle>,
     is_closed: bool,
 }
 
@@ -99,6 +101,10 @@ impl Queue {
         }
     }
 
+    pub(super) fn id(&self) -> QueueId {
+        QueueId(ptr::from_ref(self).addr())
+    }
+
     /// Returns whether publishers wait for capacity.
     pub(super) fn blocks(&self) -> bool {
         self.overflow == Overflow::Block
@@ -111,7 +117,10 @@ impl Queue {
     /// Reserves capacity for one message, which [`push`](Self::push) then uses. Without readers, none is
     /// needed.
     pub(super) async fn reserve(&self) -> Reservation<'_> {
-        Reservation(self.permits.acquire().await.ok())
+        self.permits
+            .acquire()
+            .await
+            .map_or(Reservation::NotNeeded, Reservation::Permit)
     }
 
     /// Reserves capacity for one message if it is available now. The permit is not kept: `read` adds one for
@@ -214,29 +223,36 @@ impl Queue {
     }
 
     /// Sets or removes the task that handles the messages of a reader.
-    pub(super) fn set_handler(&self, reader: usize, handler: Option<Task>) {
+    pub(super) fn set_handler(&self, reader: usize, handler: Option<Handler>) {
         let mut state = self.state.lock();
         state.handlers.retain(|(number, _)| *number != reader);
-        state.handlers.extend(handler.map(|task| (reader, task)));
-        state.has_deadlocked = false;
+        state.handlers.extend(handler.map(|handler| (reader, handler)));
+        state.last_cycle = None;
     }
 
-    pub(super) fn note_deadlock(&self) {
-        self.state.lock().has_deadlocked = true;
+    pub(super) fn note_cycle(&self, cycle: Cycle) {
+        self.state.lock().last_cycle = Some(cycle);
     }
 
-    /// Returns whether the current handlers have been in a deadlock before.
-    pub(super) fn has_deadlocked(&self) -> bool {
-        self.state.lock().has_deadlocked
+    /// Returns whether `cycle` can be broken at once, because the current handlers have been in one before. A cycle of
+    /// branches may not be real, so it fills the queue only to twice its capacity without a pause.
+    pub(super) fn skips_grace_period(&self, cycle: Cycle) -> bool {
+        let state = self.state.lock();
+        state.last_cycle == Some(cycle) && (cycle == Cycle::OfTasks || state.over_capacity < self.capacity)
     }
 
-    /// Returns the handler of each reader, or nothing if any reader has none.
-    pub(super) fn handlers(&self) -> Vec<Task> {
+    /// Returns the handlers of up to `max` readers, or nothing if any reader has none.
+    pub(super) fn handlers(&self, max: usize) -> Vec<Handler> {
         let state = self.state.lock();
         if state.handlers.len() < state.reader_count {
             return Vec::new();
         }
-        state.handlers.iter().map(|(_, task)| *task).collect()
+        state
+            .handlers
+            .iter()
+            .take(max)
+            .map(|(_, handler)| handler.clone())
+            .collect()
     }
 
     /// Returns whether a message from `runner` has ended the last wait of the readers.
@@ -314,13 +330,21 @@ pub(super) fn try_reserve_all<'a>(queues: impl Iterator<Item = &'a Queue> + Clon
 }
 
 /// Capacity for one message. Dropping it frees the capacity, unless it was committed.
-pub(super) struct Reservation<'a>(Option<tokio::sync::SemaphorePermit<'a>>);
+pub(super) enum Reservation<'a> {
+    Permit(SemaphorePermit<'a>),
+    /// The queue is closed.
+    NotNeeded,
+    /// The message goes beyond the capacity, to break a cycle.
+    Excess(&'a Queue),
+}
 
 impl Reservation<'_> {
     /// Marks the capacity as used by a message.
     pub(super) fn commit(self) {
-        if let Some(permit) = self.0 {
-            permit.forget();
+        match self {
+            Self::Permit(permit) => permit.forget(),
+            Self::NotNeeded => {}
+            Self::Excess(queue) => queue.state.lock().over_capacity += 1,
         }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A publish that cannot go on is registered as a *wait*. It waits for the tasks that read the full queue (see
 //! `handler.rs`), and these may have waits of their own. The wait that closes a cycle (see `cycle.rs`) fails if
-//! the cycle lasts (see `grace.rs`). A cycle can span several buses, so there is one registry for the process.
+//! the cycle lasts (see `grace.rs`), or exceeds the capacity if the cycle is uncertain. A cycle can span several
+//! buses, so there is one registry for the process.
 //!
 //! A publish to several queues keeps the capacity that it has *reserved* in one while it waits for the next. If
 //! that closes a cycle, nothing has to fail: it releases its reservations, and starts again with the full queue.
@@ -12,7 +13,6 @@ use std::{
     future::poll_fn,
     hash::Hash,
     pin::pin,
-    ptr,
     sync::{
         Arc, LazyLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -25,20 +25,33 @@ use tokio::task::coop;
 
 use super::{
     Channel, Undelivered,
-    cycle::{self, Blockers, Cycle, WaitId},
+    cycle::{self, Blockers, Cycle, Edge, Graph, QueueId, Reader, WaitId},
     grace,
-    handler::HANDLED,
+    handler::{HANDLED, Handler, MAX_SITES},
     queue::{Queue, Reservation},
     task::{Runner, RunnerCounts, Slot, Task},
 };
+use crate::telemetry;
 
 /// Lock this before a queue, not after.
 static REGISTRY: LazyLock<Mutex<Registry>> = LazyLock::new(Mutex::default);
 /// How many waits each runner has.
 static WAITING: RunnerCounts = RunnerCounts::new();
 
-/// Reserves capacity for one message in each of `channels` that blocks publishers.
-pub(super) async fn reserve_all(channels: &[Arc<Channel>]) -> Result<Vec<Reservation<'_>>, Undelivered> {
+/// Where a publish waits. The branches of a task share its waker, but each has its own memory, so a loop in one branch
+/// publishes from the same address each time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Site {
+    /// An address within the future of the publish.
+    caller: usize,
+    queue: QueueId,
+}
+
+/// Reserves capacity for one message in each of `channels` that blocks publishers. `caller` is for its [`Site`].
+pub(super) async fn reserve_all(
+    channels: &[Arc<Channel>],
+    caller: usize,
+) -> Result<Vec<Reservation<'_>>, Undelivered> {
     let blocking = channels
         .iter()
         .filter_map(|channel| Some((channel, channel.blocking_queue()?)));
@@ -49,9 +62,9 @@ pub(super) async fn reserve_all(channels: &[Arc<Channel>]) -> Result<Vec<Reserva
     let mut reservations = Vec::new();
     while let Some(&(channel, queue)) = queues.get(reservations.len()) {
         let done = &queues[..reservations.len()];
-        let reserved: Vec<_> = done.iter().map(|(_, queue)| QueueId::of(queue)).collect();
+        let reserved: Vec<_> = done.iter().map(|(_, queue)| queue.id()).collect();
 
-        if let Some(reservation) = reserve(channel, queue, &reserved).await? {
+        if let Some(reservation) = reserve(channel, queue, caller, &reserved).await? {
             reservations.push(reservation);
         } else {
             queues[..=reservations.len()].rotate_right(1);
@@ -67,6 +80,7 @@ pub(super) async fn reserve_all(channels: &[Arc<Channel>]) -> Result<Vec<Reserva
 async fn reserve<'a>(
     channel: &Arc<Channel>,
     queue: &'a Queue,
+    caller: usize,
     reserved: &[QueueId],
 ) -> Result<Option<Reservation<'a>>, Undelivered> {
     // Without Tokio's budget, the wait is woken only when it has got its capacity.
@@ -80,7 +94,7 @@ async fn reserve<'a>(
         let must_release = registration
             .take()
             .is_some_and(|last| last.0.must_release.load(Ordering::Acquire));
-        let wait = Wait::new(id, context.waker(), Some(Arc::clone(channel)), reserved);
+        let wait = Wait::new(id, context.waker(), Some(Arc::clone(channel)), caller, reserved);
         let waker = Waker::from(Arc::clone(&wait));
         if let Poll::Ready(reservation) = reservation.as_mut().poll(&mut Context::from_waker(&waker)) {
             return Poll::Ready(Ok(Some(reservation)));
@@ -90,14 +104,22 @@ async fn reserve<'a>(
         }
 
         let registration = registration.insert(Registration::new(wait));
-        if registration.is_deadlocked() {
-            let (first_new_id, pause) =
-                suspicion.get_or_insert_with(|| (next_id(), Box::pin(grace::pause(queue.has_deadlocked()))));
+        if let Some(cycle) = registration.deadlock() {
+            let (suspected, first_new_id, is_known, pause) = suspicion.get_or_insert_with(|| {
+                let is_known = queue.skips_grace_period(cycle);
+                (cycle, next_id(), is_known, Box::pin(grace::pause(is_known)))
+            });
             ready!(pause.as_mut().poll(context));
 
-            if registration.withdraw_if_deadlocked(*first_new_id) {
-                queue.note_deadlock();
-                return Poll::Ready(Err(Undelivered::Deadlock));
+            if registration.withdraw_if_in(*suspected, *first_new_id) {
+                if *suspected == Cycle::OfTasks {
+                    return Poll::Ready(Err(Undelivered::Deadlock));
+                }
+
+                if !*is_known {
+                    telemetry::log_excess(queue.capacity());
+                }
+                return Poll::Ready(Ok(Some(Reservation::Excess(queue))));
             }
 
             // A cycle with newer waits needs a pause of its own.
@@ -116,9 +138,17 @@ fn next_id() -> WaitId {
     NEXT_ID.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Whether `runner` has begun a publish that has not ended.
-pub(super) fn is_publishing(runner: Runner, slot: Slot) -> bool {
-    !WAITING.is_zero(slot) && REGISTRY.lock().by_runner.contains_key(&runner)
+/// Returns where `runner` waits to publish, except for the `known` sites, or `None` if it has no publish in progress.
+#[inline]
+pub(super) fn new_sites(runner: Runner, slot: Slot, known: &[Site]) -> Option<Vec<Site>> {
+    if WAITING.is_zero(slot) {
+        return None;
+    }
+
+    let registry = REGISTRY.lock();
+    let waits = registry.by_runner.get(&runner)?.values().take(MAX_SITES);
+    let sites = waits.filter_map(|wait| wait.site());
+    Some(sites.filter(|site| !known.contains(site)).collect())
 }
 
 /// Makes the waits for `channel` search for a cycle again, because one of its readers has left.
@@ -134,16 +164,6 @@ pub(super) fn search_again(channel: &Arc<Channel>) {
     }
 }
 
-/// Identifies a queue among those of all buses, by its address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct QueueId(usize);
-
-impl QueueId {
-    fn of(queue: &Queue) -> Self {
-        Self(ptr::from_ref(queue).addr())
-    }
-}
-
 /// Keeps a wait in the registry until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Registration(Arc<Wait>);
@@ -152,7 +172,7 @@ impl Registration {
     /// Registers a publish that only yields to the runtime. That shows whether its task reads in the meantime.
     #[cold]
     pub(crate) fn yielding(waker: &Waker) -> Self {
-        Self::new(Wait::new(next_id(), waker, None, &[]))
+        Self::new(Wait::new(next_id(), waker, None, 0, &[]))
     }
 
     fn new(wait: Arc<Wait>) -> Self {
@@ -161,34 +181,48 @@ impl Registration {
         Self(wait)
     }
 
-    /// Returns whether this wait is in a cycle of tasks. A cycle through reservations is broken instead.
-    fn is_deadlocked(&self) -> bool {
+    /// Returns the cycle of tasks or branches that this wait is in. A cycle through reservations is broken instead.
+    fn deadlock(&self) -> Option<Cycle> {
         // Others can wait for this publish only through its reservations, or through a subscription of its task.
         if self.0.reserved.is_empty() && HANDLED.is_zero(self.0.slot) {
-            return false;
+            return None;
         }
 
         let (cycle, reservers) = REGISTRY.lock().find_cycle(&self.0, WaitId::MAX);
-        if cycle == Some(Cycle::ThroughReservations) {
-            // The newest wait gives way if it can, so that older ones keep their places in line.
-            if self.0.reserved.is_empty() {
-                reservers.iter().for_each(|wait| wait.ask_to_release());
-            } else {
-                self.0.ask_to_release();
-            }
+        if cycle != Some(Cycle::ThroughReservations) {
+            return cycle;
         }
-        cycle == Some(Cycle::OfTasks)
+
+        // The newest wait gives way if it can, so that older ones keep their places in line.
+        if self.0.reserved.is_empty() {
+            reservers.iter().for_each(|wait| wait.ask_to_release());
+        } else {
+            self.0.ask_to_release();
+        }
+        None
     }
 
-    /// Decides and withdraws under one lock, so that only one wait of a cycle fails. Disregards the waits from
+    /// Decides and withdraws under one lock, so that only one wait breaks a cycle. Disregards the waits from
     /// `first_new_id` on.
-    fn withdraw_if_deadlocked(&self, first_new_id: WaitId) -> bool {
+    fn withdraw_if_in(&self, cycle: Cycle, first_new_id: WaitId) -> bool {
         let mut registry = REGISTRY.lock();
-        let is_deadlocked = registry.find_cycle(&self.0, first_new_id).0 == Some(Cycle::OfTasks);
-        if is_deadlocked {
-            registry.remove(&self.0);
+        if registry.find_cycle(&self.0, first_new_id).0 != Some(cycle) {
+            return false;
         }
-        is_deadlocked
+
+        // The branches of a task share the excess among their queues, so the cycle counts for all of them.
+        let of_runner = registry
+            .by_runner
+            .get(&self.0.task.runner)
+            .into_iter()
+            .flat_map(Waits::values);
+        let affected = of_runner.filter(|wait| cycle == Cycle::OfBranches || wait.id == self.0.id);
+        for queue in affected.filter_map(|wait| wait.full_queue()) {
+            queue.note_cycle(cycle);
+        }
+
+        registry.remove(&self.0);
+        true
     }
 }
 
@@ -208,6 +242,8 @@ struct Wait {
     waker: Waker,
     /// The channel in which it needs capacity. `None` if it only yields.
     channel: Option<Arc<Channel>>,
+    /// See [`Site`].
+    caller: usize,
     /// The queues in which it has reserved capacity.
     reserved: Vec<QueueId>,
     /// Whether it has got its capacity, and only has to be polled.
@@ -217,7 +253,13 @@ struct Wait {
 }
 
 impl Wait {
-    fn new(id: WaitId, waker: &Waker, channel: Option<Arc<Channel>>, reserved: &[QueueId]) -> Arc<Self> {
+    fn new(
+        id: WaitId,
+        waker: &Waker,
+        channel: Option<Arc<Channel>>,
+        caller: usize,
+        reserved: &[QueueId],
+    ) -> Arc<Self> {
         let task = Task::current(Some(waker));
         Arc::new(Self {
             id,
@@ -225,6 +267,7 @@ impl Wait {
             slot: task.runner.slot(),
             waker: waker.clone(),
             channel,
+            caller,
             reserved: reserved.to_vec(),
             is_woken: AtomicBool::new(false),
             must_release: AtomicBool::new(false),
@@ -234,6 +277,21 @@ impl Wait {
     fn ask_to_release(&self) {
         self.must_release.store(true, Ordering::Release);
         self.waker.wake_by_ref();
+    }
+
+    fn site(&self) -> Option<Site> {
+        let (caller, queue) = (self.caller, self.channel.as_ref()?.blocking_queue()?.id());
+        Some(Site { caller, queue })
+    }
+
+    /// Whether `handler` may be unable to read `queue` until this wait has ended.
+    fn holds_up(&self, handler: &Handler, queue: &Queue) -> bool {
+        // A task that fills a queue in one branch and drains it in another is common, so that needs no evidence.
+        let is_elsewhere = |others: &[Site]| {
+            self.site()
+                .is_some_and(|site| site.queue == queue.id() || others.contains(&site))
+        };
+        self.task.is_same(handler.task) && !handler.other_branches.as_deref().is_some_and(is_elsewhere)
     }
 
     /// The queue that this still waits for.
@@ -278,57 +336,114 @@ impl Registry {
 
     /// Collects the waits below `first_new_id` that `start` depends on, and searches them for a cycle. Also returns
     /// those of them that have reservations.
-    fn find_cycle(&self, start: &Arc<Wait>, first_new_id: WaitId) -> (Option<Cycle>, Vec<Arc<Wait>>) {
-        let mut graph = HashMap::new();
-        let mut reservers = Vec::new();
-        let mut unvisited = vec![start];
-
-        while let Some(wait) = unvisited.pop() {
-            if wait.id < first_new_id
-                && !graph.contains_key(&wait.id)
-                && let Some(queue) = wait.full_queue()
-            {
-                graph.insert(wait.id, self.blockers(queue, &mut unvisited));
-                if !wait.reserved.is_empty() {
-                    reservers.push(Arc::clone(wait));
-                }
-            }
-        }
-
-        (cycle::find(start.id, graph), reservers)
-    }
-
-    /// Returns the waits that keep `queue` full, and also adds them to `found`.
-    fn blockers<'a>(&'a self, queue: &Queue, found: &mut Vec<&'a Arc<Wait>>) -> Blockers {
-        let mut add = |wait: &'a Arc<Wait>| {
-            found.push(wait);
-            wait.id
+    fn find_cycle(&self, start: &Wait, first_new_id: WaitId) -> (Option<Cycle>, Vec<Arc<Wait>>) {
+        let Some(first) = start.full_queue().filter(|queue| !self.is_sure_to_drain(queue)) else {
+            return (None, Vec::new());
         };
 
-        let mut readers = Vec::new();
-        for handler in queue.handlers() {
-            let waits = self
-                .by_runner
-                .get(&handler.runner)
-                .into_iter()
-                .flat_map(Waits::values);
-            readers.push(
-                waits
-                    .filter(|wait| wait.task.is_same(handler))
-                    .map(&mut add)
-                    .collect(),
+        let mut graph = Graph::new();
+        let mut reservers = HashMap::new();
+        let mut unvisited = vec![first];
+
+        while let Some(queue) = unvisited.pop() {
+            graph.entry(queue.id()).or_insert_with(|| {
+                self.blockers(queue, |wait| {
+                    let queue = wait.full_queue().filter(|_| wait.id < first_new_id)?;
+                    unvisited.push(queue);
+                    if !wait.reserved.is_empty() {
+                        reservers.insert(wait.id, Arc::clone(wait));
+                    }
+                    Some(Edge {
+                        wait: wait.id,
+                        queue: queue.id(),
+                    })
+                })
+            });
+        }
+
+        let start = Edge {
+            wait: start.id,
+            queue: first.id(),
+        };
+        (cycle::find(start, graph), reservers.into_values().collect())
+    }
+
+    /// Rules out a deadlock at a cost that does not depend on the number of readers.
+    ///
+    /// A queue drains if any one of its readers goes on, and any one unit of its capacity is not reserved for good. So
+    /// this follows only one of each, depth first, and gives up if it gets back to a queue on its path.
+    fn is_sure_to_drain(&self, first: &Queue) -> bool {
+        enum Step<'a> {
+            Enter(&'a Queue),
+            Leave(QueueId),
+        }
+
+        let mut has_left = HashMap::new();
+        let mut steps = vec![Step::Enter(first)];
+
+        while let Some(step) = steps.pop() {
+            let queue = match step {
+                Step::Enter(queue) => queue,
+                Step::Leave(id) => {
+                    has_left.insert(id, true);
+                    continue;
+                }
+            };
+            match has_left.get(&queue.id()) {
+                Some(true) => continue,
+                Some(false) => return false,
+                None => has_left.insert(queue.id(), false),
+            };
+
+            let handlers = queue.handlers(1);
+            let of_reader = handlers.iter().flat_map(|handler| self.waits_of(handler, queue));
+            let reservers = self.reservers(queue);
+            let surplus = reservers.map_or(0, |waits| waits.len() - queue.capacity());
+            let of_capacity = reservers.into_iter().flat_map(Waits::values).take(surplus + 1);
+
+            steps.push(Step::Leave(queue.id()));
+            steps.extend(
+                of_reader
+                    .chain(of_capacity)
+                    .filter_map(|wait| wait.full_queue())
+                    .map(Step::Enter),
             );
         }
+        true
+    }
 
-        let capacity = queue.capacity();
-        let reservers = self.by_reservation.get(&QueueId::of(queue));
-        let reservers = reservers.filter(|waits| waits.len() >= capacity);
+    /// Returns the waits that keep `queue` full, as far as `edge` accepts them.
+    fn blockers<'a>(
+        &'a self,
+        queue: &Queue,
+        mut edge: impl FnMut(&'a Arc<Wait>) -> Option<Edge>,
+    ) -> Blockers {
+        let handlers = queue.handlers(usize::MAX);
+        let readers = handlers.iter().map(|handler| Reader {
+            waits: self.waits_of(handler, queue).filter_map(&mut edge).collect(),
+            is_concurrent: handler.other_branches.is_some(),
+        });
+        let reservers = self.reservers(queue).into_iter().flat_map(Waits::values);
 
         Blockers {
-            readers,
-            reservers: reservers.into_iter().flat_map(Waits::values).map(add).collect(),
-            capacity,
+            readers: readers.collect(),
+            reservers: reservers.filter_map(edge).collect(),
+            capacity: queue.capacity(),
         }
+    }
+
+    /// Returns the waits that may keep `handler` from reading `queue`.
+    fn waits_of<'a>(&'a self, handler: &Handler, queue: &Queue) -> impl Iterator<Item = &'a Arc<Wait>> {
+        let of_runner = self.by_runner.get(&handler.task.runner).into_iter();
+        of_runner
+            .flat_map(Waits::values)
+            .filter(|wait| wait.holds_up(handler, queue))
+    }
+
+    /// Returns the waits that have reserved capacity in `queue`, if that is all of its capacity.
+    fn reservers(&self, queue: &Queue) -> Option<&Waits> {
+        let waits = self.by_reservation.get(&queue.id())?;
+        (waits.len() >= queue.capacity()).then_some(waits)
     }
 }
 

@@ -18,6 +18,9 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+mod groups;
+mod joined;
+
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_hours(1);
 
