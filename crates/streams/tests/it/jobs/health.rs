@@ -117,7 +117,8 @@ async fn jobs_that_keep_failing_fail_the_health_check_but_a_long_job_or_a_shutdo
 
     let failing = jobs.worker().on(async |_: Work, _| Err("down".into()));
     let check = async {
-        pass(MINUTE).await;
+        // The check fails with the first attempt after 30 s. With jitter, that can come after more than a minute.
+        pass(90 * SECOND).await;
         assert_eq!(jobs.health().await.unwrap_err().kind(), ErrorKind::Unavailable);
     };
     failing.run_until(check).await.unwrap();
