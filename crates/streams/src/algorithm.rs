@@ -2,6 +2,7 @@
 
 pub(crate) mod assignor;
 pub(crate) mod attempts;
+pub(crate) mod cutoff;
 pub(crate) mod delivery_queue;
 pub(crate) mod meter;
 pub(crate) mod pace;

@@ -5,7 +5,7 @@
 //!   that succeeds at once costs no more than its acknowledgement. Each later attempt is stored before it
 //!   starts, and each failure when it is reported.
 //! - A consumer that stops returns the records that no handler got as they were. If it has to interrupt a
-//!   handler, that is neither a failure nor a crash.
+//!   handler, then or at the end of its lease, that is neither a failure nor a crash.
 //! - After a crash, nobody knows which of the fetched records had reached a handler, so each counts one
 //!   attempt, but no failure. A crash makes the group give up a record only if it happens in an attempt that was
 //!   known to reach the limit of attempts or of crashes. A consumer runs one such attempt at a time, so a crash
@@ -70,6 +70,8 @@ pub(crate) enum Outcome {
     Rejected,
     /// To be delivered again after this time, without using an attempt.
     Postponed(Duration),
+    /// Its handler was stopped at the end of the lease. That is neither a failure nor a crash.
+    Interrupted,
 }
 
 /// The first byte of the stored form.
@@ -207,6 +209,7 @@ impl Attempts {
                     ..self
                 };
             }
+            Outcome::Interrupted => return self.stopped(),
             Outcome::Failed => Status::Waiting,
             Outcome::Rejected => Status::Rejected,
         };

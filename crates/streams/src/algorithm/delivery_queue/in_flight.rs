@@ -29,6 +29,8 @@ pub(super) struct InFlight {
     partition_counts: Vec<usize>,
     /// The size of their records.
     bytes: usize,
+    /// How many of them have had an earlier attempt.
+    retry_count: u32,
     /// Number of entries that have left the table, and of extensions.
     activity_count: u64,
 }
@@ -132,6 +134,7 @@ impl InFlight {
 
         self.partition_counts[partition] += 1;
         self.bytes += item.record.size();
+        self.retry_count += u32::from(!item.attempts.is_new());
         let slot = &mut self.slots[slot_index as usize];
         // A new generation invalidates the tickets of earlier entries in this slot.
         slot.generation = slot.generation.wrapping_add(1);
@@ -180,6 +183,7 @@ impl InFlight {
         self.free_slots.push(ticket.slot);
         self.partition_counts[item.id.partition as usize] -= 1;
         self.bytes -= item.record.size();
+        self.retry_count -= u32::from(!item.attempts.is_new());
         self.activity_count += 1;
         self.finish_in_batch(batch);
         Some(item)
@@ -365,6 +369,15 @@ impl InFlight {
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    pub(super) fn retry_count(&self) -> u32 {
+        self.retry_count
+    }
+
+    /// The most entries that were ever in flight at once, which stands for the number of handlers.
+    pub(super) fn most_entries(&self) -> u32 {
+        self.slots.len() as u32
     }
 
     pub(super) fn activity_count(&self) -> u64 {

@@ -17,6 +17,10 @@ use crate::algorithm::attempts::RetryPolicy;
 /// How many attempts are stored at once, at first and at most.
 const FIRST_BATCH_SIZE: usize = 32;
 const MAX_BATCH_SIZE: usize = 1_024;
+/// Batches grow only while handlers take them within this time.
+const QUICK_BATCH: Duration = Duration::from_secs(1);
+/// A batch that is still waiting after this time is cut to the first size.
+const SLOW_BATCH: Duration = Duration::from_secs(5);
 
 /// The place of an entry in `paused` or `due`: the end of its pause, and the number of its arrival. No slot is
 /// used twice, so an outdated one finds nothing.
@@ -41,16 +45,14 @@ pub(super) struct Retries {
     starting: VecDeque<QueuedEntry>,
     /// Entries whose next attempt is stored.
     ready: VecDeque<QueuedEntry>,
-    /// How many attempts are stored at once. It doubles after each full batch.
+    /// How many attempts are stored at once. It doubles after each full batch that is quick.
     batch_size: usize,
     /// How many new entries are delivered before the next batch starts. Otherwise, retries that are always
     /// due would starve them.
     new_entries_owed: usize,
-    /// How long the current batch has kept the handlers busy, and when one of them last took an entry of it.
-    batch_time: Option<(Duration, Time)>,
-    /// Until then, waiting entries that are new go before the next batch. They get as much time as the last batch has
-    /// taken. Otherwise, a quick entry would wait for a whole timeout of each retry that hangs.
-    new_entries_until: Time,
+    /// When the batch in `ready` was stored, and whether it had `batch_size` entries.
+    stored_at: Time,
+    is_batch_full: bool,
 }
 
 impl Retries {
@@ -67,8 +69,8 @@ impl Retries {
             ready: VecDeque::new(),
             batch_size: FIRST_BATCH_SIZE,
             new_entries_owed: 0,
-            batch_time: None,
-            new_entries_until: Time::ZERO,
+            stored_at: Time::ZERO,
+            is_batch_full: false,
         }
     }
 
@@ -163,14 +165,14 @@ impl Retries {
         }
     }
 
-    /// Whether a last chance waits for a free handler.
+    /// Whether a last chance waits for a free handler. The previous batch has to be taken first.
     pub(super) fn needs_free_handler(&self) -> bool {
-        self.is_last_chance_next() && !self.has_free_handler
+        self.is_last_chance_next() && !self.has_free_handler && !self.has_ready()
     }
 
     /// Notes that a free handler has found no stored attempt.
     pub(super) fn offer_free_handler(&mut self) {
-        self.has_free_handler = self.is_last_chance_next();
+        self.has_free_handler = self.is_last_chance_next() && !self.has_ready();
     }
 
     /// Whether free handlers have to wait for a last chance that is being stored.
@@ -207,41 +209,50 @@ impl Retries {
     }
 
     /// Notes that the attempts of the last [`start`](Self::start) are stored.
-    pub(super) fn stored(&mut self) {
-        if self.starting.len() >= self.batch_size {
-            self.batch_size = (self.batch_size * 2).min(MAX_BATCH_SIZE);
+    pub(super) fn stored(&mut self, now: Time) {
+        if !self.starting.is_empty() {
+            self.stored_at = now;
+            self.is_batch_full = self.starting.len() >= self.batch_size;
+            self.ready.append(&mut self.starting);
         }
-        self.ready.append(&mut self.starting);
+    }
+
+    /// Removes and returns the end of a batch that the handlers are slow to take. A crash would count against all of it.
+    pub(super) fn shorten_slow_batch(&mut self, now: Time) -> VecDeque<QueuedEntry> {
+        if !self.has_ready() || now.since(self.stored_at) < SLOW_BATCH {
+            return VecDeque::new();
+        }
+
+        self.batch_size = FIRST_BATCH_SIZE;
+        self.ready.split_off(self.ready.len().min(FIRST_BATCH_SIZE))
     }
 
     pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Returns the next entry of the batch. An attempt takes at most `ack_timeout`, so the rest of a longer time since
-    /// the previous call was a pause of the consumer.
-    pub(super) fn pop_ready(&mut self, now: Time, ack_timeout: Duration) -> Option<QueuedEntry> {
+    pub(super) fn has_ready_last_chance(&self) -> bool {
+        let next = self.ready.front();
+        next.is_some_and(|item| item.attempts.is_last_chance(&self.policy))
+    }
+
+    /// Returns the next entry of the batch.
+    pub(super) fn pop_ready(&mut self, now: Time) -> Option<QueuedEntry> {
         let item = self.ready.pop_front()?;
         self.has_free_handler = false;
         // For each retry that is delivered, one new entry may go before the next batch.
         self.new_entries_owed += 1;
 
-        let (earlier, taken_at) = self.batch_time.unwrap_or((Duration::ZERO, now));
-        let busy = earlier + now.since(taken_at).min(ack_timeout);
-        self.batch_time = self.has_ready().then_some((busy, now));
-        self.new_entries_until = now + busy;
+        if !self.has_ready() && self.is_batch_full && now.since(self.stored_at) < QUICK_BATCH {
+            self.batch_size = (self.batch_size * 2).min(MAX_BATCH_SIZE);
+        }
         Some(item)
     }
 
     /// Notes that `taken` new entries were delivered, and that `waiting` others could be.
-    pub(super) fn count_new_entries(&mut self, now: Time, taken: usize, waiting: usize) {
-        let has_time_left = now < self.new_entries_until;
-        let owed = self
-            .new_entries_owed
-            .saturating_sub(taken)
-            .max(has_time_left.into());
+    pub(super) fn count_new_entries(&mut self, taken: usize, waiting: usize) {
         // Owe no more than are waiting, or retries would wait for new entries that may never come.
-        self.new_entries_owed = owed.min(waiting);
+        self.new_entries_owed = self.new_entries_owed.saturating_sub(taken).min(waiting);
     }
 
     /// Notes that the attempt of an entry is over.
@@ -259,7 +270,6 @@ impl Retries {
     ) -> (VecDeque<QueuedEntry>, VecDeque<QueuedEntry>) {
         self.has_free_handler = false;
         self.new_entries_owed = 0;
-        self.batch_time = None;
 
         let mut started = extract(&mut self.ready, &is_removed);
         started.extend(extract(&mut self.starting, &is_removed));

@@ -1,6 +1,8 @@
+#!lua flags=allow-oom
 -- Leases the next free interval of time to the caller. Mirrors `Timeline` in src/algorithm/pace.rs.
 -- KEYS: the end of the last leased interval, and the time of that lease. ARGV: the length of the interval. Returns the time of the
 -- server, and the start of the interval. Times are in microseconds.
+-- It runs on a full server too, because only the consumers that it paces make room.
 local time = redis.call('TIME')
 local now = time[1] * 1000000 + time[2]
 -- If the clock was set back, the leased intervals move with it.
