@@ -53,9 +53,10 @@ Providers:
     are then lost.
   - Once any channel has a provider, the channels without one reach nobody, so a notification falls
     back to the next of its channels.
-  - A message is retried after a temporary failure, after no reply, and if the provider rejects your
-    account or sender. If the address is gone (SMTP 5.1.x, or 404 or 410 from a push service), it is
-    not used until you save it again. Any other rejection makes a dead letter.
+  - A message is retried after a temporary failure, after no reply, if the provider rejects your
+    account or sender, and if the SMS gateway is not at its URL (a redirect, 404, 405 or 410). If the
+    address is gone (SMTP 5.1.x, or 404 or 410 from a push service), it is not used until you save it
+    again. Any other rejection makes a dead letter.
   - Ten consecutive failures stop a channel for ten seconds. Rejections that concern only one
     recipient (SMTP 4.1.x, 4.2.x, a reply about the mailbox, 401 or 403 for a push) do not count.
   - The SMS gateway gets an Idempotency-Key, and X-Possible-Repeat if an earlier attempt may have arrived.
@@ -440,6 +441,7 @@ impl ServeArgs {
     ) -> anyhow::Result<Running> {
         let clock: Arc<dyn Clock> = Arc::new(WallClock);
         let ServiceData { queue, recipients } = self.load_data(open_queue, &clock).await?;
+        server.store_logins(backend, self.service.name(&SERVICE)).await?;
         let public_url = server.access().public_url();
         let links = Links::open(public_url.as_str(), &queue).await?;
         let builder = Center::builder(Arc::clone(&recipients))

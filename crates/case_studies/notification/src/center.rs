@@ -314,6 +314,21 @@ impl Center {
         self.0.dispatcher.can_reach(channel, profile)
     }
 
+    /// Why a dead letter would not leave if it were sent again now; `None` if nothing is in its way.
+    #[cfg(feature = "http")]
+    pub(crate) fn obstacle(&self, letter: &crate::DeadLetter) -> Option<&'static str> {
+        self.0
+            .dispatcher
+            .obstacle(letter.to, letter.category, letter.channel)
+    }
+
+    /// The [sender](crate::Provider::sender) that the recipients of `channel` see.
+    #[cfg(feature = "http")]
+    pub(crate) fn sender(&self, channel: Channel) -> Option<String> {
+        let mut providers = self.0.dispatcher.providers[channel as usize].iter();
+        providers.find_map(|guarded| guarded.provider.sender())
+    }
+
     /// Closes the queue, and waits at most `within` for workers to finish what they are sending. What is left
     /// stays in a queue that outlives the process.
     ///

@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use url::{Host, Url};
+use url::{Host, Url, quirks};
 
 /// Converts `bücher.example` to `xn--bcher-kva.example`; `None` if `text` is not a domain.
 pub(super) fn domain(text: &str) -> Option<String> {
@@ -14,6 +14,17 @@ pub(super) fn domain(text: &str) -> Option<String> {
     match Host::parse(text) {
         Ok(Host::Domain(domain)) => Some(domain),
         _ => None,
+    }
+}
+
+/// Converts `ada@xn--bcher-kva.example` to `ada@bücher.example`. Any other text stays as it is.
+pub(super) fn readable_address(text: &str) -> String {
+    let international = text
+        .rsplit_once('@')
+        .filter(|(_, domain)| domain.contains("xn--"));
+    match international.map(|(user, domain)| (user, quirks::domain_to_unicode(domain))) {
+        Some((user, domain)) if !domain.is_empty() => format!("{user}@{domain}"),
+        _ => text.to_owned(),
     }
 }
 

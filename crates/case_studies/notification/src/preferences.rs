@@ -29,6 +29,7 @@ use crate::{
 const ROWS_PER_SEGMENT: usize = 1 << 16;
 const SEGMENTS: usize = 1 << 10;
 
+pub(crate) const MAX_RECIPIENTS: usize = SEGMENTS * ROWS_PER_SEGMENT;
 pub(crate) const MAX_CATEGORIES: u8 = 20;
 /// Each worker has a gate of its own.
 pub(crate) const MAX_WORKERS: usize = 256;

@@ -35,7 +35,7 @@ pub struct OutgoingMessage {
     pub priority: Priority,
     /// The number of the attempt, from 1; 255 stands for all later ones.
     pub attempt: u8,
-    /// How often it was sent again from the dead letters.
+    /// How often it was sent again from the dead letters. After 255 comes 1.
     pub round: u8,
     /// Whether an earlier attempt may have arrived, as its outcome is unknown.
     pub repeat: bool,
@@ -61,6 +61,11 @@ impl OutgoingMessage {
     pub fn name(&self) -> String {
         format!("{:x}.{}.{}", self.id, self.round, self.channel)
     }
+
+    /// Whether this is a dead letter that is sent again.
+    pub(crate) const fn was_dead(&self) -> bool {
+        self.round > 0
+    }
 }
 
 /// The outcome of an attempt.
@@ -72,10 +77,12 @@ impl OutgoingMessage {
 /// | temporary: SMTP 4xx, HTTP 425, 429, 503, or any rejection with `Retry-After` | `Later` |
 /// | SMTP 4.1.x or 4.2.x for the recipient, such as a full mailbox | `RecipientDeferred` |
 /// | HTTP 401 or 403 from a push service, as for a subscription to another key | `RecipientDeferred` |
+/// | an SMS gateway is not at its URL: HTTP 404, 405, 410, 421, 426, or a redirect other than 303 | `Later` |
+/// | the same from a push service, except for 404 and 410 | `RecipientDeferred` |
 /// | your account is rejected: SMTP 530, 534, 535, 538, or HTTP 401, 402, 403, 407 | `Later` |
 /// | a mail server rejects the sender, denies relaying, or reports a daily limit (5.4.5) | `Later` |
 /// | a mail server that has accepted other mails denies relaying to this recipient | `RecipientDeferred` |
-/// | HTTP 408, 500, 502, 504, 409 from an SMS gateway for a retry, or no reply | `Unknown`, so the retry is marked as a duplicate |
+/// | HTTP 303, 408, 500, 502, 504, 409 from an SMS gateway for a retry, or no reply | `Unknown`, so the retry is marked as a duplicate |
 /// | SMTP 5.1.x for the recipient, or HTTP 404, 410 from a push service | `Gone` |
 /// | any other rejection | `Refused`, which makes a dead letter |
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,6 +157,11 @@ pub enum Outcome {
 pub trait Provider: fmt::Debug + Send + Sync + 'static {
     /// The name that operators see.
     fn name(&self) -> &str;
+
+    /// The sender that recipients see, like `Shop <shop@example.com>`. The page to unsubscribe shows it.
+    fn sender(&self) -> Option<String> {
+        None
+    }
 
     /// Whether messages are only recorded, and reach no recipient.
     fn is_recording(&self) -> bool {

@@ -9,10 +9,11 @@
 //! | `GET`, `PUT`, `PATCH /people/{name}` | returns, replaces or changes the [`ContactDetails`] of a recipient; the response to `GET` can be written back | read; write |
 //! | `PUT`, `DELETE /people/{name}/opt-outs/{category}/{channel}` | opts out, and in again | operate |
 //! | `GET /dead-letters` | lists the dead letters | operate |
-//! | `POST /dead-letters/{id}/{channel}`, `/dead-letters/resend` | sends one again; sends all again that a filter selects | operate |
+//! | `POST /dead-letters/{id}/{channel}`, `/dead-letters/resend` | sends one again; sends all again that a filter selects. A letter that cannot leave stays | operate |
+//! | `GET /dead-letters/resend` | counts the letters that a `POST` would send again | operate |
 //! | `POST /dead-letters/discard` | deletes all that a filter selects | operate |
 //! | `GET /blocked`, `DELETE /blocked/{name}` | lists the recipients whose address a provider has reported as gone; sends to one of them again | operate |
-//! | `POST /channels/{channel}/test` | sends a test message at once, and responds with the outcome | operate |
+//! | `POST /channels/{channel}/test` | sends a test message at once, and responds with the outcome; it adds and changes no recipient | operate |
 //! | `GET`, `POST /unsubscribe/{token}` | the target of links in e-mails: `GET` asks for a confirmation, `POST` opts out at once, as the button of a mail program does | |
 //! | `GET /`, `/events` | the page, and its live data | read |
 //! | `GET /health`, `/openapi.json` | whether the queue responds; the description of this interface as OpenAPI 3.1 | |
@@ -22,7 +23,8 @@
 //! [`Site::router`] checks the roles of tokens. Without tokens, it serves [only this machine](Access::new). The links to
 //! unsubscribe are public either way.
 //!
-//! Errors are `application/problem+json` (RFC 9457). Their member `error` has the same text as `detail`.
+//! Errors are `application/problem+json` (RFC 9457). Their member `error` has the same text as `detail`. A browser
+//! that opens a URL gets a page instead.
 
 use std::sync::Arc;
 
@@ -127,7 +129,10 @@ impl Site {
                 put(recipients::opt_out).delete(recipients::opt_in),
             )
             .route("/dead-letters", get(lists::page::<DeadLetterView>))
-            .route("/dead-letters/resend", post(lists::send_all_again))
+            .route(
+                "/dead-letters/resend",
+                get(lists::preview_send_all_again).post(lists::send_all_again),
+            )
             .route("/dead-letters/discard", post(lists::discard))
             .route("/dead-letters/{id}/{channel}", post(lists::send_again))
             .route("/blocked", get(lists::page::<BlockedView>))
@@ -135,7 +140,7 @@ impl Site {
 
         let protect =
             |routes, read, write| access.guard(refuse_misleading_parameters(routes, OPENAPI), read, write);
-        Router::new()
+        let routes = Router::new()
             .route("/health", get(health))
             .route("/openapi.json", get(openapi))
             .route(
@@ -144,11 +149,12 @@ impl Site {
             )
             .merge(protect(for_senders, Role::Read, Role::Write))
             .merge(protect(for_operators, Role::Operate, Role::Operate))
-            .fallback(async || json::not_found("page"))
+            .fallback(async || json::not_found("page; check that the link is complete"))
             .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
             .layer(map_response(json::as_problem))
             .with_state(app)
-            .merge(access.login("Notifications"))
+            .merge(access.login("Notifications"));
+        access.show_problems(routes)
     }
 }
 

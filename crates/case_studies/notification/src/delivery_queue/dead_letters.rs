@@ -33,19 +33,23 @@ impl DeliveryQueue {
         let end = after.map_or(Bound::Unbounded, Bound::Excluded);
         let newest = self.dead_letters.range((Bound::Unbounded, end)).rev().take(max);
         newest
-            .filter_map(|(&(id, channel), dead)| {
-                let entry = &self.entries[*self.slots.get(&id)? as usize];
-                Some(DeadLetter {
-                    id,
-                    channel,
-                    to: entry.to,
-                    attempts: entry.deliveries[channel as usize].attempts,
-                    at: dead.at,
-                    reason: dead.reason.clone(),
-                    content: entry.content.clone(),
-                })
-            })
+            .filter_map(|(&(id, channel), _)| self.dead_letter(id, channel))
             .collect()
+    }
+
+    pub(crate) fn dead_letter(&self, id: u64, channel: Channel) -> Option<DeadLetter> {
+        let dead = self.dead_letters.get(&(id, channel))?;
+        let entry = &self.entries[*self.slots.get(&id)? as usize];
+        Some(DeadLetter {
+            id,
+            channel,
+            to: entry.to,
+            category: entry.category,
+            attempts: entry.deliveries[channel as usize].attempts,
+            at: dead.at,
+            reason: dead.reason.clone(),
+            content: entry.content.clone(),
+        })
     }
 
     /// Whether the dead letters have reached the limit for their number or for their size.
@@ -83,10 +87,11 @@ impl DeliveryQueue {
 
         // The message starts anew, without attempts, and `enqueue` moves it on from `Held`. Only its round
         // carries over, which counts how often it was sent again. The round is part of the name by which
-        // receivers recognize duplicates, so they take this message for a new one.
+        // receivers recognize duplicates, so they take this message for a new one. It is never zero again,
+        // by which workers know that they must not drop the message.
         let delivery = &mut entry.deliveries[channel as usize];
         *delivery = Delivery {
-            round: delivery.round.wrapping_add(1),
+            round: delivery.round.checked_add(1).unwrap_or(1),
             ..Delivery::new(State::Held)
         };
 

@@ -231,9 +231,9 @@ impl Delivery {
         self.attempts = self.attempts.saturating_add(1).min(MAX_ATTEMPTS);
     }
 
-    /// Whether no provider has seen the message.
+    /// Whether no provider has seen the message, and it never was a dead letter.
     pub(super) const fn is_untried(&self) -> bool {
-        self.attempts == 0 && !self.may_have_arrived
+        self.attempts == 0 && self.round == 0 && !self.may_have_arrived
     }
 
     /// Whether the notification may still be replaced by another, as far as this channel is concerned.

@@ -3,7 +3,7 @@
 //! Unlike the transport of `lettre`, this reports which command was refused. That decides whether a mail may
 //! have arrived, and whether its address is at fault.
 
-use std::{error::Error as _, net::IpAddr, time::Duration};
+use std::{error::Error as _, io, net::IpAddr, time::Duration};
 
 use lettre::{
     Address,
@@ -11,16 +11,19 @@ use lettre::{
         Error,
         authentication::{Credentials, DEFAULT_MECHANISMS},
         client::{AsyncSmtpConnection, Tls, TlsParameters},
-        commands::{Data, Mail, Rcpt, Rset},
+        commands::{Data, Mail, Rcpt, Rset, Starttls},
         extension::{ClientId, Extension, MailBodyParameter, MailParameter},
     },
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
-use tokio_rustls::rustls::pki_types::ServerName;
 use url::Url;
 
-use super::{connection_limit::ConnectionLimit, reply::blames_recipient};
+use super::{
+    connection_limit::ConnectionLimit,
+    reply::blames_recipient,
+    unverified::{UnverifiedTls, open_socket},
+};
 use crate::{idn, notification::Priority, provider::Wait};
 
 const NOT_A_URL: &str = "this is not a URL like smtp://127.0.0.1:25";
@@ -33,18 +36,27 @@ const TOO_MANY_CONNECTIONS: u16 = 432;
 /// The reply of a server that does not accept an address outside ASCII (RFC 6531).
 const MAILBOX_NAME_NOT_ALLOWED: u16 = 553;
 
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 const QUIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Server {
     host: String,
     port: u16,
-    tls: Tls,
+    encryption: Encryption,
     /// The name with which this machine greets the server.
     client_id: ClientId,
     credentials: Option<Credentials>,
     /// Idle connections, each with the time of its last use. The one that was used last is taken first.
     idle: Mutex<Vec<(AsyncSmtpConnection, Instant)>>,
     limit: ConnectionLimit,
+}
+
+#[derive(Debug)]
+enum Encryption {
+    /// If there is TLS, the certificate has to be valid.
+    Verified(Tls),
+    /// STARTTLS if the server offers it, with any certificate.
+    Unverified(UnverifiedTls),
 }
 
 /// The command at which sending a mail failed.
@@ -83,6 +95,10 @@ impl Failure {
             reply_text: error.source().map(ToString::to_string).unwrap_or_default().into(),
             description: error.to_string().into(),
         }
+    }
+
+    fn of_socket(error: &io::Error) -> Self {
+        Self::local(Stage::Connection, None, &format!("Connection error: {error}"))
     }
 
     /// Whether the cause may be that the server allows no further connection. It has nothing of the mail then.
@@ -146,11 +162,11 @@ impl Server {
             name => ClientId::Domain(name.to_owned()),
         };
 
-        let (default_port, tls) = choose_encryption(&url, host)?;
+        let (default_port, encryption) = choose_encryption(&url, host)?;
         Ok(Self {
             host: host.to_owned(),
             port: url.port().unwrap_or(default_port),
-            tls,
+            encryption,
             client_id,
             credentials,
             idle: Mutex::default(),
@@ -265,38 +281,10 @@ impl Server {
     }
 
     async fn connect(&self) -> Result<AsyncSmtpConnection, Failure> {
-        const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
-
-        let tls_from_start = match &self.tls {
-            Tls::Wrapper(parameters) => Some(parameters.clone()),
-            _ => None,
+        let mut connection = match &self.encryption {
+            Encryption::Verified(tls) => self.connect_verified(tls).await?,
+            Encryption::Unverified(tls) => self.connect_unverified(tls).await?,
         };
-        let server = (self.host.as_str(), self.port);
-        let mut connection = AsyncSmtpConnection::connect_tokio1(
-            server,
-            Some(CONNECT_TIMEOUT),
-            &self.client_id,
-            tls_from_start,
-            None,
-        )
-        .await
-        .map_err(Failure::at(Stage::Connection))?;
-
-        match &self.tls {
-            Tls::Required(parameters) | Tls::Opportunistic(parameters) if connection.can_starttls() => {
-                connection
-                    .starttls(parameters.clone(), &self.client_id)
-                    .await
-                    .map_err(|error| self.starttls_failure(error))?;
-            }
-            Tls::Required(_) => {
-                let reason =
-                    "the mail server does not offer STARTTLS; use smtps://, or allow plain text by ?tls=none";
-                return Err(Failure::local(Stage::Connection, None, reason));
-            }
-            // The connection is encrypted from the start, or may stay in plain text.
-            _ => {}
-        }
 
         if let Some(credentials) = &self.credentials {
             if connection
@@ -316,11 +304,72 @@ impl Server {
         Ok(connection)
     }
 
-    fn starttls_failure(&self, error: Error) -> Failure {
-        let mut failure = Failure::at(Stage::Connection)(error);
+    async fn connect_verified(&self, tls: &Tls) -> Result<AsyncSmtpConnection, Failure> {
+        let tls_from_start = match tls {
+            Tls::Wrapper(parameters) => Some(parameters.clone()),
+            _ => None,
+        };
+        let server = (self.host.as_str(), self.port);
+        let mut connection = AsyncSmtpConnection::connect_tokio1(
+            server,
+            Some(CONNECT_TIMEOUT),
+            &self.client_id,
+            tls_from_start,
+            None,
+        )
+        .await
+        .map_err(Failure::at(Stage::Connection))?;
 
+        match tls {
+            Tls::Required(parameters) | Tls::Opportunistic(parameters) if connection.can_starttls() => {
+                let started = connection.starttls(parameters.clone(), &self.client_id).await;
+                started.map_err(|error| self.starttls_failure(Failure::at(Stage::Connection)(error)))?;
+            }
+            Tls::Required(_) => {
+                let reason =
+                    "the mail server does not offer STARTTLS; use smtps://, or allow plain text by ?tls=none";
+                return Err(Failure::local(Stage::Connection, None, reason));
+            }
+            // The connection is encrypted from the start, or may stay in plain text.
+            _ => {}
+        }
+        Ok(connection)
+    }
+
+    async fn connect_unverified(&self, tls: &UnverifiedTls) -> Result<AsyncSmtpConnection, Failure> {
+        let (stream, socket) = open_socket((&self.host, self.port), CONNECT_TIMEOUT)
+            .await
+            .map_err(|error| Failure::of_socket(&error))?;
+        let mut plain = AsyncSmtpConnection::connect_with_transport(Box::new(stream), &self.client_id)
+            .await
+            .map_err(Failure::at(Stage::Connection))?;
+        if !plain.can_starttls() {
+            return Ok(plain);
+        }
+
+        let encrypted = async {
+            plain
+                .command(Starttls)
+                .await
+                .map_err(Failure::at(Stage::Connection))?;
+            // This also discards what has arrived in plain text after the reply.
+            drop(plain);
+
+            let stream = tls
+                .encrypt(socket)
+                .await
+                .map_err(|error| Failure::of_socket(&error))?;
+            AsyncSmtpConnection::connect_with_transport(Box::new(stream), &self.client_id)
+                .await
+                .map_err(Failure::at(Stage::Connection))
+        };
+        encrypted.await.map_err(|failure| self.starttls_failure(failure))
+    }
+
+    fn starttls_failure(&self, mut failure: Failure) -> Failure {
         // Plain text is not suggested for a password, or where the URL requires encryption.
-        if self.credentials.is_none() && matches!(self.tls, Tls::Opportunistic(_)) {
+        let is_required = matches!(self.encryption, Encryption::Verified(Tls::Required(_)));
+        if self.credentials.is_none() && !is_required {
             let remedy = "repair the server, or allow plain text by ?tls=none";
             failure.description = format!("STARTTLS failed ({}); {remedy}", failure.description).into();
         }
@@ -346,7 +395,9 @@ fn parse_credentials(url: &Url) -> Result<Option<Credentials>, &'static str> {
 }
 
 /// The default port and the encryption that a URL requests.
-fn choose_encryption(url: &Url, host: &str) -> Result<(u16, Tls), &'static str> {
+fn choose_encryption(url: &Url, host: &str) -> Result<(u16, Encryption), &'static str> {
+    use Encryption::{Unverified, Verified};
+
     const WRONG_QUERY: &str =
         "the URL of the mail server takes only ?tls=required, ?tls=opportunistic or ?tls=none";
 
@@ -356,34 +407,17 @@ fn choose_encryption(url: &Url, host: &str) -> Result<(u16, Tls), &'static str> 
         host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
 
     Ok(match (url.scheme(), url.query().unwrap_or_default()) {
-        ("smtps", "" | "tls=required" | "tls=opportunistic") => (465, Tls::Wrapper(parameters()?)),
+        ("smtps", "" | "tls=required" | "tls=opportunistic") => (465, Verified(Tls::Wrapper(parameters()?))),
         ("smtps", _) => return Err("smtps:// is always encrypted; remove the parameters from the URL"),
-        ("smtp", "tls=required") => (587, Tls::Required(parameters()?)),
-        ("smtp", "tls=opportunistic") => (587, Tls::Opportunistic(parameters()?)),
+        ("smtp", "tls=required") => (587, Verified(Tls::Required(parameters()?))),
+        ("smtp", "tls=opportunistic") => (587, Verified(Tls::Opportunistic(parameters()?))),
         // By default, a password leaves this machine only encrypted.
-        ("smtp", "") if has_password && !is_this_machine => (25, Tls::Required(parameters()?)),
-        ("smtp", "") => (25, Tls::Opportunistic(unverified_tls(host)?)),
-        ("smtp", "tls=none") => (25, Tls::None),
+        ("smtp", "") if has_password && !is_this_machine => (25, Verified(Tls::Required(parameters()?))),
+        ("smtp", "") => (25, Unverified(UnverifiedTls::new(host).map_err(|_| NO_TLS)?)),
+        ("smtp", "tls=none") => (25, Verified(Tls::None)),
         ("smtp", _) => return Err(WRONG_QUERY),
         _ => return Err(NOT_A_URL),
     })
-}
-
-/// TLS that accepts any certificate, for a server to which plain text is allowed as well. The certificate of such
-/// a relay is usually self-signed, or has another name.
-fn unverified_tls(host: &str) -> Result<TlsParameters, &'static str> {
-    // The handshake needs a well-formed name, but a resolver also accepts hosts like `127.1`.
-    let name = if ServerName::try_from(host).is_ok() {
-        host
-    } else {
-        "invalid"
-    };
-
-    TlsParameters::builder(name.to_owned())
-        .dangerous_accept_invalid_certs(true)
-        .dangerous_accept_invalid_hostnames(true)
-        .build()
-        .map_err(|_| NO_TLS)
 }
 
 /// Sends one mail over a connection that is ready.
@@ -493,12 +527,19 @@ mod tests {
 
     #[test]
     fn a_password_leaves_the_machine_only_encrypted_unless_the_url_says_otherwise() {
-        let tls = |url| parse(url).unwrap().tls;
+        use Encryption::{Unverified, Verified};
+        let tls = |url| parse(url).unwrap().encryption;
 
-        assert_matches!(tls("smtp://me:secret@mail.example:587"), Tls::Required(_));
-        assert_matches!(tls("smtp://me:secret@localhost.example"), Tls::Required(_));
-        assert_matches!(tls("smtp://me:secret@[::1]"), Tls::Opportunistic(_));
-        assert_matches!(tls("smtp://me:secret@mail.example?tls=none"), Tls::None);
-        assert_matches!(tls("smtp://mail.example"), Tls::Opportunistic(_));
+        assert_matches!(
+            tls("smtp://me:secret@mail.example:587"),
+            Verified(Tls::Required(_))
+        );
+        assert_matches!(
+            tls("smtp://me:secret@localhost.example"),
+            Verified(Tls::Required(_))
+        );
+        assert_matches!(tls("smtp://me:secret@[::1]"), Unverified(_));
+        assert_matches!(tls("smtp://me:secret@mail.example?tls=none"), Verified(Tls::None));
+        assert_matches!(tls("smtp://mail.example"), Unverified(_));
     }
 }

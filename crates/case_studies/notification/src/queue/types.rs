@@ -169,6 +169,8 @@ pub struct DeadLetter {
     pub channel: Channel,
     /// The recipient.
     pub to: RecipientId,
+    /// The index of its category.
+    pub category: u8,
     /// The number of attempts.
     pub attempts: u8,
     /// When it was given up.

@@ -18,6 +18,8 @@ use crate::{
 pub(super) struct Directory {
     /// By number.
     entries: Vec<DirectoryEntry>,
+    /// Recipients that exist for one test message. They are in no index.
+    pub(super) temporary: HashMap<RecipientId, DirectoryEntry>,
     by_name: HashMap<Arc<str>, RecipientId>,
     by_address: HashMap<Box<str>, Vec<RecipientId>>,
     /// Whether no recipient may be added, because a restart would forget its number, but not its notifications.
@@ -37,16 +39,19 @@ impl Directory {
     }
 
     pub(super) fn get(&self, id: RecipientId) -> Option<&DirectoryEntry> {
-        self.entries.get(id.0 as usize)
+        self.entries
+            .get(id.0 as usize)
+            .or_else(|| self.temporary.get(&id))
     }
 
     pub(super) fn find(&self, name: &str) -> Option<RecipientId> {
         self.by_name.get(name).copied()
     }
 
-    /// Finds a recipient by name, and by any spelling of a name that is an address.
+    /// Finds a recipient by a name as it was typed, and by any spelling of a name that is an address.
     #[cfg(feature = "http")]
     pub(super) fn find_any_spelling(&self, name: &str) -> Option<RecipientId> {
+        let name = service::resolve_name(name, |name| self.by_name.contains_key(name));
         let exact_match = self.find(name);
         let Some(address) = Address::from_name(name) else {
             return exact_match;

@@ -3,7 +3,7 @@
 use backends::Result;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use service::quote;
+use service::{quote, trim_name};
 
 use super::json::{bare_message, parse_members};
 use crate::{
@@ -62,9 +62,10 @@ pub struct QuietHours {
 /// Replaces the keys of a push subscription in responses, since those are secret.
 const HIDDEN: &str = "..";
 
-/// The name and the profile with which a recipient is added. A name that is an address is normalized, and is
-/// the first address of the profile.
+/// The name and the profile with which a recipient is added. The name is trimmed. One that is an address is
+/// normalized, and is the first address of the profile.
 pub(super) fn new_recipient(name: &str) -> (String, Profile) {
+    let name = trim_name(name);
     let mut profile = Profile::default();
     let Some(address) = Address::from_name(name) else {
         return (name.to_owned(), profile);
@@ -104,8 +105,47 @@ pub(super) fn warnings(profile: &Profile) -> Vec<String> {
         .collect()
 }
 
+/// How likely an address is to work.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Form {
+    Invalid,
+    /// A phone number without a country code, or a mailbox like `ada@home`. Only some servers know what is meant.
+    Local,
+    Complete,
+}
+
+impl Form {
+    fn of(channel: Channel, text: &str) -> Self {
+        let Ok(address) = Address::parse(channel, text) else {
+            let number = Address::from_profile(channel, text);
+            let is_national =
+                number.is_some_and(|number| number.text.bytes().all(|byte| byte.is_ascii_digit()));
+            return if is_national { Self::Local } else { Self::Invalid };
+        };
+
+        match address.text.rsplit_once('@') {
+            Some((_, domain)) if !domain.contains(['.', '[']) => Self::Local,
+            _ => Self::Complete,
+        }
+    }
+}
+
+/// Refuses an address that is less likely to work than the `stored` one, since that is usually a typo.
+fn check_replacement(channel: Channel, posted: &str, stored: &str) -> Result<()> {
+    if Form::of(channel, posted) >= Form::of(channel, stored) {
+        return Ok(());
+    }
+
+    let cause = match parse_address(channel, posted) {
+        Ok(_) => format!("the domain of {} has no dot", quote(posted)),
+        Err(error) => bare_message(&error),
+    };
+    let text = format!("{cause}; nothing is saved, and the stored address stays unless you remove it first");
+    Err(invalid("read", text))
+}
+
 /// Normalizes a posted address; a blank one is none. One that is not valid stays as it is written if
-/// `accepts_invalid`, or if the `stored` profile already has it.
+/// `accepts_invalid`, or if the `stored` profile already has it. It never replaces one that works.
 fn normalize(
     channel: Channel,
     posted: Option<Box<str>>,
@@ -118,6 +158,10 @@ fn normalize(
     let Some(posted) = posted.filter(|posted| !posted.trim().is_empty()) else {
         return Ok(None);
     };
+
+    if let Some(stored) = stored.address(channel) {
+        check_replacement(channel, &posted, stored)?;
+    }
 
     match parse_address(channel, &posted) {
         Ok(address) => Ok(Some(address.text.into())),

@@ -128,7 +128,8 @@ pub(super) async fn as_problem(response: Response) -> Response {
         .or(members.get("error"))
         .and_then(Value::as_str);
     let detail = detail.or(plain_text).unwrap_or(title).into();
-    let detail = Value::from(&*shorten(detail, MAX_DETAIL_BYTES));
+    let problem = Problem::new(status, shorten(detail, MAX_DETAIL_BYTES));
+    let detail = Value::from(problem.detail());
 
     for (name, value) in [
         ("title", title.into()),
@@ -145,6 +146,8 @@ pub(super) async fn as_problem(response: Response) -> Response {
         header::CONTENT_TYPE,
         HeaderValue::from_static("application/problem+json"),
     );
+    // `Access::show_problems` makes a page of this for a browser.
+    head.extensions.insert(problem);
     Response::from_parts(head, Body::from(Value::from(members).to_string()))
 }
 

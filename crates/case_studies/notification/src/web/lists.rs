@@ -24,21 +24,16 @@ use url::form_urlencoded;
 use super::{
     json::{self, HandlerResult},
     state::AppState,
-    views::{DeadLetterView, Row},
+    views::{DeadLetterView, LetterKey, Row},
 };
 use crate::{
     center::Center,
     notification::{Channel, Channels},
-    provider::BoxFuture,
-    queue::Queue,
 };
 
 const MAX_PAGE_ROWS: usize = 1_000;
 /// How many rows are read or changed under the lock of the queue at a time.
 const BATCH_ROWS: usize = 256;
-
-/// A method of the queue that changes the dead letters with these ids and channels, and returns how many existed.
-type ChangeLetters = for<'a> fn(&'a Queue, &'a [(u64, Channel)]) -> BoxFuture<'a, Result<usize>>;
 
 /// Selects rows by the parameters of a request. A condition on something that a list lacks has no effect.
 pub(super) struct Filter {
@@ -82,23 +77,68 @@ pub(super) async fn send_again(
     body: Bytes,
 ) -> HandlerResult {
     json::refuse_members(&body)?;
-    if app.center.queue().send_again(&[(id, channel)]).await? == 0 {
+    let queue = app.center.queue();
+
+    // The letter would come back, but without the reason for which it has failed.
+    let letter = queue.dead_letter(id, channel).await?;
+    if let Some(obstacle) = letter.and_then(|letter| app.center.obstacle(&letter)) {
+        let text = format!("the letter stays, because {obstacle}");
+        return Ok(json::error(StatusCode::CONFLICT, &text));
+    }
+
+    if queue.send_again(&[(id, channel)]).await? == 0 {
         return Ok(json::not_found("dead letter"));
     }
     Ok(json::response(StatusCode::ACCEPTED, &json!({ "id": id })))
 }
 
+/// `GET /dead-letters/resend`: what a `POST` would do.
+pub(super) async fn preview_send_all_again(State(app): State<AppState>, uri: Uri) -> HandlerResult {
+    let filter = Filter::parse(&uri)?;
+    let mut batches = Batches::new(&app.center, &filter);
+
+    let (mut count, mut kept, mut until) = (0, 0, 0);
+    while let Some(letters) = batches.next().await? {
+        for letter in letters {
+            until = until.max(letter.at);
+            match letter.obstacle {
+                Some(_) => kept += 1,
+                None => count += 1,
+            }
+        }
+    }
+
+    let response = json!({ "count": count, "kept": kept, "until": until });
+    Ok(json::response(StatusCode::OK, &response))
+}
+
 /// `POST /dead-letters/resend`.
 pub(super) async fn send_all_again(State(app): State<AppState>, uri: Uri, body: Bytes) -> HandlerResult {
     json::refuse_members(&body)?;
-    let count = change_letters(&app.center, &Filter::parse(&uri)?, Queue::send_again).await?;
-    Ok(json::response(StatusCode::ACCEPTED, &json!({ "count": count })))
+    let filter = Filter::parse(&uri)?;
+    let mut batches = Batches::new(&app.center, &filter);
+
+    let (mut count, mut kept) = (0, 0);
+    while let Some(mut letters) = batches.next().await? {
+        kept += letters.extract_if(.., |letter| letter.obstacle.is_some()).count();
+        count += app.center.queue().send_again(&keys(&letters)).await?;
+    }
+    Ok(json::response(
+        StatusCode::ACCEPTED,
+        &json!({ "count": count, "kept": kept }),
+    ))
 }
 
 /// `POST /dead-letters/discard`.
 pub(super) async fn discard(State(app): State<AppState>, uri: Uri, body: Bytes) -> HandlerResult {
     json::refuse_members(&body)?;
-    let count = change_letters(&app.center, &Filter::parse(&uri)?, Queue::discard).await?;
+    let filter = Filter::parse(&uri)?;
+    let mut batches = Batches::new(&app.center, &filter);
+
+    let mut count = 0;
+    while let Some(letters) = batches.next().await? {
+        count += app.center.queue().discard(&keys(&letters)).await?;
+    }
     Ok(json::response(StatusCode::OK, &json!({ "count": count })))
 }
 
@@ -123,22 +163,37 @@ pub(super) async fn unblock(
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// Applies `change` to the dead letters that `filter` selects, and returns how many it has changed.
-async fn change_letters(center: &Center, filter: &Filter, change: ChangeLetters) -> Result<usize> {
-    // A letter that fails again at once keeps its position, which is behind `after` by then. So it is sent once.
-    let mut after = None;
-    let mut count = 0;
-    loop {
-        let letters: Vec<DeadLetterView> = select(center, filter, after, BATCH_ROWS).await?;
-        let Some(last) = letters.last() else {
-            return Ok(count);
-        };
-        after = Some(last.position());
+/// Reads the dead letters that a filter selects, a few at a time.
+struct Batches<'a> {
+    center: &'a Center,
+    filter: &'a Filter,
+    /// A letter that fails again at once keeps its position, which is behind this by then. So it is read once.
+    after: Option<LetterKey>,
+}
 
-        let keys: Vec<_> = letters.iter().map(|letter| letter.position().into()).collect();
-        count += change(center.queue(), &keys).await?;
-        yield_now().await;
+impl<'a> Batches<'a> {
+    const fn new(center: &'a Center, filter: &'a Filter) -> Self {
+        Self {
+            center,
+            filter,
+            after: None,
+        }
     }
+
+    async fn next(&mut self) -> Result<Option<Vec<DeadLetterView>>> {
+        yield_now().await;
+        let letters: Vec<DeadLetterView> = select(self.center, self.filter, self.after, BATCH_ROWS).await?;
+        let Some(last) = letters.last() else {
+            return Ok(None);
+        };
+
+        self.after = Some(last.position());
+        Ok(Some(letters))
+    }
+}
+
+fn keys(letters: &[DeadLetterView]) -> Vec<(u64, Channel)> {
+    letters.iter().map(|letter| letter.position().into()).collect()
 }
 
 /// The first `max` rows behind `after` that `filter` selects.
@@ -180,8 +235,15 @@ impl Filter {
         })
     }
 
-    pub(super) fn accepts_any_text<'a>(&self, texts: impl IntoIterator<Item = &'a str>) -> bool {
+    pub(super) fn accepts_texts<'a>(&self, texts: impl IntoIterator<Item = &'a str>) -> bool {
         self.query.matches(texts)
+    }
+
+    /// The words of the search that name `channel`. A part of its name does not count, since `mai` for Maik would find
+    /// all e-mails.
+    pub(super) fn words_for(&self, channel: Channel) -> impl Iterator<Item = &str> {
+        let words = self.query.text.split_whitespace();
+        words.filter(move |word| word.replace('-', "").eq_ignore_ascii_case(channel.as_str()))
     }
 
     pub(super) fn accepts_channel(&self, channel: Channel) -> bool {

@@ -368,7 +368,9 @@ fn refuse_placeholders(fields: &BTreeMap<Box<str>, Box<str>>, texts: [&str; 2]) 
 /// The recipients in one text of `to`: several if it is a list of addresses, unless a recipient who can be
 /// reached has exactly that name.
 fn names_in<'a>(recipients: &Recipients, to: &'a str) -> Vec<&'a str> {
-    let profile = recipients.find(to).and_then(|id| recipients.profile(id));
+    let profile = recipients
+        .find(recipients.resolve_name(to))
+        .and_then(|id| recipients.profile(id));
     let is_name = profile.is_some_and(|profile| !profile.channels().is_empty());
 
     match split_list(to) {

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     invalid,
-    notification::Channel,
+    notification::{Channel, Notification},
     queue::{Receipt, State as DeliveryState},
 };
 
@@ -65,7 +65,7 @@ pub(super) async fn accept(State(app): State<AppState>, headers: HeaderMap, body
 
     let mut described = Vec::with_capacity(receipts.len());
     for (receipt, addressed) in receipts.into_iter().zip(&addressed) {
-        described.push(describe_receipt(receipt, addressed));
+        described.push(describe_receipt(&app, receipt, addressed));
     }
 
     // Clients that send to one recipient expect the members of its receipt at the top level.
@@ -90,14 +90,26 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<Box<str>>> {
 }
 
 /// A receipt as JSON. `known` says that the idempotency key was accepted before, `blocked` on which channels
-/// the address is blocked, and `unreachable` that no channel can reach the recipient at present.
-fn describe_receipt(receipt: Receipt, addressed: &Addressed) -> Value {
+/// the address is blocked, `opted_out` on which the recipient does not want the category, and `unreachable` that no
+/// channel can reach the recipient at present.
+fn describe_receipt(app: &AppState, receipt: Receipt, addressed: &Addressed) -> Value {
+    let Notification {
+        to, category, route, ..
+    } = addressed.notification;
+    let opted_out: Vec<Channel> = route
+        .order()
+        .filter(|channel| app.recipients().has_opted_out(to, category, *channel))
+        .collect();
+
     let mut described = json!({ "id": receipt.id, "known": receipt.known });
     if addressed.is_unreachable {
         described["unreachable"] = true.into();
     }
     if !addressed.blocked.is_empty() {
         described["blocked"] = addressed.blocked.iter().map(Channel::as_str).collect();
+    }
+    if !opted_out.is_empty() {
+        described["opted_out"] = json!(opted_out);
     }
     described
 }

@@ -4,6 +4,7 @@ const byId = id => document.getElementById(id);
 const channelCard = channel => document.querySelector(`[data-channel=${channel}]`);
 const channelLabel = channel => channelCard(channel).dataset.label;
 const formatCount = number => number.toLocaleString("en");
+const formatNoun = (count, noun) => `${formatCount(count)} ${noun}${count === 1 ? "" : "s"}`;
 const formatTime = millis => new Date(millis).toLocaleString("en-GB");
 
 function cell(text, detail, className) {
@@ -32,34 +33,40 @@ function liveList(id, options) {
     due = performance.now() + Math.max(MIN_PAUSE_MS, 10 * (performance.now() - began));
   }
 
-  // Makes the action of a button, which sends a request and then shows the changed list.
-  const action = (method, path) => () => requestJson(method, path).finally(list.reload);
+  // Makes the action of a button, which sends a request and then shows the changed list. A response with the status
+  // `gone` is no failure: the row is gone already, perhaps by an earlier click whose response was lost.
+  const action = (method, path, gone) => async () => {
+    try {
+      return await requestJson(method, path);
+    } catch (error) {
+      if (!gone || error.status !== gone.status) throw error;
+      return gone.text;
+    } finally {
+      await list.reload();
+    }
+  };
   return { ...list, refresh, action };
 }
 
 // Each of the next three functions sets up a card, and returns the function that shows the live data in it.
 
 function deadLettersCard() {
-  // The filter of the rows that are shown. The button sends these again, whatever has been typed since.
-  let filter = "";
+  const GONE = { status: 404, text: "That letter has already been sent again or discarded." };
+  const box = byId("letters").querySelector("[name=q]");
 
   const list = liveList("letters", {
     path: "dead-letters",
     key: letter => `${letter.id}.${letter.channel}`,
-    row: ({ id, channel, to, subject, why, attempts, at }) => element("tr", {},
-      cell(to, subject),
-      cell(why, `${channelLabel(channel)}, ${attempts} ${attempts === 1 ? "attempt" : "attempts"}, ${formatTime(at)}`),
-      buttonCell("Send again", list.action("POST", `dead-letters/${id}/${channel}`))),
-    loaded: () => {
-      filter = list.filter();
-      setText(byId("all"), filter ? "Send all matches again" : "Send all again");
-    },
+    row: ({ id, channel, to, address, subject, why, attempts, at, obstacle }) => element("tr", {},
+      cell(address && address !== to ? `${to}, ${address}` : to, subject),
+      element("td", {}, why,
+        element("small", {}, `${channelLabel(channel)}, ${formatNoun(attempts, "attempt")}, ${formatTime(at)}`),
+        obstacle && obstacle !== why ? element("small", { class: "bad" }, `Cannot be sent now: ${obstacle}.`) : null),
+      buttonCell("Send again", list.action("POST", `dead-letters/${id}/${channel}`, GONE))),
   });
 
-  onClick(byId("all"), async () => {
-    const { count } = await list.action("POST", `dead-letters/resend?q=${encodeURIComponent(filter)}`)();
-    return `Queued again: ${formatCount(count)}.`;
-  });
+  box.addEventListener("input", () => setText(byId("all"), box.value.trim() ? "Send all matches again" : "Send all again"));
+  onClick(byId("all"), () => sendAllAgain(list));
 
   return ({ dead }) => {
     byId("dead-letters").hidden = false;
@@ -67,6 +74,36 @@ function deadLettersCard() {
     byId("letters").hidden = byId("all").hidden = dead === 0;
     list.refresh(dead > 0);
   };
+}
+
+// Sends the letters again that the search box selects, whether or not "Find" was pressed, once their number is confirmed.
+async function sendAllAgain(list) {
+  const { text } = await list.search();
+  const path = `dead-letters/resend?q=${encodeURIComponent(text)}`;
+  const describeKept = kept => kept ? `Kept: ${formatCount(kept)}. Unblock the address first, or see the reason in the list.` : "";
+
+  const { count, kept, until } = await requestJson("GET", path);
+  if (count === 0) throw new Error(`Nothing can be sent again. ${describeKept(kept)}`);
+
+  const question = `Send ${formatNoun(count, "letter")}${text && ` found by “${text}”`} again?`;
+  if (!await askToConfirm(question, describeKept(kept))) return "Nothing was sent.";
+
+  // `until` leaves out the letters that have come since the count.
+  const done = await list.action("POST", `${path}&until=${until}`)();
+  return `Queued again: ${formatCount(done.count)}. ${describeKept(done.kept)}`.trim();
+}
+
+// Resolves to whether the viewer has confirmed.
+function askToConfirm(question, detail) {
+  const dialog = byId("confirm");
+  setText(byId("question"), question);
+  setText(byId("staying"), detail);
+
+  // The second half of a double click on the button that opens the dialog is no answer.
+  for (const id of ["yes", "no"]) byId(id).onclick = ({ detail: clicks }) => clicks > 1 || dialog.close(id);
+  dialog.returnValue = "";
+  dialog.showModal();
+  return new Promise(resolve => dialog.onclose = () => resolve(dialog.returnValue === "yes"));
 }
 
 function blockedCard() {
@@ -86,6 +123,7 @@ function blockedCard() {
 }
 
 function recurringCard() {
+  const GONE = { status: 409, text: "That notification has already ended or been cancelled." };
   const mayWrite = "mayWrite" in document.querySelector("main").dataset;
   const list = liveList("recurring", {
     path: "recurring",
@@ -93,7 +131,7 @@ function recurringCard() {
     row: ({ id, to, subject, repeat, zone, next }) => element("tr", {},
       cell(to, subject),
       cell(repeat, `${zone}, next ${formatTime(next)}`),
-      mayWrite && buttonCell("Cancel", list.action("DELETE", `notifications/${id}`))),
+      mayWrite && buttonCell("Cancel", list.action("DELETE", `notifications/${id}`, GONE))),
   });
 
   return ({ has_recurring }) => {
@@ -161,20 +199,21 @@ async function sendNotification({ key }) {
   return [accepted, ...receipts.flatMap(receiptWarnings)].join(" ");
 }
 
-function receiptWarnings({ to, blocked, unreachable }) {
-  if (blocked) return blocked.map(channel => `Not sent to ${to} by ${channelLabel(channel)}: the address is blocked.`);
-  return unreachable ? [`${to} has no address for it yet.`] : [];
+function receiptWarnings({ to, blocked = [], opted_out = [], unreachable }) {
+  const notSent = reason => channel => `Not sent to ${to} by ${channelLabel(channel)}: ${reason}.`;
+  const warnings = [...blocked.map(notSent("the address is blocked")), ...opted_out.map(notSent("the recipient has opted out"))];
+  return unreachable && !blocked.length ? [...warnings, `${to} has no address for it yet.`] : warnings;
 }
 
 async function saveRecipient() {
   const { name, ...typed } = Object.fromEntries(new FormData(byId("person")));
   const json = Object.fromEntries(Object.entries(typed).filter(([, value]) => value.trim()));
-  const { reach, warnings = [] } = await requestJson("PATCH", `people/${encodeURIComponent(name)}`, { json });
+  const { name: saved, reach, warnings = [] } = await requestJson("PATCH", `people/${encodeURIComponent(name)}`, { json });
 
   // Otherwise the next recipient would get this one's addresses and time zone.
   byId("person").reset();
   const details = [reach.email, reach.phone, reach.push && "push", reach.zone].filter(Boolean).join(", ");
-  return [`${name}: ${details}`, ...warnings].join(". ");
+  return [`${saved}: ${details}`, ...warnings].join(". ");
 }
 
 for (const form of document.querySelectorAll("form.test")) onSubmit(form, () => sendTest(form));
@@ -184,6 +223,32 @@ if (byId("send")) {
   byId("zones").append(...Intl.supportedValuesOf("timeZone").map(zone => element("option", {}, zone)));
 }
 
-const views = [showFigures, showRecent, recurringCard()];
-if (byId("dead-letters")) views.push(deadLettersCard(), blockedCard());
-follow("events", { state: state => unlessPressed(views, () => views.forEach(show => show(state))) });
+const cards = [recurringCard()];
+if (byId("dead-letters")) cards.push(deadLettersCard(), blockedCard());
+
+let isMouse = false;
+let touchedAt = 0;
+addEventListener("pointerover", event => isMouse = event.pointerType === "mouse");
+addEventListener("pointerdown", event => touchedAt = event.pointerType === "mouse" ? 0 : Date.now());
+
+// Whether the viewer may be about to press the button of a row. A finger cannot be seen before it taps, but it has
+// usually scrolled to the row shortly before.
+function isAimingAtRow() {
+  const MAX_AIM_MS = 15_000;
+  const isInWindow = ({ top, bottom }) => bottom > 0 && top < innerHeight;
+
+  if (Date.now() - touchedAt < MAX_AIM_MS) {
+    return [...document.querySelectorAll(".list td button")].some(button => isInWindow(button.getBoundingClientRect()));
+  }
+  // On a touch screen, `:hover` stays where the last tap was.
+  return isMouse && document.querySelector(".list tr:hover button") !== null;
+}
+
+function showState(state) {
+  showFigures(state);
+  showRecent(state);
+  // All cards wait, since one that grows moves the rows of those below it.
+  if (!isAimingAtRow()) cards.forEach(show => show(state));
+}
+
+follow("events", { state: state => unlessPressed(cards, () => showState(state)) });

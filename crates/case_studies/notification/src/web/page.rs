@@ -115,9 +115,14 @@ fn channel_card(channel: Channel, may_operate: bool) -> Html {
 fn dead_letters() -> Html {
     html! {
         section #dead-letters .card.wide hidden {
-            div.title { h2 { "Dead letters" } button #all .quiet hidden {} }
+            div.title { h2 { "Dead letters" } button #all .quiet hidden { "Send all again" } }
+            dialog #confirm .card aria-labelledby="question" {
+                p #question {}
+                p #staying .soft {}
+                p { button #yes { "Send again" } " " button #no .quiet autofocus { "Cancel" } }
+            }
             p #no-dead .soft { "None." }
-            (list("letters", "Part of a name, a subject or a reason", "Reason"))
+            (list("letters", "Name, address, channel, subject or reason", "Reason"))
         }
     }
 }

@@ -76,7 +76,7 @@ pub(super) async fn get(State(app): State<AppState>, Path(name): Path<String>) -
     }
 
     let view = RecipientView {
-        name: name.into(),
+        name: recipients.resolve_name(&name).into(),
         reach: ContactDetails::of(&recipients.profile(id).unwrap_or_default()),
         opt_outs,
         blocked: recipients.blocked_channels(id).iter().collect(),
@@ -104,26 +104,22 @@ pub(super) async fn put(
     };
 
     // The whole request is checked before the recipient is added or changed.
-    let profile = details.into_profile(&current_profile(recipients, &name))?;
+    let expected = details
+        .clone()
+        .into_profile(&current_profile(recipients, &name))?;
     if !changes.is_empty() && !app.access.may(&headers, Role::Operate) {
         let text = "changing opt-outs needs a token with the role operate";
         return Ok(json::error(StatusCode::FORBIDDEN, text));
     }
 
     let id = app.find_or_add(&name).await?;
-    save_profile(
-        &app,
-        id,
-        profile.zone,
-        profile.channels(),
-        |_| Ok(profile.clone()),
-    )
-    .await?;
+    let replace = |stored: &Profile| details.clone().into_profile(stored);
+    let profile = save_profile(&app, id, expected.zone, expected.channels(), replace).await?;
     for change in changes {
         change.apply(recipients, id).await?;
     }
     Ok(saved(
-        json!({ "name": name }),
+        json!({ "name": recipients.resolve_name(&name) }),
         &profile,
         recipients.blocked_channels(id),
     ))
@@ -158,6 +154,7 @@ pub(super) async fn patch(
     let change = |stored: &Profile| ContactDetails::patch(stored, &changes);
     let profile = save_profile(&app, id, expected.zone, named_addresses, change).await?;
 
+    let name = app.recipients().resolve_name(&name);
     let response = json!({ "name": name, "reach": ContactDetails::of(&profile) });
     Ok(saved(response, &profile, app.recipients().blocked_channels(id)))
 }

@@ -1,4 +1,5 @@
-//! `POST /channels/{channel}/test`: a message by which an operator checks the server of a channel.
+//! `POST /channels/{channel}/test`: a message by which an operator checks the server of a channel. It adds, changes,
+//! blocks and unblocks no recipient.
 
 use axum::{
     body::Bytes,
@@ -19,7 +20,6 @@ use crate::{
     content::Content,
     invalid,
     notification::{Channel, RecipientId},
-    profile::Profile,
     provider::Outcome,
 };
 
@@ -31,7 +31,7 @@ const NO_SERVER: &str = "no server is configured for this channel";
 enum TestRecipient {
     /// The name of a recipient.
     To(Box<str>),
-    /// An e-mail address or a phone number. It is saved as that of a recipient with the same name.
+    /// An e-mail address or a phone number.
     Address(Box<str>),
 }
 
@@ -53,7 +53,7 @@ pub(super) async fn send(
     let TestResult { outcome, reason } = if app.center.is_recording(channel) {
         TestResult::not_sent("recorded", NO_SERVER)
     } else {
-        send_to(&app, recipient.resolve(&app, channel).await?, channel).await?
+        recipient.send(&app, channel).await?
     };
 
     let response = json!({ "channel": channel, "outcome": outcome, "reason": reason });
@@ -106,29 +106,24 @@ impl TestResult {
 }
 
 impl TestRecipient {
-    /// Returns the recipient to send to. For an address, one is added or changed.
-    async fn resolve(self, app: &AppState, channel: Channel) -> Result<RecipientId> {
+    async fn send(self, app: &AppState, channel: Channel) -> Result<TestResult> {
         match self {
             Self::To(name) => {
-                let found = app.recipients().find_any_spelling(&name);
-                found.ok_or_else(|| invalid("test", format!("there is no recipient called {}", quote(&name))))
+                let Some(id) = app.recipients().find_any_spelling(&name) else {
+                    return Err(invalid(
+                        "test",
+                        format!("there is no recipient called {}", quote(&name)),
+                    ));
+                };
+                send_to(app, id, channel).await
             }
             Self::Address(_) if channel == Channel::Push => {
                 let text = r#"a push subscription cannot be given as an address; set "to" to a recipient who has one"#;
                 Err(invalid("test", text))
             }
             Self::Address(text) => {
-                let address = parse_address(channel, &text)?;
-                let id = app.find_or_add(&address.text).await?;
-
-                // Saving it makes it valid again if an earlier test found it gone.
-                let with_address = |stored: &Profile| {
-                    let mut profile = stored.clone();
-                    profile.set_address(&address);
-                    Ok(profile)
-                };
-                app.recipients().modify(id, channel.into(), with_address).await?;
-                Ok(id)
+                let recipient = app.recipients().add_temporary(&parse_address(channel, &text)?);
+                send_to(app, recipient.id, channel).await
             }
         }
     }

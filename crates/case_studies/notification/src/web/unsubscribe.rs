@@ -6,16 +6,23 @@ use axum::{
     http::{StatusCode, Uri},
     response::{IntoResponse, Response},
 };
-use maud::html;
+use maud::{Html, html};
 
 use super::{json::HandlerResult, state::AppState};
-use crate::notification::{Channel, RecipientId};
+use crate::{
+    address::Address,
+    idn,
+    notification::{Channel, RecipientId},
+};
 
 /// What a link opts out of.
 struct OptOut {
     recipient: RecipientId,
     category: u8,
     channel: Channel,
+    /// Where the link was sent, if it says so. The address in the profile may be a later one, which whoever has
+    /// the link must not learn.
+    address: Option<Address>,
     /// What the recipient opts out of, such as `mail about news`.
     description: String,
 }
@@ -29,6 +36,7 @@ pub(super) async fn confirm(State(app): State<AppState>, uri: Uri) -> Response {
     let body = html! {
         main.card {
             h1 { "No more " (link.description) "?" }
+            (parties(&app, &link))
             form method="post" { p { button { "Unsubscribe" } } }
         }
     };
@@ -42,19 +50,29 @@ pub(super) async fn opt_out(State(app): State<AppState>, uri: Uri) -> HandlerRes
     app.recipients()
         .opt_out(link.recipient, link.category, link.channel.into())
         .await?;
-    if let Some(address) = app
-        .links
-        .read_address(uri.query().unwrap_or_default(), link.channel)
-    {
+    if let Some(address) = link.address.clone() {
         app.recipients()
             .opt_out_former_address(link.recipient, link.category, address)
             .await?;
     }
 
     let body = html! {
-        main.card { h1 { "Done" } p { "You get no more " (link.description) "." } }
+        main.card { h1 { "Done" } p { "You get no more " (link.description) "." } (parties(&app, &link)) }
     };
     Ok(app.html("Unsubscribe", &body))
+}
+
+/// Names the sender and the address, since a person may get mail from many senders, at several addresses.
+fn parties(app: &AppState, link: &OptOut) -> Html {
+    let sender = app.center.sender(link.channel);
+    let sender = sender.unwrap_or_else(|| app.access.public_url().as_str().to_owned());
+
+    html! {
+        p #sender { span.soft { "From: " } (sender) }
+        @if let Some(address) = &link.address {
+            p #address { span.soft { "To: " } (idn::readable_address(&address.text)) }
+        }
+    }
 }
 
 /// Returns `None` if the link is not valid.
@@ -71,6 +89,7 @@ fn read_link(app: &AppState, uri: &Uri) -> Option<OptOut> {
         recipient,
         category,
         channel,
+        address: app.links.read_address(uri.query().unwrap_or_default(), channel),
         description: format!("{medium} about {topic}"),
     })
 }

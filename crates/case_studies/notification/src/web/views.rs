@@ -12,7 +12,7 @@ use crate::{
     center::{Center, Event},
     content::Content,
     notification::{Channel, Priority, RecipientId},
-    queue::{DropReason, Verdict},
+    queue::{DeadLetter, DropReason, Verdict},
     recipients::Recipients,
 };
 
@@ -48,10 +48,14 @@ pub(super) struct DeadLetterView {
     id: u64,
     channel: Channel,
     to: Box<str>,
+    /// Where it would be sent now. The endpoint of a push subscription means nothing to an operator.
+    address: Option<Box<str>>,
     attempts: u8,
-    at: u64,
+    pub(super) at: u64,
     why: Box<str>,
     subject: Option<Box<str>>,
+    /// Why it cannot be sent again at present.
+    pub(super) obstacle: Option<&'static str>,
 }
 
 /// The id and the channel of a dead letter, written like `17.email`.
@@ -100,7 +104,28 @@ impl Row for RecurringView {
     }
 
     fn matches(&self, filter: &Filter) -> bool {
-        filter.accepts_any_text([&self.to, self.subject.as_deref().unwrap_or_default()])
+        filter.accepts_texts([&self.to, self.subject.as_deref().unwrap_or_default()])
+    }
+}
+
+impl DeadLetterView {
+    fn new(center: &Center, letter: DeadLetter) -> Self {
+        let profile = center.recipients().profile(letter.to).unwrap_or_default();
+        let address = profile
+            .address(letter.channel)
+            .filter(|_| letter.channel != Channel::Push);
+
+        Self {
+            id: letter.id,
+            channel: letter.channel,
+            to: name(center.recipients(), letter.to),
+            address: address.map(Box::from),
+            attempts: letter.attempts,
+            at: millis(letter.at),
+            subject: letter.content.as_deref().map(title),
+            obstacle: center.obstacle(&letter),
+            why: letter.reason,
+        }
     }
 }
 
@@ -109,16 +134,10 @@ impl Row for DeadLetterView {
 
     async fn read(center: &Center, after: Option<LetterKey>, max: usize) -> Result<Vec<Self>> {
         let letters = center.queue().dead_letters(after.map(Into::into), max).await?;
-        let views = letters.into_iter().map(|letter| Self {
-            id: letter.id,
-            channel: letter.channel,
-            to: name(center.recipients(), letter.to),
-            attempts: letter.attempts,
-            at: millis(letter.at),
-            why: letter.reason,
-            subject: letter.content.as_deref().map(title),
-        });
-        Ok(views.collect())
+        Ok(letters
+            .into_iter()
+            .map(|letter| Self::new(center, letter))
+            .collect())
     }
 
     fn position(&self) -> LetterKey {
@@ -126,9 +145,17 @@ impl Row for DeadLetterView {
     }
 
     fn matches(&self, filter: &Filter) -> bool {
+        let texts = [
+            Some(&self.to),
+            self.address.as_ref(),
+            self.subject.as_ref(),
+            Some(&self.why),
+        ];
+        let texts = texts.into_iter().flatten().map(|text| &**text);
+
         filter.accepts_channel(self.channel)
             && filter.accepts_time(self.at)
-            && filter.accepts_any_text([&self.to, self.subject.as_deref().unwrap_or_default(), &self.why])
+            && filter.accepts_texts(texts.chain(filter.words_for(self.channel)))
     }
 }
 
@@ -168,7 +195,7 @@ impl Row for BlockedView {
         self.channels
             .iter()
             .any(|channel| filter.accepts_channel(*channel))
-            && filter.accepts_any_text(texts)
+            && filter.accepts_texts(texts)
     }
 }
 

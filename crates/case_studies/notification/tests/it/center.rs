@@ -23,6 +23,7 @@ use crate::world::{ADA, LONG, SECOND, Scripted, later, look, noon, recipients, u
 mod expiry;
 mod log;
 mod outcomes;
+mod resending;
 mod skipped;
 mod waiting;
 

@@ -1,6 +1,9 @@
 //! The HTTP service as other services, mail programs and browsers use it.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, Mutex},
+};
 
 use axum::Router;
 use clock::ManualClock;
@@ -22,6 +25,7 @@ use crate::world::{LONG, Scripted, noon, recipients, until};
 mod description;
 mod input;
 mod lists;
+mod recipients;
 mod times;
 mod unsubscribe;
 
@@ -551,6 +555,7 @@ async fn a_token_may_do_what_its_roles_say() {
         ("PUT", news, "", [403, 403, 204, 401]),
         ("GET", "/dead-letters", "", [403, 403, 200, 401]),
         ("POST", "/dead-letters/7/sms", "", [403, 403, 404, 401]),
+        ("GET", "/dead-letters/resend", "", [403, 403, 200, 401]),
         ("POST", "/dead-letters/resend", "", [403, 403, 202, 401]),
         ("POST", "/dead-letters/discard", "", [403, 403, 200, 401]),
         ("GET", "/blocked", "", [403, 403, 200, 401]),
@@ -612,16 +617,14 @@ async fn dead_letters_are_shown_to_operators_alone() {
 
 #[tokio::test]
 async fn a_test_message_tells_its_outcome_and_respects_opt_outs() {
-    let refuses = |message: &OutgoingMessage| {
-        Some(if message.to.0 == 0 {
-            Outcome::Sent
-        } else {
-            Outcome::Refused { why: "554 no".into() }
-        })
-    };
-
-    let provider = Scripted::new(refuses);
+    let outcomes = Mutex::new(vec![
+        Outcome::Refused { why: "554 no".into() },
+        Outcome::Sent,
+        Outcome::Sent,
+    ]);
+    let provider = Scripted::new(move |_| outcomes.lock().unwrap().pop());
     let service = serve(provider.clone()).await;
+    service.json("PATCH", "/people/ada@example.com", &json!({})).await;
 
     for (path, to, expected) in [
         (

@@ -15,8 +15,13 @@ use testkit::{
 };
 use tower_service::Service;
 
+mod dead_letters;
+mod recipients;
+#[cfg(any(feature = "redis", feature = "postgres"))]
+mod stored;
+
 pub(crate) fn trials() -> Trials {
-    pages::trials(&[
+    let mut trials = pages::trials(&[
         ("notifications", notifications),
         (
             "notifications_are_sent_once_and_a_refusal_keeps_the_input",
@@ -33,7 +38,12 @@ pub(crate) fn trials() -> Trials {
             "notifications_let_a_token_without_read_log_out",
             token_without_read,
         ),
-    ])
+    ]);
+    trials.add("dead_letters", dead_letters::trials());
+    trials.add("recipients", recipients::trials());
+    #[cfg(any(feature = "redis", feature = "postgres"))]
+    trials.add("stored", stored::trials());
+    trials
 }
 
 /// Refuses a message until it is sent again. If its subject is `Bounce`, the address does not exist.
@@ -43,6 +53,10 @@ struct Refusing;
 impl Provider for Refusing {
     fn name(&self) -> &str {
         "refusing"
+    }
+
+    fn sender(&self) -> Option<String> {
+        Some("Fern <shop@example.com>".to_owned())
     }
 
     fn send<'a>(&'a self, message: &'a OutgoingMessage) -> BoxFuture<'a, Outcome> {
@@ -81,10 +95,14 @@ fn start(provider: Option<Arc<dyn Provider>>) -> Result<String, Failed> {
         None => builder.provider(Channel::Email, Arc::new(notification::Recording::new()), vec![]),
     };
 
+    serve_center(center.start()?)
+}
+
+fn serve_center(center: Center) -> Result<String, Failed> {
     let site = Site {
-        center: center.start()?,
+        center,
         templates: Arc::new(Templates::new([])?),
-        links: Links::new("", [1; 32]),
+        links: links(),
     };
 
     let address = serve(|address| {
@@ -109,6 +127,10 @@ fn start(provider: Option<Arc<dyn Provider>>) -> Result<String, Failed> {
     })?;
 
     Ok(format!("{address}/news/"))
+}
+
+fn links() -> Links {
+    Links::new("", [1; 32])
 }
 
 fn notifications(browser: &mut Browser, width: u32) -> Result<(), Failed> {
@@ -184,7 +206,11 @@ fn notifications(browser: &mut Browser, width: u32) -> Result<(), Failed> {
 
 /// Opens the page of a service that refuses mail, as a user with all roles.
 fn log_in(browser: &mut Browser, width: u32) -> Result<Page<'_>, Failed> {
-    let mut page = browser.open(&start(Some(Arc::new(Refusing)))?, width)?;
+    log_in_at(browser, &start(Some(Arc::new(Refusing)))?, width)
+}
+
+fn log_in_at<'a>(browser: &'a mut Browser, url: &str, width: u32) -> Result<Page<'a>, Failed> {
+    let mut page = browser.open(url, width)?;
     page.write("#token", "all-all-all-all-all")?;
     page.click("form button")?;
     page.until("document.querySelector('#link')?.textContent === 'live'")?;
@@ -212,6 +238,22 @@ fn post(page: &mut Page<'_>, count: usize, subject: &str, repeat: Option<&str>) 
     Ok(())
 }
 
+/// Lets the next request whose path begins with `prefix` reach the service, but not its response the page.
+fn lose_next_response(page: &mut Page<'_>, prefix: &str) -> Result<(), Failed> {
+    let script = format!(
+        "{{
+            const {{ fetch: realFetch }} = window;
+            window.fetch = async (path, options) => {{
+                const response = await realFetch(path, options);
+                if (!String(path).startsWith({prefix:?})) return response;
+                window.fetch = realFetch;
+                throw new TypeError('lost');
+            }};
+        }} 0"
+    );
+    page.value(&script).map(drop)
+}
+
 fn until_rows(page: &mut Page<'_>, list: &str, count: usize) -> Result<(), Failed> {
     page.until(&format!(
         "document.querySelectorAll('{list} tbody tr').length === {count}"
@@ -230,15 +272,7 @@ fn sends_once(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.value("document.querySelector('#repeat').value += ' 09:00'")?;
 
     // The service accepts the first attempt, but its response is lost.
-    page.value(
-        "const { fetch: realFetch } = window;
-        window.fetch = async (path, options) => {
-            const response = await realFetch(path, options);
-            if (path !== 'notifications') return response;
-            window.fetch = realFetch;
-            throw new TypeError('lost');
-        }; 0",
-    )?;
+    lose_next_response(page, "notifications")?;
     page.click("#send button")?;
     page.until_text("#said.bad", "does not answer")?;
 
@@ -341,13 +375,15 @@ fn pages_and_filters(browser: &mut Browser, width: u32) -> Result<(), Failed> {
 
     page.until_text("#all", "matches")?;
     page.click("#all")?;
+    page.click("#yes")?;
     page.until_text("#dead-letters > [role=status]", "Queued again: 3.")?;
     page.until_text("#dead", "22")?;
 
-    page.value("document.querySelector('#letters input').value = ''")?;
+    page.value("box = document.querySelector('#letters input'), box.focus(), box.select(), document.execCommand('delete')")?;
     page.click("#letters form button")?;
     page.until_text("#all", "Send all again")?;
     page.click("#all")?;
+    page.click("#yes")?;
     page.until_text("#dead-letters > [role=status]", "Queued again: 22.")?;
     page.until("document.querySelector('#no-dead').checkVisibility()")?;
     look(page)

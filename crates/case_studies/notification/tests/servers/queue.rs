@@ -366,6 +366,20 @@ cases! {
         assert_eq!(state(queue, id).await[0], State::Expired);
     }
 
+    async fn a_copy_that_is_sent_again_does_not_give_way_to_the_next_one(queue, clock) => {
+        let hourly = Schedule::recurring("every 1h".parse().unwrap(), Zone::UTC, clock.now() + HOUR).unwrap();
+        put(queue, only(Email).at(hourly)).await;
+        clock.advance(HOUR);
+        look(queue).await;
+        let copy = take(queue, Email).await.remove(0);
+        settle(queue, &copy, dead()).await;
+
+        assert_eq!(queue.send_again(&[(copy.id, Email)]).await.unwrap(), 1);
+        let postponed = Verdict::Retry { at: clock.now() + 2 * HOUR, failed: false, doubt: false };
+        settle(queue, &take(queue, Email).await[0], postponed).await;
+        assert_eq!(state(queue, copy.id).await[0], State::Waiting);
+    }
+
     async fn a_recurring_notice_can_be_replaced_and_cancelled(queue, clock) => {
         let every = |text: &str| Schedule::recurring(text.parse().unwrap(), Zone::UTC, clock.now() + HOUR).unwrap();
         let id = put(queue, only(Email).at(every("every 6h"))).await;

@@ -56,6 +56,7 @@ async fn the_name_of_a_sender_needs_no_quotation_marks() {
         "Fern (Orders)",
         "Fern: Bücher; [EU]",
         "Fern @ Home",
+        "Bücher@Hafen",
     ] {
         for written in [name.to_owned(), format!("\"{name}\"")] {
             let mail = send(&format!("{written} <shop@example.com>"), "ada@example.com").await;
@@ -107,6 +108,15 @@ async fn a_malformed_sender_is_refused() {
         "Fern, Ltd. <ann@example.com, shop@example.com>",
     ] {
         assert!(provider(&sink.url(), from, &recipients).is_err(), "{from}");
+    }
+
+    for (from, hint) in [
+        ("Shop", "like shop@example.com"),
+        ("Bücher@Hafen.example <shop@example.com>", "quotation marks"),
+        ("root@localhost, Fern <shop@example.com>", "several addresses"),
+    ] {
+        let error = provider(&sink.url(), from, &recipients).unwrap_err();
+        assert!(error.message().contains(hint), "{error}");
     }
 }
 

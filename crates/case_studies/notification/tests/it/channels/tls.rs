@@ -7,6 +7,7 @@ use notification::{
     Channel::{Email, Sms},
     Outcome,
 };
+use rcgen::{KeyPair, PublicKeyData, SigningKey};
 use testkit::Scratch;
 use tokio::{
     io::AsyncWriteExt,
@@ -15,9 +16,10 @@ use tokio::{
 use tokio_rustls::{
     TlsAcceptor,
     rustls::{
-        ServerConfig,
+        ALL_VERSIONS, ServerConfig, SupportedProtocolVersion,
         crypto::aws_lc_rs,
         pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+        sign::{CertifiedKey, SingleCertAndKey},
     },
 };
 
@@ -70,6 +72,64 @@ async fn a_mail_without_a_login_is_encrypted_if_the_server_offers_that() {
         assert_eq!(attempt(&center, Email, ada).await, Outcome::Sent);
         assert_eq!(sink.commands().last().unwrap(), data, "{offer}{query}");
     }
+}
+
+#[tokio::test]
+async fn a_certificate_of_version_1_encrypts_a_mail_unless_the_url_asks_for_a_valid_one() {
+    for version in ALL_VERSIONS {
+        for (query, last_command) in [
+            ("", "TLS DATA"),
+            ("?tls=required", "STARTTLS"),
+            ("?tls=opportunistic", "STARTTLS"),
+        ] {
+            let sink = Sink::start(0).await;
+            sink.enable_tls_with(acceptor_of_version_1(version));
+            sink.refuse("EHLO", OFFER);
+            let (center, ada) = mail_center(&(sink.url() + query)).await;
+
+            let outcome = attempt(&center, Email, ada).await;
+            assert_eq!(outcome == Outcome::Sent, query.is_empty(), "{query}: {outcome:?}");
+            assert_eq!(sink.commands().last().unwrap(), last_command, "{query}");
+        }
+    }
+}
+
+/// Shows a self-signed certificate without a version and extensions, as `exim-gencert` of Debian 12 makes it.
+fn acceptor_of_version_1(version: &'static SupportedProtocolVersion) -> TlsAcceptor {
+    const SERIAL_NUMBER: &[u8] = b"\x02\x01\x01";
+    const ECDSA_WITH_SHA256: &[u8] = b"\x30\x0a\x06\x08\x2a\x86\x48\xce\x3d\x04\x03\x02";
+    const NAME: &[u8] = b"\x30\x0f\x31\x0d\x30\x0b\x06\x03\x55\x04\x03\x0c\x04mail";
+    const VALIDITY: &[u8] = b"\x30\x1e\x17\x0d200101000000Z\x17\x0d490101000000Z";
+
+    // A sequence of DER, for a length from 128 to 65,535 bytes.
+    let sequence = |parts: &[&[u8]]| {
+        let content = parts.concat();
+        match u16::try_from(content.len()).unwrap().to_be_bytes() {
+            [0, low] => [&[0x30, 0x81, low], &*content].concat(),
+            [high, low] => [&[0x30, 0x82, high, low], &*content].concat(),
+        }
+    };
+
+    let key = KeyPair::generate().unwrap();
+    let key_info = key.subject_public_key_info();
+    let signed = sequence(&[SERIAL_NUMBER, ECDSA_WITH_SHA256, NAME, VALIDITY, NAME, &key_info]);
+    let signature = key.sign(&signed).unwrap();
+    let bit_string = [0x03, signature.len() as u8 + 1, 0];
+    let certificate = sequence(&[&signed, ECDSA_WITH_SHA256, &bit_string, &signature]);
+
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+    let key = provider.key_provider.load_private_key(key).unwrap();
+    let identity = CertifiedKey::new(vec![certificate.into()], key);
+    let refusal = identity.keys_match().unwrap_err().to_string();
+    assert!(refusal.contains("UnsupportedCertVersion"), "{refusal}");
+
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_protocol_versions(&[version])
+        .unwrap()
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+    TlsAcceptor::from(Arc::new(config))
 }
 
 #[tokio::test]

@@ -117,6 +117,9 @@ async fn list_and_resend(count: usize) {
 #[tokio::test]
 async fn dead_letters_are_filtered_on_every_page() {
     let service = with_three_letters(refuses()).await;
+    service
+        .json("PUT", "/people/ben", &json!({ "email": "b@bücher.example" }))
+        .await;
     let ben = service.pages("/dead-letters", "").await[0][1].clone();
     assert_eq!(ben["subject"], "Invoice");
 
@@ -125,6 +128,12 @@ async fn dead_letters_are_filtered_on_every_page() {
         ("q=BEN", json!(["ben"])),
         ("q=GR%C3%9C%C3%9Fe+%26", json!(["cora", "ada"])),
         ("q=rule+0", json!(["ada"])),
+        ("q=grusse", json!(["cora", "ada"])),
+        ("q=b@b%C3%BCcher.example", json!(["ben"])),
+        ("q=E-mail+cora", json!(["cora"])),
+        ("q=email", json!(["cora", "ben", "ada"])),
+        ("q=sms", json!([])),
+        ("q=mai", json!([])),
         ("q=nothing", json!([])),
         ("channel=email&q=cora", json!(["cora"])),
         ("channel=sms", json!([])),
@@ -195,6 +204,48 @@ async fn only_the_selected_dead_letters_are_sent_again() {
     let messages = provider.messages.lock().unwrap();
     let resent: Vec<_> = messages[3..].iter().map(|message| message.to.0).collect();
     assert_eq!(BTreeSet::from_iter(resent), BTreeSet::from([0, 2]));
+}
+
+#[tokio::test]
+async fn a_letter_that_cannot_leave_stays_with_its_reason_and_is_counted_apart() {
+    let provider = Scripted::new(|message| {
+        Some(match message.content.as_ref()?.field("subject") {
+            Some("Bounce") => Outcome::Gone {
+                why: "550 5.1.1".into(),
+            },
+            _ if message.round == 0 => Outcome::Refused { why: "554".into() },
+            _ => Outcome::Sent,
+        })
+    });
+    let service = with_three_letters(provider).await;
+    service.mail("ada", "Bounce").await;
+    service
+        .request("PUT", "/people/ben/opt-outs/news/email", "", "")
+        .await;
+
+    let letters = service.pages("/dead-letters", "").await.concat();
+    for (letter, reason) in letters[1..].iter().zip(["opted out", "unblock"]) {
+        let path = format!("/dead-letters/{}/email", letter["id"]);
+        let (status, problem) = service.json("POST", &path, &Value::Null).await;
+        assert!(
+            status == 409 && problem["detail"].to_string().contains(reason),
+            "{problem}"
+        );
+    }
+
+    let (_, preview) = service.json("GET", "/dead-letters/resend", &Value::Null).await;
+    assert_eq!(
+        preview,
+        json!({ "count": 1, "kept": 2, "until": letters[0]["at"] })
+    );
+    let (_, resent) = service.json("POST", "/dead-letters/resend", &Value::Null).await;
+    assert_eq!(resent, json!({ "count": 1, "kept": 2 }));
+    service.advance(0).await;
+    assert_eq!(service.pages("/dead-letters", "").await.concat(), letters[1..]);
+
+    service.request("DELETE", "/blocked/ada", "", "").await;
+    assert_eq!(service.resend("").await, (202, 1.into()));
+    assert_eq!(service.names("/dead-letters", "").await, json!(["ben"]));
 }
 
 #[tokio::test]

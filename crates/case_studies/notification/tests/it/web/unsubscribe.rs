@@ -40,7 +40,11 @@ async fn the_link_in_a_mail_to_a_former_address_stops_mail_to_that_address() {
     service.move_ada("between@example.com").await;
     service.move_ada("new@example.com").await;
 
-    assert_eq!(service.request("GET", &link, "", "").await.0, 200);
+    let (status, page) = service.request("GET", &link, "", "").await;
+    assert!(
+        status == 200 && page.contains("Old@example.com") && !page.contains("new@"),
+        "{page}"
+    );
     assert!(service.is_mail_sent("old@example.com", "news").await);
 
     assert_eq!(service.request("POST", &link, "", "").await.0, 200);
