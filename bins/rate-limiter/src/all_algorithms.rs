@@ -9,7 +9,7 @@ use bench::{
 use binkit::table::{FixedColumn, fixed_line};
 use rate_limiter::{Algorithm, Limit, UnknownAlgorithm};
 
-use crate::burst::WorstBurst;
+use crate::{burst::WorstBurst, report::bunched_burst};
 
 const COLUMNS: [FixedColumn; 11] = [
     ("algorithm", 22, true),
@@ -24,9 +24,6 @@ const COLUMNS: [FixedColumn; 11] = [
     ("quota", 13, true),
     ("checks", 8, true),
 ];
-
-/// Explains a row whose worst burst is above its maximum, although its checks held.
-const EXCESS_NOTE: &str = "Grants are timed after the decision, so delays can push a burst over its max.\n";
 
 /// The value of `--algorithm`.
 #[derive(Clone, Debug)]
@@ -74,13 +71,18 @@ pub(crate) fn print_comparison(
     ))?;
 
     let mut worst = ExitStatus::Ok;
-    let mut has_excess = false;
+    let mut notes = String::new();
     for &algorithm in algorithms {
         let limit = limit_of(algorithm)?;
         let max_burst = WorstBurst::max_of(&limit);
         let (report, _, status) = measure(limit)?;
         worst = worst.max(status);
-        has_excess |= report.measure("worst_burst") > Some(max_burst as f64);
+        if let Some(bunched) = bunched_burst(&report) {
+            notes += &format!(
+                "{algorithm}: latency bunched {} replies into one period\n",
+                grouped(bunched)
+            );
+        }
         bench::print(&fixed_line(
             &COLUMNS,
             &cells(algorithm, max_burst, &report),
@@ -91,9 +93,7 @@ pub(crate) fn print_comparison(
         }
     }
 
-    if has_excess {
-        bench::print(EXCESS_NOTE)?;
-    }
+    bench::print(&notes)?;
     Ok(worst)
 }
 

@@ -40,7 +40,8 @@ Examples:
 const REPLAYS: &str = "\
 Replays (--trace):
   - --algorithm applies to the quotas that name no algorithm.
-  - If the file has no times, --rate spaces the requests evenly.";
+  - If the file has no times, --rate spaces the requests evenly.
+  - The worst burst is the most that one client got within one period of the quota, in requests or in their cost.";
 
 /// Load test a rate limiter (token bucket, GCRA, leaky bucket, windows)
 #[derive(Clone, Debug, Parser)]
@@ -64,8 +65,8 @@ pub struct Args {
     /// key got within one period of the quota (worst burst), and the most that the algorithm may admit (max)
     #[arg(long, default_value = "token-bucket")]
     pub(crate) algorithm: Algorithms,
-    /// Quota of each key, like 100/s, '100/s burst 20' or '10/s and 1000/month'; with --trace, it may be
-    /// repeated [default: one that admits about half; 60/min with --trace]
+    /// Quota of each key, like 100/s, '100/s burst 20' or '10/s and 1000/month'; windows ignore the burst.
+    /// With --trace, it may be repeated [default: one that admits about half; 60/min with --trace]
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) quota: Vec<QuotaFlag>,
     /// Number of the most denied clients that a replay of --trace names; without this flag, the short report has 3

@@ -18,7 +18,7 @@ use binkit::{count_or_no, part_of};
 use parking_lot::Mutex;
 use rate_limiter::Limit;
 
-use crate::min_grants::BUSIEST_KEY;
+use crate::{burst::WorstBurst, min_grants::BUSIEST_KEY};
 
 /// The most keys of a run. It bounds the memory of the counts, which take 16 bytes per key.
 pub(crate) const MAX_KEYS: u64 = 200_000_000;
@@ -61,6 +61,8 @@ pub(crate) struct Expectations {
     pub(crate) may_deny_early: bool,
     /// The minimum number of grants for the [`BUSIEST_KEY`].
     pub(crate) min_grants: Option<u64>,
+    /// The grants of that key within one period, if they are more than the limit allows.
+    pub(crate) excess_burst: Option<u64>,
 }
 
 impl Tally {
@@ -204,7 +206,7 @@ impl Tally {
     ) -> Vec<Check> {
         let mut counts = self.by_key();
         counts.retain(|counts| counts.allowed + counts.denied > 0);
-        let mut invariants = vec![within_quota(&counts, limit, elapsed)];
+        let mut invariants = vec![within_quota(&counts, limit, elapsed, expected.excess_burst)];
 
         // An interrupted operation may have taken tokens without being counted.
         if run.interrupted {
@@ -248,7 +250,7 @@ impl Tally {
     }
 }
 
-fn within_quota(counts: &[Counts], limit: &Limit, elapsed: Duration) -> Check {
+fn within_quota(counts: &[Counts], limit: &Limit, elapsed: Duration, excess_burst: Option<u64>) -> Check {
     let max_grants = limit.max_within(elapsed);
     let keys_above = counts
         .iter()
@@ -257,16 +259,22 @@ fn within_quota(counts: &[Counts], limit: &Limit, elapsed: Duration) -> Check {
     let highest = counts.iter().map(|counts| counts.allowed).max().unwrap_or(0);
 
     let quotas: Vec<String> = limit.parts().map(|part| part.quota().to_string()).collect();
-    let detail = format!(
+    let mut detail = format!(
         "{} keys exceeded the quota ({} allows {max_grants} in {:.3} s); the busiest key got {highest}",
         part_of(keys_above as u64, counts.len() as u64),
         quotas.join(", "),
         elapsed.as_secs_f64()
     );
+    if let Some(burst) = excess_burst {
+        let max = WorstBurst::max_of(limit);
+        detail = format!(
+            "a key got {burst} grants within one period, which allows {max}; over the whole run, {detail}"
+        );
+    }
 
     Check::new(
         Label::new("within_quota", "no key was admitted more than its quota"),
-        keys_above == 0,
+        keys_above == 0 && excess_burst.is_none(),
         detail,
     )
 }

@@ -9,7 +9,11 @@ use clock::PreciseClock;
 use rate_limiter::{Algorithm, Limit, Memory, RateLimiter};
 
 use crate::{
-    Args, all_algorithms, quota, quota_flag::QuotaFlag, replay, report, run_clock::RunClock, server,
+    Args, all_algorithms, quota,
+    quota_flag::{QuotaFlag, limit_with, note_on_windows},
+    replay, report,
+    run_clock::RunClock,
+    server,
     workload::memory::MemoryWorkload,
 };
 
@@ -31,26 +35,24 @@ pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
     let args = &args.with_defaults();
     let keys = binkit::keys(args.keys, args.distribution)?;
 
+    if let Some(QuotaFlag::Plain(quota)) = args.quota.first()
+        && let Some(note) = note_on_windows(*quota, args.algorithm.as_slice())
+    {
+        bench::print_error(&format!("note: {note}"));
+    }
+
     match args.algorithm.as_slice() {
         [algorithm] => {
             let measured = measure(args, &keys, limit_of(args, *algorithm)?)?;
             args.text
                 .write(&args.run.output, measured, |run| report::highlights(args, run))
         }
-        several => {
-            let status = all_algorithms::print_comparison(
-                several,
-                args.text.details,
-                |algorithm| limit_of(args, algorithm),
-                |limit| measure(args, &keys, limit),
-            )?;
-            if !args.location.is_memory() {
-                args.run
-                    .output
-                    .print(&format!("worst burst: {}\n", report::BLURRED))?;
-            }
-            Ok(status)
-        }
+        several => all_algorithms::print_comparison(
+            several,
+            args.text.details,
+            |algorithm| limit_of(args, algorithm),
+            |limit| measure(args, &keys, limit),
+        ),
     }
 }
 
@@ -60,7 +62,7 @@ fn limit_of(args: &Args, algorithm: Algorithm) -> anyhow::Result<Limit> {
     let has_separate_burst = args.algorithm.as_slice().len() == 1 && !algorithm.is_windowed();
     let limit = match args.quota.first() {
         Some(QuotaFlag::Limit(_, limit)) => Ok(limit.clone()),
-        Some(QuotaFlag::Plain(quota)) => Limit::new(algorithm, *quota),
+        Some(QuotaFlag::Plain(quota)) => limit_with(algorithm, *quota),
         None => {
             let config = args.setup().flags().config(args.run.virtual_clock());
             let rate = args.expected_rate();

@@ -13,6 +13,7 @@ mod replay;
 mod report;
 mod run_clock;
 mod server;
+mod window;
 mod workload;
 
 pub use args::Args;

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use rate_limiter::{Limit, ParseQuotaError, Quota};
+use rate_limiter::{Algorithm, Limit, ParseQuotaError, Quota, QuotaError};
 
 #[derive(Clone, Debug)]
 pub(crate) enum QuotaFlag {
@@ -34,4 +34,22 @@ impl FromStr for QuotaFlag {
 pub(crate) fn algorithms_of(limit: &Limit) -> String {
     let names: Vec<&str> = limit.parts().map(|part| part.algorithm().as_str()).collect();
     names.join(" + ")
+}
+
+/// The limit that enforces `quota` with `algorithm`. A window has no separate burst, so it gets only the rate, and
+/// can be compared with the buckets.
+pub(crate) fn limit_with(algorithm: Algorithm, quota: Quota) -> Result<Limit, QuotaError> {
+    if algorithm.is_windowed() {
+        Limit::new(algorithm, Quota::new(quota.tokens(), quota.period())?)
+    } else {
+        Limit::new(algorithm, quota)
+    }
+}
+
+/// Tells the user if [`limit_with`] leaves out the burst for one of the `algorithms`.
+pub(crate) fn note_on_windows(quota: Quota, algorithms: &[Algorithm]) -> Option<String> {
+    let rate = Quota::new(quota.tokens(), quota.period()).ok()?;
+    let has_window = algorithms.iter().any(|algorithm| algorithm.is_windowed());
+    (has_window && quota.burst() != quota.tokens())
+        .then(|| format!("a window has no separate burst, so it gets {rate} for {quota}"))
 }

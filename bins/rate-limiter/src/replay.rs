@@ -8,6 +8,7 @@ use std::{cmp::Reverse, collections::BTreeSet, net::IpAddr};
 use anyhow::{bail, ensure};
 use bench::{__private::format::grouped, ExitStatus, Usage};
 use clap::CommandFactory;
+use clock::Time;
 use rate_limiter::{
     Decision, Limit, Quota,
     backend::{LimitState, Rule, State},
@@ -18,7 +19,9 @@ use tracekit::{KeyKind, Needs, Report, Table, Times, Trace, TraceArgs, percent};
 use crate::{
     Args,
     all_algorithms::Algorithms,
-    quota_flag::{QuotaFlag, algorithms_of},
+    burst::shortest_period,
+    quota_flag::{QuotaFlag, algorithms_of, limit_with, note_on_windows},
+    window::Window,
 };
 
 const DEFAULT_PER_MINUTE: u64 = 60;
@@ -37,6 +40,10 @@ struct Row {
     /// Requests that a queue admitted for later.
     delayed_requests: u64,
     denied_clients: u64,
+    /// The most tokens that one client got within the shortest period of the limit.
+    worst_burst: u64,
+    /// Denied requests that cost more than the limit ever grants at once.
+    oversized_requests: u64,
     most_denied: Vec<Client>,
     /// The number of each denied client and its denials, in the order of the numbers.
     #[serde(skip)]
@@ -106,6 +113,7 @@ pub(crate) fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
         let rows = limits.iter().map(|limit| replay.run(quota, limit));
         let rows = rows.collect::<anyhow::Result<Vec<_>>>()?;
 
+        notes.extend(note_on_costs(quota, &rows));
         tables.push(replay.totals(quota, &rows));
         tables.extend(replay.most_denied(quota, &Vec::from_iter(&rows), args.top));
         short_tables.push(replay.totals(quota, &rows));
@@ -142,7 +150,7 @@ fn limits_of(args: &Args, flag: &QuotaFlag, notes: &mut Vec<String>) -> anyhow::
     let mut reason = String::new();
 
     for algorithm in chosen.as_slice() {
-        match Limit::new(*algorithm, quota) {
+        match limit_with(*algorithm, quota) {
             Ok(limit) => limits.push(limit),
             Err(error) if matches!(chosen, Algorithms::All) => {
                 refused.push(algorithm.as_str());
@@ -153,6 +161,7 @@ fn limits_of(args: &Args, flag: &QuotaFlag, notes: &mut Vec<String>) -> anyhow::
     }
 
     ensure!(!limits.is_empty(), Usage(format!("--quota: {reason}")));
+    notes.extend(note_on_windows(quota, chosen.as_slice()));
     if !refused.is_empty() {
         notes.push(format!("{quota} is not for {}: {reason}", refused.join(", ")));
     }
@@ -218,7 +227,9 @@ impl Replay {
         let clients = self.requests.len();
         let mut states = vec![LimitState::default(); clients];
         let mut denied = vec![0; clients];
+        let mut windows = vec![Window::new(shortest_period(limit)); clients];
         let mut delayed_requests = 0;
+        let mut oversized_requests = 0;
 
         let sweep_interval = MIN_SWEEP_INTERVAL.max(clients as u64);
         let mut index: u64 = 0;
@@ -226,14 +237,29 @@ impl Replay {
             let now = self
                 .rate
                 .map_or(request.micros, |rate| (index as f64 * 1e6 / rate) as u64);
-            match limit.take(&mut states[request.key as usize], now, 1) {
-                Decision::Allowed { delay, .. } => delayed_requests += u64::from(!delay.is_zero()),
-                _ => denied[request.key as usize] += 1,
+            let time = Time::from_nanos(now.saturating_mul(1_000));
+            let client = request.key as usize;
+
+            // A free request does not ask the limiter.
+            let decision = (request.cost > 0).then(|| limit.take(&mut states[client], now, request.cost));
+            match decision {
+                None => {}
+                Some(Decision::Allowed { delay, .. }) => {
+                    delayed_requests += u64::from(!delay.is_zero());
+                    windows[client].add(time + delay, request.cost.into());
+                }
+                Some(denial) => {
+                    denied[client] += 1;
+                    oversized_requests += u64::from(matches!(denial, Decision::NeverFits { .. }));
+                }
             }
 
             index += 1;
             if index.is_multiple_of(sweep_interval) {
                 drop_expired(&mut states, now);
+                for window in &mut windows {
+                    window.shrink(time);
+                }
             }
         })?;
 
@@ -246,6 +272,8 @@ impl Replay {
             denied_share: denied_requests as f64 / self.trace.requests() as f64,
             delayed_requests,
             denied_clients: denials.len() as u64,
+            worst_burst: windows.iter().map(Window::max_count).max().unwrap_or(0),
+            oversized_requests,
             most_denied: self.top_clients(denials.clone()),
             denials,
         })
@@ -271,8 +299,10 @@ impl Replay {
             "denied clients",
             "share",
             "delayed requests",
+            "worst burst",
         ];
-        let mut table = Table::new(format!("What {quota} would have denied"), &headings);
+        let title = format!("What {quota} would have denied, and the most that one client got in a period");
+        let mut table = Table::new(title, &headings);
 
         for row in rows {
             table.rows.push(vec![
@@ -282,6 +312,7 @@ impl Replay {
                 grouped(row.denied_clients),
                 percent(row.denied_clients, self.requests.len() as u64),
                 grouped(row.delayed_requests),
+                grouped(row.worst_burst),
             ]);
         }
         table
@@ -319,6 +350,18 @@ impl Row {
         let found = self.denials.binary_search_by_key(&client, |(number, _)| *number);
         found.map_or(0, |index| self.denials[index].1)
     }
+}
+
+/// Warns of requests that no waiting would have got through.
+fn note_on_costs(quota: &str, rows: &[Row]) -> Option<String> {
+    let worst = rows.iter().min_by_key(|row| Reverse(row.oversized_requests))?;
+    (worst.oversized_requests > 0).then(|| {
+        let count = grouped(worst.oversized_requests);
+        format!(
+            "{count} of the requests cost more than {quota} grants at once, so {} never admits them",
+            worst.algorithm
+        )
+    })
 }
 
 /// The algorithms that denied the fewest and the most requests.

@@ -5,10 +5,7 @@ use bench::{
     Highlight, Report,
 };
 
-use crate::Args;
-
-/// On a server, a grant is timed when its reply arrives, so the worst burst can exceed an exact quota.
-pub(crate) const BLURRED: &str = "the client's latency blurs this figure";
+use crate::{Args, burst::WITH_LATENCY};
 
 pub(crate) fn highlights(args: &Args, report: &Report) -> Vec<Highlight> {
     let decisions = report.completed.count;
@@ -28,7 +25,20 @@ pub(crate) fn highlights(args: &Args, report: &Report) -> Vec<Highlight> {
     let shows_burst = args.text.details || output.report.is_some() || output.json.is_some();
     if shows_burst && !args.location.is_memory() {
         let burst = report.measure("worst_burst").unwrap_or_default();
-        highlights.push(Highlight::new("worst burst", grouped(burst as u64), BLURRED));
+        let remark = match bunched_burst(report) {
+            Some(bunched) => format!(
+                "in one period; latency bunched the replies to {}",
+                grouped(bunched)
+            ),
+            None => "grants of the busiest key in one period".to_owned(),
+        };
+        highlights.push(Highlight::new("worst burst", grouped(burst as u64), remark));
     }
     highlights
+}
+
+/// The most grants whose replies arrived within one period, if latency has made that more than the worst burst.
+pub(crate) fn bunched_burst(report: &Report) -> Option<u64> {
+    let with_latency = report.measure(WITH_LATENCY)?;
+    (with_latency > report.measure("worst_burst")?).then_some(with_latency as u64)
 }

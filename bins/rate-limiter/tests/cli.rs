@@ -29,6 +29,9 @@ fn main() -> ExitCode {
         an_interrupted_run_gives_the_partial_report,
         an_interrupt_at_any_moment_is_not_lost,
         a_trace_shows_whom_each_algorithm_would_have_denied,
+        a_trace_shows_the_worst_burst_of_any_client,
+        a_trace_weighs_requests_by_their_cost,
+        a_window_is_compared_with_a_bucket_that_has_a_burst,
         keys_of_a_trace_stay_text,
         a_trace_from_a_load_balancer_gets_a_warning,
         a_quota_is_any_limit_of_the_library,
@@ -37,7 +40,7 @@ fn main() -> ExitCode {
 
     let on_postgres = tests![|test, url| test(url); limits_in_postgres_are_checked_too];
     let on_cql = tests![|test, url| test(url); a_missing_keyspace_is_created_and_each_run_has_its_own_quotas];
-    let on_redis = tests![|test, url| test(url); batches_on_redis_are_counted_as_decisions, the_worst_burst_has_a_caveat_only_on_a_server];
+    let on_redis = tests![|test, url| test(url); batches_on_redis_are_counted_as_decisions, late_replies_do_not_look_like_a_violation];
     let on_own_redis = tests![|test, program| test(program); a_full_server_fails_the_run, a_server_that_forgets_breaks_an_invariant];
     suite
         .and(on_own_redis.on_own_redis(Test::setup))
@@ -78,10 +81,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--concurrency 9999999", "too many"),
         ("--distribution zipf:-1", "use uniform, zipf"),
         ("--algorithm leaky", "expected one of: token-bucket, gcra"),
-        (
-            "--algorithm fixed-window --quota '10/s burst 5'",
-            "leave the burst out",
-        ),
+        ("--quota '10/s burst 5 fixed-window'", "leave the burst out"),
         (
             "--algorithm all --backend redis --tally out.csv",
             "choose one algorithm",
@@ -263,11 +263,9 @@ fn the_table_shows_the_burst_that_each_algorithm_may_admit() {
     // On the real clock, a delay usually moves some grants into the next of these short periods.
     let flags = "--algorithm gcra,sliding-window-log --duration 300ms --keys 1 --quota 10/ms --quiet";
     let table = BINARY.run(flags).stdout;
-    let has_excess = table
-        .lines()
-        .filter_map(burst_and_max)
-        .any(|(worst, max)| worst > max);
-    assert_eq!(table.contains("over its max"), has_excess, "{table}");
+    let bursts: Vec<_> = table.lines().filter_map(burst_and_max).collect();
+    assert_eq!(bursts.len(), 2, "{table}");
+    assert!(bursts.iter().all(|(worst, max)| worst <= max), "{table}");
 }
 
 /// The two numbers in a cell like `150 / 200`.
@@ -309,14 +307,20 @@ fn batches_on_redis_are_counted_as_decisions(url: &str) {
     assert!(report.measure("server_memory_added") < report.measure("server_memory"));
 }
 
-fn the_worst_burst_has_a_caveat_only_on_a_server(url: &str) {
-    for (backend, has_caveat) in [(url, true), ("memory", false)] {
-        for form in ["--details", "--algorithm gcra,fixed-window"] {
-            let ended = BINARY.run(&format!("--backend {backend} --requests 100 --keys 5 {form}"));
-            assert!(ended.stdout.contains("worst burst"), "{ended:?}");
-            assert_eq!(ended.stdout.contains("latency blurs"), has_caveat, "{ended:?}");
-        }
-    }
+/// The period is about as long as a round trip under this load, so replies usually bunch.
+fn late_replies_do_not_look_like_a_violation(url: &str) {
+    let flags = "--algorithm sliding-window-log --quota 50/20ms --keys 1 --batch 1 --duration 500ms";
+    let (code, report, said) = BINARY.report(&format!("--backend {url} {flags}"));
+    assert_eq!(code, 0, "{said}{report:#}");
+
+    let [worst, with_latency] =
+        ["worst_burst", "worst_burst_with_latency"].map(|id| report.measure(id).unwrap());
+    assert_eq!(worst, with_latency.min(50.0), "{report:#}");
+    assert_eq!(
+        report.to_string().contains("latency bunched"),
+        with_latency > 50.0,
+        "{report:#}"
+    );
 }
 
 fn virtual_time_gives_the_same_outcome_at_any_concurrency() {
@@ -421,8 +425,15 @@ fn a_trace_shows_whom_each_algorithm_would_have_denied() {
         BINARY.report(&format!("--trace '{log}' --quota 60/min --quota '1/s burst 999'"));
     assert_eq!(code, 0, "{said}");
     let results = report["results"].as_array().unwrap();
-    assert_eq!(results.len(), 7 + 4, "windows have no burst");
-    assert!(results[7..].iter().all(|row| row["denied_requests"] == 0));
+    assert_eq!(results.len(), 7 + 7);
+    for row in &results[7..] {
+        let is_window = row["algorithm"].as_str().unwrap().contains("window");
+        assert_eq!(
+            row["denied_requests"] != 0,
+            is_window,
+            "windows have no burst: {row}"
+        );
+    }
 
     let denials = |algorithm: &str| {
         let row = results.iter().find(|row| row["algorithm"] == algorithm).unwrap();
@@ -454,6 +465,64 @@ fn replay(trace: &str, flags: &str) -> Value {
     let (code, report, said) = BINARY.report(&format!("--trace '{}' {flags}", file.display()));
     assert_eq!(code, 0, "{said}");
     Value::clone(&report)
+}
+
+/// One member of each result, by algorithm.
+fn by_algorithm(report: &Value, member: &str) -> Value {
+    let rows = report["results"].as_array().unwrap().iter();
+    rows.map(|row| (row["algorithm"].as_str().unwrap(), row[member].clone()))
+        .collect()
+}
+
+fn a_trace_shows_the_worst_burst_of_any_client() {
+    // Ann sends the most, but evenly. Ben sends on both sides of a full minute.
+    let ann = (0..100).map(|minute| format!("{},ann\n", 1_800_000_000 + 60 * minute));
+    let ben = [30, 59, 60].map(|second| format!("{},ben\n", 1_800_000_000 + second).repeat(10));
+    let trace = format!("time,user\n{}{}", ann.collect::<String>(), ben.concat());
+
+    let algorithms = "token-bucket,leaky-bucket-queue,fixed-window,sliding-window-log";
+    let report = replay(&trace, &format!("--quota 10/min --algorithm {algorithms}"));
+    assert_eq!(
+        by_algorithm(&report, "worst_burst"),
+        json!({"token-bucket": 15, "leaky-bucket-queue": 10, "fixed-window": 20, "sliding-window-log": 10})
+    );
+}
+
+fn a_trace_weighs_requests_by_their_cost() {
+    let trace = "time,user,pages\n1800000000,ann,6\n1800000001,ann,6\n1800000002,ann,3\n1800000003,ann,0\n1800000004,ben,11\n";
+    let figures = |flags: &str| {
+        let report = replay(trace, &format!("--quota '10/min sliding-window-log' {flags}"));
+        let row = &report["results"][0];
+        let has_note = report["notes"].to_string().contains("never admits");
+        json!([
+            row["denied_requests"],
+            row["oversized_requests"],
+            row["worst_burst"],
+            has_note
+        ])
+    };
+
+    assert_eq!(figures("--trace-cost pages"), json!([2, 1, 9, true]));
+    assert_eq!(figures(""), json!([0, 0, 4, false]));
+}
+
+fn a_window_is_compared_with_a_bucket_that_has_a_burst() {
+    const NOTE: &str = "a window has no separate burst, so it gets 50/s";
+
+    let flags = "--virtual-time --rate 1k --requests 3k --keys 1 --quota '50/s burst 1' --quiet";
+    let ended = BINARY.run(&format!("{flags} --algorithm token-bucket,sliding-window-log"));
+    let bursts: Vec<_> = ended.stdout.lines().filter_map(burst_and_max).collect();
+    assert_eq!(bursts, [(50, 51), (50, 50)], "{ended:?}");
+    assert!(ended.stderr.contains(NOTE), "{ended:?}");
+    assert!(!BINARY.run(flags).stderr.contains(NOTE));
+
+    let trace = format!("time,user\n{}", "1800000000,ann\n".repeat(60));
+    let report = replay(&trace, "--quota '50/s burst 1' --algorithm gcra,fixed-window");
+    assert_eq!(
+        by_algorithm(&report, "worst_burst"),
+        json!({"gcra": 1, "fixed-window": 50})
+    );
+    assert!(report["notes"].to_string().contains(NOTE), "{report:#}");
 }
 
 fn a_trace_from_a_load_balancer_gets_a_warning() {

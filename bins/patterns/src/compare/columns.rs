@@ -94,7 +94,7 @@ impl Column {
                 "writes survive",
                 Figure::Survives,
                 Unit::Count,
-                "nothing; the exit of the process; a restart of the server, too; or a power cut, too",
+                "nothing; the exit of the client process; a restart of the server, too; or a power cut, too",
             ));
         }
 

@@ -80,8 +80,8 @@ pub(super) fn weaker(of_storage: Durability, reported: Option<&Durability>) -> D
 pub(super) fn short_name(survives: Survives) -> &'static str {
     match survives {
         Survives::Nothing => "nothing",
-        Survives::ProcessExit => "exit",
-        Survives::ServerRestart => "restart",
+        Survives::ProcessExit => "client exit",
+        Survives::ServerRestart => "server restart",
         Survives::PowerCut => "power cut",
         _ => "unknown",
     }

@@ -23,8 +23,9 @@ const REPLAYING: [(&str, &str); 3] = [
 ];
 
 /// The members of the patterns' results that become columns, in this order.
-const COLUMNS: &str = "quota algorithm denied_requests denied_share denied_clients delayed_requests policy entries \
-    filter filter_bytes filtered hits hit_rate database_calls false_positive_keys false_negatives";
+const COLUMNS: &str = "quota algorithm denied_requests denied_share denied_clients delayed_requests \
+    oversized_requests worst_burst policy entries filter filter_bytes filtered hits hit_rate database_calls \
+    false_positive_keys false_negatives";
 
 pub(super) fn replay(args: &Args, trace: &Path) -> anyhow::Result<ExitStatus> {
     if args.csv.is_some() || args.markdown.is_some() {

@@ -25,6 +25,7 @@ pub(crate) fn trials() -> Trials {
         a_goal_that_no_rate_meets_is_an_answer,
         stale_reads_qualify_the_verdict,
         a_trace_is_replayed_from_standard_input,
+        a_quota_with_a_burst_is_compared_with_a_window,
         a_filter_is_compared_with_the_run_without_it,
     ];
     let is_linux = |_: &Test| cfg!(target_os = "linux").then_some(()).ok_or("Linux");
@@ -182,6 +183,11 @@ fn wrong_flags_are_refused_with_what_is_right() {
     PATTERNS.refuses("compare saga --slo p99<5ms -- --rate 5", 2, "leave out --rate");
     PATTERNS.refuses("compare circuit-breaker --slo p99<5ms", 2, "time is simulated");
     PATTERNS.refuses("compare saga --trace -", 2, "one of rate-limiter, cache");
+    PATTERNS.refuses(
+        "compare cache --trace - --trace-cost size",
+        2,
+        "--trace-cost is for rate-limiter",
+    );
     PATTERNS.refuses("compare cache --trace - --rounds 2", 2, "--rounds");
 
     let (ended, result) = compare("rate-limiter --only gcra -- --kees 5");
@@ -299,6 +305,19 @@ fn a_trace_is_replayed_from_standard_input() {
     let results = replay["results"].as_array().unwrap().iter();
     let denied: Vec<_> = results.map(|result| result["denied_requests"].clone()).collect();
     assert_eq!(denied, [3, 3]);
+}
+
+fn a_quota_with_a_burst_is_compared_with_a_window() {
+    let (ended, result) = compare(
+        "rate-limiter --only token-bucket,sliding-window-log --rounds 1 --requests 1k -- --quota '50/s burst 1'",
+    );
+    assert_eq!(ended.code, Some(0), "{ended:?}");
+
+    let bursts = rows(&result)
+        .iter()
+        .map(|row| row["figures"]["measures"]["worst_burst"].as_f64());
+    assert_eq!(bursts.flatten().count(), 2, "{result:#}");
+    assert!(ended.stdout.contains("Windows have no"), "{ended:?}");
 }
 
 fn stale_reads_qualify_the_verdict() {

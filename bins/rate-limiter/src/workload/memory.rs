@@ -32,6 +32,10 @@ pub(crate) struct MemoryWorkload<C> {
 pub(crate) struct Worker {
     tally: WorkerTally,
     observer: Observer,
+    /// Its latest reading of the clock.
+    last_reading: Time,
+    /// A time before the decisions that wait to be settled. Reading the clock for each would slow them down.
+    asked: Time,
 }
 
 impl<C: Clock> MemoryWorkload<C> {
@@ -76,6 +80,8 @@ impl<C: Clock> Workload for MemoryWorkload<C> {
         Ok(Worker {
             tally: self.tally.worker(),
             observer: Observer::default(),
+            last_reading: self.start,
+            asked: self.start,
         })
     }
 
@@ -86,6 +92,7 @@ impl<C: Clock> Workload for MemoryWorkload<C> {
 
     async fn op(&self, worker: &mut Worker, key: &u64) -> Result<Decision> {
         if *key == BUSIEST_KEY {
+            worker.asked = worker.last_reading;
             return self.decide_observed(&mut worker.observer);
         }
         self.limiter.try_acquire(key, 1)
@@ -99,8 +106,8 @@ impl<C: Clock> Workload for MemoryWorkload<C> {
         };
 
         if let (BUSIEST_KEY, Decision::Allowed { delay, .. }) = (key, decision) {
-            // A queue admits a request for later, so the grant counts at the end of its delay.
-            self.worst_burst.grant(self.clock.now() + delay);
+            worker.last_reading = self.clock.now();
+            self.worst_burst.grant(worker.asked, worker.last_reading, delay);
         }
 
         self.tally
@@ -118,6 +125,7 @@ impl<C: Clock> Workload for MemoryWorkload<C> {
             crowded_out: self.limiter.store().stats().crowded_out,
             min_grants: self.min_grants.as_ref().map(MinGrants::get),
             may_deny_early: false,
+            excess_burst: self.worst_burst.violation(),
         };
 
         self.tally.check(self.limiter.limit(), elapsed, run, expected)
@@ -179,6 +187,36 @@ mod tests {
             let expected = ["the busiest key was granted what flowed in"];
             assert_eq!(broken(&stopped, &clock, algorithm), expected);
         }
+    }
+
+    /// Over the whole run, the key stays far below its quota.
+    #[test]
+    fn a_limiter_that_grants_too_much_in_one_period_is_found() {
+        let (limiter_clock, clock) = (ManualClock::new(), ManualClock::new());
+        let store = Memory::builder().clock(limiter_clock.clone()).build().unwrap();
+        let limiter = RateLimiter::new(store, "5/s sliding-window-log".parse().unwrap());
+        let keys = Keys::new(1, KeyDistribution::Uniform).unwrap();
+        let workload = MemoryWorkload::new(limiter, keys, clock.clone());
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let mut worker = runtime.block_on(workload.worker(0)).unwrap();
+
+        for _ in 0..6 {
+            limiter_clock.advance(Duration::from_secs(1));
+            let decision = runtime.block_on(workload.op(&mut worker, &0));
+            workload.settle(&mut worker, 0, decision);
+        }
+        clock.advance(Duration::from_mins(1));
+
+        let checks = workload.checks(&RunFacts {
+            operations: 6,
+            elapsed: Duration::from_mins(1),
+            interrupted: false,
+        });
+        let Check { held, detail, .. } = &checks[0];
+        assert!(
+            !held && detail.contains("6 grants within one period, which allows 5"),
+            "{detail}"
+        );
     }
 
     /// The runner settles a batch after its last decision. Here, the batch has 63 denials, and its worker is

@@ -66,6 +66,13 @@ pub(crate) struct RunState {
     start: Time,
 }
 
+/// The outcome of one operation.
+pub(crate) struct Decisions {
+    /// A time before the server made any of them.
+    asked: Time,
+    results: Vec<Result<Decision>>,
+}
+
 /// How long to wait for the acknowledgements of replicas.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -192,14 +199,13 @@ impl RunState {
             .collect()
     }
 
-    /// Counts a decision. For the busiest key, it also notes when the request may go ahead, to find the worst
-    /// burst.
-    fn record(&self, key: u64, decision: Decision) {
+    /// Counts a decision that was requested at the time `asked`.
+    fn record(&self, key: u64, decision: Decision, asked: Time) {
         self.tally.count(key, decision.is_allowed());
         if key == BUSIEST_KEY
             && let Decision::Allowed { delay, .. } = decision
         {
-            self.worst_burst.grant(self.clock.now() + delay);
+            self.worst_burst.grant(asked, self.clock.now(), delay);
         }
     }
 
@@ -219,7 +225,7 @@ async fn decide_on(store: &(impl DynStore + ?Sized), key: &[u8], limit: &Limit) 
 impl Workload for ServerWorkload {
     type Worker = ();
     type Input = Vec<u64>;
-    type Output = Vec<Result<Decision>>;
+    type Output = Decisions;
 
     fn classes(&self) -> &'static [Class] {
         WITH_BATCH
@@ -243,28 +249,35 @@ impl Workload for ServerWorkload {
             .collect()
     }
 
-    async fn op(&self, (): &mut (), keys: &Vec<u64>) -> Vec<Result<Decision>> {
-        if let Strategy::Batched(store) = &self.state.strategy {
-            return self.state.decide_batch(store, keys).await;
+    async fn op(&self, (): &mut (), keys: &Vec<u64>) -> Decisions {
+        let state = &*self.state;
+        let asked = match state.strategy {
+            // The server has granted a leased permit at some time before its request.
+            Strategy::Leased(_) => state.start,
+            _ => state.clock.now(),
+        };
+
+        if let Strategy::Batched(store) = &state.strategy {
+            let results = state.decide_batch(store, keys).await;
+            return Decisions { asked, results };
         }
 
-        let mut decisions = Vec::with_capacity(keys.len());
+        let mut results = Vec::with_capacity(keys.len());
         for key in keys {
-            decisions.push(self.state.decide(*key).await);
+            results.push(state.decide(*key).await);
         }
-
-        decisions
+        Decisions { asked, results }
     }
 
-    fn settle(&self, (): &mut (), keys: Vec<u64>, decisions: Vec<Result<Decision>>) -> Outcome {
+    fn settle(&self, (): &mut (), keys: Vec<u64>, decisions: Decisions) -> Outcome {
         // An operation has one outcome. It has failed if any decision has. Otherwise a batch has the class
         // `BATCH`, and a single decision is allowed or denied.
         let mut last_class = BATCH;
         let mut failure = None;
-        for (key, decision) in keys.iter().zip(decisions) {
+        for (key, decision) in keys.iter().zip(decisions.results) {
             match decision {
                 Ok(decision) => {
-                    self.state.record(*key, decision);
+                    self.state.record(*key, decision, decisions.asked);
                     last_class = class_of(decision.is_allowed());
                 }
                 Err(error) => {
@@ -305,6 +318,7 @@ impl Workload for ServerWorkload {
         let may_deny_early = state.is_shared || matches!(state.strategy, Strategy::Leased(_));
         let expected = Expectations {
             may_deny_early,
+            excess_burst: state.worst_burst.violation(),
             ..Expectations::default()
         };
         state.tally.check(&state.limit, elapsed, &run, expected)

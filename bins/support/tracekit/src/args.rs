@@ -45,6 +45,11 @@ pub struct TraceArgs {
     /// column [default: found by its name]
     #[arg(long, value_name = "FIELD", requires = "trace")]
     pub(crate) trace_status: Option<String>,
+    /// Field that has the cost of a request in tokens, such as its pages, for the rate limiter: a name, or the
+    /// number of a column. A cost is a whole number like 3, 3.0 or 1,200, and an empty one counts as 1 [default:
+    /// each request costs 1]
+    #[arg(long, value_name = "FIELD", requires = "trace")]
+    pub(crate) trace_cost: Option<String>,
     /// Format of the file. It is in UTF-8, or in UTF-16 with a byte order mark; other lines are counted and
     /// left out, and a file that has mostly such lines is refused. Convert it first, for example with iconv.
     /// Joined CSV files need the same columns. If the file has HTTP methods, a cache sees only the
@@ -86,6 +91,7 @@ impl TraceArgs {
             ("--trace-time=", self.trace_time.clone().map(OsString::from)),
             ("--trace-time-format=", time_format.map(OsString::from)),
             ("--trace-status=", self.trace_status.clone().map(OsString::from)),
+            ("--trace-cost=", self.trace_cost.clone().map(OsString::from)),
             ("--trace-format=", format.map(OsString::from)),
             ("--trace-day=", day.map(OsString::from)),
         ];

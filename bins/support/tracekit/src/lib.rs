@@ -12,6 +12,7 @@
 //! go to a temporary file.
 
 mod args;
+mod cost;
 mod example;
 mod fields;
 mod http;

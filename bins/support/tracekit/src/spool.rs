@@ -18,8 +18,8 @@ pub(crate) const RUN_LENGTH: usize = 250_000;
 /// Beyond this many bytes, the requests are kept in a temporary file.
 const MAX_IN_MEMORY: usize = 4 << 20;
 
-/// A time and a key.
-const RECORD_SIZE: usize = 8 + 4;
+/// A time, a key and a cost.
+const RECORD_SIZE: usize = 8 + 4 + 4;
 /// The bytes that a replay reads of a run at a time.
 const READ_SIZE: u64 = 1_024 * RECORD_SIZE as u64;
 
@@ -30,6 +30,8 @@ pub struct Request {
     pub micros: u64,
     /// The number of its key, which is below [`Trace::key_count`](crate::Trace::key_count).
     pub key: u32,
+    /// The tokens that it takes from a limit; 1 without `--trace-cost`. It may be 0.
+    pub cost: u32,
 }
 
 #[derive(Debug)]
@@ -80,16 +82,16 @@ impl Spool {
         let mut heads = BinaryHeap::new();
         for (run, reader) in readers.iter_mut().enumerate() {
             if let Some(first) = reader.next(&mut self.file)? {
-                heads.push(Reverse((first.micros, run, first.key)));
+                heads.push(Reverse((first.micros, run, first.key, first.cost)));
             }
         }
 
         while let Some(mut head) = heads.peek_mut() {
-            let Reverse((micros, run, key)) = *head;
-            visit(Request { micros, key });
+            let Reverse((micros, run, key, cost)) = *head;
+            visit(Request { micros, key, cost });
 
             if let Some(next) = readers[run].next(&mut self.file)? {
-                *head = Reverse((next.micros, run, next.key));
+                *head = Reverse((next.micros, run, next.key, next.cost));
             } else {
                 PeekMut::pop(head);
             }
@@ -105,6 +107,7 @@ impl Spool {
         for request in self.waiting.drain(..) {
             records.extend(request.micros.to_le_bytes());
             records.extend(request.key.to_le_bytes());
+            records.extend(request.cost.to_le_bytes());
         }
 
         let start = self.runs.last().map_or(0, |run| run.end);
@@ -135,10 +138,12 @@ impl RunReader {
         file.read_exact(&mut records)?;
         self.unread.start += size;
 
-        for [micros @ .., a, b, c, d] in records.as_chunks::<RECORD_SIZE>().0 {
+        for record in records.as_chunks::<RECORD_SIZE>().0 {
+            let fields = u128::from_le_bytes(*record);
             self.buffered.push_back(Request {
-                micros: u64::from_le_bytes(*micros),
-                key: u32::from_le_bytes([*a, *b, *c, *d]),
+                micros: fields as u64,
+                key: (fields >> 64) as u32,
+                cost: (fields >> 96) as u32,
             });
         }
         Ok(())

@@ -31,6 +31,8 @@ pub(crate) struct Summary {
     pub(crate) out_of_order: u64,
     /// Requests that are replayed although their time cannot be read.
     pub(crate) without_time: u64,
+    /// Requests whose field of `--trace-cost` is empty.
+    pub(crate) without_cost: u64,
     pub(crate) without_key: u64,
     /// Requests that a cache does not answer.
     pub(crate) other_methods: u64,
@@ -118,6 +120,7 @@ impl Summary {
         let counts = [
             (self.out_of_order, "out of order, and put in order"),
             (self.without_time, "without a readable time, and left in place"),
+            (self.without_cost, "without a cost, and counted as 1"),
             (self.without_key, "without a key, and left out"),
             (self.other_methods, "neither GET nor HEAD, and left out"),
             (self.other_days, "of other days, and left out"),

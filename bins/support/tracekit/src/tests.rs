@@ -7,6 +7,7 @@ use flate2::{Compression, write::GzEncoder};
 
 use crate::{KeyKind, Needs, Times, Trace, TraceArgs, text::printable};
 
+mod costs;
 mod encodings;
 mod offsets;
 mod servers;

@@ -9,13 +9,13 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, anyhow, bail};
-use bench::{__private::format::grouped, RunArgs};
+use anyhow::{Context, anyhow, bail, ensure};
+use bench::{__private::format::grouped, RunArgs, Usage};
 use table::__private::{Cells, Format, Line, Log};
 
 use crate::{
     KeyKind, Needs, Request, TraceArgs,
-    fields::{Fields, cell, joined},
+    fields::{Fields, cell, is_missing, joined},
     http::is_read,
     keys::Keys,
     progress::Progress,
@@ -49,6 +49,11 @@ impl Trace {
     /// Returns an error that begins with the name of the file if it cannot be read, if a field or the format
     /// of its times is in doubt, if most of its lines are unreadable, or if it has no request.
     pub fn read(args: &TraceArgs, run: &RunArgs, needs: Needs) -> anyhow::Result<Self> {
+        ensure!(
+            needs.keys == KeyKind::Clients || args.trace_cost.is_none(),
+            Usage("--trace-cost is for rate-limiter; a cache counts entries".to_owned())
+        );
+
         let path = args.trace.as_deref().context("no trace is given")?;
         let (name, input): (String, Box<dyn Read>) = if path == Path::new("-") {
             ("standard input".to_owned(), Box::new(io::stdin()))
@@ -245,6 +250,9 @@ impl Reader<'_> {
         let Some(key) = self.key_to_replay(cells, time) else {
             return Ok(());
         };
+        let Some(cost) = self.cost(line, cells) else {
+            return Ok(());
+        };
 
         let trace = &mut *self.trace;
         // A request without a time stays behind the line before it.
@@ -262,7 +270,7 @@ impl Reader<'_> {
         trace.summary.requests += 1;
         trace
             .spool
-            .push(Request { micros, key })
+            .push(Request { micros, key, cost })
             .with_context(spool_failure)
     }
 
@@ -296,6 +304,24 @@ impl Reader<'_> {
         };
         self.last_time = Some((text.into_owned(), time));
         Ok(Some(time))
+    }
+
+    /// The cost of a request, or `None` if it cannot be read. The line is then counted as unread.
+    fn cost(&mut self, line: &Line, cells: &Cells<'_>) -> Option<u32> {
+        let Some(field) = self.fields.cost else {
+            return Some(1);
+        };
+
+        let summary = &mut self.trace.summary;
+        let text = cell(cells, field.index);
+        if is_missing(text) {
+            summary.without_cost += 1;
+            return Some(1);
+        }
+        field
+            .read(text)
+            .map_err(|reason| summary.add_unread(line, reason))
+            .ok()
     }
 
     /// The key of a request, or `None` if the request is left out, which is counted.
