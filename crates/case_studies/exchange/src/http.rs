@@ -129,10 +129,11 @@ impl Service {
             .guard(routes, Role::Read, Role::Write)
             .merge(operator::routes(&self.context))
             .merge(api::description_route());
-        refuse_misleading_parameters(router, api::DESCRIPTION)
+        let router = refuse_misleading_parameters(router, api::DESCRIPTION)
             .merge(access.login("Stock exchange"))
             .method_not_allowed_fallback(method_not_allowed)
-            .fallback(not_found)
+            .fallback(not_found);
+        access.show_problems(router)
     }
 
     /// Checks that orders are executed.

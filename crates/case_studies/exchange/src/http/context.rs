@@ -6,7 +6,7 @@ use axum::{
     extract::{FromRequestParts, State},
     http::{StatusCode, request::Parts},
 };
-use service::{Access, Permit, Problem, quote, request::parameter};
+use service::{Access, Permit, Problem, quote, request::parameter, resolve_name, trim_name};
 use tokio::sync::watch;
 
 use super::sequencer::Sequencer;
@@ -44,6 +44,20 @@ impl Context {
     pub(super) fn symbol_name(&self, symbol: u32) -> &str {
         self.symbols.get(symbol as usize).map_or("", String::as_str)
     }
+
+    /// The trader whom a request means. A journal may have a name with spaces around it, but no new one gets there.
+    async fn trader_name<'a>(&self, typed: &'a str) -> Result<&'a str, Problem> {
+        if trim_name(typed) == typed {
+            return Ok(typed);
+        }
+
+        let name = typed.to_owned();
+        let is_stored = self
+            .sequencer
+            .read(move |market| market.trader(&name).is_some())
+            .await?;
+        Ok(resolve_name(typed, |_| is_stored))
+    }
 }
 
 /// Extracts the name of the trader who sends a request: the owner of the token, or the parameter `trader` on
@@ -60,7 +74,9 @@ impl FromRequestParts<Arc<Context>> for Trader {
         let name_in_query = parameter(&parts.uri, "trader");
 
         if !app.access.has_tokens() {
-            let name = name_in_query.as_deref().unwrap_or(ANYONE);
+            let name = app
+                .trader_name(name_in_query.as_deref().unwrap_or(ANYONE))
+                .await?;
             if !is_trader_name(name) {
                 let detail = "a trader's name must be 1 to 64 characters and at most 255 bytes long, without \
                      control characters";
@@ -89,4 +105,50 @@ fn is_trader_name(name: &str) -> bool {
     (1..=64).contains(&name.chars().count())
         && name.len() <= u8::MAX.into()
         && !name.contains(char::is_control)
+}
+
+#[cfg(test)]
+mod tests {
+    use service::PublicUrl;
+    use testkit::Scratch;
+
+    use super::*;
+    use crate::{Setup, http::Service, journal::JournalFile};
+
+    #[tokio::test]
+    async fn a_name_with_spaces_in_a_journal_stays_a_trader_of_its_own() {
+        let scratch = Scratch::new().unwrap();
+        let setup = Setup {
+            traders: 1,
+            symbols: vec!["OAK".into()],
+            max_price: 1_000,
+            cash: 1_000,
+            shares: 10,
+        };
+        let open = || JournalFile::open(scratch.path().join("journal"), &setup, |_| {}).unwrap();
+
+        let (mut journal, mut written) = open();
+        let mut entries = Vec::new();
+        for name in ["ben", "ben ", " "] {
+            written.find_or_add_trader(name, &mut entries).unwrap();
+        }
+        journal.write_entries(&entries).unwrap();
+        drop(journal);
+
+        let (journal, market) = open();
+        assert_eq!((market.traders(), market.state()), (3, written.state()));
+
+        let access = Access::new(PublicUrl::parse("http://127.0.0.1").unwrap(), "exchange-token");
+        let service = Service::start(market, Some(journal), access).unwrap();
+        for (typed, meant) in [
+            ("ben", "ben"),
+            ("ben ", "ben "),
+            (" ", " "),
+            (" ben", "ben"),
+            ("ann ", "ann"),
+        ] {
+            assert_eq!(service.context.trader_name(typed).await.unwrap(), meant);
+        }
+        service.close().await;
+    }
 }

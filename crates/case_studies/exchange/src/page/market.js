@@ -1,5 +1,5 @@
 // Draws the market from the event stream of the page. The scripts for traders and operators use its helpers, and listen
-// to the event "market", which follows each drawing.
+// to the event "market", which follows each drawing, and to "reconnect", which follows an interruption of the stream.
 const by = id => document.getElementById(id);
 const grouped = new Intl.NumberFormat("en").format;
 // Prices are in ticks, a hundred to the unit.
@@ -12,9 +12,13 @@ let chosen;
 let isPaused = false;
 // Whether a drawing is scheduled.
 let isDue = false;
+// The service sends ten events a second.
+const MAX_SILENCE_MS = 3000;
+let silenceTimer;
 
 // Applies an event: the whole state, or a change with only the new prices and trades.
 function applyUpdate(all, isWhole) {
+  showLink(true);
   for (const symbol of all.symbols) {
     const before = isWhole ? undefined : symbols.get(symbol.name);
     if (before) {
@@ -50,6 +54,11 @@ function drawTable(body, columns, items, row) {
   const emptyRow = () => element("tr", {}, ...Array.from({ length: columns }, () => element("td")));
   const places = [...Array(DEPTH).keys()];
   updateRows(body, places, place => place, place => place < items.length ? row(items[place]) : emptyRow());
+}
+
+// Removes the status of a form or a section if it is an error.
+function clearError(place) {
+  if (place.querySelector(":scope > [role=status].bad")) showStatus(place, "");
 }
 
 function numberCell(...children) {
@@ -111,7 +120,26 @@ function drawLine(prices) {
   svg.replaceChildren(...marks, make("polyline", { points }));
 }
 
+// The connection to a service that hangs stays open, so only the lack of events shows that.
+function showLink(isConnected) {
+  clearTimeout(silenceTimer);
+  // Setting the same text again would make a screen reader repeat it.
+  if (!isConnected || by("link").className !== "good") {
+    if (isConnected && by("link").className === "bad") dispatchEvent(new Event("reconnect"));
+    showConnection(isConnected);
+  }
+  if (!isConnected || !by("link").hasAttribute("data-steady")) return;
+
+  silenceTimer = setTimeout(() => {
+    // A hidden tab has given up its stream.
+    if (document.hidden) return;
+    setText(by("link"), "the exchange does not answer");
+    by("link").className = "bad";
+  }, MAX_SILENCE_MS);
+}
+
 follow("events", {
   state: all => { symbols.clear(); applyUpdate(all, true); },
   change: change => applyUpdate(change, false),
+  connected: showLink,
 });

@@ -18,7 +18,7 @@ const OPERATOR_SCRIPT: &str = include_str!("operator.js");
 /// The body of a page that has no users.
 pub(super) fn market_page() -> Html {
     html! {
-        (header(&html! {}))
+        (header(&html! {}, false))
         (market())
         (script(&[MARKET_SCRIPT]))
     }
@@ -41,7 +41,7 @@ pub(super) fn service_page(access: &Access, headers: &HeaderMap, max_price: u32)
     };
 
     html! {
-        (header(&user))
+        (header(&user, true))
         // The order form comes first, so that a phone shows it without scrolling.
         @if may_trade { div.trading { (order_form(max_price)) (own_orders()) } }
         (market())
@@ -50,12 +50,13 @@ pub(super) fn service_page(access: &Access, headers: &HeaderMap, max_price: u32)
     }
 }
 
-fn header(user: &Html) -> Html {
+/// `is_steady` says that the server sends events for as long as it works.
+fn header(user: &Html, is_steady: bool) -> Html {
     html! {
         (style(STYLE))
         header {
             h1 { (TITLE) }
-            span #link .soft role="status" { "connecting" }
+            span #link .soft role="status" data-steady[is_steady] { "connecting" }
             (user)
         }
     }
@@ -64,7 +65,7 @@ fn header(user: &Html) -> Html {
 fn name_form() -> Html {
     html! {
         form {
-            input name="trader" maxlength="64" required placeholder="Your name" aria-label="Your name";
+            input name="trader" maxlength="64" required pattern=r".*\S.*" placeholder="Your name" aria-label="Your name";
             button.quiet { "Trade" }
         }
     }
@@ -132,11 +133,12 @@ fn own_orders() -> Html {
     let all_orders = Frame {
         id: "all-orders",
         hint: "Part of a symbol or an id",
+        empty: "No orders yet.",
         ..Frame::default()
     };
 
     html! {
-        section.card {
+        section #orders .card {
             h2 { "Your orders" }
             p #account .soft {}
             div.scroll { (order_table("own")) }
@@ -162,6 +164,7 @@ fn accounts() -> Html {
     let frame = Frame {
         id: "accounts",
         hint: "Part of a name",
+        empty: "No accounts yet. A trader's first order opens one.",
         ..Frame::default()
     };
     let table = html! {

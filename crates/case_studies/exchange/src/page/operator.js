@@ -4,11 +4,15 @@ const ACCOUNTS_PER_PAGE = 50;
 const ACCOUNTS_REFRESH_MS = 2000;
 
 function accountRow({ trader, worth, cash, open_orders: openOrders }) {
+  // A phone has no room for the columns, and shows the label with each figure.
+  const figure = (label, text) => element("td", { class: "number", "data-label": label }, text);
+
   return element("tr", {},
-    element("td", {}, trader),
-    numberCell(price(worth)),
-    numberCell(price(cash.free + cash.held)),
-    numberCell(grouped(openOrders)),
+    // Without the quotes, "ben " would look like "ben".
+    element("td", {}, trader === trader.trim() ? trader : `"${trader}"`),
+    figure("Worth", price(worth)),
+    figure("Cash", price(cash.free + cash.held)),
+    figure("Open orders", grouped(openOrders)),
   );
 }
 
@@ -27,3 +31,5 @@ addEventListener("market", () => {
   setText(by("pause"), isPaused ? "Resume trading" : "Pause trading");
   by("pause").disabled = isBusy(by("pause"));
 });
+
+addEventListener("reconnect", () => clearError(by("operator")));

@@ -14,12 +14,17 @@ const MAX_SHARES = 2 ** 32 - 1;
 const MAX_PRICE = Number(by("order").dataset.maxPrice);
 const RECONNECT_MS = 1000;
 const RESPONSE_TIMEOUT_MS = 30_000;
+// How the API explains that an order was cancelled in favor of a later one.
+const SELF_TRADE = "it would have traded with a later order of the same trader";
 let socket;
 let account;
 let isRefreshDue = false;
 let hasMoreFinished = false;
 // The list "All orders", once it has been opened.
 let allOrders;
+// What the status of the form is about: the `request` that was sent last, the newest state of its `order` once that is
+// known, the trader's own orders that it has `displaced`, and whether it `isRepeated` or `isInterrupted`.
+let placed;
 
 // The URL of a route. On a service without tokens, it names the trader of this page.
 function address(path) {
@@ -151,6 +156,7 @@ function drawOrders() {
 }
 
 function remember(order) {
+  trackPlaced(order);
   if (order.status === "open") return openOrders.set(order.id, order);
 
   openOrders.delete(order.id);
@@ -186,6 +192,51 @@ async function restart(open) {
   finishedOrders.clear();
   [...older, ...known, ...newer, ...endedOrders.filter(Boolean)].forEach(remember);
   drawOrders();
+  drawPlaced();
+}
+
+// Notes a change that concerns the order of the form.
+function trackPlaced(order) {
+  if (!placed) return;
+  const { request, displaced } = placed;
+
+  if (order.id === request.id) {
+    placed.order = order;
+  } else if (!placed.order && order.reason === SELF_TRADE && openOrders.has(order.id)) {
+    // These changes come just before the response.
+    if (order.symbol === request.symbol && order.side !== request.side) displaced.push(order);
+  }
+}
+
+function drawPlaced() {
+  if (!placed?.order) return;
+  const { order, displaced, isRepeated } = placed;
+
+  let text = describeOutcome(order);
+  if (isRepeated) text += ". It had arrived before, so it was not placed again.";
+  if (displaced.length) {
+    const [{ side, quantity, symbol, price: ticks }] = displaced;
+    const which = displaced.length > 1
+      ? `${grouped(displaced.length)} of your own orders`
+      : `your own order to ${side} ${grouped(quantity)} ${symbol} at ${price(ticks)}`;
+    text += `. It cancelled ${which}, because you cannot trade with yourself.`;
+  }
+  showStatus(by("order"), text);
+}
+
+// Replaces the errors from the time without a connection. For the order of the form, it finds out what happened.
+async function explainAfterReconnect() {
+  clearError(by("orders"));
+  const unsettled = placed;
+  if (!unsettled?.isInterrupted || unsettled.order) return;
+
+  const found = await load(`orders?status=all&limit=1&q=${unsettled.request.id}`);
+  if (placed !== unsettled || placed.order) return;
+
+  if (!found) return clearError(by("order"));
+  placed.order = found.orders[0];
+  if (!placed.order) showStatus(by("order"), "Connected again. The order has not arrived, so you can send it again.", "soft");
+  drawPlaced();
 }
 
 // Loads the account and the list of all orders a little later, since many orders may change at once.
@@ -209,18 +260,19 @@ function describeOutcome(order) {
 
 function onMessage(event) {
   const { open, orders = [], errors = [] } = JSON.parse(event.data);
-  if (open) restart(open);
+  if (open) restart(open).then(explainAfterReconnect);
   orders.forEach(remember);
 
   for (const { request, resolve, reject } of pending) {
     // A trade that changes an order is not the response to its cancellation.
     const order = orders.find(({ id, status }) => id === request.id && (request.action !== "cancel" || status !== "open"));
     const error = errors.find(({ id }) => id === request.id);
-    if (error) reject(new Error(error.detail));
+    if (error) reject(Object.assign(new Error(error.detail), { isRefusal: true }));
     else if (order) resolve(order);
   }
 
   drawOrders();
+  drawPlaced();
   scheduleRefresh();
 }
 
@@ -264,12 +316,22 @@ async function send(request) {
 }
 
 // The key is the id of the order, which the exchange places only once.
-onSubmit(by("order"), ({ key }) => {
+onSubmit(by("order"), async ({ key }) => {
+  const isRepeated = placed?.order?.id === key;
+  placed = undefined;
   const { order, problem } = readForm();
   if (problem) throw new Error(problem);
 
+  const request = { id: key, ...order };
+  placed = { request, displaced: [], isRepeated };
   showStatus(by("order"), "Sent, waiting for the exchange.", "soft");
-  return send({ id: key, ...order });
+
+  // From the response on, each change of the order updates the status.
+  await send(request).catch(error => {
+    if (error.isRefusal) placed = undefined;
+    else placed.isInterrupted = true;
+    throw error;
+  });
 });
 
 // A form that stops being busy enables its button, but the connection may have been lost meanwhile.

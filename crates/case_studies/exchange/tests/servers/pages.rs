@@ -1,9 +1,11 @@
 //! Tests the pages in a browser.
 
+use std::time::Duration;
+
 use exchange::{Action, Command, Exchange, Kind, Order, Quote, Setup, Side};
 use service::{Access, PublicUrl, Tokens};
 use testkit::{
-    Browser, Failed, Page, SplitMix64, Trials,
+    Browser, Direction, Failed, FaultProxy, Page, SplitMix64, Trials,
     pages::{self, below, look, serve},
 };
 
@@ -17,6 +19,11 @@ pub(crate) fn trials() -> Trials {
         ("exchange_lost_response", lost_response),
         ("exchange_cancel_while_trading", cancel_while_trading),
         ("exchange_old_order", old_order),
+        ("exchange_names_as_typed", names_as_typed),
+        ("exchange_status_follows_the_order", status_follows_the_order),
+        ("exchange_errors_end_with_the_outage", errors_end_with_the_outage),
+        ("exchange_hanging_service", hanging_service),
+        ("exchange_accounts_fit", accounts_fit),
         ("exchange_logout_in_another_tab", logout_in_another_tab),
     ])
 }
@@ -202,8 +209,10 @@ fn order_form(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     set(page, "type", "limit")?;
 
     // A click without a connection is not sent later: the next order is the only one.
+    stay_disconnected(page)?;
     page.value("socket.close(); by('order').requestSubmit()")?;
     page.until_text("#sent", "nothing was sent")?;
+    reconnect(page)?;
     page.until("isConnected()")?;
     place(page, "sell", "OAK", "20", "sell 10 OAK: open")?;
     page.until("document.querySelectorAll('#own tr').length === 1")
@@ -279,12 +288,148 @@ fn lost_response(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.click("#order input[value=sell]")?;
     set(page, "price", "20")?;
 
+    stay_disconnected(page)?;
     page.value("socket.onmessage = ({ data }) => data.includes('orders') && socket.close()")?;
     page.click("#send")?;
     page.until_text("#sent", "The connection was lost")?;
-    page.click("#send")?;
-    page.until_text("#sent", "sell 10 OAK: open")?;
+    reconnect(page)?;
+    page.until_text("#sent:not(.bad)", "sell 10 OAK: open")?;
+
+    page.click("#send:enabled")?;
+    page.until_text("#sent", "sell 10 OAK: open, 0 traded. It had arrived before")?;
     assert_orders(page, 1)
+}
+
+/// Keeps the page from opening another WebSocket until [`reconnect`].
+fn stay_disconnected(page: &mut Page<'_>) -> Result<(), Failed> {
+    page.value("window.realConnect = connect; connect = () => {}; 0")
+        .map(drop)
+}
+
+fn reconnect(page: &mut Page<'_>) -> Result<(), Failed> {
+    // The page schedules its own attempt when it learns of the end.
+    page.until("socket.readyState === WebSocket.CLOSED")?;
+    page.value("connect = realConnect; connect(); 0").map(drop)
+}
+
+/// A space after a name opens no second account, and a search needs no accents.
+fn names_as_typed(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let page = &mut open_as_cleo(browser, width)?;
+    for trader in ["ben", "Łukasz Strauß"] {
+        post_order(page, trader, "side: 'sell', price: 2000, quantity: 10")?;
+    }
+
+    page.write("header input", "ben ")?;
+    page.click("header form button")?;
+    page.until_text("#account", "ben has 100,000.00 and 990 OAK free")?;
+    place(page, "sell", "OAK", "20", "open")?;
+    assert_orders(page, 2)?;
+    assert_eq!(page.value("load('accounts').then(({ total }) => total)")?, 2);
+
+    page.write("#accounts [name=q]", "strauss  lukasz")?;
+    page.press("Enter")?;
+    page.until("[...document.querySelectorAll('#accounts td:first-child')].map(cell => cell.textContent).join() === 'Łukasz Strauß'")?;
+    look(page)
+}
+
+/// The status below the form shows what becomes of the order, and what the order does to the trader's others.
+fn status_follows_the_order(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    const STATUS: &str = "by('sent').textContent";
+    let page = &mut open_as_cleo(browser, width)?;
+
+    place(page, "sell", "OAK", "20", "sell 10 OAK: open, 0 traded")?;
+    post_order(page, "ben", "side: 'buy', price: 2000, quantity: 4")?;
+    page.until_text("#sent", "open, 4 traded at 20.00")?;
+    post_order(page, "ben", "side: 'buy', price: 2000, quantity: 6")?;
+    page.until_text("#sent", "filled, 10 traded at 20.00")?;
+
+    place(page, "sell", "OAK", "21", "open, 0 traded")?;
+    place(page, "buy", "OAK", "19", "buy 10 OAK: open")?;
+    assert_eq!(page.value(STATUS)?, "buy 10 OAK: open, 0 traded");
+    page.click("#own button")?;
+    page.until_text("#sent", "buy 10 OAK: cancelled")?;
+
+    let displaced =
+        "It cancelled your own order to sell 10 OAK at 21.00, because you cannot trade with yourself.";
+    place(page, "buy", "OAK", "22", displaced)?;
+    place(page, "buy", "OAK", "23", "buy 10 OAK: open")?;
+    page.until("openOrders.size === 2")?;
+    assert_eq!(page.value(STATUS)?, "buy 10 OAK: open, 0 traded");
+    place(page, "sell", "OAK", "20", "It cancelled 2 of your own orders")
+}
+
+fn errors_end_with_the_outage(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let page = &mut open_as_cleo(browser, width)?;
+    place(page, "sell", "OAK", "20", "open")?;
+    page.until("!by('send').disabled")?;
+
+    stay_disconnected(page)?;
+    page.value("socket.close(); by('order').requestSubmit()")?;
+    page.click("#own button")?;
+    page.until_text("#sent.bad", "nothing was sent")?;
+    page.until_text("#orders > .bad", "nothing was sent")?;
+
+    reconnect(page)?;
+    page.until_text("#sent", "Connected again. The order has not arrived")?;
+    assert_eq!(
+        page.value("document.querySelectorAll('[role=status].bad').length")?,
+        0
+    );
+    assert_orders(page, 1)
+}
+
+/// The connections stay open, but nothing arrives.
+fn hanging_service(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let market = market_with(10_000_000)?;
+    let mut proxy = None;
+    serve(|address| {
+        let started = proxy.insert(FaultProxy::start(address["http://".len()..].parse().unwrap()).unwrap());
+        let public = PublicUrl::parse(&format!("http://{}", started.addr())).unwrap();
+        let access = Access::new(public, "exchange-token");
+        exchange::http::Service::start(market, None, access)
+            .unwrap()
+            .router()
+    })?;
+    let proxy = proxy.unwrap();
+
+    let page = &mut browser.open(&format!("http://{}", proxy.addr()), width)?;
+    page.until_text("#link.good", "live")?;
+    proxy.delay(Direction::ToClient, Duration::from_hours(1));
+    page.until_text("#link.bad", "the exchange does not answer")?;
+
+    page.value("showStatus(by('operator'), 'The service does not answer.', 'bad')")?;
+    proxy.heal();
+    page.until_text("#link.good", "live")?;
+    page.until("!document.querySelector('#operator > .bad')")?;
+    look(page)
+}
+
+/// No figure of an account is cut off, and all accounts can be reached in both directions.
+fn accounts_fit(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let market = market_with(100_000_000_000_000)?;
+    let address = serve(|address| {
+        let access = Access::new(PublicUrl::parse(address).unwrap(), "exchange-token");
+        exchange::http::Service::start(market, None, access)
+            .unwrap()
+            .router()
+    })?;
+    let page = &mut browser.open(&address, width)?;
+    page.until_text("#accounts .count", "No accounts yet.")?;
+
+    page.value(
+        "Promise.all(Array.from({ length: 51 }, (_, number) => requestJson('POST', `orders?trader=trader-${number}`,
+            { json: { symbol: 'OAK', side: 'sell', price: 2000, quantity: 1 } }))).then(() => accountList.reload())",
+    )?;
+    page.until_text("#accounts tbody", "1,000,000,000,000.00")?;
+    page.until_text("#accounts .count", "Showing 50 of 51.")?;
+    let fits = "[...document.querySelectorAll('#accounts .scroll, #accounts td')].every(box => box.scrollWidth <= box.clientWidth)";
+    assert_eq!(page.value(fits)?, true);
+
+    page.click("#accounts .next")?;
+    page.until_text("#accounts .count", "Showing 1 of 51.")?;
+    page.click("#accounts .previous")?;
+    page.until_text("#accounts .count", "Showing 50 of 51.")?;
+    look(page)
 }
 
 /// Trades and new orders take neither the focus nor a click from the button Cancel.
@@ -382,18 +527,23 @@ fn logout_in_another_tab(browser: &mut Browser, width: u32) -> Result<(), Failed
     assert_orders(page, 1)
 }
 
-/// Serves an exchange without orders, and returns its URL.
-fn exchange_below_a_path(tokens: &str) -> Result<String, Failed> {
+/// A market without orders, whose traders begin with this much cash.
+fn market_with(cash: u64) -> Result<exchange::Market, Failed> {
     let symbols = ["OAK", "ELM"].map(str::to_owned).to_vec();
     let setup = Setup {
         traders: 1,
         symbols,
         max_price: 1 << 20,
-        cash: 10_000_000,
+        cash,
         shares: 1_000,
     };
 
-    let market = exchange::Market::new(setup)?;
+    Ok(exchange::Market::new(setup)?)
+}
+
+/// Serves an exchange without orders, and returns its URL.
+fn exchange_below_a_path(tokens: &str) -> Result<String, Failed> {
+    let market = market_with(10_000_000)?;
     let address = serve(|address| {
         let public = PublicUrl::parse(&format!("{address}/market")).unwrap();
         let mut access = Access::new(public, "exchange-token");

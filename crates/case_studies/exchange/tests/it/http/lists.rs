@@ -72,3 +72,22 @@ async fn a_cursor_beyond_the_end_finds_nothing_and_a_malformed_one_is_refused() 
     let malformed = site.request("ann", "GET /orders?after=x", &Value::Null).await;
     assert_eq!(malformed.status, 400);
 }
+
+#[tokio::test]
+async fn spaces_around_a_name_open_no_second_account() {
+    let site = Site::open("");
+    for (trader, status) in [
+        ("ben", 201),
+        ("ben%20", 200),
+        ("%C2%A0ben", 200),
+        ("b%20en", 201),
+        ("%20", 400),
+    ] {
+        let path = format!("POST /orders?trader={trader}");
+        let response = site.request("", &path, &order("a", "sell", 1_000, 1)).await;
+        assert_eq!(response.status, status, "{trader}: {}", response.text);
+    }
+
+    let accounts = pages(&site, "", "/accounts?limit=9", "trader").await;
+    assert_eq!(accounts, json!([["ben", "b en"]]));
+}
