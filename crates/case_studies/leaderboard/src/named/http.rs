@@ -63,6 +63,7 @@ mod changes;
 mod format;
 mod forms;
 mod html;
+mod ids;
 mod json;
 mod live;
 mod pages;
@@ -156,7 +157,8 @@ impl Service {
                 )
             });
 
-        refuse_misleading_parameters(router, DESCRIPTION).with_state(service)
+        let router = refuse_misleading_parameters(router, DESCRIPTION).with_state(Arc::clone(&service));
+        access.show_problems(router)
     }
 
     fn now(&self) -> Time {

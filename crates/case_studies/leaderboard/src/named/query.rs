@@ -1,6 +1,6 @@
 //! Decides which participants a search finds.
 
-use service::__private::SearchText;
+use service::SearchText;
 
 /// A text to look for in the names and ids of participants. Case and accents make no difference.
 #[derive(Clone, Debug)]
@@ -10,7 +10,7 @@ pub struct Query {
 }
 
 impl Query {
-    /// Matches names and ids that contain `text`.
+    /// Matches participants who have each word of `text` in their name or id.
     pub(crate) fn part(text: &str) -> Self {
         Self {
             text: SearchText::new(text),
@@ -30,14 +30,11 @@ impl Query {
     /// Whether a participant with this id and name is found.
     #[must_use]
     pub fn matches(&self, id: &str, name: Option<&str>) -> bool {
-        self.matches_text(id) || name.is_some_and(|name| self.matches_text(name))
-    }
-
-    fn matches_text(&self, text: &str) -> bool {
+        let mut fields = [id].into_iter().chain(name);
         if self.is_whole {
-            self.text.is_all_of(text)
+            fields.any(|field| self.text.is_all_of(field))
         } else {
-            self.text.is_in(text)
+            self.text.matches(fields)
         }
     }
 }

@@ -22,8 +22,8 @@ pub struct Matches {
     pub next: Option<u64>,
 }
 
-/// Finds up to `max` participants of a season whose name or id contains `text`, whatever its case and
-/// accents are.
+/// Finds up to `max` participants of a season who have each word of `text` in their name or id, whatever its
+/// case and accents are.
 ///
 /// A call examines at most 100,000 rows, from the first one after the place `after`. [`Matches::next`] says
 /// where to continue. A participant whose place changes meanwhile may be missed, or found twice.

@@ -1,6 +1,6 @@
 //! The leaderboard service as browsers and programs use it.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use axum::{
     Router,
@@ -8,8 +8,8 @@ use axum::{
     http::{HeaderMap, Request, StatusCode},
 };
 use backends::ErrorKind;
-use clock::{ManualClock, Time};
-use leaderboard::{MemoryStore, backend::Store, http::Service};
+use clock::{Clock, ManualClock, Time};
+use leaderboard::{Batch, Entry, MemoryStore, Reported, backend::Store, http::Service};
 use serde_json::{Value, json};
 use service::{Access, PublicUrl, Tokens};
 use tower_service::Service as _;
@@ -18,6 +18,7 @@ use tower_service::Service as _;
 pub(crate) struct Site {
     router: Router,
     clock: ManualClock,
+    store: Arc<MemoryStore>,
 }
 
 #[derive(Debug)]
@@ -44,12 +45,28 @@ impl Site {
             access = access.tokens(Tokens::parse(tokens).unwrap());
         }
 
-        let service =
-            Service::new(std::sync::Arc::new(MemoryStore::default()), configure(access)).clock(clock.clone());
+        let store = Arc::new(MemoryStore::default());
+        let service = Service::new(Arc::clone(&store) as _, configure(access)).clock(clock.clone());
         Self {
             router: service.router(),
             clock,
+            store,
         }
+    }
+
+    /// Gives a participant a point in the first season, past the rules of the service.
+    pub(crate) async fn store_points(&self, board: &str, id: &str) {
+        let mut batch = Batch::default();
+        batch
+            .push(Entry {
+                id,
+                points: 1,
+                name: None,
+            })
+            .unwrap();
+
+        let reported = self.store.report(board, &batch, None, self.clock.now()).await;
+        assert_eq!(reported.unwrap(), Reported::Counted(1));
     }
 
     /// Sends a request such as `GET /boards`, with headers as `name: value`.

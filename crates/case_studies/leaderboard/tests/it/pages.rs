@@ -61,9 +61,98 @@ async fn a_search_begins_with_exact_names_and_tells_equal_ones_apart() {
     let page = site.send("GET /boards/game?q=ann", PAGE, "").await.text;
     let position = |text| page.find(text).unwrap();
     assert!(position("(first)") < position("(second)") && position("(second)") < position("Anna 0"));
-    assert!(
-        !page.contains("(p0)") && page.contains("there are more"),
-        "{page}"
+    assert!(page.contains("there are more"), "{page}");
+}
+
+#[tokio::test]
+async fn a_reader_sees_only_the_ids_of_equal_names() {
+    const WRITER: &str = "authorization: Bearer 0123456789abcdef";
+    const READER: &str = "authorization: Bearer fedcba9876543210";
+
+    let site = Site::new(Some("ann 0123456789abcdef\neve fedcba9876543210 read"));
+    site.send("PUT /boards/game", &[WRITER], "").await;
+    let points = [("a1", "Ann"), ("a2", "Ann"), ("b1", "Ben")]
+        .map(|(id, name)| json!({"id": id, "points": 1, "name": name}));
+    site.send("POST /boards/game/points", &[WRITER], &json!(points).to_string())
+        .await;
+
+    for (viewer, sees_all) in [(WRITER, true), (READER, false)] {
+        let page = site.send("GET /boards/game", &[viewer, PAGE[0]], "").await.text;
+        assert!(page.contains("(a1)") && page.contains("(a2)"), "{page}");
+        assert_eq!(page.contains("(b1)"), sees_all, "{page}");
+    }
+}
+
+#[tokio::test]
+async fn only_the_page_questions_an_id_that_is_a_name() {
+    let site = Site::new(None);
+    site.json("PUT /boards/game", &json!({})).await;
+    site.json(
+        "POST /boards/game/points",
+        &json!({"id": "u42", "points": 1, "name": "Ann"}),
+    )
+    .await;
+    site.send("POST /boards/game/seasons/1/end", &[], "").await;
+
+    for (headers, fields, status) in [
+        (PAGE, "id=Ann", 422),
+        (PAGE, "id=ann&name=Ann", 422),
+        (PAGE, "id=U42", 422),
+        (PAGE, "id=u42", 303),
+        (PAGE, "id=An", 303),
+        (PAGE, "id=ann&name=Ann+B.", 303),
+        (PAGE, "id=ann", 303),
+        (&[], "id=Ann", 200),
+    ] {
+        let reply = site
+            .send("POST /boards/game/points", headers, &format!("{fields}&points=5"))
+            .await;
+        assert_eq!(reply.status, status, "{fields}: {}", reply.text);
+    }
+}
+
+#[tokio::test]
+async fn spaces_around_an_id_matter_only_if_it_is_stored_with_them() {
+    let site = Site::new(None);
+    site.json("PUT /boards/game", &json!({"scoring": "sum"})).await;
+    site.store_points("game", "ben ").await;
+
+    let leaders = async || {
+        let board = site.send("GET /boards/game", &[], "").await.json();
+        let rows = board["leaders"].as_array().unwrap().iter();
+        json!(Vec::from_iter(rows.map(|row| json!([row["id"], row["points"]]))))
+    };
+    let points = ["ben ", "ben", " ben", "ann ", "ann"].map(|id| json!({"id": id, "points": 10}));
+
+    site.json("POST /boards/game/points", &json!(points)).await;
+    site.send("POST /boards/game/points", &[], "id=ben+&points=100")
+        .await;
+    site.send("POST /boards/game/points", &[], "id=ann%0A&points=1")
+        .await;
+    assert_eq!(leaders().await, json!([["ben ", 111], ["ann", 21], ["ben", 20]]));
+
+    for (typed, meant) in [("ben%20", "ben "), ("%20ben", "ben"), ("ann%20", "ann")] {
+        let path = format!("GET /boards/game/participants/{typed}");
+        assert_eq!(site.send(&path, &[], "").await.json()["id"], meant);
+    }
+
+    // The next season knows the participant too.
+    site.send("POST /boards/game/seasons/1/end", &[], "").await;
+    site.json("POST /boards/game/points", &json!(points)).await;
+    assert_eq!(leaders().await, json!([["ann", 20], ["ben", 20], ["ben ", 10]]));
+
+    for status in [204, 404] {
+        let reply = site
+            .send("DELETE /boards/game/participants/ben%20", &[], "")
+            .await;
+        assert_eq!(reply.status, status);
+    }
+    assert_eq!(leaders().await, json!([["ann", 20], ["ben", 20]]));
+    assert_eq!(
+        site.send("POST /boards/game/points", &[], "id=+&points=1")
+            .await
+            .status,
+        400
     );
 }
 

@@ -31,7 +31,10 @@ fn main() -> ExitCode {
     let mut trials = Trials::default();
     trials.add("boards", boards_trials());
     #[cfg(feature = "http")]
-    trials.add("pages", pages::trials());
+    {
+        trials.add("pages", pages::trials());
+        trials.add("pages", pages::trials_on_redis());
+    }
     trials.main()
 }
 

@@ -1,16 +1,17 @@
 //! Tests the pages in a browser.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::ToSocketAddrs, sync::Arc, time::Duration};
 
 use clock::{ManualClock, Time};
 use leaderboard::{Board, Leaderboard, Score};
 use service::{Access, PublicUrl, Tokens};
 use testkit::{
-    Browser, Failed, Page, Trials,
+    Backend, Browser, Direction, Failed, FaultProxy, Page, Setup, Suite, Trials,
     pages::{self, below, look, serve, settled},
+    unique,
 };
 
-use crate::LIMITS;
+use crate::{LIMITS, named};
 
 pub(crate) fn trials() -> Trials {
     pages::trials(&[
@@ -20,7 +21,22 @@ pub(crate) fn trials() -> Trials {
         ("wrong_columns", wrong_columns),
         ("forms_act_once", forms_act_once),
         ("changes_of_an_open_board", changes_of_an_open_board),
+        ("ids_as_typed", ids_as_typed),
+        ("pages_of_a_board", pages_of_a_board),
     ])
+}
+
+pub(crate) fn trials_on_redis() -> Trials {
+    let setup = if cfg!(feature = "redis") {
+        Setup::asynchronous(async |(): &(), program| Browser::with(program, board_on_redis))
+            .also_needs(Backend::Redis)
+    } else {
+        Setup::not_compiled("redis")
+    };
+    Suite::new(vec![()], |()| "board_on_redis")
+        .on(Backend::Chromium, setup)
+        .deadline(Duration::from_mins(3))
+        .into()
 }
 
 fn leaderboard(browser: &mut Browser, width: u32) -> Result<(), Failed> {
@@ -77,7 +93,7 @@ fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.click("form button")?;
     page.until("location.pathname === '/play/boards/summer'")?;
     page.until("document.querySelector('#link').textContent === 'live'")?;
-    page.until("document.body.innerText.includes('Nothing found')")?;
+    page.until("document.body.innerText.includes('No points yet')")?;
     look(&mut page)?;
 
     let report = |id: &str, count: u32| {
@@ -90,7 +106,7 @@ fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     // Points that another client reports appear by themselves.
     page.value(&report("first-", 1))?;
     page.until("document.querySelector('#rows').innerText.includes('first-0')")?;
-    page.until("!document.body.innerText.includes('Nothing found')")?;
+    page.until("!document.body.innerText.includes('No points yet')")?;
     page.write("#id", "ann")?;
     page.write("#points", "12345")?;
     page.write("#shown", "Ann <b>")?;
@@ -112,7 +128,7 @@ fn named_boards(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     page.until("document.querySelector('#link').textContent === 'live'")?;
     clock.advance(Duration::from_hours(7 * 24));
     page.until("document.querySelector('#season').textContent === '2'")?;
-    page.until("document.body.innerText.includes('Nothing found')")?;
+    page.until("document.body.innerText.includes('No points yet')")?;
     look(&mut page)?;
     page.click("a[href='boards/summer?season=1']")?;
     page.until("document.body.innerText.includes('Final table of season 1')")?;
@@ -271,4 +287,142 @@ fn changes_of_an_open_board(browser: &mut Browser, width: u32) -> Result<(), Fai
     page.value("fetch('boards/game', {method: 'DELETE'}).then(() => 1)")?;
     page.until_text("#removed", "This board has been removed")?;
     Ok(())
+}
+
+/// Reports points with the form of the page.
+fn submit_points(page: &mut Page<'_>, id: &str, points: &str) -> Result<(), Failed> {
+    page.until("document.readyState === 'complete' && !document.querySelector('[aria-busy]')")?;
+    page.value("document.querySelector('#report').reset()")?;
+    page.write("#id", id)?;
+    page.write("#points", points)?;
+    page.click("#report button")
+}
+
+/// Reports the points that a JavaScript expression gives, as another program would.
+fn post_points(page: &mut Page<'_>, points: &str) -> Result<(), Failed> {
+    page.value(&format!(
+        "requestJson('POST', 'boards/game/points', {{ json: {points} }})"
+    ))
+    .map(drop)
+}
+
+/// Neither a space after an id nor a name in its place makes a second participant, and a report is confirmed.
+fn ids_as_typed(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    let page = &mut open_game(browser, width)?;
+    post_points(
+        page,
+        "[{ id: 'u42', points: 1, name: 'Ann' }, { id: 'u42 ', points: 1 }]",
+    )?;
+    page.until_text("#rows", "Ann (u42)2")?;
+
+    submit_points(page, "Ann", "10")?;
+    page.until_text("#report .bad", "Ann has the id \"u42\"")?;
+    assert_eq!(
+        page.value("document.querySelector('#notice')?.textContent ?? ''")?,
+        ""
+    );
+    page.clear_console()?;
+
+    submit_points(page, "u42 ", "10")?;
+    page.until_text("#notice", "Reported 10 points for u42")?;
+    assert!(page.is_in_window("#notice")?);
+    page.until_text("#rows", "Ann (u42)12")?;
+    page.until_text("#participants", "1")?;
+
+    post_points(page, "{ id: 'u7', points: 1, name: 'Łukasz Strauß' }")?;
+    page.write("#leaders [name=q]", "strauss  lukasz u7")?;
+    page.press("Enter")?;
+    page.until_text("#rows strong", "Łukasz Strauß")?;
+    look(page)
+}
+
+/// Lists lead back as well as forward, and an empty one says why it is.
+fn pages_of_a_board(browser: &mut Browser, width: u32) -> Result<(), Failed> {
+    fn turn(page: &mut Page<'_>, link: &str, first_id: &str) -> Result<(), Failed> {
+        page.until("document.readyState === 'complete'")?;
+        page.click(&format!("#leaders .{link}"))?;
+        page.until(&format!(
+            "document.querySelector('#rows tr')?.dataset.key === '{first_id}'"
+        ))
+    }
+
+    let page = &mut open_game(browser, width)?;
+    page.until_text("#leaders .count", "No points yet.")?;
+    post_points(
+        page,
+        "Array.from({ length: 220 }, (_, n) => ({ id: `${n % 2 ? 'odd' : 'even'}-${n}`, points: -n }))",
+    )?;
+    page.until_text("#leaders .count", "Showing 50 of 220.")?;
+
+    for (link, first_id) in [("next", "even-50"), ("next", "even-100"), ("previous", "even-50")] {
+        turn(page, link, first_id)?;
+    }
+
+    // The pages of a search are not 50 places apart.
+    page.write("#leaders [name=q]", "odd")?;
+    page.press("Enter")?;
+    page.until_text("#table h2", "Found")?;
+    for (link, first_id) in [
+        ("next", "odd-101"),
+        ("next", "odd-201"),
+        ("previous", "odd-101"),
+        ("previous", "odd-1"),
+    ] {
+        turn(page, link, first_id)?;
+    }
+    look(page)?;
+
+    page.value("requestJson('POST', 'boards/game/seasons/1/end').then(() => requestJson('DELETE', 'boards/game/seasons/1'))")?;
+    let board = page.value("document.baseURI + 'boards/game'")?;
+    for (query, text) in [
+        ("season=1", "its table has been removed"),
+        ("participant=odd-1", "odd-1 has no points."),
+        ("q=odd", "Nothing found."),
+    ] {
+        page.go(&format!("{}?{query}", board.as_str().unwrap()))?;
+        page.until_text("#leaders .count", text)?;
+    }
+    look(page)
+}
+
+/// A board on Redis is created and gets points. Its page stops saying "live" while Redis hangs.
+fn board_on_redis(browser: &mut Browser) -> Result<(), Failed> {
+    let url = Backend::Redis.locate()?;
+    let server = url
+        .split(['/', '@'])
+        .find_map(|part| part.to_socket_addrs().ok()?.next());
+    let server = server.ok_or("the URL of Redis has no port")?;
+    let proxy = FaultProxy::start(server)?;
+
+    let backend = settled(backends::Backend::open(&format!("redis://{}", proxy.addr())))?;
+    let name = unique("boards");
+    let boards = settled(leaderboard::open(&backend, &name))?;
+    let address = serve(|address| {
+        let access = Access::new(PublicUrl::parse(address).unwrap(), "boards-token");
+        leaderboard::http::Service::new(boards, access).router()
+    })?;
+
+    let page = &mut browser.open(&address, 1_280)?;
+    page.write("#name", "game")?;
+    page.click("#create button")?;
+    page.until_text("#leaders .count", "No points yet.")?;
+    look(page)?;
+
+    post_points(page, "{ id: 'u42', points: 1, name: 'Änne' }")?;
+    submit_points(page, "anne", "10")?;
+    page.until_text("#report .bad", "Änne has the id \"u42\"")?;
+    page.clear_console()?;
+    submit_points(page, " u42", "10")?;
+    page.until_text("#notice", "Reported 10 points")?;
+    page.until_text("#rows", "Änne (u42)10")?;
+    page.until_text("#link.good", "live")?;
+
+    proxy.delay(Direction::ToClient, Duration::from_hours(1));
+    page.until_text("#link.bad", "the service does not answer")?;
+    // The board has not changed, so only the empty changes show that it is back.
+    proxy.heal();
+    page.until_text("#link.good", "live")?;
+    look(page)?;
+
+    Ok(settled(named::delete(&backend, &name))?)
 }

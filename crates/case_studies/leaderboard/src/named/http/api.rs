@@ -16,7 +16,7 @@ use clock::Time;
 use serde::Serialize;
 use service::{
     Problem,
-    list::{self, Listing},
+    list::{self, Listing, Position},
     page::KEY_FIELD,
     request::{self, Names, idempotency_key, parameter, wants_page},
     response::{self, HandlerResult, typed, with_header},
@@ -27,6 +27,7 @@ use url::form_urlencoded;
 use super::{
     DESCRIPTION, Service,
     changes::{Changes, present_settings},
+    ids,
     json::{BoardJson, RowJson},
     pages::{self, Selection},
     points::{Format, Layout, parse_choice},
@@ -50,7 +51,7 @@ pub(super) async fn describe() -> Response {
 /// `GET /boards`
 pub(super) async fn list(State(service): State<Arc<Service>>, headers: HeaderMap, uri: Uri) -> HandlerResult {
     if wants_page(&headers) {
-        return Ok(pages::home(State(service), headers, uri).await);
+        return pages::home(State(service), headers, uri).await;
     }
 
     let query = list::Query::parse(&uri, DEFAULT_LIMIT as usize, 500)?;
@@ -67,12 +68,7 @@ pub(super) async fn board(
     Names(name): Names<String>,
     headers: HeaderMap,
     uri: Uri,
-) -> Response {
-    let result = read_board(&service, &name, &headers, &uri).await;
-    or_error_page(&service, &headers, result)
-}
-
-async fn read_board(service: &Service, name: &str, headers: &HeaderMap, uri: &Uri) -> HandlerResult {
+) -> HandlerResult {
     #[derive(Serialize)]
     struct Body<'a> {
         board: BoardJson<'a>,
@@ -81,24 +77,29 @@ async fn read_board(service: &Service, name: &str, headers: &HeaderMap, uri: &Ur
         next: Option<u64>,
     }
 
-    let board = service.board(name).await?;
-    let season = requested_season(uri, &board)?;
-    let after = request::number(uri, "after", 0, 0..=u32::MAX.into())?;
-    let search_text = trimmed_parameter(uri, "q");
+    let board = service.board(&name).await?;
+    let season = requested_season(&uri, &board)?;
+    let after = request::number(&uri, "after", 0, 0..=u32::MAX.into())?;
+    let search_text = trimmed_parameter(&uri, "q");
 
-    if wants_page(headers) {
-        let selection = match (trimmed_parameter(uri, "participant"), search_text) {
+    if wants_page(&headers) {
+        let participant = parameter(&uri, "participant").filter(|id| !id.trim().is_empty());
+        let selection = match (participant, search_text) {
             (Some(id), _) => Selection::Participant(id),
-            (None, Some(text)) => Selection::Search { text, after },
+            (None, Some(text)) => Selection::Search {
+                text,
+                after,
+                position: Position::of(&uri),
+            },
             (None, None) => Selection::Leaders { after },
         };
-        return pages::board(service, headers, &board, season, selection).await;
+        return pages::board(&service, &headers, &board, season, selection).await;
     }
 
-    let limit = request::number(uri, "limit", DEFAULT_LIMIT, 1..=1_000)? as usize;
+    let limit = request::number(&uri, "limit", DEFAULT_LIMIT, 1..=1_000)? as usize;
     let page = match search_text {
-        Some(text) => search(&*service.boards, name, season, &text, after, limit).await,
-        None => service.read_rows(name, season, after, limit).await,
+        Some(text) => search(&*service.boards, &name, season, &text, after, limit).await,
+        None => service.read_rows(&name, season, after, limit).await,
     };
     let Matches { rows, next } = page.map_err(from_store)?;
 
@@ -186,15 +187,13 @@ pub(super) async fn end_season(
     State(service): State<Arc<Service>>,
     Names((name, season)): Names<(String, u32)>,
     headers: HeaderMap,
-) -> Response {
-    let result = end_if_present(&service, &name, season).await.map(|()| {
-        if wants_page(&headers) {
-            pages::redirect_to_board(&service, &name)
-        } else {
-            no_content()
-        }
-    });
-    or_error_page(&service, &headers, result)
+) -> HandlerResult {
+    end_if_present(&service, &name, season).await?;
+
+    if wants_page(&headers) {
+        return Ok(pages::redirect_to_board(&service, &name));
+    }
+    Ok(no_content())
 }
 
 async fn end_if_present(service: &Service, name: &str, season: u32) -> Result<(), Problem> {
@@ -255,14 +254,14 @@ pub(super) async fn report(
     Names(name): Names<String>,
     headers: HeaderMap,
     request: Request,
-) -> Response {
-    let mut result = receive_points(&service, &name, &headers, request).await;
+) -> HandlerResult {
+    let response = receive_points(&service, &name, &headers, request).await?;
+
     if wants_page(&headers) {
         // A browser has sent the form, and returns to the board instead of seeing JSON.
-        result = result.map(|_| pages::redirect_to_board(&service, &name));
+        return Ok(pages::redirect_to_board(&service, &name));
     }
-
-    or_error_page(&service, &headers, result)
+    Ok(response)
 }
 
 /// Reads the points in the body of a request, and adds them to the board.
@@ -288,6 +287,7 @@ async fn receive_points(
         choice,
         body: body.clone(),
         idempotency_key,
+        is_from_page: format == Format::Form && wants_page(headers),
     };
 
     // The points are first reported with 0 decimals, as most boards have none, and querying a server would
@@ -313,6 +313,8 @@ struct Upload<'a> {
     choice: ColumnChoice,
     body: Bytes,
     idempotency_key: Option<&'a str>,
+    /// Whether a person has typed the id. The ids of programs are never questioned.
+    is_from_page: bool,
 }
 
 /// Parses the points with this number of decimals, and reports them to the board.
@@ -329,6 +331,12 @@ async fn count_points(service: &Service, board: &str, upload: &Upload<'_>, decim
     let (format, choice) = (upload.format, upload.choice.clone());
     let read = move |body: &[u8]| format.read(body, &choice, decimals);
     let (batch, layout) = request::parse(upload.body.clone(), read).await?;
+    let batch = ids::resolve(service, board, batch).await?;
+
+    let typed = batch.iter().next().filter(|_| upload.is_from_page);
+    if let Some(entry) = typed {
+        ids::refuse_lookalike(service, board, entry).await?;
+    }
 
     let result = service
         .boards
@@ -369,17 +377,6 @@ pub(super) async fn participant(
     Names((name, id)): Names<(String, String)>,
     headers: HeaderMap,
     uri: Uri,
-) -> Response {
-    let result = read_participant(&service, &name, id, &headers, &uri).await;
-    or_error_page(&service, &headers, result)
-}
-
-async fn read_participant(
-    service: &Service,
-    name: &str,
-    id: String,
-    headers: &HeaderMap,
-    uri: &Uri,
 ) -> HandlerResult {
     #[derive(Serialize)]
     struct Body<'a> {
@@ -389,23 +386,26 @@ async fn read_participant(
         neighbours: Vec<RowJson<'a>>,
     }
 
-    let board = service.board(name).await?;
-    let season = requested_season(uri, &board)?;
-    if wants_page(headers) {
-        return pages::board(service, headers, &board, season, Selection::Participant(id)).await;
+    let board = service.board(&name).await?;
+    let season = requested_season(&uri, &board)?;
+    if wants_page(&headers) {
+        return pages::board(&service, &headers, &board, season, Selection::Participant(id)).await;
     }
 
-    let neighbours = request::number(uri, "neighbours", DEFAULT_NEIGHBOURS, 0..=100)? as usize;
+    let neighbours = request::number(&uri, "neighbours", DEFAULT_NEIGHBOURS, 0..=100)? as usize;
+    let id = ids::resolve_in_season(&service, &name, season, &id)
+        .await
+        .map_err(from_store)?;
     let mut rows = service
         .boards
-        .around(name, season, &id, neighbours)
+        .around(&name, season, id, neighbours)
         .await
         .map_err(from_store)?;
     // `around` returns the participant among its neighbours, and no rows if it has no points.
     let index = rows
         .iter()
         .position(|row| *row.id == *id)
-        .ok_or_else(|| no_points(&id))?;
+        .ok_or_else(|| no_points(id))?;
     let participant_row = rows.remove(index);
 
     let body = Body {
@@ -417,6 +417,8 @@ async fn read_participant(
 }
 
 /// `DELETE /boards/NAME/participants/ID`, from the present season or from those that `season` names.
+///
+/// The id is taken as it is. Otherwise, repeating the removal of `ben ` would remove `ben`.
 pub(super) async fn remove_participant(
     State(service): State<Arc<Service>>,
     Names((name, id)): Names<(String, String)>,
@@ -500,14 +502,6 @@ fn requested_season(uri: &Uri, board: &BoardInfo) -> Result<u32, Problem> {
 fn trimmed_parameter(uri: &Uri, name: &str) -> Option<String> {
     let value = parameter(uri, name)?.trim().to_owned();
     (!value.is_empty()).then_some(value)
-}
-
-/// Sends an error as a page to a browser, and as `application/problem+json` to a program.
-fn or_error_page(service: &Service, headers: &HeaderMap, result: HandlerResult) -> Response {
-    match result {
-        Err(problem) if wants_page(headers) => pages::error_page(service, headers, &problem),
-        result => result.into_response(),
-    }
 }
 
 fn json(status: StatusCode, body: &impl Serialize) -> Response {

@@ -63,7 +63,8 @@ pub(super) fn report(board: &BoardInfo) -> Html {
     let step = plain_points(1, board.options.decimals);
 
     html! {
-        form.card #report method="post" action={ "boards/" (board.name) "/points" } {
+        form.card #report method="post" action={ "boards/" (board.name) "/points" }
+            data-done="Reported {points} points for {id}." {
             h2 { "Report points" }
             (key_field())
             label for="id" { "Id" }
@@ -79,7 +80,8 @@ pub(super) fn report(board: &BoardInfo) -> Html {
 
 pub(super) fn end_season(board: &BoardInfo) -> Html {
     html! {
-        form.card #end method="post" action={ "boards/" (board.name) "/seasons/" (board.season.number) "/end" } {
+        form.card #end method="post" action={ "boards/" (board.name) "/seasons/" (board.season.number) "/end" }
+            data-done="The season has ended, and its table is final." {
             h2 { "End the season" }
             (key_field())
             label { input type="checkbox" required; " Make its table final, and start an empty one" }

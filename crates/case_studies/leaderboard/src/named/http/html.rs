@@ -41,8 +41,9 @@ pub(super) fn row_views(board: &BoardInfo, rows: &[Row]) -> Vec<RowView> {
     rows.iter().map(view).collect()
 }
 
-/// The table of a season. The row of the participant `highlighted` is bold.
-pub(super) fn table(rows: &[RowView], highlighted: Option<&str>) -> Html {
+/// The table of a season. The row of the participant `highlighted` is bold. With `shows_ids`, each name has its
+/// id beside it.
+pub(super) fn table(rows: &[RowView], highlighted: Option<&str>, shows_ids: bool) -> Html {
     html! {
         table {
             thead { tr { th.number { "Rank" } th { "Name" } th.number { "Points" } } }
@@ -52,7 +53,7 @@ pub(super) fn table(rows: &[RowView], highlighted: Option<&str>) -> Html {
                         td.number { (row.rank) }
                         td.name {
                             @if highlighted == Some(&row.id) { strong { (row.name) } } @else { (row.name) }
-                            @if row.shows_id { span.soft { " (" (row.id) ")" } }
+                            @if row.shows_id || (shows_ids && row.name != row.id) { span.soft { " (" (row.id) ")" } }
                         }
                         td.number { (row.points) }
                     }

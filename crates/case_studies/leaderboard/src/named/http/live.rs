@@ -1,7 +1,8 @@
 //! Keeps the open pages of a board up to date, by server-sent events.
 //!
 //! One task for each board that is being watched reads its leaders regularly, and sends them to all its
-//! browsers when they have changed.
+//! browsers when they have changed. Otherwise it sends an empty change now and then, by which a page knows that it
+//! is up to date.
 
 use std::{
     sync::{Arc, Weak},
@@ -19,6 +20,8 @@ use super::{
 };
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// After this many refreshes without a change, an empty one is sent. `script.js` relies on that time.
+const MAX_SILENT_REFRESHES: u32 = 4;
 
 /// What `script.js` puts into an open page.
 #[derive(PartialEq, Serialize)]
@@ -53,19 +56,25 @@ pub(super) async fn events(State(service): State<Arc<Service>>, Names(name): Nam
 async fn refresh(service: Weak<Service>, board: Box<str>, live: Live) {
     // The last update that was published. An equal one is not sent again.
     let mut last_sent = None;
+    let mut silent_refreshes = 0;
 
     while let Some(service) = service.upgrade() {
         let update = read_update(&service, &board).await;
         let is_removed = matches!(update, Ok(None));
 
         // After an error of the store, the pages stay as they are until it responds again.
-        if let Ok(Some(update)) = update
-            && last_sent.as_ref() != Some(&update)
-        {
-            // If this fails, `last_sent` stays, so the next round tries again.
-            let result = live.publish(&update);
-            if result.is_ok() {
+        if let Ok(Some(update)) = update {
+            silent_refreshes += 1;
+            let result = if last_sent.as_ref() == Some(&update) {
+                (silent_refreshes >= MAX_SILENT_REFRESHES).then(|| live.advance(&update, &()))
+            } else {
+                Some(live.publish(&update))
+            };
+
+            // After a failure, the next round tries again.
+            if let Some(Ok(())) = result {
                 last_sent = Some(update);
+                silent_refreshes = 0;
             }
         }
 

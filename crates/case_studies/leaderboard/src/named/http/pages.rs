@@ -19,9 +19,10 @@ use service::{
     page::{self, KEY_FIELD},
     request::{self, wants_page},
     response::{self, HandlerResult, typed, with_header},
+    trim_name,
 };
 
-use super::{Service, changes::Changes, format::title, forms, html, problems::from_store};
+use super::{Service, changes::Changes, format::title, forms, html, ids, problems::from_store};
 use crate::{BoardInfo, Row, backend::Query, named::search::find, search};
 
 const SCRIPT: &str = include_str!("script.js");
@@ -43,7 +44,11 @@ pub(super) enum Selection {
     /// The participant with this id, between the neighbours.
     Participant(String),
     /// The participants after a place whose name or id contains a text.
-    Search { text: String, after: u64 },
+    Search {
+        text: String,
+        after: u64,
+        position: list::Position,
+    },
 }
 
 /// The table on the page of a board.
@@ -54,7 +59,9 @@ struct Listing {
     highlighted_id: Option<String>,
     /// The text in the filter.
     text: String,
-    has_previous: bool,
+    position: list::Position,
+    /// Whether the rows are those around a participant, which are no page of the list.
+    is_excerpt: bool,
     /// The place after which the next page begins.
     next: Option<u64>,
     total: Option<u64>,
@@ -70,19 +77,15 @@ pub(super) async fn script() -> Response {
 }
 
 /// `GET /`
-pub(super) async fn home(State(service): State<Arc<Service>>, headers: HeaderMap, uri: Uri) -> Response {
-    let result = home_page(&service, &headers, &uri).await;
-    result.unwrap_or_else(|problem| error_page(&service, &headers, &problem))
-}
-
-async fn home_page(service: &Service, headers: &HeaderMap, uri: &Uri) -> HandlerResult {
-    let query = list::Query::parse(uri, BOARDS_PER_PAGE, BOARDS_PER_PAGE)?;
+pub(super) async fn home(State(service): State<Arc<Service>>, headers: HeaderMap, uri: Uri) -> HandlerResult {
+    let (service, headers) = (&*service, &headers);
+    let query = list::Query::parse(&uri, BOARDS_PER_PAGE, BOARDS_PER_PAGE)?;
     let boards = service.find_boards(&query).await?;
     let frame = Frame {
         id: "boards",
         hint: "Part of a name or title",
         text: &query.text,
-        has_previous: query.after.is_some(),
+        position: list::Position::of(&uri),
         shown: Some(boards.items.len()),
         next: boards.next.map(String::from),
         ..Frame::default()
@@ -90,7 +93,7 @@ async fn home_page(service: &Service, headers: &HeaderMap, uri: &Uri) -> Handler
 
     let body = html! {
         header { h1 { "Leaderboards" } (service.access.session_control(headers)) }
-        @if boards.items.is_empty() && query.text.is_empty() && !frame.has_previous {
+        @if boards.items.is_empty() && query.text.is_empty() && query.after.is_none() {
             p.card.soft { "No boards yet." }
         } @else {
             section.card { (frame.around(&html::board_table(&boards.items))) }
@@ -104,15 +107,9 @@ async fn home_page(service: &Service, headers: &HeaderMap, uri: &Uri) -> Handler
 }
 
 /// `POST /`: the form for a new board.
-pub(super) async fn create(
-    State(service): State<Arc<Service>>,
-    headers: HeaderMap,
-    request: Request,
-) -> Response {
-    match create_board(&service, request).await {
-        Ok(name) => redirect_to_board(&service, &name),
-        Err(problem) => error_page(&service, &headers, &problem),
-    }
+pub(super) async fn create(State(service): State<Arc<Service>>, request: Request) -> HandlerResult {
+    let name = create_board(&service, request).await?;
+    Ok(redirect_to_board(&service, &name))
 }
 
 /// Returns the name of the new board.
@@ -122,7 +119,7 @@ async fn create_board(service: &Service, request: Request) -> Result<String, Pro
     // A second board of the same name is refused anyway.
     fields.remove(KEY_FIELD);
     // A missing name becomes the empty one, which is refused below as invalid.
-    let name = fields.remove("name").unwrap_or_default().trim().to_owned();
+    let name = trim_name(&fields.remove("name").unwrap_or_default()).to_owned();
     let changes = Changes::parse(form_as_json(fields).as_bytes())?;
 
     // Saving would overwrite a board of the same name. The lock keeps other requests of this process from
@@ -186,10 +183,7 @@ pub(super) async fn board(
     let is_present_season = season == board.season.number;
     // Only the first page of the present leaders is updated by the script.
     let is_live = is_present_season && matches!(selection, Selection::Leaders { after: 0 });
-    let wanted_id = match &selection {
-        Selection::Participant(id) => Some(id.clone()),
-        _ => None,
-    };
+    let is_about_participant = matches!(selection, Selection::Participant(_));
     let listing = read_listing(service, board, season, selection)
         .await
         .map_err(from_store)?;
@@ -198,22 +192,37 @@ pub(super) async fn board(
     let path = format!("boards/{}", board.name);
     let season_text = season.to_string();
     let earlier_season = [("season", &*season_text)];
+    let leaders_path = if is_present_season {
+        path.clone()
+    } else {
+        format!("{path}?season={season}")
+    };
 
+    let empty = match &listing.highlighted_id {
+        Some(id) if is_about_participant => format!("{id} has no points."),
+        _ if is_present_season => "No points yet.".to_owned(),
+        // The stores do not remember which of the two it is.
+        _ => "This season had no points, or its table has been removed.".to_owned(),
+    };
     let frame = Frame {
         id: "leaders",
+        empty: &empty,
         hint: "Name or id",
         path: &path,
         // A live page goes on with the next season, so its links name none.
         parameters: if is_present_season { &[] } else { &earlier_season },
         text: &listing.text,
-        has_previous: listing.has_previous,
+        position: listing.position.clone(),
         shown: Some(listing.rows.len()),
         next: listing.next.map(|position| position.to_string()),
         total: listing.total,
     };
+    // The form takes ids, so those who may use it need to see them.
+    let shows_ids = service.access.may(headers, Role::Write);
     let table = html::table(
         &html::row_views(board, &listing.rows),
         listing.highlighted_id.as_deref(),
+        shows_ids,
     );
 
     let body = html! {
@@ -227,10 +236,10 @@ pub(super) async fn board(
         p #removed .bad role="status" {}
         // Only a viewer who may report points can act on the warning.
         @if is_live && may(Role::Write) { p #warning .bad role="status" { (html::warning(&listing.rows)) } }
-        section.card #table data-live=[is_live.then_some(&path)] {
+        section.card #table data-live=[is_live.then_some(&path)] data-shows-ids[shows_ids] {
             h2 { (listing.heading) }
-            @if let Some(id) = wanted_id.filter(|_| listing.rows.is_empty()) { p { (id) " has no points." } }
             (frame.around(&table))
+            @if listing.is_excerpt { p { a href=(leaders_path) { "All leaders" } } }
         }
         div.cards {
             @if may(Role::Write) { (forms::report(board)) }
@@ -255,14 +264,24 @@ async fn read_listing(
             Ok(Listing {
                 heading: "Leaders",
                 rows: page.rows,
-                has_previous: after > 0,
+                position: list::Position::offset(after, html::PAGE_ROWS as u64),
                 next: page.next,
                 total: (season == board.season.number).then_some(board.participants),
                 ..Listing::default()
             })
         }
-        Selection::Participant(id) => read_neighbours(service, board, season, id).await,
-        Selection::Search { text, after } => read_matches(service, board, season, text, after).await,
+        Selection::Participant(typed) => {
+            let id = ids::resolve_in_season(service, &board.name, season, &typed).await?;
+            read_neighbours(service, board, season, id.to_owned()).await
+        }
+        Selection::Search {
+            text,
+            after,
+            position,
+        } => {
+            let listing = read_matches(service, board, season, text, after).await?;
+            Ok(Listing { position, ..listing })
+        }
     }
 }
 
@@ -279,7 +298,7 @@ async fn read_neighbours(
             .around(&board.name, season, &id, NEIGHBOURS)
             .await?,
         highlighted_id: Some(id),
-        has_previous: true,
+        is_excerpt: true,
         ..Listing::default()
     })
 }
@@ -324,9 +343,8 @@ async fn read_matches(
         rows,
         highlighted_id: Some(text.clone()),
         text,
-        has_previous: after > 0,
         next: matches.next,
-        total: None,
+        ..Listing::default()
     })
 }
 
@@ -351,14 +369,6 @@ pub(super) async fn login_after_expired_form(
     } else {
         response
     }
-}
-
-pub(super) fn error_page(service: &Service, headers: &HeaderMap, problem: &Problem) -> Response {
-    with_header(
-        service.access.error_page(headers, problem),
-        header::VARY,
-        "accept",
-    )
 }
 
 /// The response to a form, so that the browser can reload the page without sending the form again.

@@ -1,11 +1,11 @@
 //! Reads points from the body of a request, in any of its formats.
 
 use axum::http::StatusCode;
-use service::{__private::json_reason, Problem, request};
+use service::{__private::json_reason, Problem, request, trim_name};
 use table::{ColumnChoice, Errors};
 
 pub(super) use self::{csv::Layout, order::warning};
-use crate::Batch;
+use crate::{Batch, named::batch::check_id};
 
 mod columns;
 mod csv;
@@ -99,10 +99,12 @@ fn read_form(body: &[u8], batch: &mut Batch) -> Result<(), Problem> {
     let (Some(id), Some(points)) = (fields.get("id"), fields.get("points")) else {
         return Err(invalid("a form needs id and points fields"));
     };
-    let name = fields.get("name").map(|name| name.trim());
+    let name = fields.get("name").map(String::as_str);
+    // No participant has an id that ends with a line break, for example.
+    let id = if check_id(id).is_ok() { id } else { trim_name(id) };
 
     let points = entry::parse_points(points.trim(), batch.decimals()).map_err(invalid)?;
-    entry::push(batch, id.trim(), points, name).map_err(invalid)
+    entry::push(batch, id, points, name).map_err(invalid)
 }
 
 fn without_byte_order_mark(body: &[u8]) -> &[u8] {

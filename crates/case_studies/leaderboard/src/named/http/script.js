@@ -3,20 +3,39 @@ const byId = id => document.getElementById(id);
 
 // The path of the board, if the page is live.
 const boardPath = byId("table")?.dataset.live;
-if (boardPath) follow(`${boardPath}/events`, { state: showBoard, connected: showLink });
+// The service sends an event every two seconds, if only an empty change.
+const MAX_SILENCE_MS = 5000;
+let silenceTimer;
+if (boardPath) follow(`${boardPath}/events`, { state: showBoard, change: showLive, connected: showLink });
+
+// The connection stays open while the service or its store hangs, so only the lack of events shows that.
+function showLive() {
+  if (byId("link").className !== "good") showConnection(true);
+
+  clearTimeout(silenceTimer);
+  silenceTimer = setTimeout(() => {
+    // A hidden tab has given up its stream.
+    if (document.hidden) return;
+    setText(byId("link"), "the service does not answer");
+    byId("link").className = "bad";
+  }, MAX_SILENCE_MS);
+}
 
 function showBoard(board) {
+  showLive();
   document.title = board.title;
   setText(document.querySelector("h1"), board.title);
   setText(byId("participants"), board.participants.toLocaleString("en"));
   setText(byId("ends"), board.ends);
   setText(byId("removed"), "");
+  byId("table").hidden = false;
   if (byId("warning")) setText(byId("warning"), board.warning);
   if (byId("season").textContent !== String(board.season)) showSeason(board.season);
 
+  const showsId = row => row.shows_id || ("showsIds" in byId("table").dataset && row.name !== row.id);
   updateRows(byId("rows"), board.rows, row => row.id, row => element("tr", {},
     element("td", { class: "number" }, row.rank),
-    element("td", { class: "name" }, row.name, row.shows_id && element("span", { class: "soft" }, ` (${row.id})`)),
+    element("td", { class: "name" }, row.name, showsId(row) && element("span", { class: "soft" }, ` (${row.id})`)),
     element("td", { class: "number" }, row.points)));
 
   const shown = board.rows.length;
@@ -38,13 +57,14 @@ function showSeason(season) {
 
 // A browser does not show why a stream has ended, so this asks whether the board is gone.
 async function showLink(isConnected) {
-  showConnection(isConnected);
-  if (isConnected) return;
+  if (isConnected) return showLive();
+  clearTimeout(silenceTimer);
+  showConnection(false);
 
   const status = await requestJson("GET", `${boardPath}?limit=1`).then(() => 200, error => error.status);
   if (status !== 404) return;
   setText(byId("removed"), "This board has been removed.");
-  updateRows(byId("rows"), []);
+  byId("table").hidden = true;
 }
 
 const timeZone = byId("time_zone");

@@ -1,6 +1,6 @@
 //! Turns the values that a format has read into an entry of a batch. Errors are sentences for the client.
 
-use service::quote;
+use service::{quote, trim_name};
 use table::Decimal;
 
 use crate::{
@@ -8,7 +8,9 @@ use crate::{
     named::http::{format::plain_points, problems::reason},
 };
 
+/// The id stays as it is, because only the store knows whether the spaces around it matter.
 pub(super) fn push(batch: &mut Batch, id: &str, points: i64, name: Option<&str>) -> Result<(), String> {
+    let name = name.map(trim_name);
     batch
         .push(Entry { id, points, name })
         .map_err(|error| reason(&error))

@@ -49,7 +49,8 @@ fn all_formats_and_layouts_are_understood() {
         ("", br#"{"id":"ben","points":-4}"#, "ben=-4"),
         // JSON is recognized even if it is sent with the type of a form.
         (FORM, b" {\"points\":-4,\"id\":\"ben\"}", "ben=-4"),
-        (FORM, b"id=+ben+&points=-4&name=", "ben=-4"),
+        // The spaces around an id are dropped later, if no participant has them.
+        (FORM, b"id=+ben+&points=-4&name=+", " ben =-4"),
         (
             JSON,
             // A byte order mark, a number as id, and whole points with a decimal point.
