@@ -2,7 +2,7 @@
 //!
 //! Whoever holds a permit or waits for one has a *ticket* in the queue of its key, and [`rule`] says which tickets
 //! hold permits. [`memory`] keeps the queues in this process. On a [`server`], each ticket has a lease, and the
-//! [`keeper`] makes all requests for the tickets of this process.
+//! [`keeper`] makes all requests for the tickets of this process, in the order of its [`schedule`].
 
 use std::{future::pending, ops::RangeInclusive, sync::Arc, time::Duration};
 
@@ -23,6 +23,7 @@ mod postgres;
 #[cfg(feature = "redis")]
 mod redis;
 mod rule;
+mod schedule;
 mod server;
 mod tickets;
 
@@ -84,6 +85,9 @@ const ALL_TAKEN: Refusal = Refusal::denied(Duration::from_secs(1));
 /// Acquiring and releasing take one round trip each. A process has one request in flight for each key, and the calls
 /// that arrive meanwhile share the next one. The server reads all permits of the key for each request, so keep the
 /// limit below a few thousand.
+///
+/// Renewals have requests of their own, which go before all others. On PostgreSQL, the pool keeps one connection back
+/// for renewals and releases, so no other use of it costs a permit its lease. A full Redis still grants permits.
 #[derive(Clone)]
 pub struct Semaphore {
     store: Store,
@@ -256,6 +260,12 @@ impl Permit {
             Ticket::Memory(_) => Ok(()),
             Ticket::Server(ticket) => ticket.release().await,
         }
+    }
+
+    /// Whether its release takes a request.
+    #[cfg(feature = "tower")]
+    pub(crate) const fn is_on_server(&self) -> bool {
+        matches!(self.0, Ticket::Server(_))
     }
 }
 

@@ -105,17 +105,15 @@
 //! counted. A stream or a body of any length also counts as one request. To charge for body size, let
 //! [`cost`](RateLimitBuilder::cost) return a number based on `Content-Length`.
 
-// Only the semaphore's layer uses it, but Cargo cannot enable a dependency for a pair of features.
+// Only the semaphore's layer uses them, but Cargo cannot enable a dependency for a pair of features.
 #[cfg(not(feature = "semaphore"))]
-use http_body as _;
+use {bytes as _, http_body as _};
 
 use std::{fmt, sync::Arc};
 
 use tower_layer::Layer;
 
 pub(crate) use self::decide::LocalStore;
-#[cfg(feature = "semaphore")]
-pub use self::semaphore::{PermitBody, SemaphoreBuilder, SemaphoreLayer, SemaphoreService};
 pub use self::{
     builder::RateLimitBuilder,
     client_ip::ClientIp,
@@ -130,6 +128,11 @@ pub use self::{
     stored_key::StoredKey,
 };
 use self::{counts::Counters, fields::Policies};
+#[cfg(feature = "semaphore")]
+pub use self::{
+    permit_body::PermitBody,
+    semaphore::{SemaphoreBuilder, SemaphoreLayer, SemaphoreService},
+};
 use crate::{Plan, RateLimiter, SharedLimiter};
 
 mod builder;
@@ -143,6 +146,8 @@ mod forwarded;
 mod future;
 mod grpc;
 mod key;
+#[cfg(feature = "semaphore")]
+mod permit_body;
 #[cfg(feature = "semaphore")]
 mod semaphore;
 mod service;

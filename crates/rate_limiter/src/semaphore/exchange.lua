@@ -1,8 +1,11 @@
+#!lua flags=allow-oom
 -- Applies changes to the queue of one key of a semaphore. `rule.rs` has the rule, and `server.rs` the actions and the reply.
 --
 -- KEYS[1]  the tickets in their order. Each is an id of 16 bytes, a limit, a lease, and the time at which the lease ends
 -- ARGV     for each change: the action, the id, the limit and the lease
 -- Times are in milliseconds.
+--
+-- It runs on a full server too, because the handlers that make room may need permits. Tickets are small, and expire.
 local FORMAT, SIZE = '>c16ddd', 40
 local LEAVE, JOIN, TAKE = '0', '2', '3'
 

@@ -5,7 +5,6 @@
 //! there are tickets.
 
 use std::{
-    collections::{BTreeSet, HashMap},
     future::poll_fn,
     hash::{BuildHasher as _, RandomState},
     mem,
@@ -25,15 +24,17 @@ use tokio::{
 
 use super::{
     ALL_TAKEN, Terms,
-    server::{Request, Server},
+    schedule::{Key, Schedule},
+    server::{Batching, Lane, Request, Server},
     tickets::{Listener, Status, Tickets},
 };
 use crate::Refusal;
 
+#[cfg(test)]
+mod tests;
+
 /// Requests that have waited this long for room in a batch fail along with another batch.
 const MAX_BACKLOG: Duration = Duration::from_secs(1);
-
-type Key = Arc<[u8]>;
 
 pub(super) struct Keeper {
     server: Box<dyn Server>,
@@ -45,10 +46,7 @@ pub(super) struct Keeper {
 
 #[derive(Default)]
 struct State {
-    /// The tickets of each key, and the time under which it is in the schedule.
-    keys: HashMap<Key, (Tickets, Option<Instant>)>,
-    /// When the keys without a request in flight need their next one.
-    schedule: BTreeSet<(Instant, Key)>,
+    schedule: Schedule,
     /// Starts at a random number, which keeps the ids of different processes apart.
     last_id: u128,
     has_task: bool,
@@ -135,16 +133,9 @@ impl Keeper {
         state.last_id += 1;
         let id = state.last_id;
 
-        let (tickets, due) = state.keys.entry(Arc::clone(key)).or_default();
-        let had_news = tickets.has_news();
-        let result = change(tickets, id);
+        let result = state.schedule.change(key, |tickets| change(tickets, id));
 
-        // A key keeps its place in the schedule, unless it has just become urgent.
-        if due.is_none() || (tickets.has_news() && !had_news) {
-            state.reschedule(key);
-        }
-
-        let needs_task = !state.keys.is_empty() && !mem::replace(&mut state.has_task, true);
+        let needs_task = !state.schedule.is_empty() && !mem::replace(&mut state.has_task, true);
         drop(state);
 
         if needs_task {
@@ -169,48 +160,19 @@ impl Keeper {
     }
 }
 
-impl State {
-    /// Puts `key` into the schedule, or forgets it if it has nothing left to do.
-    fn reschedule(&mut self, key: &Key) {
-        let Some((tickets, due)) = self
-            .keys
-            .get_mut(key)
-            .filter(|(tickets, _)| !tickets.is_in_flight())
-        else {
-            return;
+/// The number of batches in flight in each lane.
+#[derive(Default)]
+struct Load([usize; Lane::ALL.len()]);
+
+impl Load {
+    /// Whether `lane` may start a batch. The urgent lanes have some room of their own, because all other batches may be
+    /// waiting for a connection.
+    fn has_room(&self, lane: Lane, batching: Batching) -> bool {
+        let own_room = match lane {
+            Lane::Renewals | Lane::Releases => batching.max_in_flight.div_ceil(8),
+            Lane::Others => 0,
         };
-
-        if let Some(old) = *due {
-            self.schedule.remove(&(old, Arc::clone(key)));
-        }
-
-        *due = tickets.next_request(Instant::now());
-        match *due {
-            Some(due) => drop(self.schedule.insert((due, Arc::clone(key)))),
-            None => drop(self.keys.remove(key)),
-        }
-    }
-
-    /// Starts up to `max` of the requests that have been due for at least `overdue`.
-    fn start_batch(&mut self, max: usize, overdue: Duration) -> Vec<Request> {
-        let now = Instant::now();
-        let mut batch = Vec::new();
-
-        while batch.len() < max
-            && self
-                .schedule
-                .first()
-                .is_some_and(|(due, _)| *due + overdue <= now)
-            && let Some((_, key)) = self.schedule.pop_first()
-            && let Some((tickets, due)) = self.keys.get_mut(&key)
-        {
-            *due = None;
-            match tickets.start_request(now) {
-                Some(changes) => batch.push(Request { key, changes }),
-                None => self.reschedule(&key),
-            }
-        }
-        batch
+        self.0.iter().sum::<usize>() < batching.max_in_flight || self.0[lane as usize] < own_room
     }
 }
 
@@ -222,72 +184,94 @@ impl Task {
         let Some(keeper) = self.0.clone() else { return };
         let batching = keeper.server.batching();
         let mut in_flight = JoinSet::new();
+        let mut load = Load::default();
 
         loop {
-            while in_flight.len() < batching.max_in_flight {
-                let batch = keeper
-                    .state
-                    .lock()
-                    .start_batch(batching.max_requests, Duration::ZERO);
-                if batch.is_empty() {
-                    break;
-                }
+            for lane in Lane::ALL {
+                while load.has_room(lane, batching) {
+                    let batch =
+                        keeper
+                            .state
+                            .lock()
+                            .schedule
+                            .start_batch(lane, batching.max_requests, Duration::ZERO);
+                    if batch.is_empty() {
+                        break;
+                    }
 
-                let keeper = Arc::clone(&keeper);
-                in_flight.spawn(async move { (keeper.server.exchange(&batch).await, batch) });
+                    load.0[lane as usize] += 1;
+                    let keeper = Arc::clone(&keeper);
+                    in_flight.spawn(async move { (keeper.server.exchange(lane, &batch).await, lane, batch) });
+                }
             }
 
             let next_due = {
                 let mut state = keeper.state.lock();
-                if state.keys.is_empty() {
-                    state.keys.shrink_to(batching.max_requests);
+                if state.schedule.is_empty() {
+                    state.schedule.shrink_to(batching.max_requests);
                     state.has_task = false;
                     self.0 = None;
                     return;
                 }
-                state.schedule.first().map(|(due, _)| *due)
+
+                let with_room = Lane::ALL
+                    .into_iter()
+                    .filter(|lane| load.has_room(*lane, batching));
+                with_room.filter_map(|lane| state.schedule.next_due(lane)).min()
             };
 
-            let has_room = in_flight.len() < batching.max_in_flight;
             tokio::select! {
                 biased;
                 Some(ended) = in_flight.join_next() => {
                     // The runtime is shutting down.
-                    let Ok((replies, batch)) = ended else { return };
-                    fail_backlog(&keeper, &replies);
-                    finish_batch(&keeper, &batch, replies);
+                    let Ok((replies, lane, batch)) = ended else { return };
+                    load.0[lane as usize] -= 1;
+                    fail_backlog(&keeper, lane, &replies);
+                    finish_batch(&keeper, lane, &batch, replies);
                 }
                 () = keeper.wake.notified() => {}
-                () = sleep_until(next_due.unwrap_or(keeper.epoch)), if has_room && next_due.is_some() => {}
+                () = sleep_until(next_due.unwrap_or(keeper.epoch)), if next_due.is_some() => {}
             }
         }
     }
 }
 
-/// If a whole batch has failed, the requests that wait behind it fail too. Otherwise a silent server would cost one
+/// If a whole batch has failed, the calls that wait behind it fail too. Otherwise a silent server would cost one
 /// timeout for each batch in turn, and calls could pile up without bound.
-fn fail_backlog(keeper: &Keeper, replies: &[Result<Vec<u32>>]) {
-    if let Some(Err(error)) = replies.first()
-        && replies.iter().all(Result::is_err)
+///
+/// More urgent lanes are spared, because they may still get a connection. No call waits for a renewal.
+fn fail_backlog(keeper: &Keeper, failed: Lane, replies: &[Result<Vec<u32>>]) {
+    let Some(Err(error)) = replies.first().filter(|_| replies.iter().all(Result::is_err)) else {
+        return;
+    };
+
+    for lane in [Lane::Releases, Lane::Others]
+        .into_iter()
+        .filter(|lane| *lane >= failed)
     {
-        let backlog = keeper.state.lock().start_batch(usize::MAX, MAX_BACKLOG);
+        let backlog = keeper
+            .state
+            .lock()
+            .schedule
+            .start_batch(lane, usize::MAX, MAX_BACKLOG);
         // These requests were never sent, so their outcome is not in doubt.
         let replies = vec![Err(error.clone().mark_idempotent()); backlog.len()];
-        finish_batch(keeper, &backlog, replies);
+        finish_batch(keeper, lane, &backlog, replies);
     }
 }
 
-fn finish_batch(keeper: &Keeper, batch: &[Request], replies: Vec<Result<Vec<u32>>>) {
+fn finish_batch(keeper: &Keeper, lane: Lane, batch: &[Request], replies: Vec<Result<Vec<u32>>>) {
+    let (backend, epoch) = (keeper.server.backend(), keeper.epoch);
     let mut state = keeper.state.lock();
     let mut replies = replies.into_iter();
 
     for Request { key, changes } in batch {
         // An empty reply is rejected as unexpected.
         let reply = replies.next().unwrap_or(Ok(Vec::new()));
-        if let Some((tickets, _)) = state.keys.get_mut(key) {
-            tickets.finish_request(changes, &reply, keeper.server.backend(), keeper.epoch);
-        }
-        state.reschedule(key);
+        state.schedule.finish(key, lane, |tickets| match lane {
+            Lane::Renewals => tickets.finish_renewal(changes, &reply, backend, epoch),
+            Lane::Releases | Lane::Others => tickets.finish_request(changes, &reply, backend, epoch),
+        });
     }
 }
 
@@ -298,12 +282,11 @@ impl Drop for Task {
         if let Some(keeper) = &self.0 {
             let mut state = keeper.state.lock();
             state.has_task = false;
-            state.schedule.clear();
 
             // Dropping the tickets wakes their owners, so the lock is released first.
-            let keys = mem::take(&mut state.keys);
+            let schedule = mem::take(&mut state.schedule);
             drop(state);
-            drop(keys);
+            drop(schedule);
         }
     }
 }

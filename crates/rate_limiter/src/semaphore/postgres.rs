@@ -1,22 +1,22 @@
-//! The queues of a semaphore in PostgreSQL: one row for each key, which the function in `semaphores1.sql` changes.
+//! The queues of a semaphore in PostgreSQL: one row for each key, which the function in `semaphores2.sql` changes.
 //!
 //! Unlike the decisions of a rate limiter, its commits wait for the disk, so that a crash forgets no permit.
 
 use std::time::Duration;
 
 use backends::{
-    __private::postgres::{Value, column, query_prepared, tokio_postgres::types::Type},
+    __private::postgres::{Value, column, for_leases, query_prepared, tokio_postgres::types::Type},
     BoxFuture, Name, Postgres, Result,
 };
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::server::{Batching, Request, Server};
+use super::server::{Batching, Lane, Request, Server};
 
 /// The name under which the migrations are recorded. They are apart from those of limits, which do not need them.
 pub(super) const PATTERN: &str = "semaphore";
 /// The table and its function. Released entries never change.
-pub(super) const MIGRATIONS: &[&str] = &[include_str!("semaphores1.sql")];
+pub(super) const MIGRATIONS: &[&str] = &[include_str!("semaphores1.sql"), include_str!("semaphores2.sql")];
 
 const OP: &str = "semaphore";
 /// How often the rows that crashed processes have left behind are deleted.
@@ -24,6 +24,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
 
 pub(super) struct PostgresServer {
     postgres: Postgres,
+    /// For renewals and releases.
+    leases: Postgres,
     name: String,
     last_sweep: Mutex<Instant>,
 }
@@ -33,14 +35,19 @@ impl PostgresServer {
         postgres.migrate(PATTERN, MIGRATIONS).await?;
         sweep(postgres.clone()).await?;
 
+        // Its first statement sets a connection aside. By the first renewal, borrowers might have all of them.
+        let leases = for_leases(&postgres);
+        leases.query(OP, "SELECT", &[]).await?;
+
         Ok(Self {
             postgres,
+            leases,
             name: name.portable().into_owned(),
             last_sweep: Mutex::new(Instant::now()),
         })
     }
 
-    async fn run(&self, requests: &[Request]) -> Result<Vec<Result<Vec<u32>>>> {
+    async fn run(&self, lane: Lane, requests: &[Request]) -> Result<Vec<Result<Vec<u32>>>> {
         let keys: Vec<&[u8]> = requests.iter().map(|request| &*request.key).collect();
         let counts: Vec<i32> = requests
             .iter()
@@ -65,7 +72,11 @@ impl PostgresServer {
             (&limits, Type::INT8_ARRAY),
             (&leases, Type::INT8_ARRAY),
         ];
-        let rows = query_prepared(&self.postgres, OP, sql, &values).await?;
+        let postgres = match lane {
+            Lane::Renewals | Lane::Releases => &self.leases,
+            Lane::Others => &self.postgres,
+        };
+        let rows = query_prepared(postgres, OP, sql, &values).await?;
 
         let replies = rows.iter().map(|row| column::<Vec<i32>>(OP, row, 0));
         Ok(replies
@@ -88,7 +99,7 @@ impl Server for PostgresServer {
         "postgres"
     }
 
-    /// Each key takes a lock, of which the server has 64 per connection by default. Half of a default pool stays free.
+    /// Each key takes a lock, of which the server has 64 per connection by default. Polls leave half of a default pool free.
     fn batching(&self) -> Batching {
         Batching {
             max_requests: 64,
@@ -96,10 +107,10 @@ impl Server for PostgresServer {
         }
     }
 
-    fn exchange<'a>(&'a self, requests: &'a [Request]) -> BoxFuture<'a, Vec<Result<Vec<u32>>>> {
+    fn exchange<'a>(&'a self, lane: Lane, requests: &'a [Request]) -> BoxFuture<'a, Vec<Result<Vec<u32>>>> {
         Box::pin(async move {
             self.sweep_if_due();
-            let replies = self.run(requests).await;
+            let replies = self.run(lane, requests).await;
             replies.unwrap_or_else(|error| vec![Err(error); requests.len()])
         })
     }

@@ -5,7 +5,7 @@ use backends::{
     BoxFuture, Error, Name, Redis, Result,
 };
 
-use super::server::{Batching, Request, Server};
+use super::server::{Batching, Lane, Request, Server};
 
 const OP: &str = "semaphore";
 const SCRIPT: &str = include_str!("exchange.lua");
@@ -73,7 +73,7 @@ impl Server for RedisServer {
         }
     }
 
-    fn exchange<'a>(&'a self, requests: &'a [Request]) -> BoxFuture<'a, Vec<Result<Vec<u32>>>> {
+    fn exchange<'a>(&'a self, _: Lane, requests: &'a [Request]) -> BoxFuture<'a, Vec<Result<Vec<u32>>>> {
         Box::pin(async move {
             let connection = match self.redis.connection() {
                 Ok(connection) => connection,

@@ -1,4 +1,4 @@
-//! The rule of a semaphore, which `exchange.lua` and `semaphores1.sql` mirror.
+//! The rule of a semaphore, which `exchange.lua` and `semaphores2.sql` mirror.
 //!
 //! Each key has a queue of *tickets* in the order of their arrival, and each ticket carries the limit of its caller. A
 //! ticket holds a permit if all tickets ahead of it do, and if they are fewer than its limit. The others wait.

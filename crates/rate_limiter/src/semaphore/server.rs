@@ -20,12 +20,27 @@ pub(super) trait Server: Send + Sync + 'static {
     ///
     /// A reply is the number of holders, followed for each change by the place of its ticket in the queue. Places are
     /// those after all changes, and count from 1. A ticket that is not in the queue has the place 0.
-    fn exchange<'a>(&'a self, requests: &'a [Request]) -> BoxFuture<'a, Vec<Result<Vec<u32>>>>;
+    fn exchange<'a>(&'a self, lane: Lane, requests: &'a [Request]) -> BoxFuture<'a, Vec<Result<Vec<u32>>>>;
+}
+
+/// The kinds of batches, from the most urgent one to the least.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Lane {
+    Renewals,
+    /// Requests in which a ticket leaves. They may also pass its permit on.
+    Releases,
+    /// Requests that only ask for permits or count them, such as the polls of waiters.
+    Others,
+}
+
+impl Lane {
+    pub(super) const ALL: [Self; 3] = [Self::Renewals, Self::Releases, Self::Others];
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct Batching {
     pub(super) max_requests: usize,
+    /// Each urgent lane may exceed this by an eighth.
     pub(super) max_in_flight: usize,
 }
 

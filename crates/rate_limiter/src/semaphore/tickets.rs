@@ -3,6 +3,9 @@
 //! A key has one request in flight. So the server sees the waiters in their order, and a release does not overtake the
 //! request that took its permit. Only as many waiters as there are permits join the server's queue. The others stay
 //! here, which keeps that queue short and lets processes take turns.
+//!
+//! Renewals have a request of their own, which no slow poll can hold up. Their order does not matter, because a renewal
+//! never adds a ticket.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -17,7 +20,7 @@ use tokio::{
 
 use super::{
     Terms,
-    server::{Action, Change},
+    server::{Action, Change, Lane},
 };
 
 const RENEWALS_PER_LEASE: u32 = 4;
@@ -62,6 +65,15 @@ pub(super) struct Tickets {
     in_flight: Option<InFlight>,
     /// The number of requests in a row that have failed.
     failures: u32,
+    renewals: Renewals,
+}
+
+#[derive(Default)]
+struct Renewals {
+    /// When the one in flight was sent.
+    sent_at: Option<Instant>,
+    /// The number in a row that have failed, and the end of the pause after the last.
+    failures: Option<(u32, Instant)>,
 }
 
 struct Entry {
@@ -134,20 +146,92 @@ impl Tickets {
         self.has_news
     }
 
-    /// Returns when the next request is due, or `None` if there is nothing left to do for this key.
+    pub(super) const fn is_renewing(&self) -> bool {
+        self.renewals.sent_at.is_some()
+    }
+
+    /// The lane of the next request that is no renewal.
+    pub(super) fn lane(&self) -> Lane {
+        if self.leaving.is_empty() {
+            Lane::Others
+        } else {
+            Lane::Releases
+        }
+    }
+
+    /// Returns when the next renewal is due, or `None` if there is no holder or a renewal is in flight.
+    pub(super) fn next_renewal(&self) -> Option<Instant> {
+        if self.is_renewing() {
+            return None;
+        }
+
+        let due = self.holders.values().map(|holder| holder.renew_at).min()?;
+        Some(
+            self.renewals
+                .failures
+                .map_or(due, |(_, retry_at)| due.max(retry_at)),
+        )
+    }
+
+    /// Starts a renewal, and returns its changes. Returns `None` if none is needed after all.
+    pub(super) fn start_renewal(&mut self, now: Instant) -> Option<Vec<Change>> {
+        // The ticket of a lost permit is left to expire, which gives its holder a moment to stop.
+        self.holders.retain(|_, holder| holder.status.borrow().is_held());
+
+        let due = self.holders.iter().filter(|(_, holder)| holder.renew_at <= now);
+        let renew = |(id, holder): (&u128, &Entry)| Change {
+            action: Action::Renew,
+            id: *id,
+            terms: holder.terms,
+        };
+        let changes: Vec<_> = due.map(renew).collect();
+
+        self.renewals.sent_at = (!changes.is_empty()).then_some(now);
+        self.is_renewing().then_some(changes)
+    }
+
+    /// Applies the reply to the renewal in flight. Renewals fall on whole intervals after `epoch`, so that those of all
+    /// keys share batches.
+    pub(super) fn finish_renewal(
+        &mut self,
+        changes: &[Change],
+        reply: &Result<Vec<u32>>,
+        backend: &'static str,
+        epoch: Instant,
+    ) {
+        let Some(sent_at) = self.renewals.sent_at.take() else {
+            return;
+        };
+
+        match reply.as_deref() {
+            Ok([holders, positions @ ..]) if positions.len() == changes.len() => {
+                self.renewals.failures = None;
+                for (change, position) in changes.iter().zip(positions) {
+                    let holds = (1..=*holders).contains(position);
+                    self.settle(change, holds.then_some(sent_at), backend, epoch);
+                }
+            }
+            Ok(_) | Err(_) => {
+                let earlier = self.renewals.failures.map_or(0, |(count, _)| count);
+                let retry_at = Instant::now() + RETRIES.after(earlier).pause();
+                self.renewals.failures = Some((earlier.saturating_add(1), retry_at));
+            }
+        }
+    }
+
+    /// Returns when the next request other than a renewal is due, or `None` if none is needed.
     pub(super) fn next_request(&self, now: Instant) -> Option<Instant> {
         if self.has_news {
             return Some(now);
         }
 
-        let renewal = self.holders.values().map(|holder| holder.renew_at).min();
         let poll = self
             .waiters
             .values()
             .next()
             .map(|first| now + self.poll_interval(first.terms, now));
         let release = (!self.leaving.is_empty()).then_some(now);
-        let due = [renewal, poll, release].into_iter().flatten().min()?;
+        let due = [poll, release].into_iter().flatten().min()?;
 
         Some(match self.failures {
             0 => due,
@@ -159,8 +243,6 @@ impl Tickets {
     pub(super) fn start_request(&mut self, now: Instant) -> Option<Vec<Change>> {
         self.has_news = false;
         self.leaving.retain(|_, expires_at| now < *expires_at);
-        // The ticket of a lost permit is left to expire, which gives its holder a moment to stop.
-        self.holders.retain(|_, holder| holder.status.borrow().is_held());
 
         let change = |action, id, terms| Change { action, id, terms };
         let leaves = self
@@ -173,11 +255,6 @@ impl Tickets {
             entry.requests = entry.requests.saturating_add(1);
             changes.push(change(action, *id, entry.terms));
         };
-        let due_holders = self
-            .holders
-            .iter_mut()
-            .filter(|(_, holder)| holder.renew_at <= now);
-        due_holders.for_each(|holder| send(Action::Renew, holder));
         let first_waiters = self.waiters.iter_mut().take(self.max_joined);
         first_waiters.for_each(|waiter| send(Action::Join, waiter));
         self.takers.iter_mut().for_each(|taker| send(Action::Take, taker));
@@ -194,8 +271,7 @@ impl Tickets {
         Some(changes)
     }
 
-    /// Applies the reply to the request in flight. Renewals fall on whole intervals after `epoch`, so that those of
-    /// all keys share batches.
+    /// Applies the reply to the request in flight. `epoch` is as for [`finish_renewal`](Self::finish_renewal).
     pub(super) fn finish_request(
         &mut self,
         changes: &[Change],
@@ -258,8 +334,8 @@ impl Tickets {
         }
     }
 
-    /// Fails the calls that were pending when `request` was sent, and returns their error. Holders and releases stay
-    /// for the next request.
+    /// Fails the calls that were pending when `request` was sent, and returns their error. Releases stay for the
+    /// next request.
     fn fail(&mut self, changes: &[Change], request: &InFlight, error: Error) -> Error {
         self.failures = self.failures.saturating_add(1);
         let had_no_effect = error.retry() != Retry::Ambiguous;

@@ -2,22 +2,23 @@
 
 use std::{
     mem,
-    pin::Pin,
     sync::Arc,
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
 };
 
 use backends::BoxFuture;
 use http::{Request, Response, header::RETRY_AFTER};
-use http_body::{Body, Frame, SizeHint};
-use pin_project_lite::pin_project;
+use http_body::Body;
 use tower_layer::Layer;
 use tower_service::Service;
 
 use super::{
-    ClientIp, Denial, KeyFn, OnDenied, OnStoreError, ProblemJson, StoredKey, counts::Counters, grpc::Protocol,
+    ClientIp, Denial, KeyFn, OnDenied, OnStoreError, ProblemJson, StoredKey,
+    counts::Counters,
+    grpc::Protocol,
+    permit_body::{PermitBody, release},
 };
-use crate::{Error, Permit, Refusal, Semaphore, plan::check_name};
+use crate::{Error, Refusal, Semaphore, plan::check_name};
 
 /// Limits how many requests of each key are in progress, with a [`Semaphore`]. Requires the `semaphore` feature.
 ///
@@ -39,7 +40,10 @@ use crate::{Error, Permit, Refusal, Semaphore, plan::check_name};
 /// The key comes from a [`KeyFn`], such as [`ClientIp`], and is a [`StoredKey`].
 ///
 /// A request holds one permit until the body of its response has ended or is dropped, unless its [cost](KeyFn::cost) is
-/// zero. A WebSocket holds none after the upgrade. A request whose permit is [lost](Permit::lost) runs to its end.
+/// zero. A WebSocket holds none after the upgrade. A request whose permit is [lost](crate::Permit::lost) runs to its end.
+///
+/// The end of a response waits until the store has released the permit, so that the client's next request finds it free
+/// in every process. That adds one round trip, and at most 500 ms.
 ///
 /// | request | status |
 /// |---|---|
@@ -66,15 +70,6 @@ pub struct SemaphoreBuilder<F, R = ProblemJson> {
 pub struct SemaphoreService<S, F, R = ProblemJson> {
     inner: S,
     layer: SemaphoreLayer<F, R>,
-}
-
-pin_project! {
-    /// The body of a response from a [`SemaphoreService`]. It holds the request's permit until it has ended.
-    pub struct PermitBody<B> {
-        #[pin]
-        body: B,
-        permit: Option<Permit>,
-    }
 }
 
 impl<F> SemaphoreLayer<F> {
@@ -158,10 +153,14 @@ impl<S, F, R> Layer<S> for SemaphoreLayer<F, R> {
 
 impl<S, F, R, ReqBody, ResBody> Service<Request<ReqBody>> for SemaphoreService<S, F, R>
 where
-    S: Service<Request<ReqBody>, Response = Response<ResBody>, Future: Send> + Clone + Send + 'static,
+    S: Service<Request<ReqBody>, Response = Response<ResBody>, Error: Send, Future: Send>
+        + Clone
+        + Send
+        + 'static,
     F: KeyFn<ReqBody, Key: StoredKey + Send + 'static> + Send + Sync + 'static,
     R: OnDenied<ResBody> + Send + Sync + 'static,
     ReqBody: Send + 'static,
+    ResBody: Body + Send,
 {
     type Response = Response<PermitBody<ResBody>>;
     type Error = S::Error;
@@ -178,50 +177,32 @@ where
 
         Box::pin(async move {
             let settings = &*layer.settings;
-            let with_permit =
-                |response: Response<_>, permit| response.map(|body| PermitBody { body, permit });
             if settings.key_fn.cost(&request) == 0 {
-                return Ok(with_permit(inner.call(request).await?, None));
+                return Ok(inner.call(request).await?.map(PermitBody::without_permit));
             }
 
             let protocol = Protocol::of(&request);
             let Some(key) = settings.key_fn.key(&request) else {
                 let response = protocol.respond_without_key(&settings.on_denied, settings.key_fn.missing());
-                return Ok(with_permit(response, None));
+                return Ok(response.map(PermitBody::without_permit));
             };
 
             let key = key.to_bytes();
-            Ok(match settings.semaphore.try_acquire(key).await {
-                Ok(permit) => with_permit(inner.call(request).await?, Some(permit)),
-                Err(refusal) => with_permit(layer.refuse(refusal, protocol), None),
-            })
+            let permit = match settings.semaphore.try_acquire(key).await {
+                Ok(permit) => permit,
+                Err(refusal) => return Ok(layer.refuse(refusal, protocol).map(PermitBody::without_permit)),
+            };
+
+            let method = request.method().clone();
+            match inner.call(request).await {
+                Ok(response) => Ok(PermitBody::attach(response, permit, &method).await),
+                Err(error) => {
+                    // An outer layer may turn the error into a response.
+                    release(permit).await;
+                    Err(error)
+                }
+            }
         })
-    }
-}
-
-impl<B: Body> Body for PermitBody<B> {
-    type Data = B::Data;
-    type Error = B::Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
-        let mut this = self.project();
-        let frame = ready!(this.body.as_mut().poll_frame(context));
-
-        if !matches!(frame, Some(Ok(_))) || this.body.is_end_stream() {
-            *this.permit = None;
-        }
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 
@@ -245,5 +226,3 @@ backends::impl_debug!(<F, R> SemaphoreLayer { settings });
 backends::impl_debug!(<F, R> SemaphoreBuilder { semaphore, policy });
 
 backends::impl_debug!(<S, F, R> SemaphoreService { layer });
-
-backends::impl_debug!(<B> PermitBody { permit });

@@ -12,6 +12,9 @@ use tokio::time::{interval, timeout};
 
 mod conformance;
 mod faults;
+#[cfg(feature = "tower")]
+mod layer;
+mod postgres;
 pub(crate) mod processes;
 mod stored;
 
@@ -27,6 +30,9 @@ pub(crate) fn trials() -> Trials {
     let mut trials = Trials::default();
     trials.add("conformance", conformance::trials());
     trials.add("faults", faults::trials());
+    #[cfg(feature = "tower")]
+    trials.add("layer", layer::trials());
+    trials.add("postgres", postgres::trials());
     trials.add("processes", processes::trials());
     trials
 }

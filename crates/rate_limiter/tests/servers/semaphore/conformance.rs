@@ -40,6 +40,7 @@ pub(super) fn trials() -> Trials {
         concurrent_callers_stay_within_the_limit,
         each_release_applies_its_own_limit,
         a_waiter_with_a_smaller_limit_gets_its_turn,
+        a_thousand_waiters_get_a_thousand_permits_in_order,
     ];
     let with_leases = tests![|test, url| block_on_threads(2, test(Fixture::new(url)))?;
         permits_are_renewed_while_they_are_held,
@@ -250,6 +251,34 @@ async fn a_waiter_with_a_smaller_limit_gets_its_turn(fixture: Fixture) -> Outcom
     release_all([first.await?, second.await?]).await?;
     assert_eq!(large.held(KEY).await?, 0);
     Ok(())
+}
+
+async fn a_thousand_waiters_get_a_thousand_permits_in_order(fixture: Fixture) -> Outcome {
+    const LIMIT: u32 = 1_000;
+    let (one, other) = (fixture.process(LIMIT).await?, fixture.process(LIMIT).await?);
+
+    let mut callers = JoinSet::new();
+    for _ in 0..LIMIT {
+        let one = one.clone();
+        callers.spawn(async move { one.try_acquire(KEY).await });
+    }
+    let mut permits = callers
+        .join_all()
+        .await
+        .into_iter()
+        .collect::<Result<Vec<_>, _>>()?;
+    let mut waiters: VecDeque<_> = (0..LIMIT).map(|_| start_waiting(&other)).collect();
+    assert_eq!(other.held(KEY).await?, LIMIT);
+
+    permits.truncate(600);
+    for waiter in waiters.drain(..400) {
+        permits.push(waiter.await?);
+    }
+    assert_eq!(other.held(KEY).await?, LIMIT);
+    assert!(waiters.iter_mut().all(|waiter| !is_ready(waiter)));
+
+    drop((waiters, permits));
+    until_held(&one, 0).await
 }
 
 async fn permits_are_renewed_while_they_are_held(fixture: Fixture) -> Outcome {

@@ -33,6 +33,7 @@ pub(super) fn trials() -> Trials {
     ];
     let own_redis = tests![|test, program| block_on_threads(2, test(program))?;
         the_documented_permissions_are_enough,
+        a_full_server_grants_renews_and_releases_permits,
     ];
     let own_postgres = tests![|test, program| block_on_threads(2, test(program))?;
         only_a_semaphore_creates_its_table_and_permits_survive_a_crash,
@@ -53,12 +54,12 @@ impl Fixture {
         with_login.rsplit('@').next().unwrap_or_default()
     }
 
-    fn addr(&self) -> Outcome<SocketAddr> {
+    pub(super) fn addr(&self) -> Outcome<SocketAddr> {
         Ok(self.authority().to_socket_addrs()?.next().ok_or("no address")?)
     }
 
     /// Opens the semaphore through `proxy`. It has made a request, so that the next one needs no preparation.
-    async fn process_behind(&self, proxy: SocketAddr, limit: u32) -> Outcome<Semaphore> {
+    pub(super) async fn process_behind(&self, proxy: SocketAddr, limit: u32) -> Outcome<Semaphore> {
         let backend = Backend::open(&self.url.replace(self.authority(), &proxy.to_string())).await?;
         let semaphore = Semaphore::open(&backend, &self.name, limit).await?.lease(HOUR)?;
         semaphore.held(KEY).await?;
@@ -253,6 +254,22 @@ async fn the_documented_permissions_are_enough(program: &str) -> Outcome {
     let backend = Backend::open(&server.url().replace("://", "://app:s3cret@")).await?;
     let semaphore = Semaphore::open(&backend, "calls", 1).await?;
     Ok(semaphore.try_acquire(KEY).await?.release().await?)
+}
+
+async fn a_full_server_grants_renews_and_releases_permits(program: &str) -> Outcome {
+    const LEASE: Duration = Duration::from_secs(4);
+    let server = RedisServer::builder(program).start()?;
+    let fixture = Fixture::new(&server.url());
+    let (one, other) = (fixture.process(2).await?.lease(LEASE)?, fixture.process(2).await?);
+    server.command(&["CONFIG", "SET", "maxmemory", "1"])?;
+
+    let mut permits = take(&one, 2).await?;
+    assert_denied(other.acquire(KEY, LEASE + LEASE / 8).await);
+    assert!(permits.iter().all(|permit| !is_ready(permit.lost())));
+
+    permits.remove(0).release().await?;
+    assert_eq!(other.held(KEY).await?, 1);
+    Ok(())
 }
 
 async fn only_a_semaphore_creates_its_table_and_permits_survive_a_crash(program: &str) -> Outcome {
