@@ -20,6 +20,7 @@ use url_shortener::{CreateRequest, Key, Numbering, Shortener};
 use crate::{
     Error,
     cost::{Cost, Meter},
+    waiting::{blocked_tasks, permits, waiters},
 };
 
 /// A row of the table.
@@ -34,7 +35,7 @@ const fn case(name: &'static str, items: u64, measure: fn(u64) -> Result<Cost, E
     Case { name, items, measure }
 }
 
-pub(crate) const CASES: [Case; 9] = [
+pub(crate) const CASES: [Case; 12] = [
     case(
         "keys of a rate limiter, two decisions each",
         100_000,
@@ -53,6 +54,17 @@ pub(crate) const CASES: [Case; 9] = [
     case("rows behind a filter that is built from them", 1_000_000, rows),
     case("subscribers to one pattern, 20 messages each", 3_000, subscribers),
     case("patterns, a message to each", 10_000, patterns),
+    case(
+        "tasks in each of three blocked groups, 100 messages each",
+        30,
+        blocked_tasks,
+    ),
+    case(
+        "permits of one key, each with a waiter, 100 turns each",
+        300,
+        permits,
+    ),
+    case("waiters for one permit, 5 turns each", 10_000, waiters),
     case("sagas of three steps", 10_000, sagas),
     case("short links, each made and followed", 100_000, links),
     case("consumers of a stream, 100 records each", 100, consumers),
@@ -63,11 +75,11 @@ fn scattered(items: u64) -> impl Iterator<Item = u64> {
     (0..items).map(|n| n.wrapping_mul(0x9E37_79B9_7F4A_7C15))
 }
 
-fn runtime() -> Result<Runtime, Error> {
+pub(crate) fn runtime() -> Result<Runtime, Error> {
     Ok(Builder::new_current_thread().enable_time().build()?)
 }
 
-fn expect(holds: bool, what: &str) -> Result<(), Error> {
+pub(crate) fn expect(holds: bool, what: &str) -> Result<(), Error> {
     if holds { Ok(()) } else { Err(what.into()) }
 }
 

@@ -9,6 +9,7 @@ use clap::Parser;
 
 mod cases;
 mod cost;
+mod waiting;
 
 use cases::{CASES, Case};
 use cost::Cost;

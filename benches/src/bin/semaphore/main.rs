@@ -2,6 +2,8 @@
 //!
 //! In memory, the peer is a map from keys to Tokio's semaphores, with our hash function. Unlike ours, it never removes a
 //! key. On Redis, it is a plain loop with the driver, which makes two calls of our script for each pair.
+//!
+//! [`growth`] compares a request on a server with one for a tenth of the permits or waiters.
 
 use std::{collections::HashMap, hint::black_box, process::ExitCode, sync::Arc};
 
@@ -11,6 +13,8 @@ use parking_lot::Mutex;
 use peers::server::{self, in_flight, timed};
 use rate_limiter::{Backend, Refusal, Semaphore};
 use redis::{RedisResult, aio::MultiplexedConnection};
+
+mod growth;
 
 /// Compares the semaphore with Tokio's behind a map of keys, and on a Redis with bare calls of its script
 #[derive(Parser)]
@@ -22,6 +26,9 @@ struct Args {
     /// The server
     #[arg(long, default_value = "redis://127.0.0.1:6379")]
     url: String,
+    /// A PostgreSQL on which to measure the growth of requests too
+    #[arg(long, value_name = "URL")]
+    postgres: Option<String>,
     /// Pairs of each subject in a round on Redis; in memory, there are 100 times as many
     #[arg(long, default_value = "20k", value_parser = format::parse_count)]
     pairs: u64,
@@ -58,6 +65,13 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
     let mut met = in_memory(args, &keys).await?;
     for tasks in [1, LIMIT.into()] {
         met &= on_redis(args, &keys, tasks).await?;
+    }
+
+    bench::print(
+        "requests for one key whose permits are all taken, at the larger size and at the smaller one\n",
+    )?;
+    for url in [&args.url].into_iter().chain(&args.postgres) {
+        met &= growth::measure(url, args.rounds).await?;
     }
     Ok(met)
 }
