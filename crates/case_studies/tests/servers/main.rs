@@ -12,6 +12,7 @@ mod coordinator;
 #[cfg(feature = "postgres")]
 mod distance;
 mod examples;
+mod full_redis;
 mod health;
 #[cfg(all(feature = "disk", feature = "postgres"))]
 mod history;
@@ -28,6 +29,7 @@ fn main() -> ExitCode {
     trials.add("settings", settings::trials());
     #[cfg(feature = "postgres")]
     trials.add("distance", distance::trials());
+    trials.add("full_redis", full_redis::trials());
     trials.add("health", health::trials());
     trials.add("alerts", alerts::trials());
     #[cfg(all(feature = "disk", feature = "postgres"))]

@@ -1,8 +1,10 @@
+#!lua flags=allow-oom
 -- Appends a record, and sets the phase and the lease. Without a record, only the phase and the lease change.
 -- KEYS: the head, the records, and the sets of running sagas, of leases, of parked sagas and of ended sagas.
 -- ARGV: the id, the caller's epoch, the number of existing records, the phase (0 running, 1 parked, 2 ended), the end of the
 -- lease or '' to keep it, the current time, and optionally the record.
 -- Returns 1 if a cancellation was requested, 0 if not, and -1 if the saga has another owner or has ended.
+-- A full server refuses new sagas, but lets running ones end, since only those are ever deleted.
 local id, epoch, index, phase, lease_end, now, record = unpack(ARGV)
 local head = redis.call('HMGET', KEYS[1], 'epoch', 'length', 'phase', 'cancelled', 'until')
 if head[1] ~= epoch then

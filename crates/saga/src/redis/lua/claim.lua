@@ -1,7 +1,9 @@
+#!lua flags=allow-oom
 -- Assigns a saga to a new owner, and increments its epoch.
 -- KEYS: the head, the records, the set of leases.
 -- ARGV: the id, the epoch and the end of the lease that the caller has read, the new owner, the end of the new lease.
 -- Returns the same as load.lua, or nil if the epoch or the lease has changed since, or the saga has ended.
+-- It runs on a full server too, like append.lua.
 local head = redis.call('HMGET', KEYS[1], 'epoch', 'until', 'phase')
 if head[1] ~= ARGV[2] or head[2] ~= ARGV[3] or head[3] == '2' then
     return false
