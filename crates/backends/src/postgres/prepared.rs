@@ -4,11 +4,17 @@
 //! table is analyzed again. A sequential scan that suited a tiny table would thus stay while a burst fills
 //! it. So these statements run with sequential scans turned off. The settings belong to the session, which
 //! costs nothing per statement, and are reset before it runs anything else.
+//!
+//! For a tiny table, the server may also take the wrong index, which no setting prevents. So a session discards its plans
+//! now and then, and the server makes new ones for the sizes that the tables have by then.
 
 use std::{
     collections::HashMap,
     pin::pin,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
     task::{Context, Waker},
 };
 
@@ -23,6 +29,11 @@ const RESET_PLANNER: &str = "RESET enable_seqscan; RESET jit";
 /// How often a session prepares a statement. Further ones run unprepared. This counts attempts, because one
 /// that is dropped leaves its statement on the server.
 const MAX_ATTEMPTS: usize = 256;
+
+/// A session discards its plans after this much work. A statement counts as one, or a batch as its number of rows.
+const WORK_PER_PLAN: usize = 1_024;
+/// The most that one statement counts, so that planning stays a small part of large reads.
+const MAX_STATEMENT_WORK: usize = 128;
 
 /// How a statement is planned.
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -39,6 +50,8 @@ pub(super) struct Prepared {
     /// What the settings of the session are for.
     pub(super) planning: Planning,
     statements: Mutex<Statements>,
+    /// The work since the plans were discarded.
+    work: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -48,21 +61,30 @@ struct Statements {
 }
 
 impl Prepared {
-    /// Changes the settings for all later requests of `client`, which must be outside a transaction.
+    /// Readies `client`, which must be outside a transaction, for its next user: changes the settings for all later
+    /// requests, and discards plans that are old.
     pub(super) fn switch_to(&mut self, planning: Planning, client: &Client) {
-        if self.planning == planning {
-            return;
+        let work = self.work.get_mut();
+        *work += 1;
+        if *work >= WORK_PER_PLAN {
+            *work = 0;
+            send(client, "DISCARD PLANS");
         }
 
-        self.planning = planning;
-        let script = match planning {
-            Planning::Plain => RESET_PLANNER,
-            Planning::Prepared => SET_PLANNER,
-        };
+        if self.planning != planning {
+            self.planning = planning;
+            let script = match planning {
+                Planning::Plain => RESET_PLANNER,
+                Planning::Prepared => SET_PLANNER,
+            };
+            send(client, script);
+        }
+    }
 
-        // The driver sends a request when it is first polled. Waiting for the reply would cost a round trip,
-        // and a broken connection fails the next request too.
-        let _ = pin!(client.batch_execute(script)).poll(&mut Context::from_waker(Waker::noop()));
+    /// Counts the rows of a reply, after the first one, as work.
+    pub(super) fn count_rows(&self, rows: usize) {
+        let further_rows = rows.clamp(1, MAX_STATEMENT_WORK) - 1;
+        self.work.fetch_add(further_rows, Ordering::Relaxed);
     }
 
     pub(super) fn get(&self, sql: &str) -> Option<Statement> {
@@ -89,4 +111,10 @@ impl Prepared {
     fn lock(&self) -> MutexGuard<'_, Statements> {
         self.statements.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Sends `script` without waiting for the reply, which would cost a round trip. A broken connection fails the next request too.
+fn send(client: &Client, script: &str) {
+    // The driver sends a request when it is first polled.
+    let _ = pin!(client.batch_execute(script)).poll(&mut Context::from_waker(Waker::noop()));
 }

@@ -16,6 +16,7 @@ use self::{
 };
 use crate::examples::{Account, LONG, Outcome};
 
+mod emptied;
 mod largest;
 mod meter;
 
@@ -29,7 +30,10 @@ const MORE_EVENTS: &str = "
 
 pub(crate) fn trials() -> Trials {
     let disk = tests![|test, _url| block_on(test())?; sqlite_reads_no_history];
-    let postgres = tests![|test, program| block_on(test(program))?; postgres_reads_no_history];
+    let postgres = tests![|test, program| block_on(test(program))?;
+        postgres_reads_no_history,
+        emptied::no_plan_for_an_empty_table_stays,
+    ];
     let largest = tests![|test, program| block_on(test(program))?;
         prepared_statements_do_not_scan_the_largest_store,
         unprepared_statements_do_not_scan_the_largest_store,
@@ -91,6 +95,8 @@ async fn check_store(meter: &Meter, store: &str) -> Outcome {
         "events" => Box::pin(events(meter)).await,
         "stream" => Box::pin(stream(meter)).await,
         "inbox" => Box::pin(inbox(meter)).await,
+        "jobs" => Box::pin(jobs(meter)).await,
+        "permits" => Box::pin(permits(meter)).await,
         "links" => Box::pin(links(meter)).await,
         "notifications" => Box::pin(notifications(meter)).await,
         "leaderboard" => Box::pin(leaderboard(meter)).await,
@@ -225,6 +231,58 @@ async fn inbox(meter: &Meter) -> Outcome {
         Ok(inbox.health().await?)
     };
     meter.check(insert, others).await
+}
+
+async fn jobs(meter: &Meter) -> Outcome {
+    use streams::jobs::{Job, Jobs};
+
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Remind(u64);
+
+    impl Job for Remind {
+        const KIND: &str = "remind";
+    }
+
+    let jobs = Jobs::open(&meter.backend, meter.name).await?;
+    let push = async |n: u64| {
+        let (job, key) = (Remind(n), n.to_string());
+        match n % 3 {
+            0 => jobs.push(&job).ordered_by(key).await?,
+            1 => jobs.push(&job).fair_by(key).await?,
+            _ => jobs.push(&job).unique(key).await?,
+        };
+        Ok(())
+    };
+    let others = async |n| {
+        let last = jobs.push(&Remind(n)).await?;
+        let (runs, mut has_run) = tokio::sync::watch::channel(false);
+        let worker = jobs.worker().on(move |Remind(number), _| {
+            runs.send_modify(|has_run| *has_run |= number == n);
+            async { Ok(()) }
+        });
+        worker
+            .run_until(async { _ = has_run.wait_for(|has_run| *has_run).await })
+            .await?;
+
+        jobs.job::<Remind>(last).status().await?;
+        Ok(jobs.cancel::<Remind>(&n.to_string()).await.map(drop)?)
+    };
+    meter.check(push, others).await
+}
+
+async fn permits(meter: &Meter) -> Outcome {
+    let calls = rate_limiter::Semaphore::open(&meter.backend, meter.name, 2).await?;
+    // No renewal of the held permits falls into a round.
+    let calls = calls.lease(LONG)?;
+
+    let held = std::sync::Mutex::new(Vec::new());
+    let acquire = async |n: u64| {
+        let permit = calls.try_acquire(n.to_string()).await?;
+        held.lock().unwrap().push(permit);
+        Ok(())
+    };
+    let others = async |n: u64| Ok(calls.try_acquire(n.to_string()).await?.release().await?);
+    meter.check(acquire, others).await
 }
 
 async fn links(meter: &Meter) -> Outcome {

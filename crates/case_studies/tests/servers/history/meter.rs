@@ -27,7 +27,21 @@ const TOLERANCE: i64 = LONG_HISTORY.cast_signed() / 2;
 /// The instructions that SQLite has executed in this process. A row takes several.
 static SQLITE_STEPS: AtomicI64 = AtomicI64::new(0);
 
+/// What [`Meter::check`] looks for.
+#[derive(Clone, Copy)]
+pub(super) enum Check {
+    /// Costs that grow with the history of the store.
+    History,
+    /// Costs that grow in a store that is newer than the statistics.
+    NewName,
+    /// Costs that grow under the plans for an empty table.
+    Emptied,
+    /// It only creates the tables, and some rows.
+    Nothing,
+}
+
 pub(super) struct Meter {
+    check: Check,
     pub(super) backend: Backend,
     /// The name under which the stores are opened.
     pub(super) name: &'static str,
@@ -51,6 +65,7 @@ impl Meter {
     async fn open(url: &str) -> Result<Self, Failed> {
         Ok(Self {
             backend: Backend::open(url).await?,
+            check: Check::History,
             name: NAME,
             url: url.to_owned(),
             short_cost: AtomicI64::new(0),
@@ -63,10 +78,15 @@ impl Meter {
         // A session that reported its counts later would add them to those of the new one.
         self.count().await?;
         Ok(Self {
+            check: Check::NewName,
             name: "second",
             short_cost: self.short_cost.load(Relaxed).into(),
             ..Self::open(&self.url).await?
         })
+    }
+
+    pub(super) fn checking(self, check: Check) -> Self {
+        Self { check, ..self }
     }
 
     pub(super) fn postgres(&self) -> Option<&Postgres> {
@@ -88,8 +108,11 @@ impl Meter {
             Box::pin(other_calls(number)).await
         };
 
-        if self.name != NAME {
-            return self.check_new_name(&request, &round).await;
+        match self.check {
+            Check::History => {}
+            Check::NewName => return self.check_new_name(&request, &round).await,
+            Check::Emptied => return self.check_emptied(&request, &round).await,
+            Check::Nothing => return burst(0..10, &request).await,
         }
 
         // The first rounds find the store empty.
@@ -130,6 +153,29 @@ impl Meter {
         let expected = 2 * self.short_cost.load(Relaxed);
         if in_burst > expected + TOLERANCE / 2 || alone > expected + TOLERANCE {
             return Err(format!("a new name: {in_burst} in a burst, {alone} alone, not {expected}").into());
+        }
+        Ok(())
+    }
+
+    async fn check_emptied(
+        &self,
+        request: &impl AsyncFn(u64) -> Outcome,
+        round: &impl AsyncFn(u64) -> Outcome,
+    ) -> Outcome {
+        // The session settles on its plans, also for the statements of concurrent requests.
+        let short = self.least_cost(0..7, round).await?;
+        for first in (30..51).step_by(3) {
+            burst(first..first + 3, request).await?;
+        }
+        burst(51..2 * LONG_HISTORY, request).await?;
+
+        let before = self.count().await?;
+        burst(2 * LONG_HISTORY..2 * LONG_HISTORY + 100, request).await?;
+        let in_burst = (self.count().await? - before) / 100;
+        let alone = self.least_cost(7..11, round).await?;
+
+        if short == 0 || in_burst > short + TOLERANCE / 2 || alone > short + TOLERANCE {
+            return Err(format!("{short} at first, {in_burst} in a burst, and then {alone}").into());
         }
         Ok(())
     }
