@@ -7,6 +7,8 @@ use std::process::ExitCode;
 use testkit::Trials;
 
 mod alerts;
+#[cfg(feature = "postgres")]
+mod borrowed;
 #[cfg(feature = "kafka")]
 mod coordinator;
 #[cfg(feature = "postgres")]
@@ -29,6 +31,8 @@ fn main() -> ExitCode {
     trials.add("settings", settings::trials());
     #[cfg(feature = "postgres")]
     trials.add("distance", distance::trials());
+    #[cfg(feature = "postgres")]
+    trials.add("borrowed", borrowed::trials());
     trials.add("full_redis", full_redis::trials());
     trials.add("health", health::trials());
     trials.add("alerts", alerts::trials());

@@ -1,6 +1,5 @@
 //! How workers get along with their pool, and with the connection that listens for new jobs.
 
-use futures_util::future::try_join_all;
 use streams::{ErrorKind, Options, jobs::Schedule};
 use testkit::{Failed, PostgresServer};
 use tokio::sync::watch;
@@ -39,12 +38,12 @@ pub(super) async fn pools_of_one_and_two_connections_run_jobs(url: &str) -> Resu
         jobs.push(&Task(3)).unique("bob").after(MILLI).await?;
         assert_eq!(sorted(runs.numbers(3).await), [1, 2, 3]);
 
-        // The worker keeps no connection for itself.
-        let mut connections = try_join_all((0..size).map(|_| postgres.connection())).await?;
-        let tx = connections[0].transaction().await?;
+        // Even the smallest pool lends a connection.
+        let mut connection = postgres.connection().await?;
+        let tx = connection.transaction().await?;
         jobs.push(&Task(4)).in_transaction(&tx).await?;
         tx.commit().await?;
-        drop(connections);
+        drop(connection);
         assert_eq!(runs.next().await.number, 4);
         site.until_counts_are([0, 0, 0]).await;
 
