@@ -454,7 +454,7 @@ fn a_second_service_stands_by_and_takes_over() {
             .collect()
     };
 
-    let stands_by = |address| match get(address, "/symbols") {
+    let stands_by = |address| match get(address, "/readyz") {
         Err(error) if error.to_string().contains("another process has the journal") => Ok(()),
         other => Err(io::Error::other(format!("{other:?}"))),
     };
@@ -465,6 +465,13 @@ fn a_second_service_stands_by_and_takes_over() {
         .unwrap()
         .terminate()
         .unwrap();
+
+    let refusal = get(second.addr(), "/symbols").unwrap_err().to_string();
+    assert!(refusal.contains("status 503"), "{refusal}");
+    assert!(
+        !refusal.contains("journal"),
+        "only /readyz has the reason: {refusal}"
+    );
 
     let symbols = get(first.addr(), "/symbols").unwrap();
     first.kill().unwrap();
