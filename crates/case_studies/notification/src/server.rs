@@ -463,6 +463,11 @@ impl RecipientStore for ServerQueue {
             // Under the lock, saves reach the copy in memory and the server in the same order.
             let written = {
                 let mut recipients = journal.recipients.lock();
+                // Changes such as an opt-out are stored on a full server too.
+                if encoded.iter().any(|(number, _)| !recipients.contains_key(number)) {
+                    journal.check_room("save")?;
+                }
+
                 let written = journal.writer.write("save", |batch| {
                     for (number, bytes) in &encoded {
                         batch.set(Key::Recipient(*number), bytes);

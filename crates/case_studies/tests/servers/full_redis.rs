@@ -1,6 +1,6 @@
 //! On a Redis that is full, the work that makes room goes on, and new work is refused.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use backends::{Backend, Config, ErrorKind, HandlerResult, Redis};
 use rate_limiter::Semaphore;
@@ -18,6 +18,7 @@ pub(crate) fn trials() -> Trials {
         handlers_that_take_a_permit_drain_the_server,
         a_shared_pace_goes_on,
         a_running_saga_is_taken_over_cancelled_and_finished,
+        notifications_are_sent_also_by_a_new_owner,
     ]
     .on_own_redis(Test::setup)
     .into()
@@ -120,4 +121,48 @@ async fn a_running_saga_is_taken_over_cancelled_and_finished(server: &RedisServe
     }
     assert_eq!(SagaLog::forget(&log, 3, 1_000).await?, 1);
     Ok(())
+}
+
+async fn notifications_are_sent_also_by_a_new_owner(server: &RedisServer) -> Outcome {
+    use notification::{
+        Category, Center, Channel, Content, Notification, Recipients, Recording, ServerQueue,
+    };
+
+    let redis = Redis::connect(&Config::parse(&server.url())?).await?;
+    let open = async || {
+        let queue = ServerQueue::redis(redis.clone(), NAME)?.open().await?;
+        let people = Recipients::open_by_name([Category::mandatory("news")], &[], Arc::new(queue.clone()));
+        Ok::<_, Failed>((queue, Arc::new(people.await?)))
+    };
+
+    let (first, people) = open().await?;
+    let news = [Notification::new(people.find_or_add("ada").await?)
+        .category(people.category("news")?)
+        .content(Content::message("News", "Text"))];
+    first.queue().put(&news, &[]).await?;
+    first.hand_over().await;
+    limit_memory(server, "1")?;
+
+    let (second, people) = open().await?;
+    let mail = Arc::new(Recording::new().keep_last(1));
+    let center = Center::builder(Arc::clone(&people)).queue(second.queue().clone());
+    let _center = center.provider(Channel::Email, mail.clone(), vec![]).start()?;
+
+    let mut ticks = tokio::time::interval(Duration::from_millis(20));
+    while mail.messages().is_empty() {
+        ticks.tick().await;
+    }
+    let refusal = second.queue().put(&news, &[]).await.unwrap_err();
+    assert_eq!(refusal.kind(), ErrorKind::Overloaded);
+    assert_eq!(
+        people.find_or_add("bob").await.unwrap_err().kind(),
+        ErrorKind::Overloaded
+    );
+
+    // The next renewal of the lease finds room again.
+    limit_memory(server, "0")?;
+    while second.queue().put(&news, &[]).await.is_err() {
+        ticks.tick().await;
+    }
+    Ok(people.find_or_add("bob").await.map(drop)?)
 }

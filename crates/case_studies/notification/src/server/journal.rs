@@ -69,7 +69,16 @@ impl ServerJournal {
         Err(Error::new(ErrorKind::Invalid, self.backend(), op, text))
     }
 
-    /// Fails if these encoded notifications are too much for one write.
+    /// Fails if the server has no room for new notifications or recipients.
+    pub(super) fn check_room(&self, op: &'static str) -> Result<()> {
+        if self.writer.storage().is_full() {
+            let text = "the server is out of memory";
+            return Err(Error::new(ErrorKind::Overloaded, self.backend(), op, text));
+        }
+        Ok(())
+    }
+
+    /// Fails if these encoded notifications are too much for one write, or for the server.
     fn check_insert(&self, values: &[Vec<u8>]) -> Result<()> {
         /// The server writes them in one step, and serves no other client meanwhile.
         const MAX_COUNT: usize = 10_000;
@@ -86,6 +95,7 @@ impl ServerJournal {
             return Err(Error::new(ErrorKind::Invalid, self.backend(), "put", text));
         }
 
+        self.check_room("put")?;
         values.iter().try_for_each(|value| self.check_size("put", value))
     }
 

@@ -8,7 +8,13 @@
 //! | `{main}:notification1:lease` | a hash: `holder`, the name of the process that owns the queue, `at`, when the server last heard of it, and `until`, when another process may take over, in milliseconds since 1970 |
 //! | `{main}:notification1:notices`, `states`, `dead`, `keys`, `people`, `secrets`, `counters` | a hash for each kind of value, whose fields are the texts of the keys |
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use ::redis::{Cmd, FromRedisValue, Value, cmd};
 use backends::{
@@ -23,6 +29,9 @@ use super::{
 };
 use crate::provider::BoxFuture;
 
+/// A reply of `write.lua`.
+const WRITTEN_WHILE_FULL: i64 = 2;
+
 #[derive(Debug)]
 pub(super) struct RedisStorage {
     redis: Arc<Redis>,
@@ -33,6 +42,7 @@ pub(super) struct RedisStorage {
     claim: Script,
     write: Script,
     release: Script,
+    is_full: AtomicBool,
 }
 
 impl RedisStorage {
@@ -47,6 +57,7 @@ impl RedisStorage {
             claim: Script::new("open", include_str!("lua/claim.lua")),
             write: Script::new("write", include_str!("lua/write.lua")),
             release: Script::new("release", include_str!("lua/release.lua")),
+            is_full: AtomicBool::new(false),
         }
     }
 
@@ -60,11 +71,10 @@ impl RedisStorage {
         &self.keys[1..]
     }
 
-    /// Runs a script that replies with zero if another process holds the lease, and returns whether this one
-    /// does.
-    async fn run_script(&self, script: &Script, keys: &[String], args: &[&[u8]]) -> Result<bool> {
+    /// Runs a script, whose reply is zero if another process holds the lease.
+    async fn run_script(&self, script: &Script, keys: &[String], args: &[&[u8]]) -> Result<i64> {
         match script.run(&self.redis, keys, &args).await? {
-            Value::Int(reply) => Ok(reply > 0),
+            Value::Int(reply) => Ok(reply),
             _ => Err(Error::unexpected_reply(self.backend(), "write")),
         }
     }
@@ -124,15 +134,15 @@ impl QueueStorage for RedisStorage {
         check_permanent_keys(&self.redis, "notifications")
     }
 
+    fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Relaxed)
+    }
+
     fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>> {
         Box::pin(async move {
             let lease = lease.as_millis().to_string();
-            self.run_script(
-                &self.claim,
-                self.lease_key(),
-                &[self.holder.as_bytes(), lease.as_bytes()],
-            )
-            .await
+            let args = [self.holder.as_bytes(), lease.as_bytes()];
+            Ok(self.run_script(&self.claim, self.lease_key(), &args).await? > 0)
         })
     }
 
@@ -200,8 +210,9 @@ impl QueueStorage for RedisStorage {
                 args.extend(pairs.iter().flat_map(|(field, value)| [field.as_bytes(), value]));
             }
 
-            let is_owner = self.run_script(&self.write, &self.keys, &args).await?;
-            Ok(Ownership::kept_if(is_owner))
+            let reply = self.run_script(&self.write, &self.keys, &args).await?;
+            self.is_full.store(reply == WRITTEN_WHILE_FULL, Ordering::Relaxed);
+            Ok(Ownership::kept_if(reply > 0))
         })
     }
 

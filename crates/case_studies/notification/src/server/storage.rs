@@ -25,6 +25,12 @@ pub(super) trait QueueStorage: fmt::Debug + Send + Sync + 'static {
         Box::pin(async { Ok(()) })
     }
 
+    /// Whether the last write has found the server out of memory. Writes go on, because sending makes room, so the caller
+    /// has to stop adding notifications and recipients.
+    fn is_full(&self) -> bool {
+        false
+    }
+
     /// Takes the queue, unless another process holds a lease on it. Returns whether it did.
     fn claim(&self, lease: Duration) -> BoxFuture<'_, Result<bool>>;
 

@@ -270,8 +270,7 @@ impl Inner {
 
             sleep(RETRY_DELAY).await;
 
-            // The next attempt includes the whole backlog. A server that is out of memory may accept that,
-            // since later changes can remove what this batch adds.
+            // The next attempt includes the whole backlog, whose changes may remove what this batch adds.
             let mut backlog = self.backlog.lock();
             for later in backlog.batches.drain(..) {
                 batch.merge(later);

@@ -1,6 +1,7 @@
+#!lua flags=allow-oom
 -- Acquires the lease of a queue, if it is free or has expired. The current holder renews it by the same call.
 -- KEYS: the lease. ARGV: the caller, the duration of the lease in milliseconds.
--- Returns 1, or 0 if another process holds the lease.
+-- Returns 1, or 0 if another process holds the lease. It runs on a full server too, since only the owner can make room.
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 local lease = redis.call('HMGET', KEYS[1], 'holder', 'until', 'at')

@@ -2,9 +2,14 @@
 -- KEYS: the lease, and a hash for each kind of value.
 -- ARGV: the holder; the duration of the lease in milliseconds; for each hash the number of fields to delete, and these fields; for
 -- each hash the number of arguments of HSET, and these arguments.
--- Returns 1, or 0 if another process holds the lease. Nothing is written then.
+-- Returns 1, or 2 if the server is full, or 0 if another process holds the lease. Only in the last case is nothing written.
 if redis.call('HGET', KEYS[1], 'holder') ~= ARGV[1] then
     return 0
+end
+-- A full server refuses HSET, unless the script has called a write command before. Only sending makes room, so writes must go on.
+local is_full = type(redis.pcall('HSET', KEYS[1], 'holder', ARGV[1])) == 'table'
+if is_full then
+    redis.call('HDEL', KEYS[1], '')
 end
 local index = 3
 local function run_for_each_hash(command)
@@ -19,10 +24,9 @@ local function run_for_each_hash(command)
         end
     end
 end
--- Deletes first, which frees memory on a full server.
 run_for_each_hash('HDEL')
 run_for_each_hash('HSET')
 local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 redis.call('HSET', KEYS[1], 'until', string.format('%.0f', now + ARGV[2]), 'at', string.format('%.0f', now))
-return 1
+return is_full and 2 or 1
