@@ -61,6 +61,33 @@ impl SearchText {
         true
     }
 
+    /// Whether `field` has the words as a phrase, or consists of just these words in any order. Use it instead of
+    /// [`matches`](Self::matches) to select what an action applies to.
+    ///
+    /// ```
+    /// let search = service::SearchText::new("order  1");
+    /// assert!(search.is_phrase_in("Your Örder 1 has left") && search.is_phrase_in("1 order"));
+    /// assert!(!search.is_phrase_in("Order 21"));
+    /// ```
+    #[must_use]
+    pub fn is_phrase_in(&self, field: &str) -> bool {
+        // This rules out most fields without a copy.
+        if !self.matches([field]) {
+            return false;
+        }
+
+        let text = Self::index_text(field);
+        let mut found: Vec<&str> = text.split_whitespace().collect();
+        if found.join(" ").contains(&self.whole) {
+            return true;
+        }
+
+        let mut wanted: Vec<&str> = self.whole.split(' ').collect();
+        found.sort_unstable();
+        wanted.sort_unstable();
+        found == wanted
+    }
+
     /// Whether `field` is this text, with its words in the same order.
     #[must_use]
     pub fn is_all_of(&self, field: &str) -> bool {

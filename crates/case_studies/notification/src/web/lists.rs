@@ -14,6 +14,7 @@ use axum::{
 use backends::Result;
 use serde_json::json;
 use service::{
+    SearchText,
     list::{Listing, Query},
     request::{number, parameter},
     response::with_header,
@@ -38,6 +39,9 @@ const BATCH_ROWS: usize = 256;
 /// Selects rows by the parameters of a request. A condition on something that a list lacks has no effect.
 pub(super) struct Filter {
     query: Query,
+    /// The search for dead letters, and the same without its word for a channel, if it has one.
+    phrase: SearchText,
+    phrase_in_channel: Option<(Channel, SearchText)>,
     channel: Option<Channel>,
     /// In milliseconds since 1970.
     times: RangeInclusive<u64>,
@@ -227,9 +231,12 @@ impl Filter {
         let since = number(uri, "since", 0, 0..=u64::MAX)?;
         let until = number(uri, "until", u64::MAX, 0..=u64::MAX)?;
         let channel = parameter(uri, "channel").map(|name| name.parse());
+        let query = Query::parse(uri, MAX_PAGE_ROWS, MAX_PAGE_ROWS)?;
 
         Ok(Self {
-            query: Query::parse(uri, MAX_PAGE_ROWS, MAX_PAGE_ROWS)?,
+            phrase: SearchText::new(&query.text),
+            phrase_in_channel: split_off_channel(&query.text),
+            query,
             channel: channel.transpose()?,
             times: since..=until,
         })
@@ -239,11 +246,11 @@ impl Filter {
         self.query.matches(texts)
     }
 
-    /// The words of the search that name `channel`. A part of its name does not count, since `mai` for Maik would find
-    /// all e-mails.
-    pub(super) fn words_for(&self, channel: Channel) -> impl Iterator<Item = &str> {
-        let words = self.query.text.split_whitespace();
-        words.filter(move |word| word.replace('-', "").eq_ignore_ascii_case(channel.as_str()))
+    /// A search also selects the letters to resend or discard, so `Order 1` must not find `Order 2` by a digit of its reason.
+    pub(super) fn accepts_letter(&self, channel: Channel, texts: &[&str]) -> bool {
+        let is_found = |phrase: &SearchText| texts.iter().any(|text| phrase.is_phrase_in(text));
+        let in_channel = self.phrase_in_channel.as_ref();
+        is_found(&self.phrase) || in_channel.is_some_and(|(named, rest)| *named == channel && is_found(rest))
     }
 
     pub(super) fn accepts_channel(&self, channel: Channel) -> bool {
@@ -253,4 +260,17 @@ impl Filter {
     pub(super) fn accepts_time(&self, millis: u64) -> bool {
         self.times.contains(&millis)
     }
+}
+
+/// Returns the channel that a word of `search` names, and the other words. A part of its name does not count, since `mai` for
+/// Maik would find all e-mails.
+fn split_off_channel(search: &str) -> Option<(Channel, SearchText)> {
+    let mut words: Vec<&str> = search.split_whitespace().collect();
+    let (index, channel) = words.iter().enumerate().find_map(|(index, word)| {
+        let channel = word.replace('-', "").to_ascii_lowercase().parse().ok()?;
+        Some((index, channel))
+    })?;
+
+    words.remove(index);
+    Some((channel, SearchText::new(&words.join(" "))))
 }

@@ -145,17 +145,17 @@ impl Row for DeadLetterView {
     }
 
     fn matches(&self, filter: &Filter) -> bool {
+        let (address, subject) = (self.address.as_deref(), self.subject.as_deref());
         let texts = [
-            Some(&self.to),
-            self.address.as_ref(),
-            self.subject.as_ref(),
-            Some(&self.why),
+            &self.to,
+            address.unwrap_or_default(),
+            subject.unwrap_or_default(),
+            &self.why,
         ];
-        let texts = texts.into_iter().flatten().map(|text| &**text);
 
         filter.accepts_channel(self.channel)
             && filter.accepts_time(self.at)
-            && filter.accepts_texts(texts.chain(filter.words_for(self.channel)))
+            && filter.accepts_letter(self.channel, &texts)
     }
 }
 

@@ -128,6 +128,8 @@ async fn dead_letters_are_filtered_on_every_page() {
         ("q=BEN", json!(["ben"])),
         ("q=GR%C3%9C%C3%9Fe+%26", json!(["cora", "ada"])),
         ("q=rule+0", json!(["ada"])),
+        ("q=rule++0", json!(["ada"])),
+        ("q=invoice+rule", json!([])),
         ("q=grusse", json!(["cora", "ada"])),
         ("q=b@b%C3%BCcher.example", json!(["ben"])),
         ("q=E-mail+cora", json!(["cora"])),
