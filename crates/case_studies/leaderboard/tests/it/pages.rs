@@ -141,7 +141,8 @@ async fn spaces_around_an_id_matter_only_if_it_is_stored_with_them() {
     site.json("POST /boards/game/points", &json!(points)).await;
     assert_eq!(leaders().await, json!([["ann", 20], ["ben", 20], ["ben ", 10]]));
 
-    for status in [204, 404] {
+    // A 404 would tell a client that has reported "ben " for "ben" that nothing is left.
+    for status in [204, 400] {
         let reply = site
             .send("DELETE /boards/game/participants/ben%20", &[], "")
             .await;

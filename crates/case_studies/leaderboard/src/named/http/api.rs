@@ -31,7 +31,7 @@ use super::{
     json::{BoardJson, RowJson},
     pages::{self, Selection},
     points::{Format, Layout, parse_choice},
-    problems::{from_store, no_board, no_points},
+    problems::{from_store, no_board, no_points, not_removed},
 };
 use crate::{BoardInfo, Matches, Reported, Seasons, named::batch::check_id, search};
 
@@ -435,7 +435,7 @@ pub(super) async fn remove_participant(
 
     let existed = service.boards.remove_participant(&name, seasons, &id).await;
     if !existed.map_err(from_store)? {
-        return Err(no_points(&id));
+        return Err(not_removed(&id));
     }
     Ok(no_content())
 }
@@ -474,7 +474,7 @@ pub(super) async fn remove_everywhere(
     }
 
     if !existed {
-        return Err(no_points(&id));
+        return Err(not_removed(&id));
     }
     Ok(no_content())
 }

@@ -14,6 +14,21 @@ pub(super) fn no_points(id: &str) -> Problem {
     Problem::not_found(format!("the participant {} has no points here", quote(id)))
 }
 
+/// The response to a removal that has found nobody. It takes the exact id, so that repeating it cannot hit a second
+/// participant. A report has trimmed that id, though, so "not found" would hide that its points are still there.
+pub(super) fn not_removed(id: &str) -> Problem {
+    let trimmed = service::trim_name(id);
+    if trimmed == id {
+        return no_points(id);
+    }
+
+    Problem::bad_request(format!(
+        "no participant has the id {} with its spaces; if you mean {}, remove that",
+        quote(id),
+        quote(trimmed)
+    ))
+}
+
 /// The response to an error of the store.
 pub(super) fn from_store(error: Error) -> Problem {
     match error.kind() {
