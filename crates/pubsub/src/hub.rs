@@ -30,6 +30,7 @@ mod handler;
 mod matches;
 mod queue;
 mod ring;
+mod site;
 mod task;
 mod waits;
 
@@ -37,6 +38,7 @@ use handler::Poller;
 use matches::Match;
 use queue::Queue;
 use ring::Ring;
+pub(crate) use site::from_this_branch;
 pub(crate) use waits::Registration;
 
 /// The maximum number of messages that a reader takes at a time.
@@ -282,7 +284,7 @@ impl Hub {
             .for_each(message.topic(), |channel| channels.push(Arc::clone(channel)));
 
         // The batch is part of the caller's future, unlike the state of this call.
-        let caller = ptr::from_mut(batch).addr();
+        let caller = site::caller(ptr::from_mut(batch).addr());
         let reservations = waits::reserve_all(&channels, caller).await?;
 
         // The hub may have been closed during the wait.

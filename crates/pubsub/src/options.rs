@@ -52,8 +52,9 @@ pub enum Overflow {
     ///
     /// Such branches can still wait for each other, as when two joined services answer each other. The bus cannot tell
     /// that for certain from a reader that stalls, so no publish fails. After 5 seconds, it logs a warning and lets the
-    /// subscription grow to twice its capacity, and then by one message every 5 seconds. If such a branch waits for its
-    /// *own* subscription, it waits for ever. Spawn a task for each service to avoid both.
+    /// subscription grow to twice its capacity, and then by one message every 5 seconds. That ends if 128 such messages
+    /// have not let its reader go on. If a branch waits for its *own* subscription, or you box its publishes yourself, it
+    /// may wait for ever. Spawn a task for each service to avoid all of this.
     Block,
     /// The oldest queued message is dropped.
     #[default]

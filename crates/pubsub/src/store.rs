@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use backends::{BoxFuture, Outcomes, Result};
 
-use crate::{Message, Options, Pattern, Subscription};
+use crate::{Message, Options, Pattern, Subscription, hub::from_this_branch};
 
 backends::contract! {
     /// A publish/subscribe message bus: each published message goes to the subscriptions that match its topic.
@@ -127,7 +127,29 @@ impl<B: Bus> DynBus for B {
 }
 
 impl Bus for Arc<dyn DynBus + '_> {
-    Bus!(forwarded);
+    fn capability(&self) -> Capability {
+        (**self).capability()
+    }
+
+    async fn publish(&self, message: Message) -> Result<()> {
+        from_this_branch((**self).publish(message)).await
+    }
+
+    async fn publish_batch(&self, messages: Vec<Message>) -> Outcomes<()> {
+        from_this_branch((**self).publish_batch(messages)).await
+    }
+
+    async fn subscribe(&self, pattern: &Pattern, options: Options) -> Result<Subscription> {
+        (**self).subscribe(pattern, options).await
+    }
+
+    async fn health(&self) -> Result<()> {
+        (**self).health().await
+    }
+
+    async fn close(&self) -> Result<()> {
+        (**self).close().await
+    }
 }
 
 /// Lets several parts of a service share a bus.

@@ -11,8 +11,9 @@ use std::{sync::Arc, task::Waker};
 
 use super::{
     queue::Queue,
+    site::Site,
     task::{RunnerCounts, Slot, Task},
-    waits::{self, Site},
+    waits,
 };
 
 /// How many sites a reader remembers. Publishes that are boxed can have ever new ones.
@@ -77,6 +78,7 @@ impl Poller {
         if !self.is_announced {
             self.announce(queue, reader);
         }
+        queue.answer_excesses();
     }
 
     /// Notes that the reader is concurrent, and has overlapped with publishes at `sites`.

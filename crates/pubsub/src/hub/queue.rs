@@ -7,6 +7,7 @@
 use std::{
     collections::{HashMap, VecDeque},
     mem, ptr,
+    sync::atomic::{AtomicU32, Ordering},
     task::Waker,
 };
 
@@ -28,6 +29,8 @@ pub(super) struct Queue {
     overflow: Overflow,
     /// The free capacity under [`Overflow::Block`]. Closed when there are no readers left.
     permits: Semaphore,
+    /// How many cycles of branches through this queue were broken after a grace period since a reader last got an event.
+    unanswered_excesses: AtomicU32,
     state: Mutex<State>,
 }
 
@@ -74,6 +77,10 @@ enum Entry {
     Gap(Cause),
 }
 
+/// If this many excesses have not let the readers of a queue go on, they stall for another reason. Otherwise a joined
+/// pipeline with a stalled end would grow for ever.
+const MAX_UNANSWERED_EXCESSES: u32 = 128;
+
 /// What [`Overflow::Conflate`] compares: the key of a message, or its topic if it has none.
 #[derive(Debug, PartialEq, Eq, Hash)]
 enum Key {
@@ -97,6 +104,7 @@ impl Queue {
             capacity,
             overflow,
             permits,
+            unanswered_excesses: AtomicU32::new(0),
             state: Mutex::default(),
         }
     }
@@ -234,6 +242,18 @@ impl Queue {
         self.state.lock().last_cycle = Some(cycle);
     }
 
+    pub(super) fn count_excess(&self) {
+        self.unanswered_excesses.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Notes that a reader has got an event.
+    pub(super) fn answer_excesses(&self) {
+        // Reading first leaves the cache line shared with the publishers.
+        if self.unanswered_excesses.load(Ordering::Relaxed) > 0 {
+            self.unanswered_excesses.store(0, Ordering::Relaxed);
+        }
+    }
+
     /// Returns whether `cycle` can be broken at once, because the current handlers have been in one before. A cycle of
     /// branches may not be real, so it fills the queue only to twice its capacity without a pause.
     pub(super) fn skips_grace_period(&self, cycle: Cycle) -> bool {
@@ -241,10 +261,11 @@ impl Queue {
         state.last_cycle == Some(cycle) && (cycle == Cycle::OfTasks || state.over_capacity < self.capacity)
     }
 
-    /// Returns the handlers of up to `max` readers, or nothing if any reader has none.
+    /// Returns the handlers of up to `max` readers, or nothing if any reader has none, or no publish holds them up.
     pub(super) fn handlers(&self, max: usize) -> Vec<Handler> {
         let state = self.state.lock();
-        if state.handlers.len() < state.reader_count {
+        let is_stalled = self.unanswered_excesses.load(Ordering::Relaxed) >= MAX_UNANSWERED_EXCESSES;
+        if state.handlers.len() < state.reader_count || is_stalled {
             return Vec::new();
         }
         state

@@ -29,6 +29,7 @@ use super::{
     grace,
     handler::{HANDLED, Handler, MAX_SITES},
     queue::{Queue, Reservation},
+    site::Site,
     task::{Runner, RunnerCounts, Slot, Task},
 };
 use crate::telemetry;
@@ -37,15 +38,6 @@ use crate::telemetry;
 static REGISTRY: LazyLock<Mutex<Registry>> = LazyLock::new(Mutex::default);
 /// How many waits each runner has.
 static WAITING: RunnerCounts = RunnerCounts::new();
-
-/// Where a publish waits. The branches of a task share its waker, but each has its own memory, so a loop in one branch
-/// publishes from the same address each time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Site {
-    /// An address within the future of the publish.
-    caller: usize,
-    queue: QueueId,
-}
 
 /// Reserves capacity for one message in each of `channels` that blocks publishers. `caller` is for its [`Site`].
 pub(super) async fn reserve_all(
@@ -87,6 +79,7 @@ async fn reserve<'a>(
     let mut reservation = pin!(coop::unconstrained(queue.reserve()));
     let mut registration: Option<Registration> = None;
     let mut suspicion = None;
+    let mut has_waited_long = false;
     let id = next_id();
 
     poll_fn(|context| {
@@ -104,19 +97,21 @@ async fn reserve<'a>(
         }
 
         let registration = registration.insert(Registration::new(wait));
-        if let Some(cycle) = registration.deadlock() {
+        if let Some(cycle) = registration.deadlock(has_waited_long) {
             let (suspected, first_new_id, is_known, pause) = suspicion.get_or_insert_with(|| {
                 let is_known = queue.skips_grace_period(cycle);
                 (cycle, next_id(), is_known, Box::pin(grace::pause(is_known)))
             });
             ready!(pause.as_mut().poll(context));
 
+            has_waited_long |= !*is_known;
             if registration.withdraw_if_in(*suspected, *first_new_id) {
                 if *suspected == Cycle::OfTasks {
                     return Poll::Ready(Err(Undelivered::Deadlock));
                 }
 
                 if !*is_known {
+                    registration.count_excess();
                     telemetry::log_excess(queue.capacity());
                 }
                 return Poll::Ready(Ok(Some(Reservation::Excess(queue))));
@@ -164,6 +159,14 @@ pub(super) fn search_again(channel: &Arc<Channel>) {
     }
 }
 
+/// What a quick look tells about a full queue.
+enum Glance {
+    Drains,
+    /// It drains, unless the branches of a task wait for each other.
+    HasBranches,
+    MayBeStuck,
+}
+
 /// Keeps a wait in the registry until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Registration(Arc<Wait>);
@@ -182,13 +185,27 @@ impl Registration {
     }
 
     /// Returns the cycle of tasks or branches that this wait is in. A cycle through reservations is broken instead.
-    fn deadlock(&self) -> Option<Cycle> {
+    ///
+    /// Every wait of a joined pipeline looks like part of a cycle of branches, and each poll of the task would search its
+    /// whole graph. So until the wait `is_long`, such a cycle is only suspected.
+    fn deadlock(&self, is_long: bool) -> Option<Cycle> {
         // Others can wait for this publish only through its reservations, or through a subscription of its task.
         if self.0.reserved.is_empty() && HANDLED.is_zero(self.0.slot) {
             return None;
         }
 
-        let (cycle, reservers) = REGISTRY.lock().find_cycle(&self.0, WaitId::MAX);
+        let registry = REGISTRY.lock();
+        let queue = self.0.full_queue()?;
+        match registry.glance(queue) {
+            Glance::Drains => return None,
+            Glance::HasBranches if !is_long && !queue.skips_grace_period(Cycle::OfBranches) => {
+                return Some(Cycle::OfBranches);
+            }
+            Glance::HasBranches | Glance::MayBeStuck => {}
+        }
+
+        let (cycle, reservers) = registry.find_cycle(&self.0, WaitId::MAX);
+        drop(registry);
         if cycle != Some(Cycle::ThroughReservations) {
             return cycle;
         }
@@ -211,11 +228,7 @@ impl Registration {
         }
 
         // The branches of a task share the excess among their queues, so the cycle counts for all of them.
-        let of_runner = registry
-            .by_runner
-            .get(&self.0.task.runner)
-            .into_iter()
-            .flat_map(Waits::values);
+        let of_runner = registry.of_runner(self.0.task.runner);
         let affected = of_runner.filter(|wait| cycle == Cycle::OfBranches || wait.id == self.0.id);
         for queue in affected.filter_map(|wait| wait.full_queue()) {
             queue.note_cycle(cycle);
@@ -223,6 +236,15 @@ impl Registration {
 
         registry.remove(&self.0);
         true
+    }
+
+    /// Counts an excess against all queues that the task waits for, since it should let their readers go on.
+    fn count_excess(&self) {
+        let registry = REGISTRY.lock();
+        let waits = registry.of_runner(self.0.task.runner).chain([&self.0]);
+        waits
+            .filter_map(|wait| wait.full_queue())
+            .for_each(Queue::count_excess);
     }
 }
 
@@ -337,7 +359,7 @@ impl Registry {
     /// Collects the waits below `first_new_id` that `start` depends on, and searches them for a cycle. Also returns
     /// those of them that have reservations.
     fn find_cycle(&self, start: &Wait, first_new_id: WaitId) -> (Option<Cycle>, Vec<Arc<Wait>>) {
-        let Some(first) = start.full_queue().filter(|queue| !self.is_sure_to_drain(queue)) else {
+        let Some(first) = start.full_queue() else {
             return (None, Vec::new());
         };
 
@@ -371,13 +393,15 @@ impl Registry {
     /// Rules out a deadlock at a cost that does not depend on the number of readers.
     ///
     /// A queue drains if any one of its readers goes on, and any one unit of its capacity is not reserved for good. So
-    /// this follows only one of each, depth first, and gives up if it gets back to a queue on its path.
-    fn is_sure_to_drain(&self, first: &Queue) -> bool {
+    /// this follows only one of each, depth first, and gives up if it gets back to a queue on its path. It does not follow
+    /// concurrent readers.
+    fn glance(&self, first: &Queue) -> Glance {
         enum Step<'a> {
             Enter(&'a Queue),
             Leave(QueueId),
         }
 
+        let mut glance = Glance::Drains;
         let mut has_left = HashMap::new();
         let mut steps = vec![Step::Enter(first)];
 
@@ -391,11 +415,18 @@ impl Registry {
             };
             match has_left.get(&queue.id()) {
                 Some(true) => continue,
-                Some(false) => return false,
+                Some(false) => return Glance::MayBeStuck,
                 None => has_left.insert(queue.id(), false),
             };
 
-            let handlers = queue.handlers(1);
+            let mut handlers = queue.handlers(1);
+            if handlers
+                .pop_if(|handler| handler.other_branches.is_some())
+                .is_some()
+            {
+                glance = Glance::HasBranches;
+            }
+
             let of_reader = handlers.iter().flat_map(|handler| self.waits_of(handler, queue));
             let reservers = self.reservers(queue);
             let surplus = reservers.map_or(0, |waits| waits.len() - queue.capacity());
@@ -409,7 +440,7 @@ impl Registry {
                     .map(Step::Enter),
             );
         }
-        true
+        glance
     }
 
     /// Returns the waits that keep `queue` full, as far as `edge` accepts them.
@@ -434,10 +465,12 @@ impl Registry {
 
     /// Returns the waits that may keep `handler` from reading `queue`.
     fn waits_of<'a>(&'a self, handler: &Handler, queue: &Queue) -> impl Iterator<Item = &'a Arc<Wait>> {
-        let of_runner = self.by_runner.get(&handler.task.runner).into_iter();
-        of_runner
-            .flat_map(Waits::values)
+        self.of_runner(handler.task.runner)
             .filter(|wait| wait.holds_up(handler, queue))
+    }
+
+    fn of_runner(&self, runner: Runner) -> impl Iterator<Item = &Arc<Wait>> {
+        self.by_runner.get(&runner).into_iter().flat_map(Waits::values)
     }
 
     /// Returns the waits that have reserved capacity in `queue`, if that is all of its capacity.

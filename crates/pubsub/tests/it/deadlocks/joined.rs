@@ -1,8 +1,8 @@
 //! Services that are branches of one task.
 
-use std::{cell::Cell, time::Duration};
+use std::{cell::Cell, sync::Arc, time::Duration};
 
-use pubsub::{Memory, Subscription};
+use pubsub::{Bus as _, Event, Memory, Message, SharedBus, Subscription};
 use tokio::{
     join, select,
     time::{Instant, timeout},
@@ -156,6 +156,80 @@ async fn a_first_stall_that_looks_like_a_cycle_fails_no_publish_and_its_excess_i
     select! {
         () = source => {}
         () = stage => unreachable!("it has no end"),
+        () = sink => {}
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_boxed_publishes_of_a_shared_bus_are_told_apart() {
+    const BURST: usize = 200;
+    let memory = Memory::new();
+    let bus: SharedBus = Arc::new(memory.clone());
+    let send = async |topic: &str, payload: &'static str| {
+        // A service that has not read during a publish yet fails like a task of its own.
+        bus.publish(Message::new(&topic.parse().unwrap(), payload))
+            .await
+            .is_ok()
+    };
+
+    let (handled, mut count) = tokio::sync::watch::channel(0);
+    let serve = async |mut own: Subscription, other| {
+        while let Some(Event::Message(message)) = own.next().await {
+            stall_for(Duration::from_millis(5)).await;
+            if message.payload() == "request" {
+                send(other, "notice").await;
+                send(other, "notice").await;
+                handled.send_modify(|count| *count += 1);
+            }
+        }
+    };
+    let feed = async {
+        let mut sent = 0;
+        for _ in 0..BURST {
+            sent +=
+                usize::from(send("stock", "request").await) + usize::from(send("billing", "request").await);
+            stall_for(Duration::from_millis(1)).await;
+        }
+        *count.wait_for(|count| *count >= sent).await.unwrap()
+    };
+
+    let stock = subscribe(&memory, "stock", blocking(8)).await;
+    let billing = subscribe(&memory, "billing", blocking(8)).await;
+    select! {
+        biased;
+        _ = async { join!(serve(stock, "billing"), serve(billing, "stock")) } => unreachable!("they have no end"),
+        handled = timeout(24 * HOUR, feed) => assert!(handled.unwrap() > BURST),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pipeline_whose_end_stalls_for_good_stops_growing() {
+    let bus = Memory::new();
+    let stage = subscribe(&bus, "a", blocking(2)).await;
+    let mut end = subscribe(&bus, "b", blocking(2)).await;
+    let sent = Cell::new(0);
+
+    let source = async {
+        loop {
+            stall_for(SECOND / 10).await;
+            publish(&bus, "a").await.unwrap();
+            sent.set(sent.get() + 1);
+        }
+    };
+    let sink = async {
+        end.next().await.unwrap();
+        stall_for(HOUR).await;
+        let after_an_hour = sent.get();
+        stall_for(HOUR).await;
+        assert!(
+            sent.get() == after_an_hour && after_an_hour < 300,
+            "{after_an_hour}, then {sent:?}"
+        );
+    };
+
+    select! {
+        () = source => {}
+        _ = serve(&bus, stage, "b", usize::MAX, 1, Duration::ZERO) => unreachable!("it has no end"),
         () = sink => {}
     }
 }
