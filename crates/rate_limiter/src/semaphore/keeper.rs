@@ -30,9 +30,6 @@ use super::{
 };
 use crate::Refusal;
 
-#[cfg(test)]
-mod tests;
-
 /// Requests that have waited this long for room in a batch fail along with another batch.
 const MAX_BACKLOG: Duration = Duration::from_secs(1);
 
@@ -168,11 +165,25 @@ impl Load {
     /// Whether `lane` may start a batch. The urgent lanes have some room of their own, because all other batches may be
     /// waiting for a connection.
     fn has_room(&self, lane: Lane, batching: Batching) -> bool {
-        let own_room = match lane {
+        let own_room = |lane| match lane {
             Lane::Renewals | Lane::Releases => batching.max_in_flight.div_ceil(8),
             Lane::Others => 0,
         };
-        self.0.iter().sum::<usize>() < batching.max_in_flight || self.0[lane as usize] < own_room
+        let shared = Lane::ALL.map(|lane| self.0[lane as usize].saturating_sub(own_room(lane)));
+        shared.iter().sum::<usize>() < batching.max_in_flight || self.0[lane as usize] < own_room(lane)
+    }
+
+    /// The lane whose batch starts next: renewals, or else the one with the oldest request. Releases cannot simply go
+    /// first, because each passes its permit on, and so causes another.
+    fn next_lane(&self, schedule: &Schedule, batching: Batching) -> Option<Lane> {
+        let now = Instant::now();
+        let with_room = Lane::ALL
+            .into_iter()
+            .filter(|lane| self.has_room(*lane, batching));
+        let due =
+            with_room.filter_map(|lane| Some((lane, schedule.next_due(lane).filter(|due| *due <= now)?)));
+        let (lane, _) = due.min_by_key(|&(lane, due)| (lane != Lane::Renewals, due))?;
+        Some(lane)
     }
 }
 
@@ -187,18 +198,17 @@ impl Task {
         let mut load = Load::default();
 
         loop {
-            for lane in Lane::ALL {
-                while load.has_room(lane, batching) {
-                    let batch =
-                        keeper
-                            .state
-                            .lock()
-                            .schedule
-                            .start_batch(lane, batching.max_requests, Duration::ZERO);
-                    if batch.is_empty() {
-                        break;
-                    }
+            loop {
+                let mut state = keeper.state.lock();
+                let Some(lane) = load.next_lane(&state.schedule, batching) else {
+                    break;
+                };
+                let batch = state
+                    .schedule
+                    .start_batch(lane, batching.max_requests, Duration::ZERO);
+                drop(state);
 
+                if !batch.is_empty() {
                     load.0[lane as usize] += 1;
                     let keeper = Arc::clone(&keeper);
                     in_flight.spawn(async move { (keeper.server.exchange(lane, &batch).await, lane, batch) });
@@ -337,3 +347,6 @@ impl Drop for Ticket {
         });
     }
 }
+
+#[cfg(test)]
+mod tests;

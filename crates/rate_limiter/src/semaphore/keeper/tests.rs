@@ -118,3 +118,25 @@ async fn polls_that_hang_and_fail_hold_up_no_renewal_even_of_their_own_key() {
     timeout(MINUTE, waiters.join_all()).await.unwrap();
     assert_eq!(count_lost(&permits), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_steady_stream_of_releases_starves_no_other_call() {
+    let keeper = Keeper::new(SlowServer { starves_polls: false });
+
+    // Each release shares its request with the next call for its key, whose permit is released in turn.
+    let mut busy = JoinSet::new();
+    for key in 0..200_u32 {
+        let keeper = Arc::clone(&keeper);
+        busy.spawn(async move {
+            while keeper
+                .acquire(&key.to_be_bytes(), TERMS, Duration::ZERO)
+                .await
+                .is_ok()
+            {}
+        });
+    }
+    assert!(timeout(MINUTE, busy.join_next()).await.is_err());
+
+    let free = timeout(10 * ROUND_TRIP, keeper.acquire(b"free", TERMS, Duration::ZERO));
+    assert!(free.await.unwrap().is_ok());
+}
