@@ -114,11 +114,17 @@ impl Logins {
     pub(crate) async fn end(&self, id: u128) -> Result<()> {
         let store = {
             let mut state = self.0.lock();
+            if state.ended.contains_key(&id) && !state.unsaved.contains(&id) {
+                return Ok(());
+            }
+
             state.end(id, now());
             let Some(store) = state.store.clone() else {
                 return Ok(());
             };
-            state.unsaved.push(id);
+            if !state.unsaved.contains(&id) {
+                state.unsaved.push(id);
+            }
             store
         };
         self.save(&*store, id).await
@@ -200,6 +206,8 @@ impl State {
                 self.end(entry.id, entry.at);
             } else if !self.stored_realms.contains(&entry.id) {
                 self.stored_realms.push(entry.id);
+                // Another process may have found the store empty, and would not know an earlier realm.
+                self.own_realm = entry.id;
             }
         }
     }

@@ -46,6 +46,7 @@ pub(crate) fn trials() -> Trials {
         |test, program| block_on(test(&RedisServer::builder(program).start()?))?;
         a_logout_during_an_outage_is_stored_later,
         logins_end_when_their_logouts_are_lost,
+        processes_agree_again_after_the_logouts_were_lost,
     ]
     .on_own_redis(|| Test::setup_if(cfg!(feature = "redis"), "redis"));
 
@@ -99,9 +100,21 @@ async fn logins_end_when_their_logouts_are_lost(server: &RedisServer) -> Result<
         let cookie = process.log_in().await?;
         assert!(process.accepts(&cookie));
 
-        server.command(&["FLUSHALL"])?;
+        server.command(&["DEL", "a:logins1"])?;
         assert!(!Process::start(url, "a").await?.accepts(&cookie), "{url}");
     }
+    Ok(())
+}
+
+async fn processes_agree_again_after_the_logouts_were_lost(server: &RedisServer) -> Result<(), Failed> {
+    let survivor = Process::start(&server.url(), "a").await?;
+    let old = survivor.log_in().await?;
+    server.command(&["DEL", "a:logins1"])?;
+    let restarted = Process::start(&server.url(), "a").await?;
+
+    assert_eq!(restarted.log_out(&old).await?, StatusCode::SEE_OTHER);
+    timeout(TIMEOUT, survivor.0.login_of(&old).ended()).await?;
+    assert!(restarted.accepts(&survivor.log_in().await?));
     Ok(())
 }
 
