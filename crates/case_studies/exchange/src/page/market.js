@@ -14,7 +14,6 @@ let isPaused = false;
 let isDue = false;
 // The service sends ten events a second.
 const MAX_SILENCE_MS = 3000;
-let silenceTimer;
 
 // Applies an event: the whole state, or a change with only the new prices and trades.
 function applyUpdate(all, isWhole) {
@@ -120,22 +119,14 @@ function drawLine(prices) {
   svg.replaceChildren(...marks, make("polyline", { points }));
 }
 
-// The connection to a service that hangs stays open, so only the lack of events shows that.
 function showLink(isConnected) {
-  clearTimeout(silenceTimer);
+  expectNoEvent();
   // Setting the same text again would make a screen reader repeat it.
   if (!isConnected || by("link").className !== "good") {
     if (isConnected && by("link").className === "bad") dispatchEvent(new Event("reconnect"));
     showConnection(isConnected);
   }
-  if (!isConnected || !by("link").hasAttribute("data-steady")) return;
-
-  silenceTimer = setTimeout(() => {
-    // A hidden tab has given up its stream.
-    if (document.hidden) return;
-    setText(by("link"), "the exchange does not answer");
-    by("link").className = "bad";
-  }, MAX_SILENCE_MS);
+  if (isConnected && by("link").hasAttribute("data-steady")) expectEvent(MAX_SILENCE_MS, "the exchange does not answer");
 }
 
 follow("events", {

@@ -48,3 +48,20 @@ function showConnection(isConnected) {
   link.textContent = isConnected ? "live" : "not connected, trying again";
   link.className = isConnected ? "good" : "bad";
 }
+
+let silenceTimer;
+
+// Shows `text` in `#link` unless this is called again within `millis`. The connection to a service that hangs stays open, so
+// only the lack of events shows that.
+function expectEvent(millis, text) {
+  expectNoEvent();
+  silenceTimer = setTimeout(() => {
+    // A hidden tab has given up its stream.
+    if (document.hidden) return;
+    Object.assign(document.getElementById("link"), { textContent: text, className: "bad" });
+  }, millis);
+}
+
+function expectNoEvent() {
+  clearTimeout(silenceTimer);
+}

@@ -5,20 +5,11 @@ const byId = id => document.getElementById(id);
 const boardPath = byId("table")?.dataset.live;
 // The service sends an event every two seconds, if only an empty change.
 const MAX_SILENCE_MS = 5000;
-let silenceTimer;
 if (boardPath) follow(`${boardPath}/events`, { state: showBoard, change: showLive, connected: showLink });
 
-// The connection stays open while the service or its store hangs, so only the lack of events shows that.
 function showLive() {
   if (byId("link").className !== "good") showConnection(true);
-
-  clearTimeout(silenceTimer);
-  silenceTimer = setTimeout(() => {
-    // A hidden tab has given up its stream.
-    if (document.hidden) return;
-    setText(byId("link"), "the service does not answer");
-    byId("link").className = "bad";
-  }, MAX_SILENCE_MS);
+  expectEvent(MAX_SILENCE_MS, "the service does not answer");
 }
 
 function showBoard(board) {
@@ -58,7 +49,7 @@ function showSeason(season) {
 // A browser does not show why a stream has ended, so this asks whether the board is gone.
 async function showLink(isConnected) {
   if (isConnected) return showLive();
-  clearTimeout(silenceTimer);
+  expectNoEvent();
   showConnection(false);
 
   const status = await requestJson("GET", `${boardPath}?limit=1`).then(() => 200, error => error.status);
