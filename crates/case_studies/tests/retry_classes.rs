@@ -254,3 +254,44 @@ async fn run_step(error: Error) -> (u32, String) {
         outcome => panic!("{outcome:?}"),
     }
 }
+
+/// A denied job comes back only after a second, so the manual has jobs wait for their permits instead.
+#[tokio::test(start_paused = true)]
+async fn fair_jobs_that_wait_for_permits_use_them_all_and_hold_up_no_other_tenant() -> Result<(), BoxError> {
+    use streams::jobs::{Job, Jobs};
+
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Convert(String);
+
+    impl Job for Convert {
+        const KIND: &str = "convert";
+    }
+
+    let backend = Backend::open("memory:").await?;
+    let jobs = Jobs::open(&backend, "documents").await?;
+    for tenant in ["big"; 200].into_iter().chain(["small"]) {
+        jobs.push(&Convert(tenant.into())).fair_by(tenant).await?;
+    }
+
+    let calls = rate_limiter::Semaphore::open(&backend, "conversions", 3).await?;
+    let (ends, ended) = std::sync::mpsc::sync_channel(201);
+    let worker = jobs.worker().on(move |Convert(tenant), _| {
+        let (calls, ends) = (calls.clone(), ends.clone());
+        async move {
+            let _permit = calls.acquire(&tenant, MINUTE).await?;
+            sleep(Duration::from_millis(200)).await;
+            Ok(ends.send(tenant)?)
+        }
+    });
+
+    let mut done = Vec::new();
+    let two_seconds = async {
+        sleep(Duration::from_millis(2_100)).await;
+        done.extend(ended.try_iter());
+    };
+    worker.run_until(two_seconds).await?;
+
+    let count = |tenant: &str| done.iter().filter(|done| *done == tenant).count();
+    assert_eq!((count("big"), count("small")), (30, 1));
+    Ok(())
+}
