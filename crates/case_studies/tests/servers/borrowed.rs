@@ -139,7 +139,7 @@ async fn reactor(tasks: &mut JoinSet<()>, backend: &Backend, starts: Starts, is_
 
     tasks.spawn(async move {
         let _running = reactor;
-        pending().await
+        pending::<()>().await;
     });
     Ok(())
 }

@@ -234,7 +234,7 @@ async fn a_queued_time_of_a_schedule_does_not_run_again(old: Old, site: Site) ->
     old.set_timers(vec![Timer::next_run(9, last + period)]).await?;
 
     assert_eq!(times_of_runs(&site, period).await?, [last]);
-    assert_eq!(times_of_runs(&site, period).await?, []);
+    assert_eq!(times_of_runs(&site, period).await?, [SystemTime::UNIX_EPOCH; 0]);
     Ok(())
 }
 
@@ -250,7 +250,7 @@ async fn a_missed_run_is_made_up_once(old: Old, site: Site) -> Result<(), Failed
     running.stop().await?;
 
     assert_eq!(runs.drain().len(), 0);
-    assert_eq!(times_of_runs(&site, period).await?, []);
+    assert_eq!(times_of_runs(&site, period).await?, [SystemTime::UNIX_EPOCH; 0]);
     Ok(())
 }
 
@@ -261,7 +261,7 @@ async fn the_timer_of_a_removed_schedule_never_runs(old: Old, site: Site) -> Res
     ];
     old.set_timers(timers).await?;
 
-    assert_eq!(times_of_runs(&site, CENTURY).await?, []);
+    assert_eq!(times_of_runs(&site, CENTURY).await?, [SystemTime::UNIX_EPOCH; 0]);
     Ok(())
 }
 

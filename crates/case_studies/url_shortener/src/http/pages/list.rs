@@ -42,7 +42,7 @@ impl Origin {
 
     /// The path of the preview of a link.
     pub(super) fn preview_path(&self, code: &Code) -> String {
-        let parameter = Some((Self::NAME, &*self.query)).filter(|_| !self.query.is_empty());
+        let parameter = (!self.query.is_empty()).then_some((Self::NAME, &*self.query));
         path_with(&format!("{code}+"), parameter)
     }
 
