@@ -4,6 +4,11 @@ use std::{fmt, sync::Arc};
 
 use backends::{Backend, BoxFuture, Error, ErrorKind, Result, Storage, text::check_name};
 
+#[cfg(feature = "redis")]
+use self::redis::RedisStore;
+#[cfg(feature = "scylla")]
+use self::scylla::CqlStore;
+
 #[cfg(feature = "disk")]
 mod disk;
 #[cfg(feature = "kafka")]
@@ -43,13 +48,13 @@ pub(super) async fn open(backend: &Backend, name: &str) -> Result<Option<Arc<dyn
         #[cfg(feature = "disk")]
         Storage::Disk(storage) => Ok(Some(Arc::new(disk::DiskStore::open(storage, name).await?))),
         #[cfg(feature = "redis")]
-        Storage::Redis(storage) => Ok(Some(Arc::new(self::redis::RedisStore::new(storage, name)))),
+        Storage::Redis(storage) => Ok(Some(Arc::new(RedisStore::new(storage, name)))),
         #[cfg(feature = "postgres")]
         Storage::Postgres(storage) => Ok(Some(Arc::new(
             postgres::PostgresStore::open(storage, name).await?,
         ))),
         #[cfg(feature = "scylla")]
-        Storage::Cql(storage) => Ok(Some(Arc::new(self::scylla::CqlStore::open(storage, name).await?))),
+        Storage::Cql(storage) => Ok(Some(Arc::new(CqlStore::open(storage, name).await?))),
         #[cfg(feature = "kafka")]
         Storage::Kafka(storage) => Ok(Some(Arc::new(kafka::KafkaStore::open(storage, name).await?))),
         other => Err(other.not_compiled("service")),
