@@ -274,9 +274,19 @@ fn a_key_in_place_of_a_file_name_is_never_shown() {
         for text in shown(variable, &format!("\n{certificate}{key}")) {
             assert!(!text.contains(secret) && text.contains("PEM text"), "{text}");
         }
-        for text in shown(variable, "missing/file.pem") {
-            assert!(text.contains("missing/file.pem"), "{text}");
-        }
+    }
+
+    // A missing certificate that a variable names is skipped, but its key is needed.
+    for text in shown("PGSSLKEY", "missing/file.pem") {
+        assert!(text.contains("missing/file.pem"), "{text}");
+    }
+    for options in [
+        "sslrootcert=missing.pem",
+        "sslcert=missing.pem&sslkey=missing.pem",
+    ] {
+        let config = Config::parse_with_env(&format!("postgres://db.example?{options}"), |_| None).unwrap();
+        let error = super::connector(&config).err().unwrap().to_string();
+        assert!(error.contains("missing.pem"), "{error}");
     }
 }
 
