@@ -133,11 +133,11 @@ fn confirms_count(browser: &mut Browser, width: u32) -> Result<(), Failed> {
     until_rows(page, "#letters", 2)?;
 
     // "Find" is not pressed.
-    page.write("#letters input", "cafe bücher.example e-mail")?;
+    page.write("#letters input", "bücher.example e-mail")?;
     page.click("#all")?;
     page.until_text(
         "#question",
-        "Send 1 letter found by “cafe bücher.example e-mail” again?",
+        "Send 1 letter found by “bücher.example e-mail” again?",
     )?;
     until_rows(page, "#letters", 1)?;
     look(page)?;
