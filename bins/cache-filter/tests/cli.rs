@@ -76,7 +76,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
 #[test]
 fn a_database_that_is_not_built_in_is_named_with_the_command() {
     for db in ["scylla", "scylla-cluster"] {
-        let command = format!("cargo run --release --bin cache-filter --features scylla -- --db {db}");
+        let command = format!("cargo run --release -p cache-filter-bin --features scylla -- --db {db}");
         BINARY.refuses(&format!("--db {db}"), 2, &command);
     }
 }

@@ -59,7 +59,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
 
 #[cfg(not(feature = "kafka"))]
 fn a_backend_that_is_not_built_in_is_named_with_the_command() {
-    let command = "cargo run --release --bin hinted-handoff --features kafka -- --backend kafka";
+    let command = "cargo run --release -p hinted-handoff-bin --features kafka -- --backend kafka";
     BINARY.refuses("--backend kafka", 2, command);
 }
 

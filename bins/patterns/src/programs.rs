@@ -8,7 +8,7 @@
 //!   `bench::RunArgs`, and implement `binkit::LoadTest`, which names the supported backends and the default load.
 //!   `binkit::drive` checks the flags, connects, measures the server's ceiling and cleans up. In between, you open the
 //!   pattern, and pass a `bench::Workload` with its checks to `LoadRun::measure`. Forward features: `kafka` must
-//!   enable `binkit/kafka`.
+//!   enable `binkit/kafka`, and Redis needs `binkit/redis`.
 //! - A line in the table below, and the dependency in this package.
 //! - The library in the root `Cargo.toml`, and both libraries in `crates/dev/workspace_hack/Cargo.toml`.
 //! - Its pure core in `crates/dev/testkit/tests/tidy/rules.txt`.

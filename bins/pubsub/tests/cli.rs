@@ -49,7 +49,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
 #[test]
 fn a_backend_that_is_not_built_in_is_named_with_the_command() {
     for backend in ["kafka", "kafka-cluster"] {
-        let command = format!("cargo run --release --bin pubsub --features kafka -- --backend {backend}");
+        let command = format!("cargo run --release -p pubsub-bin --features kafka -- --backend {backend}");
         BINARY.refuses(&format!("--backend {backend}"), 2, &command);
     }
 }

@@ -9,8 +9,9 @@ use bench::{ExitStatus, KeyDistribution, Report, RunArgs};
 use binkit::{
     Backend, Compare, GivenFlags, Keyspace, LoadTest, Location, Setup, Target, TextArgs, count_in, servers,
 };
-use clap::Parser;
+use clap::{Arg, Parser};
 use rate_limiter::{Limit, Part, Quota};
+#[cfg(feature = "replay")]
 use tracekit::{ExampleArgs, TraceArgs};
 
 use crate::{
@@ -31,7 +32,7 @@ Examples:
   rate-limiter --backend redis --batch 1        one call for each decision
   rate-limiter --backend redis-cluster --lease 1000
                                                 permits taken in batches, decisions in memory
-  rate-limiter --backend postgres --lease 100   limits in PostgreSQL; needs cargo's --features postgres
+  rate-limiter --backend postgres --lease 100   limits in PostgreSQL
   rate-limiter --rate 200k --arrivals poisson   latency at a given load
   rate-limiter --report out/rate-limiter.html   a report as one HTML page with plots
   rate-limiter --virtual-time --seed 7          a simulated clock: the same outcome each time";
@@ -54,6 +55,8 @@ Replays (--trace):
     "backend",
     Location::help("Where the state of the limits is stored", Self::BACKENDS)
 ))]
+#[command(mut_arg("backend", with_missing_features))]
+#[cfg_attr(not(feature = "replay"), command(args = crate::without_replay::flags()))]
 #[command(mut_args(bench::in_summary(&["algorithm", "quota", "keys", "trace"])))]
 pub struct Args {
     #[command(flatten)]
@@ -70,6 +73,7 @@ pub struct Args {
     #[arg(long, allow_hyphen_values = true)]
     pub(crate) quota: Vec<QuotaFlag>,
     /// Number of the most denied clients that a replay of --trace names; without this flag, the short report has 3
+    #[cfg(feature = "replay")]
     #[arg(long, default_value = "10", value_name = "N", requires = "trace", value_parser = binkit::count_in::<usize>(0..=u32::MAX.into()))]
     pub(crate) top: usize,
     /// Number of keys, such as clients
@@ -80,14 +84,36 @@ pub struct Args {
     pub(crate) distribution: KeyDistribution,
     #[command(flatten)]
     pub(crate) server: ServerArgs,
+    #[cfg(feature = "replay")]
     #[command(flatten)]
     pub(crate) trace: TraceArgs,
+    #[cfg(feature = "replay")]
     #[command(flatten)]
     pub(crate) example: ExampleArgs,
     #[command(flatten)]
     pub(crate) run: RunArgs,
     #[command(flatten)]
     pub(crate) text: TextArgs,
+}
+
+/// Adds the features that this build lacks to the help of `--backend`.
+fn with_missing_features(backend: Arg) -> Arg {
+    let mut missing: Vec<_> = Args::BACKENDS
+        .iter()
+        .filter_map(|kind| kind.missing_feature())
+        .collect();
+    missing.dedup();
+
+    match backend.get_help() {
+        Some(help) if !missing.is_empty() => {
+            let help = format!(
+                "{help} [not built in; add to cargo's --features: {}]",
+                missing.join(", ")
+            );
+            backend.help(help)
+        }
+        _ => backend,
+    }
 }
 
 /// The largest lease where leases are the default.

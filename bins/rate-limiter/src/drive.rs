@@ -11,9 +11,8 @@ use rate_limiter::{Algorithm, Limit, Memory, RateLimiter};
 use crate::{
     Args, all_algorithms, quota,
     quota_flag::{QuotaFlag, limit_with, note_on_windows},
-    replay, report,
+    report,
     run_clock::RunClock,
-    server,
     workload::memory::MemoryWorkload,
 };
 
@@ -24,11 +23,13 @@ use crate::{
 /// Returns an error if the flags do not fit together, if the run cannot be started, or if the report cannot
 /// be written.
 pub fn drive(args: &Args) -> anyhow::Result<ExitStatus> {
+    #[cfg(not(feature = "replay"))]
+    crate::without_replay::refuse(&args.given)?;
+    #[cfg(feature = "replay")]
     if let Some(status) = args.example.write(args.run.seed)? {
         return Ok(status);
-    }
-    if args.trace.is_given() {
-        return replay::drive(args);
+    } else if args.trace.is_given() {
+        return crate::replay::drive(args);
     }
 
     binkit::check(args)?;
@@ -78,9 +79,14 @@ fn limit_of(args: &Args, algorithm: Algorithm) -> anyhow::Result<Limit> {
 fn measure(args: &Args, keys: &Keys, limit: Limit) -> anyhow::Result<Measured> {
     binkit::drive(args, |run| {
         if args.location.is_memory() {
-            measure_in_memory(args, run, keys, limit)
-        } else {
-            server::measure(args, run, keys, &limit)
+            return measure_in_memory(args, run, keys, limit);
+        }
+
+        cfg_select! {
+            any(feature = "postgres", feature = "redis", feature = "scylla") => {
+                crate::server::measure(args, run, keys, &limit)
+            }
+            _ => Err(run.target.not_built_in()),
         }
     })
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use backends::Storage;
 use bench::Keys;
 use binkit::{Backend, LoadRun, Measured, Target};
-use rate_limiter::{DynStore, Limit, RedisStore, lease::Leased};
+use rate_limiter::{DynStore, Limit, lease::Leased};
 
 use crate::{
     Args,
@@ -20,7 +20,7 @@ pub(crate) fn measure(
     limit: &Limit,
 ) -> anyhow::Result<Measured> {
     let &LoadRun { target, batch, .. } = run;
-    let strategy = target.block_on(open(args, target))?;
+    let strategy = open(args, target)?;
 
     // In CQL, all runs use one table, so the name of the limit keeps them apart.
     let stored_limit = match args.location.kind() {
@@ -50,11 +50,12 @@ pub(crate) fn measure(
 }
 
 /// Opens the store, and returns the strategy that the flags select.
-async fn open(args: &Args, target: &Target) -> anyhow::Result<Strategy> {
-    let name = target.name().to_owned();
+fn open(args: &Args, target: &Target) -> anyhow::Result<Strategy> {
     let store: Arc<dyn DynStore> = match target.storage().clone() {
+        #[cfg(feature = "redis")]
         Storage::Redis(redis) => {
-            let store = Arc::new(RedisStore::builder().prefix(format!("{name}:")).build(redis));
+            let builder = rate_limiter::RedisStore::builder().prefix(format!("{}:", target.name()));
+            let store = Arc::new(builder.build(redis));
 
             // Only Redis can wait for replicas (`--wait`), or make a batch of decisions in one round trip.
             if let Some(replicas) = args.server.wait {
@@ -67,7 +68,8 @@ async fn open(args: &Args, target: &Target) -> anyhow::Result<Strategy> {
         }
         #[cfg(feature = "postgres")]
         Storage::Postgres(postgres) => {
-            let store = rate_limiter::PostgresStore::open(postgres.clone(), &name).await?;
+            let name = target.name().to_owned();
+            let store = target.block_on(rate_limiter::PostgresStore::open(postgres.clone(), &name))?;
 
             // Only a running store removes expired rows, and no later run has this name.
             if args.server.share.is_none() {
@@ -84,9 +86,8 @@ async fn open(args: &Args, target: &Target) -> anyhow::Result<Strategy> {
             Arc::new(store)
         }
         // On CQL, this is the name of the table that all runs share.
-        _ if args.location.kind() == Backend::Scylla => {
-            rate_limiter::open(target.backend(), "rate_limits").await?
-        }
+        #[cfg(feature = "scylla")]
+        Storage::Cql(_) => target.block_on(rate_limiter::open(target.backend(), "rate_limits"))?,
         _ => return Err(target.not_built_in()),
     };
 

@@ -4,6 +4,7 @@
 
 use std::{
     fs,
+    net::TcpListener,
     process::{Command, ExitCode, Stdio},
     time::Duration,
 };
@@ -13,10 +14,17 @@ use testkit::{Backend, Binary, RedisServer, Scratch, Test, tests};
 
 const BINARY: Binary = Binary::new(env!("CARGO_BIN_EXE_rate-limiter"));
 
+/// The features that flags need, and whether this build has them.
+const FEATURES: [(&str, bool); 4] = [
+    ("redis", cfg!(feature = "redis")),
+    ("scylla", cfg!(feature = "scylla")),
+    ("postgres", cfg!(feature = "postgres")),
+    ("replay", cfg!(feature = "replay")),
+];
+
 fn main() -> ExitCode {
     let suite = tests![
         what_makes_no_sense_is_refused_with_a_reason,
-        a_server_that_is_not_there_is_said_in_a_line,
         a_run_reports_and_checks_every_admission,
         every_algorithm_keeps_its_bound,
         the_worst_burst_tells_the_algorithms_apart,
@@ -28,6 +36,13 @@ fn main() -> ExitCode {
         a_reader_that_leaves_early_is_not_an_error,
         an_interrupted_run_gives_the_partial_report,
         an_interrupt_at_any_moment_is_not_lost,
+        the_warm_up_counts_for_no_figure,
+        the_default_build_has_no_driver_and_no_reader_of_traces,
+        the_help_names_the_features_that_are_not_built_in,
+    ];
+
+    let replays = tests![|test, _| test();
+        a_replay_refuses_the_flags_that_it_cannot_honour,
         a_trace_shows_whom_each_algorithm_would_have_denied,
         a_trace_shows_the_worst_burst_of_any_client,
         a_trace_weighs_requests_by_their_cost,
@@ -35,16 +50,31 @@ fn main() -> ExitCode {
         keys_of_a_trace_stay_text,
         a_trace_from_a_load_balancer_gets_a_warning,
         a_quota_is_any_limit_of_the_library,
-        the_warm_up_counts_for_no_figure,
     ];
+    let with_redis = tests![|test, _| test(); a_server_that_is_not_there_is_said_in_a_line];
+    let without_features = tests![|test, _| test(); a_flag_that_is_not_built_in_names_its_feature];
+    let lacks_features = |_: &Test| {
+        if FEATURES.iter().any(|&(_, is_built_in)| is_built_in) {
+            Err("a build without features")
+        } else {
+            Ok(())
+        }
+    };
+    let needs_redis = || Test::setup_if(cfg!(feature = "redis"), "redis");
 
     let on_postgres = tests![|test, url| test(url); limits_in_postgres_are_checked_too];
     let on_cql = tests![|test, url| test(url); a_missing_keyspace_is_created_and_each_run_has_its_own_quotas];
     let on_redis = tests![|test, url| test(url); batches_on_redis_are_counted_as_decisions, late_replies_do_not_look_like_a_violation];
     let on_own_redis = tests![|test, program| test(program); a_full_server_fails_the_run, a_server_that_forgets_breaks_an_invariant];
     suite
-        .and(on_own_redis.on_own_redis(Test::setup))
-        .and(on_redis.on(Backend::Redis, Test::setup()))
+        .and(replays.on(
+            Backend::Memory,
+            Test::setup_if(cfg!(feature = "replay"), "replay"),
+        ))
+        .and(with_redis.on(Backend::Memory, needs_redis()))
+        .and(without_features.on(Backend::Memory, Test::setup().gated_by(lacks_features)))
+        .and(on_own_redis.on_own_redis(needs_redis))
+        .and(on_redis.on(Backend::Redis, needs_redis()))
         .and(on_postgres.on(
             Backend::Postgres,
             Test::setup_if(cfg!(feature = "postgres"), "postgres"),
@@ -114,10 +144,67 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
         ("--quota 1/s --quota 2/s", "only with --trace"),
         ("--quota 9/month --algorithm gcra", "leave --algorithm out"),
         ("--top 3", "--trace"),
-        ("--trace log --backend redis", "replays in memory"),
-        ("--trace log --fail-on p99<1s", "measures no speed"),
     ] {
         BINARY.refuses(args, 2, why);
+    }
+}
+
+fn a_replay_refuses_the_flags_that_it_cannot_honour() {
+    BINARY.refuses("--trace log --backend redis", 2, "replays in memory");
+    BINARY.refuses("--trace log --fail-on p99<1s", 2, "measures no speed");
+}
+
+/// They would double the time that the first command of the README takes to build.
+fn the_default_build_has_no_driver_and_no_reader_of_traces() {
+    let tree = Command::new(env!("CARGO"))
+        .args("tree --package rate-limiter-bin --edges normal --prefix none --offline".split(' '))
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()
+        .unwrap();
+    assert!(tree.status.success(), "{tree:?}");
+
+    let tree = String::from_utf8(tree.stdout).unwrap();
+    let has = |name| tree.lines().any(|line| line.split(' ').next() == Some(name));
+    assert!(has("rate_limiter"), "{tree}");
+    for name in ["redis", "tracekit", "table", "jiff", "http"] {
+        assert!(!has(name), "{name} is in {tree}");
+    }
+}
+
+fn the_help_names_the_features_that_are_not_built_in() {
+    for flag in ["-h", "--help"] {
+        let help = BINARY.run(flag).stdout;
+        let notes: String = help.split('[').filter_map(note_on_features).collect();
+
+        for (feature, is_built_in) in FEATURES {
+            assert_eq!(notes.contains(feature), !is_built_in, "{feature}: {help}");
+        }
+    }
+}
+
+/// The text before the closing bracket, if it names features.
+fn note_on_features(text: &str) -> Option<&str> {
+    let (note, _) = text.split_once(']')?;
+    note.contains("--features").then_some(note)
+}
+
+fn a_flag_that_is_not_built_in_names_its_feature() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = listener.local_addr().unwrap();
+
+    for (flags, feature) in [
+        (format!("--backend redis --url redis://{server}"), "redis"),
+        (format!("--backend valkey://{server} --wait 1"), "redis"),
+        (format!("--url redis-cluster://{server} --lease 10"), "redis"),
+        (format!("--backend postgres://{server}"), "postgres"),
+        (format!("--backend scylla://{server}"), "scylla"),
+        ("--trace log --quota 1/s --quota 2/s".to_owned(), "replay"),
+        ("--trace - --trace-day today --top 3".to_owned(), "replay"),
+        ("-trace=log".to_owned(), "replay"),
+        ("--example-trace -".to_owned(), "replay"),
+    ] {
+        let command = format!("cargo run --release -p rate-limiter-bin --features {feature} -- ");
+        BINARY.refuses(&flags, 2, &command);
     }
 }
 

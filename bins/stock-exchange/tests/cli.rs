@@ -28,7 +28,7 @@ fn what_makes_no_sense_is_refused_with_a_reason() {
 #[cfg(not(feature = "kafka"))]
 #[test]
 fn a_backend_that_is_not_built_in_is_named_with_the_command() {
-    let command = "cargo run --release --bin stock-exchange --features kafka -- --backend kafka";
+    let command = "cargo run --release -p stock-exchange-bin --features kafka -- --backend kafka";
     BINARY.refuses("--backend kafka", 2, command);
 }
 

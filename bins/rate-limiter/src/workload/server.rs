@@ -9,19 +9,20 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
 };
 
 use bench::{
-    BoxError, Check, Class, Fact, Keys, Label, Measurement, Outcome, Report, Rng, RunFacts, Unit, Workload,
+    BoxError, Check, Class, Keys, Label, Measurement, Outcome, Report, Rng, RunFacts, Unit, Workload,
 };
 use clock::{Clock, PreciseClock, Time};
 use parking_lot::Mutex;
 use rate_limiter::{
-    Decision, DynStore, Limit, RedisStore, Result,
-    backend::{BatchStore, Request},
+    Decision, DynStore, Limit, Result,
+    backend::Request,
     lease::{LeaseStats, Leased},
 };
+#[cfg(feature = "redis")]
+use rate_limiter::{RedisStore, backend::BatchStore};
 
 use crate::{
     burst::WorstBurst,
@@ -35,8 +36,10 @@ pub(crate) enum Strategy {
     /// With one round trip per decision.
     Single(Arc<dyn DynStore>),
     /// On Redis, with one round trip per batch of decisions.
+    #[cfg(feature = "redis")]
     Batched(Arc<RedisStore>),
     /// With one round trip per decision, which waits until this many replicas have received it.
+    #[cfg(feature = "redis")]
     Acknowledged(Arc<RedisStore>, u32),
     /// In memory, from leased permits.
     Leased(Arc<Leased<Arc<dyn DynStore>>>),
@@ -72,9 +75,6 @@ pub(crate) struct Decisions {
     asked: Time,
     results: Vec<Result<Decision>>,
 }
-
-/// How long to wait for the acknowledgements of replicas.
-const ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ServerWorkload {
     pub(crate) fn new(strategy: Strategy, limit: Limit, keys: Keys, batch: usize, is_shared: bool) -> Self {
@@ -143,13 +143,16 @@ impl RunState {
                     ),
                 );
             }
+            #[cfg(feature = "redis")]
             Strategy::Acknowledged(_, replicas) => {
                 let under_acknowledged = self.under_acknowledged.load(Ordering::Relaxed);
                 let name = "grants that fewer than * replicas acknowledged";
-                let fact = Fact::new(Label::new("under_acknowledged", name), under_acknowledged);
+                let fact = bench::Fact::new(Label::new("under_acknowledged", name), under_acknowledged);
                 report.facts.push(fact.filled_with(replicas));
             }
-            Strategy::Single(_) | Strategy::Batched(_) => {}
+            #[cfg(feature = "redis")]
+            Strategy::Batched(_) => {}
+            Strategy::Single(_) => {}
         }
 
         if self.batch > 1 {
@@ -167,13 +170,18 @@ impl RunState {
 
         match &self.strategy {
             Strategy::Single(store) => decide_on(store.as_ref(), &key, limit).await,
+            #[cfg(feature = "redis")]
             Strategy::Batched(store) => decide_on(store.as_ref(), &key, limit).await,
             Strategy::Leased(leased) => match leased.try_acquire(&key, limit, 1)? {
                 Some(decision) => Ok(decision),
                 // No permit is at hand, so wait for the server.
                 None => decide_on(leased.as_ref(), &key, limit).await,
             },
+            #[cfg(feature = "redis")]
             Strategy::Acknowledged(store, replicas) => {
+                /// How long to wait for the acknowledgements of replicas.
+                const ACK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+
                 let response = store
                     .decide_acknowledged(&key, limit, Request::Take(1), *replicas, ACK_TIMEOUT)
                     .await?;
@@ -188,6 +196,7 @@ impl RunState {
     }
 
     /// Decides on all `keys` in one round trip.
+    #[cfg(feature = "redis")]
     async fn decide_batch(&self, store: &RedisStore, keys: &[u64]) -> Vec<Result<Decision>> {
         let keys: Vec<[u8; 8]> = keys.iter().map(|key| key.to_be_bytes()).collect();
         let requests: Vec<_> = keys.iter().map(|key| (&key[..], Request::Take(1))).collect();
@@ -251,12 +260,11 @@ impl Workload for ServerWorkload {
 
     async fn op(&self, (): &mut (), keys: &Vec<u64>) -> Decisions {
         let state = &*self.state;
-        let asked = match state.strategy {
-            // The server has granted a leased permit at some time before its request.
-            Strategy::Leased(_) => state.start,
-            _ => state.clock.now(),
-        };
+        // The server has granted a leased permit at some time before its request.
+        let is_leased = matches!(state.strategy, Strategy::Leased(_));
+        let asked = if is_leased { state.start } else { state.clock.now() };
 
+        #[cfg(feature = "redis")]
         if let Strategy::Batched(store) = &state.strategy {
             let results = state.decide_batch(store, keys).await;
             return Decisions { asked, results };
@@ -340,6 +348,8 @@ impl Workload for ServerWorkload {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use bench::KeyDistribution;
     use rate_limiter::Memory;
 

@@ -117,11 +117,7 @@ impl Backend {
     /// Tells the user how to get a `binary` that has this backend, and so accepts `flags`.
     #[must_use]
     pub fn not_built_in(self, binary: &str, flags: &str) -> Usage {
-        let feature = self.feature();
-        Usage(format!(
-            "{feature} is not built in; install with --features {feature}, or in a checkout run: \
-             cargo run --release --bin {binary} --features {feature} -- {flags}"
-        ))
+        not_built_in(self.feature(), binary, flags)
     }
 
     /// The kind of server that a URL names.
@@ -143,3 +139,23 @@ impl Backend {
 }
 
 crate::shown_as_flags!(Backend);
+
+/// Tells the user how to get a `binary` that has this Cargo `feature`, and so accepts `flags`.
+#[must_use]
+pub fn not_built_in(feature: &str, binary: &str, flags: &str) -> Usage {
+    // With `--bin` instead of a package, Cargo would compile the features that any of the binaries enables.
+    let suffix = if binary == "patterns" { "" } else { "-bin" };
+    Usage(format!(
+        "{feature} is not built in; install with --features {feature}, or in a checkout run: \
+         cargo run --release -p {binary}{suffix} --features {feature} -- {flags}"
+    ))
+}
+
+#[test]
+fn the_advice_names_the_package_of_the_binary() {
+    for (binary, package) in [("rate-limiter", "rate-limiter-bin"), ("patterns", "patterns")] {
+        let advice = Backend::RedisCluster.not_built_in(binary, "--flag").0;
+        let command = format!("cargo run --release -p {package} --features redis -- --flag");
+        assert!(advice.ends_with(&command), "{advice}");
+    }
+}

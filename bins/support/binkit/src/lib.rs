@@ -12,11 +12,12 @@
 //! | [`TextArgs`] | prints the report, in its short or its detailed form |
 //! | [`folder`] | what the writes to a directory survive |
 //! | [`GivenFlags`] | the flags on the command line, and a note on those that a mode ignores |
-//! | [`Leftovers`] | removes the keys that a run has left on Redis |
+//! | [`not_built_in`] | the advice if a flag needs a missing Cargo feature |
 //! | [`Runtime`], [`spawn`], [`wait`] | run futures from synchronous code |
 //! | [`servers`] | URLs, memory and durability of servers, and unique names for the data of a run |
 //! | [`shown_as_flags`] | displays values as they are written in flags |
 //! | `keyspace` | keyspaces in CQL, from a URL or temporary |
+//! | `Leftovers` | removes the keys that a run has left on Redis |
 //! | `listing` | the tables and the lines of JSON that operators' commands print |
 
 mod backend;
@@ -26,6 +27,7 @@ pub mod folder;
 mod given_flags;
 #[cfg(feature = "cql")]
 pub mod keyspace;
+#[cfg(feature = "redis")]
 mod leftovers;
 #[cfg(feature = "listing")]
 pub mod listing;
@@ -40,9 +42,10 @@ mod setup;
 pub mod table;
 mod text;
 
-pub use backend::Backend;
+pub use backend::{Backend, not_built_in};
 pub use count::{count_in, positive};
 pub use given_flags::GivenFlags;
+#[cfg(feature = "redis")]
 pub use leftovers::Leftovers;
 pub use load_test::{LoadRun, LoadTest, check, drive};
 pub use location::Location;

@@ -172,6 +172,7 @@ impl Target {
 
     fn memory(&self) -> servers::Memory {
         match (self.storage(), &self.server) {
+            #[cfg(feature = "redis")]
             (Storage::Redis(_), Some(server)) => self.block_on(servers::memory(server)),
             _ => servers::Memory::default(),
         }

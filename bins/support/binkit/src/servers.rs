@@ -1,18 +1,21 @@
 //! Helpers for runs that use a server: parsing its URL, a unique name for the data of a run, its memory and its
 //! durability.
 
-use std::{
-    fmt::Display,
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
-use backends::{BoxFuture, Config, Redis, redis_1::Batch};
-use bench::{Durability, Fact, Label, Survives, Usage};
+use backends::Config;
+use bench::{Durability, Fact, Survives, Usage};
 
 use crate::{Backend, Runtime, driver};
 
-const NODE_MEMORY: Label = Label::new("node_memory", "memory of *");
+#[cfg(feature = "redis")]
+mod redis;
+
+#[cfg(feature = "redis")]
+pub(crate) use self::redis::memory;
+#[cfg(feature = "redis")]
+pub use self::redis::{remove_keys, used_memory};
 
 /// Parses `url`, the value of the command line flag `flag`, which errors name. For PostgreSQL, the `PG*`
 /// environment variables fill in what the URL leaves out.
@@ -32,45 +35,6 @@ pub(crate) struct Memory {
     pub(crate) facts: Vec<Fact>,
     /// The sum over the nodes that answered; `None` if none did.
     pub(crate) used_bytes: Option<u64>,
-}
-
-impl Memory {
-    fn add_node(&mut self, node: impl Display, used_bytes: u64, resident_bytes: u64) {
-        let used = used_bytes as f64 / 1e6;
-        let resident = resident_bytes as f64 / 1e6;
-        let text = format!("{used:.1} MB of data and buffers, {resident:.1} MB resident");
-
-        self.facts.push(Fact::new(NODE_MEMORY, text).filled_with(node));
-        self.used_bytes = Some(used_bytes.saturating_add(self.used_bytes.unwrap_or_default()));
-    }
-}
-
-/// Asks each Redis node for its memory.
-pub(crate) async fn memory(config: &Config) -> Memory {
-    let mut memory = Memory::default();
-    let nodes = async { Redis::connect(config).await?.memory_of_each().await };
-    let nodes = nodes.await.unwrap_or_else(|error| {
-        let label = Label::new("node_memory_error", "memory of the servers");
-        memory.facts.push(Fact::new(label, error));
-        Vec::new()
-    });
-
-    for (node, answer) in nodes {
-        match answer {
-            Ok(answer) => memory.add_node(node, answer.used, answer.resident),
-            Err(error) => {
-                let fact = Fact::new(NODE_MEMORY, format!("not counted: {error}"));
-                memory.facts.push(fact.filled_with(node));
-            }
-        }
-    }
-    memory
-}
-
-/// The bytes in use on all Redis nodes, counted as the measurement `server_memory` of a report counts them.
-/// `None` if no node answers.
-pub fn used_memory(config: &Config) -> BoxFuture<'_, Option<f64>> {
-    Box::pin(async { Some(memory(config).await.used_bytes? as f64) })
 }
 
 /// Returns `name:TIME-PID`, with the Unix time in microseconds and the process id in hexadecimal. A run
@@ -98,41 +62,4 @@ pub fn durability(runtime: &Runtime, server: &Config) -> Durability {
         .context("this command cannot ask such a server")
         .and_then(|driver| driver.durability(runtime, server))
         .unwrap_or_else(|error| Durability::new(Survives::Unknown, error.to_string()))
-}
-
-/// Removes the keys that begin with `prefix`, and that `is_selected` accepts, from all Redis masters. A
-/// dropped call may have removed some.
-///
-/// # Errors
-///
-/// Returns the errors of the server, which must allow `SCAN` and `UNLINK`.
-pub async fn remove_keys(
-    server: &Config,
-    prefix: &str,
-    is_selected: impl Fn(&[u8]) -> bool,
-) -> backends::Result<()> {
-    let redis = Redis::connect(server).await?;
-
-    let mut scan = redis.scan(prefix.as_bytes()).await?;
-    while let Some(keys) = scan.next().await? {
-        let mut unlink = Batch::with_capacity(keys.len());
-        for key in keys.iter().filter(|key| is_selected(key)) {
-            unlink.push_filled(&[b"UNLINK"], key.len(), |out| out.extend(key));
-        }
-        for reply in redis.connection()?.send("remove", &unlink).await {
-            reply?;
-        }
-    }
-    Ok(())
-}
-
-#[test]
-fn the_memory_of_all_nodes_is_added_up() {
-    let mut memory = Memory::default();
-    assert_eq!(memory.used_bytes, None);
-
-    memory.add_node("a:1", 1_500_000, 9);
-    memory.add_node("b:1", 40_000_000, 9);
-    assert_eq!(memory.used_bytes, Some(41_500_000));
-    assert_eq!(memory.facts[1].name, "memory of b:1");
 }
