@@ -7,7 +7,7 @@ use std::{
     collections::HashMap,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -23,6 +23,7 @@ const BACKOFF: Pauses = Pauses::new(Duration::from_millis(50), Duration::from_se
 pub struct Listening {
     listener: Arc<Listener>,
     payload: String,
+    id: u64,
 }
 
 /// The task that listens for a pool, for as long as there are subscriptions.
@@ -33,12 +34,16 @@ pub(super) struct Listener {
 
 #[derive(Default)]
 struct Shared {
-    wakers: Mutex<HashMap<String, Box<dyn Fn() + Send>>>,
+    wakers: Mutex<Wakers>,
+    next_id: AtomicU64,
     is_live: AtomicBool,
 }
 
-/// Calls `wake` for each notification with this `payload`, which no other subscription of the pool may have. It is also
-/// called whenever the subscription starts or stops being [live](Listening::is_live). Needs a Tokio runtime.
+/// The subscriptions to each payload, by their ids.
+type Wakers = HashMap<String, HashMap<u64, Box<dyn Fn() + Send>>>;
+
+/// Calls `wake` for each notification with this `payload`, and whenever the pool starts or stops being
+/// [live](Listening::is_live). Any number of subscriptions can have the same payload. Needs a Tokio runtime.
 ///
 /// # Errors
 ///
@@ -56,8 +61,12 @@ pub fn listen(postgres: &Postgres, payload: String, wake: impl Fn() + Send + 'st
     });
     *current = Arc::downgrade(&listener);
 
-    listener.shared.wakers().insert(payload.clone(), Box::new(wake));
-    Ok(Listening { listener, payload })
+    let id = listener.shared.subscribe(payload.clone(), Box::new(wake));
+    Ok(Listening {
+        listener,
+        payload,
+        id,
+    })
 }
 
 impl Listening {
@@ -70,7 +79,7 @@ impl Listening {
 
 impl Drop for Listening {
     fn drop(&mut self) {
-        self.listener.shared.wakers().remove(&self.payload);
+        self.listener.shared.unsubscribe(&self.payload, self.id);
     }
 }
 
@@ -81,13 +90,38 @@ impl Drop for Listener {
 }
 
 impl Shared {
-    fn wakers(&self) -> MutexGuard<'_, HashMap<String, Box<dyn Fn() + Send>>> {
+    fn wakers(&self) -> MutexGuard<'_, Wakers> {
         self.wakers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn subscribe(&self, payload: String, wake: Box<dyn Fn() + Send>) -> u64 {
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        self.wakers().entry(payload).or_default().insert(id, wake);
+        id
+    }
+
+    fn unsubscribe(&self, payload: &str, id: u64) {
+        let mut wakers = self.wakers();
+        if let Some(subscriptions) = wakers.get_mut(payload) {
+            subscriptions.remove(&id);
+            if subscriptions.is_empty() {
+                wakers.remove(payload);
+            }
+        }
+    }
+
+    fn wake(&self, payload: &str) {
+        if let Some(subscriptions) = self.wakers().get(payload) {
+            subscriptions.values().for_each(|wake| wake());
+        }
     }
 
     fn set_live(&self, is_live: bool) {
         if self.is_live.swap(is_live, Ordering::AcqRel) != is_live {
-            self.wakers().values().for_each(|wake| wake());
+            self.wakers()
+                .values()
+                .flat_map(HashMap::values)
+                .for_each(|wake| wake());
         }
     }
 }
@@ -103,7 +137,7 @@ async fn run(pool: Arc<Pool>, shared: Arc<Shared>) {
             }
 
             let receiver = Arc::clone(&shared);
-            let wake = move |payload: &str| receiver.wakers().get(payload).iter().for_each(|wake| wake());
+            let wake = move |payload: &str| receiver.wake(payload);
             if connection.listen("patterns", Box::new(wake)).await {
                 shared.set_live(true);
                 connection.until_broken().await;

@@ -8,7 +8,7 @@ use backends::{
     __private::{
         excerpt,
         postgres::{shard_of, tokio_postgres::types::Type},
-        transaction::Session,
+        transaction::{Session, column},
     },
     Error, ErrorKind, Result,
     transaction::Transaction,
@@ -19,15 +19,16 @@ use crate::Record;
 
 const OP: &str = "enqueue";
 
-/// Returns a row if the stream exists. It is found by its name, because its number may belong to another stream if the
-/// transaction is on the wrong database. Nothing is read from `stream_pending2`, so a producer needs only `INSERT`.
+/// Returns the id of the transaction if the stream exists. The stream is found by its name, because its number may belong to
+/// another one if the transaction is on the wrong database. Nothing is read from `stream_pending2`, so a producer needs only
+/// `INSERT`.
 const ENQUEUE: &str = "WITH target AS (SELECT stream, partitions FROM patterns.streams1 WHERE name = $1),
     added AS (
         INSERT INTO patterns.stream_pending2 (stream, partition, key, payload, headers)
         SELECT t.stream, r.hash % t.partitions, r.key, r.payload, r.headers
         FROM target t, unnest($2, $3, $4, $5) WITH ORDINALITY r (hash, key, payload, headers, place) ORDER BY r.place
     )
-    SELECT stream FROM target";
+    SELECT pg_current_xact_id()::text::bigint FROM target";
 /// Takes the place of [`ENQUEUE`] for no records. An empty insert would lock the table without giving the transaction an
 /// id, and [consumers](super::cursor) cannot watch such a writer.
 const FIND: &str = "SELECT stream FROM patterns.streams1 WHERE name = $1";
@@ -141,9 +142,14 @@ impl Inner {
         } else {
             (ENQUEUE, &values[..])
         };
-        if tx.query(&self.postgres, OP, sql, values).await?.is_empty() {
+        let rows = tx.query(&self.postgres, OP, sql, values).await?;
+        let Some(row) = rows.first() else {
             let text = format!("the database of the transaction has no stream {}", excerpt(name));
             return Err(Error::new(ErrorKind::Config, BACKEND, OP, text));
+        };
+
+        if !records.is_empty() {
+            self.ringer.ring(Some(column(OP, row, 0)?));
         }
         Ok(())
     }

@@ -17,7 +17,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use super::{BACKEND, PostgresStream, from_sql_int, to_sql_int};
+use super::{
+    BACKEND, PostgresStream, from_sql_int,
+    ring::{Bell, Ringer},
+    to_sql_int,
+};
 use crate::{
     Record,
     jobs::{
@@ -34,10 +38,8 @@ use crate::{
 
 mod legacy;
 mod push;
-mod ring;
 
 use push::{Columns, Pusher};
-use ring::Ringer;
 
 /// Released entries never change.
 const MIGRATIONS: &[&str] = &[include_str!("jobs1.sql")];
@@ -47,6 +49,11 @@ const IDENTITY: &str = "concat(current_database(), ' ', 'patterns.job_rows1'::re
 /// The lane of unique jobs that have not replaced their predecessors yet.
 const UNSORTED: u8 = 28;
 
+/// A ring wakes only one worker, so jobs ring more often than streams.
+const BELL: Bell = Bell {
+    sql: "SELECT patterns.job_ring_after1($1, $2, $3)",
+    interval: Duration::from_millis(5),
+};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Without a connection that listens, as behind a pooler, a worker finds new jobs only by its polls.
 const DEAF_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -112,7 +119,7 @@ impl JobDatabase {
 
     /// Returns the jobs of a kind. This needs no connection, all of which the callers' transactions may hold.
     pub(crate) fn kind(self: &Arc<Self>, name: &str) -> PostgresJobs {
-        let ringer = Arc::new(Ringer::new(self.postgres.clone(), name));
+        let ringer = Ringer::new(self.postgres.clone(), &BELL, name);
         PostgresJobs {
             database: Arc::clone(self),
             name: name.into(),

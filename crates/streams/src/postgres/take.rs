@@ -27,11 +27,20 @@ const LIMIT_SENDING_SQL: &str = "(SELECT CASE WHEN version() LIKE '%linux%'
     THEN set_config('tcp_user_timeout', '8s', true) ELSE '' END) IS NOT NULL";
 
 const STORE: &str = "SELECT * FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)";
+/// The last part returns the row [`LOCKED`]. `xmax` is the last transaction that has locked a partition, and here it had not
+/// ended when the statement began.
 const STORE_AND_FETCH: &str =
     "SELECT *, NULL::bigint FROM patterns.stream_take1($1, $2, $3, $4, $5, $6, '{}', '{}', 0, 0)
-    UNION ALL SELECT * FROM patterns.stream_fetch3($1, $7, $8, $9, $10, $12, $13, $14, $15, $16, $17, $18, $19)";
+    UNION ALL SELECT * FROM patterns.stream_fetch3($1, $7, $8, $9, $10, $12, $13, $14, $15, $16, $17, $18, $19)
+    UNION ALL SELECT -1, -8, NULL, NULL, NULL, NULL WHERE EXISTS (
+        SELECT FROM patterns.stream_partitions1 p WHERE p.stream = $1 AND p.partition = ANY ($7)
+            AND (age(p.xmax) <= age(pg_snapshot_xmax(pg_current_snapshot())::xid)
+                OR p.xmax = ANY (ARRAY(SELECT pg_snapshot_xip(pg_current_snapshot())::xid))))";
 const MOVE: &str =
     "SELECT * FROM patterns.stream_fetch3($1, $2, '{}', 0, 0, $3, $4, $5, $6, $7, $8, $9, $10)";
+
+/// The position of a row which says that one of the partitions was locked during the fetch.
+pub(super) const LOCKED: i64 = -8;
 
 /// The positions of the rows in which `stream_fetch3` reports to the cursor.
 mod reported {
@@ -44,8 +53,8 @@ mod reported {
 }
 
 impl Inner {
-    /// Returns rows like those of `stream_take1`. `values` are its parameters from `$2` on, followed by the epoch.
-    /// `partitions` are those that it reads.
+    /// Returns rows like those of `stream_take1`, and maybe [`LOCKED`]. `values` are its parameters from `$2` on, followed by
+    /// the epoch. `partitions` are those that it reads.
     pub(super) async fn take(
         &self,
         values: &[Value<'_>],

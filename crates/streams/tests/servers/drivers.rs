@@ -52,6 +52,7 @@ fn cases<const USES_SQLX: bool>() -> Trials {
     ];
     let own = tests![|test, program| block_on_cores(Shop::on_own_server(program, USES_SQLX, test))?;
         enqueue::a_producer_needs_no_permission_to_read_records,
+        enqueue::a_commit_wakes_each_group,
         failures::an_idle_timeout_can_be_retried,
         failures::the_code_of_an_error_counts_unless_it_ends_the_connection,
         failures::a_missing_table_is_no_reason_for_a_dead_letter,

@@ -61,6 +61,8 @@ mod pending;
 mod postgres;
 #[cfg(feature = "kafka")]
 mod retention;
+#[cfg(feature = "tokio-postgres-0_7")]
+mod sleepers;
 #[cfg(all(feature = "tokio-postgres-0_7", feature = "sqlx-0_9"))]
 mod sqlx;
 

@@ -10,6 +10,7 @@ use streams::{ErrorKind, PostgresStream, Record, Stream};
 use testkit::Failed;
 
 use super::{PARTITIONS, Shop, job};
+use crate::sleepers::Sleeper;
 
 /// Turns a wait for another transaction into an error.
 const DO_NOT_WAIT: &str = "SET LOCAL lock_timeout = '1s'";
@@ -175,6 +176,29 @@ pub(super) async fn a_closed_stream_takes_no_records(shop: &Shop) -> Result<(), 
     let refused = shop.begin().await?.enqueue(&[job("ann", 0)]).await;
     assert_eq!(refused.unwrap_err().kind(), ErrorKind::Closed);
     Ok(())
+}
+
+pub(super) async fn a_commit_wakes_each_group(shop: &Shop) -> Result<(), Failed> {
+    let other = Shop::open(&shop.url, &shop.schema, false).await?;
+    let near = Sleeper::join(&shop.jobs, "near").await?;
+    let far = Sleeper::join(&other.jobs, "far").await?;
+
+    // The start of a listener also wakes a consumer, so one round would prove nothing.
+    for number in 0..4 {
+        let (mut tx, records) = (shop.begin().await?, [job("ann", number)]);
+        if number % 2 == 0 {
+            tx.enqueue(&records).await?;
+        } else {
+            tx.append(&records).await?;
+        }
+        tx.commit().await?;
+
+        let payload = number.to_string();
+        tokio::try_join!(near.expect(&payload), far.expect(&payload))?;
+    }
+
+    near.close().await?;
+    far.close().await
 }
 
 pub(super) async fn a_producer_needs_no_permission_to_read_records(shop: &Shop) -> Result<(), Failed> {
