@@ -11,9 +11,10 @@ use postgres_peers::{Error, compare, execute};
 
 mod appends;
 mod jobs;
+mod latency;
 mod sizes;
 
-/// Measures the event store against bare inserts, a stream against queues of jobs, and how large the tables of a stream get
+/// Measures the event store against bare inserts, a stream against queues of jobs, the latency of an idle stream, and how large its tables get
 #[derive(Parser)]
 #[command(
     name = "postgres",
@@ -76,6 +77,8 @@ async fn measure(args: &Args) -> Result<ExitStatus, Error> {
     if pgmq.is_some() {
         is_met &= compare("jobs", "pgmq", &ours, &theirs, 2.0)?;
     }
+
+    is_met &= latency::measure(&config, args.rounds).await?;
 
     if args.records > 0 {
         is_met &= sizes::measure(&postgres, args.records).await?;
