@@ -107,7 +107,7 @@ fn with_missing_features(backend: Arg) -> Arg {
     match backend.get_help() {
         Some(help) if !missing.is_empty() => {
             let help = format!(
-                "{help} [not built in; add to cargo's --features: {}]",
+                "{help} [not built in: {}; add them to cargo's --features]",
                 missing.join(", ")
             );
             backend.help(help)
