@@ -65,7 +65,7 @@ impl Observer {
             listen(&postgres, payload.to_owned(), move || _ = sender.send(is_ring))
         };
 
-        // The start of the listener wakes the first subscription.
+        // The start of the listener wakes the first subscription. On one thread, it cannot come before that exists.
         let markers = subscribe("marker", false)?;
         heard.recv().await;
         let rings = subscribe("patterns.orders", true)?;
