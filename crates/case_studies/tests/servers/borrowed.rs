@@ -28,14 +28,15 @@ pub(crate) fn trials() -> Trials {
 }
 
 async fn leases_outlast_the_borrowers_of_a_default_pool(program: &str) -> Outcome {
-    check_leases(program, 16).await
+    // The consumer keeps one more connection, on which it listens.
+    check_leases(program, 16, 14).await
 }
 
 async fn leases_outlast_the_borrower_of_a_pool_of_two(program: &str) -> Outcome {
-    check_leases(program, 2).await
+    check_leases(program, 2, 1).await
 }
 
-async fn check_leases(program: &str, pool_size: usize) -> Outcome {
+async fn check_leases(program: &str, pool_size: usize, lendable: usize) -> Outcome {
     let server = PostgresServer::start(program, &["fsync=off"], "host all all 127.0.0.1/32 trust")?;
     let url = format!("{}?max_connections={pool_size}&timeout=60s", server.url());
     let postgres = Postgres::connect(&Config::parse(&url)?).await?;
@@ -55,7 +56,7 @@ async fn check_leases(program: &str, pool_size: usize) -> Outcome {
         pending::<()>().await;
     }));
     let takeover = async {
-        borrowed.wait_for(|count| *count >= pool_size - 1).await?;
+        borrowed.wait_for(|count| *count >= lendable).await?;
         run_all(&mut tasks, &rival, &starts, false).await?;
         let _ = timeout(3 * LEASE, started.wait_for(|started| started.len() > 4)).await;
         Ok::<_, Failed>(())
@@ -66,7 +67,7 @@ async fn check_leases(program: &str, pool_size: usize) -> Outcome {
     }
 
     assert_eq!(starts.borrow()[4..], [""; 0], "these have started again");
-    assert_eq!(*lent.borrow(), pool_size - 1);
+    assert_eq!(*lent.borrow(), lendable);
     assert!(tasks.try_join_next().is_none(), "a pattern has stopped");
     Ok(())
 }
