@@ -36,6 +36,8 @@ pub(crate) struct Bucket {
     pub(crate) burst: u64,
     units_per_token: NonZeroU64,
     units_per_tick: NonZeroU64,
+    /// `2^64 / units_per_tick`, rounded up. See `ticks_to_fill`.
+    tick_reciprocal: u64,
     /// Units in a full bucket: `burst * units_per_token`.
     capacity: u64,
     /// Ticks until an empty bucket is full.
@@ -43,9 +45,6 @@ pub(crate) struct Bucket {
     /// Microseconds until an empty bucket is full.
     fill_micros: u64,
     tick_micros: NonZeroU64,
-    /// Whether the bucket refills by exactly one unit per microsecond. This is true for most rates, and enables
-    /// the fast paths.
-    is_one_unit_per_micro: bool,
     /// Ticks in the quota's period. If the clock jumps back by more than this, it was set back. Smaller jumps
     /// come from concurrent threads.
     period_ticks: u64,
@@ -153,65 +152,31 @@ impl Bucket {
             burst: quota.burst(),
             units_per_token: NonZeroU64::new(units_per_token)?,
             units_per_tick,
+            tick_reciprocal: (u64::MAX / units_per_tick).wrapping_add(1),
             capacity,
             fill_ticks,
             fill_micros,
             tick_micros: NonZeroU64::new(tick_micros)?,
-            is_one_unit_per_micro: units_per_tick.get() == 1 && tick_micros == 1,
             period_ticks: (period_micros / tick_micros).max(1),
         })
     }
 
-    /// Takes `cost` tokens, which must not exceed the burst. This is the fast path for the usual rates, which
-    /// refill exactly one unit per microsecond. Returns `None` for other rates, and for a state that is ahead.
-    /// Use `view` in those cases.
+    /// The fast path of [`view`](Self::view). Returns `None` if a tick is longer than a microsecond, or if the state is
+    /// ahead.
     #[inline(always)]
-    pub(crate) fn take_fast(&self, state: &mut BucketState, now: u64, cost: u64) -> Option<Decision> {
-        // Microseconds equal units, because the bucket refills by one unit per microsecond.
-        let capacity = self.fill_micros;
-        let missing = state.whole_at.saturating_sub(now);
-        if !self.is_one_unit_per_micro || missing > capacity {
+    pub(crate) fn usual_view(&self, state: BucketState, now: u64) -> Option<BucketView<'_>> {
+        let ticks_until_full = state.whole_at.saturating_sub(now);
+        if self.tick_micros.get() != 1 || ticks_until_full > self.fill_micros {
             return None;
         }
 
-        // From here on, `missing` includes the tokens of this request.
-        let missing = missing + cost * self.units_per_token.get();
-        if missing > capacity {
-            return Some(Decision::Denied {
-                retry_after: Duration::from_micros(missing - capacity),
-            });
-        }
-
-        *state = BucketState {
-            whole_at: now + missing,
-            spare: 0,
-        };
-        Some(Decision::allowed(
-            (capacity - missing) / self.units_per_token,
-            Duration::from_micros(missing),
-        ))
-    }
-
-    /// `take_fast` for one token on a packed state. It avoids the divisions that a full decision needs.
-    /// Returns the new word, and whether the token was taken. `None` means that the slow path must decide.
-    #[inline(always)]
-    pub(crate) fn allow_fast(&self, word: u64, now: u64) -> Option<(u64, bool)> {
-        let capacity = self.fill_micros;
-        let missing = (word >> SPARE_BITS).saturating_sub(now);
-        if !self.is_one_unit_per_micro || missing > capacity {
-            return None;
-        }
-
-        let missing = missing + self.units_per_token.get();
-        if missing > capacity {
-            return Some((word, false));
-        }
-
-        let next = BucketState {
-            whole_at: now + missing,
-            spare: 0,
-        };
-        Some((next.pack()?, true))
+        Some(BucketView {
+            bucket: self,
+            now,
+            tick: now,
+            ticks_ahead: 0,
+            missing: self.missing(state, ticks_until_full),
+        })
     }
 
     /// The numbers that the Lua script needs: burst, units per token and per tick, the tick, and the ticks of
@@ -227,7 +192,7 @@ impl Bucket {
         ]
     }
 
-    /// Whether a packed state is further ahead than an empty bucket at `now`. Written like `allow_fast`, so
+    /// Whether a packed state is further ahead than an empty bucket at `now`. Written like `usual_view`, so
     /// that the compiler reuses the comparison.
     #[inline(always)]
     pub(crate) const fn is_ahead(&self, word: u64, now: u64) -> bool {
@@ -247,10 +212,10 @@ impl Bucket {
         };
 
         let ticks_until_full = full_tick.saturating_sub(tick);
-        let (missing, ticks_ahead) = if ticks_until_full == 0 {
-            (0, 0)
+        let (missing, ticks_ahead) = if ticks_until_full <= self.fill_ticks {
+            (self.missing(*state, ticks_until_full), 0)
         } else {
-            self.missing(state, tick, ticks_until_full)
+            self.missing_when_ahead(state, tick, ticks_until_full)
         };
 
         BucketView {
@@ -262,26 +227,27 @@ impl Bucket {
         }
     }
 
-    /// Returns the missing units of a bucket that is not full at the current `tick`, and the ticks until the
-    /// refill resumes.
-    #[inline]
-    fn missing(&self, state: &mut BucketState, tick: u64, ticks_until_full: u64) -> (u64, u64) {
+    /// Returns the missing units of a bucket that is not ahead. For such a bucket, the product stays below 2^53.
+    #[inline(always)]
+    fn missing(&self, state: BucketState, ticks_until_full: u64) -> u64 {
+        let units_per_tick = self.units_per_tick.get();
+        if units_per_tick == 1 {
+            return ticks_until_full;
+        }
+
         // A state that was written under another quota may have a `spare` of a whole tick or more. Ignore it.
-        let spare = if state.spare < self.units_per_tick.get() {
+        let spare = if state.spare < units_per_tick {
             state.spare
         } else {
             0
         };
-
-        // Compare before multiplying, so that the products stay below 2^53.
-        if ticks_until_full <= self.fill_ticks {
-            let missing = ticks_until_full * self.units_per_tick.get() - spare;
-            return (missing.min(self.capacity), 0);
-        }
-        self.missing_when_ahead(state, tick, ticks_until_full)
+        (ticks_until_full * units_per_tick)
+            .saturating_sub(spare)
+            .min(self.capacity)
     }
 
-    /// Implements `missing` for a state that is ahead. It corrects `state` if the clock was set back.
+    /// Returns the missing units of a bucket that is ahead, and the ticks until the refill resumes. It corrects `state`
+    /// if the clock was set back.
     #[cold]
     fn missing_when_ahead(&self, state: &mut BucketState, tick: u64, ticks_until_full: u64) -> (u64, u64) {
         // The bucket appears to have been emptied in the future. If it is only slightly ahead, a concurrent
@@ -309,10 +275,15 @@ impl Bucket {
     /// The number of ticks that it takes to refill `units`.
     #[inline]
     fn ticks_to_fill(&self, units: u64) -> u64 {
-        if self.units_per_tick.get() == 1 {
-            units
-        } else {
-            units.div_ceil(self.units_per_tick.get())
+        match self.units_per_tick.get() {
+            1 => units,
+            // A division would take a quarter of a decision. The product is exact if the dividend times the divisor
+            // is at most 2^64.
+            divisor @ ..=2_048 => {
+                let dividend = u128::from(units + (divisor - 1));
+                ((dividend * u128::from(self.tick_reciprocal)) >> 64) as u64
+            }
+            divisor => units.div_ceil(divisor),
         }
     }
 
@@ -333,9 +304,22 @@ impl Bucket {
 }
 
 impl BucketView<'_> {
+    /// Takes `cost` tokens from `state` if they are available. `cost` must not exceed the burst.
+    #[inline(always)]
+    pub(crate) fn decide(mut self, state: &mut BucketState, cost: u64) -> Decision {
+        if !self.fits(cost) {
+            let retry_after = self.until_fits(cost);
+            return Decision::Denied { retry_after };
+        }
+
+        self.missing += self.bucket.tokens_to_units(cost);
+        *state = self.bucket.state_at(self.tick, self.missing);
+        Decision::allowed(self.tokens(), self.until_full())
+    }
+
     /// Whether `cost` tokens are available. `cost` must not exceed the burst.
     #[inline]
-    pub(crate) fn fits(&self, cost: u64) -> bool {
+    fn fits(&self, cost: u64) -> bool {
         self.ticks_ahead == 0 && self.missing + self.bucket.tokens_to_units(cost) <= self.bucket.capacity
     }
 
@@ -347,7 +331,7 @@ impl BucketView<'_> {
 
     /// The time until `cost` tokens are available. `cost` must not exceed the burst.
     #[inline]
-    pub(crate) fn until_fits(&self, cost: u64) -> Duration {
+    fn until_fits(&self, cost: u64) -> Duration {
         let max_missing = self.bucket.capacity - self.bucket.tokens_to_units(cost);
         self.until_missing_at_most(max_missing)
     }
@@ -356,13 +340,6 @@ impl BucketView<'_> {
     #[inline]
     pub(crate) fn until_full(&self) -> Duration {
         self.until_missing_at_most(0)
-    }
-
-    /// Takes `cost` tokens, which must be available, and returns the new state.
-    #[inline]
-    pub(crate) fn take(&mut self, cost: u64) -> BucketState {
-        self.missing += self.bucket.tokens_to_units(cost);
-        self.bucket.state_at(self.tick, self.missing)
     }
 
     /// Refunds `cost` tokens, as far as the bucket has room for them, and returns the new state.
@@ -397,4 +374,23 @@ const fn gcd(mut a: u64, mut b: u64) -> u64 {
         (a, b) = (b, a % b);
     }
     a
+}
+
+#[test]
+fn the_reciprocal_divides_exactly_up_to_the_largest_bucket() {
+    for divisor in (1..100).chain(2_000..2_100) {
+        // The period is a prime, so the tokens are the units per tick.
+        let quota = Quota::new(divisor, Duration::from_micros(1_000_003)).unwrap();
+        let bucket = Bucket::new(&quota).unwrap();
+        assert_eq!(bucket.units_per_tick.get(), divisor);
+
+        let largest = MAX_EXACT - divisor;
+        for units in (0..=2 * divisor).chain(largest - 2 * divisor..=largest) {
+            assert_eq!(
+                bucket.ticks_to_fill(units),
+                units.div_ceil(divisor),
+                "{units} / {divisor}"
+            );
+        }
+    }
 }

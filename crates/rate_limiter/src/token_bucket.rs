@@ -17,9 +17,9 @@
 use std::time::Duration;
 
 use crate::{
-    Decision, Quota, QuotaError, Rule,
+    Decision, Quota, QuotaError, Rule, State,
     bucket::{Bucket, BucketState},
-    rule::into_allowed,
+    rule::allow_unpacked,
 };
 
 /// A [`Quota`] enforced by a token bucket.
@@ -41,14 +41,8 @@ impl TokenBucket {
     /// path keeps it in registers.
     #[inline(never)]
     fn take_slow(&self, mut state: BucketState, now: u64, cost: u64) -> (BucketState, Decision) {
-        let mut view = self.0.view(&mut state, now);
-        if !view.fits(cost) {
-            let retry_after = view.until_fits(cost);
-            return (state, Decision::Denied { retry_after });
-        }
-
-        let next = view.take(cost);
-        (next, Decision::allowed(view.tokens(), view.until_full()))
+        let decision = self.0.view(&mut state, now).decide(&mut state, cost);
+        (state, decision)
     }
 
     /// The time until the bucket of `state` is full.
@@ -71,9 +65,8 @@ impl Rule for TokenBucket {
             return Decision::NeverFits { burst: self.0.burst };
         }
 
-        // The fast path covers only some rates and states, and returns `None` for the others.
-        if let Some(decision) = self.0.take_fast(state, now, cost) {
-            return decision;
+        if let Some(view) = self.0.usual_view(*state, now) {
+            return view.decide(state, cost);
         }
 
         let (next, decision) = self.take_slow(*state, now, cost);
@@ -83,13 +76,14 @@ impl Rule for TokenBucket {
 
     #[inline(always)]
     fn allow_packed(&self, word: u64, now: u64) -> Option<(u64, bool)> {
-        // The state seems to be from after `now`. `None` makes the store read the clock again.
-        if self.0.is_ahead(word, now) {
-            return None;
-        }
-        self.0
-            .allow_fast(word, now)
-            .or_else(|| into_allowed(self.take_packed(word, now, 1)))
+        let mut state = BucketState::unpack(word);
+        let Some(view) = self.0.usual_view(state, now) else {
+            return allow_unpacked(self, word, now);
+        };
+
+        // The compiler drops the divisions for the rest of the decision.
+        let is_allowed = view.decide(&mut state, 1).is_allowed();
+        Some((state.pack()?, is_allowed))
     }
 
     fn available(&self, state: &BucketState, now: u64) -> u64 {
