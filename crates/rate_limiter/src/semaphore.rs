@@ -54,7 +54,7 @@ const ALL_TAKEN: Refusal = Refusal::denied(Duration::from_secs(1));
 /// ```
 ///
 /// Clones share their permits, as do all semaphores with the same name on the same storage. A key without permits
-/// takes no space.
+/// takes no space. In memory, keys are told apart by a hash, as in a limiter's [`Memory`](crate::Memory).
 ///
 /// # Crashes and failovers
 ///
@@ -177,6 +177,13 @@ impl Semaphore {
     /// Cancel safe. If you drop the future, or if the server's reply is lost, the permit is released in the
     /// background. If its request is overtaken by that release, the permit is free after one lease.
     pub async fn try_acquire(&self, key: impl AsRef<[u8]> + Send) -> Result<Permit, Refusal> {
+        // The future of `acquire` would take as long as the rest of a call in memory.
+        if let Store::Memory(memory) = &self.store {
+            let ticket = memory.try_acquire(key.as_ref(), self.terms.limit);
+            return ticket
+                .map(|ticket| Permit(Ticket::Memory(ticket)))
+                .ok_or(ALL_TAKEN);
+        }
         self.acquire(key, Duration::ZERO).await
     }
 

@@ -1,4 +1,6 @@
 //! The queues of a semaphore in this process. Its tickets need no lease, because they cannot outlive their owners.
+//!
+//! As in the limiter's store in memory, a key is identified by its hash, so that no call has to copy it.
 
 use std::{hash::BuildHasher as _, sync::Arc, time::Duration};
 
@@ -9,49 +11,50 @@ use tokio::{sync::oneshot, time::timeout};
 use super::{ALL_TAKEN, rule::Queue};
 use crate::Refusal;
 
+const SHARDS: usize = 16;
 /// A table with room for this many keys is not worth shrinking.
-const SMALL_TABLE: usize = 1_024;
+const SMALL_TABLE: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Memory {
     hasher: DefaultHashBuilder,
-    state: Mutex<State>,
+    /// Each has its own reference count, so that the tickets of all threads do not write to the same one.
+    shards: [Arc<Mutex<Shard>>; SHARDS],
 }
 
 #[derive(Default)]
-struct State {
-    /// The keys that have tickets.
-    entries: HashTable<Entry>,
-    /// The entry that was removed last. The next new key reuses its allocations.
-    spare: Option<Entry>,
+struct Shard {
+    /// The queues that have tickets, with the hashes of their keys.
+    queues: HashTable<(u64, Queue<oneshot::Sender<()>>)>,
     last_id: u64,
-}
-
-struct Entry {
-    hash: u64,
-    key: Vec<u8>,
-    /// The id of the ticket that created the entry, by which tickets find it without a copy of the key.
-    id: u64,
-    queue: Queue<oneshot::Sender<()>>,
 }
 
 /// Leaves its queue when it is dropped.
 pub(super) struct Ticket {
-    memory: Arc<Memory>,
+    shard: Arc<Mutex<Shard>>,
     hash: u64,
-    entry_id: u64,
+    /// 0 if the ticket has never waited.
     id: u64,
 }
 
 impl Memory {
+    pub(super) fn try_acquire(&self, key: &[u8], limit: u32) -> Option<Ticket> {
+        let (shard, hash) = self.locate(key);
+        let is_holder = shard.lock().queue(hash).try_hold(limit);
+        is_holder.then(|| Ticket::new(shard, hash, 0))
+    }
+
     pub(super) async fn acquire(
-        self: &Arc<Self>,
+        &self,
         key: &[u8],
         limit: u32,
         max_wait: Duration,
     ) -> Result<Ticket, Refusal> {
-        let (ticket, turn) = self.join(key, limit, !max_wait.is_zero()).ok_or(ALL_TAKEN)?;
+        if max_wait.is_zero() {
+            return self.try_acquire(key, limit).ok_or(ALL_TAKEN);
+        }
 
+        let (ticket, turn) = self.join(key, limit);
         if let Some(turn) = turn
             && timeout(max_wait, turn).await.is_err()
         {
@@ -61,85 +64,83 @@ impl Memory {
     }
 
     pub(super) fn held(&self, key: &[u8]) -> u32 {
-        let state = self.state.lock();
-        let entry = state
-            .entries
-            .find(self.hasher.hash_one(key), |entry| entry.key == key);
-        entry.map_or(0, |entry| entry.queue.holders())
+        let (shard, hash) = self.locate(key);
+        let shard = shard.lock();
+        let found = shard.queues.find(hash, |(other, _)| *other == hash);
+        found.map_or(0, |(_, queue)| queue.holders())
     }
 
     /// Returns a new ticket, and if it has to wait, the signal for its turn.
-    fn join(
-        self: &Arc<Self>,
-        key: &[u8],
-        limit: u32,
-        may_wait: bool,
-    ) -> Option<(Ticket, Option<oneshot::Receiver<()>>)> {
+    fn join(&self, key: &[u8], limit: u32) -> (Ticket, Option<oneshot::Receiver<()>>) {
+        let (shard, hash) = self.locate(key);
+        let mut locked = shard.lock();
+        locked.last_id += 1;
+        let id = locked.last_id;
+
+        let queue = locked.queue(hash);
+        let turn = (!queue.try_hold(limit)).then(|| {
+            let (signal, turn) = oneshot::channel();
+            queue.wait(id, limit, signal);
+            turn
+        });
+        (Ticket::new(shard, hash, id), turn)
+    }
+
+    /// Returns the shard and the hash of `key`. The table of a shard uses the lowest and the highest bits of a hash.
+    #[inline]
+    fn locate(&self, key: &[u8]) -> (&Arc<Mutex<Shard>>, u64) {
         let hash = self.hasher.hash_one(key);
-        let state = &mut *self.state.lock();
-        state.last_id += 1;
-        let id = state.last_id;
-
-        let found = state
-            .entries
-            .entry(hash, |entry| entry.key == key, |entry| entry.hash);
-        let entry = found
-            .or_insert_with(|| Entry::new(hash, key, id, state.spare.take()))
-            .into_mut();
-
-        let must_wait = !entry.queue.has_room(limit);
-        if must_wait && !may_wait {
-            return None;
-        }
-
-        let (waiter, turn) = must_wait.then(oneshot::channel).unzip();
-        entry.queue.join(id, limit, waiter);
-
-        let ticket = Ticket {
-            memory: Arc::clone(self),
-            hash,
-            entry_id: entry.id,
-            id,
-        };
-        Some((ticket, turn))
+        (&self.shards[(hash >> 32) as usize % SHARDS], hash)
     }
 }
 
-impl State {
+impl Shard {
+    /// Returns the queue of a key. If it is new, the caller has to add a ticket.
+    #[inline]
+    fn queue(&mut self, hash: u64) -> &mut Queue<oneshot::Sender<()>> {
+        let entry = self
+            .queues
+            .entry(hash, |(other, _)| *other == hash, |(hash, _)| *hash);
+        &mut entry.or_insert_with(|| (hash, Queue::new())).into_mut().1
+    }
+
     /// Removes a ticket, and returns the waiters whose turn it is.
+    #[inline]
     fn leave(&mut self, ticket: &Ticket) -> Vec<oneshot::Sender<()>> {
         let Ok(mut entry) = self
-            .entries
-            .find_entry(ticket.hash, |entry| entry.id == ticket.entry_id)
+            .queues
+            .find_entry(ticket.hash, |(hash, _)| *hash == ticket.hash)
         else {
             return Vec::new();
         };
 
-        let admitted = entry.get_mut().queue.leave(ticket.id);
-        if entry.get().queue.is_empty() {
-            self.spare = Some(entry.remove().0);
+        // Every limit admits a waiter to a queue without holders, so such a queue is empty.
+        let queue = &mut entry.get_mut().1;
+        let admitted = queue.leave(ticket.id);
+        if queue.holders() > 0 {
+            return admitted;
         }
 
-        let needed = SMALL_TABLE.max(2 * self.entries.len());
-        if self.entries.capacity() > 4 * needed {
-            self.entries.shrink_to(needed, |entry| entry.hash);
+        entry.remove();
+        let needed = SMALL_TABLE.max(2 * self.queues.len());
+        if self.queues.capacity() > 4 * needed {
+            self.queues.shrink_to(needed, |(hash, _)| *hash);
         }
         admitted
     }
 }
 
-impl Entry {
-    fn new(hash: u64, bytes: &[u8], id: u64, spare: Option<Self>) -> Self {
-        let (mut key, queue) = spare.map_or((Vec::new(), Queue::new()), |spare| (spare.key, spare.queue));
-        bytes.clone_into(&mut key);
-        Self { hash, key, id, queue }
+impl Ticket {
+    fn new(shard: &Arc<Mutex<Shard>>, hash: u64, id: u64) -> Self {
+        let shard = Arc::clone(shard);
+        Self { shard, hash, id }
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
         // A waker may run any code, so the lock is released first.
-        let admitted = self.memory.state.lock().leave(self);
+        let admitted = self.shard.lock().leave(self);
         for waiter in admitted {
             // A waiter that has just given up passes the permit on when it drops its own ticket.
             let _ = waiter.send(());

@@ -10,22 +10,22 @@ use std::collections::VecDeque;
 
 /// The tickets of one key. `W` is what wakes a waiter.
 pub(super) struct Queue<W> {
-    tickets: VecDeque<Ticket<W>>,
-    /// The number of tickets at the front that hold a permit.
+    /// The number of tickets that hold a permit. The rule needs neither their order nor their limits.
     holders: u32,
+    waiters: VecDeque<Waiter<W>>,
 }
 
-struct Ticket<W> {
+struct Waiter<W> {
     id: u64,
     limit: u32,
-    waiter: Option<W>,
+    signal: W,
 }
 
 impl<W> Queue<W> {
     pub(super) const fn new() -> Self {
         Self {
-            tickets: VecDeque::new(),
             holders: 0,
+            waiters: VecDeque::new(),
         }
     }
 
@@ -33,35 +33,30 @@ impl<W> Queue<W> {
         self.holders
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.tickets.is_empty()
+    /// Adds a ticket if it would hold a permit at once, and returns whether it did.
+    pub(super) fn try_hold(&mut self, limit: u32) -> bool {
+        let has_room = self.holders < limit && self.waiters.is_empty();
+        self.holders += u32::from(has_room);
+        has_room
     }
 
-    /// Whether a new ticket with this limit would hold a permit at once.
-    pub(super) fn has_room(&self, limit: u32) -> bool {
-        self.holders < limit && self.holders as usize == self.tickets.len()
+    /// Adds a ticket for which [`try_hold`](Self::try_hold) has failed. Its `id` has to exceed those of all others.
+    pub(super) fn wait(&mut self, id: u64, limit: u32, signal: W) {
+        self.waiters.push_back(Waiter { id, limit, signal });
     }
 
-    /// Adds a ticket at the back. It needs a `waiter` unless the queue [has room](Self::has_room).
-    pub(super) fn join(&mut self, id: u64, limit: u32, waiter: Option<W>) {
-        self.holders += u32::from(self.has_room(limit));
-        self.tickets.push_back(Ticket { id, limit, waiter });
-    }
-
-    /// Removes a ticket, and returns the waiters that hold a permit as a result.
+    /// Removes a ticket, and returns the signals of the waiters that hold a permit as a result.
+    #[inline]
     pub(super) fn leave(&mut self, id: u64) -> Vec<W> {
-        // Ids ascend, because they are drawn when their tickets join.
-        if let Ok(index) = self.tickets.binary_search_by_key(&id, |ticket| ticket.id) {
-            self.tickets.remove(index);
-            self.holders -= u32::from(index < self.holders as usize);
+        match self.waiters.binary_search_by_key(&id, |waiter| waiter.id) {
+            Ok(index) => drop(self.waiters.remove(index)),
+            Err(_) => self.holders -= 1,
         }
 
         let mut admitted = Vec::new();
-        while let Some(next) = self.tickets.get_mut(self.holders as usize)
-            && self.holders < next.limit
-        {
+        while let Some(next) = self.waiters.pop_front_if(|next| self.holders < next.limit) {
             self.holders += 1;
-            admitted.extend(next.waiter.take());
+            admitted.push(next.signal);
         }
         admitted
     }
