@@ -1,6 +1,6 @@
 //! A clock that follows Tokio's. Feature `tokio`.
 
-use tokio::time::Instant;
+use tokio::{runtime::Builder, time::Instant};
 
 use crate::{Clock, Time, WallClock};
 
@@ -28,6 +28,23 @@ pub struct TokioClock {
 }
 
 impl TokioClock {
+    /// Whether this program can pause Tokio's time, which takes Tokio's feature `test-util`. If it cannot, a
+    /// [`PreciseClock`](crate::PreciseClock) does the same job faster.
+    pub const CAN_PAUSE: bool = {
+        // A crate cannot ask for the features of another. But `start_paused` exists only with that feature, and then
+        // takes precedence over a method of a trait. The real one returns a reference, and this one nothing.
+        #[allow(dead_code, reason = "only used without `test-util`")]
+        trait WithoutTestUtil {
+            fn start_paused(&mut self, _: bool) {}
+        }
+        impl WithoutTestUtil for Builder {}
+
+        const fn returns_something<T, R>(_: &impl Fn(T, bool) -> R) -> bool {
+            size_of::<R>() > 0
+        }
+        returns_something(&Builder::start_paused)
+    };
+
     /// Creates a clock that starts at the current system time.
     #[must_use]
     pub fn new() -> Self {

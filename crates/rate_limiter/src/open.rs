@@ -29,7 +29,8 @@ use short_limits::{ShortLimits, check_periods};
 /// Such a request also fails on a server that would lose its usage; see
 /// [`RateLimiter::open`](crate::RateLimiter::open).
 ///
-/// With the feature `tokio`, a store in memory follows Tokio's clock, which a test can pause.
+/// A store in memory has the clock of [`RateLimiter::keyed`](crate::RateLimiter::keyed). With the feature `tokio`, it
+/// follows Tokio's clock instead if Tokio's feature `test-util` lets your tests pause that.
 ///
 /// On Redis, `name` is the key prefix (`RedisStore::new` uses `rl:`). On CQL, it is the table name, with each
 /// character that is not allowed there replaced by `_` and two hexadecimal digits. For example, `shop-api`
@@ -131,7 +132,10 @@ fn is_memory_unlisted(backend: &Backend) -> bool {
 fn new_memory() -> Result<Arc<dyn DynStore>> {
     let builder = Memory::builder();
     #[cfg(feature = "tokio")]
-    let builder = builder.clock(clock::TokioClock::new());
+    if clock::TokioClock::CAN_PAUSE {
+        let builder = builder.clock(clock::TokioClock::new());
+        return Ok(Arc::new(builder.build::<Vec<u8>, Limit>()?));
+    }
 
     Ok(Arc::new(builder.build::<Vec<u8>, Limit>()?))
 }

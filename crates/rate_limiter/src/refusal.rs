@@ -58,6 +58,7 @@ impl Refusal {
         }
     }
 
+    #[inline]
     pub(crate) const fn unless_allowed(decision: Decision) -> Result<(), Self> {
         match decision {
             Decision::Allowed { .. } => Ok(()),

@@ -129,6 +129,12 @@ pub(crate) fn log_unsettled(settled: Result<()>) {
     }
 }
 
+/// Returns whether a subscriber may want the span of [`in_span`].
+#[inline]
+pub(crate) fn may_want_span() -> bool {
+    cfg!(feature = "tracing") && tracing::level_filters::LevelFilter::current() >= tracing::Level::DEBUG
+}
+
 /// Covers a call of `acquire` on `backend` by a span.
 pub(crate) async fn in_span(
     backend: &'static str,

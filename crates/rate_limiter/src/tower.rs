@@ -89,8 +89,8 @@
 //!
 //! # Asynchronous behaviour
 //!
-//! With a limiter of the type `RateLimiter<Memory<K>>`, the layer awaits nothing and boxes nothing. Its future wraps the inner
-//! service's future and two header values. With a [`SharedLimiter`], each request needs boxed futures.
+//! With a limiter in memory, the layer awaits nothing and boxes nothing. Its future wraps the inner service's future
+//! and two header values. With a limiter on a server, each request needs boxed futures.
 //! With `leaky-bucket-queue`, the layer waits out the request's delay on a Tokio timer before it calls the
 //! service, which also needs a boxed future.
 //!

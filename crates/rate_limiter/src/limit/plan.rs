@@ -50,6 +50,7 @@ impl Limit {
     }
 
     /// The limit under which a store in memory keeps the state.
+    #[inline]
     pub(crate) fn in_memory(&self) -> &Self {
         self.plan.as_ref().map_or(self, |plan| &plan.in_memory)
     }

@@ -46,7 +46,15 @@ impl<S: Store> Under<'_, S> {
     ///
     /// Same as [`RateLimiter::check`].
     pub fn check(self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<(), Refusal>> + Send {
-        async move { self.take_now(key.as_ref(), 1).await.map(drop) }
+        async move {
+            let key = key.as_ref();
+            // A denial takes the long way, which finds out how long to wait.
+            if self.allow_in_process(key) == Some(true) {
+                self.limiter.conclude(true);
+                return Ok(());
+            }
+            self.take_now(key, 1).await.map(drop)
+        }
     }
 
     /// Takes one token from `key`, and returns whether the request may go ahead now.
@@ -57,14 +65,14 @@ impl<S: Store> Under<'_, S> {
     pub fn allow<A: Answer>(self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<A>> + Send {
         async move {
             let key = key.as_ref();
-            let response = self.decide(key, Request::Take(1)).await?;
-            if response.decision.delay().is_zero() {
-                let decision = self.limiter.apply_shadow(response.decision);
-                return Ok(A::from_bool(decision.is_allowed()));
+            if let Some(is_allowed) = self.allow_in_process(key) {
+                return Ok(A::from_bool(self.limiter.conclude(is_allowed)));
             }
 
-            self.refund(key, 1, response.at).await?;
-            Ok(A::from_bool(self.limiter.deny_delayed(response.decision)))
+            match self.take_now(key, 1).await {
+                Err(Refusal::Failed(error)) => Err(error),
+                taken => Ok(A::from_bool(taken.is_ok())),
+            }
         }
     }
 
@@ -151,6 +159,18 @@ impl<S: Store> Under<'_, S> {
     pub fn reset(self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<()>> + Send {
         let store = &self.limiter.store;
         async move { store.reset_key(key.as_ref(), self.limit.stored_in(store)).await }
+    }
+
+    /// The fast path of [`take_now`](Self::take_now), for one token from a store in memory. If it returns `None`, it has
+    /// taken nothing, and `take_now` has to decide or fail.
+    #[inline(always)]
+    fn allow_in_process(self, key: &[u8]) -> Option<bool> {
+        let Self { limiter, limit } = self;
+        let store = limiter.in_process(limit).filter(|_| !limit.may_delay())?;
+        let is_allowed = store.allow_now(key, limit.in_memory()).ok()?;
+
+        limiter.refusal.accepted();
+        Some(is_allowed)
     }
 
     /// Takes `cost` tokens for a caller that does not wait. So a request that `leaky-bucket-queue` would delay leaves

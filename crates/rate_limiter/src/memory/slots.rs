@@ -111,8 +111,30 @@ impl Slot {
 
     /// Changes the state. Returns `None` if the slot no longer belongs to `hash`, the new state does not fit
     /// in a word, or the old one is ahead of an earlier `reading`.
-    #[inline(always)]
+    #[inline(never)]
     pub(super) fn change<R: Rule, T: Change<R>>(
+        &self,
+        hash: KeyHash,
+        change: &T,
+        reading: ClockReading,
+    ) -> Option<Changed<T::Result>> {
+        self.attempt::<true, _, _>(hash, change, reading)
+    }
+
+    /// Like [`change`](Self::change), but also returns `None` if another thread interferes. In a loop, the compiler
+    /// would prepare the arithmetic of every algorithm before the first attempt.
+    #[inline(always)]
+    pub(super) fn change_once<R: Rule, T: Change<R>>(
+        &self,
+        hash: KeyHash,
+        change: &T,
+        reading: ClockReading,
+    ) -> Option<Changed<T::Result>> {
+        self.attempt::<false, _, _>(hash, change, reading)
+    }
+
+    #[inline(always)]
+    fn attempt<const LOOPS: bool, R: Rule, T: Change<R>>(
         &self,
         hash: KeyHash,
         change: &T,
@@ -142,6 +164,9 @@ impl Slot {
                 if may_repeat
                     && matches!(reading, ClockReading::BeforeLoad { earlier, .. } if earlier != current)
                 {
+                    if !LOOPS {
+                        return None;
+                    }
                     may_repeat = false;
                     reading = self.read_clock(change);
                     current = self.word.load(Ordering::Acquire);
@@ -166,7 +191,8 @@ impl Slot {
                         expires_sooner: expires_at(next) < expires_at(current),
                     });
                 }
-                Err(other) => current = other,
+                Err(other) if LOOPS => current = other,
+                Err(_) => return None,
             }
         }
     }

@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use backends::{Error, ErrorKind, Result};
 
-use crate::{Capability, DynStore, Limit, Request, Response, Store, store::Remaining};
+use crate::{
+    Capability, DynStore, Limit, Request, Response, Store,
+    store::{InProcess, Remaining},
+};
 
 #[derive(Debug)]
 pub(super) struct ShortLimits(pub(super) Arc<dyn DynStore>);
@@ -24,6 +27,10 @@ impl Store for ShortLimits {
     ) -> Result<Response> {
         check_periods(limit, "acquire")?;
         DynStore::decide(&*self.0, key, limit, request, parts).await
+    }
+
+    fn in_process(&self, limit: &Limit) -> Option<&dyn InProcess> {
+        DynStore::in_process(&*self.0, limit).filter(|_| !limit.has_long_quota())
     }
 
     async fn refund(&self, key: &[u8], limit: &Limit, cost: u32, taken_at: u64) -> Result<()> {

@@ -83,13 +83,18 @@ impl Limited for SharedLimiter {
 impl<K: StoredKey> Decide<K> for SharedLimiter {
     fn decide_now(
         &self,
-        _key: &K,
-        _plan: Option<&Plan>,
-        _cost: u32,
-        _parts: Option<&mut Vec<Remaining>>,
-        _send_fields: SendFields,
+        key: &K,
+        plan: Option<&Plan>,
+        cost: u32,
+        parts: Option<&mut Vec<Remaining>>,
+        send_fields: SendFields,
     ) -> Option<Result<Decision>> {
-        None
+        let limit = plan.map_or(self.limit(), Plan::limit);
+        let store = self.in_process(limit)?;
+
+        let parts = parts.filter(|_| send_fields == SendFields::Always);
+        let response = self.decide_in_process(store, &key.to_bytes(), limit, Request::Take(cost), parts);
+        Some(response.map(|response| self.apply_shadow(response.decision)))
     }
 
     fn decide(

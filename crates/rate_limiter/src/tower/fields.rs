@@ -4,6 +4,7 @@
 //! 100 tokens in 60 seconds. `RateLimit: "api";r=7;t=5;a=7;w=5` says that 7 tokens remain for the next 5 seconds, in
 //! the parameters of draft 11 and of draft 12. The first field is prepared once; the second is written for each response.
 
+use core::fmt::NumBuffer;
 use std::{cmp::Reverse, slice, time::Duration};
 
 use http::HeaderValue;
@@ -234,16 +235,18 @@ impl Policy {
             bytes: [0; MAX_FIELD_LEN],
             len: 0,
         };
-        let remaining = remaining.min(MAX_INTEGER);
+        let mut digits = (NumBuffer::new(), NumBuffer::new());
+        let remaining = remaining.min(MAX_INTEGER).format_into(&mut digits.0).as_bytes();
+        let seconds = seconds.format_into(&mut digits.1).as_bytes();
 
         buffer.push(&self.prefix);
-        buffer.push_integer(remaining);
+        buffer.push(remaining);
         buffer.push(b";t=");
-        buffer.push_integer(seconds);
+        buffer.push(seconds);
         buffer.push(b";a=");
-        buffer.push_integer(remaining);
+        buffer.push(remaining);
         buffer.push(b";w=");
-        buffer.push_integer(seconds);
+        buffer.push(seconds);
         header_value(&buffer.bytes[..buffer.len])
     }
 }
@@ -255,31 +258,13 @@ struct FieldBuffer {
 }
 
 impl FieldBuffer {
-    #[inline]
+    #[inline(always)]
     fn push(&mut self, bytes: &[u8]) {
         // `MAX_FIELD_LEN` has room for the longest field, so nothing is left out.
         if let Some(space) = self.bytes.get_mut(self.len..self.len + bytes.len()) {
             space.copy_from_slice(bytes);
             self.len += bytes.len();
         }
-    }
-
-    #[inline]
-    fn push_integer(&mut self, mut integer: u64) {
-        let mut digits = [0; 20];
-        let mut start = digits.len();
-        loop {
-            start -= 1;
-            // A digit fits into a byte.
-            digits[start] = b'0' + (integer % 10) as u8;
-            integer /= 10;
-
-            if integer == 0 {
-                break;
-            }
-        }
-
-        self.push(&digits[start..]);
     }
 }
 

@@ -23,7 +23,7 @@ pub(super) enum Field {
 /// parsed.
 pub(super) fn hops(headers: &HeaderMap, field: Field) -> impl Iterator<Item = Option<IpAddr>> {
     let name = match field {
-        Field::XForwardedFor => HeaderName::from_static("x-forwarded-for"),
+        Field::XForwardedFor => const { HeaderName::from_static("x-forwarded-for") },
         Field::Forwarded => FORWARDED,
     };
 

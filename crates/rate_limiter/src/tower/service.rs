@@ -134,7 +134,7 @@ where
 }
 
 impl<S, L, F, R> RateLimit<S, L, F, R> {
-    #[inline]
+    #[inline(always)]
     fn call_now<ReqBody, ResBody>(
         &mut self,
         request: Request<ReqBody>,
@@ -147,6 +147,7 @@ impl<S, L, F, R> RateLimit<S, L, F, R> {
     }
 
     /// Combines the decision, the delay and the call in one boxed future.
+    #[inline(never)]
     fn call_later<ReqBody, ResBody>(
         &mut self,
         request: Request<ReqBody>,
@@ -180,7 +181,7 @@ impl<S, L, F, R> RateLimit<S, L, F, R> {
 
 impl<L: Limited, F, R> Inner<L, F, R> {
     /// Turns a decision into the handling of the request. Only the usual case is inlined, and it needs no `protocol`.
-    #[inline]
+    #[inline(always)]
     fn verdict<ResBody>(
         &self,
         policies: &Policies,

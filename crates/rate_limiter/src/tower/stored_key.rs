@@ -1,5 +1,6 @@
 //! The bytes under which a store keeps the key of a request.
 
+use core::fmt::NumBuffer;
 use std::{borrow::Cow, net::IpAddr, sync::Arc};
 
 use http::HeaderValue;
@@ -48,8 +49,28 @@ macro_rules! stored_as_target {
 }
 
 stored_as_bytes!(str, String, [u8], Vec<u8>, HeaderValue);
-stored_as_text!(IpAddr, i16, i32, i64, i128, u16, u32, u64, u128, usize);
+stored_as_text!(i16, i32, i64, i128, u16, u32, u64, u128, usize);
 stored_as_target!(&K, Box<K>, Arc<K>);
+
+impl StoredKey for IpAddr {
+    fn to_bytes(&self) -> Cow<'_, [u8]> {
+        let Self::V4(address) = self else {
+            return self.to_string().into_bytes().into();
+        };
+
+        // This is the usual key, and `to_string` would take longer than its decision.
+        let mut text = Vec::with_capacity("255.255.255.255.".len());
+        for octet in address.octets() {
+            octet
+                .format_into(&mut NumBuffer::new())
+                .bytes()
+                .for_each(|digit| text.push(digit));
+            text.push(b'.');
+        }
+        text.pop();
+        text.into()
+    }
+}
 
 impl<K: StoredKey + ToOwned + ?Sized> StoredKey for Cow<'_, K> {
     fn to_bytes(&self) -> Cow<'_, [u8]> {
@@ -60,5 +81,19 @@ impl<K: StoredKey + ToOwned + ?Sized> StoredKey for Cow<'_, K> {
 impl<const N: usize> StoredKey for [u8; N] {
     fn to_bytes(&self) -> Cow<'_, [u8]> {
         Cow::Borrowed(self)
+    }
+}
+
+#[test]
+fn an_address_is_stored_as_its_text() {
+    for text in [
+        "0.0.0.0",
+        "9.10.99.100",
+        "255.255.255.255",
+        "2001:db8::",
+        "::ffff:10.0.0.1",
+    ] {
+        let address: IpAddr = text.parse().unwrap();
+        assert_eq!(address.to_bytes(), text.as_bytes());
     }
 }

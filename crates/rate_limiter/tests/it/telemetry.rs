@@ -45,6 +45,39 @@ fn decisions_are_counted_by_outcome() {
     );
 }
 
+#[cfg(feature = "tracing")]
+#[test]
+fn a_decision_in_memory_has_a_span_if_one_is_wanted() {
+    let limiter = RateLimiter::keyed("1/h").unwrap().into_shared();
+
+    let log = testkit::Log::of("rate_limiter");
+    assert!(block_on(limiter.allow::<bool>("k")).unwrap());
+    assert!(block_on(limiter.check("k")).is_err());
+
+    let spans = log.spans();
+    assert_eq!(spans.len(), 2, "{spans:?}");
+    assert!(
+        spans
+            .iter()
+            .all(|span| span.contains("patterns.rate_limiter.acquire"))
+    );
+}
+
+#[test]
+fn each_check_is_counted_once() {
+    let limiter = RateLimiter::keyed("1/h burst 2").unwrap().into_shared();
+
+    let recorder = Recorder::start();
+    let results = [(); 5].map(|()| block_on(limiter.check("k")).is_ok());
+    assert_eq!(results, [true, true, false, false, false]);
+
+    let counts = counts(&recorder);
+    for (outcome, count) in [("allowed", 2), ("denied", 3)] {
+        let series = format!("patterns.rate_limiter.decisions backend=memory op=acquire outcome={outcome}");
+        assert_eq!(counts[&series], DebugValue::Counter(count));
+    }
+}
+
 #[test]
 fn decisions_in_memory_are_counted_with_the_name_of_their_limit() {
     let limit = || Limit::token_bucket("1/h burst 2".parse().unwrap()).unwrap();
