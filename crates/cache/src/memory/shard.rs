@@ -226,6 +226,12 @@ impl<K: Eq, T: Expires, L: Default> Shard<K, T, L> {
     fn evict(&mut self, now: u64) -> Evicted<K, T> {
         let index = self.select_victim(now)?;
         let node = self.remove(index)?;
+
+        // The oldest node is rarely in the CPU's cache. Reading the next one now overlaps that wait with the others of
+        // this insert.
+        let next = self.table.back(node.queue).and_then(|next| self.table.get(next));
+        std::hint::black_box(next.map(|next| next.uses));
+
         if self.count_eviction(now, &node) {
             self.ghost.insert(node.fingerprint);
         }

@@ -117,7 +117,8 @@ impl<K: Eq, T> Table<K, T> {
     where
         K: Borrow<Q>,
     {
-        let has_key = |node: &Node<K, T>| node.key.borrow() == key;
+        // The fingerprint spares most visits to a key that is on the heap.
+        let has_key = |node: &Node<K, T>| node.fingerprint == hash as u32 && node.key.borrow() == key;
         let found = self.nodes.find_entry(spread(hash as u32), has_key).ok()?;
         Some((found.bucket_index() as u32 + QUEUES, found.into_mut()))
     }
@@ -147,6 +148,7 @@ impl<K: Eq, T> Table<K, T> {
     }
 
     /// Returns the node that has been in `queue` longest.
+    #[inline]
     pub(super) fn back(&self, queue: Queue) -> Option<u32> {
         Some(self.links[queue as usize].prev).filter(|index| *index >= QUEUES)
     }

@@ -8,12 +8,12 @@
 use std::{borrow::Borrow, future::ready, hash::Hash, ops::Range, sync::Arc};
 
 use backends::Result;
-use clock::Clock;
 use tokio::time::Instant;
 
 pub(super) use self::loading::Loading;
 use self::loads::Loads;
 use super::{
+    clock::{ExpiryClock, Reading},
     entries::{Entries, Leading, Lookup},
     expiry::{Expiry, Lifetimes},
     sweeps::Sweeps,
@@ -41,6 +41,8 @@ pub(super) struct MemoryEntries<K, V> {
     stale_ms: u64,
     /// How long an entry has to last for a hit to need no further checks.
     quick_hit_ms: u64,
+    /// Whether most hits can do without the exact time.
+    wants_horizon: bool,
     counters: Counters,
     rejections: Rejections,
 }
@@ -48,8 +50,7 @@ pub(super) struct MemoryEntries<K, V> {
 /// What the caches of one name share.
 pub(super) struct SharedStore<K, V> {
     pub(super) shards: Shards<K, Timed<V>, Loads<K, V>>,
-    /// `None` if entries never expire. The time then stands still, and reading it costs nothing.
-    pub(super) clock: Option<Box<dyn Clock>>,
+    pub(super) clock: ExpiryClock,
     pub(super) weight_limit: Option<WeightLimit<K, V>>,
     pub(super) watches: Watches<K>,
     pub(super) sweeps: Sweeps<K>,
@@ -77,7 +78,10 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
         let idle_ms = expiry.time_to_idle.map_or(0, millis_rounded_down);
         let stale_ms = millis_rounded_down(expiry.stale_if_error);
 
+        let longest_ms = expiry.time_to_live.map_or(MAX_MS, millis_rounded_down);
+
         Self {
+            wants_horizon: idle_ms == 0 && shared.clock.suits_horizon(longest_ms),
             shared,
             fixed_terms: lifetimes.map(|lifetimes| (lifetimes, 0)),
             idle_ms,
@@ -136,7 +140,7 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
         };
 
         let shared = &*self.shared;
-        let (hash, now) = (shared.shards.hash(&key), shared.now_ms());
+        let (hash, now) = (shared.shards.hash(&key), self.start_ms(terms));
         let mut shard = shared.shards.lock(hash);
 
         // A watch has to learn of the change afterwards, when the key has moved into the entry.
@@ -190,7 +194,7 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
     {
         let shared = &*self.shared;
         shared.sweeps.record_read();
-        let (hash, now) = (shared.shards.hash(key), shared.now_ms());
+        let (hash, time) = (shared.shards.hash(key), shared.clock.read(self.wants_horizon));
 
         let mut shard = shared.shards.lock(hash);
         let Some((index, node)) = shard.table.find(hash, key) else {
@@ -198,10 +202,10 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
         };
 
         node.record_use();
-        if node.value.expires_at > now + self.quick_hit_ms {
+        if node.value.expires_at > time.latest + self.quick_hit_ms {
             return Ok(node.value.value.clone());
         }
-        self.read_slowly(shard, index, now, |loads| on_miss(loads, hash))
+        self.read_slowly(shard, index, time, |loads| on_miss(loads, hash))
     }
 
     /// Continues a read that may postpone the expiry, or whose entry may be stale or expired.
@@ -210,9 +214,10 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
         &self,
         mut shard: Shard<'_, K, V>,
         index: u32,
-        now: u64,
+        time: Reading,
         on_miss: impl FnOnce(&mut Loads<K, V>) -> M,
     ) -> Result<V, M> {
+        let now = self.shared.clock.exact_ms(time);
         let expired = shard.remove_if_expired(now, index);
         if expired.is_none() {
             let limit = limit_of(&shard, index);
@@ -226,6 +231,14 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
         let miss = on_miss(&mut shard.loads);
         drop(shard);
         Err(miss)
+    }
+
+    /// Returns the time from which the lifetimes of a new value count.
+    #[inline(always)]
+    fn start_ms(&self, (lifetimes, _): Terms) -> u64 {
+        self.shared
+            .clock
+            .start_ms(lifetimes.keep_ms.saturating_sub(self.stale_ms))
     }
 
     /// Returns the terms of `value`, or records why it cannot be kept. This calls functions of the user.
@@ -258,8 +271,7 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
 impl<K: Clone + Eq + Hash, V: Clone> SharedStore<K, V> {
     #[inline(always)]
     fn now_ms(&self) -> u64 {
-        let clock = self.clock.as_ref();
-        clock.map_or(0, |clock| clock.now().as_nanos() / 1_000_000)
+        self.clock.now_ms()
     }
 
     /// Stores a value in its shard, and unlocks that. `old` is the index of the key's node, if it has one. Returns

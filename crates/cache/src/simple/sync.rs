@@ -7,7 +7,7 @@ use std::{borrow::Borrow, convert::Infallible, fmt, hash::Hash, sync::Arc};
 use super::{Location, SimpleBuilder, SimpleCache, blocking, memory::MemoryEntries};
 use crate::Stats;
 
-/// An in-memory key-value cache for code that is not async. It needs no runtime, and starts no threads.
+/// An in-memory key-value cache for code that is not async. It needs no runtime.
 ///
 /// As with [`SimpleCache`], concurrent misses of a key share one load, and a load that is already running cannot undo
 /// an invalidation. Clones share all state.

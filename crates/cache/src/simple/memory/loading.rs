@@ -79,7 +79,7 @@ impl<'a, K: Clone + Eq + Hash, V: Clone> Loading<'a, K, V> {
             return false;
         }
 
-        let (value, now) = (value.clone(), shared.now_ms());
+        let (value, now) = (value.clone(), self.entries.start_ms(terms));
         let mut shard = shared.shards.lock(self.ticket.hash);
         let (flight, key) = shard.loads.end(self.ticket, true);
         (self.flight, self.has_ended) = (flight, true);
@@ -98,6 +98,18 @@ impl<'a, K: Clone + Eq + Hash, V: Clone> Loading<'a, K, V> {
         shared.store(shard, now, hash, old, (key, value), terms)
     }
 
+    #[cold]
+    #[inline(never)]
+    fn clean_up(&mut self) {
+        self.end();
+        if self.is_tracked {
+            self.entries.shared.sweeps.untrack(self.ticket.id);
+        }
+        if let Some(flight) = &self.flight {
+            flight.finish(FlightResult::unfinished);
+        }
+    }
+
     /// Ends the load without a value, unless it has ended.
     #[inline(always)]
     fn end(&mut self) {
@@ -111,12 +123,9 @@ impl<'a, K: Clone + Eq + Hash, V: Clone> Loading<'a, K, V> {
 impl<K: Clone + Eq + Hash, V: Clone> Drop for Loading<'_, K, V> {
     #[inline(always)]
     fn drop(&mut self) {
-        self.end();
-        if self.is_tracked {
-            self.entries.shared.sweeps.untrack(self.ticket.id);
-        }
-        if let Some(flight) = &self.flight {
-            flight.finish(FlightResult::unfinished);
+        // Each read has room for a load, so this has to be small enough to be inlined.
+        if !self.has_ended || self.is_tracked || self.flight.is_some() {
+            self.clean_up();
         }
     }
 }
