@@ -6,6 +6,7 @@
 mod case;
 mod exit;
 mod inputs;
+mod poll;
 mod report;
 pub mod server;
 mod slot;
@@ -14,5 +15,6 @@ mod versions;
 pub use case::{Case, Role, Subject};
 pub use exit::{Broken, main};
 pub use inputs::Inputs;
+pub use poll::finish;
 pub use report::{CaseReport, Report, SubjectReport, Verdict};
 pub use slot::{Effort, Outcome};

@@ -6,8 +6,9 @@ use std::{hint::black_box, time::Duration};
 
 use allocation_counter::measure;
 use clock::ManualClock;
+use peers::finish;
 use rate_limiter::{
-    __private::TokenBucket, Algorithm, Direct, Limit, Memory, Quota, RateLimiter, backend::Rule,
+    __private::TokenBucket, Algorithm, Direct, Limit, Memory, Part, Quota, RateLimiter, backend::Rule,
 };
 
 const KEYS: u64 = 1_000;
@@ -74,6 +75,26 @@ fn nothing_is_allocated_for_a_key_that_is_known() {
         let keys: Vec<String> = (0..KEYS).map(|key| format!("tenant-7:user-{key:08}")).collect();
         check(&format!("{name} by String"), &clock, KEYED, |i| {
             limiter.try_allow(keys[hot(i) as usize].as_str()).unwrap()
+        });
+    }
+}
+
+#[test]
+fn no_future_is_boxed_for_a_shared_limiter_in_memory() {
+    // The refund of a request that a queue would delay does need a future.
+    let is_queue = |part: &Part| part.algorithm() == Algorithm::LeakyBucketQueue;
+    for (name, limit) in limits().filter(|(_, limit)| !limit.parts().any(is_queue)) {
+        let clock = ManualClock::new();
+        let store = Memory::builder().clock(clock.clone()).build().unwrap();
+        let limiter = RateLimiter::new(store, limit).into_shared();
+
+        check(&name, &clock, KEYED, |i| {
+            let key = hot(i).to_le_bytes();
+            match i % 3 {
+                0 => finish(limiter.allow(key)).unwrap(),
+                1 => finish(limiter.check(key)).is_ok(),
+                _ => finish(limiter.acquire(key, 1)).unwrap().is_allowed(),
+            }
         });
     }
 }

@@ -7,6 +7,7 @@ use clap::Parser;
 use peers::{Effort, Report, Verdict};
 use serde::Serialize;
 
+mod defaults;
 mod evicting;
 mod hits;
 mod rates;
@@ -60,6 +61,7 @@ fn run(args: &Args) -> Result<Verdict, BoxError> {
     };
     let wanted = |name: &str| name.contains(&args.only);
     let mut times = Report::begin(&PEERS, effort);
+    defaults::cases(effort, &wanted, &mut times.cases)?;
     hits::cases(effort, &wanted, &mut times.cases)?;
     reads::cases(effort, &wanted, &mut times.cases)?;
     simple::cases(effort, &wanted, &mut times.cases)?;

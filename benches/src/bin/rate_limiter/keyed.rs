@@ -16,9 +16,9 @@ use crate::{
     quotas::{Amount, always},
 };
 
-const BAR: f64 = 0.5;
+pub(crate) const BAR: f64 = 0.5;
 pub(crate) const KEYS: u64 = 100_000;
-const ZIPF: KeyDistribution = KeyDistribution::Zipf { exponent: 0.99 };
+pub(crate) const ZIPF: KeyDistribution = KeyDistribution::Zipf { exponent: 0.99 };
 
 /// A type of keys.
 pub(crate) trait Key: Hash + Eq + Clone + Send + Sync + 'static {
@@ -60,13 +60,16 @@ pub(crate) fn cases(
             let numbers = Inputs::new((0..KEYS).collect(), distribution, threads)?;
             let name = format!("u64, {distribution}, {threads} thr");
             of_keys(&name, &numbers, clocks, effort, wanted, reports)?;
-            let texts = (0..KEYS).map(|key| format!("tenant-7:user-{key:08}")).collect();
-            let texts = Inputs::<String>::new(texts, distribution, threads)?;
+            let texts = Inputs::new(texts(KEYS), distribution, threads)?;
             let name = format!("String, {distribution}, {threads} thr");
             of_keys(&name, &texts, clocks, effort, wanted, reports)?;
         }
     }
     Ok(())
+}
+
+pub(crate) fn texts(keys: u64) -> Vec<String> {
+    (0..keys).map(|key| format!("tenant-7:user-{key:08}")).collect()
 }
 
 fn of_keys<K: Key>(
@@ -150,7 +153,7 @@ pub(crate) fn ours<K: Key>(
     ])
 }
 
-fn governor<K: Key, G>(clock: &G, amount: Amount) -> Result<[Subject<K>; 3], BoxError>
+pub(crate) fn governor<K: Key, G>(clock: &G, amount: Amount) -> Result<[Subject<K>; 4], BoxError>
 where
     G: GovernorClock + Clone + Send + Sync + 'static,
 {
@@ -158,7 +161,8 @@ where
     let dashmap = Governor::dashmap_with_clock(quota, clock.clone());
     let hashmap = Governor::hashmap_with_clock(quota, clock.clone());
     let hasher = foldhash::fast::RandomState::default();
-    let hashed = Governor::dashmap_with_clock_and_hasher(quota, clock.clone(), hasher);
+    let hashed = Governor::dashmap_with_clock_and_hasher(quota, clock.clone(), hasher.clone());
+    let hashed_map = Governor::hashmap_with_clock_and_hasher(quota, clock.clone(), hasher);
     Ok([
         Subject::new("governor dashmap", Role::Rival, move |key: &K| {
             dashmap.check_key(key).is_ok()
@@ -166,8 +170,11 @@ where
         Subject::new("governor hashmap", Role::Rival, move |key: &K| {
             hashmap.check_key(key).is_ok()
         }),
-        Subject::new("governor dashmap with our hash", Role::Other, move |key: &K| {
+        Subject::new("governor dashmap with our hash", Role::Rival, move |key: &K| {
             hashed.check_key(key).is_ok()
+        }),
+        Subject::new("governor hashmap with our hash", Role::Rival, move |key: &K| {
+            hashed_map.check_key(key).is_ok()
         }),
     ])
 }

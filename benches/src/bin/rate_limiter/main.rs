@@ -1,7 +1,7 @@
 //! Compares the rate limiter with other implementations.
 //!
-//! governor runs with the faster of its stores. A published ratio with keys is a median over threads,
-//! distributions and outcomes. Without a key, both limiters spend most of their time reading the clock and
+//! governor runs with the fastest of its stores, with its own hash or with ours. The published ratio for integer keys is a
+//! median over threads, distributions and outcomes. Without a key, both limiters spend most of their time reading the clock and
 //! contending for one cache line.
 
 use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
@@ -14,15 +14,17 @@ mod algorithms;
 mod clocks;
 mod direct;
 mod keyed;
+mod opened;
 mod quotas;
 
 use clocks::Clocks;
 
-const PEERS: [&str; 5] = [
+const PEERS: [&str; 6] = [
     "governor",
     "leaky-bucket",
     "ratelimit",
     "throttlecrab",
+    "tower_governor",
     "foldhash",
 ];
 
@@ -59,6 +61,7 @@ fn run(args: &Args) -> Result<Verdict, BoxError> {
     let mut report = Report::begin(&PEERS, effort);
     let clocks = Clocks::start()?;
     let wanted = |name: &str| name.contains(&args.only);
+    opened::cases(effort, &wanted, &mut report.cases)?;
     direct::cases(&clocks, effort, &wanted, &mut report.cases)?;
     keyed::cases(&clocks, effort, &wanted, &mut report.cases)?;
     algorithms::cases(effort, &wanted, &mut report.cases)?;

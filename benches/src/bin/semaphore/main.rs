@@ -38,7 +38,7 @@ struct Args {
 }
 
 /// The targets for the throughput, relative to the peer.
-const MEMORY_BAR: f64 = 0.5;
+const MEMORY_BAR: f64 = 0.75;
 const REDIS_BAR: f64 = 0.8;
 
 const KEYS: u64 = 1_000;
@@ -62,7 +62,8 @@ async fn run(args: &Args) -> Result<bool, BoxError> {
     ))?;
 
     let keys: Keys = (0..KEYS).map(|index| format!("tenant-{index}")).collect();
-    let mut met = in_memory(args, &keys).await?;
+    let mut met = in_memory(args, &keys, 0).await?;
+    met &= in_memory(args, &keys, 20).await?;
     for tasks in [1, LIMIT.into()] {
         met &= on_redis(args, &keys, tasks).await?;
     }
@@ -82,10 +83,19 @@ fn key(keys: &[String], index: u64) -> &str {
     &keys[(index.wrapping_mul(7_919) % KEYS) as usize]
 }
 
-async fn in_memory(args: &Args, keys: &Keys) -> Result<bool, BoxError> {
+/// Each key has this many `other_holders` throughout.
+async fn in_memory(args: &Args, keys: &Keys, other_holders: u32) -> Result<bool, BoxError> {
     let pairs = 100 * args.pairs;
     let semaphore = Semaphore::open(&Backend::open("memory:").await?, NAME, LIMIT).await?;
     let map = TokioSemaphores::default();
+
+    let mut held = Vec::new();
+    for key in (0..other_holders).flat_map(|_| keys.iter()) {
+        held.push((
+            semaphore.try_acquire(key).await?,
+            map.of(key).try_acquire_owned()?,
+        ));
+    }
 
     let ours = async || {
         for index in 0..pairs {
@@ -99,15 +109,9 @@ async fn in_memory(args: &Args, keys: &Keys) -> Result<bool, BoxError> {
         }
         Ok(())
     };
-    compare(
-        args,
-        "in memory, Tokio's behind a map",
-        pairs,
-        MEMORY_BAR,
-        ours,
-        theirs,
-    )
-    .await
+
+    let what = format!("in memory, {other_holders} other holders, Tokio's behind a map");
+    compare(args, &what, pairs, MEMORY_BAR, ours, theirs).await
 }
 
 #[derive(Default)]
