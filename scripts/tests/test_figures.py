@@ -145,7 +145,7 @@ class Ratios(unittest.TestCase):
     def test_a_ratio_is_published_with_the_cpu_and_the_commit_that_measured_it(self) -> None:
         ratios = script_module("ratios")
         tables = load_tables()
-        benchmark = ratios.Benchmark("saga", "scripts/figures.d/peers saga", None, [ratios.Ratio("3 steps in memory", "steno 0.5", r"ratio (\d+)")])
+        benchmark = ratios.Benchmark("saga", "scripts/figures.d/peers saga", None, [ratios.Ratio("execute, 3 empty steps in memory", "steno 0.5", r"ratio (\d+)")])
         self.assertRegex(ratios.origin_lines(Repository(self).root), r"\ACPU: \d+ CPUs \(.+\)\ncommit: [0-9a-f]{12}\n\Z")
 
         with tempfile.TemporaryDirectory() as work:

@@ -1,10 +1,11 @@
 //! Compares the number of sagas per second with steno in memory, and with duroxide on disk. Each saga has three empty steps.
 //!
 //! The published ratio to duroxide is for one saga at a time, because duroxide comes closest there. Both sync
-//! each commit, and duroxide polls every 1 ms instead of every 100 ms.
+//! each commit. duroxide's clients never sleep. Its idle dispatchers poll every 1 ms or without a pause, whichever is faster,
+//! instead of every 100 ms.
 
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, ExitCode},
     time::Duration,
 };
@@ -86,14 +87,20 @@ fn turn(args: &Args, runtime: &Runtime, tasks: u64) -> Result<(f64, f64), Error>
         let ours = runtime.block_on(ours(Memory::new(), tasks, slot))?;
         return Ok((ours, runtime.block_on(steno::measure(tasks, slot))?));
     };
-    let (here, there) = (args.on_disk.scratch()?, args.on_disk.scratch()?);
+    let here = args.on_disk.scratch()?;
     let ours = runtime.block_on(async {
         let disk = Disk::open(here.path()).await?;
         let rate = ours(DiskLog::open(disk.clone(), "bench").await?, tasks, slot).await;
         disk.close().await;
         rate
     })?;
-    let numbers = [tasks, args.slot].map(|number| number.to_string());
+    let [busy, pausing] = [0, 1].map(|poll_ms| run_duroxide(args, duroxide, tasks, poll_ms));
+    Ok((ours, busy?.max(pausing?)))
+}
+
+fn run_duroxide(args: &Args, duroxide: &Path, tasks: u64, poll_ms: u64) -> Result<f64, Error> {
+    let there = args.on_disk.scratch()?;
+    let numbers = [tasks, args.slot, poll_ms].map(|number| number.to_string());
     let said = Command::new(duroxide)
         .env("RUST_LOG", "off")
         .arg(there.path())
@@ -107,7 +114,7 @@ fn turn(args: &Args, runtime: &Runtime, tasks: u64) -> Result<(f64, f64), Error>
             String::from_utf8_lossy(&said.stderr)
         )
     });
-    Ok((ours, theirs?))
+    Ok(theirs?)
 }
 
 async fn act(_: &mut u64, _: &Call) -> HandlerResult {
