@@ -3,7 +3,8 @@
 //! Reading the time takes as long as the rest of a hit. But a hit only has to know that its entry has not expired yet.
 //! So while a process reads very often, a thread publishes a *horizon*: a time that is about a minute ahead. An entry that
 //! outlasts it is fresh, and only the others need the clock. The thread withdraws the horizon after a second, so entries
-//! expire on time unless it is held up for the rest of that minute.
+//! expire on time unless it is held up for the rest of that minute. That can happen if the process is suspended or forks,
+//! so readers also check the horizon's age now and then.
 //!
 //! Times are in milliseconds.
 
@@ -34,6 +35,8 @@ static HORIZON: AtomicU64 = AtomicU64::new(0);
 thread_local! {
     /// When this thread's window began, and its reads since.
     static READS: Cell<(u64, u32)> = const { Cell::new((0, 0)) };
+    /// This thread's uses of the horizon. It checks the age whenever this wraps around.
+    static USES: Cell<u8> = const { Cell::new(0) };
 }
 
 pub(super) enum ExpiryClock {
@@ -75,7 +78,7 @@ impl ExpiryClock {
     pub(super) fn read(&self, wants_horizon: bool) -> Reading {
         if wants_horizon {
             let latest = HORIZON.load(Relaxed);
-            if latest > 0 {
+            if latest > 0 && self.may_use(latest) {
                 return Reading {
                     latest,
                     is_exact: false,
@@ -93,22 +96,28 @@ impl ExpiryClock {
         }
     }
 
+    #[inline(always)]
+    fn may_use(&self, horizon: u64) -> bool {
+        let uses = USES.get().wrapping_add(1);
+        USES.set(uses);
+        uses > 0 || self.check_age(horizon)
+    }
+
+    /// Withdraws a horizon that is overdue. Returns whether it is still valid.
+    #[cold]
+    fn check_age(&self, horizon: u64) -> bool {
+        let is_valid = self.now_ms() + LEAD_MS / 2 < horizon;
+        if !is_valid {
+            // If this fails, the horizon has been replaced.
+            let _ = HORIZON.compare_exchange(horizon, 0, Relaxed, Relaxed);
+        }
+        is_valid
+    }
+
     /// Returns the time of `reading`, or the current one if that was the horizon.
     pub(super) fn exact_ms(&self, reading: Reading) -> u64 {
         if reading.is_exact {
             reading.latest
-        } else {
-            self.now_ms()
-        }
-    }
-
-    /// Returns the time from which a lifetime of `lifetime_ms` counts. For a long one, this is the time at which the
-    /// horizon was published, if there is one.
-    #[inline(always)]
-    pub(super) fn start_ms(&self, lifetime_ms: u64) -> u64 {
-        let horizon = HORIZON.load(Relaxed);
-        if horizon > 0 && self.suits_horizon(lifetime_ms) {
-            horizon - LEAD_MS
         } else {
             self.now_ms()
         }
@@ -215,24 +224,28 @@ mod tests {
         let horizon = raise_horizon(&clock);
         assert!(horizon.latest > clock.exact_ms(horizon));
 
-        // Each value is its own lifetime.
-        let mut builder = SyncCache::<&str, Duration>::builder().expire_after(|_, lifetime| *lifetime);
-        builder.clock = Some(precise());
-        let cache = builder.build_sync();
-        cache.insert("beyond the horizon", HOUR);
-        cache.insert("before the horizon", Duration::from_secs(55));
+        let with_negative_ttl = |ttl| {
+            let mut builder = SyncCache::<&str, Option<()>>::builder().negative_ttl(ttl);
+            builder.clock = Some(precise());
+            builder.build_sync()
+        };
+        let cache = with_negative_ttl(Duration::from_secs(55));
+        cache.insert("beyond the horizon", Some(()));
+        cache.insert("before the horizon", None);
+        let short = with_negative_ttl(Duration::from_millis(50));
 
         raise_horizon(&clock);
         let before = clock.now_ms();
-        cache.insert("short", Duration::from_millis(50));
+        short.insert("ann", None);
         let after = clock.now_ms();
 
         spin_until(|| {
-            let (start, is_found) = (clock.now_ms(), cache.get("short").is_some());
+            let (start, is_found) = (clock.now_ms(), short.get("ann").is_some());
             assert!(!is_found || start < after + 50, "it has expired late");
             assert!(is_found || clock.now_ms() >= before + 50, "it has expired early");
             !is_found
         });
+        raise_horizon(&clock);
         assert!(cache.get("beyond the horizon").is_some() && cache.get("before the horizon").is_some());
 
         // The horizon is a time of no other clock.
@@ -249,5 +262,11 @@ mod tests {
             thread::yield_now();
             HORIZON.load(Relaxed) == 0
         });
+
+        // After a fork, no thread withdraws it.
+        let overdue = clock.now_ms() - 1;
+        HORIZON.store(overdue, Relaxed);
+        assert!((0..256).any(|_| clock.read(true).latest != overdue));
+        assert_ne!(HORIZON.load(Relaxed), overdue);
     }
 }

@@ -78,10 +78,12 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
         let idle_ms = expiry.time_to_idle.map_or(0, millis_rounded_down);
         let stale_ms = millis_rounded_down(expiry.stale_if_error);
 
-        let longest_ms = expiry.time_to_live.map_or(MAX_MS, millis_rounded_down);
+        // An entry with its own lifetime may be a deadline, such as that of a token, so it always gets the exact time.
+        let fixed_ttl = expiry.time_to_live.filter(|_| expiry.expire_after.is_none());
+        let suits_horizon = fixed_ttl.is_some_and(|ttl| shared.clock.suits_horizon(millis_rounded_down(ttl)));
 
         Self {
-            wants_horizon: idle_ms == 0 && shared.clock.suits_horizon(longest_ms),
+            wants_horizon: idle_ms == 0 && suits_horizon,
             shared,
             fixed_terms: lifetimes.map(|lifetimes| (lifetimes, 0)),
             idle_ms,
@@ -140,7 +142,7 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
         };
 
         let shared = &*self.shared;
-        let (hash, now) = (shared.shards.hash(&key), self.start_ms(terms));
+        let (hash, now) = (shared.shards.hash(&key), shared.now_ms());
         let mut shard = shared.shards.lock(hash);
 
         // A watch has to learn of the change afterwards, when the key has moved into the entry.
@@ -231,14 +233,6 @@ impl<K: Clone + Eq + Hash, V: Clone> MemoryEntries<K, V> {
         let miss = on_miss(&mut shard.loads);
         drop(shard);
         Err(miss)
-    }
-
-    /// Returns the time from which the lifetimes of a new value count.
-    #[inline(always)]
-    fn start_ms(&self, (lifetimes, _): Terms) -> u64 {
-        self.shared
-            .clock
-            .start_ms(lifetimes.keep_ms.saturating_sub(self.stale_ms))
     }
 
     /// Returns the terms of `value`, or records why it cannot be kept. This calls functions of the user.

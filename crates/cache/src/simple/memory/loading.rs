@@ -79,7 +79,7 @@ impl<'a, K: Clone + Eq + Hash, V: Clone> Loading<'a, K, V> {
             return false;
         }
 
-        let (value, now) = (value.clone(), self.entries.start_ms(terms));
+        let (value, now) = (value.clone(), shared.now_ms());
         let mut shard = shared.shards.lock(self.ticket.hash);
         let (flight, key) = shard.loads.end(self.ticket, true);
         (self.flight, self.has_ended) = (flight, true);
