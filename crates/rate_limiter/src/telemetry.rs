@@ -129,10 +129,10 @@ pub(crate) fn log_unsettled(settled: Result<()>) {
     }
 }
 
-/// Returns whether a subscriber may want the span of [`in_span`].
+/// Returns whether a subscriber wants the span of [`in_span`].
 #[inline]
-pub(crate) fn may_want_span() -> bool {
-    cfg!(feature = "tracing") && tracing::level_filters::LevelFilter::current() >= tracing::Level::DEBUG
+pub(crate) fn is_span_wanted() -> bool {
+    cfg!(feature = "tracing") && tracing::span_enabled!(tracing::Level::DEBUG)
 }
 
 /// Covers a call of `acquire` on `backend` by a span.

@@ -90,7 +90,8 @@
 //! # Asynchronous behaviour
 //!
 //! With a limiter in memory, the layer awaits nothing and boxes nothing. Its future wraps the inner service's future
-//! and two header values. With a limiter on a server, each request needs boxed futures.
+//! and two header values. A limiter on a server needs boxed futures, and so does a [`SharedLimiter`] whose spans you
+//! record.
 //! With `leaky-bucket-queue`, the layer waits out the request's delay on a Tokio timer before it calls the
 //! service, which also needs a boxed future.
 //!

@@ -7,7 +7,8 @@ use clock::Clock;
 
 use crate::{
     Answer, Balance, BatchStore, Decision, Limit, Memory, RateLimiter, Refusal, Request, Response, Store,
-    store::Remaining, telemetry,
+    store::{InProcess, Remaining},
+    telemetry,
 };
 
 /// A handle that enforces a [`Plan`](crate::Plan) instead of the limiter's own limit. Create one with
@@ -48,10 +49,8 @@ impl<S: Store> Under<'_, S> {
     pub fn check(self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<(), Refusal>> + Send {
         async move {
             let key = key.as_ref();
-            // A denial takes the long way, which finds out how long to wait.
-            if self.allow_in_process(key) == Some(true) {
-                self.limiter.conclude(true);
-                return Ok(());
+            if let Some(decision) = self.take_in_process(|store, limit| store.acquire_now(key, limit)) {
+                return Refusal::unless_allowed(self.limiter.conclude(decision));
             }
             self.take_now(key, 1).await.map(drop)
         }
@@ -65,8 +64,8 @@ impl<S: Store> Under<'_, S> {
     pub fn allow<A: Answer>(self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<A>> + Send {
         async move {
             let key = key.as_ref();
-            if let Some(is_allowed) = self.allow_in_process(key) {
-                return Ok(A::from_bool(self.limiter.conclude(is_allowed)));
+            if let Some(is_allowed) = self.take_in_process(|store, limit| store.allow_now(key, limit)) {
+                return Ok(A::from_bool(self.limiter.conclude_allow(is_allowed)));
             }
 
             match self.take_now(key, 1).await {
@@ -164,13 +163,13 @@ impl<S: Store> Under<'_, S> {
     /// The fast path of [`take_now`](Self::take_now), for one token from a store in memory. If it returns `None`, it has
     /// taken nothing, and `take_now` has to decide or fail.
     #[inline(always)]
-    fn allow_in_process(self, key: &[u8]) -> Option<bool> {
+    fn take_in_process<T>(self, take: impl FnOnce(&dyn InProcess, &Limit) -> Result<T>) -> Option<T> {
         let Self { limiter, limit } = self;
         let store = limiter.in_process(limit).filter(|_| !limit.may_delay())?;
-        let is_allowed = store.allow_now(key, limit.in_memory()).ok()?;
+        let taken = take(store, limit.in_memory()).ok()?;
 
         limiter.refusal.accepted();
-        Some(is_allowed)
+        Some(taken)
     }
 
     /// Takes `cost` tokens for a caller that does not wait. So a request that `leaky-bucket-queue` would delay leaves

@@ -270,3 +270,14 @@ fn a_refund_frees_a_place_immediately() {
     drop(reservation);
     assert!(limiter.store().try_allow::<bool>(&1, &log).unwrap());
 }
+
+#[tokio::test]
+async fn a_request_that_finds_no_room_is_counted_once() {
+    let store: Memory = Memory::builder().max_keys(1).build().unwrap();
+    let limiter = RateLimiter::new(store, "1/h".parse().unwrap());
+    limiter.check("ann").await.unwrap();
+
+    assert!(limiter.check("bob").await.is_err());
+    assert!(!limiter.allow::<bool>("bob").await.unwrap());
+    assert_eq!(limiter.store().stats().crowded_out, 2);
+}
