@@ -130,7 +130,7 @@ impl Shared {
 async fn run(pool: Arc<Pool>, shared: Arc<Shared>) {
     let mut backoff = BACKOFF;
 
-    while pool.has_connections_to_spare() {
+    while pool.can_listen() {
         if let Ok(mut connection) = pool.take("listen").await {
             if connection.is_behind_pooler() {
                 return connection.mark_clean();

@@ -73,8 +73,8 @@ type Part = Box<dyn FnOnce(watch::Receiver<()>) -> BoxFuture<'static, Result<()>
 /// # Connections
 ///
 /// On PostgreSQL, the workers of a pool take two of its connections for themselves: one listens for new jobs, and one is
-/// kept free for their leases. A pool of fewer than four gives up none. Its workers poll, as they do behind a pooler, and
-/// lose their leases if the handlers take all connections.
+/// kept free for their leases. With a pool of fewer than five, they poll instead, as they do behind a pooler. With fewer
+/// than four, they can also lose their leases if the handlers' statements take all connections.
 #[must_use = "a worker does nothing until you await `run_until`"]
 pub struct Worker {
     jobs: Jobs,

@@ -80,17 +80,18 @@ impl Alarm {
     }
 
     pub(super) fn end_fetch(&mut self, found: Found) {
+        let is_hidden = found == Found::Lock && self.expects_records;
+        if (mem::take(&mut self.was_rung) && found != Found::Records) || is_hidden {
+            self.false_alarms.count_request();
+        }
+
         let interval = match found {
             Found::Records => POLL_INTERVAL,
-            Found::Lock if self.expects_records => RETRY_INTERVAL,
+            Found::Lock if is_hidden => RETRY_INTERVAL.max(self.false_alarms.pause()),
             Found::Lock | Found::Nothing => self.poll_interval * 2,
         };
         self.poll_interval = interval.min(self.idle_poll_interval);
         self.expects_records &= found == Found::Records;
-
-        if mem::take(&mut self.was_rung) && found != Found::Records {
-            self.false_alarms.count_request();
-        }
     }
 
     /// Waits until it is time to fetch. Cancel safe.
@@ -118,7 +119,7 @@ impl Alarm {
         // This fails only on a closed pool, which the next fetch reports.
         let rings = Arc::clone(&self.rings);
         self.listening = listen(&stream.postgres, stream.qualified_name.clone(), move || {
-            rings.notify()
+            rings.notify();
         })
         .ok();
 

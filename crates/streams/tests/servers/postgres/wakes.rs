@@ -8,7 +8,7 @@ use backends::{
     __private::postgres::{Listening, listen},
     Config, Postgres,
 };
-use streams::{PostgresStream, Record, Stream};
+use streams::{PostgresStream, Record, Stream, backend::Member};
 use testkit::{Failed, PostgresServer, RoundTrips};
 use tokio::{
     select,
@@ -22,6 +22,8 @@ const TRUST: &str = "host all all 127.0.0.1/32 trust";
 const LISTENERS: &str = "FROM pg_stat_activity WHERE query LIKE 'LISTEN%' AND state = 'idle'";
 /// How many requests may exceed a rate.
 const BURST: u128 = 16;
+
+const LOCK_PARTITIONS: &str = "BEGIN; SELECT FROM patterns.stream_partitions1 FOR NO KEY UPDATE";
 
 async fn connect(url: &str, options: &str) -> Result<Postgres, Failed> {
     Ok(Postgres::connect(&Config::parse(&format!("{url}?{options}"))?).await?)
@@ -59,6 +61,7 @@ impl Observer {
         let server = PostgresServer::start(program, &["fsync=off"], TRUST)?;
         let postgres = connect(&server.url(), "application_name=observer").await?;
 
+        #[expect(clippy::disallowed_methods, reason = "a test has to count every ring")]
         let (sender, mut heard) = unbounded_channel();
         let subscribe = |payload: &str, is_ring| {
             let sender = sender.clone();
@@ -160,8 +163,27 @@ pub(super) async fn rings_without_records_wake_a_member_no_more_often_than_polls
 ) -> Result<(), Failed> {
     let observer = Observer::start(program).await?;
     let orders = open(&observer.postgres, "orders").await?;
+    follow_false_alarms(&observer, &mut *join_without_polls(&orders).await?).await
+}
+
+pub(super) async fn a_locked_partition_does_not_lift_the_limit_on_false_alarms(
+    program: &str,
+) -> Result<(), Failed> {
+    let observer = Observer::start(program).await?;
+    let orders = open(&observer.postgres, "orders").await?;
     let mut member = join_without_polls(&orders).await?;
 
+    let (rival, producer) = (
+        observer.postgres.connection().await?,
+        observer.postgres.connection().await?,
+    );
+    rival.batch_execute(LOCK_PARTITIONS).await?;
+    orders.enqueue_in(&*producer, &[Record::new("paid")]).await?;
+    follow_false_alarms(&observer, &mut *member).await
+}
+
+/// Rings all the time, and checks that `member` waits as long as for polls once its burst is used up.
+async fn follow_false_alarms(observer: &Observer, member: &mut dyn Member) -> Result<(), Failed> {
     let keep_ringing = async {
         let ring = "SELECT pg_notify('patterns', 'patterns.orders')";
         while observer.postgres.query("test", ring, &[]).await.is_ok() {}
@@ -170,7 +192,7 @@ pub(super) async fn rings_without_records_wake_a_member_no_more_often_than_polls
     let wake_up = async {
         for _ in 0..BURST + 10 {
             timeout(DEADLINE, member.wait()).await?;
-            fetch(&mut *member).await?;
+            assert_eq!(fetch(member).await?, 0);
         }
         Ok::<_, Failed>(())
     };
@@ -195,8 +217,7 @@ pub(super) async fn a_member_fetches_again_if_a_lock_has_hidden_announced_record
 
     // The fetch of another group takes this lock to give pending records their positions.
     let rival = observer.postgres.connection().await?;
-    let lock = "BEGIN; SELECT FROM patterns.stream_partitions1 FOR NO KEY UPDATE";
-    rival.batch_execute(lock).await?;
+    rival.batch_execute(LOCK_PARTITIONS).await?;
 
     let enqueue = async |postgres: &Postgres| {
         let (orders, connection) = (open(postgres, "orders").await?, postgres.connection().await?);

@@ -127,7 +127,7 @@ pub(super) async fn an_idle_worker_makes_few_requests(program: &str) -> Result<(
 async fn reads_per_job(server: &PostgresServer, database: &str, rounds: usize) -> Result<f64, Failed> {
     server.sql(&format!("CREATE DATABASE {database}"))?;
     let url = format!("{}/{database}", server.url());
-    let (_, jobs) = open_on_pool(&url, "shop", 4).await?;
+    let (_, jobs) = open_on_pool(&url, "shop", 5).await?;
 
     // The planner believes from now on that the tables are empty, and no row version can be removed.
     let observer = connect(&url).await?.connection().await?;
