@@ -52,7 +52,7 @@ def cache_read(call: str, shape: str, keys: str, peer: str = "quick_cache 1.0") 
     """Describes a case of benches/src/bin/cache_local/defaults.rs, which has a row for each of the two peers."""
     shape_in_case = {"hit": "all hits", "miss": "misses"}.get(shape, shape)
     key_type = {"integer": "u64", "text": "String"}[keys]
-    ratio = column(5, f"defaults, . thr, {key_type}, {shape_in_case}", call.partition("::")[0], "", peer.split()[0])
+    ratio = column(5, f"defaults, {key_type}, {shape_in_case}", call.partition("::")[0], "", peer.split()[0])
     return Ratio(f"{call}, {shape}, {keys} keys", peer, ratio)
 
 

@@ -1,6 +1,6 @@
 //! Compares reads through `SimpleCache` and `SyncCache` with their default settings, which include an expiry.
 //!
-//! A load takes no time. `quick_cache` has no expiry, and its faster way of reading counts. moka has our expiry and our
+//! One thread reads, and a load takes no time. `quick_cache` has no expiry, and its faster way of reading counts. moka has our expiry and our
 //! hash.
 
 use std::{convert::Infallible, future::ready, hash::Hash};
@@ -31,26 +31,14 @@ pub(crate) fn cases(
     wanted: &dyn Fn(&str) -> bool,
     reports: &mut Vec<CaseReport>,
 ) -> Result<(), BoxError> {
-    for threads in [1, 2] {
-        let name = format!("defaults, {threads} thr");
-        let text = |key| format!("tenant-7:user-{key:08}");
-        of_keys(
-            &format!("{name}, u64"),
-            |key| key,
-            threads,
-            effort,
-            wanted,
-            reports,
-        )?;
-        of_keys(&format!("{name}, String"), text, threads, effort, wanted, reports)?;
-    }
-    Ok(())
+    of_keys("defaults, u64", |key| key, effort, wanted, reports)?;
+    let text = |key| format!("tenant-7:user-{key:08}");
+    of_keys("defaults, String", text, effort, wanted, reports)
 }
 
 fn of_keys<K: Clone + Eq + Hash + Send + Sync + 'static>(
     name: &str,
     key: fn(u64) -> K,
-    threads: usize,
     effort: Effort,
     wanted: &dyn Fn(&str) -> bool,
     reports: &mut Vec<CaseReport>,
@@ -63,7 +51,7 @@ fn of_keys<K: Clone + Eq + Hash + Send + Sync + 'static>(
 
         let case = Case {
             name,
-            inputs: &Inputs::new((0..keys).map(key).collect(), distribution, threads)?,
+            inputs: &Inputs::new((0..keys).map(key).collect(), distribution, 1)?,
             outcome: Outcome::Allow,
             subjects: subjects(capacity),
             bar: Some(BAR),

@@ -117,8 +117,9 @@ impl<K: Eq, T> Table<K, T> {
     where
         K: Borrow<Q>,
     {
-        // The fingerprint spares most visits to a key that is on the heap.
-        let has_key = |node: &Node<K, T>| node.fingerprint == hash as u32 && node.key.borrow() == key;
+        // For a key on the heap, the fingerprint spares most visits there.
+        let may_match = |node: &Node<K, T>| !std::mem::needs_drop::<K>() || node.fingerprint == hash as u32;
+        let has_key = |node: &Node<K, T>| may_match(node) && node.key.borrow() == key;
         let found = self.nodes.find_entry(spread(hash as u32), has_key).ok()?;
         Some((found.bucket_index() as u32 + QUEUES, found.into_mut()))
     }

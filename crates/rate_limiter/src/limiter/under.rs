@@ -49,8 +49,8 @@ impl<S: Store> Under<'_, S> {
     pub fn check(self, key: impl AsRef<[u8]> + Send) -> impl Future<Output = Result<(), Refusal>> + Send {
         async move {
             let key = key.as_ref();
-            if let Some(decision) = self.take_in_process(|store, limit| store.acquire_now(key, limit)) {
-                return Refusal::unless_allowed(self.limiter.conclude(decision));
+            if let Some(retry_after) = self.take_in_process(|store, limit| store.check_now(key, limit)) {
+                return Refusal::unless_allowed(self.limiter.conclude_check(retry_after));
             }
             self.take_now(key, 1).await.map(drop)
         }
