@@ -100,9 +100,15 @@ impl<K: Key> InvalidationQueue<K> {
     }
 
     /// Returns whether an invalidation of `key` is queued.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn contains(&self, key: &K) -> bool {
-        self.count.load(Ordering::Acquire) > 0 && self.state.lock().queued.contains_key(key)
+        self.count.load(Ordering::Acquire) > 0 && self.find(key)
+    }
+
+    /// Every hit asks for its key, and the queue is almost always empty.
+    #[cold]
+    fn find(&self, key: &K) -> bool {
+        self.state.lock().queued.contains_key(key)
     }
 
     pub(crate) fn len(&self) -> usize {
