@@ -1,17 +1,10 @@
 //! Measures `SimpleCache::get_with` beside that of moka, with loads that respond at once.
 
-use std::{
-    convert::Infallible,
-    future::ready,
-    hash::Hash,
-    pin::pin,
-    task::{Context, Poll, Waker},
-    time::Duration,
-};
+use std::{convert::Infallible, future::ready, hash::Hash, time::Duration};
 
 use bench::{BoxError, KeyDistribution};
 use cache::SimpleCache;
-use peers::{Case, CaseReport, Effort, Inputs, Outcome, Role, Subject};
+use peers::{Case, CaseReport, Effort, Inputs, Outcome, Role, Subject, finish};
 
 use crate::{
     hits::{CAPACITY, KEYS, TTL},
@@ -126,16 +119,5 @@ where
     match ttl {
         Some(ttl) => (ours.time_to_live(ttl).build(), moka.time_to_live(ttl).build()),
         None => (ours.time_to_live(Duration::MAX).build(), moka.build()),
-    }
-}
-
-/// Polls `future` until it is ready. Moka may wait for the maintenance of another thread.
-fn finish<F: Future>(future: F) -> F::Output {
-    let mut future = pin!(future);
-    loop {
-        match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(output) => return output,
-            Poll::Pending => std::thread::yield_now(),
-        }
     }
 }

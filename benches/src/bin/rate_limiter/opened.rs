@@ -39,22 +39,10 @@ pub(crate) fn cases(
     wanted: &dyn Fn(&str) -> bool,
     reports: &mut Vec<CaseReport>,
 ) -> Result<(), BoxError> {
-    let (outcome, bar) = (Outcome::Allow, Some(BAR));
-
     for keys in [1_000, 100_000] {
         let name = format!("opened, {keys} text keys");
         if wanted(&name) {
-            let (inputs, subjects) = (&Inputs::new(texts(keys), ZIPF, 1)?, calls()?);
-            reports.push(
-                Case {
-                    name,
-                    inputs,
-                    outcome,
-                    subjects,
-                    bar,
-                }
-                .run(effort)?,
-            );
+            reports.push(measure(name, texts(keys), calls()?, effort)?);
         }
     }
 
@@ -62,19 +50,25 @@ pub(crate) fn cases(
     if wanted(&name) {
         let address = |client: u32| Ipv4Addr::from_bits(client.wrapping_mul(0x9e37_79b9));
         let clients = (0..CLIENTS).map(|client| SocketAddr::from((address(client), 40_000)));
-        let (inputs, subjects) = (&Inputs::new(clients.collect(), ZIPF, 1)?, layers()?);
-        reports.push(
-            Case {
-                name,
-                inputs,
-                outcome,
-                subjects,
-                bar,
-            }
-            .run(effort)?,
-        );
+        reports.push(measure(name, clients.collect(), layers()?, effort)?);
     }
     Ok(())
+}
+
+fn measure<K: Clone + Sync>(
+    name: String,
+    keys: Vec<K>,
+    subjects: Vec<Subject<K>>,
+    effort: Effort,
+) -> Result<CaseReport, BoxError> {
+    let case = Case {
+        name,
+        inputs: &Inputs::new(keys, ZIPF, 1)?,
+        outcome: Outcome::Allow,
+        subjects,
+        bar: Some(BAR),
+    };
+    Ok(case.run(effort)?)
 }
 
 fn open() -> Result<SharedLimiter, BoxError> {
