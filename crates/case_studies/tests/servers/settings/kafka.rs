@@ -157,12 +157,18 @@ pub(super) async fn notifications_refuse_only_a_topic_that_expires_records(url: 
         let topic = create(&kafka, &topic_name, &[(POLICY, policy)]).await?;
 
         let opened = ServerQueue::kafka(kafka.clone(), &name)?.stand_by().await;
+        // An open queue has to remove its topic itself. If that happens during one of its transactions, the broker
+        // can stall those of other tests.
+        match &opened {
+            Ok(queue) => queue.remove().await?,
+            Err(_) => topic.remove().await?,
+        }
+
         assert_eq!(
             is_refused(opened, "set its cleanup.policy to compact"),
             expected,
             "{policy}"
         );
-        topic.remove().await?;
     }
     Ok(())
 }

@@ -116,6 +116,13 @@ fn append_uncommitted(producer: &BaseProducer, topic: &str) -> Result<(), Failed
     Ok(block_in_place(|| producer.flush(TIMEOUT))?)
 }
 
+/// A broker writes the marker of a transaction after it has confirmed the end. If the topic is deleted at that moment, the
+/// transactions of other tests can stall for 30 s.
+async fn remove_after_transactions(stream: &KafkaStream) -> Result<(), Failed> {
+    stream.wait_for_transactions().await?;
+    Ok(stream.remove().await?)
+}
+
 async fn purge_beside_transactions(url: String) -> Result<(), Failed> {
     let name = testkit::unique("streams");
     let stream = open(&url, &name).await?;
@@ -149,7 +156,7 @@ async fn purge_beside_transactions(url: String) -> Result<(), Failed> {
 
     block_in_place(|| older.abort_transaction(TIMEOUT))?;
     assert_eq!(stream.waiting_records(GROUP, 1).await?.records, []);
-    Ok(stream.remove().await?)
+    remove_after_transactions(&stream).await
 }
 
 /// The offsets of an aborted transaction count as waiting letters, but none arrives for them.
@@ -168,7 +175,7 @@ async fn letters_beside_transactions(url: String) -> Result<(), Failed> {
 
     assert_eq!(DeadLetters::new(&dead, &jobs).list(10, |_| true).await?.len(), 1);
     block_in_place(|| other.abort_transaction(TIMEOUT))?;
-    Ok(dead.remove().await?)
+    remove_after_transactions(&dead).await
 }
 
 /// Kafka has no leases, so the option must not delay a rebalance.
