@@ -313,7 +313,8 @@ impl ServerQueueOptions {
     }
 
     /// Reads the value that the queue has [stored](Queue::set) under `name`, even while another process owns the queue. So
-    /// a process can check its configuration before it stands by.
+    /// a process can check its configuration before it stands by. On Kafka, the owner's last write can take a moment to
+    /// appear.
     ///
     /// Cancel safe.
     ///

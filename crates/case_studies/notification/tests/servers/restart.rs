@@ -91,6 +91,8 @@ async fn a_standby_reads_a_value_without_taking_the_queue(location: &Location) {
     assert_eq!(location.peek("channels").await, None);
     for value in [&b""[..], b"sms"] {
         owner.set("channels", value).await.unwrap();
+        // Kafka shows a write to others shortly after it has confirmed it, and before it accepts the next one.
+        owner.put(&[only(Email)], &[]).await.unwrap();
         assert_eq!(location.peek("channels").await.as_deref(), Some(value));
     }
     owner.put(&[only(Email)], &[]).await.unwrap();
