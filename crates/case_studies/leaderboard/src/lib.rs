@@ -2,7 +2,6 @@
 //! [store]: crate::backend::Store
 //! [single]: crate::Leaderboard
 //! [podium]: crate::Podium
-//! [backend]: crate::backend
 //! [`docs/durability.md`]: #
 //! [`replica.rs`]: ../src/leaderboard/single/replica.rs.html
 #![doc = include_str!("../README.md")]

@@ -121,6 +121,11 @@ impl<'a, T> Push<'a, T> {
     ///
     /// Within a priority, each tenant that has a job waiting gets one start per round, however long its jobs take. Its
     /// retries get another. Jobs without a tenant get every second start.
+    ///
+    /// This does not limit how many jobs of a tenant run at once. For that, wait for a semaphore of `rate_limiter` in
+    /// the handler. Its `try_acquire` does badly there: each denied job comes back a second later, so a backlog costs
+    /// many calls and leaves permits unused. Or give each job one of a few keys, as in
+    /// `ordered_by(format!("{tenant}/{}", id % 3))`. No handler waits then, but a failing job holds up its key.
     pub fn fair_by(mut self, tenant: impl Into<String>) -> Self {
         self.request.tenant = Some(tenant.into());
         self

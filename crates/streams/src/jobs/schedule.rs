@@ -57,7 +57,7 @@ impl Schedule {
     /// Returns the first time after `time`, or `None` if there is none before the year 2255.
     ///
     /// Use this for a schedule that your users create at run time: push a `unique` job [`at`](super::Push::at) that time,
-    /// and let its handler push the next one.
+    /// and let its handler push the next one. Do that first, so that a failure does not end the schedule.
     ///
     /// ```
     /// use std::time::{Duration, SystemTime};
