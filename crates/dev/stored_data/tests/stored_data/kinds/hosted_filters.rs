@@ -2,8 +2,10 @@
 //!
 //! A table is stored with its *origin*, which has the replication id (the *history*) of the server that built it.
 
+use std::ops::Range;
+
 use backends::Ack;
-use filters::{Answer, HostedBloom, KeyHasher, Membership, Plan, Xxh3, fingerprint};
+use filters::{Answer, HostedBloom, KeyHasher, Membership, Plan, Xxh3, fingerprint, redis::HostedBuilder};
 
 use super::filter_files::{KEYS, hashes, keys, other_keys};
 use crate::{
@@ -18,24 +20,35 @@ const LATE_KEY: &[u8] = b"late";
 /// Has the history of the server on which the filters were built.
 const HISTORY_FILE: &str = "redis-history";
 
+type Settings = fn() -> HostedBuilder;
+
 pub(super) fn kinds() -> Vec<Kind> {
     let redis = &[Medium::Redis];
     vec![
         Kind::new("hosted_filters", "760baa3", redis, check).written_by(write),
+        Kind::new("hosted_filter_bits", "760baa3", redis, check_bits),
         Kind::new("hosted_filter_origins", "de6869ea", redis, check_origins).written_by(write_history),
     ]
 }
 
+/// Returns the prefix, the settings and the hasher of each filter.
+fn builders() -> [(&'static str, Settings, Xxh3); 2] {
+    let default = || HostedBloom::builder().prefix("filter");
+    let custom = || {
+        let builder = HostedBloom::builder().prefix("users").segments(2);
+        builder.hasher(fingerprint(&Xxh3::seeded(42)))
+    };
+    [
+        ("filter", default, Xxh3::default()),
+        ("users", custom, Xxh3::seeded(42)),
+    ]
+}
+
 fn open(location: &Location) -> Result<[(HostedBloom, Xxh3); 2]> {
-    let seeded = Xxh3::seeded(42);
-    let custom = HostedBloom::builder()
-        .prefix("users")
-        .segments(2)
-        .hasher(fingerprint(&seeded))
-        .build(location.redis())?;
+    let [_, (_, custom, seeded)] = builders();
     Ok([
         (HostedBloom::new(location.redis(), "filter")?, Xxh3::default()),
-        (custom, seeded),
+        (custom().build(location.redis())?, seeded),
     ])
 }
 
@@ -65,10 +78,7 @@ async fn check(location: &Location) -> Result {
 
     for (filter, hasher) in filters {
         let (present, others) = (hashes(hasher, &keys()), hashes(hasher, &other_keys()));
-        let count = async |hashes: &[u64], wanted| -> Result<usize> {
-            let answers = filter.check(hashes).await?;
-            Ok(answers.into_iter().filter(|answer| *answer == wanted).count())
-        };
+        let count = async |hashes: &[u64], wanted| count(&filter, hashes, wanted).await;
 
         assert_eq!(
             count(&present, Answer::Maybe).await?,
@@ -103,25 +113,78 @@ async fn write_history(location: &Location) -> Result {
 /// On a server that has run since they were built, the filters rule out keys without a rebuild.
 async fn check_origins(location: &Location) -> Result {
     adopt_history(location).await?;
+    assert_whole(location).await
+}
 
-    let waiting = HostedBloom::builder().prefix("filter").ack(Ack::Replicas(1));
-    let waiting = waiting.build(location.redis())?;
-    let hasher = Xxh3::default();
-    assert_eq!(waiting.check(&[hasher.hash(LATE_KEY)]).await?, [Answer::Maybe]);
-    let answers = waiting.check(&hashes(hasher, &other_keys())).await?;
-    assert!(answers.contains(&Answer::Absent));
+/// A filter answers `Maybe` for a table from another server, whatever its bits are. So this gives every table the origin
+/// that it would have here, also in the archives that have no origins.
+async fn check_bits(location: &Location) -> Result {
+    /// Where a head has the token of the table in use.
+    const TOKEN: Range<usize> = 24..32;
 
-    for (filter, hasher) in open(location)? {
-        let answers = filter.check(&hashes(hasher, &other_keys())).await?;
-        let absent = answers.iter().filter(|answer| **answer == Answer::Absent).count();
-        assert!(absent > 9_500, "only {absent} keys are ruled out");
+    let history = history(location).await?;
+    let mut connection = location.redis().connection()?;
+    let heads: Vec<String> = redis::cmd("KEYS")
+        .arg("{*}:head")
+        .query_async(&mut connection)
+        .await?;
 
-        let added = hasher.hash(b"added");
-        filter.announce(&[added]).await?.settle();
-        let present = [hashes(hasher, &keys()), vec![added]].concat();
-        assert!(!filter.check(&present).await?.contains(&Answer::Absent));
+    for key in heads {
+        let head: Vec<u8> = redis::cmd("GET").arg(&key).query_async(&mut connection).await?;
+        let mut set = redis::cmd("SET");
+        set.arg(key.replace(":head", ":origin"))
+            .arg([&head[TOKEN], history.as_bytes()].concat());
+        set.exec_async(&mut connection).await?;
+    }
+    assert_whole(location).await
+}
+
+/// Asserts that the filter of each prefix has all its keys, rules out others, and takes new ones.
+async fn assert_whole(location: &Location) -> Result {
+    for (prefix, builder, hasher) in builders() {
+        let filter = builder().build(location.redis())?;
+        let waiting = builder().ack(Ack::Replicas(1)).build(location.redis())?;
+
+        let (mut present, others) = (hashes(hasher, &keys()), hashes(hasher, &other_keys()));
+        present.extend((prefix == "filter").then(|| hasher.hash(LATE_KEY)));
+
+        for handle in [&filter, &waiting] {
+            assert_eq!(
+                count(handle, &present, Answer::Absent).await?,
+                0,
+                "{prefix} lacks keys"
+            );
+
+            // One segment that rules out nothing would exceed this.
+            let passed = count(handle, &others, Answer::Maybe).await?;
+            assert!(
+                passed < others.len() / 100,
+                "{prefix} lets {passed} other keys pass"
+            );
+
+            let (state, stats) = (handle.state().await?, handle.stats());
+            assert_eq!((state.epoch, state.rebuilding), (1, false), "{prefix}");
+            assert_eq!(
+                (stats.undecodable, stats.missing, stats.unknown),
+                (0, 0, 0),
+                "{prefix}"
+            );
+        }
+
+        filter.announce(&others[..100]).await?.settle();
+        present.extend(&others[..100]);
+        assert_eq!(
+            count(&waiting, &present, Answer::Absent).await?,
+            0,
+            "{prefix} lacks new keys"
+        );
     }
     Ok(())
+}
+
+async fn count(filter: &HostedBloom, hashes: &[u64], wanted: Answer) -> Result<usize> {
+    let answers = filter.check(hashes).await?;
+    Ok(answers.into_iter().filter(|answer| *answer == wanted).count())
 }
 
 /// Makes this server look like the one that built the filters. Its history cannot be set, so the stored one is replaced.
