@@ -8,13 +8,14 @@ use std::{fmt::Write, fs, io, path::Path, process::Command};
 use serde_json::Value;
 
 /// The load tests, each of which writes `NAME.json`.
-const LOAD_TESTS: [&str; 13] = [
+const LOAD_TESTS: [&str; 14] = [
     "rate-limiter --requests 20k --keys 100 --hgrm rate-limiter.hgrm",
     "cache --requests 5k --rows 1k",
     "cache-filter --requests 5k --items 1k",
     "pubsub --requests 5k --rate 100k",
     "saga --requests 2k --customers 100 --items 10",
     "cqrs --requests 2k --accounts 100",
+    "jobs --requests 1k --tenants 2 --priorities 2",
     "hinted-handoff --requests 1k --outages 1 --outage 10ms",
     "leaky-bucket --publishers 100 --rate 10k",
     "circuit-breaker --requests 2k",
@@ -60,6 +61,19 @@ const TABLES: [(&str, &str); 4] = [
 ];
 
 const SUBDIRECTORIES: [&str; 4] = ["cached", "columns", "compare", "traces"];
+
+/// The lists of the jobs in an archive's directory `disk`: the file with the output, and the arguments.
+pub const JOB_LISTS: [(&str, &str); 3] = [
+    ("job-lists/kinds", "jobs --backend ./disk list --json"),
+    (
+        "job-lists/unfinished",
+        "jobs --backend ./disk list office.task --json",
+    ),
+    (
+        "job-lists/done",
+        "jobs --backend ./disk list office.task --state done --json",
+    ),
+];
 
 /// Writes a report of each load test and comparison into `directory`, with the command at `patterns`.
 ///

@@ -6,7 +6,7 @@ use std::{
     process::ExitCode,
 };
 
-use stored_data::{Release, reports};
+use stored_data::{Release, copy_directory, reports};
 use testkit::{Backend, PostgresServer, RedisServer, Scratch, block_on};
 
 use crate::{
@@ -67,6 +67,7 @@ fn add(commit: &str, patterns: &Path) -> Result {
         reports::run(&patterns, scratch.path(), command)?;
     }
     notification_service::write(&patterns, &release)?;
+    list_jobs(&patterns, &release)?;
 
     println!("checking the data, and recording what they hold");
     check_and_record(&release, &kinds, &redis, &databases)?;
@@ -90,7 +91,7 @@ fn write_with_libraries(release: &Release, kinds: &[Kind], redis: &str, database
 
         let site = Site::at(release, medium, &address);
         for kind in kinds.iter().filter(|kind| kind.is_in(release, medium)) {
-            if let Some(write) = &kind.write {
+            for write in &kind.writers {
                 site.run(write).map_err(|error| name(kind, medium, &error))?;
             }
         }
@@ -101,6 +102,19 @@ fn write_with_libraries(release: &Release, kinds: &[Kind], redis: &str, database
 
     servers::save_redis(redis, &release.directory.join("redis.aof"))?;
     databases.save(&database, &release.directory.join("postgres.sql"))
+}
+
+/// Lists a copy, because opening a directory ends the leases of its jobs.
+fn list_jobs(patterns: &Path, release: &Release) -> Result {
+    let copy = Scratch::new()?;
+    copy_directory(&release.directory.join("disk"), &copy.path().join("disk"))?;
+
+    fs::create_dir(release.directory.join("job-lists"))?;
+    for (file, arguments) in reports::JOB_LISTS {
+        let list = reports::run(patterns, copy.path(), arguments)?;
+        fs::write(release.directory.join(file), list)?;
+    }
+    Ok(())
 }
 
 fn check_and_record(release: &Release, kinds: &[Kind], redis: &str, databases: &Databases) -> Result {

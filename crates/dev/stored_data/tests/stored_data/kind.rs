@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 
-use stored_data::Release;
+use stored_data::{NEXT, Release};
 
 use crate::{Result, site::Location};
 
@@ -51,7 +51,7 @@ pub(crate) struct Kind {
     pub(crate) name: String,
     pub(crate) media: &'static [Medium],
     pub(crate) check: Step,
-    pub(crate) write: Option<Step>,
+    pub(crate) writers: Vec<Step>,
     /// Given the time at which the data were written, returns when they expire; both in Unix seconds.
     pub(crate) expiry: Option<fn(u64) -> u64>,
     since: &'static str,
@@ -72,19 +72,20 @@ impl Kind {
             name: name.to_owned(),
             media,
             check: boxed(check),
-            write: None,
+            writers: Vec::new(),
             expiry: None,
             since,
             last: None,
         }
     }
 
-    /// Sets the writer. Its tasks are dropped when it returns, which leaves their work unfinished.
+    /// Adds a writer, which stands for one process. Its tasks are dropped when it returns, which leaves their work
+    /// unfinished.
     pub(crate) fn written_by(
         mut self,
         write: impl AsyncFn(&Location) -> Result + Copy + Send + Sync + 'static,
     ) -> Self {
-        self.write = Some(boxed(write));
+        self.writers.push(boxed(write));
         self
     }
 
@@ -97,6 +98,10 @@ impl Kind {
     pub(crate) fn expires(mut self, expiry: fn(u64) -> u64) -> Self {
         self.expiry = Some(expiry);
         self
+    }
+
+    pub(crate) fn is_unreleased(&self) -> bool {
+        self.since == NEXT
     }
 
     /// Whether the archive of `release` has these data on `medium`.

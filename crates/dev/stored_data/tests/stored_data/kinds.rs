@@ -11,15 +11,18 @@ mod cache_tables;
 mod circuits;
 mod dead_letters;
 mod event_metadata;
+mod event_shards;
 mod event_stores;
 mod exchange_journal;
 mod filter_files;
 mod hosted_filters;
 mod inboxes;
+mod job_rows;
 mod jobs;
 mod leaderboards;
 mod limits;
 mod links;
+mod logins;
 mod messages;
 mod notifications;
 mod plans;
@@ -52,6 +55,7 @@ pub(crate) fn all() -> Vec<Kind> {
         barriers::kinds,
         event_stores::kinds,
         event_metadata::kinds,
+        event_shards::kinds,
         reactor_ids::kinds,
         reactor_progress::kinds,
         stream_groups::kinds,
@@ -59,7 +63,9 @@ pub(crate) fn all() -> Vec<Kind> {
         dead_letters::kinds,
         inboxes::kinds,
         jobs::kinds,
+        job_rows::kinds,
         links::kinds,
+        logins::kinds,
         notifications::kinds,
         leaderboards::kinds,
         exchange_journal::kinds,

@@ -7,12 +7,12 @@
 
 use std::{
     env,
-    path::Path,
+    path::{Path, PathBuf},
     process::ExitCode,
     sync::{Arc, OnceLock},
 };
 
-use stored_data::Release;
+use stored_data::{NEXT, Release};
 use testkit::{Backend, Failed, PostgresServer, RedisServer, Scratch, Setup, Suite, Trials};
 
 use crate::{
@@ -56,7 +56,10 @@ fn main() -> Result<ExitCode> {
     let mut trials = Trials::default();
     for medium in Medium::ALL {
         let (backend, setup) = setup(medium);
-        let setup = setup.gated_by(move |case| expiry::gate(&case.kind, &case.release, now));
+        let setup = setup.gated_by(move |case| match &*case.release.commit {
+            NEXT => Err("the archive of the next release"),
+            _ => expiry::gate(&case.kind, &case.release, now),
+        });
         let suite = Suite::new(cases(&releases, &kinds, medium), |case| case.name);
         trials.add("opens", suite.on(backend, setup).into());
     }
@@ -66,15 +69,28 @@ fn main() -> Result<ExitCode> {
 }
 
 fn cases(releases: &[Release], kinds: &[Arc<Kind>], medium: Medium) -> Vec<Case> {
+    let case = |release: &Release, kind: &Arc<Kind>| Case {
+        name: format!("{}::{}", release.commit, kind.name).leak(),
+        release: release.clone(),
+        kind: Arc::clone(kind),
+    };
+
     let mut cases = Vec::new();
     for release in releases {
-        for kind in kinds.iter().filter(|kind| kind.is_in(release, medium)) {
-            cases.push(Case {
-                name: format!("{}::{}", release.commit, kind.name).leak(),
-                release: release.clone(),
-                kind: Arc::clone(kind),
-            });
-        }
+        let stored = kinds.iter().filter(|kind| kind.is_in(release, medium));
+        cases.extend(stored.map(|kind| case(release, kind)));
+    }
+
+    // A kind that no archive has yet is listed as ignored, so that it is not forgotten.
+    if releases.iter().all(|release| release.is_before(NEXT)) {
+        let next = Release {
+            commit: NEXT.to_owned(),
+            directory: PathBuf::new(),
+        };
+        let missing = kinds
+            .iter()
+            .filter(|kind| kind.is_unreleased() && kind.is_in(&next, medium));
+        cases.extend(missing.map(|kind| case(&next, kind)));
     }
     cases
 }

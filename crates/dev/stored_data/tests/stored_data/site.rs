@@ -28,6 +28,7 @@ pub(crate) struct Location {
     pub(crate) release: Release,
     pub(crate) medium: Medium,
     pub(crate) backend: Backend,
+    address: String,
     is_recording: bool,
 }
 
@@ -72,6 +73,7 @@ impl Site {
                 release: self.release.clone(),
                 medium: self.medium,
                 backend: Backend::open(&self.address).await?,
+                address: self.address.clone(),
                 is_recording: self.is_recording,
             };
 
@@ -128,6 +130,24 @@ impl Location {
         }
         assert_eq!(lines.len(), recorded.lines().count(), "the lines of {file}");
         Ok(())
+    }
+
+    /// Runs `step` here, but on disk in the subdirectory `name`. A directory has only one store of links, and one queue of
+    /// notifications.
+    pub(crate) async fn apart(&self, name: &str, step: impl AsyncFn(&Self) -> Result) -> Result {
+        if self.medium != Medium::Disk {
+            return step(self).await;
+        }
+
+        let address = format!("{}/{name}", self.address);
+        let subdirectory = Self {
+            release: self.release.clone(),
+            backend: Backend::open(&address).await?,
+            address,
+            ..*self
+        };
+        step(&subdirectory).await?;
+        Ok(subdirectory.backend.close().await?)
     }
 
     pub(crate) fn storage(&self) -> Storage {

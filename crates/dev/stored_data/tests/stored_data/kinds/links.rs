@@ -3,6 +3,7 @@
 use std::{assert_matches, sync::Arc};
 
 use clock::{Clock, Time};
+use stored_data::NEXT;
 use url_shortener::{
     ClickTotals, Code, CreateError, CreateRequest, Created, DiskStore, IdempotencyKey, Key, Numbering,
     PostgresStore, RedisStore, Referrer, Shortener,
@@ -28,6 +29,9 @@ const AHEAD: u64 = Numbering::CODES / 4 * 3;
 /// Turns the numbers of the store with that counter into codes.
 const KEY: [u8; 16] = [7; 16];
 
+/// The name of the store whose links have spare codes.
+const SPARE: &str = "spare";
+
 type Links = Arc<dyn url_shortener::DynStore>;
 
 pub(super) fn kinds() -> Vec<Kind> {
@@ -37,6 +41,10 @@ pub(super) fn kinds() -> Vec<Kind> {
         Kind::new("links", "fb60be5", Medium::BACKENDS, check).written_by(write),
         Kind::new("link_idempotency", "fb60be5", lasting, check_idempotency),
         Kind::new("link_counter", "de6869ea", Medium::SERVERS, check_counter).written_by(write_counter),
+        Kind::new("spare_link_codes", NEXT, Medium::BACKENDS, async |location| {
+            location.apart(SPARE, check_spare_codes).await
+        })
+        .written_by(async |location| location.apart(SPARE, write_spare_codes).await),
     ]
 }
 
@@ -207,22 +215,38 @@ async fn check_idempotency(location: &Location) -> Result {
     Ok(())
 }
 
-/// No call sets the counter or the key, so this does it on the server. The store then advances the counter.
+/// No call sets the counter or the key, so this does it in the storage. A directory counts on from its links, so it needs
+/// one, and keeps its key.
+async fn set_counter_ahead(location: &Location, name: &str) -> Result {
+    match location.medium {
+        Medium::Redis => {
+            let mut set = redis::cmd("HSET");
+            set.arg(format!("{{{name}}}:links1"))
+                .arg(("key", &KEY[..]))
+                .arg(("next", AHEAD));
+            set.exec_async(&mut location.redis().connection()?).await?;
+        }
+        Medium::Postgres => {
+            let update = "UPDATE patterns.short_stores1 SET key = $1, next = $2 WHERE name = $3";
+            let connection = location.postgres().connection().await?;
+            connection
+                .execute(update, &[&&KEY[..], &AHEAD.cast_signed(), &name])
+                .await?;
+        }
+        _ => {
+            let disk = location.disk();
+            let update = disk.write("set the counter", |connection| {
+                connection.execute("UPDATE short_links SET number = ?1", [AHEAD.cast_signed()])
+            });
+            assert_eq!(update.await?, 1);
+        }
+    }
+    Ok(())
+}
+
 async fn write_counter(location: &Location) -> Result {
     open_named(location, "ahead").await?;
-    if location.medium == Medium::Redis {
-        let mut set = redis::cmd("HSET");
-        set.arg("{ahead}:links1")
-            .arg(("key", &KEY[..]))
-            .arg(("next", AHEAD));
-        set.exec_async(&mut location.redis().connection()?).await?;
-    } else {
-        let update = "UPDATE patterns.short_stores1 SET key = $1, next = $2 WHERE name = 'ahead'";
-        let connection = location.postgres().connection().await?;
-        connection
-            .execute(update, &[&&KEY[..], &AHEAD.cast_signed()])
-            .await?;
-    }
+    set_counter_ahead(location, "ahead").await?;
 
     let store = open_named(location, "ahead").await?;
     assert_matches!(shortener(&store).create(unique()).await?, Created::New(_));
@@ -248,6 +272,55 @@ async fn check_counter(location: &Location) -> Result {
     // While the counter is ahead of the clock, the key makes codes of spare numbers.
     let number = Numbering::Scattered(Key::from_bytes(KEY)).number(&new).unwrap();
     assert!((1_000_000_000..30_000_000_000).contains(&number), "{number}");
+    Ok(())
+}
+
+/// Leaves an alias with imported clicks, and then spare codes before and after another alias. By their numbers, both codes
+/// would be listed as the oldest links.
+async fn write_spare_codes(location: &Location) -> Result {
+    let store = open_named(location, SPARE).await?;
+    assert_matches!(
+        shortener(&store).create(aliased("ann", ALIAS)).await?,
+        Created::New(_)
+    );
+
+    let mut batch = first_batch(ENDED_WRITER);
+    batch.clicks[0].0.referrer = Referrer::imported();
+    store.add(&batch).await?;
+
+    set_counter_ahead(location, SPARE).await?;
+    let shortener = shortener(&open_named(location, SPARE).await?);
+    for request in [plain("ann"), aliased("ann", REMOVED_ALIAS), unique()] {
+        assert_matches!(shortener.create(request).await?, Created::New(_));
+    }
+    Ok(())
+}
+
+async fn check_spare_codes(location: &Location) -> Result {
+    let store = open_named(location, SPARE).await?;
+    location.assert_recorded("spare-links", &describe(&store).await?)?;
+    let counts = store.click_counts(&[code(ALIAS)]).await?[0];
+    assert_eq!((counts.people, counts.imported), (9, 2));
+
+    let shortener = shortener(&store);
+    let new = shortener.create(unique()).await?.code().unwrap();
+    let links = store.list("ann", None, 100).await?;
+    let codes: Vec<_> = links.iter().map(|link| link.code).collect();
+    let [newest, spare, later_alias, shared, first_alias] = codes[..] else {
+        panic!("expected five links: {codes:?}");
+    };
+    assert_eq!(
+        [newest, later_alias, first_alias],
+        [new, code(REMOVED_ALIAS), code(ALIAS)]
+    );
+    assert_eq!(store.list("ann", Some(&spare), 1).await?[0].code, later_alias);
+    assert_matches!(shortener.create(plain("ann")).await?, Created::Same(same) if same == shared);
+
+    // A spare code is not taken for an alias, which somebody else could get after its removal.
+    for (removed, is_alias) in [(spare, false), (later_alias, true)] {
+        assert!(shortener.remove(&removed, "ann").await?);
+        assert_eq!(shortener.free(&removed, "ann").await?, is_alias, "{removed}");
+    }
     Ok(())
 }
 

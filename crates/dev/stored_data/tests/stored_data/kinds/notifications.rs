@@ -10,6 +10,7 @@ use notification::{
     Queue, Quiet, RecipientId, Recipients, Route, Schedule, ServerQueue, State, Subscription, Verdict, Zone,
     backend::{ProviderKind, RecipientRecord, RecipientStore, Settled},
 };
+use stored_data::NEXT;
 
 use crate::{
     Result,
@@ -26,6 +27,9 @@ const FIRST_ID: u64 = START * 1_000_000 + 1;
 /// Nine o'clock in Tokyo on 1 June 2027, in Unix seconds.
 const TOKYO_MORNING: u64 = 1_811_808_000;
 
+/// The name of the queue whose dead letters an operator has worked on.
+const LETTERS: &str = "letters";
+
 /// An open queue, which is also the store of its recipients.
 struct Opened {
     queue: Queue,
@@ -41,6 +45,13 @@ pub(super) fn kinds() -> Vec<Kind> {
         // Written first, because opening the queue again would recover the message that is under way.
         Kind::new("notification_values", "de6869ea", Medium::BACKENDS, check_values).written_by(write_values),
         Kind::new("notifications", "fb60be5", Medium::BACKENDS, check).written_by(write),
+        Kind::new(
+            "notification_dead_letters",
+            NEXT,
+            Medium::BACKENDS,
+            async |location| location.apart(LETTERS, check_letters).await,
+        )
+        .written_by(async |location| location.apart(LETTERS, write_letters).await),
         Kind::new(
             "named_unsubscribe_link",
             "de6869ea",
@@ -117,16 +128,23 @@ async fn write_attempted(queue: &Queue, now: Time) -> Result {
         ("tried again", Some(retry)),
         ("under way", None),
     ] {
-        queue.put(&[email(text).key(text)], &[]).await?;
-        let message = queue.take(Channel::Email, false, 1, None).await?.remove(0);
-        if let Some(verdict) = verdict {
-            let settled = Settled {
-                handle: message.handle,
-                channel: message.channel,
-                verdict,
-            };
-            queue.settle(vec![settled], ProviderKind::Sending).await?;
-        }
+        attempt(queue, email(text).key(text), verdict).await?;
+    }
+    Ok(())
+}
+
+/// Adds an email to a queue in which none is due, and takes it. Without a verdict, it stays under way.
+async fn attempt(queue: &Queue, email: Notification, verdict: Option<Verdict>) -> Result {
+    queue.put(&[email], &[]).await?;
+    let message = queue.take(Channel::Email, false, 1, None).await?.remove(0);
+
+    if let Some(verdict) = verdict {
+        let settled = Settled {
+            handle: message.handle,
+            channel: message.channel,
+            verdict,
+        };
+        queue.settle(vec![settled], ProviderKind::Sending).await?;
     }
     Ok(())
 }
@@ -255,6 +273,47 @@ async fn check_scheduled(opened: &Opened) -> Result {
     Ok(())
 }
 
+async fn write_letters(location: &Location) -> Result {
+    let opened = Opened::open_named(location, LETTERS, SECRET).await?;
+    for text in ["dead", "discarded", "sent again"] {
+        let verdict = Verdict::Dead("550 no such user".into());
+        attempt(&opened.queue, email(text).category(2), Some(verdict)).await?;
+    }
+    assert_eq!(opened.queue.discard(&[(FIRST_ID + 1, Channel::Email)]).await?, 1);
+    assert_eq!(
+        opened.queue.send_again(&[(FIRST_ID + 2, Channel::Email)]).await?,
+        1
+    );
+
+    if let Some(server) = opened.server {
+        server.hand_over().await;
+    }
+    Ok(())
+}
+
+async fn check_letters(location: &Location) -> Result {
+    let opened = Opened::open_named(location, LETTERS, SECRET).await?;
+    location.assert_recorded("notification-letters", &opened.describe().await?)?;
+
+    // The category decides whether its recipient has opted out of a letter that is sent again.
+    let [dead] = &opened.queue.dead_letters(None, 9).await?[..] else {
+        panic!("expected one dead letter");
+    };
+    assert_eq!((dead.id, dead.category), (FIRST_ID, 2));
+
+    let letters = [FIRST_ID, FIRST_ID + 1].map(|id| (id, Channel::Email));
+    assert_eq!(
+        opened.queue.send_again(&letters).await?,
+        1,
+        "the discarded letter is back"
+    );
+
+    let emails = opened.take_all(Channel::Email).await?;
+    assert_eq!(emails.keys().collect::<Vec<_>>(), ["dead", "sent again"]);
+    assert_eq!(emails["sent again"].name(), format!("{:x}.1.email", FIRST_ID + 2));
+    Ok(())
+}
+
 /// Links like this one are in emails that have been sent.
 async fn check_unsubscribe_link(_: &Location) -> Result {
     let links = Links::new("https://example.com", SECRET);
@@ -303,12 +362,22 @@ async fn check_values(location: &Location) -> Result {
 impl Opened {
     /// `new_secret` becomes the secret of a queue that has none yet.
     async fn open(location: &Location, new_secret: [u8; 32]) -> Result<Self> {
+        let name = if location.medium == Medium::Redis {
+            "main"
+        } else {
+            "kept"
+        };
+        Self::open_named(location, name, new_secret).await
+    }
+
+    /// A directory has only one queue, whatever the name.
+    async fn open_named(location: &Location, name: &str, new_secret: [u8; 32]) -> Result<Self> {
         let clock = manual_clock();
         let shared_clock = Arc::new(clock.clone());
 
         let options = match location.medium {
-            Medium::Redis => ServerQueue::redis(location.redis(), "main")?,
-            Medium::Postgres => ServerQueue::postgres(location.postgres(), "kept")?,
+            Medium::Redis => ServerQueue::redis(location.redis(), name)?,
+            Medium::Postgres => ServerQueue::postgres(location.postgres(), name)?,
             _ => {
                 let disk = Disk::open(location.disk(), Default::default(), shared_clock).await?;
                 return Ok(Self {

@@ -1,5 +1,5 @@
 //! What a reactor stores besides its checkpoint: its lease, parked and postponed streams, the stamp that reveals
-//! a restored store, and the calls that were running when it stopped.
+//! a restored store, the calls that were running when it stopped, and the event that keeps crashing it.
 
 use std::{
     future::pending,
@@ -9,6 +9,7 @@ use std::{
 
 use backends::{ErrorKind, HandlerError, HandlerResult};
 use cqrs::{CommandIds, EventHandler, Reactor, Recorded, backend::CheckpointStore};
+use stored_data::NEXT;
 
 use super::{
     event_metadata::{BELLS, ring},
@@ -25,6 +26,9 @@ use crate::{
 /// The key and the length of the streams whose calls were cut off. The progress lists them for different
 /// reasons: one is catching up after a retry, and the others have many or few events behind the running call.
 const INTERRUPTED: [(&str, u8); 3] = [("behind", 3), ("long", 105), ("short", 3)];
+
+/// After this many crashes in a row, the next owner parks the event.
+const CRASHES: usize = 5;
 
 /// What a handler does with an event.
 enum Response {
@@ -45,6 +49,7 @@ struct Handler {
 
 pub(super) fn kinds() -> Vec<Kind> {
     let media = Medium::BACKENDS;
+    let crashes = Kind::new("reactor_crashes", NEXT, media, check_crashes).written_by(write_deadly_event);
     vec![
         Kind::new("reactor_waiting_streams", "fb6b33f9", media, check_waiting).written_by(write_waiting),
         Kind::new("reactor_lease", "fb6b33f9", media, check_lease).written_by(write_lease),
@@ -54,6 +59,7 @@ pub(super) fn kinds() -> Vec<Kind> {
             .written_by(write_postponements),
         Kind::new("reactor_interrupted_calls", "dc2530bf", media, check_interrupted)
             .written_by(write_interrupted),
+        (0..CRASHES).fold(crashes, |kind, _| kind.written_by(crash)),
     ]
 }
 
@@ -273,6 +279,50 @@ async fn check_interrupted(location: &Location) -> Result {
         assert_eq!(handler.versions(key), expected, "{key}");
     }
     Ok(())
+}
+
+async fn write_deadly_event(location: &Location) -> Result {
+    append(&cqrs::open(&location.backend, "tolls").await?, "deadly", 2).await?;
+    Ok(())
+}
+
+#[expect(clippy::mem_forget, reason = "a killed process runs no destructors")]
+async fn crash(location: &Location) -> Result {
+    let store = cqrs::open(&location.backend, "tolls").await?;
+    let handler = Handler::new(|_, _| Response::Hang);
+    let builder = Reactor::builder("mortal").start_at_beginning().lease(SECOND);
+    let owner = builder.start(&store, &store, handler.clone()).await?;
+
+    until("the handler is called", async || !handler.keys().is_empty()).await?;
+    std::mem::forget(owner);
+    Ok(())
+}
+
+/// The event is parked only if all stored crashes count, including the last one, which no owner has seen yet.
+async fn check_crashes(location: &Location) -> Result {
+    let store = cqrs::open(&location.backend, "tolls").await?;
+    append(&store, "harmless", 1).await?;
+
+    let handler = Handler::succeeding();
+    let reactor = Reactor::builder("mortal")
+        .start(&store, &store, handler.clone())
+        .await?;
+    until("both streams have had their turn", async || {
+        reactor.parked().len() + handler.keys().len() >= 2
+    })
+    .await?;
+    assert_eq!(handler.keys(), ["harmless"]);
+
+    let (stream, parked) = reactor.parked().remove(0);
+    assert_eq!(stream.as_str(), "chime-deadly");
+    assert!(parked.reason().contains("keeps ending"), "{parked:?}");
+
+    assert!(reactor.retry("chime-deadly").await?);
+    until("the stream is retried", async || {
+        handler.versions("deadly") == [1, 2]
+    })
+    .await?;
+    Ok(reactor.close().await?)
 }
 
 impl Handler {
