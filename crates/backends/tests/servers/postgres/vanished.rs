@@ -84,3 +84,47 @@ pub(crate) async fn the_server_probes_idle_sessions_as_the_client_does(program: 
     }
     Ok(())
 }
+
+/// While the server waits to send a notification, it holds a snapshot, so `VACUUM` frees nothing in that database.
+#[cfg(target_os = "linux")]
+pub(crate) async fn the_server_disconnects_a_listener_that_has_stalled(program: &str) -> Result<(), Failed> {
+    use backends::__private::postgres::listen;
+    use tokio::{runtime, sync::oneshot, task::spawn_blocking, time::interval};
+
+    const LISTENER: &str = "SELECT FROM pg_stat_activity WHERE query LIKE 'LISTEN%' AND state = 'idle'";
+    /// Several times what the buffers of a connection hold.
+    const FLOOD: &str =
+        "SELECT count(pg_notify('patterns', repeat('x', 7900) || n)) FROM generate_series(1, 4000) n";
+
+    let server = PostgresServer::start(program, &["fsync=off"], "host all all 127.0.0.1/32 trust")?;
+    let postgres = connect(&server.url()).await?;
+    let until_listeners = async |count| {
+        let mut ticks = interval(Duration::from_millis(20));
+        while postgres.query("read", LISTENER, &[]).await?.len() != count {
+            ticks.tick().await;
+        }
+        Ok::<_, Failed>(())
+    };
+
+    // This runtime stands for another process, which stalls when its only thread blocks.
+    let url = format!("{}?tcp_user_timeout=1000", server.url());
+    let (stall, stalls) = oneshot::channel::<()>();
+    let (resume, resumes) = std::sync::mpsc::sync_channel::<()>(0);
+    let process = spawn_blocking(move || {
+        let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(async {
+            let _listening = listen(&connect(&url).await?, "orders".into(), || ())?;
+            stalls.await?;
+            Ok::<_, Failed>(resumes.recv()?)
+        })
+    });
+
+    timeout(LONG, until_listeners(1)).await??;
+    let _ = stall.send(());
+    postgres.query("notify", FLOOD, &[]).await?;
+    let disconnected = timeout(LONG, until_listeners(0)).await;
+
+    resume.send(())?;
+    process.await??;
+    disconnected.map_err(|_| "the server still waits for the listener")?
+}
