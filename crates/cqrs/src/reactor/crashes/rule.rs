@@ -1,9 +1,9 @@
 //! Decides which event crashes its process, without I/O and without a clock.
 //!
-//! A *crash* is the end of an owner that has not released its lease, whatever the cause. After [`RECORD_AFTER`] of them
-//! in a row, each call is recorded before it starts. The events whose calls were running in a further crash become
-//! *suspects*, and run one at a time, apart from other calls. An event is cleared as soon as a call for it returns, and refused after
-//! [`MAX_CRASHES`].
+//! A *crash* is the end of an owner that has not released its lease, whatever the cause, unless a former owner takes
+//! over. After [`RECORD_AFTER`] of them in a row, each call is recorded before it starts. The events whose calls were running
+//! in a further crash become *suspects*, and run one at a time, apart from other calls. An event is cleared as soon as a call
+//! for it returns, and refused after [`MAX_CRASHES`].
 //!
 //! In the stored form, numbers are little-endian, and the sizes in parentheses are bytes:
 //!

@@ -19,7 +19,7 @@ const MAX_STRETCHED: Duration = Duration::from_mins(1);
 #[derive(Default)]
 pub(crate) struct LeaseState {
     pub(crate) role: Role,
-    /// Whether this instance has taken over from an owner that did not release the lease, and has yet to count that.
+    /// Whether the first term of this instance follows an owner that did not release the lease, and that is not counted yet.
     pub(crate) follows_a_crash: bool,
     /// Why the last request failed, if it did.
     pub(super) error: Option<Arc<str>>,
@@ -132,7 +132,9 @@ impl LeaseState {
         let duration = record.unwrap_or(self.own).duration;
         match duration.saturating_sub(now - self.observe(found, now)) {
             Duration::ZERO => {
-                self.follows_a_crash = true;
+                // An instance that has lost the lease and lived on was counted as a crash by its successor. So stalls and
+                // outages would add up, and get a harmless event parked.
+                self.follows_a_crash = self.terms == 0;
                 Decision::WriteOver { revision }
             }
             within => Decision::ReadAgain { within },

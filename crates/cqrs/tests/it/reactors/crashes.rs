@@ -314,3 +314,32 @@ fn a_deadly_event_parks_nothing_in_another_reactor_of_its_process() {
 
     assert_eq!((0..30).find_map(|_| shop.run_from_start(parked)), Some((1, 0)));
 }
+
+#[test]
+fn owners_that_lose_their_lease_and_live_on_park_nothing() {
+    let mut shop = Shop::new(&[], Duration::ZERO);
+    shop.mails.hanging = 1;
+
+    in_process(async {
+        let start = async |link: Link| {
+            let builder = Reactor::builder("mails").start_at_beginning();
+            let reactor = builder.start(&link, &link, shop.mails.clone()).await;
+            (reactor.unwrap(), link)
+        };
+        let instances = [start(shop.link.another()).await, start(shop.link.another()).await];
+        sleep(10 * SECOND).await;
+
+        // Each owner is cut off in the middle of the same slow call, until the other instance has taken over.
+        for _ in 0..10 {
+            let (_, link) = instances.iter().find(|(reactor, _)| reactor.is_owner()).unwrap();
+            link.is_down.store(true, Relaxed);
+            sleep(10 * SECOND).await;
+            link.is_down.store(false, Relaxed);
+            sleep(10 * SECOND).await;
+        }
+
+        for (reactor, _) in &instances {
+            assert_eq!(reactor.parked().len(), 0);
+        }
+    });
+}
