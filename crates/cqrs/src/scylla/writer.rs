@@ -13,7 +13,7 @@ use std::{collections::VecDeque, sync::atomic::Ordering, time::Duration};
 use backends::{Error, ErrorKind, Result, Retry};
 use futures_util::future::{try_join_all, try_join3};
 use hashbrown::{HashMap, hash_map::Entry};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{
     BACKEND, Inner, damaged,
@@ -21,6 +21,7 @@ use super::{
     large,
     rows::{Rows, Source, segment},
     stored_append,
+    streak::Streak,
 };
 use crate::{
     AppendError, Appended, CommandId, StreamId,
@@ -52,6 +53,7 @@ pub(super) struct Writer {
     is_current: bool,
     /// The last events of some streams, up to `end`.
     heads: HashMap<StreamId, StreamHead>,
+    streak: Streak,
 }
 
 /// A batch to insert, and the responses to its jobs. Both are valid only if the log still ends at
@@ -95,16 +97,19 @@ impl Writer {
             end,
             is_current: true,
             heads: HashMap::new(),
+            streak: Streak::default(),
         }
     }
 
-    /// Appends the jobs that pass their checks, and responds to all of them.
-    pub(super) async fn serve(&mut self, inner: &Inner, jobs: Vec<PendingAppend>) {
+    /// Appends the jobs that pass their checks, and responds to all of them. Returns how long to leave the log to other
+    /// processes.
+    pub(super) async fn serve(&mut self, inner: &Inner, jobs: Vec<PendingAppend>) -> Duration {
         let responses = match self.append(inner, &jobs).await {
             Ok(responses) => responses,
             Err(error) => {
                 self.is_current = false;
-                return fail(jobs, &error);
+                fail(jobs, &error);
+                return Duration::ZERO;
             }
         };
 
@@ -112,6 +117,7 @@ impl Writer {
             // The caller may no longer wait.
             let _ = job.response.send(response);
         }
+        self.streak.take_pause()
     }
 
     /// Plans and inserts a batch, again and again until no other writer is first.
@@ -127,6 +133,7 @@ impl Writer {
                 self.catch_up(inner).await?;
             }
 
+            let started_at = Instant::now();
             let plan = self.plan(inner, jobs).await?;
             if plan.has_lost_base && !has_started_over {
                 has_started_over = true;
@@ -165,6 +172,8 @@ impl Writer {
                 }
                 Err(_) => self.is_current = false,
             }
+
+            self.streak.extend(started_at.elapsed());
 
             // Wakes the readers of this process.
             inner.observe(self.shard, plan.end);
@@ -297,6 +306,9 @@ impl Writer {
                 .await?;
         }
 
+        if end > self.end {
+            self.streak = Streak::default();
+        }
         self.is_current = true;
         self.advance_to(inner, end);
         inner.observe(self.shard, end);

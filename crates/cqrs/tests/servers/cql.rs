@@ -23,6 +23,13 @@ pub(crate) fn trials() -> Trials {
     .on(Backend::ScyllaCluster, Test::setup())
     .extended();
 
+    // The proxy stands before a single node.
+    let distant = tests![
+        |test, server| testkit::block_on_cores(async { test(&keyspace::shared(server).await?).await })?;
+        shared::a_busy_process_lets_another_one_append,
+    ]
+    .on(Backend::Scylla, Test::setup());
+
     tests![|test, server| testkit::block_on_cores(async { test(&keyspace::shared(server).await?).await })?;
         single::an_answer_that_is_lost_is_found_out,
         shared::processes_that_write_together_lose_nothing,
@@ -40,6 +47,7 @@ pub(crate) fn trials() -> Trials {
     .on(Backend::Scylla, Test::setup())
     .on(Backend::ScyllaCluster, Test::setup())
     .and(deaths)
+    .and(distant)
     .deadline(Duration::from_secs(120))
     .into()
 }

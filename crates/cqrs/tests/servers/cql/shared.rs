@@ -1,16 +1,17 @@
 //! Several processes, several stores, and many events.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use cqrs::{
-    Aggregates, Checkpoint, CqlStore, ErrorKind, EventStore as _, Feed as _, NewEvents, StreamId, View,
+    Aggregates, Checkpoint, CqlStore, ErrorKind, EventStore as _, Feed as _, NewEvents, Polling, StreamId,
+    View,
     backend::{Capability, CheckpointStore as _},
 };
-use testkit::{Failed, SplitMix64, unique};
-use tokio::task::JoinSet;
+use testkit::{Direction, Failed, FaultProxy, SplitMix64, unique};
+use tokio::{select, task::JoinSet, try_join};
 
 use crate::{
-    count::{Counter, Counts, SOON, Up, Zeros},
+    count::{Counted, Counter, Counts, SOON, Up, Zeros},
     keyspace::connect,
 };
 
@@ -64,6 +65,43 @@ pub(crate) async fn processes_that_write_together_lose_nothing(url: &str) -> Res
 }
 
 /// More events than fit into a partition, and larger ones than fit into a row.
+/// The busy writer needs fewer round trips for a batch than the other needs to catch up with it, and so wins every race.
+pub(crate) async fn a_busy_process_lets_another_one_append(url: &str) -> Result<(), Failed> {
+    let node = url.split('/').nth(2).ok_or("no node")?;
+    let proxy = FaultProxy::start(node.parse()?)?;
+    let (url, name) = (url.replace(node, &proxy.addr().to_string()), unique("turns"));
+    let busy = CqlStore::open(connect(&url).await?, &name).await?;
+    let other = CqlStore::open(connect(&url).await?, &name).await?;
+    proxy.delay(Direction::ToClient, Duration::from_millis(50));
+
+    let append = async |store: &CqlStore, key: &str, count: u64| {
+        let stream = StreamId::new("counter", key)?;
+        for version in 0..count {
+            let mut events = NewEvents::new();
+            events.add(&[Counted(version + 1)], None)?;
+            store.append(&stream, version, &events).await?;
+        }
+        Ok::<_, Failed>(())
+    };
+    let append_later = async {
+        busy.wait_for_events(&Checkpoint::default(), Polling::default())
+            .await?;
+        append(&other, "other", 3).await
+    };
+
+    // Two clients that are a round trip apart keep the writer's queue from ever being empty.
+    let second_client = async {
+        busy.health().await?;
+        append(&busy, "second", 70).await
+    };
+    let append_all_the_time = async { try_join!(append(&busy, "first", 70), second_client) };
+
+    select! {
+        result = append_later => result,
+        result = append_all_the_time => result.and(Err("the other process is still waiting".into())),
+    }
+}
+
 pub(crate) async fn long_streams_and_large_events_are_found_again(url: &str) -> Result<(), Failed> {
     const MOST: usize = NewEvents::MAX_BYTES;
 
