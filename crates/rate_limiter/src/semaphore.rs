@@ -167,6 +167,8 @@ impl Semaphore {
 
     /// Takes a permit for `key` if one is free and nobody waits for it.
     ///
+    /// Keep the permit in a variable while you work. `is_ok()` drops it at once, and so limits nothing.
+    ///
     /// # Errors
     ///
     /// [`Refusal::Denied`] with a delay of one second if there is no such permit, and [`Refusal::Failed`] if the
