@@ -43,8 +43,8 @@
 //! Set the eviction policy to `noeviction`. Other policies, such as `allkeys-lru` and `volatile-lru`, may
 //! evict the records of writes in doubt, which are the only keys that expire. A later rebuild may then report
 //! the rows of those writes as absent. Policies such as `allkeys-lru` may also evict a table, whose keys are
-//! then `Maybe`. If they evict only a head, processes that have already read that head keep using its table, until
-//! one of them announces a key and thereby deletes it.
+//! then `Maybe`. If they evict only a head, processes that have already read that head can report new rows as
+//! absent for up to a second, or for longer if the head that replaces it is evicted too.
 //!
 //! # Source code
 //!

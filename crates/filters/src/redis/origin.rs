@@ -9,8 +9,8 @@
 //! The origin is a key of its own, because 0.1.12 accepts no other head. A rebuild by that release leaves an origin
 //! with the wrong token. One by 0.2.0, with an `Ack` and without `+info`, leaves only the token.
 //!
-//! A check asks for the origin in the same round trip as for its blocks, unless the server has recently confirmed the
-//! table on the same socket.
+//! A check asks for the origin and the head in the same round trip as for its blocks, unless the server has recently
+//! confirmed the table on the same socket.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -18,13 +18,16 @@ use std::{
 };
 
 use ::redis::{Cmd, Value};
-use backends::{__private::redis::Routing, Error, ErrorKind, Result};
+use backends::{
+    __private::redis::{Batch, KeyedCommand, Routing},
+    Error, ErrorKind, Result,
+};
 use parking_lot::RwLock;
 use tokio::time::Instant;
 
 use super::{
     HostedBloom,
-    head::{CachedHead, Table},
+    head::{CachedHead, Head, Table},
     script::Script,
 };
 
@@ -108,8 +111,14 @@ impl HostedBloom {
             .filter_map(|(segment, head)| Some(((*segment, head.head.serving?), head)))
             .unzip();
 
-        for (head, is_confirmed) in heads.into_iter().zip(self.confirm_tables(&tables).await?) {
-            if is_confirmed {
+        if tables.is_empty() {
+            return Ok(());
+        }
+
+        let (confirmed, replaced) =
+            tokio::try_join!(self.confirm_tables(&tables), self.find_replaced(&tables))?;
+        for ((head, is_confirmed), is_replaced) in heads.into_iter().zip(confirmed).zip(replaced) {
+            if is_confirmed && !is_replaced {
                 // If the reply came on another socket, `routing` is outdated, and no check relies on this entry.
                 head.confirmations.add(routing, now);
             } else {
@@ -118,6 +127,32 @@ impl HostedBloom {
             }
         }
         Ok(())
+    }
+
+    /// Returns for each of `tables` whether its segment has a head that does not name it.
+    ///
+    /// If the server evicts a head, a writer that has never read it creates an empty one, and the table gets no more keys.
+    /// Reading the heads also keeps them from being the least recently used keys.
+    async fn find_replaced(&self, tables: &[(u16, Table)]) -> Result<Vec<bool>> {
+        let (get, mut batch) = (KeyedCommand::new(["GET"]), Batch::with_capacity(tables.len()));
+        for (segment, _) in tables {
+            batch.push_keyed(&get, self.segment_keys[usize::from(*segment)].head.as_bytes());
+        }
+        let replies = self.redis.connection()?.send("check", &batch).await;
+
+        let mut replaced = Vec::with_capacity(tables.len());
+        for (reply, (_, table)) in replies.into_iter().zip(tables) {
+            replaced.push(match reply?.into_value() {
+                Value::BulkString(bytes) => {
+                    let head = Head::decode(&bytes, self.settings, self.redis.backend());
+                    !head.is_ok_and(|head| head.serving == Some(*table))
+                }
+                // No key was announced since, and this handle has to remember the table to delete it.
+                Value::Nil => false,
+                _ => return Err(self.unexpected_reply("check")),
+            });
+        }
+        Ok(replaced)
     }
 
     /// Asks the server of each of `segments`, in one round trip.

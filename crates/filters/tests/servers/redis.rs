@@ -47,6 +47,7 @@ pub(crate) fn trials() -> Trials {
         #[cfg(feature = "redis")]
         |test, url| testkit::block_on_cores(handles::on_new_filter(url, test))?;
         handles::a_segment_without_a_head_is_unknown_alone,
+        handles::a_reader_leaves_a_table_that_a_new_writer_does_not_know,
         handles::a_table_that_an_earlier_release_has_built_rules_out_nothing,
         handles::a_table_that_is_lost_stays_lost,
         handles::a_table_lost_while_it_is_built_is_not_served,

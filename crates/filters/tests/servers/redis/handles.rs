@@ -19,6 +19,7 @@ use filters::{
 };
 use redis::cmd;
 use testkit::Failed;
+use tokio::time::{Instant, interval};
 
 pub(crate) const LONG: Duration = Duration::from_mins(1);
 
@@ -133,6 +134,27 @@ impl Scan for Stuck {
             Ok(true)
         })
     }
+}
+
+/// A new handle cannot delete the table of an evicted head, because it has never seen its name.
+pub(crate) async fn a_reader_leaves_a_table_that_a_new_writer_does_not_know(own: &Own) -> Result<(), Failed> {
+    let reader = own.handle().await?;
+    rebuild(&reader, 1_000, keys(1, 1_000)).await?;
+    assert!(found(&reader, &keys(2, 400)).await? < 20);
+
+    own.ask::<u64>(cmd("DEL").arg(format!("{{{}:3}}:head", own.prefix)))
+        .await?;
+    own.handle().await?.announce(&keys(2, 400)).await?.settle();
+
+    let mut ticks = interval(Duration::from_millis(50));
+    let deadline = Instant::now() + LONG / 3;
+    while found(&reader, &keys(2, 400)).await? < 400 {
+        assert!(ticks.tick().await < deadline, "announced keys are still absent");
+    }
+
+    let maybe = found(&reader, &keys(3, 4_000)).await?;
+    assert!((400..900).contains(&maybe), "{maybe} of 4000, not an eighth");
+    Ok(())
 }
 
 /// If the head of a segment is lost, only the keys of that segment are unknown.
