@@ -51,7 +51,7 @@ pub(crate) use entry::{Delivery, Entry, Progress};
 use plans::DigestKey;
 use timers::{Timer, Timers};
 
-/// The tasks to wake after a change.
+/// The tasks to wake after a change, and what to tell the operator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Wakeups {
     /// Channels whose lanes were empty, and now have work for general workers.
@@ -62,6 +62,8 @@ pub(crate) struct Wakeups {
     pub(crate) timer: bool,
     /// Capacity is free for callers that wait for it.
     pub(crate) capacity: bool,
+    /// The dead letters have just reached their limit.
+    pub(crate) dead_letters_full: bool,
 }
 
 #[derive(Debug)]

@@ -19,6 +19,7 @@ use crate::{
     notification::Channel,
     provider::OutgoingMessage,
     queue::{Settings, Throttle},
+    telemetry,
 };
 
 pub(crate) struct SharedQueue {
@@ -87,6 +88,9 @@ impl SharedQueue {
         }
         if wakeups.capacity {
             self.capacity_waiters.notify_waiters();
+        }
+        if wakeups.dead_letters_full {
+            telemetry::dead_letters_full();
         }
 
         result

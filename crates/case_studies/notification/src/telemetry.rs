@@ -92,6 +92,11 @@ pub(super) fn message_dead(recipients: &Recipients, message: &OutgoingMessage, r
     tracing::error!(target: TARGET, id, %channel, attempt, reason = redacted(), "gave up on a message and kept it as a dead letter");
 }
 
+/// The dead letters have reached their limit, or were loaded beyond it.
+pub(super) fn dead_letters_full() {
+    tracing::error!(target: TARGET, "the queue has no room for more dead letters, so it accepts only critical notifications");
+}
+
 /// A message was not sent, and cannot be sent again.
 pub(super) fn message_lost(recipients: &Recipients, message: &OutgoingMessage, reason: &str) {
     let &OutgoingMessage {

@@ -142,6 +142,7 @@ impl DeliveryQueue {
 
     /// Adds a dead letter without recording it in the journal, which has it already.
     pub(crate) fn insert_dead_letter(&mut self, id: u64, channel: Channel, at: Time, reason: Box<str>) {
+        let was_full = self.are_dead_letters_full();
         let slot = self.slots.get(&id);
         let content_bytes = slot.map_or(0, |slot| self.entries[*slot as usize].content_bytes()) as u64;
 
@@ -156,6 +157,7 @@ impl DeliveryQueue {
             self.counts.dead += 1;
         }
         self.dead_letter_bytes += content_bytes;
+        self.wakeups.dead_letters_full |= !was_full && self.are_dead_letters_full();
     }
 
     fn remove_dead_letter(&mut self, id: u64, channel: Channel) -> bool {

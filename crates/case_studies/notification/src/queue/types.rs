@@ -249,7 +249,7 @@ pub struct Settings {
     /// apart, the priority alone decides.
     pub aging: Duration,
     /// The number of dead letters at which [`put`](crate::Queue::put) refuses all notifications but critical ones. It also
-    /// does once their contents take 1 GiB.
+    /// does once their contents take 1 GiB. The queue logs an error when it reaches either limit.
     ///
     /// No letter is dropped, so messages in progress, recurring ones and critical ones can still add to them. To make
     /// room, [send them again](crate::Queue::send_again) or [discard](crate::Queue::discard) them.

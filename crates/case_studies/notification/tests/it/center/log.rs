@@ -5,11 +5,12 @@ use std::sync::Arc;
 use notification::{
     BoxFuture, Center,
     Channel::{Email, Sms},
-    Content, Notification, Outcome, OutgoingMessage, Profile, Provider, State,
+    Content, Notification, Outcome, OutgoingMessage, Profile, Provider, Queue, Settings, State, Verdict,
 };
 use testkit::Log;
 
 use super::{SECOND, Scripted, end, noon, only, recipients, with};
+use crate::world::{settle, take};
 
 #[tokio::test]
 async fn operators_are_told_of_each_failure_without_addresses_and_texts() {
@@ -50,6 +51,30 @@ async fn operators_are_told_of_each_failure_without_addresses_and_texts() {
             "{line}"
         );
         assert!(line.contains("reason=\"550 .. no .. please\""), "{line}");
+    }
+}
+
+#[tokio::test]
+async fn operators_are_told_once_each_time_the_dead_letters_reach_their_limit() {
+    let settings = Settings {
+        dead_letters: 2,
+        ..Settings::default()
+    };
+    let queue = Queue::in_memory(settings, Arc::new(clock::WallClock));
+    let log = Log::start();
+
+    for round in 0..2 {
+        queue.put(&vec![only(Email); 3], &[]).await.unwrap();
+        let messages = take(&queue, Email).await;
+        assert_eq!(messages.len(), 3);
+
+        for (message, reports) in messages.iter().zip([round, round + 1, round + 1]) {
+            settle(&queue, message, Verdict::Dead("refused".into())).await;
+            assert_eq!(log.levels("accepts only critical"), vec!["ERROR"; reports]);
+        }
+
+        let letters: Vec<_> = messages.iter().map(|message| (message.id, Email)).collect();
+        queue.discard(&letters).await.unwrap();
     }
 }
 
