@@ -64,7 +64,6 @@ pub(crate) async fn processes_that_write_together_lose_nothing(url: &str) -> Res
     Ok(())
 }
 
-/// More events than fit into a partition, and larger ones than fit into a row.
 /// The busy writer needs fewer round trips for a batch than the other needs to catch up with it, and so wins every race.
 pub(crate) async fn a_busy_process_lets_another_one_append(url: &str) -> Result<(), Failed> {
     let node = url.split('/').nth(2).ok_or("no node")?;
@@ -102,6 +101,7 @@ pub(crate) async fn a_busy_process_lets_another_one_append(url: &str) -> Result<
     }
 }
 
+/// More events than fit into a partition, and larger ones than fit into a row.
 pub(crate) async fn long_streams_and_large_events_are_found_again(url: &str) -> Result<(), Failed> {
     const MOST: usize = NewEvents::MAX_BYTES;
 
