@@ -17,7 +17,7 @@ use crate::{
     Record, SharedStream, Stream,
     jobs::{
         GROUP,
-        import::{Legacy, Probe, Timer, count_records},
+        import::{Legacy, Probe, Spread, Timer},
         lane::RUNNING,
         local::{Local, Workers},
         rule::{End, Head, Row, Rule, Tables},
@@ -157,12 +157,17 @@ impl Legacy for DiskJobs {
         Box::pin(async move {
             let now = wall_time();
             let groups = self.0.groups().await?;
-            let importers = groups.iter().find(|group| group.name == GROUP);
+            let (importers, records) = match groups.iter().find(|group| group.name == GROUP) {
+                Some(group) => (group.consumers, group.waiting),
+                // This counts all records. With the name of the group, it would overwrite the gauges of the kind.
+                None => (0, self.0.waiting("").await?),
+            };
 
             Ok(Some(Probe {
                 now,
-                importers: importers.map_or(0, |group| group.consumers),
-                records: count_records(&self.0).await?,
+                importers,
+                records,
+                spread: Spread::new([(0, records)]),
                 ..Probe::default()
             }))
         })

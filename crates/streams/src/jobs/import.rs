@@ -14,13 +14,14 @@
 //! records are imported. It takes the timers up to the cutoff, and leaves those that are due soon after it. Records that are
 //! found later get the cutoff as their turn, which puts them between the two.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use backends::{__private::Pauses, BoxFuture, ErrorKind, Result};
 use tokio::{
     select,
-    sync::watch,
+    sync::{Notify, watch},
     time::{Instant, sleep, timeout},
+    try_join,
 };
 
 use super::{
@@ -31,12 +32,14 @@ use super::{
     time::{MAX_TIME, from_system_time, to_micros},
 };
 use crate::{
-    DeadLetter, DeadLetters, Record, SharedStream, Stream,
+    Record, SharedStream, Stream,
     backend::{Attempts, Entry, FetchRequest, Member},
     dead::for_group,
     delivery::DUE,
     telemetry,
 };
+
+mod letters;
 
 /// The odd length of its lease tells an importer from a worker of 0.2.
 pub(crate) const IMPORT_LEASE: Duration = Duration::from_millis(9_973);
@@ -55,7 +58,7 @@ const IMPORT_PAUSE: Duration = Duration::from_millis(50);
 const BACKOFF: Pauses = Pauses::new(IMPORT_PAUSE, Duration::from_secs(1));
 /// An importer renews its lease and looks for old workers this often.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// A backend can count more records than there are. If none comes for this long, all are imported.
+/// A backend can count more records than there are. If none of them comes for this long, all are imported.
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 /// How long a worker that stops waits for the end of its import.
 const MAX_STOP_TIME: Duration = Duration::from_secs(2);
@@ -63,7 +66,7 @@ const MAX_STOP_TIME: Duration = Duration::from_secs(2);
 const TIMER_PAUSE: Duration = Duration::from_millis(10);
 /// The cutoff is stored as the next time of a schedule with this key, which no real one has.
 const CUTOFF_KEY: &str = "import";
-/// A starting worker does not wait for another one to import this few records, since old producers may keep adding more.
+/// The schedules of a worker do not wait for another one to import this few records, since old producers may keep adding more.
 const FEW_RECORDS: u64 = 100;
 
 /// The stream and the timers of a kind.
@@ -93,7 +96,7 @@ pub(crate) trait Legacy: Send + Sync {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Probe {
     /// The time of the server that has the jobs, read before everything else.
     pub(crate) now: u64,
@@ -102,8 +105,14 @@ pub(crate) struct Probe {
     pub(crate) importers: usize,
     /// The records that the group has not handled.
     pub(crate) records: u64,
+    pub(crate) spread: Spread,
     pub(crate) has_timers: bool,
 }
+
+/// How many records each partition has at most. A partition is read in order, so once that many have come from each, all
+/// of these are imported, however many an old producer has added meanwhile.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Spread(BTreeMap<u32, u64>);
 
 pub(crate) struct Timer {
     #[cfg_attr(
@@ -118,7 +127,9 @@ pub(crate) struct Timer {
 /// Whether a worker may claim jobs and run its schedules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gate {
-    /// The kind's older jobs are not imported yet.
+    /// It is not known yet whether workers of 0.2 run.
+    Unknown,
+    /// The kind's older jobs are not all imported yet. Schedules wait for that, and so do new jobs with a key.
     Importing,
     /// Workers of 0.2 handle the kind. They know nothing of our keys and schedules.
     OldWorkers,
@@ -134,8 +145,10 @@ pub(super) struct Importer {
     gate: watch::Sender<Gate>,
     /// A worker that only repeats jobs imports none, because old workers may be about to come back for them.
     has_handler: bool,
-    /// Whether the schedules and the dead letters were taken over since an old worker was last seen.
+    /// Whether the schedules were taken over since an old worker was last seen.
     has_taken_over: bool,
+    /// Starts the import of the dead letters.
+    letters_due: Arc<Notify>,
     member: Option<Box<dyn Member>>,
     imported_at: Option<Instant>,
 }
@@ -143,10 +156,40 @@ pub(super) struct Importer {
 impl Gate {
     pub(super) const ALWAYS_OPEN: Self = Self::Open { horizon: MAX_TIME };
 
+    /// Returns `None` if the worker may claim no job.
     pub(super) const fn horizon(self) -> Option<u64> {
         match self {
             Self::Open { horizon } => Some(horizon),
-            Self::Importing | Self::OldWorkers => None,
+            Self::Importing => Some(0),
+            Self::Unknown | Self::OldWorkers => None,
+        }
+    }
+
+    pub(super) const fn is_open(self) -> bool {
+        matches!(self, Self::Open { .. })
+    }
+}
+
+impl Spread {
+    #[cfg(any(feature = "disk", feature = "postgres", feature = "redis"))]
+    pub(crate) fn new(counts: impl IntoIterator<Item = (u32, u64)>) -> Self {
+        Self(counts.into_iter().filter(|(_, count)| *count > 0).collect())
+    }
+
+    fn total(&self) -> u64 {
+        self.0.values().copied().fold(0, u64::saturating_add)
+    }
+
+    fn remove_one(&mut self, partition: u32) {
+        if let Some(count) = self.0.get_mut(&partition) {
+            *count = count.saturating_sub(1);
+        }
+    }
+
+    /// What is left of these records is among those of a later probe.
+    fn limit_to(&mut self, later: &Self) {
+        for (partition, count) in &mut self.0 {
+            *count = later.0.get(partition).map_or(0, |later| *later.min(count));
         }
     }
 }
@@ -178,7 +221,7 @@ impl Timer {
 }
 
 impl Importer {
-    pub(super) const fn new(
+    pub(super) fn new(
         queue: Arc<Queue>,
         store: Arc<dyn Store>,
         bells: Arc<Bells>,
@@ -192,6 +235,7 @@ impl Importer {
             gate,
             has_handler,
             has_taken_over: false,
+            letters_due: Arc::default(),
             member: None,
             imported_at: None,
         }
@@ -205,8 +249,15 @@ impl Importer {
             sleep(MAX_STOP_TIME).await;
         };
 
+        // No job waits for the dead letters, of which there may be millions.
+        let letters = letters::import(
+            Arc::clone(&self.queue),
+            Arc::clone(&self.store),
+            Arc::clone(&self.letters_due),
+            stop.clone(),
+        );
         select! {
-            result = self.repeat_turns(stop) => result,
+            result = async { try_join!(self.repeat_turns(stop), letters) } => result.map(drop),
             () = too_late => Ok(()),
         }
     }
@@ -253,31 +304,28 @@ impl Importer {
         legacy: &dyn Legacy,
         stop: &watch::Receiver<()>,
     ) -> Result<(Duration, Duration)> {
-        let Some(first) = legacy.probe().await? else {
+        let Some(mut probe) = legacy.probe().await? else {
             self.set_gate(Gate::ALWAYS_OPEN);
             return Ok((MIN_PAUSE, legacy.idle_interval()));
         };
-        if first.old_workers == 0 && !self.has_taken_over {
+        if probe.old_workers == 0 && !self.has_taken_over {
             self.set_gate(Gate::Importing);
             self.take_over(legacy).await?;
         }
 
-        // Each fetch reads all partitions, so the records of a probe are imported once that many have come from each. Without
-        // this bound, old producers could keep a turn from ending.
-        let stream = match first.records > 0 || first.has_timers {
+        let stream = match probe.records > 0 || probe.has_timers {
             true => Some(legacy.stream().await?),
             false => None,
         };
-        let partitions = stream.as_ref().map_or(0, |stream| stream.capability().partitions);
-        let budget_for = |probe: Probe| probe.records.saturating_mul(partitions.into());
-
-        let cutoff = if first.has_timers {
-            to_cutoff(first.now)
+        let cutoff = if probe.has_timers {
+            to_cutoff(probe.now)
         } else {
-            first.now
+            probe.now
         };
-        let (mut probe, mut budget) = (first, budget_for(first));
-        let (mut next_timer, mut heard_at) = (first.has_timers.then_some(0), Instant::now());
+
+        // A turn waits only for the records that it has seen, or else old producers could keep it from ending.
+        let mut awaited = probe.spread.clone();
+        let (mut next_timer, mut heard_at) = (probe.has_timers.then_some(0), Instant::now());
         while probe.old_workers == 0
             && self.has_handler
             && let Some(stream) = &stream
@@ -286,16 +334,18 @@ impl Importer {
                 return Ok((MIN_PAUSE, MIN_PAUSE));
             }
 
-            let has_records = probe.records > 0 && budget > 0 && heard_at.elapsed() < MAX_SILENCE;
+            let left = awaited.total();
+            let has_records = left > 0 && heard_at.elapsed() < MAX_SILENCE;
             if has_records {
-                let Some(count) = self.import_records(stream, probe, stop).await? else {
-                    if probe.records <= FEW_RECORDS && self.gate.borrow().horizon().is_none() {
+                if !self.import_records(stream, &probe, &mut awaited, stop).await? {
+                    if probe.records <= FEW_RECORDS && !self.gate.borrow().is_open() {
                         self.set_gate(Gate::Open { horizon: 0 });
                     }
                     return Ok((IMPORT_PAUSE, IMPORT_PAUSE));
-                };
-                budget = budget.saturating_sub(count);
-                heard_at = if count > 0 { Instant::now() } else { heard_at };
+                }
+                if awaited.total() < left {
+                    heard_at = Instant::now();
+                }
             } else if next_timer.is_some_and(|due| due <= cutoff) {
                 raise_cutoff(&*self.store, cutoff).await?;
                 next_timer = legacy.import_timers(cutoff).await?;
@@ -304,11 +354,11 @@ impl Importer {
             }
 
             probe = legacy.probe().await?.unwrap_or_default();
-            // What is left of the earlier records is among those of this probe.
-            budget = budget.min(budget_for(probe));
-            if !has_records {
+            if has_records {
+                awaited.limit_to(&probe.spread);
+            } else {
                 // A process of 0.2 may have moved an earlier timer to the stream meanwhile.
-                (budget, heard_at) = (budget_for(probe), Instant::now());
+                (awaited, heard_at) = (probe.spread.clone(), Instant::now());
             }
         }
 
@@ -337,36 +387,32 @@ impl Importer {
                 .await?;
         }
 
-        if self.has_handler
-            && let Some(letters) = self.queue.letters().await?
-            && letters.waiting(crate::dead::GROUP).await? > 0
-        {
-            let (stream, store) = (legacy.stream().await?, &self.store);
-            let push = |letters: &[DeadLetter]| store.push(letters.iter().map(letter_to_job).collect());
-            DeadLetters::new(&letters, &stream).hand_over(GROUP, push).await?;
+        if self.has_handler {
+            self.letters_due.notify_one();
         }
-
         self.has_taken_over = true;
         Ok(())
     }
 
-    /// Imports records until none comes or a heartbeat is due. Returns their number, or `None` if another worker imports.
+    /// Imports records until none comes or a heartbeat is due, and removes them from `awaited`. Returns `false` if another
+    /// worker imports.
     async fn import_records(
         &mut self,
         stream: &SharedStream,
-        probe: Probe,
+        probe: &Probe,
+        awaited: &mut Spread,
         stop: &watch::Receiver<()>,
-    ) -> Result<Option<u64>> {
+    ) -> Result<bool> {
         let member = match &mut self.member {
             Some(member) => member,
-            None if probe.importers > 0 => return Ok(None),
+            None if probe.importers > 0 => return Ok(false),
             None => self.member.insert(stream.join(GROUP, IMPORT_LEASE).await?),
         };
         if member.heartbeat(&[]).await?.partitions.len() < stream.capability().partitions as usize {
-            return Ok(None);
+            return Ok(false);
         }
 
-        let (started_at, mut count) = (Instant::now(), 0);
+        let (started_at, mut is_empty) = (Instant::now(), true);
         let mut request = FetchRequest {
             max_entries: BATCH,
             flush: true,
@@ -385,11 +431,14 @@ impl Importer {
                 request.max_entries = 0;
             }
             if started_at.elapsed() >= IMPORT_LEASE / 2 {
-                return Ok(None);
+                return Ok(false);
             }
 
-            count += fetched.entries.len() as u64;
-            request.acks.extend(fetched.entries.iter().map(|entry| entry.id));
+            for entry in &fetched.entries {
+                is_empty = false;
+                awaited.remove_one(entry.id.partition);
+                request.acks.push(entry.id);
+            }
             let jobs = fetched.entries.into_iter();
             let jobs = jobs.filter_map(|entry| entry_to_job(entry, &**member, stream.name()));
             let jobs = jobs.collect();
@@ -397,10 +446,10 @@ impl Importer {
             self.imported_at = Some(Instant::now());
         }
 
-        if count == 0 {
+        if is_empty {
             let _ = timeout(IMPORT_PAUSE, member.wait()).await;
         }
-        Ok(Some(count))
+        Ok(true)
     }
 
     fn set_gate(&self, gate: Gate) {
@@ -410,16 +459,6 @@ impl Importer {
             (Gate::OldWorkers, _) => telemetry::old_workers_left(&self.queue.name),
             _ => {}
         }
-    }
-}
-
-/// Counts the records that the workers' group has not handled. `Stream::waiting` would overwrite the gauges of the kind.
-#[cfg(any(feature = "disk", feature = "postgres", feature = "redis"))]
-pub(crate) async fn count_records(stream: &impl Stream) -> Result<u64> {
-    match stream.groups().await?.iter().find(|group| group.name == GROUP) {
-        Some(group) => Ok(group.waiting),
-        // For a group that does not exist, this counts all records.
-        None => stream.waiting("").await,
     }
 }
 
@@ -496,17 +535,6 @@ fn entry_to_job(entry: Entry, member: &dyn Member, stream: &str) -> Option<NewJo
         job.error = "an earlier worker rejected it".into();
     }
     Some(job)
-}
-
-fn letter_to_job(letter: &DeadLetter) -> NewJob {
-    // With its maximum age, a job that was given up for it would die again at its retry.
-    let record = letter.record.clone().without_headers(crate::expiry::EXPIRES_AT);
-
-    let mut job = NewJob::new(Origin::Letter, record);
-    job.time = letter.time.map_or(0, from_system_time);
-    (job.attempts, job.failures) = (letter.origin.attempts, letter.origin.attempts);
-    job.error.clone_from(&letter.origin.reason);
-    job
 }
 
 /// Whether a record has the key of a schedule's runs.

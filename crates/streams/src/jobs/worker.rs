@@ -295,7 +295,7 @@ impl Plan {
 
         let (gate_sender, gate) = watch::channel(Gate::ALWAYS_OPEN);
         if store.legacy().is_some() {
-            gate_sender.send_replace(Gate::Importing);
+            gate_sender.send_replace(Gate::Unknown);
             let has_handler = self.handler.is_some();
             let importer = Importer::new(
                 Arc::clone(&queue),

@@ -3,7 +3,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may fail by panicking")]
 
-use std::time::{Duration, SystemTime};
+use std::{
+    net::SocketAddr,
+    time::{Duration, SystemTime},
+};
 
 use clock::{Clock as _, WallClock};
 use serde::{Deserialize, Serialize};
@@ -12,7 +15,8 @@ use streams::{
     jobs::{Job, Jobs, Worker},
 };
 use testkit::{
-    Backend as Storage, Failed, PostgresServer, Scratch, Setup, Test, Trials, block_on_cores, tests, unique,
+    Backend as Storage, Failed, FaultProxy, PostgresServer, Scratch, Setup, Test, Trials, block_on_cores,
+    tests, unique,
 };
 use tokio::{
     sync::{mpsc, oneshot},
@@ -131,6 +135,14 @@ impl Site {
             false => self.backend.clone(),
         };
         Ok(Jobs::open(&backend, &self.name).await?)
+    }
+
+    /// The same queue, through a proxy in front of its server.
+    async fn behind_proxy(&self, server: SocketAddr) -> Result<(FaultProxy, Jobs), Failed> {
+        let proxy = FaultProxy::start(server)?;
+        let url = self.url.replace(&server.to_string(), &proxy.addr().to_string());
+        let jobs = Jobs::open(&Backend::open(&url).await?.unchecked(), &self.name).await?;
+        Ok((proxy, jobs))
     }
 
     /// The stream that has the jobs of [`Task`] on Kafka, and had them everywhere in release 0.2.

@@ -106,7 +106,7 @@ impl Scheduler {
         let mut gate = self.gate.clone();
 
         loop {
-            while gate.borrow_and_update().horizon().is_none() {
+            while !gate.borrow_and_update().is_open() {
                 if gate.changed().await.is_err() {
                     return Ok(());
                 }
@@ -114,7 +114,7 @@ impl Scheduler {
 
             let result = select! {
                 biased;
-                true = async { gate.wait_for(|gate| gate.horizon().is_none()).await.is_ok() } => continue,
+                true = async { gate.wait_for(|gate| !gate.is_open()).await.is_ok() } => continue,
                 result = self.offer_runs(&mut outage) => result,
             };
             match result {

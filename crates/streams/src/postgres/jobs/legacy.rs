@@ -14,7 +14,10 @@ use super::{PostgresJobs, only_row};
 use crate::{
     Record, SharedStream,
     backend::Assignor,
-    jobs::import::{IMPORT_LEASE, Legacy, Probe, Timer, count_records},
+    jobs::{
+        GROUP,
+        import::{IMPORT_LEASE, Legacy, Probe, Spread, Timer},
+    },
     postgres::{BACKEND, HAS_TIMERS, PostgresStream, from_sql_int, to_sql_int},
 };
 
@@ -57,7 +60,7 @@ impl Legacy for PostgresJobs {
                 }
             }
             if column(OP, &row, 2)? {
-                probe.records = count_records(stream).await?;
+                (probe.records, probe.spread) = count_records(stream).await?;
             }
             Ok(Some(probe))
         })
@@ -114,4 +117,18 @@ impl Legacy for PostgresJobs {
             ))
         })
     }
+}
+
+/// Counts the records that the workers' group has not handled.
+async fn count_records(PostgresStream(stream): &PostgresStream) -> Result<(u64, Spread)> {
+    let Some(backlog) = stream.backlogs(OP).await?.remove(GROUP) else {
+        // The group would get all records, and any partition may have them.
+        let records = stream.count_records(OP).await?;
+        let counts = (0..stream.partitions).map(|partition| (partition, records));
+        return Ok((records, Spread::new(counts)));
+    };
+
+    let spans = backlog.spans.into_iter();
+    let counts = spans.map(|(partition, span)| (partition, span.end.1.saturating_sub(span.start.1)));
+    Ok((backlog.records, Spread::new(counts)))
 }

@@ -18,7 +18,7 @@ use crate::{
     Record, RedisStream, SharedStream,
     jobs::{
         GROUP,
-        import::{IMPORT_LEASE, Legacy, Probe, Timer, UNIQUE, count_records},
+        import::{IMPORT_LEASE, Legacy, Probe, Spread, Timer, UNIQUE},
     },
     redis::{PARTITIONS, metadata_key, partition_key, timer_keys},
 };
@@ -60,17 +60,11 @@ impl RedisJobs {
         Ok(next_due)
     }
 
-    /// Returns the numbers of entries, of due timers and of the other timers, in all partitions.
-    async fn count_all(&self) -> Result<[u64; 3]> {
-        let counts =
-            try_join_all((0..PARTITIONS).map(|partition| self.on_timers::<[u64; 3]>(partition, "count")))
-                .await?;
-        Ok([0, 1, 2].map(|index| {
-            counts
-                .iter()
-                .map(|count| count[index])
-                .fold(0, u64::saturating_add)
-        }))
+    /// Returns the numbers of unhandled records, of due timers and of the other timers, each by partition.
+    async fn count_all(&self) -> Result<[Vec<u64>; 3]> {
+        let count = |partition| self.on_timers::<[u64; 3]>(partition, ("count", GROUP));
+        let counts = try_join_all((0..PARTITIONS).map(count)).await?;
+        Ok([0, 1, 2].map(|index| counts.iter().map(|count| count[index]).collect()))
     }
 
     async fn on_timers<T: FromRedisValue>(
@@ -105,16 +99,14 @@ impl Legacy for RedisJobs {
                 return Ok(None);
             };
 
-            let [entries, due_timers, other_timers] = self.count_all().await?;
+            let [records, due_timers, other_timers] = self.count_all().await?;
             Ok(Some(Probe {
                 now,
                 old_workers,
                 importers,
-                records: match entries {
-                    0 => 0,
-                    _ => count_records(self.open_stream().await?).await?,
-                },
-                has_timers: due_timers > 0 || other_timers > 0,
+                records: sum(&records),
+                spread: Spread::new((0..).zip(records)),
+                has_timers: sum(&due_timers) > 0 || sum(&other_timers) > 0,
             }))
         })
     }
@@ -156,7 +148,7 @@ impl Legacy for RedisJobs {
 
     fn count_timers(&self, now: u64) -> BoxFuture<'_, Result<(u64, u64)>> {
         Box::pin(async move {
-            let [_, due, others] = self.count_all().await?;
+            let [_, due, others] = self.count_all().await?.map(|counts| sum(&counts));
 
             // The timer of a schedule is no job.
             let schedules = self.schedule_timers().await?;
@@ -168,6 +160,10 @@ impl Legacy for RedisJobs {
             ))
         })
     }
+}
+
+fn sum(counts: &[u64]) -> u64 {
+    counts.iter().copied().fold(0, u64::saturating_add)
 }
 
 fn parse_timer((id, due, key, payload): RawTimer) -> Timer {

@@ -43,14 +43,29 @@ local function choose(cutoff)
     return timers
 end
 
+-- If the group does not exist, or the server does not know its lag, all entries count.
+local function count_unhandled(name)
+    local length = redis.call('XLEN', PARTITION)
+    for _, fields in ipairs(length > 0 and redis.call('XINFO', 'GROUPS', PARTITION) or {}) do
+        local group = {}
+        for i = 1, #fields, 2 do
+            group[fields[i]] = fields[i + 1]
+        end
+        if group.name == name and group.lag then
+            return math.max(group.pending + group.lag, 0)
+        end
+    end
+    return length
+end
+
 local commands = {}
 
--- Returns the number of entries in the partition, and those of the due and of the other timers.
+-- The name of a group. Returns the number of its unhandled entries in the partition, and those of the due and of the other timers.
 function commands.count()
     local batch = redis.call('HGET', TAKEN, 'token') and 1 or 0
     local all = redis.call('ZCOUNT', DUE_TIMES, '-inf', '+inf')
     local due = all > 0 and redis.call('ZCOUNT', DUE_TIMES, '-inf', string.format('%.0f', now)) or 0
-    return {redis.call('XLEN', PARTITION), due + batch, all - due}
+    return {count_unhandled(ARGV[2]), due + batch, all - due}
 end
 
 -- A token, the cutoff, and the id of the only timer to take, if not the first ones. If a batch is left, that is returned instead.

@@ -12,6 +12,7 @@ use testkit::{Backend as Storage, Failed, Log, Test, Trials, block_on, tests};
 use self::old::{GROUP, Old, Timer, moved, queued_run, record, since_1970, take_one};
 use super::{HOUR, MILLI, Running, Runs, SECOND, Site, Task, in_directory, now, until};
 
+mod busy;
 mod old;
 
 /// The period of a schedule whose next time is in the year 2069.
@@ -32,6 +33,7 @@ pub(super) fn trials() -> Trials {
         a_missed_run_is_made_up_once,
         the_timer_of_a_removed_schedule_never_runs,
         several_workers_import_each_job_once,
+        busy::a_new_job_waits_for_the_whole_backlog_of_its_key,
     ]
     .on(Storage::Disk, in_directory())
     .on(Storage::Redis, Test::setup())
@@ -46,15 +48,27 @@ pub(super) fn trials() -> Trials {
         unique_and_cancel_delete_the_timer_while_old_workers_live,
         a_record_does_not_overtake_the_timers_that_were_imported_before_it,
         a_time_that_both_releases_queue_runs_once,
+        busy::only_jobs_with_keys_wait_for_the_import,
+        busy::no_job_waits_for_the_dead_letters,
     ]
     .on(Storage::Redis, Test::setup())
     .on(Storage::RedisCluster, Test::setup())
+    .on_postgres("", Test::setup);
+
+    let behind_proxy = tests![|test, url| block_on(async {
+            let site = Site::open(url).await?;
+            test(Old::open(&site).await?, site).await
+        })?;
+        busy::a_producer_that_never_pauses_holds_up_no_key,
+    ]
+    .on(Storage::Redis, Test::setup())
     .on_postgres("", Test::setup);
 
     let on_postgres =
         tests![|test, url| block_on(test(url))?; sql_still_adds_jobs].on_postgres("", Test::setup);
     everywhere
         .and(on_servers)
+        .and(behind_proxy)
         .and(on_postgres)
         .deadline(HOUR / 6)
         .into()
@@ -151,14 +165,7 @@ async fn a_job_keeps_its_attempts_and_the_time_of_its_retry(old: Old, site: Site
 }
 
 async fn a_dead_letter_becomes_a_dead_job(old: Old, site: Site) -> Result<(), Failed> {
-    old.append([record(1, "ann")]).await?;
-    let worker = old.join(Options::new()).await?;
-    assert!(worker.reject(&take_one(&worker).await?, "no such user"));
-    until("the letter is stored", async || {
-        old.stream.waiting(GROUP).await.unwrap() == 0
-    })
-    .await;
-    worker.close().await?;
+    old.reject(record(1, "ann")).await?;
     let died_by = now();
 
     // The counts include all that is not imported yet, apart from the timers of schedules.
@@ -175,9 +182,11 @@ async fn a_dead_letter_becomes_a_dead_job(old: Old, site: Site) -> Result<(), Fa
     let mut runs = Runs::new();
     let running = Running::start(runs.worker(&site.jobs));
     assert_eq!(runs.numbers(2).await, [2, 3]);
+    let dead = async || site.jobs.list::<Task>(State::Dead, 10).await.unwrap();
+    until("the letter is a job", async || !dead().await.is_empty()).await;
     site.until_counts_are([1, 0, 1]).await;
 
-    let job = site.jobs.list::<Task>(State::Dead, 10).await?.remove(0);
+    let job = dead().await.remove(0);
     assert_eq!((job.attempts, job.key.as_deref()), (1, Some("ann")));
     assert_eq!(job.error.as_deref(), Some("no such user"));
     assert!(job.ended_at.is_some_and(|time| time <= died_by), "{job:?}");
@@ -275,7 +284,9 @@ async fn several_workers_import_each_job_once(old: Old, site: Site) -> Result<()
 
     let (mut runs, mut workers) = (Runs::new(), Vec::new());
     for _ in 0..3 {
-        workers.push(runs.worker_with(&site.other_process().await?, Options::new()));
+        // On a very busy machine, a lease could end behind the large batches, and its job would run again.
+        let options = Options::new().lease(HOUR);
+        workers.push(runs.worker_with(&site.other_process().await?, options));
     }
     let workers: Vec<_> = workers.into_iter().map(Running::start).collect();
 

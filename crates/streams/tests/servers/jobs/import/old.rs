@@ -10,7 +10,7 @@ use testkit::Failed;
 use tokio::time::timeout;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use crate::jobs::{DEADLINE, Site};
+use crate::jobs::{DEADLINE, Site, until};
 
 pub(super) const GROUP: &str = "workers";
 
@@ -57,6 +57,18 @@ impl Old {
     /// Joins the group, as a worker does.
     pub(super) async fn join(&self, options: Options) -> Result<Consumer, Failed> {
         Ok(Consumer::join(&self.stream, GROUP, options).await?)
+    }
+
+    /// Appends a record to the empty stream, and makes it a dead letter.
+    pub(super) async fn reject(&self, record: Record) -> Result<(), Failed> {
+        self.append([record]).await?;
+        let worker = self.join(Options::new()).await?;
+        assert!(worker.reject(&take_one(&worker).await?, "no such user"));
+        until("the letter is stored", async || {
+            self.stream.waiting(GROUP).await.unwrap() == 0
+        })
+        .await;
+        Ok(worker.close().await?)
     }
 
     /// On disk, call this before the first use of the kind, which imports its timers.

@@ -44,7 +44,7 @@ pub(super) async fn a_worker_that_is_cut_off_stops_its_jobs_with_keys_in_time(
     site: &Site,
     server: SocketAddr,
 ) -> Result<(), Failed> {
-    let (proxy, far) = behind_proxy(site, server).await?;
+    let (proxy, far) = site.behind_proxy(server).await?;
     site.jobs.push(&Task(1)).ordered_by("ann").await?;
     site.jobs.push(&Task(2)).unique("bob").await?;
     site.jobs.push(&Task(3)).await?;
@@ -242,7 +242,7 @@ pub(super) async fn the_jobs_of_a_lost_reply_come_back_unused(
     site: &Site,
     server: SocketAddr,
 ) -> Result<(), Failed> {
-    let (proxy, far) = behind_proxy(site, server).await?;
+    let (proxy, far) = site.behind_proxy(server).await?;
     let (release, released) = watch::channel(false);
     let (starts, mut started) = watch::channel(Vec::new());
     let wait = move |_: Task, delivery: Delivery| {
@@ -280,7 +280,7 @@ pub(super) async fn a_lost_reply_does_not_hold_up_a_shutdown_in_an_outage(
     site: &Site,
     server: SocketAddr,
 ) -> Result<(), Failed> {
-    let (proxy, far) = behind_proxy(site, server).await?;
+    let (proxy, far) = site.behind_proxy(server).await?;
     let worker = Running::start(Runs::new().worker_with(&far, Options::new().drain(HOUR)));
 
     lose_reply(site, &proxy).await?;
@@ -332,7 +332,7 @@ async fn check_outage(
     lease: Duration,
     outage: Duration,
 ) -> Result<(), Failed> {
-    let (proxy, far) = behind_proxy(site, server).await?;
+    let (proxy, far) = site.behind_proxy(server).await?;
     let starts = Arc::new(AtomicUsize::new(0));
     let (release, released) = watch::channel(());
     let (deliveries, mut delivered) = watch::channel(None);
@@ -369,7 +369,7 @@ async fn check_outage(
 /// Checks that a job runs once, although the network holds up a request of its worker until the lease has ended. That is a
 /// poll, or the report of another job, which renews no lease.
 async fn check_late_request(site: &Site, server: SocketAddr, is_report: bool) -> Result<(), Failed> {
-    let (proxy, far) = behind_proxy(site, server).await?;
+    let (proxy, far) = site.behind_proxy(server).await?;
     let id = site.jobs.push_all(&[Task(0), Task(1)]).await?[0];
 
     let (deliveries, mut delivered) = watch::channel(None);
@@ -411,11 +411,4 @@ async fn check_late_request(site: &Site, server: SocketAddr, is_report: bool) ->
     assert!(!delivery.is_cancelled());
     assert_eq!(status().await.attempts, 1);
     worker.stop().await
-}
-
-async fn behind_proxy(site: &Site, server: SocketAddr) -> Result<(FaultProxy, Jobs), Failed> {
-    let proxy = FaultProxy::start(server)?;
-    let url = site.url.replace(&server.to_string(), &proxy.addr().to_string());
-    let jobs = Jobs::open(&Backend::open(&url).await?.unchecked(), &site.name).await?;
-    Ok((proxy, jobs))
 }
