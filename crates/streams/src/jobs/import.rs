@@ -127,7 +127,7 @@ pub(crate) struct Timer {
 /// Whether a worker may claim jobs and run its schedules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Gate {
-    /// It is not known yet whether workers of 0.2 run.
+    /// It is not known yet what 0.2 has left, or whether its workers run.
     Unknown,
     /// The kind's older jobs are not all imported yet. Schedules wait for that, and so do new jobs with a key.
     Importing,
@@ -309,7 +309,7 @@ impl Importer {
             return Ok((MIN_PAUSE, legacy.idle_interval()));
         };
         if probe.old_workers == 0 && !self.has_taken_over {
-            self.set_gate(Gate::Importing);
+            self.set_gate(Gate::Unknown);
             self.take_over(legacy).await?;
         }
 
@@ -317,6 +317,10 @@ impl Importer {
             true => Some(legacy.stream().await?),
             false => None,
         };
+        // Jobs without a key then pass more urgent ones with a key, so only a real backlog is a reason for this.
+        if probe.records > FEW_RECORDS && *self.gate.borrow() == Gate::Unknown && probe.old_workers == 0 {
+            self.set_gate(Gate::Importing);
+        }
         let cutoff = if probe.has_timers {
             to_cutoff(probe.now)
         } else {
