@@ -17,8 +17,9 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use backends::{__private::Pauses, BoxFuture, ErrorKind, Result};
+use futures_util::FutureExt as _;
 use tokio::{
-    select,
+    join, select,
     sync::{Notify, watch},
     time::{Instant, sleep, timeout},
     try_join,
@@ -257,7 +258,7 @@ impl Importer {
             stop.clone(),
         );
         select! {
-            result = async { try_join!(self.repeat_turns(stop), letters) } => result.map(drop),
+            result = async { try_join!(self.repeat_turns(stop), letters.map(Ok)) } => result.map(drop),
             () = too_late => Ok(()),
         }
     }
@@ -317,9 +318,8 @@ impl Importer {
             true => Some(legacy.stream().await?),
             false => None,
         };
-        // Jobs without a key then pass more urgent ones with a key, so only a real backlog is a reason for this.
-        if probe.records > FEW_RECORDS && *self.gate.borrow() == Gate::Unknown && probe.old_workers == 0 {
-            self.set_gate(Gate::Importing);
+        if probe.records > FEW_RECORDS && probe.old_workers == 0 {
+            self.note_backlog();
         }
         let cutoff = if probe.has_timers {
             to_cutoff(probe.now)
@@ -339,7 +339,7 @@ impl Importer {
             }
 
             let left = awaited.total();
-            let has_records = left > 0 && heard_at.elapsed() < MAX_SILENCE;
+            let has_records = left > 0;
             if has_records {
                 if !self.import_records(stream, &probe, &mut awaited, stop).await? {
                     if probe.records <= FEW_RECORDS && !self.gate.borrow().is_open() {
@@ -347,12 +347,19 @@ impl Importer {
                     }
                     return Ok((IMPORT_PAUSE, IMPORT_PAUSE));
                 }
+
+                // Only a fetch that finds none of them proves the silence, because this process may have been paused.
                 if awaited.total() < left {
                     heard_at = Instant::now();
+                } else if heard_at.elapsed() >= MAX_SILENCE {
+                    awaited = Spread::default();
                 }
             } else if next_timer.is_some_and(|due| due <= cutoff) {
                 raise_cutoff(&*self.store, cutoff).await?;
                 next_timer = legacy.import_timers(cutoff).await?;
+                if next_timer.is_some_and(|due| due <= cutoff) {
+                    self.note_backlog();
+                }
             } else {
                 break;
             }
@@ -446,7 +453,7 @@ impl Importer {
             let jobs = fetched.entries.into_iter();
             let jobs = jobs.filter_map(|entry| entry_to_job(entry, &**member, stream.name()));
             let jobs = jobs.collect();
-            push_records(&*self.store, jobs).await?;
+            keep_lease(&mut **member, push_records(&*self.store, jobs)).await?;
             self.imported_at = Some(Instant::now());
         }
 
@@ -454,6 +461,14 @@ impl Importer {
             let _ = timeout(IMPORT_PAUSE, member.wait()).await;
         }
         Ok(true)
+    }
+
+    /// Lets jobs without a key run during the import. They then pass more urgent ones with a key, so this is only for a
+    /// backlog of more than a few records or a batch of timers.
+    fn note_backlog(&self) {
+        if *self.gate.borrow() == Gate::Unknown {
+            self.set_gate(Gate::Importing);
+        }
     }
 
     fn set_gate(&self, gate: Gate) {
@@ -464,6 +479,19 @@ impl Importer {
             _ => {}
         }
     }
+}
+
+/// Renews the lease of `member` while `work` runs, so that no other worker imports the same records.
+async fn keep_lease<T>(member: &mut dyn Member, work: impl Future<Output = T>) -> T {
+    let finished = Notify::new();
+    let renew = async {
+        while timeout(HEARTBEAT_INTERVAL, finished.notified()).await.is_err() {
+            // The next fetch reports a lasting failure.
+            let _ = member.heartbeat(&[]).await;
+        }
+    };
+
+    join!(work.inspect(|_| finished.notify_one()), renew).0
 }
 
 /// Pushes the jobs of records. The run of a schedule is offered instead, because its time may have had a run here.
@@ -545,4 +573,24 @@ fn entry_to_job(entry: Entry, member: &dyn Member, stream: &str) -> Option<NewJo
 fn is_run(record: &Record) -> bool {
     let hash = record.key().and_then(|key| key.strip_prefix(b"schedule-"));
     hash.is_some_and(|hash| hash.len() == 32 && hash.iter().all(u8::is_ascii_hexdigit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Memory;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_importer_stays_in_its_group_during_a_slow_push() {
+        let stream = Memory::new("jobs");
+        let mut member = stream.join(GROUP, IMPORT_LEASE).await.unwrap();
+        member.heartbeat(&[]).await.unwrap();
+        let importers_later = async || {
+            sleep(3 * IMPORT_LEASE).await;
+            stream.groups().await.unwrap()[0].consumers
+        };
+
+        assert_eq!(keep_lease(&mut *member, importers_later()).await, 1);
+        assert_eq!(importers_later().await, 0);
+    }
 }

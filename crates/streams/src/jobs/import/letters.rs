@@ -21,28 +21,29 @@ use crate::{
     },
 };
 
-/// Imports all letters whenever `due` is notified, until the sender of `stop` is dropped. Fails only if the backend is closed.
+/// Imports all letters whenever `due` is notified, until the sender of `stop` is dropped.
+///
+/// Every error is retried. Even `Closed` may only mean that another reader has closed the letters' stream.
 pub(super) async fn import(
     queue: Arc<Queue>,
     store: Arc<dyn Store>,
     due: Arc<Notify>,
     mut stop: watch::Receiver<()>,
-) -> Result<()> {
+) {
     let mut outage = OutageTracker::new(&queue, "import", BACKOFF);
 
     loop {
         select! {
             biased;
-            _ = stop.changed() => return Ok(()),
+            _ = stop.changed() => return,
             () = due.notified() => {}
         }
 
         match import_all(&queue, &*store, &stop).await {
             Ok(()) => outage.succeeded(),
-            Err(_) if stop.has_changed().is_err() => return Ok(()),
-            Err(error) if error.kind() == ErrorKind::Closed => return Err(error),
+            Err(_) if stop.has_changed().is_err() => return,
             Err(error) => select! {
-                _ = stop.changed() => return Ok(()),
+                _ = stop.changed() => return,
                 () = sleep(outage.failed(&error)) => due.notify_one(),
             },
         }

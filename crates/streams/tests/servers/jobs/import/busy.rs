@@ -26,7 +26,8 @@ pub(super) async fn a_producer_that_never_pauses_holds_up_no_key(old: Old, site:
     proxy.delay(Direction::ToServer, 20 * MILLI);
 
     old.append((100..110).map(|number| record(number, ""))).await?;
-    let id = site.jobs.push(&Task(1)).ordered_by("ann").await?;
+    // Without a priority, it would also wait until the worker has run the imported jobs.
+    let id = site.jobs.push(&Task(1)).ordered_by("ann").priority(1).await?;
     let mut runs = Runs::new();
     let running = Running::start(runs.worker(&far));
 
