@@ -23,6 +23,7 @@ pub(crate) fn trials() -> Trials {
         reports_have_the_members_and_columns_of_every_release,
         the_reports_of_every_release_are_rendered_and_compared,
         load_tests_continue_in_the_directories_of_every_release,
+        lists_of_jobs_have_the_members_and_values_of_every_release,
         the_notification_service_knows_which_channels_had_a_server,
         the_notification_service_sends_only_the_rest_of_a_quota,
         an_unsubscribe_link_opts_out_the_address_to_which_it_was_sent,
@@ -111,6 +112,29 @@ fn load_tests_continue_in_the_directories_of_every_release() {
             "saga --requests 30 --quiet --customers 10 --items 3 --folder shop",
         );
         run(&release, "cqrs --requests 30 --quiet --folder shop");
+    }
+}
+
+fn lists_of_jobs_have_the_members_and_values_of_every_release() {
+    let parse = |lines: &str| -> Vec<Value> {
+        let objects = lines.lines().map(serde_json::from_str);
+        objects.collect::<Result<_, _>>().unwrap()
+    };
+
+    let scratch = Scratch::new().unwrap();
+    for release in releases_with("job-lists", &scratch) {
+        for (file, arguments) in reports::JOB_LISTS {
+            let old = parse(&fs::read_to_string(release.directory.join(file)).unwrap());
+            let new = parse(&run(&release, arguments));
+            assert!(!old.is_empty(), "{file} of {}", release.commit);
+            assert_eq!(new.len(), old.len(), "{file} of {}", release.commit);
+
+            for (new, old) in new.iter().zip(&old) {
+                for (member, value) in old.as_object().unwrap() {
+                    assert_eq!(new.get(member), Some(value), "{member} of {old}");
+                }
+            }
+        }
     }
 }
 

@@ -23,8 +23,8 @@
 //!
 //! | data | last until |
 //! |---|---|
-//! | the windows of limits, except monthly ones | the end of the 365-day window in which they were written: 2027-12-18 for the archives up to 0.2.0 |
-//! | the stale value of a `SimpleCache` | a year after it was written: 2027-12-29 to 2028-01-08 for those archives |
+//! | the windows of limits, except monthly ones | the end of the 365-day window in which they were written: 2027-12-18 for the archives up to 0.3.0 |
+//! | the stale value of a `SimpleCache` | a year after it was written: 2027-12-29 to 2028-01-10 for those archives |
 //! | the times of a schedule | 400 days after they were written |
 //! | buckets, circuits, pauses, deadlines, claims, permits, logins, delayed jobs, receipts of migrated plans and monthly windows | about a century after they were written |
 //! | all others | a millennium, or without an end |

@@ -15,7 +15,7 @@ pub const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/releases");
 
 /// The releases that must have an archive, oldest first. Any other archive counts as newer than all of these,
 /// so a release has to be listed only when a kind of data begins or ends with it.
-pub const COMMITS: [&str; 11] = [
+pub const COMMITS: [&str; 12] = [
     "760baa3",  // before 0.1.0
     "fb60be5",  // before 0.1.0
     "b49eeb1d", // 0.1.0
@@ -27,6 +27,7 @@ pub const COMMITS: [&str; 11] = [
     "abf63b46", // 0.1.7
     "a1853131", // 0.1.12
     "de6869ea", // 0.2.0
+    "20bfd517", // 0.3.0
 ];
 
 /// Stands for the release after the last one in [`COMMITS`].

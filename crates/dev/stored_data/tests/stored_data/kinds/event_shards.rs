@@ -1,7 +1,5 @@
 //! The shards of an event store: their number, which is fixed at its creation, and their locks on PostgreSQL.
 
-use stored_data::NEXT;
-
 use super::{event_stores::Store, reactor_ids::append};
 use crate::{
     Result,
@@ -15,7 +13,7 @@ const STREAMS: usize = 12;
 
 pub(super) fn kinds() -> Vec<Kind> {
     vec![
-        Kind::new("event_shards", NEXT, Medium::SERVERS, check).written_by(write),
+        Kind::new("event_shards", "20bfd517", Medium::SERVERS, check).written_by(write),
         Kind::new("event_shard_locks", "b49eeb1d", &[Medium::Postgres], check_locks),
     ]
 }

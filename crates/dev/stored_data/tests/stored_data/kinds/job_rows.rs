@@ -12,7 +12,6 @@ use std::{
 use backends::{HandlerError, HandlerResult};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use stored_data::NEXT;
 use streams::{
     Backoff, Delivery, Options, Record, Stream,
     jobs::{Job, JobId, Jobs, Schedule, State, Status, Worker},
@@ -61,11 +60,11 @@ struct Run {
 pub(super) fn kinds() -> Vec<Kind> {
     let media = Medium::BACKENDS;
     vec![
-        Kind::new("job_rows", NEXT, media, check).written_by(write),
-        Kind::new("job_schedules", NEXT, media, check_schedules)
+        Kind::new("job_rows", "20bfd517", media, check).written_by(write),
+        Kind::new("job_schedules", "20bfd517", media, check_schedules)
             .written_by(write_schedules)
             .expires(|written| written + 400 * DAY.as_secs()),
-        Kind::new("job_import", NEXT, media, check_import).written_by(write_import),
+        Kind::new("job_import", "20bfd517", media, check_import).written_by(write_import),
     ]
 }
 

@@ -3,7 +3,6 @@
 use std::{assert_matches, sync::Arc};
 
 use clock::{Clock, Time};
-use stored_data::NEXT;
 use url_shortener::{
     ClickTotals, Code, CreateError, CreateRequest, Created, DiskStore, IdempotencyKey, Key, Numbering,
     PostgresStore, RedisStore, Referrer, Shortener,
@@ -41,9 +40,12 @@ pub(super) fn kinds() -> Vec<Kind> {
         Kind::new("links", "fb60be5", Medium::BACKENDS, check).written_by(write),
         Kind::new("link_idempotency", "fb60be5", lasting, check_idempotency),
         Kind::new("link_counter", "de6869ea", Medium::SERVERS, check_counter).written_by(write_counter),
-        Kind::new("spare_link_codes", NEXT, Medium::BACKENDS, async |location| {
-            location.apart(SPARE, check_spare_codes).await
-        })
+        Kind::new(
+            "spare_link_codes",
+            "20bfd517",
+            Medium::BACKENDS,
+            async |location| location.apart(SPARE, check_spare_codes).await,
+        )
         .written_by(async |location| location.apart(SPARE, write_spare_codes).await),
     ]
 }

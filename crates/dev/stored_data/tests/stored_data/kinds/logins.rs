@@ -7,7 +7,6 @@ use hmac::{Hmac, KeyInit, Mac};
 use http::{HeaderMap, Request, StatusCode, header};
 use service::{Access, PublicUrl, Role, Tokens};
 use sha2::Sha256;
-use stored_data::NEXT;
 use tower_service::Service;
 
 use crate::{
@@ -24,7 +23,7 @@ const TOKEN: &str = "0123456789abcdef";
 const REALM_TIME: u64 = 1 << 40;
 
 pub(super) fn kinds() -> Vec<Kind> {
-    vec![Kind::new("logins", NEXT, Medium::BACKENDS, check).written_by(write)]
+    vec![Kind::new("logins", "20bfd517", Medium::BACKENDS, check).written_by(write)]
 }
 
 async fn open(location: &Location) -> Result<Access> {

@@ -10,7 +10,6 @@ use notification::{
     Queue, Quiet, RecipientId, Recipients, Route, Schedule, ServerQueue, State, Subscription, Verdict, Zone,
     backend::{ProviderKind, RecipientRecord, RecipientStore, Settled},
 };
-use stored_data::NEXT;
 
 use crate::{
     Result,
@@ -47,7 +46,7 @@ pub(super) fn kinds() -> Vec<Kind> {
         Kind::new("notifications", "fb60be5", Medium::BACKENDS, check).written_by(write),
         Kind::new(
             "notification_dead_letters",
-            NEXT,
+            "20bfd517",
             Medium::BACKENDS,
             async |location| location.apart(LETTERS, check_letters).await,
         )

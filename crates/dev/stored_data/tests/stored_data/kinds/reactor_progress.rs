@@ -9,7 +9,6 @@ use std::{
 
 use backends::{ErrorKind, HandlerError, HandlerResult};
 use cqrs::{CommandIds, EventHandler, Reactor, Recorded, backend::CheckpointStore};
-use stored_data::NEXT;
 
 use super::{
     event_metadata::{BELLS, ring},
@@ -49,7 +48,8 @@ struct Handler {
 
 pub(super) fn kinds() -> Vec<Kind> {
     let media = Medium::BACKENDS;
-    let crashes = Kind::new("reactor_crashes", NEXT, media, check_crashes).written_by(write_deadly_event);
+    let crashes =
+        Kind::new("reactor_crashes", "20bfd517", media, check_crashes).written_by(write_deadly_event);
     vec![
         Kind::new("reactor_waiting_streams", "fb6b33f9", media, check_waiting).written_by(write_waiting),
         Kind::new("reactor_lease", "fb6b33f9", media, check_lease).written_by(write_lease),
