@@ -193,6 +193,8 @@ fn compare_lists(path: &str, old: &[Value], new: &[Value], losses: &mut Vec<Stri
         }
 
         let is_required = match path.rsplit('.').next() {
+            // A leaky bucket checks its fairness only if the machine has kept up with its rate.
+            Some("invariants") if entry[key] == "fair" => false,
             // The name of an invariant is prose, which may be reworded.
             Some("invariants") => key == "id",
             // Not every run has each of these.
