@@ -173,11 +173,10 @@ async fn assert_whole(location: &Location) -> Result {
 
         filter.announce(&others[..100]).await?.settle();
         present.extend(&others[..100]);
-        assert_eq!(
-            count(&waiting, &present, Answer::Absent).await?,
-            0,
-            "{prefix} lacks new keys"
-        );
+        for handle in [&filter, &waiting] {
+            let absent = count(handle, &present, Answer::Absent).await?;
+            assert_eq!(absent, 0, "{prefix} lacks new keys");
+        }
     }
     Ok(())
 }
