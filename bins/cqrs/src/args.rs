@@ -69,8 +69,8 @@ pub(crate) struct ShopArgs {
     /// Distribution of commands over accounts: uniform, zipf:EXPONENT or hotspot:FRACTION:SHARE
     #[arg(long, value_name = "DISTRIBUTION", default_value = "uniform")]
     pub(crate) distribution: KeyDistribution,
-    /// Number of event logs, in memory and on a server; with one, as in a new store of the library, all events have one order
-    #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=i64::from(Checkpoint::MAX_SHARDS)))]
+    /// Number of event logs, in memory and on a server; with one, all events have one order
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=i64::from(Checkpoint::MAX_SHARDS)))]
     pub(crate) shards: u32,
     /// Rebuild the read models at this interval, while commands continue
     #[arg(long, value_name = "TIME", value_parser = bench::positive_duration)]

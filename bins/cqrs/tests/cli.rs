@@ -73,9 +73,9 @@ fn the_report_says_how_many_commands_were_refused() {
 #[test]
 fn every_read_model_equals_the_oracle() {
     for args in [
-        "--requests 30k --rebuild-every 20ms",
-        "--requests 10k --accounts 1 --shards 1",
-        "--requests 5k --accounts 100 --read-back 1 --concurrency 8",
+        "--requests 30k --rebuild-every 20ms --shards 16",
+        "--requests 10k --accounts 1",
+        "--requests 5k --accounts 100 --read-back 1 --concurrency 8 --shards 16",
         "--requests 5k --rate 50k --distribution zipf",
     ] {
         let (code, report, _) = BINARY.report(args);

@@ -24,24 +24,19 @@ fn main() -> ExitCode {
 }
 
 fn feed(_: &str, _: &&str, url: &str) -> Result<(), Failed> {
-    pass(&format!("--feed {url} --accounts 100"))
+    pass(&format!("--feed {url} --accounts 100 --shards 16"))
 }
 
 fn run(backend: &str, _: &&str, url: &str) -> Result<(), Failed> {
+    pass(&format!("--backend {backend} --url {url} --accounts 1"))?;
     pass(&format!(
-        "--backend {backend} --url {url} --accounts 1 --shards 1"
-    ))?;
-    pass(&format!(
-        "--backend {backend} --url {url} --read-back 10 --rebuild-every 50ms"
+        "--backend {backend} --url {url} --read-back 10 --rebuild-every 50ms --shards 16"
     ))
 }
 
 fn loses_events(program: &str) -> Result<(), Failed> {
     let server = RedisServer::builder(program).start()?;
-    let running = BINARY.start(&format!(
-        "--backend {} --shards 1 --duration 1h --rate 500",
-        server.url()
-    ));
+    let running = BINARY.start(&format!("--backend {} --duration 1h --rate 500", server.url()));
 
     let delete_oldest = "local log = redis.call('KEYS', '*:0}:events1')[1]
         if not log or redis.call('XLEN', log) < 100 then return 0 end
