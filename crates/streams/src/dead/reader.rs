@@ -161,6 +161,26 @@ impl<'a> Reader<'a> {
         self.keep_all_partitions().await
     }
 
+    /// Like [`remove`](Self::remove), once `work` has succeeded. That may take longer than the lease.
+    #[cfg(feature = "jobs")]
+    pub(super) async fn remove_after<T>(
+        &mut self,
+        work: impl Future<Output = Result<T>>,
+        ids: Vec<EntryId>,
+    ) -> Result<()> {
+        let partitions = self.stream.capability().partitions as usize;
+        let (result, has_kept_lease) =
+            crate::jobs::import::keep_lease(&mut *self.member, partitions, work).await;
+        result?;
+
+        self.remove(ids).await?;
+        if has_kept_lease {
+            Ok(())
+        } else {
+            Err(self.conflict())
+        }
+    }
+
     /// Leaves the group, and returns `result`. An error of leaving is returned only if `result` is `Ok`.
     pub(super) async fn close<T>(mut self, result: Result<T>) -> Result<T> {
         let leave_result = self.member.leave().await;

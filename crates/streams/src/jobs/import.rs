@@ -41,6 +41,8 @@ use crate::{
 };
 
 mod letters;
+#[cfg(test)]
+mod tests;
 
 /// The odd length of its lease tells an importer from a worker of 0.2.
 pub(crate) const IMPORT_LEASE: Duration = Duration::from_millis(9_973);
@@ -154,6 +156,28 @@ pub(super) struct Importer {
     imported_at: Option<Instant>,
 }
 
+/// How an importer's attempt to [catch up](Importer::catch_up) has ended.
+enum Progress {
+    /// All up to the cutoff is imported. Timers that are due later may be left.
+    CaughtUp {
+        has_timers: bool,
+    },
+    /// Another worker imports these records, or may have, because this one has lost its lease.
+    Displaced {
+        records: u64,
+    },
+    OldWorkers,
+    Stopped,
+}
+
+/// The records that a turn waits for. These are only those that it has seen, or else old producers could keep it from ending.
+struct Awaited {
+    spread: Spread,
+    /// For how long the fetches have found none of them.
+    silence: Duration,
+    checked_at: Instant,
+}
+
 impl Gate {
     pub(super) const ALWAYS_OPEN: Self = Self::Open { horizon: MAX_TIME };
 
@@ -191,6 +215,32 @@ impl Spread {
     fn limit_to(&mut self, later: &Self) {
         for (partition, count) in &mut self.0 {
             *count = later.0.get(partition).map_or(0, |later| *later.min(count));
+        }
+    }
+}
+
+impl Awaited {
+    fn new(probe: &Probe) -> Self {
+        Self {
+            spread: probe.spread.clone(),
+            silence: Duration::ZERO,
+            checked_at: Instant::now(),
+        }
+    }
+
+    /// Notes a round of fetches, before which `left` records were awaited. Gives up on them after [`MAX_SILENCE`].
+    fn check_silence(&mut self, left: u64) {
+        // A round counts only up to its usual length, because this process may have been paused.
+        let round = self.checked_at.elapsed().min(HEARTBEAT_INTERVAL);
+        self.checked_at = Instant::now();
+
+        if self.spread.total() < left {
+            self.silence = Duration::ZERO;
+        } else {
+            self.silence += round;
+        }
+        if self.silence >= MAX_SILENCE {
+            self.spread = Spread::default();
         }
     }
 }
@@ -305,88 +355,110 @@ impl Importer {
         legacy: &dyn Legacy,
         stop: &watch::Receiver<()>,
     ) -> Result<(Duration, Duration)> {
-        let Some(mut probe) = legacy.probe().await? else {
+        let Some(probe) = legacy.probe().await? else {
             self.set_gate(Gate::ALWAYS_OPEN);
             return Ok((MIN_PAUSE, legacy.idle_interval()));
         };
-        if probe.old_workers == 0 && !self.has_taken_over {
+        if probe.old_workers > 0 {
+            return Ok(self.yield_to_old_workers());
+        }
+
+        if !self.has_taken_over {
             self.set_gate(Gate::Unknown);
             self.take_over(legacy).await?;
         }
-
-        let stream = match probe.records > 0 || probe.has_timers {
-            true => Some(legacy.stream().await?),
-            false => None,
-        };
-        if probe.records > FEW_RECORDS && probe.old_workers == 0 {
+        if probe.records > FEW_RECORDS {
             self.note_backlog();
         }
-        let cutoff = if probe.has_timers {
-            to_cutoff(probe.now)
-        } else {
-            probe.now
-        };
 
-        // A turn waits only for the records that it has seen, or else old producers could keep it from ending.
-        let mut awaited = probe.spread.clone();
-        let (mut next_timer, mut heard_at) = (probe.has_timers.then_some(0), Instant::now());
-        while probe.old_workers == 0
-            && self.has_handler
-            && let Some(stream) = &stream
-        {
+        let cutoff = match probe.has_timers {
+            true => to_cutoff(probe.now),
+            false => probe.now,
+        };
+        Ok(match self.catch_up(legacy, probe, cutoff, stop).await? {
+            Progress::CaughtUp { has_timers } => {
+                self.set_gate(Gate::Open { horizon: cutoff });
+                self.pauses_when_caught_up(legacy, has_timers)
+            }
+            Progress::Displaced { records } => {
+                if records <= FEW_RECORDS && !self.gate.borrow().is_open() {
+                    self.set_gate(Gate::Open { horizon: 0 });
+                }
+                (IMPORT_PAUSE, IMPORT_PAUSE)
+            }
+            Progress::OldWorkers => self.yield_to_old_workers(),
+            Progress::Stopped => (MIN_PAUSE, MIN_PAUSE),
+        })
+    }
+
+    /// Imports the records that `probe` has found, and then the timers up to `cutoff`.
+    async fn catch_up(
+        &mut self,
+        legacy: &dyn Legacy,
+        mut probe: Probe,
+        cutoff: u64,
+        stop: &watch::Receiver<()>,
+    ) -> Result<Progress> {
+        if !self.has_handler || (probe.records == 0 && !probe.has_timers) {
+            return Ok(Progress::CaughtUp { has_timers: false });
+        }
+
+        let stream = legacy.stream().await?;
+        let mut awaited = Awaited::new(&probe);
+        let mut next_timer = probe.has_timers.then_some(0);
+        let is_due = |timer: Option<u64>| timer.is_some_and(|due| due <= cutoff);
+
+        while probe.old_workers == 0 {
             if stop.has_changed().is_err() {
-                return Ok((MIN_PAUSE, MIN_PAUSE));
+                return Ok(Progress::Stopped);
             }
 
-            let left = awaited.total();
-            let has_records = left > 0;
-            if has_records {
-                if !self.import_records(stream, &probe, &mut awaited, stop).await? {
-                    if probe.records <= FEW_RECORDS && !self.gate.borrow().is_open() {
-                        self.set_gate(Gate::Open { horizon: 0 });
-                    }
-                    return Ok((IMPORT_PAUSE, IMPORT_PAUSE));
+            let left = awaited.spread.total();
+            if left > 0 {
+                if !self
+                    .import_records(&stream, &probe, &mut awaited.spread, stop)
+                    .await?
+                {
+                    let records = probe.records;
+                    return Ok(Progress::Displaced { records });
                 }
+                awaited.check_silence(left);
 
-                // Only a fetch that finds none of them proves the silence, because this process may have been paused.
-                if awaited.total() < left {
-                    heard_at = Instant::now();
-                } else if heard_at.elapsed() >= MAX_SILENCE {
-                    awaited = Spread::default();
-                }
-            } else if next_timer.is_some_and(|due| due <= cutoff) {
+                probe = legacy.probe().await?.unwrap_or_default();
+                awaited.spread.limit_to(&probe.spread);
+            } else if is_due(next_timer) {
                 raise_cutoff(&*self.store, cutoff).await?;
                 next_timer = legacy.import_timers(cutoff).await?;
-                if next_timer.is_some_and(|due| due <= cutoff) {
+                if is_due(next_timer) {
                     self.note_backlog();
                 }
-            } else {
-                break;
-            }
 
-            probe = legacy.probe().await?.unwrap_or_default();
-            if has_records {
-                awaited.limit_to(&probe.spread);
-            } else {
                 // A process of 0.2 may have moved an earlier timer to the stream meanwhile.
-                (awaited, heard_at) = (probe.spread.clone(), Instant::now());
+                probe = legacy.probe().await?.unwrap_or_default();
+                awaited = Awaited::new(&probe);
+            } else {
+                let has_timers = next_timer.is_some();
+                return Ok(Progress::CaughtUp { has_timers });
             }
         }
+        Ok(Progress::OldWorkers)
+    }
 
-        if probe.old_workers > 0 {
-            self.has_taken_over = false;
-            self.set_gate(Gate::OldWorkers);
-            return Ok((BUSY_INTERVAL, BUSY_INTERVAL));
-        }
-        self.set_gate(Gate::Open { horizon: cutoff });
-
-        // Timers that are not due need not hold up the worker, so the next turns import them.
-        Ok(match self.imported_at.map(|time| time.elapsed()) {
-            _ if next_timer.is_some() && self.has_handler => (MIN_PAUSE, TIMER_PAUSE),
+    /// Timers that are not due need not hold up the worker, so the next turns import them.
+    fn pauses_when_caught_up(&self, legacy: &dyn Legacy, has_timers: bool) -> (Duration, Duration) {
+        match self.imported_at.map(|time| time.elapsed()) {
+            _ if has_timers => (MIN_PAUSE, TIMER_PAUSE),
             Some(idle) if idle < IMPORT_PAUSE => (IMPORT_PAUSE, BUSY_INTERVAL),
             Some(idle) if idle < BUSY_PERIOD => (MIN_PAUSE, BUSY_INTERVAL),
             _ => (MIN_PAUSE, legacy.idle_interval()),
-        })
+        }
+    }
+
+    /// Closes the gate, and returns the pauses until the next turn.
+    fn yield_to_old_workers(&mut self) -> (Duration, Duration) {
+        self.has_taken_over = false;
+        self.set_gate(Gate::OldWorkers);
+        (BUSY_INTERVAL, BUSY_INTERVAL)
     }
 
     /// Takes over what only old workers add to: the times of their schedules, and their dead letters.
@@ -406,7 +478,7 @@ impl Importer {
     }
 
     /// Imports records until none comes or a heartbeat is due, and removes them from `awaited`. Returns `false` if another
-    /// worker imports.
+    /// worker imports, or if the lease may have ended. `awaited` is then unreliable, because records can come again.
     async fn import_records(
         &mut self,
         stream: &SharedStream,
@@ -419,7 +491,8 @@ impl Importer {
             None if probe.importers > 0 => return Ok(false),
             None => self.member.insert(stream.join(GROUP, IMPORT_LEASE).await?),
         };
-        if member.heartbeat(&[]).await?.partitions.len() < stream.capability().partitions as usize {
+        let partitions = stream.capability().partitions as usize;
+        if member.heartbeat(&[]).await?.partitions.len() < partitions {
             return Ok(false);
         }
 
@@ -436,15 +509,11 @@ impl Importer {
                 break;
             }
 
-            // A small batch has emptied the stream. The last request only stores the acknowledgements.
-            let is_small = fetched.entries.len() < FEW_RECORDS as usize;
-            if is_small || started_at.elapsed() >= HEARTBEAT_INTERVAL || stop.has_changed().is_err() {
-                request.max_entries = 0;
-            }
             if started_at.elapsed() >= IMPORT_LEASE / 2 {
                 return Ok(false);
             }
 
+            let is_small = fetched.entries.len() < FEW_RECORDS as usize;
             for entry in &fetched.entries {
                 is_empty = false;
                 awaited.remove_one(entry.id.partition);
@@ -452,9 +521,21 @@ impl Importer {
             }
             let jobs = fetched.entries.into_iter();
             let jobs = jobs.filter_map(|entry| entry_to_job(entry, &**member, stream.name()));
-            let jobs = jobs.collect();
-            keep_lease(&mut **member, push_records(&*self.store, jobs)).await?;
+            let push = push_records(&*self.store, jobs.collect());
+
+            let (pushed, has_kept_lease) = keep_lease(&mut **member, partitions, push).await;
+            pushed?;
             self.imported_at = Some(Instant::now());
+            if !has_kept_lease {
+                // On some backends, the acknowledgements still count, and keep the batch from being imported again.
+                request.max_entries = 0;
+                return member.fetch(&request).await.map(|_| false);
+            }
+
+            // A small batch has emptied the stream. The last request only stores the acknowledgements.
+            if is_small || started_at.elapsed() >= HEARTBEAT_INTERVAL || stop.has_changed().is_err() {
+                request.max_entries = 0;
+            }
         }
 
         if is_empty {
@@ -481,17 +562,27 @@ impl Importer {
     }
 }
 
-/// Renews the lease of `member` while `work` runs, so that no other worker imports the same records.
-async fn keep_lease<T>(member: &mut dyn Member, work: impl Future<Output = T>) -> T {
+/// Renews the lease of `member` while `work` runs, so that no other worker imports the same records. Also returns whether it
+/// has kept that many partitions throughout, because a loss shows in only one heartbeat.
+pub(crate) async fn keep_lease<T>(
+    member: &mut dyn Member,
+    partitions: usize,
+    work: impl Future<Output = T>,
+) -> (T, bool) {
     let finished = Notify::new();
     let renew = async {
         while timeout(HEARTBEAT_INTERVAL, finished.notified()).await.is_err() {
             // The next fetch reports a lasting failure.
-            let _ = member.heartbeat(&[]).await;
+            if let Ok(assignment) = member.heartbeat(&[]).await
+                && assignment.partitions.len() < partitions
+            {
+                return false;
+            }
         }
+        true
     };
 
-    join!(work.inspect(|_| finished.notify_one()), renew).0
+    join!(work.inspect(|_| finished.notify_one()), renew)
 }
 
 /// Pushes the jobs of records. The run of a schedule is offered instead, because its time may have had a run here.
@@ -573,24 +664,4 @@ fn entry_to_job(entry: Entry, member: &dyn Member, stream: &str) -> Option<NewJo
 fn is_run(record: &Record) -> bool {
     let hash = record.key().and_then(|key| key.strip_prefix(b"schedule-"));
     hash.is_some_and(|hash| hash.len() == 32 && hash.iter().all(u8::is_ascii_hexdigit))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::Memory;
-
-    #[tokio::test(start_paused = true)]
-    async fn an_importer_stays_in_its_group_during_a_slow_push() {
-        let stream = Memory::new("jobs");
-        let mut member = stream.join(GROUP, IMPORT_LEASE).await.unwrap();
-        member.heartbeat(&[]).await.unwrap();
-        let importers_later = async || {
-            sleep(3 * IMPORT_LEASE).await;
-            stream.groups().await.unwrap()[0].consumers
-        };
-
-        assert_eq!(keep_lease(&mut *member, importers_later()).await, 1);
-        assert_eq!(importers_later().await, 0);
-    }
 }

@@ -58,7 +58,7 @@ pub struct Queue {
     #[cfg(feature = "postgres")]
     postgres: Option<Arc<PostgresJobs>>,
     /// The stream `NAME.KIND.dead`, once it is known to exist.
-    letters: OnceCell<SharedStream>,
+    pub(super) letters: OnceCell<SharedStream>,
     telemetry: StreamTelemetry,
     /// Whether the latest push has found the backend full.
     pushes: Refusal,

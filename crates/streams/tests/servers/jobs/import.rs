@@ -7,7 +7,7 @@ use streams::{
     ErrorKind, Options, Stream,
     jobs::{Schedule, State},
 };
-use testkit::{Backend as Storage, Failed, Log, Test, Trials, block_on, tests};
+use testkit::{Backend as Storage, Failed, Log, Test, Trials, block_on, tests, with_postgres_user};
 
 use self::old::{GROUP, Old, Timer, moved, queued_run, record, since_1970, take_one};
 use super::{HOUR, MILLI, Running, Runs, SECOND, Site, Task, in_directory, now, until};
@@ -66,10 +66,14 @@ pub(super) fn trials() -> Trials {
 
     let on_postgres =
         tests![|test, url| block_on(test(url))?; sql_still_adds_jobs].on_postgres("", Test::setup);
+    let with_locks = tests![|test, url| block_on(test(&with_postgres_user(url)))?;
+        busy::a_key_keeps_its_order_if_the_lease_ends_during_a_push,
+    ];
     everywhere
         .and(on_servers)
         .and(behind_proxy)
         .and(on_postgres)
+        .and(with_locks.on(Storage::Postgres, Test::setup()))
         .deadline(HOUR / 6)
         .into()
 }

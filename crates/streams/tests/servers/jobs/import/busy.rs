@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use backends::__private::transaction::sqlx::{self, Connection as _};
 use streams::{Stream, jobs::State};
 use testkit::{Direction, Failed};
 use tokio::{select, time::interval};
@@ -71,6 +72,52 @@ pub(super) async fn a_new_job_waits_for_the_whole_backlog_of_its_key(
     let mut runs = Runs::new();
     let running = Running::start(runs.worker(&site.jobs));
     assert_eq!(runs.numbers(201).await, Vec::from_iter(0..=200));
+    running.stop().await
+}
+
+/// PostgreSQL ignores the acknowledgements of a member that was dropped, so the batch comes twice. It must count only once.
+pub(super) async fn a_key_keeps_its_order_if_the_lease_ends_during_a_push(url: &str) -> Result<(), Failed> {
+    let site = Site::open(url).await?;
+    let old = Old::open(&site).await?;
+    old.append((0..100).map(|number| record(number, "ann"))).await?;
+    site.jobs.push(&Task(100)).ordered_by("ann").await?;
+
+    // The push of a batch with keys needs this lock.
+    let lock = "SELECT pg_advisory_lock('patterns.job_schedules1'::regclass::oid::int, hashtext($1))";
+    let mut admin = sqlx::PgConnection::connect(url).await?;
+    sqlx::query(lock)
+        .bind(old.stream.name())
+        .execute(&mut admin)
+        .await?;
+
+    let mut runs = Runs::new();
+    let running = Running::start(runs.worker(&site.jobs));
+    let is_blocked = "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))";
+    until("the push waits", async || {
+        sqlx::query_scalar(is_blocked)
+            .fetch_one(&mut admin)
+            .await
+            .unwrap()
+    })
+    .await;
+
+    let end_leases = "UPDATE patterns.stream_groups1 SET members = NULL, revision = revision + 1
+        WHERE stream = (SELECT stream FROM patterns.streams1 WHERE name = $1)";
+    sqlx::query(end_leases)
+        .bind(old.stream.name())
+        .execute(&mut admin)
+        .await?;
+    until("a heartbeat has noticed it", async || {
+        old.stream.groups().await.unwrap()[0].consumers == 1
+    })
+    .await;
+    admin.close().await?;
+
+    let mut earlier = BTreeSet::new();
+    while let number @ ..100 = runs.next().await.number {
+        earlier.insert(number);
+    }
+    assert_eq!(earlier.len(), 100);
     running.stop().await
 }
 
