@@ -45,7 +45,7 @@ mod timers;
 mod waiting;
 
 pub(crate) use changes::Change;
-use dead_letters::DeadEntry;
+use dead_letters::{DeadEntry, Resent};
 use entry::Handle;
 pub(crate) use entry::{Delivery, Entry, Progress};
 use plans::DigestKey;
@@ -97,6 +97,7 @@ pub(crate) struct DeliveryQueue {
     counts: Counts,
     /// The size of the contents of notifications in progress.
     content_bytes: usize,
+    resent: Resent,
     /// The size of the contents of dead letters.
     dead_letter_bytes: u64,
     wakeups: Wakeups,
@@ -128,6 +129,7 @@ impl DeliveryQueue {
             merged_into: HashMap::new(),
             counts: Counts::default(),
             content_bytes: 0,
+            resent: Resent::default(),
             dead_letter_bytes: 0,
             wakeups: Wakeups::default(),
             is_capacity_awaited: false,
@@ -151,6 +153,15 @@ impl DeliveryQueue {
         self.content_bytes
     }
 
+    /// The part of [`content_bytes`](Self::content_bytes) that counts against a new notification of this priority.
+    #[cfg(feature = "http")]
+    pub(crate) fn content_bytes_against(&self, priority: Priority) -> usize {
+        match priority {
+            Priority::Critical => self.content_bytes - self.resent.content_bytes,
+            _ => self.content_bytes,
+        }
+    }
+
     /// Returns the tasks to wake for the changes since the last call.
     pub(crate) fn take_wakeups(&mut self) -> Wakeups {
         self.wakeups.timer = self.timers.take_wakeup();
@@ -166,14 +177,16 @@ impl DeliveryQueue {
             return Err(Error::new(ErrorKind::Invalid, backend, "put", message));
         }
 
-        if self.counts.open + count as u64 > capacity as u64 {
+        // A campaign that has failed must not stop login codes, neither as dead letters nor when those are resent.
+        let is_critical = notifications.iter().all(|new| new.priority == Priority::Critical);
+        let exempt = if is_critical { self.resent.notifications } else { 0 };
+
+        if self.counts.open - exempt + count as u64 > capacity as u64 {
             let message = format!("the queue is full, with {capacity} notifications");
             return Err(Error::new(ErrorKind::Overloaded, backend, "put", message));
         }
 
-        // A campaign that has failed must not stop login codes.
-        let is_critical = |notification: &Notification| notification.priority == Priority::Critical;
-        if self.are_dead_letters_full() && !notifications.iter().all(is_critical) {
+        if self.are_dead_letters_full() && !is_critical {
             let message = format!(
                 "the queue has {} dead letters and no room for more, so it accepts only critical notifications; resend or \
                  discard some (POST /dead-letters/resend or /dead-letters/discard)",
@@ -240,6 +253,7 @@ impl DeliveryQueue {
         }
         self.counts.open += 1;
         self.content_bytes += entry.content_bytes();
+        self.resent.add(&entry);
 
         let slot = self.allocate_slot(entry);
         self.index_plan(now, slot);

@@ -216,6 +216,7 @@ impl DeliveryQueue {
 
         self.counts.open -= 1;
         self.content_bytes -= entry.content_bytes();
+        self.resent.remove(entry);
 
         if !entry.has_message_in(State::Dead) {
             self.retire(slot);

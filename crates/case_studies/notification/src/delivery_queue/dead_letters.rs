@@ -9,7 +9,7 @@ use std::ops::Bound;
 
 use clock::Time;
 
-use super::{Change, Delivery, DeliveryQueue};
+use super::{Change, Delivery, DeliveryQueue, Entry};
 use crate::{
     notification::Channel,
     queue::{DeadLetter, State},
@@ -25,6 +25,31 @@ pub(super) struct DeadEntry {
     at: Time,
     reason: Box<str>,
     content_bytes: u64,
+}
+
+/// The notifications in progress that were resent. There can be far more of them than the queue would accept.
+#[derive(Debug, Default)]
+pub(super) struct Resent {
+    pub(super) notifications: u64,
+    pub(super) content_bytes: usize,
+}
+
+impl Resent {
+    /// Counts an entry, if it was resent.
+    pub(super) fn add(&mut self, entry: &Entry) {
+        if entry.was_resent() {
+            self.notifications += 1;
+            self.content_bytes += entry.content_bytes();
+        }
+    }
+
+    /// Undoes [`add`](Self::add).
+    pub(super) fn remove(&mut self, entry: &Entry) {
+        if entry.was_resent() {
+            self.notifications -= 1;
+            self.content_bytes -= entry.content_bytes();
+        }
+    }
 }
 
 impl DeliveryQueue {
@@ -76,7 +101,10 @@ impl DeliveryQueue {
         }
 
         let entry = &mut self.entries[slot as usize];
-        if !entry.is_open() {
+        if entry.is_open() {
+            // It is added again below, whether or not another of its messages was resent.
+            self.resent.remove(entry);
+        } else {
             // The notification had finished, and is in progress again.
             self.counts.open += 1;
             self.content_bytes += entry.content_bytes();
@@ -94,6 +122,7 @@ impl DeliveryQueue {
             round: delivery.round.checked_add(1).unwrap_or(1),
             ..Delivery::new(State::Held)
         };
+        self.resent.add(entry);
 
         self.enqueue(now, slot, channel);
         self.journal_progress(slot);

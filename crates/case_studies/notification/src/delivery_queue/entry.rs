@@ -123,6 +123,11 @@ impl Entry {
         self.deliveries.iter().any(|delivery| delivery.state.is_open())
     }
 
+    /// Whether any of its messages was sent again from the dead letters.
+    pub(super) fn was_resent(&self) -> bool {
+        self.deliveries.iter().any(|delivery| delivery.round > 0)
+    }
+
     pub(super) fn channels_in(&self, state: State) -> Channels {
         Channel::ALL
             .into_iter()

@@ -236,7 +236,8 @@ pub struct Counts {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The maximum number of notifications in progress; [`put`](crate::Queue::put) refuses more.
+    /// The maximum number of notifications in progress; [`put`](crate::Queue::put) refuses more. Dead letters that
+    /// were [sent again](crate::Queue::send_again) do not count against critical notifications.
     pub capacity: usize,
     /// How long after its due time a notification is still sent, unless it has a
     /// [lifetime](crate::Notification::lifetime) of its own.

@@ -427,7 +427,8 @@ fn check_size(app: &AppState, notification: &Notification, copies: usize) -> Res
         return Err(invalid("read", text));
     }
 
-    if app.center.queue().content_bytes() + bytes > MAX_QUEUE_BYTES {
+    let queued_bytes = app.center.queue().content_bytes_against(notification.priority);
+    if queued_bytes + bytes > MAX_QUEUE_BYTES {
         let text = "the queue is full, with 256 MiB of messages";
         return Err(Error::new(ErrorKind::Overloaded, "notification", "put", text));
     }

@@ -1,13 +1,13 @@
 //! What a queue still has after its process has ended.
 
-use std::time::Duration;
+use std::{slice, time::Duration};
 
 use clock::{Clock, ManualClock};
 use notification::{
     Category, Channel,
     Channel::{Email, Push, Sms},
-    Channels, Content, Notification, Profile, Quiet, Recipients, Recurrence, Route, Schedule, Settings,
-    State, Subscription, Verdict, Zone,
+    Channels, Content, Notification, Priority, Profile, Quiet, Recipients, Recurrence, Route, Schedule,
+    Settings, State, Subscription, Verdict, Zone,
     backend::{ProviderKind, Settled},
 };
 use testkit::Trials;
@@ -23,6 +23,7 @@ pub(crate) fn trials() -> Trials {
         what_became_due_meanwhile_comes_once_and_the_oldest_first,
         dead_letters_keys_and_people_are_still_known,
         dead_letters_outlast_a_lower_limit_and_discarded_ones_stay_gone,
+        resent_letters_take_no_capacity_from_critical_notifications,
         a_standby_reads_a_value_without_taking_the_queue,
         a_key_has_any_length_and_any_characters,
         a_key_keeps_its_fingerprint_until_it_expires,
@@ -82,6 +83,47 @@ async fn dead_letters_outlast_a_lower_limit_and_discarded_ones_stay_gone(locatio
         );
     }
     after.put(&[only(Email)], &[]).await.unwrap_err();
+}
+
+async fn resent_letters_take_no_capacity_from_critical_notifications(location: &Location) {
+    let clock = noon();
+    let settings = Settings {
+        capacity: 2,
+        ..Settings::default()
+    };
+    let codes = [only(Push).priority(Priority::Critical)];
+
+    let before = location.open(settings, &clock).await;
+    let both = Notification::new(ADA).route(Route::all(Channels::from(Email).with(Sms)));
+    let mut letters = Vec::new();
+
+    // The last notification is still in progress when its e-mail is resent.
+    for failing in [&[Email, Sms][..], &[Email, Sms], &[Email]] {
+        let id = before.put(slice::from_ref(&both), &[]).await.unwrap()[0].id;
+        for &channel in failing {
+            let messages = take(&before, channel).await;
+            settle(&before, &messages[0], Verdict::Dead("refused".into())).await;
+            letters.push((id, channel));
+        }
+    }
+    assert_eq!(before.send_again(&letters).await.unwrap(), letters.len());
+
+    before.put(&[only(Push)], &[]).await.unwrap_err();
+    before.put(&codes, &[]).await.unwrap();
+    drop(before);
+
+    let after = location.open(settings, &clock).await;
+    after.put(&codes, &[]).await.unwrap();
+    after.put(&codes, &[]).await.unwrap_err();
+
+    // The letters take their allowance with them.
+    for channel in [Email, Sms] {
+        for message in take(&after, channel).await {
+            settle(&after, &message, Verdict::Sent).await;
+        }
+    }
+    assert_eq!(after.counts().await.unwrap().open, 2);
+    after.put(&codes, &[]).await.unwrap_err();
 }
 
 async fn a_standby_reads_a_value_without_taking_the_queue(location: &Location) {

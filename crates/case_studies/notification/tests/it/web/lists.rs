@@ -1,12 +1,18 @@
 //! The lists of the service: dead letters, recurring notifications and blocked addresses.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
 
 use notification::{Channel::Email, Content, Notification, Outcome, Route, WorkerConfig};
 use serde_json::{Value, json};
 
 use super::{Service, sends, serve};
-use crate::world::Scripted;
+use crate::world::{ADA, Scripted, until};
 
 impl Service {
     /// The pages of a list, by following the header `Link`.
@@ -348,4 +354,38 @@ async fn an_empty_idempotency_key_is_refused() {
         let (status, response) = service.request("POST", "/notifications", header, &order).await;
         assert_eq!(status, expected, "{header}{order}: {response}");
     }
+}
+
+#[tokio::test]
+async fn resent_letters_that_fill_the_queue_do_not_stop_critical_notifications() {
+    const LETTERS: usize = 300;
+
+    // Whatever comes after the first attempts stays in progress.
+    let attempts = AtomicUsize::new(0);
+    let service = serve(Scripted::new(move |_| {
+        let why = "refused".into();
+        (attempts.fetch_add(1, Relaxed) < LETTERS).then_some(Outcome::Refused { why })
+    }))
+    .await;
+    let reach = json!({ "email": "ada@example.com" });
+    assert_eq!(service.json("PUT", "/people/ada", &reach).await.0, 200);
+
+    let content = Content::message("Sale", &"x".repeat(1 << 20));
+    let mail = Notification::new(ADA).route(Route::all(Email.into()));
+    let campaign = vec![mail.content(content); LETTERS];
+    let queue = service.center.queue();
+    queue.put(&campaign, &[]).await.unwrap();
+    until("all have failed", || queue.content_bytes() == 0).await;
+
+    let resent = service.json("POST", "/dead-letters/resend", &json!({})).await;
+    assert_eq!(resent, (202, json!({ "count": LETTERS, "kept": 0 })));
+
+    let send = async |priority: &str| {
+        let body = json!({ "to": "ada", "text": "1234", "priority": priority });
+        service.json("POST", "/notifications", &body).await.0
+    };
+    assert_eq!((send("critical").await, send("high").await), (202, 503));
+
+    queue.put(&campaign, &[]).await.unwrap();
+    assert_eq!(send("critical").await, 503);
 }
