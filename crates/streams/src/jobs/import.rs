@@ -63,6 +63,8 @@ const BACKOFF: Pauses = Pauses::new(IMPORT_PAUSE, Duration::from_secs(1));
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// A backend can count more records than there are. If none of them comes for this long, all are imported.
 const MAX_SILENCE: Duration = Duration::from_secs(10);
+/// If no probe has succeeded for this long, the leases of old workers may have ended in an outage.
+const MAX_PROBE_GAP: Duration = Duration::from_secs(3);
 /// How long a worker that stops waits for the end of its import.
 const MAX_STOP_TIME: Duration = Duration::from_secs(2);
 /// The time between batches of timers that are not due yet.
@@ -154,6 +156,18 @@ pub(super) struct Importer {
     letters_due: Arc<Notify>,
     member: Option<Box<dyn Member>>,
     imported_at: Option<Instant>,
+    lookout: Lookout,
+}
+
+/// Tells old workers that have stopped from those that are about to reconnect.
+///
+/// If one came back after an import, it would run later jobs of a key while the imported ones wait for it to stop.
+struct Lookout {
+    probed_at: Instant,
+    /// Whether that probe has found old workers.
+    has_seen: bool,
+    /// For how much longer they may come back.
+    grace: Duration,
 }
 
 /// How an importer's attempt to [catch up](Importer::catch_up) has ended.
@@ -216,6 +230,30 @@ impl Spread {
         for (partition, count) in &mut self.0 {
             *count = later.0.get(partition).map_or(0, |later| *later.min(count));
         }
+    }
+}
+
+impl Lookout {
+    fn new() -> Self {
+        Self {
+            probed_at: Instant::now(),
+            has_seen: false,
+            grace: Duration::ZERO,
+        }
+    }
+
+    /// Notes a probe, and returns whether old workers are there, or may still come back after an outage.
+    fn expects_old_workers(&mut self, probe: &Probe) -> bool {
+        let gap = self.probed_at.elapsed();
+        self.grace = if self.has_seen && gap >= MAX_PROBE_GAP {
+            IMPORT_LEASE
+        } else {
+            // A further outage uses up little of it.
+            self.grace.saturating_sub(gap.min(HEARTBEAT_INTERVAL))
+        };
+
+        (self.probed_at, self.has_seen) = (Instant::now(), probe.old_workers > 0);
+        self.has_seen || !self.grace.is_zero()
     }
 }
 
@@ -289,6 +327,7 @@ impl Importer {
             letters_due: Arc::default(),
             member: None,
             imported_at: None,
+            lookout: Lookout::new(),
         }
     }
 
@@ -359,7 +398,7 @@ impl Importer {
             self.set_gate(Gate::ALWAYS_OPEN);
             return Ok((MIN_PAUSE, legacy.idle_interval()));
         };
-        if probe.old_workers > 0 {
+        if self.lookout.expects_old_workers(&probe) {
             return Ok(self.yield_to_old_workers());
         }
 

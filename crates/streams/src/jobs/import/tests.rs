@@ -1,8 +1,8 @@
-//! What an importer does if a call is slow, or its process is paused. These tests use memory, to run on a paused clock.
+//! What an importer does if a call is slow or fails, or its process is paused. The tests run in memory, on a paused clock.
 
 use std::{
     future::ready,
-    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
 };
 
 use backends::{Backend, Error};
@@ -40,6 +40,9 @@ struct Kind {
     miscounted: AtomicU64,
     /// The number of batches of due timers that are left.
     timer_batches: AtomicU64,
+    old_workers: AtomicUsize,
+    /// Whether probes fail.
+    is_down: AtomicBool,
     holdup: Mutex<Option<Holdup>>,
 }
 
@@ -67,6 +70,8 @@ impl Kind {
             partition: ids.first().map_or(0, |id| id.partition),
             miscounted: AtomicU64::new(0),
             timer_batches: AtomicU64::new(0),
+            old_workers: AtomicUsize::new(0),
+            is_down: AtomicBool::new(false),
             holdup: Mutex::default(),
         })
     }
@@ -148,6 +153,10 @@ impl Local for Kind {
 impl Legacy for Kind {
     fn probe(&self) -> BoxFuture<'_, Result<Option<Probe>>> {
         Box::pin(async move {
+            if self.is_down.load(Relaxed) {
+                return Err(self.queue.error(ErrorKind::Unavailable, "import", "no answer"));
+            }
+
             let groups = self.stream.groups().await?;
             let importers = groups.first().map_or(0, |group| group.consumers);
             match importers {
@@ -158,7 +167,7 @@ impl Legacy for Kind {
             let records = self.stream.waiting(GROUP).await? + self.miscounted.load(Relaxed);
             Ok(Some(Probe {
                 now: wall_time(),
-                old_workers: 0,
+                old_workers: self.old_workers.load(Relaxed),
                 importers,
                 records,
                 spread: Spread([(self.partition, records)].into()),
@@ -286,4 +295,35 @@ async fn an_importer_outlives_the_stream_of_its_letters() {
         .unwrap();
     sleep(LATER).await;
     assert_eq!(kind.counts().await.waiting, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_old_workers_that_vanish_in_an_outage_get_time_to_come_back() {
+    let cases = [
+        (1, LATER, IMPORT_LEASE),
+        (1, Duration::ZERO, Duration::ZERO),
+        (0, LATER, Duration::ZERO),
+    ];
+    for (old_workers, outage, grace) in cases {
+        let kind = Kind::with_records(0).await;
+        kind.old_workers.store(old_workers, Relaxed);
+        let mut importer = kind.start();
+        importer.until(|gate| *gate != Gate::Unknown).await;
+
+        kind.is_down.store(true, Relaxed);
+        sleep(outage).await;
+        kind.old_workers.store(0, Relaxed);
+        kind.is_down.store(false, Relaxed);
+
+        // The importer's next probe comes within a second.
+        let (ended_at, expected) = (Instant::now(), grace..grace + 2 * HEARTBEAT_INTERVAL);
+        importer.gate.mark_unchanged();
+        importer.gate.changed().await.unwrap();
+        importer.until_keys_may_run().await;
+        let waited = ended_at.elapsed();
+        assert!(
+            expected.contains(&waited),
+            "{waited:?} after an outage of {outage:?}"
+        );
+    }
 }
