@@ -4,7 +4,6 @@
 //! 100 tokens in 60 seconds. `RateLimit: "api";r=7;t=5;a=7;w=5` says that 7 tokens remain for the next 5 seconds, in
 //! the parameters of draft 11 and of draft 12. The first field is prepared once; the second is written for each response.
 
-use core::fmt::NumBuffer;
 use std::{cmp::Reverse, slice, time::Duration};
 
 use http::HeaderValue;
@@ -235,9 +234,9 @@ impl Policy {
             bytes: [0; MAX_FIELD_LEN],
             len: 0,
         };
-        let mut digits = (NumBuffer::new(), NumBuffer::new());
-        let remaining = remaining.min(MAX_INTEGER).format_into(&mut digits.0).as_bytes();
-        let seconds = seconds.format_into(&mut digits.1).as_bytes();
+        let mut digits = (itoa::Buffer::new(), itoa::Buffer::new());
+        let remaining = digits.0.format(remaining.min(MAX_INTEGER)).as_bytes();
+        let seconds = digits.1.format(seconds).as_bytes();
 
         buffer.push(&self.prefix);
         buffer.push(remaining);

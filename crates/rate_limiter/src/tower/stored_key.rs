@@ -1,6 +1,5 @@
 //! The bytes under which a store keeps the key of a request.
 
-use core::fmt::NumBuffer;
 use std::{borrow::Cow, net::IpAddr, sync::Arc};
 
 use http::HeaderValue;
@@ -61,8 +60,8 @@ impl StoredKey for IpAddr {
         // This is the usual key, and `to_string` would take longer than its decision.
         let mut text = Vec::with_capacity("255.255.255.255.".len());
         for octet in address.octets() {
-            octet
-                .format_into(&mut NumBuffer::new())
+            itoa::Buffer::new()
+                .format(octet)
                 .bytes()
                 .for_each(|digit| text.push(digit));
             text.push(b'.');
