@@ -254,6 +254,9 @@ pub struct Settings {
     ///
     /// No letter is dropped, so messages in progress, recurring ones and critical ones can still add to them. To make
     /// room, [send them again](crate::Queue::send_again) or [discard](crate::Queue::discard) them.
+    ///
+    /// The active process holds all letters in memory, where a million short ones take about 700 MB. A start or a takeover
+    /// loads them all, and a search reads them all.
     pub dead_letters: usize,
     /// The maximum number of notifications whose status is known after they have ended.
     pub remembered: usize,
