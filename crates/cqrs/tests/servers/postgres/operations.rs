@@ -3,12 +3,14 @@
 use std::assert_matches;
 
 use backends::{Config, ErrorKind, Postgres};
-use cqrs::{Aggregates, AppendError, CommandId, EventStore, Position, PostgresStore, Retry, StreamId, View};
+use cqrs::{
+    Aggregates, AppendError, CommandId, EventStore, NewEvents, Position, PostgresStore, Retry, StreamId, View,
+};
 use futures_util::future::join_all;
 use testkit::{Failed, FaultProxy, PostgresServer, eventually};
 use tokio::task::block_in_place;
 
-use super::{follow, paid, stream};
+use super::{Paid, follow, paid, stream};
 use crate::count::{Counter, Counts, SOON, Up};
 
 const TRUST: &str = "host all all 127.0.0.1/32 trust";
@@ -88,26 +90,36 @@ pub(super) async fn a_name_outside_the_encoding_fails_alone(program: &str) -> Re
     let postgres = Postgres::connect(&Config::parse(&format!("{}/latin", server.url()))?).await?;
     let store = PostgresStore::open_with_shards(postgres, "bank", 1).await?;
 
-    // The appends to one stream succeed only in their order.
     let zoe = StreamId::new("account", "Zoë")?;
     let lukasz = StreamId::new("account", "Łukasz")?;
-    let events = paid(1, None);
-    let mut appends: Vec<_> = (0..20)
-        .map(|version| store.append(&zoe, version, &events))
+
+    // Small appends can be split among batches that overtake each other, so each has its own stream. Large ones all wait in
+    // the queue of their shard, and those to one stream succeed only if that keeps their order.
+    let small: Vec<_> = (0..20)
+        .map(|number| (StreamId::new("account", &format!("Zoë {number}")).unwrap(), 0))
         .collect();
+    let large: Vec<_> = (0..20).map(|number| (zoe.clone(), 32 * number)).collect();
+    let mut many = NewEvents::new();
+    many.add(&(0..32).map(Paid).collect::<Vec<_>>(), None)?;
 
-    appends.insert(13, store.append(&lukasz, 0, &events));
+    for (mut targets, events) in [(small, paid(1, None)), (large, many)] {
+        targets.insert(13, (lukasz.clone(), 0));
+        let appends = targets
+            .iter()
+            .map(|(stream, version)| store.append(stream, *version, &events));
 
-    let mut results = join_all(appends).await;
-    let refused = results.remove(13);
-    assert_matches!(&refused, Err(AppendError::Failed(error)) if error.kind() == ErrorKind::Invalid);
-    assert!(results.iter().all(Result::is_ok), "{results:?}");
+        let mut results = join_all(appends).await;
+        let refused = results.remove(13);
+        assert_matches!(&refused, Err(AppendError::Failed(error)) if error.kind() == ErrorKind::Invalid);
+        assert!(results.iter().all(Result::is_ok), "{results:?}");
+    }
 
+    // Only short reads share a statement.
     let reads = join_all(
         [&zoe, &lukasz]
             .repeat(8)
             .into_iter()
-            .map(|name| store.read(name, 0, 100)),
+            .map(|name| store.read(name, 32 * 20 - 20, 100)),
     )
     .await;
     for pair in reads.chunks(2) {
