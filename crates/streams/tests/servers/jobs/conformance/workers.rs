@@ -148,7 +148,9 @@ pub(super) async fn a_job_that_keeps_crashing_is_dead_and_costs_the_next_one_not
 pub(super) async fn last_chances_run_one_at_a_time(site: Site) -> Result<(), Failed> {
     site.jobs.push_all(&tasks(0..3)).await?;
     let mut calls = Calls::new();
-    let worker = calls.start_worker(&site.jobs, slow_retries(2));
+
+    // With a free slot, a request that is still in transit at the crash could claim a last chance, which nobody then runs.
+    let worker = calls.start_worker(&site.jobs, slow_retries(2).parallel(3));
     let _together = [calls.next().await, calls.next().await, calls.next().await];
     crash(&site, worker).await;
 
